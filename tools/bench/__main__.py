@@ -105,7 +105,7 @@ class Bench:
         if not shutil.which("valgrind"):
             return
         collector = (f"--traces.endpoint=http://127.0.0.1:{self.origin_port}", "--traces.protocol=http", "--traces.sample-ratio=0.01")
-        ways = {"GET": {}, "POST, 500 bytes": {"post": 500}, "GET, 1 % traced": {"flags": collector}}
+        ways = {"GET": {}, "GET, with access logs, the default": {"logs": True}, "POST, 500 bytes": {"post": 500}, "GET, 1 % traced": {"flags": collector}}
         found = [(what, instructions.of(str(n), self.origin_port, **way)) for n, (what, way) in enumerate(ways.items())]
         rows = [(what, *(f"{count[program]:,.0f}" for program in ("node", "agent"))) for what, count in found]
         self.sections += ["", "**Instructions of a request, without the kernel's**", "", *table(("", "node", "agent"), rows)]

@@ -6,14 +6,16 @@ import load
 from parts import Node, agent, get, scratch, start, stop, wait_for
 
 WARM, COUNTED = 3_000, 10_000
+#: A large copy is one instruction to the processor. Callgrind would count it once for each byte.
+COPY_IN_STEPS = "GLIBC_TUNABLES=glibc.cpu.x86_rep_movsb_threshold=1000000000"
 
 
-def of(name, origin, flags=(), post=0):
-    """Instructions of node and agent for each request to a service. `flags`: of both. `post`: bytes of a body that each request sends.
+def of(name, origin, flags=(), post=0, logs=False):
+    """Instructions of node and agent for each request to a service. `flags`: of both. `post`: bytes of a body that each request sends. `logs`: with the access log, which is on by default.
     Without plugins: valgrind has no room for what wasmtime reserves."""
-    under = lambda program: ["valgrind", "--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={scratch}/{program}-{name}.%p"]
-    node = Node(f"counted-node-{name}", flags=flags, under=under("node"))
-    behind = agent(f"counted-agent-{name}", node.upstream, f"bench/127.0.0.1:{origin}", flags=flags, under=under("agent"))
+    under = lambda program: ["env", COPY_IN_STEPS, "valgrind", "--tool=callgrind", "--instr-atstart=no", f"--callgrind-out-file={scratch}/{program}-{name}.%p"]
+    node = Node(f"counted-node-{name}", flags=flags, under=under("node"), logs=logs)
+    behind = agent(f"counted-agent-{name}", node.upstream, f"bench/127.0.0.1:{origin}", flags=flags, under=under("agent"), logs=logs)
     wait_for("the endpoint answers", lambda: get(node.proxy)[0] == 200, 120)
     send(node.proxy, WARM, post)
     counted = {"node": node.process, "agent": behind}

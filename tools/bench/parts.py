@@ -99,9 +99,9 @@ http {{
 
 
 class Node:
-    """One `piko server`, ready. `under`: a program that runs it, and its flags."""
+    """One `piko server`, ready. `under`: a program that runs it, and its flags. `logs`: as a user starts it."""
 
-    def __init__(self, name, join=None, config=None, flags=(), under=()):
+    def __init__(self, name, join=None, config=None, flags=(), under=(), logs=False):
         self.ports = {p: free_port() for p in ("proxy", "upstream", "admin", "cluster.gossip", "cluster.peer")}
         args = [f"--{p}.bind-addr=127.0.0.1:{n}" for p, n in self.ports.items()]
         if join:
@@ -110,7 +110,8 @@ class Node:
             file = scratch / f"{name}.yaml"
             file.write_text(json.dumps(config))
             args.append(f"--config.path={file}")
-        self.process = start(name, *under, PIKO, "server", "--proxy.access-log.disable=true", "--log.level=warn", *args, *flags)
+        quiet = [] if logs else ["--proxy.access-log.disable=true", "--log.level=warn"]
+        self.process = start(name, *under, PIKO, "server", *quiet, *args, *flags)
         wait_for(f"{name} is ready", self.ready, 120 if under else 30)
 
     def ready(self):
@@ -130,6 +131,6 @@ class Node:
         return self.metric("piko_upstreams_connected_upstreams")
 
 
-def agent(name, upstream, *listeners, flags=(), under=()):
-    return start(name, *under, PIKO, "agent", f"--endpoints={','.join(listeners)}", f"--connect.url=http://127.0.0.1:{upstream}",
-                 "--access-log.disable=true", "--log.level=warn", *flags)
+def agent(name, upstream, *listeners, flags=(), under=(), logs=False):
+    quiet = [] if logs else ["--access-log.disable=true", "--log.level=warn"]
+    return start(name, *under, PIKO, "agent", f"--endpoints={','.join(listeners)}", f"--connect.url=http://127.0.0.1:{upstream}", *quiet, *flags)
