@@ -106,19 +106,21 @@ impl Link {
     ) -> Result<(Response<Incoming>, Box<Link>), ExchangeError> {
         let method = request.method().clone();
         let mut answer = pin!(self.sender.try_send_request(request));
-        self.haste.set_waits(true);
         let answered = poll_fn(|cx| {
-            if !self.over {
-                // Its error, if any, is the answer's.
-                self.over = self.connection.poll_without_shutdown(cx).is_ready();
+            // The connection's error, if any, is the answer's.
+            self.drive(cx);
+            let mut polled = answer.as_mut().poll(cx);
+            // Not before the answer was looked at: a whole one would cost a system call and a packet for nothing.
+            if polled.is_pending() && self.haste.owes() {
+                self.hurry(cx);
+                polled = answer.as_mut().poll(cx);
             }
-            match answer.as_mut().poll(cx) {
+            match polled {
                 Poll::Pending if self.over => Poll::Ready(None),
                 polled => polled.map(Some),
             }
         })
         .await;
-        self.haste.set_waits(false);
         match answered {
             Some(Ok(response)) => {
                 self.announced = announced(response.headers());
@@ -258,9 +260,10 @@ fn announced(headers: &HeaderMap) -> Option<Duration> {
 mod tests {
     use std::io;
     use std::pin::Pin;
+    use std::task::Waker;
 
     use http_body_util::BodyExt as _;
-    use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+    use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf, duplex};
 
     use super::*;
     use crate::failure::of_body;
@@ -343,5 +346,24 @@ mod tests {
         assert_eq!(said("timeout=soon"), None);
         assert_eq!(said("max=100"), None);
         assert_eq!(announced(&HeaderMap::new()), None);
+    }
+
+    /// Each answer was acknowledged at once: one more system call and one more packet for every request.
+    #[tokio::test]
+    async fn half_a_head_is_acknowledged_at_once_and_a_whole_answer_is_not() {
+        for (answer, whole) in
+            [("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok", true), ("HTTP/1.1 200 OK\r\n", false)]
+        {
+            let (near, mut service) = duplex(1 << 10);
+            let link = Link::open(Box::new(near), false).await.ok().unwrap();
+            let haste = link.haste.clone();
+            let mut exchange = pin!(link.exchange(Request::new(Body::default())));
+            let mut is_answered =
+                || exchange.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+            assert!(!is_answered());
+            service.write_all(answer.as_bytes()).await.unwrap();
+            assert_eq!(is_answered(), whole);
+            assert_eq!(haste.owes(), whole, "{answer:?}");
+        }
     }
 }
