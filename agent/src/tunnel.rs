@@ -142,18 +142,11 @@ impl Tunnel {
             }
             Ok(())
         };
-        tokio::pin!(control);
         // The session has to be polled for the control stream to move; a node with an early listener
         // may already send requests.
-        loop {
-            tokio::select! {
-                done = &mut control => return done,
-                incoming = session.accept() => match incoming {
-                    Some(Ok(incoming)) => spawn(incoming, services, streams),
-                    Some(Err(e)) => return Err(e.into()),
-                    None => return Err(SessionError::Closed.into()),
-                },
-            }
+        tokio::select! {
+            done = control => done,
+            ended = accept_all(session, services, streams) => Err(ended.into()),
         }
     }
 
@@ -177,11 +170,7 @@ impl Tunnel {
         };
         loop {
             tokio::select! {
-                incoming = session.accept() => match incoming {
-                    Some(Ok(incoming)) => spawn(incoming, &services, &streams),
-                    Some(Err(e)) => return e,
-                    None => return SessionError::Closed,
-                },
+                ended = accept_all(&mut session, &services, &streams) => return ended,
                 message = receiver.recv(), if control_open => match message {
                     Ok(Some(Message::Drain { .. })) => {
                         if let Some((id, drains)) = drains.take() {
@@ -230,15 +219,23 @@ async fn tell(
         }
         Ok(())
     };
-    tokio::pin!(said);
+    tokio::select! {
+        said = said => said,
+        ended = accept_all(session, services, streams) => Err(ended),
+    }
+}
+
+/// Gives each stream a task, until the tunnel ends. Cancel safe. The session sees to it that others have their turns.
+async fn accept_all(
+    session: &mut AgentSession<BoxIo>,
+    services: &Services,
+    streams: &Streams,
+) -> SessionError {
     loop {
-        tokio::select! {
-            said = &mut said => return said,
-            incoming = session.accept() => match incoming {
-                Some(Ok(incoming)) => spawn(incoming, services, streams),
-                Some(Err(e)) => return Err(e),
-                None => return Err(SessionError::Closed),
-            },
+        match session.accept().await {
+            Some(Ok(incoming)) => spawn(incoming, services, streams),
+            Some(Err(e)) => return e,
+            None => return SessionError::Closed,
         }
     }
 }

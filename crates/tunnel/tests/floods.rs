@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use piko_test_support::http2::{END_HEADERS, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, block, frame};
 use piko_tunnel::agent_session::AgentSession;
 use piko_tunnel::handshake::CONTROL_PATH;
@@ -98,4 +99,14 @@ async fn others_have_their_turns_while_a_node_sends_pings_without_end() {
     }
     assert!(accepting.await.unwrap());
     assert!(turns > 20, "{turns} turns");
+}
+
+/// The session let others go first after each one: two turns of its task for every request.
+#[tokio::test(start_paused = true)]
+async fn streams_that_came_together_are_accepted_without_a_pause() {
+    let (mut session, _open) = flooded(10).await;
+    session.accept().await.unwrap().unwrap();
+    for _ in 1..10 {
+        assert!(matches!(session.accept().now_or_never(), Some(Some(Ok(_)))));
+    }
 }
