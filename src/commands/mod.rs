@@ -151,6 +151,8 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     match done {
         Ok(code) => code,
         Err(error) => {
+            // What was logged before the error is read before it.
+            drop(crate::log::Flush);
             let (mut stderr, told) = (std::io::stderr(), process::error_chain(&error));
             let _ = writeln!(stderr, "error: {told}{}", advice(&told, is_service()));
             ExitCode::from(code(&error))

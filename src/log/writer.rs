@@ -12,6 +12,9 @@ use tracing::warn;
 const ROOM: usize = 4 << 20;
 /// What an empty buffer keeps of its memory.
 const KEPT: usize = 256 << 10;
+/// How long the thread rests after a write, while the next lines gather. A line that woke it and had a write of its own
+/// cost a busy node more than making that line.
+const REST: Duration = Duration::from_millis(10);
 /// How long the end of the process waits for its last lines.
 const AT_END: Duration = Duration::from_secs(1);
 
@@ -34,6 +37,8 @@ struct Waiting {
     lost: u64,
     /// The thread writes what it took.
     writing: bool,
+    /// The thread has found no lines, and comes again only when it is woken.
+    asleep: bool,
 }
 
 /// The way of one line.
@@ -47,7 +52,7 @@ pub(super) fn start() -> Line {
     let lines = LINES.get_or_init(|| {
         let lines = Arc::new(Lines::new());
         let theirs = lines.clone();
-        let write = move || theirs.write_all_to(&mut io::stderr());
+        let write = move || theirs.write_all_to(&mut io::stderr(), || std::thread::sleep(REST));
         // Where the system gives no thread, lines fill their room and are lost: no reason to end the process.
         let _ = std::thread::Builder::new().name("log".into()).spawn(write);
         lines
@@ -72,16 +77,16 @@ impl Lines {
             drop(waiting);
             return count_lost(1);
         }
-        let first = waiting.text.is_empty();
+        let asleep = std::mem::take(&mut waiting.asleep);
         waiting.text.extend_from_slice(line);
         drop(waiting);
-        if first {
+        if asleep {
             self.more.notify_one();
         }
     }
 
-    /// Writes lines for as long as the process lives.
-    fn write_all_to(&self, to: &mut impl Write) {
+    /// Writes lines for as long as the process lives, and rests after each write.
+    fn write_all_to(&self, to: &mut impl Write, rest: impl Fn()) {
         let mut text = Vec::new();
         loop {
             let lost = self.take(&mut text);
@@ -103,6 +108,7 @@ impl Lines {
                     "log lines were lost: stderr takes them more slowly than they come, or its disk was full"
                 );
             }
+            rest();
         }
     }
 
@@ -110,6 +116,7 @@ impl Lines {
     fn take(&self, text: &mut Vec<u8>) -> u64 {
         let mut waiting = self.lock();
         while waiting.text.is_empty() {
+            waiting.asleep = true;
             waiting = self.more.wait(waiting).unwrap_or_else(PoisonError::into_inner);
         }
         std::mem::swap(&mut waiting.text, text);
@@ -184,7 +191,7 @@ mod tests {
         let (go, gate) = mpsc::channel();
         let (told, took) = mpsc::channel();
         // It ends with the process.
-        std::thread::spawn(move || theirs.write_all_to(&mut StalledWriter(gate, told)));
+        std::thread::spawn(move || theirs.write_all_to(&mut StalledWriter(gate, told), || ()));
         let line = vec![b'x'; ROOM / 4];
         let before = piko_telemetry::log::lost();
         // Nobody reads: what the thread holds and what fits is kept, the rest is lost.
@@ -223,5 +230,22 @@ mod tests {
         assert_eq!(write(&mut Full(usize::MAX), b"one\ntwo\nthree\n"), 0);
         assert_eq!(write(&mut Full(5), b"one\ntwo\nthree\n"), 2);
         assert_eq!(write(&mut Full(0), b"one\ntwo\nthree\n"), 3);
+    }
+
+    #[test]
+    fn lines_that_come_during_a_rest_share_one_write() {
+        let lines = Arc::new(Lines::new());
+        let theirs = lines.clone();
+        let (told, took) = mpsc::channel();
+        let mut never_stalled = StalledWriter(mpsc::channel().1, told);
+        let (rests, rest) = mpsc::sync_channel(0);
+        // Each rest lasts until the test ends it.
+        std::thread::spawn(move || theirs.write_all_to(&mut never_stalled, || rests.send(()).unwrap_or(())));
+        lines.put(b"one");
+        assert_eq!(took.recv().unwrap(), b"one", "the first line waits for no other");
+        lines.put(b"two");
+        lines.put(b"three");
+        rest.recv_timeout(Duration::from_secs(30)).expect("the thread rests");
+        assert_eq!(took.recv().unwrap(), b"twothree");
     }
 }
