@@ -72,9 +72,11 @@ impl Download {
     }
 
     fn took(&mut self, data: Bytes) -> Next {
-        let data = if data.len() < SMALL { self.gather(&data) } else { data };
         let end = self.is_ended();
-        Next::Data(data, end)
+        if end || data.len() >= SMALL {
+            return Next::Data(data, end);
+        }
+        Next::Data(self.gather(&data), self.is_ended())
     }
 
     /// Makes one piece of small ones that have come together. Each would be a frame of its own, and clients end a

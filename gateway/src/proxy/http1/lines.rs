@@ -68,7 +68,8 @@ fn read<'s>(section: &'s Bytes, room: &mut [httparse::Header<'s>]) -> Result<Hea
         Ok(httparse::Status::Complete((all, parsed))) if all == section.len() => parsed,
         _ => return Err(FieldError::Malformed),
     };
-    let mut fields = HeaderMap::try_with_capacity(parsed.len()).map_err(|_| FieldError::TooMany)?;
+    // One more for the request's id: a map that grows moves all its fields.
+    let mut fields = HeaderMap::try_with_capacity(parsed.len() + 1).map_err(|_| FieldError::TooMany)?;
     for field in parsed {
         let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| FieldError::Malformed)?;
         let value = HeaderValue::from_maybe_shared(section.slice_ref(field.value));
