@@ -11,6 +11,9 @@
 //! A slow line brings a whole window in each round trip, however large it is: the answer waits behind it. More would only
 //! make a longer queue, in which everybody's bytes wait. So the last doubling must have made a stream faster.
 //! hyper does much the same for its connections. A link of 100 ms gets from 256 KiB to 8 MiB in less than a second.
+//!
+//! Within a data centre, a round trip says little: the window waits for threads, not for the line. So a window that is used
+//! up within [`QUICK`] doubles, too, up to [`MAX_QUICK`]. A queue of that length holds nobody up.
 
 use std::time::Duration;
 
@@ -20,6 +23,12 @@ use tokio::time::Instant;
 const REST: Duration = Duration::from_millis(100);
 /// Longest rest.
 const MAX_REST: Duration = Duration::from_secs(10);
+/// About how long a thread waits for its core on a busy machine. A window has to last for so long.
+const QUICK: Duration = Duration::from_millis(2);
+/// Largest window for that reason, bytes. Larger ones measured little faster, and a client that stops reading holds all of it.
+const MAX_QUICK: u32 = 1 << 20;
+/// The pace is taken over so many windows: a single one may come at once on any line.
+const LAP: u32 = 8;
 
 /// The window as measured so far, and when to measure again.
 #[derive(Debug)]
@@ -32,12 +41,14 @@ pub(crate) struct Probe {
     seen: u64,
     rest: Duration,
     rests_until: Instant,
+    /// When the pace was last taken, and the bytes received by then.
+    lap: (Instant, u64),
 }
 
 impl Probe {
     /// Begins with `window` and never goes beyond `max`.
     pub(crate) fn new(window: u32, max: u32, now: Instant) -> Self {
-        Probe { window: window.min(max), max, rate: 0, seen: 0, rest: REST, rests_until: now }
+        Probe { window: window.min(max), max, rate: 0, seen: 0, rest: REST, rests_until: now, lap: (now, 0) }
     }
 
     /// The window a stream needs, as far as known.
@@ -50,6 +61,19 @@ impl Probe {
         self.window < self.max
             && received.saturating_sub(self.seen) >= u64::from(self.window / 2)
             && now >= self.rests_until
+    }
+
+    /// Takes the pace, if enough has arrived for that. `received`: bytes in all.
+    pub(crate) fn keep_pace(&mut self, received: u64, now: Instant) {
+        let (began, before) = self.lap;
+        let most = self.max.min(MAX_QUICK);
+        if self.window >= most || received - before < u64::from(self.window * LAP) {
+            return;
+        }
+        if now - began < QUICK * LAP {
+            self.window = most.min(self.window * 2);
+        }
+        self.lap = (now, received);
     }
 
     /// A PING was answered after `took`, and `bytes` came meanwhile; `received` in all.
@@ -113,5 +137,21 @@ mod tests {
         assert_eq!(probe.window(), 400 << 10);
         assert!(!probe.is_due(u64::MAX, start));
         assert_eq!(Probe::new(256 << 10, 64 << 10, start).window(), 64 << 10);
+    }
+
+    /// The window after 64 MiB, of which each 64 KiB took so long.
+    fn window_at_pace(max: u32, each: Duration) -> u32 {
+        let start = Instant::now();
+        let mut probe = Probe::new(256 << 10, max, start);
+        (1..=1024).for_each(|n| probe.keep_pace(u64::from(n) * 64 * KIB, start + each * n));
+        probe.window()
+    }
+
+    /// Node and agent in one data centre waited for each other half of the time.
+    #[test]
+    fn a_window_that_is_used_up_quickly_grows_without_a_ping() {
+        assert_eq!(window_at_pace(8 << 20, Duration::from_micros(50)), MAX_QUICK);
+        assert_eq!(window_at_pace(400 << 10, Duration::from_micros(50)), 400 << 10);
+        assert_eq!(window_at_pace(8 << 20, Duration::from_millis(5)), 256 << 10, "100 Mbit/s");
     }
 }

@@ -123,7 +123,9 @@ impl Upkeep {
         connection: &mut impl Connection,
     ) -> Poll<SessionError> {
         self.hear(now);
-        let mut grown = false;
+        let needed = self.probe.window();
+        self.probe.keep_pace(self.windows.received(), now);
+        let mut grown = self.probe.window() > needed;
         if let Some(sent) = &self.sent {
             match self.pings.poll_pong(cx) {
                 Poll::Ready(Ok(_)) => {
