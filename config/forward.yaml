@@ -35,5 +35,5 @@ log:
   level: info
   # `text` for people, `json` or `logfmt` for machines; `auto`: text at a terminal, else JSON.
   format: auto
-  # Modules to log at every level.
+  # Modules to log from `debug` on, whatever `level` says.
   subsystems: []

@@ -5,11 +5,10 @@ use std::fmt::{self, Debug};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-use super::text;
+use super::{text, time};
 
 /// One line an event: time, level, message, the event's own fields, and where it is from.
 pub(super) struct Logfmt;
@@ -20,8 +19,7 @@ where
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut to: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        to.write_str("ts=")?;
-        SystemTime.format_time(&mut to)?;
+        write!(to, "ts={}", time::now())?;
         write!(to, " level={}", event.metadata().level().as_str().to_ascii_lowercase())?;
         let mut fields = Fields { to: &mut to, done: Ok(()) };
         event.record(&mut fields);

@@ -3,13 +3,13 @@
 mod json;
 mod logfmt;
 mod text;
+mod time;
 mod writer;
 
 use std::io::IsTerminal as _;
 use std::sync::OnceLock;
 
 use piko_telemetry::log::{LogConfig, LogFormat};
-use tracing_subscriber::fmt::time::SystemTime;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
@@ -29,7 +29,7 @@ pub(crate) fn init(config: &LogConfig, terminal: bool) {
     // A line that cannot be written (full disk, closed stderr) is lost, and no more than that: to tell of it on stderr
     // as well would end the thread.
     let lines = tracing_subscriber::fmt::layer().with_writer(writer::start).log_internal_errors(false);
-    let lines = lines.with_timer(SystemTime);
+    let lines = lines.with_timer(time::TIMER);
     let for_people = match config.format {
         LogFormat::Auto => terminal,
         LogFormat::Text => true,
@@ -70,7 +70,7 @@ fn filter(config: &LogConfig, terminal: bool) -> EnvFilter {
         filter.push_str(",piko_agent::agent=off,piko_agent::run=off,piko_agent::tunnels=off");
     }
     for subsystem in &config.subsystems {
-        filter.push_str(&format!(",{subsystem}=trace"));
+        filter.push_str(&format!(",{subsystem}=debug"));
     }
     EnvFilter::try_new(&filter).unwrap_or_else(|_| EnvFilter::new("info"))
 }

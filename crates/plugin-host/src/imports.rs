@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use http::StatusCode;
-use tracing::{Level, debug, enabled, error, info, trace, warn};
+use tracing::{Level, debug, enabled, error, info, warn};
 use wasmtime::component::Resource;
 
 use crate::bindings::piko::plugin::{clock, http as wit, kv, log, metrics, router, types};
@@ -149,8 +149,8 @@ impl log::Host for State {
             };
         }
         match level {
-            log::Level::Trace => line!(TRACE, trace),
-            log::Level::Debug => line!(DEBUG, debug),
+            // A node has no level below `debug`.
+            log::Level::Trace | log::Level::Debug => line!(DEBUG, debug),
             log::Level::Info => line!(INFO, info),
             log::Level::Warn => line!(WARN, warn),
             log::Level::Error => line!(ERROR, error),

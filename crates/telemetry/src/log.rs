@@ -15,7 +15,7 @@ pub struct LogConfig {
     pub level: String,
     /// `text` for people, `json` or `logfmt` for machines; `auto`: text at a terminal, else JSON.
     pub format: LogFormat,
-    /// Modules to log at every level.
+    /// Modules to log from `debug` on, whatever `level` says.
     pub subsystems: Vec<String>,
 }
 
