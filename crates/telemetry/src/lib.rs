@@ -1,8 +1,6 @@
 //! What a node and an agent say about themselves: log, access log, metrics, traces, pages.
 
 pub mod access_log;
-#[cfg(feature = "json")]
-pub mod json;
 pub mod log;
 pub mod metrics;
 pub mod page;
