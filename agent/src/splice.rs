@@ -6,10 +6,13 @@
 //! | refuses what it is sent | is still passed all that came from the first, and its end |
 //! | breaks off | is passed what came before, and is then broken off, too |
 
+use std::future::poll_fn;
 use std::io::{ErrorKind, Result};
 
+use bytes::BytesMut;
 use piko_tunnel::limits::LAST_FRAMES;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, copy_buf, split};
+use piko_tunnel::read_size::ReadSize;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -58,17 +61,19 @@ pub(crate) async fn splice(
     ended
 }
 
-/// One direction, with its end. Unlike `tokio::io::copy`, `copy_buf` writes all that it has read before it reads that the
+/// One direction, with its end. Unlike `tokio::io::copy`, it writes all that it has read before it reads that the
 /// rest is lost.
 async fn pass(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     ended: &CancellationToken,
 ) -> Result<()> {
-    if let Err(broke) = copy_buf(&mut BufReader::new(from), to).await {
-        // What came last may still wait to become a message. One that takes no more has no use for it.
-        let _ = to.flush().await;
-        return Err(broke);
+    let (mut size, mut piece) = (ReadSize::default(), BytesMut::new());
+    // One of both ends is a socket, which tokio's budget makes pause.
+    while poll_fn(|cx| size.poll_read(from, cx, &mut piece)).await? > 0 {
+        to.write_all_buf(&mut piece).await?;
+        // TLS and WebSocket keep bytes back until then.
+        to.flush().await?;
     }
     to.shutdown().await?;
     ended.cancel();

@@ -9,7 +9,7 @@ use piko_agent::config::{ForwardConfig, PortConfig};
 use piko_agent::{Dialer, Forwarder};
 use piko_config::{ConfigError, Flags};
 use piko_units::ConfigSpec as _;
-use tokio::io::{AsyncWriteExt as _, copy, split, stdin, stdout};
+use tokio::io::{AsyncWriteExt as _, BufReader, copy_buf, split, stdin, stdout};
 use tracing::info;
 
 use crate::commands::exit::BadConfig;
@@ -79,21 +79,23 @@ async fn serve(config: ForwardConfig) -> anyhow::Result<ExitCode> {
 
 /// One connection, by standard input and output. It lasts until the far end has said all.
 async fn pipe(config: ForwardConfig) -> anyhow::Result<ExitCode> {
+    /// What a pipe holds on Linux, bytes. Each read and write of one goes by another thread, so small ones are slow.
+    const PIECE: usize = 64 << 10;
     let signals = signal::shutdown().or_hangup();
     let port = config.resolve().map_err(ConfigError::Invalid)?.pop().context("an endpoint")?;
     let far = Dialer::new(&config.connect())?.dial(&port.endpoint).await.context("failed to run forward")?;
-    let (mut from_far, mut to_far) = split(far);
+    let (from_far, mut to_far) = split(far);
     let up = async {
         // A far end that takes no more may still say why.
-        if copy(&mut stdin(), &mut to_far).await.is_ok() {
+        if copy_buf(&mut BufReader::with_capacity(PIECE, stdin()), &mut to_far).await.is_ok() {
             let _ = to_far.shutdown().await;
         }
         std::future::pending::<()>().await;
     };
     let down = async {
         let mut out = stdout();
-        copy(&mut from_far, &mut out).await?;
-        out.flush().await
+        let copied = copy_buf(&mut BufReader::with_capacity(PIECE, from_far), &mut out).await;
+        copied.and(out.flush().await)
     };
     tokio::select! {
         ended = down => ended.context("the connection broke off")?,

@@ -31,6 +31,7 @@ pub mod patience;
 pub mod pile;
 mod probe;
 pub mod progress;
+pub mod read_size;
 pub mod receive;
 pub mod round_trip;
 mod settings;

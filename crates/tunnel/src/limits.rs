@@ -11,11 +11,13 @@ pub const MAX_LISTENERS: usize = 10_000;
 pub const MAX_HEADER_LIST: u32 = 256 << 10;
 /// Headers of one message that a node or agent passes on: what leaves room under [`MAX_HEADER_LIST`].
 pub const MAX_MESSAGE_HEADERS: usize = 128 << 10;
-/// Largest HTTP/2 frame we accept, bytes. 64 KiB measured best; larger ones gain nothing.
-pub const MAX_FRAME: u32 = 64 << 10;
+/// Largest HTTP/2 frame we accept, bytes. Each is a write of its own, and Linux sends a little less than 64 KiB in one go: with
+/// 128 KiB, a few bytes would go by themselves. Nothing of a frame is read before all of it has come, so larger ones would
+/// keep readers on slow lines waiting.
+pub const MAX_FRAME: u32 = 127 << 10;
 /// Bytes one stream may queue in h2 before its sender waits: what a socket takes at once, and no more,
 /// since on a tunnel that stands still every upload holds as much.
-pub const MAX_SEND_BUFFER: usize = 256 << 10;
+pub const MAX_SEND_BUFFER: usize = 2 * MAX_FRAME as usize;
 /// Window of the connection, bytes: the most HTTP/2 knows (RFC 9113, section 6.9.1), so that it is
 /// never the limit. What streams hold is bounded by `tunnel.connection_window` (see `windows.rs`).
 pub const CONNECTION_WINDOW: u32 = (1 << 31) - 1;

@@ -50,7 +50,7 @@ struct State {
 impl Http1 {
     pub(super) fn new(conn: Conn) -> Http1 {
         let state = State {
-            wire: Wire { conn, read: BytesMut::new() },
+            wire: Wire::new(conn),
             reader: Reader::default(),
             body: Body::Done,
             asked: AnswerForm::default(),

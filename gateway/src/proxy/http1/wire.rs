@@ -9,22 +9,25 @@ use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use piko_net::Conn;
+use piko_tunnel::read_size::ReadSize;
 use tokio::io::{AsyncRead as _, ReadBuf};
-use tokio_util::io::poll_read_buf;
 
 /// Room on the stack: for heads of browsers with many cookies, and for a form of some kilobytes behind its head.
 pub(super) const FIRST: usize = 16 << 10;
-/// Largest read. 64 KiB measured best.
-const MOST: usize = 64 << 10;
 
 /// A client's connection and its read buffer.
 pub(super) struct Wire {
     pub(super) conn: Conn,
     /// Read and not used yet.
     pub(super) read: BytesMut,
+    size: ReadSize,
 }
 
 impl Wire {
+    pub(super) fn new(conn: Conn) -> Wire {
+        Wire { conn, read: BytesMut::new(), size: ReadSize::default() }
+    }
+
     /// Reads what has come, which is some `wanted` bytes as far as known. 0: the client sends no more.
     pub(super) fn poll_fill(&mut self, cx: &mut Context<'_>, wanted: u64) -> Poll<io::Result<usize>> {
         let mut conn = Pin::new(&mut self.conn);
@@ -40,13 +43,6 @@ impl Wire {
             self.read = BytesMut::from(room.filled());
             return Poll::Ready(Ok(room.filled().len()));
         }
-        let wanted = usize::try_from(wanted).unwrap_or(MOST).clamp(FIRST, MOST);
-        self.read.reserve(wanted);
-        let read = poll_read_buf(conn, cx, &mut self.read);
-        if self.read.is_empty() {
-            // It may be long until there is something.
-            self.read = BytesMut::new();
-        }
-        read
+        self.size.poll_read(&mut self.conn, cx, &mut self.read)
     }
 }

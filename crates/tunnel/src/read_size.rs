@@ -1,0 +1,81 @@
+//! How much is read at once of a connection whose bytes go into a tunnel.
+//!
+//! Each read becomes a frame, and a write at the next hop: large ones make a transfer fast. But a piece keeps all the
+//! memory that it was read into. So the room for a read follows what the last one brought.
+
+use std::io::Result;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::{BufMut as _, BytesMut};
+use tokio::io::AsyncRead;
+use tokio_util::io::poll_read_buf;
+
+use crate::limits::MAX_FRAME;
+
+/// Smallest room for a read, bytes: one record of TLS.
+const LEAST: usize = 16 << 10;
+/// A read has room for so many times the bytes of the last one: the third is a whole frame.
+const GROWTH: usize = 4;
+
+/// The size of one connection's reads.
+#[derive(Debug, Default)]
+pub struct ReadSize {
+    /// Bytes that the last read brought.
+    last: usize,
+}
+
+impl ReadSize {
+    /// Adds what has come to `buffer`, a frame at most, and returns how many bytes that is: 0 at the end. A buffer that stays
+    /// empty keeps no memory, since it may be long until something comes.
+    ///
+    /// # Errors
+    /// Those of `io`.
+    pub fn poll_read(
+        &mut self,
+        io: &mut (impl AsyncRead + Unpin),
+        cx: &mut Context<'_>,
+        buffer: &mut BytesMut,
+    ) -> Poll<Result<usize>> {
+        let room = (self.last * GROWTH).clamp(LEAST, MAX_FRAME as usize);
+        buffer.reserve(room);
+        let read = poll_read_buf(Pin::new(io), cx, &mut buffer.limit(room));
+        if let Poll::Ready(Ok(bytes)) = read {
+            self.last = bytes;
+        }
+        if buffer.is_empty() {
+            *buffer = BytesMut::new();
+        }
+        read
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use tokio::io::{duplex, repeat};
+
+    use super::*;
+
+    fn read(size: &mut ReadSize, mut io: impl AsyncRead + Unpin) -> BytesMut {
+        let mut buffer = BytesMut::new();
+        let _ = size.poll_read(&mut io, &mut Context::from_waker(Waker::noop()), &mut buffer);
+        buffer
+    }
+
+    #[test]
+    fn reads_grow_to_a_frame_and_shrink_for_a_trickle() {
+        let (mut size, frame) = (ReadSize::default(), MAX_FRAME as usize);
+        let lengths = [(); 4].map(|()| read(&mut size, repeat(0)).len());
+        assert_eq!(lengths, [16 << 10, 64 << 10, frame, frame]);
+        let rooms = [(); 2].map(|()| read(&mut size, &b"x"[..]).capacity());
+        assert_eq!(rooms, [frame, LEAST]);
+    }
+
+    #[test]
+    fn a_silent_connection_holds_no_memory() {
+        let (silent, _open) = duplex(1);
+        assert_eq!(read(&mut ReadSize::default(), silent).capacity(), 0);
+    }
+}
