@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use h2::RecvStream;
@@ -29,8 +29,6 @@ pub struct AgentSession<I: Io> {
     io: JoinedStream<MeteredIo<I>>,
     upkeep: Box<Upkeep>,
     gather: Gather,
-    /// The last poll brought a stream, and others may have come with it.
-    in_burst: bool,
     windows: Arc<Windows>,
     round_trip: RoundTrip,
 }
@@ -68,7 +66,7 @@ impl<I: Io> AgentSession<I> {
         let round_trip = contact.round_trip().clone();
         let upkeep = Box::new(Upkeep::new(windows.clone(), contact, pings, settings));
         let gather = Gather::new(Instant::now());
-        Ok(AgentSession { connection, io, upkeep, gather, in_burst: false, windows, round_trip })
+        Ok(AgentSession { connection, io, upkeep, gather, windows, round_trip })
     }
 
     /// The next stream; `None` once the tunnel has ended well. Also moves the tunnel's bytes, so it
@@ -90,12 +88,11 @@ impl<I: Io> AgentSession<I> {
             // the tasks that serve them would never run, to see that most were reset, and would pile up.
             let turn = ready!(poll_proceed(cx));
             let Self { gather, io, connection, .. } = self;
-            let mut accept = |cx: &mut Context<'_>| io.turn(cx, |cx| connection.poll_accept(cx));
-            // Streams that came together are taken together: nobody has an answer to send in between.
-            let accepted = if self.in_burst { accept(cx) } else { gather.poll(cx, now, accept) };
-            self.in_burst = accepted.is_ready();
-            if self.in_burst {
+            let accepted = gather.poll(cx, now, |cx| io.turn(cx, |cx| connection.poll_accept(cx)));
+            if accepted.is_ready() {
                 turn.made_progress();
+                // Streams that came together are taken together: nobody has an answer to send in between.
+                gather.skip_next_pause();
             }
             // Upkeep ran before these bytes were read. What they made due would wait for its timer otherwise.
             if accepted.is_pending() && self.upkeep.is_due(now) {

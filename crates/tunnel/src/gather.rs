@@ -27,14 +27,19 @@ pub(crate) struct Gather {
 enum State {
     /// The next poll moves, unless the last one was a moment ago.
     Ready,
-    /// Others had their turn: the next poll moves whatever the time.
-    LetOthers,
+    /// The next poll moves whatever the time: others had their turn, or have nothing to send.
+    Due,
 }
 
 impl Gather {
     /// The first poll moves only after the tasks that are ready have had their turn.
     pub(crate) fn new(now: Instant) -> Self {
         Gather { moved: now, state: State::Ready }
+    }
+
+    /// The next poll lets nobody go first.
+    pub(crate) fn skip_next_pause(&mut self) {
+        self.state = State::Due;
     }
 
     /// Polls `connection`, or lets the others go first: then it is woken again at once, behind them.
@@ -45,7 +50,7 @@ impl Gather {
         connection: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
         if self.state == State::Ready && now.duration_since(self.moved) < TOGETHER {
-            self.state = State::LetOthers;
+            self.state = State::Due;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
