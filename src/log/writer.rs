@@ -3,7 +3,7 @@
 
 use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use piko_telemetry::log::count_lost;
 use tracing::warn;
@@ -12,8 +12,10 @@ use tracing::warn;
 const ROOM: usize = 4 << 20;
 /// What an empty buffer keeps of its memory.
 const KEPT: usize = 256 << 10;
-/// How long the thread rests after a write, while the next lines gather. A line that woke it and had a write of its own
-/// cost a busy node more than making that line.
+/// Writes in one second that follow each other at once. So a quiet process that is killed has lost no line.
+const AT_ONCE: u32 = 100;
+/// How long the thread rests after each further one, while the next lines gather. A line that woke it and had a write of
+/// its own cost a busy node more than making that line.
 const REST: Duration = Duration::from_millis(10);
 /// How long the end of the process waits for its last lines.
 const AT_END: Duration = Duration::from_secs(1);
@@ -52,7 +54,9 @@ pub(super) fn start() -> Line {
     let lines = LINES.get_or_init(|| {
         let lines = Arc::new(Lines::new());
         let theirs = lines.clone();
-        let write = move || theirs.write_all_to(&mut io::stderr(), || std::thread::sleep(REST));
+        let mut pace = Pace { since: Instant::now(), writes: 0 };
+        let rest = move || std::thread::sleep(pace.rest(Instant::now()));
+        let write = move || theirs.write_all_to(&mut io::stderr(), rest);
         // Where the system gives no thread, lines fill their room and are lost: no reason to end the process.
         let _ = std::thread::Builder::new().name("log".into()).spawn(write);
         lines
@@ -85,8 +89,8 @@ impl Lines {
         }
     }
 
-    /// Writes lines for as long as the process lives, and rests after each write.
-    fn write_all_to(&self, to: &mut impl Write, rest: impl Fn()) {
+    /// Writes lines for as long as the process lives, and calls `rest` after each write.
+    fn write_all_to(&self, to: &mut impl Write, mut rest: impl FnMut()) {
         let mut text = Vec::new();
         loop {
             let lost = self.take(&mut text);
@@ -128,6 +132,23 @@ impl Lines {
     fn flush(&self, limit: Duration) {
         let open = |waiting: &mut Waiting| waiting.writing || !waiting.text.is_empty();
         let _ = self.done.wait_timeout_while(self.lock(), limit, open);
+    }
+}
+
+/// The writes of the current second.
+struct Pace {
+    since: Instant,
+    writes: u32,
+}
+
+impl Pace {
+    /// Counts a write, and returns how long to rest after it.
+    fn rest(&mut self, now: Instant) -> Duration {
+        if now - self.since >= Duration::from_secs(1) {
+            *self = Pace { since: now, writes: 0 };
+        }
+        self.writes += 1;
+        if self.writes > AT_ONCE { REST } else { Duration::ZERO }
     }
 }
 
@@ -247,5 +268,14 @@ mod tests {
         lines.put(b"three");
         rest.recv_timeout(Duration::from_secs(30)).expect("the thread rests");
         assert_eq!(took.recv().unwrap(), b"twothree");
+    }
+
+    #[test]
+    fn only_a_busy_log_rests() {
+        let now = Instant::now();
+        let mut pace = Pace { since: now, writes: 0 };
+        assert!((0..AT_ONCE).all(|_| pace.rest(now).is_zero()));
+        assert_eq!(pace.rest(now), REST);
+        assert_eq!(pace.rest(now + Duration::from_secs(1)), Duration::ZERO);
     }
 }

@@ -217,7 +217,8 @@ async fn a_node_that_cannot_join_gives_up_or_goes_on_alone() {
     late.program.kill();
     let alone = Node::start(piko(), &[late.gossip], &["--cluster.abort-if-join-fails=false"]);
     alone.ready().await;
-    assert!(alone.program.log().contains("ready without the table of one"), "{}", alone.program.log());
+    let says = || async { alone.program.log().contains("ready without the table of one").then_some(()) };
+    eventually("its log says that it is alone", says).await;
     late.restart();
     eventually("they find each other", || async {
         (alone.statuses().await == ["active", "active"]).then_some(())

@@ -256,7 +256,8 @@ async fn clients_that_leave_are_counted_as_such_and_make_no_noise() {
     // And a head that is none.
     let broken = raw(node.proxy, b"nonsense\r\n\r\n").await.unwrap();
     assert!(broken.starts_with("HTTP/1.1 400"), "{broken}");
-    let log = node.program.log();
+    let whole = || async { Some(node.program.log()).filter(|log| log.contains("\"status\":400")) };
+    let log = eventually("the last request is logged", whole).await;
     assert!(
         log.matches("\"status\":499").count() == 3 && log.contains("\"error\":\"client_closed\""),
         "{log}"
