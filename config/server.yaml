@@ -375,8 +375,8 @@ traces:
   endpoint: ""
   # `grpc`, on port 4317 of most collectors, or `http` (protobuf, on port 4318).
   protocol: grpc
-  # The part of requests that is traced, from 0 to 1, where nobody before this program has decided. The decision goes
-  # on in `traceparent`, and everybody after it follows.
+  # The part of requests that is traced, from 0 to 1, where nobody before this program has decided. A service reads
+  # in `traceparent` that its request is traced; other requests pass unchanged.
   sample_ratio: 0.01
   # Who the spans are from. Empty: `piko-server` or `piko-agent`.
   service_name: ""

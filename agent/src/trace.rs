@@ -1,7 +1,7 @@
 //! What a trace says of a request at this agent: a span for all of it, and one for its service.
 
-use http::{HeaderValue, StatusCode, request};
-use piko_telemetry::traces::{Context, Recording};
+use http::{StatusCode, request};
+use piko_telemetry::traces::{Context, Recording, TRACEPARENT};
 
 use crate::failure::Failure;
 use crate::service::Service;
@@ -14,32 +14,24 @@ pub(crate) struct Spans {
 }
 
 impl Spans {
-    /// Begins them, if the request is traced. Returns what its service has to read as `traceparent`, too, unless that is
-    /// there already. `by_nodes`: nodes decide on what is traced.
-    pub(crate) fn begin(
-        service: &Service,
-        head: &request::Parts,
-        by_nodes: bool,
-    ) -> (Option<Spans>, Option<HeaderValue>) {
+    /// Begins them, if the request is traced, and tells its service so in `traceparent`. Any other request stays as it came:
+    /// a service with traces of its own decides on it by itself. `by_nodes`: nodes decide on what is traced.
+    pub(crate) fn begin(service: &Service, head: &mut request::Parts, by_nodes: bool) -> Option<Spans> {
         let traces = &service.traces;
-        if !by_nodes && !traces.is_on() {
-            return (None, None);
+        if !traces.is_on() {
+            return None;
         }
         let name = || head.method.as_str().into();
         let caller = Context::of(&head.headers);
-        let begun = if by_nodes { traces.join(caller, name) } else { traces.begin(caller, name) };
-        let Some(mut whole) = begun else {
-            // The service would decide anew, and begin a trace that lacks all before it.
-            return (None, caller.is_none().then(|| Context::untraced().write()));
-        };
+        let mut whole = if by_nodes { traces.join(caller, name)? } else { traces.begin(caller, name)? };
         whole.set("http.request.method", Some(head.method.as_str()));
         whole.set("url.path", Some(head.uri.path()));
         whole.set("piko.endpoint", Some(service.endpoint.as_str()));
         let mut asking = whole.ask(head.method.as_str());
         asking.set("http.request.method", Some(head.method.as_str()));
         asking.set("server.address", Some(service.addr.as_str()));
-        let traceparent = asking.traceparent();
-        (Some(Spans { asking, whole }), Some(traceparent))
+        head.headers.insert(TRACEPARENT, asking.traceparent());
+        Some(Spans { asking, whole })
     }
 
     /// What came of it.

@@ -1,6 +1,6 @@
 //! Spans, as a collector gets them by OTLP: one trace from the client's span to what the service reads.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -218,14 +218,10 @@ async fn a_failure_has_its_code_and_untraced_requests_have_no_span() {
     let (_dir, all) = config(&collector, "grpc", 1.0);
     let mut agent = agent(piko(), nodes[0].upstream, &format!("traced/{addr}"), &[&all]);
     nodes[0].routes("traced", 200).await;
-    // Nobody has decided: the node says no, and everybody after it reads that.
-    let mut read = BTreeSet::new();
-    for _ in 0..3 {
-        let answer = client::get(nodes[0].proxy, "/", &[("x-piko-endpoint", "traced")]).await.unwrap();
-        assert!(answer.text().starts_with("00-") && answer.text().ends_with("-00"), "{}", answer.text());
-        read.insert(answer.text());
-    }
-    assert_eq!(read.len(), 3, "each has ids of its own: {read:?}");
+    // Nobody has decided: the node says no, and the agent follows. The service may still trace it.
+    let answer = client::get(nodes[0].proxy, "/", &[("x-piko-endpoint", "traced")]).await.unwrap();
+    assert_eq!(answer.status, 200);
+    assert_eq!(answer.text(), "", "the service reads no traceparent");
     // The client does not want it.
     let unsampled = CLIENT.replace("-01", "-00");
     let headers = [("x-piko-endpoint", "traced"), ("traceparent", unsampled.as_str())];

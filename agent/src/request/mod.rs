@@ -8,7 +8,6 @@ mod upgrade;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{HeaderMap, Request};
-use piko_telemetry::traces::TRACEPARENT;
 use piko_tunnel::receive::Receiver;
 use piko_wire::{grpc, headers};
 
@@ -34,16 +33,12 @@ pub(crate) async fn serve(
     let line = Line::begin(service, &request);
     let counted = service.metrics.begin(service.endpoint.as_str(), request.method());
     let (mut parts, stream) = request.into_parts();
-    let (mut spans, traceparent) = Spans::begin(service, &parts, traced_by_nodes);
+    let mut spans = Spans::begin(service, &mut parts, traced_by_nodes);
     let method = parts.method.clone();
     let grpc = grpc::asked(&parts.headers).cloned();
     let request_id = parts.headers.get(headers::REQUEST_ID).cloned();
     let stranger = service.login.as_ref().is_some_and(|login| !login.admits(&mut parts.headers));
-    let mut ask = Ask::parse(parts, stream.is_end_stream()).map_err(Failure::from);
-    if let (Ok(ask), Some(traceparent)) = (&mut ask, traceparent) {
-        // Only now, when the headers for this agent are gone: so the map has room for one more, and need not grow.
-        ask.fields.insert(TRACEPARENT, traceparent);
-    }
+    let ask = Ask::parse(parts, stream.is_end_stream()).map_err(Failure::from);
     let seen = match (&service.inspect, &ask) {
         (Some(ring), Ok(ask)) => RecordedRequest::of(ring, service.endpoint.as_str(), ask),
         _ => None,

@@ -18,8 +18,8 @@ pub struct TracesConfig {
     pub endpoint: String,
     /// `grpc`, on port 4317 of most collectors, or `http` (protobuf, on port 4318).
     pub protocol: TracesProtocol,
-    /// The part of requests that is traced, from 0 to 1, where nobody before this program has decided. The decision goes
-    /// on in `traceparent`, and everybody after it follows.
+    /// The part of requests that is traced, from 0 to 1, where nobody before this program has decided. A service reads
+    /// in `traceparent` that its request is traced; other requests pass unchanged.
     pub sample_ratio: f64,
     /// Who the spans are from. Empty: `piko-server` or `piko-agent`.
     pub service_name: String,

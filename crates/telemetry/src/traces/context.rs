@@ -39,13 +39,6 @@ impl Context {
         headers.get(TRACEPARENT)?.to_str().ok()?.get(3..35)
     }
 
-    /// The span of a request that is not traced: its service reads that, and may log the ids.
-    pub fn untraced() -> Context {
-        let trace = rand::random::<u128>() | 1;
-        // Nobody records that span: half of its trace's id will do.
-        Context { trace, span: trace as u64, sampled: false }
-    }
-
     fn read(value: &[u8]) -> Option<Context> {
         let (version, rest) = (value.get(..2)?, value.get(LENGTH..)?);
         // A later version may say more behind what is known of it.
