@@ -8,13 +8,14 @@ import argparse, os, re, resource, shutil, subprocess, sys, time
 from pathlib import Path
 from statistics import median
 
-import instructions, load, overload, parts
+import instructions, load, overload, pairs, parts
 from load import Busy, h2load, idle_kib, loop_once, plugin_us, transfer, with_client, wrk
-from parts import API_KEY, PIKO, ROOT, Node, agent, cpu, free_port, get, nginx, rss, scratch, start, stop, wait_for
+from parts import API_KEY, PIKO, ROOT, Node, agent, cpu, free_port, get, nginx, rss, scratch, start, stop, traced, wait_for
 from report import Rounds, curve, table
 
 LOOP_TIMEOUT_MS = 10
 TWICE = "NGINX → NGINX"
+DEFAULT = "one node, access logs"
 CURVE = (1, 4, 16, 64, 256, 1024, 4096)
 
 
@@ -39,12 +40,15 @@ class Bench:
         chaos = {"name": "chaos", "path": str(ROOT / "tests/plugins/chaos.wasm"), "endpoints": ["loop"], "timeout": f"{LOOP_TIMEOUT_MS}ms"}
         self.p = Node("node-p", config={"plugins": [API_KEY, chaos], "plugin_cache_dir": f"{scratch}/cache"})
         p_agent = agent("agent-p", self.p.upstream, f"bench/127.0.0.1:{origin}", f"loop/127.0.0.1:{origin}")
+        logging = Node("node-logs", logs=True)
+        logging_agent = agent("agent-logs", logging.upstream, f"bench/127.0.0.1:{origin}", logs=True)
         #: Each path: its port, and the processes whose time counts.
         self.paths = {
             "service itself": (origin, {}),
             "plain Pingora": (plain, {"proxy": self.plain}),
             TWICE: (first, self.nginx),
             "one node": (self.a.proxy, {"node": self.a.process, "agent": self.agent}),
+            DEFAULT: (logging.proxy, {"node": logging.process, "agent": logging_agent}),
             "one node, api-key plugin": (self.p.proxy, {"node": self.p.process, "agent": p_agent}),
             "two nodes": (self.b.proxy, {"node": self.b.process, "second node": self.a.process, "agent": self.agent}),
         }
@@ -99,16 +103,27 @@ class Bench:
             self.target(f"node + agent ÷ NGINX twice, CPU, {connections} connections", self.cpu_ratio(costs, "one node", TWICE), "≤ 1.1")
             if connections == 64:
                 self.target("two nodes ÷ one node, requests/s", rates.ratio("two nodes", "one node"), "≥ 0.7")
+                self.target("with access logs, the default ÷ without, requests/s", rates.ratio(DEFAULT, "one node"), "")
                 self.target("with the api-key plugin ÷ without, requests/s", rates.ratio("one node, api-key plugin", "one node"), "≥ 0.95")
 
     def instructions(self):
         if not shutil.which("valgrind"):
             return
-        collector = (f"--traces.endpoint=http://127.0.0.1:{self.origin_port}", "--traces.protocol=http", "--traces.sample-ratio=0.01")
-        ways = {"GET": {}, "GET, with access logs, the default": {"logs": True}, "POST, 500 bytes": {"post": 500}, "GET, 1 % traced": {"flags": collector}}
+        ways = {"GET": {}, "GET, with access logs, the default": {"logs": True}, "POST, 500 bytes": {"post": 500}, "GET, 1 % traced": {"flags": traced(self.origin_port)}}
         found = [(what, instructions.of(str(n), self.origin_port, **way)) for n, (what, way) in enumerate(ways.items())]
         rows = [(what, *(f"{count[program]:,.0f}" for program in ("node", "agent"))) for what, count in found]
         self.sections += ["", "**Instructions of a request, without the kernel's**", "", *table(("", "node", "agent"), rows)]
+
+    def system_calls(self):
+        rows = []
+        for name in (TWICE, "one node", DEFAULT):
+            port, processes = self.paths[name]
+            if calls := instructions.system_calls(port, processes.values()):
+                total = calls.pop("total")
+                rows.append((name, f"{total:.1f}", ", ".join(f"{call} {count:.1f}" for call, count in sorted(calls.items()) if count >= 0.1)))
+            else:
+                rows.append((name, "", "not counted: strace needs root"))
+        self.sections += ["", "**System calls of a request, one connection**", "", *table(("path", "all", "which"), rows)]
 
     def latency(self):
         names = [name for name in self.paths if name != "rathole (TCP)"]
@@ -159,12 +174,17 @@ class Bench:
         stop(first)
 
     def bulk(self):
-        names = ["plain Pingora", TWICE, "one node", "two nodes"]
+        tcp, ends = parts.forwarded(self.a, self.origin_port)
+        compared = ("plain Pingora", TWICE, "one node", "two nodes", "rathole (TCP)")
+        ports = {name: self.paths[name][0] for name in compared if name in self.paths} | {"piko forward, one node (TCP)": tcp}
+        names = list(ports)
         speed = {up: Rounds(names) for up in (False, True)}
         for _ in range(self.options.rounds):
             for name in names:
                 for up in speed:
-                    speed[up].add(name, transfer(self.paths[name][0], up))
+                    speed[up].add(name, transfer(ports[name], up))
+        for process in ends:
+            stop(process)
         rows = [(name, f"{speed[False].of(name):.0f}", f"{speed[True].of(name):.0f}") for name in names]
         self.sections += ["", "**256 MiB on one connection, MiB/s**", "", *table(("path", "down", "up"), rows)]
         self.target("download, one node ÷ plain Pingora", speed[False].ratio("one node", "plain Pingora"), "≥ 1.0")
@@ -194,29 +214,9 @@ class Bench:
         self.target("p99 of others while a client's requests loop in a plugin ÷ while they do not", median(disturbed) / median(calm), "≤ 2")
 
     def traces(self):
-        """What tracing one request of a hundred costs node and agent. The service takes the spans, too. Two starts of one program differ by
-        more than that: so many pairs are started, with traces and without, and the two of a pair get their load in turns."""
-        traced = (f"--traces.endpoint=http://127.0.0.1:{self.origin_port}", "--traces.protocol=http", "--traces.sample-ratio=0.01")
-        names = {"not traced": (), "traced": traced}
-        costs = Rounds(names)
-        for _ in range(6 * self.options.rounds):
-            pair = {}
-            for name, flags in names.items():
-                node = Node(f"node {name}", flags=flags)
-                behind = agent(f"agent {name}", node.upstream, f"bench/127.0.0.1:{self.origin_port}", flags=flags)
-                wait_for("the endpoint is there", lambda: node.tunnels() >= 1)
-                wrk(node.proxy, 1)
-                pair[name] = node, behind
-            spent = dict.fromkeys(names, 0)
-            for name in ("traced", "not traced", "not traced", "traced"):
-                node, behind = pair[name]
-                before = cpu(node.process) + cpu(behind)
-                done = wrk(node.proxy, 1).requests
-                spent[name] += (cpu(node.process) + cpu(behind) - before) / done
-            for name, (node, behind) in pair.items():
-                costs.add(name, spent[name])
-                stop(behind), stop(node.process)
-        self.target("1 % of the requests traced ÷ none, CPU", costs.ratio("traced", "not traced"), "≤ 1.02")
+        """What tracing one request of a hundred costs node and agent."""
+        ratio, error = pairs.cpu_ratio(self.origin_port, {"flags": traced(self.origin_port)}, {}, 3 * self.options.rounds)
+        self.targets.append(("1 % of the requests traced ÷ none, CPU", f"{ratio:.3f} ± {error:.3f}", "≤ 1.02"))
 
     def routable(self):
         soon = subprocess.run([PIKO, "bench", "routable", "--url", f"http://127.0.0.1:{self.a.upstream}", "--proxy", f"127.0.0.1:{self.b.proxy}",
@@ -273,7 +273,7 @@ class Bench:
         self.pictures = {"rate": curve("Requests a second", "requests/s", CURVE, rate), "cost": curve("CPU seconds per 10,000 requests", "CPU-s", CURVE, cost)}
 
 
-PARTS = ("requests", "instructions", "latency", "bodies", "tls", "http2", "bulk", "long_line", "plugins", "traces", "routable", "overload", "memory", "curve")
+PARTS = ("requests", "instructions", "system_calls", "latency", "bodies", "tls", "http2", "bulk", "long_line", "plugins", "traces", "routable", "overload", "memory", "curve")
 
 
 def main():
@@ -311,3 +311,5 @@ try:
     main()
 finally:
     parts.stop_all()
+# Access logs and uploads fill a gigabyte. After a failure they stay, to be read.
+shutil.rmtree(scratch)

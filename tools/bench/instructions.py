@@ -1,6 +1,6 @@
-"""How many instructions a request costs, counted by callgrind: the same on any machine, however busy it is. Those of the
-kernel are not among them."""
-import re, subprocess
+"""What a request costs, counted and not timed: instructions by callgrind, without the kernel's, and system calls by strace. The counts are
+the same on any machine, however busy it is."""
+import re, signal, subprocess
 
 import load
 from parts import Node, agent, get, scratch, start, stop, wait_for
@@ -28,10 +28,25 @@ def of(name, origin, flags=(), post=0, logs=False):
     return found
 
 
-def send(port, requests, post):
+def system_calls(port, processes):
+    """Calls of these processes for each request of a single client, by name. Returns None where strace may not attach to them."""
+    counts = scratch / "system-calls"
+    args = ["strace", "-f", "-c", "-U", "name,calls", "-o", counts, *(f"-p{process.pid}" for process in processes)]
+    with subprocess.Popen(args, stderr=subprocess.PIPE, text=True) as strace:
+        try:
+            if not all("attached" in strace.stderr.readline() for _ in processes):
+                return None
+            send(port, COUNTED, connections=1)
+        finally:
+            strace.send_signal(signal.SIGINT)
+            strace.communicate()
+    return {name: int(calls) / COUNTED for name, calls in re.findall(r"^(\w+) +(\d+)$", counts.read_text(), re.M)}
+
+
+def send(port, requests, post=0, connections=16):
     body = scratch / f"body-{post}"
     body.write_bytes(b"x" * post)
-    args = ["h2load", "--h1", f"-n{requests}", "-c16", *load.flags(), *(["-d", body] if post else []), f"http://127.0.0.1:{port}/"]
+    args = ["h2load", "--h1", f"-n{requests}", f"-c{connections}", *load.flags(), *(["-d", body] if post else []), f"http://127.0.0.1:{port}/"]
     said = subprocess.run(args, capture_output=True, text=True, check=True).stdout
     assert f"status codes: {requests} 2xx" in said, said
 

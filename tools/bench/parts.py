@@ -1,11 +1,10 @@
 """The parts of the bench: what is started, and how it is asked. All on loopback, all ended by `stop_all`."""
-import http.client, json, os, re, signal, socket, subprocess, sys, tempfile, time
+import ctypes, http.client, json, os, re, signal, socket, subprocess, sys, tempfile, time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 #: The program that is measured.
 PIKO = Path(os.environ.get("PIKO", ROOT / "bin" / "piko")).resolve()
-TICK = os.sysconf("SC_CLK_TCK")
 HEADERS = {"x-piko-endpoint": "bench", "x-api-key": "bench"}
 #: A plugin that checks the key of these headers, sets a tenant and strips the key.
 API_KEY = {"name": "keys", "path": str(ROOT / "plugins/dist/api-key.wasm"), "endpoints": ["bench"], "config": {"keys": [{"key": "bench", "tenant": "t"}]}}
@@ -60,9 +59,11 @@ def get(port, path="/", headers=HEADERS):
 
 
 def cpu(child):
-    """CPU seconds of a process."""
-    fields = Path(f"/proc/{child.pid}/stat").read_text().rsplit(")", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / TICK
+    """CPU seconds of a process, by its clock of clock_getcpuclockid(3). /proc counts in steps of 10 ms, which are 2 % of a short round."""
+    clock = ctypes.c_int()
+    if ctypes.CDLL(None).clock_getcpuclockid(child.pid, ctypes.byref(clock)):
+        sys.exit(f"a program has ended; logs are in {scratch}")
+    return time.clock_gettime(clock.value)
 
 
 def rss(child):
@@ -96,6 +97,11 @@ http {{
 }}""")
     program = "/usr/sbin/nginx" if os.path.exists("/usr/sbin/nginx") else "nginx"
     return start(name, program, "-c", conf, "-e", scratch / f"{name}.error")
+
+
+def traced(origin):
+    """Flags that trace one request of a hundred. The service takes the spans, too."""
+    return f"--traces.endpoint=http://127.0.0.1:{origin}", "--traces.protocol=http", "--traces.sample-ratio=0.01"
 
 
 class Node:
@@ -134,3 +140,12 @@ class Node:
 def agent(name, upstream, *listeners, flags=(), under=(), logs=False):
     quiet = [] if logs else ["--access-log.disable=true", "--log.level=warn"]
     return start(name, *under, PIKO, "agent", f"--endpoints={','.join(listeners)}", f"--connect.url=http://127.0.0.1:{upstream}", *quiet, *flags)
+
+
+def forwarded(node, origin):
+    """TCP to the service by `piko forward`, the node and an agent. Returns the forwarded port, and the two new processes."""
+    port = free_port()
+    ends = [start("agent-tcp", PIKO, "agent", "tcp", "bytes", origin, f"--connect.url=http://127.0.0.1:{node.upstream}"),
+            start("forward", PIKO, "forward", "tcp", port, "bytes", f"--connect.url=http://127.0.0.1:{node.proxy}")]
+    wait_for("the forwarded port answers", lambda: get(port)[0] == 200)
+    return port, ends
