@@ -9,6 +9,10 @@
 //! h2 itself joins small frames only: each DATA frame of more than 255 bytes is a write of its own, a system call
 //! for every body. A body of some kilobytes is cheaper to copy than to write by itself.
 //!
+//! h2 reads nothing while a PING, a SETTINGS or an answer to either waits behind a frame that is half written. With transfers
+//! both ways, each end could wait for the other to read. So what h2 writes before it has read all is kept in `out` if the
+//! connection is full.
+//!
 //! A write that fails is told by the next read that brings nothing: the other end may have sent its last answers, closed,
 //! and left them here to be read. h2 would end every stream at the first write that fails.
 
@@ -22,6 +26,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::ahead::ReadAhead;
 use crate::io::Io;
+use crate::limits::MAX_OVERFLOW;
 use crate::turn::Turn;
 
 /// Bytes that are joined at most. A whole DATA frame of a large body is more: copying it would cost more than the
@@ -42,10 +47,20 @@ struct State<I> {
     reading: Turn,
     /// Accepted and not written yet. Without room of its own while it is empty: idle tunnels are many.
     out: Vec<u8>,
-    /// A turn is under way: its end writes what is in `out`.
-    joining: bool,
+    phase: Phase,
     /// Why writing failed. What is written from then on is dropped.
     failed: Option<Error>,
+}
+
+/// Where in its turn h2 is. It reads first, and then writes what streams have queued.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// No turn is under way: writes go through.
+    Outside,
+    /// It has not read all yet: a write that waits would keep it from reading.
+    Reading,
+    /// It is woken when there is more to read, so writes may wait.
+    Writing,
 }
 
 impl<I> Clone for JoinedStream<I> {
@@ -58,18 +73,18 @@ impl<I: Io> JoinedStream<I> {
     /// Puts a joining stream on top of `io`. Outside of a turn it writes through.
     pub(crate) fn new(io: I) -> Self {
         let (ahead, reading) = (ReadAhead::default(), Turn::default());
-        let state = State { io, ahead, reading, out: Vec::new(), joining: false, failed: None };
+        let state = State { io, ahead, reading, out: Vec::new(), phase: Phase::Outside, failed: None };
         JoinedStream { state: Arc::new(Mutex::new(state)) }
     }
 
     /// One turn: polls the connection on this stream, then writes what that has left. What the stream does not take
     /// now is written as soon as it does, by a later turn, for which the task is woken.
     pub(crate) fn turn<T>(&self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {
-        self.state.lock().joining = true;
+        self.state.lock().phase = Phase::Reading;
         // Without the lock: h2 writes to this same stream, through it.
         let polled = poll(cx);
         let state = &mut *self.state.lock();
-        state.joining = false;
+        state.phase = Phase::Outside;
         if let Poll::Ready(Err(error)) = state.poll_out(cx) {
             state.fail(error);
             // Nothing else may come of a stream that is broken.
@@ -114,13 +129,27 @@ impl<I: Io> State<I> {
         if self.failed.is_some() {
             return Poll::Ready(Ok(more));
         }
-        if self.joining && self.out.len() + more <= MOST {
-            if self.out.capacity() == 0 {
-                self.out.reserve_exact(MOST);
+        if self.phase == Phase::Outside || self.out.len() + more > MOST {
+            let written = self.poll_through(cx, data, more);
+            let may_overflow = self.phase == Phase::Reading && self.out.len() + more <= MAX_OVERFLOW;
+            if written.is_ready() || !may_overflow {
+                return written;
             }
-            data.iter().for_each(|slice| self.out.extend_from_slice(slice));
-            return Poll::Ready(Ok(more));
         }
+        if self.out.capacity() == 0 {
+            self.out.reserve_exact(MOST);
+        }
+        data.iter().for_each(|slice| self.out.extend_from_slice(slice));
+        Poll::Ready(Ok(more))
+    }
+
+    /// Writes `data`, which has `more` bytes, at once: behind what is in `out`.
+    fn poll_through(
+        &mut self,
+        cx: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+        more: usize,
+    ) -> Poll<Result<usize>> {
         // Each round writes at least a byte of `out`, or is the last.
         loop {
             let before = self.out.len();
@@ -150,9 +179,12 @@ impl<I: Io> State<I> {
 
     fn poll_read(&mut self, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<Result<()>> {
         let before = out.filled().len();
+        let read = self.reading.poll_read(cx, out, |cx, out| self.ahead.poll_read(&mut self.io, cx, out));
+        if read.is_pending() && self.phase == Phase::Reading {
+            self.phase = Phase::Writing;
+        }
         // What has arrived may not be known to the runtime yet: `Pending` is no end.
-        let read =
-            ready!(self.reading.poll_read(cx, out, |cx, out| self.ahead.poll_read(&mut self.io, cx, out)));
+        let read = ready!(read);
         if read.is_ok() && out.filled().len() > before {
             return Poll::Ready(read);
         }
@@ -187,7 +219,7 @@ impl<I: Io> AsyncWrite for JoinedStream<I> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let state = &mut *self.state.lock();
         // h2 flushes within its turn. Nothing would be joined then; the end of the turn flushes.
-        if state.joining { Poll::Ready(Ok(())) } else { state.poll_out(cx) }
+        if state.phase == Phase::Outside { state.poll_out(cx) } else { Poll::Ready(Ok(())) }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
@@ -301,6 +333,8 @@ mod tests {
             assert!(matches!(write(joined, b"small", b""), Poll::Ready(Ok(5))));
         });
         turn(&mut joined, |joined| {
+            let mut cx = Context::from_waker(Waker::noop());
+            assert!(Pin::new(&mut *joined).poll_read(&mut cx, &mut ReadBuf::new(&mut [0])).is_pending());
             assert!(write(joined, b"head", &[1; MOST]).is_pending(), "there is no room for it");
             joined.state.lock().io.room = 4;
             assert!(matches!(write(joined, b"head", &[1; MOST]), Poll::Ready(Ok(2))));
@@ -330,5 +364,17 @@ mod tests {
         assert!(write(&mut joined, b"preface", b"").is_ready());
         flush(&mut joined);
         assert_eq!(writes(&joined), [7]);
+    }
+
+    #[test]
+    fn a_full_stream_keeps_nobody_from_reading_up_to_a_limit() {
+        let mut joined = joined(0);
+        let taken = turn(&mut joined, |joined| {
+            (0..1_000).take_while(|_| write(joined, b"", &[1; MOST]).is_ready()).count()
+        });
+        assert_eq!(taken, MAX_OVERFLOW / MOST);
+        joined.state.lock().io.room = usize::MAX;
+        turn(&mut joined, |_| ());
+        assert_eq!(writes(&joined), [taken * MOST]);
     }
 }

@@ -12,12 +12,14 @@ pub const MAX_HEADER_LIST: u32 = 256 << 10;
 /// Headers of one message that a node or agent passes on: what leaves room under [`MAX_HEADER_LIST`].
 pub const MAX_MESSAGE_HEADERS: usize = 128 << 10;
 /// Largest HTTP/2 frame we accept, bytes. Each is a write of its own, and Linux sends a little less than 64 KiB in one go: with
-/// 128 KiB, a few bytes would go by themselves. Nothing of a frame is read before all of it has come, so larger ones would
-/// keep readers on slow lines waiting.
+/// 128 KiB, a few bytes would go by themselves. Slow lines get smaller ones: see `frame_size.rs`.
 pub const MAX_FRAME: u32 = 127 << 10;
 /// Bytes one stream may queue in h2 before its sender waits: what a socket takes at once, and no more,
 /// since on a tunnel that stands still every upload holds as much.
 pub const MAX_SEND_BUFFER: usize = 2 * MAX_FRAME as usize;
+/// Bytes kept for a full connection so that h2 reads on (see `joined.rs`). A frame may stand before each of a PING, a SETTINGS,
+/// the answers to the peer's two, and the frames of a goodbye. A peer that asks for more and reads nothing is read no more.
+pub const MAX_OVERFLOW: usize = 8 * MAX_FRAME as usize;
 /// Window of the connection, bytes: the most HTTP/2 knows (RFC 9113, section 6.9.1), so that it is
 /// never the limit. What streams hold is bounded by `tunnel.connection_window` (see `windows.rs`).
 pub const CONNECTION_WINDOW: u32 = (1 << 31) - 1;

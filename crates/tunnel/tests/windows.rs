@@ -306,6 +306,28 @@ async fn a_tunnel_that_is_busy_on_a_slow_line_lives() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn transfers_both_ways_do_not_lock_each_other() {
+    for room in [4 << 10, 16 << 10, 64 << 10, 100_000, 256 << 10] {
+        let (near, far) = duplex(room);
+        let (opener, mut incoming) = tunnel(near, far, &settings()).await;
+        let mut bodies = Vec::new();
+        let mut senders = Vec::new();
+        for _ in 0..4 {
+            let (response, upload) = open(&opener, false).await;
+            let Incoming { request, mut respond } = incoming.recv().await.unwrap();
+            let answer = respond.send_response(Response::new(()), false).unwrap();
+            senders.extend([upload, answer].map(|stream| send_all(stream, 8 * MIB)));
+            bodies
+                .extend([request.into_body(), opener.windows().receive(response.await.unwrap().into_body())]);
+        }
+        let (_, read) = tokio::join!(join_all(senders), join_all(bodies.iter_mut().map(read_all)));
+        for read in read {
+            assert_eq!(read.map_err(|e| e.to_string()), Ok(8 * MIB), "with room for {room} bytes");
+        }
+    }
+}
+
 /// Two ends of a link that takes 64 KiB a second each way, and holds 256 KiB more in front of it.
 async fn slow() -> (DuplexStream, DuplexStream) {
     let (near, near_end) = duplex(256 << 10);
