@@ -10,6 +10,7 @@ use h2::SendStream;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, response};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
+use piko_tunnel::FrameSize;
 use piko_tunnel::body::{SendBodyError, send_body};
 use piko_wire::{framing, headers, ntlm};
 use tokio::time::timeout;
@@ -116,11 +117,12 @@ pub(crate) fn connection_login(parts: &response::Parts) -> Option<Login> {
 pub(crate) async fn pass(
     body: UpTo<'_>,
     stream: SendStream<Bytes>,
+    size: &FrameSize,
     carrier: Carrier,
     pool: &Pool,
 ) -> Result<(), SendBodyError<io::Error>> {
     // Pinned before it is wrapped: the wrapper would have room for it twice.
-    moving(pin!(send_body(body, stream)), carrier, pool).await
+    moving(pin!(send_body(body, stream, size)), carrier, pool).await
 }
 
 /// Reads a body that goes nowhere but to its tap.

@@ -136,6 +136,7 @@ impl Proxy {
         let port = self.address.port_u16().unwrap_or(usual);
         let found = lookup_host((host, port)).await.map_err(failed)?;
         let stream = dial::connect(found, Some(SILENCE)).await.map_err(failed)?;
+        dial::queue_little(&stream);
         let addr = stream.peer_addr().map_err(failed)?;
         let Some(tls) = tls else { return Ok((Box::new(stream), addr)) };
         let server = ServerName::try_from(host.to_owned());

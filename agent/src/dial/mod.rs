@@ -162,6 +162,7 @@ async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, Soc
             None => {
                 let found = lookup_host((host, port)).await.map_err(failed)?;
                 let stream = tcp::connect(purpose.in_order(found), Some(SILENCE)).await.map_err(failed)?;
+                tcp::queue_little(&stream);
                 let addr = stream.peer_addr().map_err(failed)?;
                 (Box::new(stream) as BoxIo, addr)
             }

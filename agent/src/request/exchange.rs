@@ -10,6 +10,7 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{Method, Response, StatusCode, Version, response};
 use hyper::body::Body as _;
+use piko_tunnel::FrameSize;
 use piko_tunnel::body::SendBodyError;
 use piko_tunnel::limits;
 use piko_tunnel::patience::Patience;
@@ -39,6 +40,8 @@ pub(super) struct RequestContext<'a> {
     pub(super) way_back: Option<Box<WayBack>>,
     /// Where the inspector keeps it.
     pub(super) seen: Option<&'a RecordedRequest>,
+    /// Of the tunnel that its answer goes into.
+    pub(super) frame_size: FrameSize,
 }
 
 impl RequestContext<'_> {
@@ -129,7 +132,7 @@ pub(super) async fn pass_on(
     let mut broke_off = None;
     if !end {
         let body = UpTo::new(body, said.ends_at, going.tap(Way::Down), &passed);
-        if let Err(e) = answer::pass(body, stream, carrier, pool).await {
+        if let Err(e) = answer::pass(body, stream, &going.frame_size, carrier, pool).await {
             debug!(endpoint = %going.service.endpoint, error = ?e, "response broke off");
             if let SendBodyError::Source(error) = e {
                 let failure = of_body(&error);

@@ -43,7 +43,8 @@ pub(crate) async fn serve(
         (Some(ring), Ok(ask)) => RecordedRequest::of(ring, service.endpoint.as_str(), ask),
         _ => None,
     };
-    let going = |way_back| RequestContext { service, way_back, seen: seen.as_ref() };
+    let frame_size = stream.frame_size().clone();
+    let going = |way_back| RequestContext { service, way_back, seen: seen.as_ref(), frame_size };
     let ask = ask.and_then(|mut ask| Ok((service.addressing.apply(&mut ask)?, ask)));
     let served = match ask {
         _ if stranger => Ok(login::ask(&mut respond, &method).into()),

@@ -17,6 +17,8 @@ pub const SILENCE: Duration = Duration::from_secs(60);
 const PROBES: Duration = Duration::from_secs(15);
 /// How long an address is tried alone, before the next one is tried beside it (RFC 8305, section 5).
 const HEAD_START: Duration = Duration::from_millis(250);
+/// Bytes that wait unsent after [`queue_little`]: what Linux sends in one go. With less, fast uploads measured slower.
+const MAX_UNSENT: u32 = 64 << 10;
 
 /// Has the system ask after the other end of a connection that has been silent for so long. Of a listener, all that it
 /// accepts inherit it.
@@ -35,6 +37,16 @@ where
 pub fn reset_if_cut(socket: &TcpStream, reset: bool) {
     // One that cannot be reset is closed: that is all that is left.
     let _ = SockRef::from(socket).set_linger(reset.then_some(Duration::ZERO));
+}
+
+/// Has the system take few bytes that it cannot send yet (`TCP_NOTSENT_LOWAT`), for a connection that streams share. It would
+/// take megabytes of a transfer, and on a slow line every other stream would wait behind them. Only on Linux.
+pub fn queue_little(socket: &TcpStream) {
+    // Without it, the connection works all the same.
+    #[cfg(target_os = "linux")]
+    let _ = SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT);
+    #[cfg(not(target_os = "linux"))]
+    let _ = (socket, MAX_UNSENT);
 }
 
 /// Connects to the first of the addresses that answers; they are tried in their order. `silence`: see [`ask_after`]; with
@@ -114,5 +126,18 @@ mod tests {
         let nobody = within("all refuse", connect([refuses, refuses], None)).await.unwrap_err();
         assert_eq!(nobody.kind(), ErrorKind::ConnectionRefused);
         assert!(connect([], None).await.is_err());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_shared_connection_takes_little_that_it_cannot_send() {
+        let deaf = tokio::net::TcpSocket::new_v4().unwrap();
+        deaf.set_recv_buffer_size(4 << 10).unwrap();
+        deaf.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let deaf = deaf.listen(1).unwrap();
+        let stream = connect([deaf.local_addr().unwrap()], None).await.unwrap();
+        queue_little(&stream);
+        let taken: usize = std::iter::from_fn(|| stream.try_write(&[0; 4 << 10]).ok()).sum();
+        assert!((1..=2 * MAX_UNSENT as usize).contains(&taken), "{taken} bytes");
     }
 }

@@ -14,6 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Full};
 use tokio::time::sleep;
 
+use crate::frame_size::FrameSize;
 use crate::limits::LAST_FRAMES;
 use crate::progress::Progress;
 use crate::receive::{ReceiveError, Receiver, StallWatch};
@@ -107,7 +108,11 @@ pub enum SendError {
 /// Sends a whole body, trailers included. A body that broke off never looks like one that ended: its stream is dropped
 /// unfinished. h2 then sends what is queued of heads and a reset behind them, where a reset of ours would take its place
 /// and the answer would never have begun, or not, by chance.
-pub async fn send_body<B>(body: B, mut stream: SendStream<Bytes>) -> Result<(), SendBodyError<B::Error>>
+pub async fn send_body<B>(
+    body: B,
+    mut stream: SendStream<Bytes>,
+    size: &FrameSize,
+) -> Result<(), SendBodyError<B::Error>>
 where
     B: Body<Data = Bytes>,
 {
@@ -133,7 +138,7 @@ where
         match frame.into_data() {
             Ok(data) => {
                 let end = body.is_end_stream();
-                send_data(&mut stream, data, end).await?;
+                send_data(&mut stream, data, end, size).await?;
                 if end {
                     return Ok(());
                 }
@@ -154,11 +159,16 @@ pub async fn send_answer(
 ) -> Result<(), SendBodyError<Infallible>> {
     let (parts, body) = answer.into_parts();
     let stream = respond.send_response(Response::from_parts(parts, ()), false).map_err(SendError::from)?;
-    send_body(body, stream).await
+    send_body(body, stream, &FrameSize::ANY).await
 }
 
-/// Sends one chunk, waiting for window as often as it takes.
-pub async fn send_data(stream: &mut SendStream<Bytes>, mut data: Bytes, end: bool) -> Result<(), SendError> {
+/// Sends one chunk in frames of that size, waiting for window as often as it takes.
+pub async fn send_data(
+    stream: &mut SendStream<Bytes>,
+    mut data: Bytes,
+    end: bool,
+    size: &FrameSize,
+) -> Result<(), SendError> {
     // h2 grants no window of nothing: waiting for it might never end.
     if data.is_empty() {
         return if end { Ok(stream.send_data(data, true)?) } else { Ok(()) };
@@ -167,10 +177,22 @@ pub async fn send_data(stream: &mut SendStream<Bytes>, mut data: Bytes, end: boo
         stream.reserve_capacity(data.len());
         let granted = poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(SendError::Closed)??;
         let chunk = data.split_to(granted.min(data.len()));
-        if !chunk.is_empty() {
-            let last = end && data.is_empty();
-            stream.send_data(chunk, last)?;
-        }
+        queue(stream, chunk, end && data.is_empty(), size)?;
+    }
+    Ok(())
+}
+
+/// Hands bytes to h2 that it has window for. Each piece becomes a frame, and other streams have their turn after it.
+pub(crate) fn queue(
+    stream: &mut SendStream<Bytes>,
+    mut data: Bytes,
+    end: bool,
+    size: &FrameSize,
+) -> Result<(), h2::Error> {
+    let most = size.of(data.len());
+    while !data.is_empty() {
+        let frame = data.split_to(most.min(data.len()));
+        stream.send_data(frame, end && data.is_empty())?;
     }
     Ok(())
 }

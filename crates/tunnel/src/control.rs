@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use crate::SessionError;
 use crate::body::{SendError, send_data};
+use crate::frame_size::FrameSize;
 use crate::limits::{CONTROL_WRITE_TIMEOUT, MAX_CONTROL_LINE};
 
 /// The code of [`Message::Refused`] for an endpoint that the agent's token does not permit.
@@ -130,7 +131,9 @@ impl ControlSender {
     pub async fn send(&mut self, message: &Message) -> Result<(), SessionError> {
         let mut line = serde_json::to_vec(message).map_err(SessionError::ControlMalformed)?;
         line.push(b'\n');
-        match timeout(CONTROL_WRITE_TIMEOUT, send_data(&mut self.0, line.into(), false)).await {
+        match timeout(CONTROL_WRITE_TIMEOUT, send_data(&mut self.0, line.into(), false, &FrameSize::ANY))
+            .await
+        {
             Ok(Ok(())) => Ok(()),
             Ok(Err(SendError::Ended(e))) => Err(e.into()),
             Ok(Err(SendError::Closed)) => Err(SessionError::Closed),

@@ -19,6 +19,7 @@ mod config;
 pub mod control;
 pub mod doubt;
 pub mod error;
+mod frame_size;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod gather;
@@ -44,5 +45,6 @@ mod windows;
 
 pub use config::TunnelConfig;
 pub use error::SessionError;
+pub use frame_size::FrameSize;
 pub use settings::{Moved, Settings};
 pub use windows::Windows;

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::control::ControlStream;
 use crate::doubt::{Contact, Waiting};
+use crate::frame_size::FrameSize;
 use crate::gather::Gather;
 use crate::handshake::CONTROL_PATH;
 use crate::io::{Io, MeteredIo};
@@ -109,6 +110,11 @@ impl Opener {
     /// How long the answer to the last PING took. Returns `None` before the first one.
     pub fn round_trip(&self) -> Option<Duration> {
         self.contact.round_trip().last()
+    }
+
+    /// How large the frames are that requests send on this tunnel.
+    pub fn frame_size(&self) -> &FrameSize {
+        self.windows.frame_size()
     }
 
     /// Where responses on this tunnel are received: [`Windows::receive`] takes the body of one.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use h2::{Reason, RecvStream, StreamId};
 use http::HeaderMap;
 
+use crate::frame_size::FrameSize;
 use crate::pile::UnfinishedStream;
 use crate::windows::{Slot, Windows};
 
@@ -178,6 +179,11 @@ impl Receiver {
                     slot.stream().as_ref().is_some_and(UnfinishedStream::is_end_stream)
                 }
             }
+    }
+
+    /// How large the frames are that go the other way on this stream.
+    pub fn frame_size(&self) -> &FrameSize {
+        self.windows.frame_size()
     }
 
     /// From now on it is a byte stream (TCP, WebSocket): its reader may pause for

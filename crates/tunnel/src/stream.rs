@@ -11,6 +11,7 @@ use h2::{Reason, SendStream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::body::queue;
 use crate::receive::{ReceiveError, Receiver};
 
 /// An h2 stream read and written as bytes. Half-close is kept: shutting down the write side sends
@@ -83,7 +84,8 @@ impl AsyncWrite for TunnelStream {
                 Some(Ok(0)) => continue,
                 Some(Ok(n)) => {
                     let n = n.min(data.len());
-                    send.send_data(Bytes::copy_from_slice(&data[..n]), false).map_err(to_io)?;
+                    let data = Bytes::copy_from_slice(&data[..n]);
+                    queue(&mut send, data, false, self.recv.frame_size()).map_err(to_io)?;
                     Poll::Ready(Ok(n))
                 }
                 Some(Err(e)) => Poll::Ready(Err(to_io(e))),

@@ -20,6 +20,7 @@ use futures_util::task::AtomicWaker;
 use h2::{RecvStream, StreamId};
 use tokio::time::Instant;
 
+use crate::frame_size::FrameSize;
 use crate::limits::{BYTES_PATIENCE, MOVES_WITHIN, STALLED_AFTER, STREAM_FLOOR};
 use crate::pile::UnfinishedStream;
 use crate::settings::{Moved, Settings};
@@ -34,6 +35,7 @@ pub struct Windows {
     /// a tunnel adds its own now and then.
     told: Moved,
     all_moved: Arc<Moved>,
+    frame_size: FrameSize,
     /// Bytes of bodies that readers have taken, or that were thrown away.
     taken: AtomicU64,
     /// Streams cut off since the start.
@@ -80,6 +82,7 @@ impl Windows {
             moved: Moved::default(),
             told: Moved::default(),
             all_moved: settings.moved.clone(),
+            frame_size: FrameSize::measured(),
             taken: AtomicU64::new(0),
             stalled: AtomicU64::new(0),
             all_stalled: settings.stalled.clone(),
@@ -95,6 +98,10 @@ impl Windows {
     /// Bytes of this tunnel and all others of its settings, as of each one's last PING.
     pub fn moved(&self) -> &Arc<Moved> {
         &self.all_moved
+    }
+
+    pub(crate) fn frame_size(&self) -> &FrameSize {
+        &self.frame_size
     }
 
     pub(crate) fn tell_moved(&self) {
@@ -127,6 +134,7 @@ impl Windows {
 
     pub(crate) fn count_sent(&self, bytes: usize) {
         self.moved.count_sent(bytes);
+        self.frame_size.count_sent(bytes);
     }
 
     pub(crate) fn count_taken(&self, bytes: usize) {

@@ -112,7 +112,10 @@ async fn one_who_types_is_read_byte_by_byte_and_never_cut() {
     // What else is on the tunnel has it gather small frames all the time, between two bytes as well.
     let noise = tokio::spawn(async move {
         let chunk = Bytes::from(vec![0; 64 << 10]);
-        while piko_tunnel::body::send_data(&mut noise, chunk.clone(), false).await.is_ok() {
+        while piko_tunnel::body::send_data(&mut noise, chunk.clone(), false, &piko_tunnel::FrameSize::ANY)
+            .await
+            .is_ok()
+        {
             sleep(Duration::from_millis(1)).await;
         }
     });

@@ -15,7 +15,7 @@ use piko_tunnel::agent_session::{AgentSession, Incoming};
 use piko_tunnel::body::send_data;
 use piko_tunnel::node_session::{self, Opener};
 use piko_tunnel::receive::{ReceiveError, Receiver};
-use piko_tunnel::{Settings, TunnelConfig, limits};
+use piko_tunnel::{FrameSize, Settings, TunnelConfig, limits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -63,13 +63,13 @@ async fn open(opener: &Opener, end: bool) -> (h2::client::ResponseFuture, SendSt
 }
 
 /// Sends until the stream ends or nothing more is wanted, and says how much it was.
-async fn send_all(mut stream: SendStream<Bytes>, mut bytes: usize) -> usize {
+async fn send_all(mut stream: SendStream<Bytes>, mut bytes: usize, size: FrameSize) -> usize {
     let chunk = Bytes::from(vec![b'x'; 64 << 10]);
     let all = bytes;
     while bytes > 0 {
         let chunk = chunk.slice(..chunk.len().min(bytes));
         let len = chunk.len();
-        if send_data(&mut stream, chunk, bytes == len).await.is_err() {
+        if send_data(&mut stream, chunk, bytes == len, &size).await.is_err() {
             break;
         }
         bytes -= len;
@@ -90,9 +90,8 @@ fn serve(mut incoming: mpsc::Receiver<Incoming>, bytes: usize) {
     tokio::spawn(async move {
         while let Some(Incoming { request, mut respond }) = incoming.recv().await {
             tokio::spawn(async move {
-                let _request = request;
                 let stream = respond.send_response(Response::new(()), false).unwrap();
-                send_all(stream, bytes).await
+                send_all(stream, bytes, request.body().frame_size().clone()).await
             });
         }
     });
@@ -129,12 +128,12 @@ async fn uploads_that_are_not_read_keep_nobody_waiting() {
     let mut deaf = Vec::new();
     for _ in 0..40 {
         let (_response, upload) = open(&opener, false).await;
-        tokio::spawn(send_all(upload, 64 * MIB));
+        tokio::spawn(send_all(upload, 64 * MIB, opener.frame_size().clone()));
         deaf.push((incoming.recv().await.unwrap(), _response));
         sleep(Duration::from_millis(100)).await;
     }
     let (_response, upload) = open(&opener, false).await;
-    let sent = tokio::spawn(send_all(upload, 64 * MIB));
+    let sent = tokio::spawn(send_all(upload, 64 * MIB, opener.frame_size().clone()));
     let mut request = incoming.recv().await.unwrap().request.into_body();
     let read = timeout(Duration::from_secs(60), read_all(&mut request)).await;
     assert_eq!(read.expect("others are served").unwrap(), 64 * MIB);
@@ -244,7 +243,7 @@ async fn an_upload_fills_a_link_of_100_ms_too() {
     let (near, far) = delayed(Duration::from_millis(50)).await;
     let (opener, mut incoming) = tunnel(near, far, &settings()).await;
     let (_response, upload) = open(&opener, false).await;
-    tokio::spawn(send_all(upload, 128 * MIB));
+    tokio::spawn(send_all(upload, 128 * MIB, opener.frame_size().clone()));
     let incoming = incoming.recv().await.unwrap();
     let start = Instant::now();
     assert_eq!(read_all(&mut incoming.request.into_body()).await.unwrap(), 128 * MIB);
@@ -285,9 +284,9 @@ async fn a_stream_that_cannot_send_takes_no_room_that_others_need() {
     let (opener, driver, _control) = node_session::handshake(near, &settings()).await.unwrap();
     tokio::spawn(driver.run());
     let (shut, upload) = open(&opener, false).await;
-    let shut = (shut.await.unwrap(), tokio::spawn(send_all(upload, 4 * MIB)));
+    let shut = (shut.await.unwrap(), tokio::spawn(send_all(upload, 4 * MIB, opener.frame_size().clone())));
     let (response, upload) = open(&opener, false).await;
-    let sent = timeout(Duration::from_secs(10), send_all(upload, 4 * MIB)).await;
+    let sent = timeout(Duration::from_secs(10), send_all(upload, 4 * MIB, opener.frame_size().clone())).await;
     assert_eq!(sent.expect("the other stream's upload goes on"), 4 * MIB);
     assert_eq!(response.await.unwrap().status(), 200);
     assert!(!shut.1.is_finished());
@@ -297,13 +296,29 @@ async fn a_stream_that_cannot_send_takes_no_room_that_others_need() {
 /// Both ends took it for dead, since the answers to their PINGs waited behind all that was sent before.
 #[tokio::test(start_paused = true)]
 async fn a_tunnel_that_is_busy_on_a_slow_line_lives() {
-    let (near, far) = slow().await;
+    let (near, far) = slow(256 << 10).await;
     let (opener, incoming) = tunnel(near, far, &settings()).await;
     serve(incoming, 2 * MIB);
     let downloads = (0..10).map(async |_| read_all(&mut download(&opener).await).await);
     for read in join_all(downloads).await {
         assert_eq!(read.unwrap(), 2 * MIB);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_answer_on_a_slow_line_waits_for_little_of_the_transfers_beside_it() {
+    let (near, far) = slow(16 << 10).await;
+    let (opener, incoming) = tunnel(near, far, &settings()).await;
+    serve(incoming, 64 * MIB);
+    for _ in 0..6 {
+        let mut transfer = download(&opener).await;
+        tokio::spawn(async move { read_all(&mut transfer).await });
+    }
+    sleep(Duration::from_secs(30)).await;
+    let asked = Instant::now();
+    download(&opener).await.data().await.unwrap().unwrap();
+    // Head and body each wait for one frame of every transfer. With frames of 64 KiB, that is 12 s of the paused clock.
+    assert!(asked.elapsed() < Duration::from_secs(3), "{:?}", asked.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
@@ -317,7 +332,7 @@ async fn transfers_both_ways_do_not_lock_each_other() {
             let (response, upload) = open(&opener, false).await;
             let Incoming { request, mut respond } = incoming.recv().await.unwrap();
             let answer = respond.send_response(Response::new(()), false).unwrap();
-            senders.extend([upload, answer].map(|stream| send_all(stream, 8 * MIB)));
+            senders.extend([upload, answer].map(|stream| send_all(stream, 8 * MIB, FrameSize::ANY)));
             bodies
                 .extend([request.into_body(), opener.windows().receive(response.await.unwrap().into_body())]);
         }
@@ -328,10 +343,10 @@ async fn transfers_both_ways_do_not_lock_each_other() {
     }
 }
 
-/// Two ends of a link that takes 64 KiB a second each way, and holds 256 KiB more in front of it.
-async fn slow() -> (DuplexStream, DuplexStream) {
-    let (near, near_end) = duplex(256 << 10);
-    let (far, far_end) = duplex(256 << 10);
+/// Two ends of a link that takes 64 KiB a second each way, and holds so many bytes more in front of it.
+async fn slow(room: usize) -> (DuplexStream, DuplexStream) {
+    let (near, near_end) = duplex(room);
+    let (far, far_end) = duplex(room);
     let ((from_near, to_near), (from_far, to_far)) = (split(near_end), split(far_end));
     tokio::spawn(crawl(from_near, to_far));
     tokio::spawn(crawl(from_far, to_near));

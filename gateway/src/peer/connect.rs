@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_net::dial::queue_little;
 use piko_tunnel::control::ControlStream;
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::node_session::{self, Driver, Opener};
@@ -56,6 +57,7 @@ impl Connector {
     ) -> Result<Connection, LinkError> {
         let connect = TcpStream::connect(&*node.peer_addr);
         let stream = timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| LinkError::ConnectTimeout)??;
+        queue_little(&stream);
         let io = self.door.dial(&node.peer_addr, stream).await?;
         let settings = Settings { moved: moved.clone(), ..self.settings.clone() };
         let (opener, driver, control): (_, Driver<BoxIo>, _) = node_session::handshake(io, &settings).await?;

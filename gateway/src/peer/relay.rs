@@ -20,6 +20,7 @@ use h2::{Reason, SendStream};
 use http::{HeaderMap, Method, Request, Response, request};
 use piko_cluster::Hop;
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT, Traces};
+use piko_tunnel::FrameSize;
 use piko_tunnel::agent_session::Incoming;
 use piko_tunnel::blame::{self, late};
 use piko_tunnel::body::{RecvBody, SendBodyError, send_body};
@@ -54,10 +55,11 @@ pub(super) async fn relay(incoming: Incoming, router: &Router) {
     };
     let route = endpoint.by(protocol);
     let (mut parts, body) = request.into_parts();
+    let size = body.frame_size().clone();
     headers::keep_unindexed(&mut parts.headers);
     let Some(hop) = hop(&mut parts.headers) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
     if let Some((node, Hop::Last)) = hop.next() {
-        if let Err(reason) = pass_on(router, &node, &route, (parts, Some(body)), &mut respond).await {
+        if let Err(reason) = pass_on(router, &node, &route, (parts, Some(body)), &mut respond, &size).await {
             debug!(%endpoint, node.id = %node, ?reason, "did not pass a peer's request on");
             respond.send_reset(reason);
         }
@@ -85,7 +87,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router) {
         let mut watch = Watch { router, route: &route, tried: &tried, there, whole, repeatable, hedge: None };
         watch.hedge = watch.there.trial().filter(|_| repeatable && watch.may_go_elsewhere());
         let spare = watch.may_go_here().then(|| parts.clone());
-        let stop = match pump((parts, body.take()), &mut respond, sender, &opener, &watch).await {
+        let stop = match pump((parts, body.take()), &mut respond, &size, sender, &opener, &watch).await {
             Ok(()) => return,
             Err(stop) => stop,
         };
@@ -132,12 +134,13 @@ async fn pass_on(
     route: &RouteKey,
     request: (request::Parts, Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
+    size: &FrameSize,
 ) -> Result<(), Reason> {
     let there = router.link(node).ok_or(Reason::REFUSED_STREAM)?;
     let (Lane { opener, .. }, sender) = there.target().open().await;
     let sender = sender.map_err(|_| Reason::REFUSED_STREAM)?;
     let watch = Watch { router, route, tried: &[], there, whole: false, repeatable: false, hedge: None };
-    match pump(request, respond, sender, &opener, &watch).await {
+    match pump(request, respond, size, sender, &opener, &watch).await {
         Ok(()) => Ok(()),
         Err(Stop::Reset(reason)) => Err(reason),
         Err(Stop::Elsewhere) => Err(Reason::REFUSED_STREAM),
@@ -168,6 +171,7 @@ async fn open(
 async fn pump(
     (parts, body): (request::Parts, Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
+    size: &FrameSize,
     mut sender: SendRequest<Bytes>,
     opener: &Opener,
     watch: &Watch<'_>,
@@ -185,10 +189,10 @@ async fn pump(
     let up = async {
         match body {
             None => Ok(()),
-            Some(body) => send_up(body, upload).await,
+            Some(body) => send_up(body, upload, opener.frame_size()).await,
         }
     };
-    let down = send_down((response, waiting), respond, opener, connect, watch);
+    let down = send_down((response, waiting), respond, size, opener, connect, watch);
     tokio::pin!(up, down);
     tokio::select! {
         done = &mut down => match done? {
@@ -208,10 +212,10 @@ async fn pump(
 }
 
 /// The upload. Ends well when it is complete, or when the agent wants no more of it: its answer tells.
-async fn send_up(body: Receiver, upload: SendStream<Bytes>) -> Result<(), Reason> {
+async fn send_up(body: Receiver, upload: SendStream<Bytes>, size: &FrameSize) -> Result<(), Reason> {
     let stalled = body.stalled();
     tokio::select! {
-        sent = send_body(RecvBody::new(body, None), upload) => match sent {
+        sent = send_body(RecvBody::new(body, None), upload, size) => match sent {
             // The client broke off. `send_body` has told the agent.
             Err(SendBodyError::Source(e)) => Err(e.reset_reason()),
             Ok(()) | Err(SendBodyError::Stream(_)) => Ok(()),
@@ -224,6 +228,7 @@ async fn send_up(body: Receiver, upload: SendStream<Bytes>) -> Result<(), Reason
 async fn send_down(
     (mut response, waiting): (ResponseFuture, Waiting),
     respond: &mut SendResponse<Bytes>,
+    size: &FrameSize,
     opener: &Opener,
     connect: bool,
     watch: &Watch<'_>,
@@ -275,7 +280,7 @@ async fn send_down(
         return Ok(after);
     }
     tokio::select! {
-        sent = send_body(RecvBody::new(body, None), download) => match sent {
+        sent = send_body(RecvBody::new(body, None), download, size) => match sent {
             Ok(()) => Ok(after),
             Err(SendBodyError::Source(ReceiveError::Stream(_))) => Err(Stop::BrokeOff),
             Err(SendBodyError::Source(e)) => Err(e.reset_reason().into()),

@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_net::dial::queue_little;
 use piko_net::gate::Standing;
 use piko_net::tls::first_byte;
 use piko_net::{AcceptedConnection, Port, Reason};
@@ -129,6 +130,7 @@ async fn link(accepted: AcceptedConnection, shared: Shared) {
         }
         return;
     }
+    queue_little(&stream);
     let io = match shared.door.accept(stream).await {
         Ok(io) => io,
         Err(e) => {

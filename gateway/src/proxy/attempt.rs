@@ -61,8 +61,9 @@ impl Attempt<'_, '_> {
     ) -> Result<(), AttemptError> {
         let progress = Progress::default();
         let silence = self.gateway.timeouts.request_body;
+        let size = self.opener.frame_size();
         let done = {
-            let up = pin!(upload.send(self.client, &mut stream, &progress, silence, sent_whole));
+            let up = pin!(upload.send(self.client, &mut stream, size, &progress, silence, sent_whole));
             let down = pin!(self.answer(response, &progress));
             tokio::select! {
                 biased;

@@ -15,6 +15,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use h2::Reason;
 use piko_net::Conn;
+use piko_net::dial::queue_little;
 use pingora_core::apps::HttpServerApp as _;
 use pingora_core::server::ShutdownWatch;
 use pingora_http::RequestHeader;
@@ -67,6 +68,7 @@ pub(super) async fn serve(
     shutdown: &ShutdownWatch,
     mut phase: watch::Receiver<Phase>,
 ) {
+    queue_little(conn.io().tcp());
     let digest = stream::digest(&conn);
     conn.watch_http2();
     let conn = LingeringConnection::new(conn, tasks);

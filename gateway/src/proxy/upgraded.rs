@@ -45,7 +45,7 @@ pub(super) async fn run(
     let mut unsent = asked_with.len();
     let sending = async {
         for piece in asked_with {
-            if send_data(&mut stream, piece, false).await.is_err() {
+            if send_data(&mut stream, piece, false, attempt.opener.frame_size()).await.is_err() {
                 // Why, its answer tells.
                 break;
             }
@@ -121,7 +121,7 @@ async fn splice(
             match client.read(None).await.map_err(AttemptError::Client)? {
                 Piece::Data(data) => {
                     moved.touch();
-                    if send_data(&mut stream, data, false).await.is_err() {
+                    if send_data(&mut stream, data, false, attempt.opener.frame_size()).await.is_err() {
                         // The service may have said why: its side ends as it did.
                         return Ok(());
                     }

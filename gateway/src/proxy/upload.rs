@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use h2::{Reason, SendStream};
 use http::HeaderMap;
+use piko_tunnel::FrameSize;
 use piko_tunnel::body::send_data;
 use piko_tunnel::progress::Progress;
 use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIME};
@@ -80,11 +81,12 @@ impl Upload {
         &mut self,
         client: &Client<'_>,
         stream: &mut SendStream<Bytes>,
+        size: &FrameSize,
         progress: &Progress,
         silence: Option<Duration>,
         sent_whole: bool,
     ) -> AttemptError {
-        if !sent_whole && let Err(error) = self.copy(client, stream, progress, silence).await {
+        if !sent_whole && let Err(error) = self.copy(client, stream, size, progress, silence).await {
             // A body that broke off must not look like one that ended.
             stream.send_reset(Reason::CANCEL);
             return error;
@@ -118,11 +120,12 @@ impl Upload {
         &mut self,
         client: &Client<'_>,
         stream: &mut SendStream<Bytes>,
+        size: &FrameSize,
         progress: &Progress,
         silence: Option<Duration>,
     ) -> Result<(), AttemptError> {
         for piece in self.held.clone() {
-            if send_data(stream, piece, false).await.is_err() {
+            if send_data(stream, piece, false, size).await.is_err() {
                 return Ok(());
             }
         }
@@ -138,7 +141,7 @@ impl Upload {
             if end {
                 self.ended = Some(None);
             }
-            if send_data(stream, data, end).await.is_err() {
+            if send_data(stream, data, end, size).await.is_err() {
                 return Ok(());
             }
             progress.touch();

@@ -11,10 +11,11 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use piko_net::dial::queue_little;
 use piko_net::gate::{Standing, Watch};
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Port};
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, TRACES, Upgrade};
-use piko_tunnel::io::BoxIo;
+use piko_tunnel::io::{BoxIo, again};
 use piko_tunnel::{limits, websocket};
 use piko_wire::headers;
 use tokio::runtime::Handle;
@@ -136,6 +137,7 @@ impl UpstreamPort {
 /// Speaks HTTP/1.1 until the upgrade or the refusal.
 async fn greet(accepted: AcceptedConnection, shared: Arc<Shared>) {
     let Some(conn) = shared.options.tls.clone().open(accepted, LIMITS).await else { return };
+    queue_little(conn.io().tcp());
     let (addr, watch) = (conn.from(), conn.watch());
     let service = service_fn(move |request| {
         let (shared, watch) = (shared.clone(), watch.clone());
@@ -237,14 +239,8 @@ async fn raw(upgraded: Upgraded, kind: Upgrade) -> BoxIo {
         Ok(parts) => {
             let mut conn = parts.io.into_inner();
             conn.drop_timers();
-            if parts.read_buf.is_empty() {
-                Box::new(conn)
-            } else {
-                // hyper read on behind the request. These bytes are the tunnel's first.
-                let read = std::io::Cursor::new(parts.read_buf);
-                let (rest, write) = tokio::io::split(conn);
-                Box::new(tokio::io::join(tokio::io::AsyncReadExt::chain(read, rest), write))
-            }
+            // hyper may have read on behind the request. These bytes are the tunnel's first.
+            again(parts.read_buf, Box::new(conn))
         }
         Err(upgraded) => Box::new(TokioIo::new(upgraded)),
     };

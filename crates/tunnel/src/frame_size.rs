@@ -1,0 +1,105 @@
+//! How large the DATA frames are that a tunnel sends: small on a slow line, large on a fast one.
+//!
+//! Streams take turns frame by frame, so a small answer waits for frames of every transfer beside it. The largest frame
+//! takes 50 ms on a line of 20 Mbit/s. But each frame costs a write at the next hop, and fast lines need large ones. So a
+//! frame has as many bytes as the tunnel has lately sent in 2 ms.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::limits::MAX_FRAME;
+
+/// A frame may always have so many bytes. They take 3 ms at 20 Mbit/s.
+const LEAST: usize = 8 << 10;
+/// What is sent is counted over this time. Over a shorter one, buffers that fill at once would look like a fast line.
+const LAP: Duration = Duration::from_millis(32);
+/// The bytes of a lap make so many frames.
+const FRAMES: usize = 16;
+
+/// The size of one tunnel's frames. Its connection counts, and its streams ask.
+#[derive(Debug, Clone)]
+pub struct FrameSize(Option<Arc<Mutex<Laps>>>);
+
+/// Bytes sent in the lap that runs, and in the one before it.
+#[derive(Debug)]
+struct Laps {
+    began: Instant,
+    current: usize,
+    previous: usize,
+}
+
+impl FrameSize {
+    /// As large as the other end takes: for single messages, and for connections that are no tunnels.
+    pub const ANY: FrameSize = FrameSize(None);
+
+    pub(crate) fn measured() -> FrameSize {
+        FrameSize(Some(Arc::new(Mutex::new(Laps { began: Instant::now(), current: 0, previous: 0 }))))
+    }
+
+    /// The connection has taken so many bytes.
+    pub(crate) fn count_sent(&self, bytes: usize) {
+        if let Some(laps) = &self.0 {
+            laps.lock().count(bytes);
+        }
+    }
+
+    /// How many of the bytes that wait go into the next frame.
+    pub(crate) fn of(&self, waiting: usize) -> usize {
+        let Some(laps) = self.0.as_ref().filter(|_| waiting > LEAST) else { return waiting };
+        let sent = laps.lock().count(0);
+        waiting.min((sent / FRAMES).clamp(LEAST, MAX_FRAME as usize))
+    }
+}
+
+impl Laps {
+    /// Adds bytes, and returns those of the fuller lap. So frames grow within the first lap of a fast transfer.
+    fn count(&mut self, bytes: usize) -> usize {
+        let now = Instant::now();
+        let age = now - self.began;
+        if age >= LAP {
+            let previous = if age < 2 * LAP { self.current } else { 0 };
+            *self = Laps { began: now, current: 0, previous };
+        }
+        self.current = self.current.saturating_add(bytes);
+        self.current.max(self.previous)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const MUCH: usize = 1 << 20;
+
+    /// The size of frames after 100 ms at that rate.
+    async fn at(size: &FrameSize, mbit_per_second: usize) -> usize {
+        for _ in 0..100 {
+            size.count_sent(mbit_per_second * 125);
+            advance(Duration::from_millis(1)).await;
+        }
+        size.of(MUCH)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frames_follow_the_rate_up_and_down() {
+        let size = FrameSize::measured();
+        assert_eq!(at(&size, 20).await, LEAST);
+        assert_eq!(at(&size, 1_000).await, MAX_FRAME as usize);
+        assert_eq!(at(&size, 200).await, 50_000, "the bytes of 2 ms");
+        assert_eq!((size.of(1), size.of(20_000)), (1, 20_000), "no more than waits");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn frames_grow_within_a_lap_and_begin_small_after_a_pause() {
+        let size = FrameSize::measured();
+        size.count_sent(2 << 20);
+        assert_eq!(size.of(MUCH), MAX_FRAME as usize);
+        advance(2 * LAP).await;
+        assert_eq!(size.of(MUCH), LEAST);
+    }
+}
