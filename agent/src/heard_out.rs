@@ -165,6 +165,8 @@ mod tests {
         let (mut near, mut far) = connection().await;
         far.read_exact(&mut [0; 9]).await.unwrap();
         far.write_all(b"that is all").await.unwrap();
+        // A drop alone sends no end while a child that another test is starting has a copy of the socket.
+        far.shutdown().await.unwrap();
         drop(far);
         write_on(&mut near).await;
         let mut answer = Vec::new();
