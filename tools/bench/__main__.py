@@ -8,7 +8,7 @@ import argparse, os, re, resource, shutil, subprocess, sys, time
 from pathlib import Path
 from statistics import median
 
-import instructions, load, overload, pairs, parts
+import instructions, load, narrow, overload, pairs, parts
 from load import Busy, h2load, idle_kib, loop_once, plugin_us, transfer, with_client, wrk
 from parts import API_KEY, PIKO, ROOT, Node, agent, cpu, free_port, get, nginx, rss, scratch, start, stop, traced, wait_for
 from report import Rounds, curve, table
@@ -16,6 +16,7 @@ from report import Rounds, curve, table
 LOOP_TIMEOUT_MS = 10
 TWICE = "NGINX → NGINX"
 DEFAULT = "one node, access logs"
+WEBSOCKET = "one node, tunnel by WebSocket"
 CURVE = (1, 4, 16, 64, 256, 1024, 4096)
 
 
@@ -42,6 +43,8 @@ class Bench:
         p_agent = agent("agent-p", self.p.upstream, f"bench/127.0.0.1:{origin}", f"loop/127.0.0.1:{origin}")
         logging = Node("node-logs", logs=True)
         logging_agent = agent("agent-logs", logging.upstream, f"bench/127.0.0.1:{origin}", logs=True)
+        wrapped = Node("node-websocket")
+        wrapped_agent = agent("agent-websocket", wrapped.upstream, f"bench/127.0.0.1:{origin}", flags=["--connect.transport=websocket"])
         #: Each path: its port, and the processes whose time counts.
         self.paths = {
             "service itself": (origin, {}),
@@ -50,6 +53,7 @@ class Bench:
             "one node": (self.a.proxy, {"node": self.a.process, "agent": self.agent}),
             DEFAULT: (logging.proxy, {"node": logging.process, "agent": logging_agent}),
             "one node, api-key plugin": (self.p.proxy, {"node": self.p.process, "agent": p_agent}),
+            WEBSOCKET: (wrapped.proxy, {"node": wrapped.process, "agent": wrapped_agent}),
             "two nodes": (self.b.proxy, {"node": self.b.process, "second node": self.a.process, "agent": self.agent}),
         }
         if shutil.which("rathole"):
@@ -175,7 +179,7 @@ class Bench:
 
     def bulk(self):
         tcp, ends = parts.forwarded(self.a, self.origin_port)
-        compared = ("plain Pingora", TWICE, "one node", "two nodes", "rathole (TCP)")
+        compared = ("plain Pingora", TWICE, "one node", WEBSOCKET, "two nodes", "rathole (TCP)")
         ports = {name: self.paths[name][0] for name in compared if name in self.paths} | {"piko forward, one node (TCP)": tcp}
         names = list(ports)
         speed = {up: Rounds(names) for up in (False, True)}
@@ -200,6 +204,17 @@ class Bench:
             mbit = median(transfer(far.proxy, up, 128) for _ in range(3)) * 8 * 1.048576
             self.target(f"one stream over a 100 ms line, {'up' if up else 'down'}, Mbit/s", mbit, "≥ 200")
         stop(behind), stop(far.process)
+
+    def slow_line(self):
+        """Downloads fill the line between an agent and its node."""
+        node = Node("node-narrow")
+        behind = agent("agent-narrow", narrow.Line(node.upstream).port, f"bench/127.0.0.1:{self.origin_port}")
+        wait_for("the endpoint answers", lambda: get(node.proxy)[0] == 200)
+        ports = {"no tunnel, a connection each": narrow.Line(self.origin_port).port, "one node": node.proxy}
+        rows = [(name, downloads, *(f"{figure:.0f}" for figure in narrow.beside(port, downloads))) for downloads in (1, 6) for name, port in ports.items()]
+        self.sections += ["", f"**A small answer beside downloads, on a line of {narrow.MBIT} Mbit/s**", "",
+                          *table(("path", "downloads", "small answer, median ms", "downloads, Mbit/s"), rows)]
+        stop(behind), stop(node.process)
 
     def plugins(self):
         port = self.p.proxy
@@ -273,7 +288,7 @@ class Bench:
         self.pictures = {"rate": curve("Requests a second", "requests/s", CURVE, rate), "cost": curve("CPU seconds per 10,000 requests", "CPU-s", CURVE, cost)}
 
 
-PARTS = ("requests", "instructions", "system_calls", "latency", "bodies", "tls", "http2", "bulk", "long_line", "plugins", "traces", "routable", "overload", "memory", "curve")
+PARTS = ("requests", "instructions", "system_calls", "latency", "bodies", "tls", "http2", "bulk", "long_line", "slow_line", "plugins", "traces", "routable", "overload", "memory", "curve")
 
 
 def main():
