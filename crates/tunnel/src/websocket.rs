@@ -21,6 +21,10 @@ use crate::io::Io;
 
 /// Largest message taken or made, bytes.
 const MAX_MESSAGE: usize = 1 << 20;
+/// Room for a read, bytes: one record of TLS. tungstenite clears all of it before each read, and its own is 128 KiB.
+const READ_BUFFER: usize = 16 << 10;
+/// Messages are joined up to so many bytes. tungstenite's own 128 KiB would be one more queue on a slow line.
+const WRITE_BUFFER: usize = 4 << 10;
 /// The text message that ends its sender's direction.
 const END: &str = "end";
 
@@ -47,8 +51,11 @@ pub async fn client<S: Io>(io: S) -> WebSocketIo<S> {
 }
 
 async fn wrap<S: Io>(io: S, role: Role) -> WebSocketIo<S> {
-    let config =
-        WebSocketConfig::default().max_message_size(Some(MAX_MESSAGE)).max_frame_size(Some(MAX_MESSAGE));
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER)
+        .write_buffer_size(WRITE_BUFFER)
+        .max_message_size(Some(MAX_MESSAGE))
+        .max_frame_size(Some(MAX_MESSAGE));
     let messages = WebSocketStream::from_raw_socket(io, role, Some(config)).await;
     WebSocketIo { messages, unread: Bytes::new(), half_close: false, said_end: false, heard_end: false }
 }
