@@ -150,7 +150,7 @@ async fn exchanged(
     seen.tap(Way::Up).take(&body);
     let way_back = service.addressing.apply(&mut ask)?;
     let (method, patience) = (ask.method.clone(), ask.patience(service.timeout));
-    let asking = Box::pin(pool.ask(ask, body.into()));
+    let asking = Box::pin(pool.ask(Box::new(ask), body.into()));
     let answered = Progress::default().with(patience, asking).await;
     let (response, mut carrier) = answered.ok_or(Failure::Timeout)??;
     let (mut parts, body) = response.into_parts();

@@ -24,7 +24,7 @@ impl Pool {
     pub(super) async fn on_doubtful_link(
         &self,
         mut link: Box<Link>,
-        ask: Ask,
+        ask: Box<Ask>,
         body: Body,
     ) -> Result<ServiceAnswer, NoAnswer> {
         link.watch(SETTLE).await;

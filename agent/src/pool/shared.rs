@@ -19,7 +19,7 @@ impl Pool {
     pub(super) async fn multiplexed(
         &self,
         mut connection: SharedConnection,
-        mut ask: Ask,
+        mut ask: Box<Ask>,
         mut body: Body,
     ) -> Result<ServiceAnswer, NoAnswer> {
         let mut tries = 0;

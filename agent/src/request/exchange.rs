@@ -82,7 +82,7 @@ impl From<StatusCode> for AnswerSummary {
 /// node as they come.
 pub(super) async fn first_of(
     pool: &Pool,
-    (mut ask, body): (Ask, Body),
+    (mut ask, body): (Box<Ask>, Body),
     respond: &mut SendResponse<Bytes>,
     patience: Patience,
     progress: &Progress,

@@ -38,7 +38,8 @@ pub(crate) async fn serve(
     let grpc = grpc::asked(&parts.headers).cloned();
     let request_id = parts.headers.get(headers::REQUEST_ID).cloned();
     let stranger = service.login.as_ref().is_some_and(|login| !login.admits(&mut parts.headers));
-    let ask = Ask::parse(parts, stream.is_end_stream()).map_err(Failure::from);
+    // Boxed: each future on its way to the service would have room for it, and copy it.
+    let ask = Ask::parse(parts, stream.is_end_stream()).map(Box::new).map_err(Failure::from);
     let seen = match (&service.inspect, &ask) {
         (Some(ring), Ok(ask)) => RecordedRequest::of(ring, service.endpoint.as_str(), ask),
         _ => None,

@@ -21,7 +21,7 @@ use crate::upload::Body;
 
 /// Asks the service, and passes its answer on.
 pub(super) async fn serve(
-    ask: Ask,
+    ask: Box<Ask>,
     stream: Receiver,
     respond: &mut SendResponse<Bytes>,
     going: RequestContext<'_>,
@@ -58,6 +58,7 @@ pub(super) async fn serve(
     }
     let status = parts.status;
     tokio::select! {
+        biased;
         passed = pass_on(parts, body, &said, respond, &going, (&method, carrier, pool)) => {
             let counted = |moved: ByteCounts| ByteCounts { up: progress.bytes(), ..moved };
             passed.map(|logged| AnswerSummary { moved: logged.moved.map(counted), ..logged })

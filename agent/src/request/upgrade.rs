@@ -44,7 +44,7 @@ async fn body_before_upgrade(stream: &mut Receiver, framing: Framing) -> Result<
 /// connection never serves another request: it belongs to this one, whatever the service makes of it. Where the
 /// listener permits none of the protocols, the request goes on without, as RFC 9110 (section 7.8) has it.
 pub(super) async fn serve(
-    mut ask: Ask,
+    mut ask: Box<Ask>,
     mut stream: Receiver,
     respond: &mut SendResponse<Bytes>,
     going: RequestContext<'_>,

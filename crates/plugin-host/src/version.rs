@@ -84,7 +84,7 @@ impl Version {
 
     pub(crate) async fn on_request(&self, head: &Arc<RequestHead>) -> Step {
         let Some(pool) = &self.pool else { return self.failed(&not_loaded()) };
-        let called = self.call(Hook::Request, pool.on_request(Subject::request(head)));
+        let called = self.call(Hook::Request, || pool.on_request(Subject::request(head)));
         let checked = called.await.and_then(|(verdict, subject)| match verdict {
             Verdict::Next => Ok(Step::Next { edits: subject.fields.edits, endpoint: subject.endpoint }),
             Verdict::Respond(response) => Answer::check(response)
@@ -108,7 +108,7 @@ impl Version {
     pub(crate) async fn on_response(&self, head: &ResponseHead) -> Result<Option<Subject>, ()> {
         // None was asked about the request either.
         let Some(pool) = &self.pool else { return Ok(None) };
-        match self.call(Hook::Response, pool.on_response(Subject::response(head))).await {
+        match self.call(Hook::Response, || pool.on_response(Subject::response(head))).await {
             Ok(subject) => {
                 self.breaker.succeeded();
                 Ok(Some(subject))
@@ -120,12 +120,16 @@ impl Version {
         }
     }
 
-    async fn call<T>(&self, hook: Hook, call: impl Future<Output = Result<T, Failed>>) -> Result<T, Failed> {
+    /// `call` makes its future in place: one that was passed in would be copied twice.
+    async fn call<T, F>(&self, hook: Hook, call: impl FnOnce() -> F) -> Result<T, Failed>
+    where
+        F: Future<Output = Result<T, Failed>>,
+    {
         if !self.breaker.allows() {
             return Err(Failed { cause: Cause::Open, detail: String::new() });
         }
         let started = Instant::now();
-        let result = call.await;
+        let result = call().await;
         self.shared.called(hook, started.elapsed());
         result
     }

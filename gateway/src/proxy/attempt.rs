@@ -11,6 +11,7 @@ use h2::SendStream;
 use h2::client::ResponseFuture;
 use http::{HeaderValue, Response};
 use piko_tunnel::blame::{Blame, late};
+use piko_tunnel::boxed::boxed;
 use piko_tunnel::doubt::{ASK_AFTER, Waiting};
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::node_session::Opener;
@@ -130,6 +131,15 @@ impl Attempt<'_, '_> {
         if let Ok(done) = timeout_at(progress.first_end(limits, ASK_AFTER), &mut next).await {
             return Ok(done);
         }
+        boxed(|| self.wait_long(next, progress)).await
+    }
+
+    /// The rest of [`Attempt::patiently`], with a timer for each limit.
+    async fn wait_long<T>(
+        &self,
+        next: impl Future<Output = T>,
+        progress: &Progress,
+    ) -> Result<T, AttemptError> {
         // While an upload goes on, the answer is not late.
         let next = progress.with(self.patience, next);
         let next = async {
@@ -151,8 +161,7 @@ impl Attempt<'_, '_> {
     async fn rest_in_time(&self) -> Infallible {
         let usual = self.ctx.endpoint.as_ref().and_then(|endpoint| self.gateway.endpoints.timeout(endpoint));
         if let Some(usual) = usual.filter(|_| !matches!(self.patience, Patience::Quiet(_))) {
-            // In a box: few requests need room for it.
-            Box::pin(sleep(usual)).await;
+            sleep(usual).await;
             self.rest();
         }
         std::future::pending().await

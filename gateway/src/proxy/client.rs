@@ -168,11 +168,11 @@ async fn within<T>(
 ) -> Result<T> {
     let Some(limit) = limit else { return work.await };
     let mut work = std::pin::pin!(work);
-    // Most is done at once, and needs no timer.
+    // Most is done at once, and needs neither a timer nor room for one.
     if let Some(done) = work.as_mut().now_or_never() {
         return done;
     }
-    match timeout(limit, work).await {
+    match Box::pin(timeout(limit, work)).await {
         Ok(done) => done,
         Err(_) => Error::e_explain(late.0, late.1),
     }
