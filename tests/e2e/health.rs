@@ -51,6 +51,42 @@ async fn what_reached_no_service_is_served_by_another_agent_whatever_the_method(
     assert!(aside(&nodes[0]).await.is_empty());
 }
 
+/// All agents that are left were set aside, each on a node of its own. Clients come through a third node.
+#[tokio::test]
+async fn posts_are_served_when_all_upstreams_are_due_and_their_service_is_back() {
+    let nodes = cluster(piko(), 3, &["--health.base-time=100ms", "--health.max-time=100ms"]).await;
+    let service = Service::start("good").await;
+    // It has its port, and refuses connections until it listens.
+    let late = tokio::net::TcpSocket::new_v4().unwrap();
+    late.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let start = |n: usize, addr| agent(piko(), nodes[n].upstream, &format!("my-endpoint/{addr}"), &[]);
+    let good = [2, 2].map(|n| start(n, service.addr));
+    let _late = [0, 1].map(|n| start(n, late.local_addr().unwrap()));
+    let set_aside = async || aside(&nodes[0]).await.len() + aside(&nodes[1]).await.len();
+    eventually("both are set aside", || async {
+        statuses(&nodes, 12).await;
+        (set_aside().await == 2).then_some(())
+    })
+    .await;
+    drop(good);
+    nodes[2].upstreams(0).await;
+    let (late, to) = (late.listen(16).unwrap(), service.addr);
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = late.accept().await {
+            let mut far = tokio::net::TcpStream::connect(to).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
+        }
+    });
+    let mut answers = Vec::new();
+    while set_aside().await > 0 {
+        let answer = send(nodes[2].proxy, "POST", "/", &[NAMED], Bytes::from("x")).await;
+        answers.push(answer.map_or(0, |answer| answer.status));
+        // The other nodes may not have heard for a moment that the good agents are gone.
+        assert!(answers.iter().filter(|status| **status != 200).count() <= 2, "{answers:?}");
+        assert!(answers.len() < 2_000, "they do not come back");
+    }
+}
+
 /// One service never answers, and all clients come through the other agent's node: their patience ends there, and the
 /// node of the bad service hears of it.
 #[tokio::test]

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::affinity::Seat;
 use super::choose::{self, Candidate, Choices, Place};
-use super::health::Standing;
+use super::health::{Fault, Standing};
 use super::registry::{self, Upstreams};
 use super::stand::WayState;
 use super::upstream::{Mark, Upstream};
@@ -50,6 +50,9 @@ impl Router {
         }
         if let Some(good) = self.settle(&mut choices, ask, None) {
             return Some(good);
+        }
+        if let Some(trial) = self.try_unreached(&local, ask) {
+            return Some(trial);
         }
         let remote = self.table.remote(route);
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
@@ -179,6 +182,22 @@ impl Router {
         if !(ask.repeatable || is_overdue(upstream)) {
             return None;
         }
+        self.trial(upstream)
+    }
+
+    /// Has another node's request of any method try an upstream that is due and whose service was not reached. If it is
+    /// not reached again, the request can still go elsewhere. Other nodes take upstreams that are due for good ones: where
+    /// all are, each node would refuse a POST for the sake of the others.
+    fn try_unreached(&self, local: &Upstreams, ask: Ask<'_>) -> Option<InFlight> {
+        let due = local
+            .iter()
+            .filter(|one| ask.is_fresh(&one.target) && matches!(WayState::of(one), WayState::Due));
+        let mut unreached =
+            due.filter(|one| one.health.lock().out().is_some_and(|out| out.why == Fault::Unreachable));
+        unreached.find_map(|one| self.trial(one))
+    }
+
+    fn trial(&self, upstream: &Arc<Upstream>) -> Option<InFlight> {
         let patience = self.registry.begin_trial(upstream)?;
         Some(InFlight::here(&self.registry, upstream.clone(), Some(patience)))
     }
