@@ -40,7 +40,7 @@ pub(super) struct RequestContext<'a> {
     pub(super) way_back: Option<Box<WayBack>>,
     /// Where the inspector keeps it.
     pub(super) seen: Option<&'a RecordedRequest>,
-    /// Of the tunnel that its answer goes into.
+    /// How large the frames of its answer are.
     pub(super) frame_size: FrameSize,
 }
 

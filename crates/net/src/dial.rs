@@ -39,8 +39,8 @@ pub fn reset_if_cut(socket: &TcpStream, reset: bool) {
     let _ = SockRef::from(socket).set_linger(reset.then_some(Duration::ZERO));
 }
 
-/// Has the system take few bytes that it cannot send yet (`TCP_NOTSENT_LOWAT`), for a connection that streams share. It would
-/// take megabytes of a transfer, and on a slow line every other stream would wait behind them. Only on Linux.
+/// Limits the unsent bytes that Linux queues for a connection which streams share (`TCP_NOTSENT_LOWAT`). Otherwise it queues
+/// megabytes of one transfer, and on a slow line all other streams wait behind them. Does nothing on other systems.
 pub fn queue_little(socket: &TcpStream) {
     // Without it, the connection works all the same.
     #[cfg(target_os = "linux")]

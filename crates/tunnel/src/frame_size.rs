@@ -19,7 +19,7 @@ const LAP: Duration = Duration::from_millis(32);
 /// The bytes of a lap make so many frames.
 const FRAMES: usize = 16;
 
-/// The size of one tunnel's frames. Its connection counts, and its streams ask.
+/// The size of one tunnel's frames. It follows the rate at which the tunnel sends.
 #[derive(Debug, Clone)]
 pub struct FrameSize(Option<Arc<Mutex<Laps>>>);
 

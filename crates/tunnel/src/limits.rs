@@ -17,8 +17,8 @@ pub const MAX_FRAME: u32 = 127 << 10;
 /// Bytes one stream may queue in h2 before its sender waits: what a socket takes at once, and no more,
 /// since on a tunnel that stands still every upload holds as much.
 pub const MAX_SEND_BUFFER: usize = 2 * MAX_FRAME as usize;
-/// Bytes kept for a full connection so that h2 reads on (see `joined.rs`). A frame may stand before each of a PING, a SETTINGS,
-/// the answers to the peer's two, and the frames of a goodbye. A peer that asks for more and reads nothing is read no more.
+/// Bytes buffered while the connection is full, so that h2 keeps reading (see `joined.rs`). Each control frame (PING, SETTINGS,
+/// their answers, GOAWAY) may wait behind one DATA frame. Beyond this limit, we stop reading until the peer reads.
 pub const MAX_OVERFLOW: usize = 8 * MAX_FRAME as usize;
 /// Window of the connection, bytes: the most HTTP/2 knows (RFC 9113, section 6.9.1), so that it is
 /// never the limit. What streams hold is bounded by `tunnel.connection_window` (see `windows.rs`).

@@ -185,9 +185,11 @@ impl Router {
         self.trial(upstream)
     }
 
-    /// Has another node's request of any method try an upstream that is due and whose service was not reached. If it is
-    /// not reached again, the request can still go elsewhere. Other nodes take upstreams that are due for good ones: where
-    /// all are, each node would refuse a POST for the sake of the others.
+    /// Lets a relayed request of any method try an upstream that is due and whose service was unreachable. If the service
+    /// is still unreachable, the request can go elsewhere, as long as its body is held.
+    ///
+    /// Nodes list upstreams that are due as good. If all are due, each node would refuse a POST, in the belief that another
+    /// has a better one.
     fn try_unreached(&self, local: &Upstreams, ask: Ask<'_>) -> Option<InFlight> {
         let due = local
             .iter()
