@@ -9,8 +9,9 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use piko_net::dial::{self, SILENCE};
+use piko_net::dial;
 use piko_net::files;
+use piko_net::socket::SILENCE;
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::io::BoxIo;
 use rustls::pki_types::ServerName;
@@ -73,7 +74,7 @@ enum Way {
     Tcp {
         host: String,
         port: u16,
-        /// See [`dial::ask_after`].
+        /// See [`piko_net::socket::ask_after`].
         silence: Option<Duration>,
     },
     Unix(PathBuf),

@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_net::dial::{SILENCE, ask_after};
 use piko_net::gate::Standing;
+use piko_net::socket::{SILENCE, ask_after};
 use piko_net::{AcceptedConnection, Counts, GateLimits, Port as NetPort, Refusals};
 use piko_tunnel::io::BoxIo;
 use piko_wire::EndpointId;

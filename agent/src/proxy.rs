@@ -9,7 +9,8 @@ use std::task::{Context, Poll};
 use http::{HeaderValue, Uri};
 use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
 use hyper_util::rt::TokioIo;
-use piko_net::dial::{self, SILENCE};
+use piko_net::dial;
+use piko_net::socket::{SILENCE, queue_little};
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::io::BoxIo;
 use rand::seq::IteratorRandom as _;
@@ -136,7 +137,7 @@ impl Proxy {
         let port = self.address.port_u16().unwrap_or(usual);
         let found = lookup_host((host, port)).await.map_err(failed)?;
         let stream = dial::connect(found, Some(SILENCE)).await.map_err(failed)?;
-        dial::queue_little(&stream);
+        queue_little(&stream);
         let addr = stream.peer_addr().map_err(failed)?;
         let Some(tls) = tls else { return Ok((Box::new(stream), addr)) };
         let server = ServerName::try_from(host.to_owned());

@@ -5,7 +5,7 @@ use std::io::{IoSlice, Result};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use piko_net::dial::reset_if_cut;
+use piko_net::socket::reset_if_cut;
 use piko_tunnel::io::{BoxIo, Io};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;

@@ -11,7 +11,8 @@ pub use error::DialError;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use piko_net::dial::{self as tcp, SILENCE};
+use piko_net::dial as tcp;
+use piko_net::socket::{SILENCE, queue_little};
 use piko_tunnel::handshake::{
     AGENT_ID, AGENT_VERSION, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, TRACES, websocket_key,
 };
@@ -162,7 +163,7 @@ async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, Soc
             None => {
                 let found = lookup_host((host, port)).await.map_err(failed)?;
                 let stream = tcp::connect(purpose.in_order(found), Some(SILENCE)).await.map_err(failed)?;
-                tcp::queue_little(&stream);
+                queue_little(&stream);
                 let addr = stream.peer_addr().map_err(failed)?;
                 (Box::new(stream) as BoxIo, addr)
             }

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use piko_net::dial::{SILENCE, ask_after};
+use piko_net::socket::{SILENCE, ask_after};
 use piko_units::BindAddr;
 
 use super::error::StartError;

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_net::dial::queue_little;
+use piko_net::socket::queue_little;
 use piko_tunnel::control::ControlStream;
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::node_session::{self, Driver, Opener};

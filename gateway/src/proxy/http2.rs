@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use h2::Reason;
 use piko_net::Conn;
-use piko_net::dial::queue_little;
+use piko_net::socket::queue_little;
 use pingora_core::apps::HttpServerApp as _;
 use pingora_core::server::ShutdownWatch;
 use pingora_http::RequestHeader;

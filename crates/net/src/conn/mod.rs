@@ -21,10 +21,10 @@ use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsAcceptor;
 
 use crate::count::Reason;
-use crate::dial::reset_if_cut;
 use crate::gate::{Place, Standing, Watch};
 use crate::http2::{self, Code, PREFACE};
 use crate::port::AcceptedConnection;
+use crate::socket::reset_if_cut;
 use crate::tls::{self, Io};
 
 /// How long a connection waits for what. `None` is no limit.
