@@ -6,12 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use h2::SendStream;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, response};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
-use piko_tunnel::FrameSize;
-use piko_tunnel::body::{SendBodyError, send_body};
+use piko_tunnel::send::{SendBodyError, Sender};
 use piko_wire::{framing, headers, ntlm};
 use tokio::time::timeout;
 
@@ -116,13 +114,12 @@ pub(crate) fn connection_login(parts: &response::Parts) -> Option<Login> {
 /// up by a client that does not read, and counts what was passed. Then the request's rest goes out, and its connection back to the pool.
 pub(crate) async fn pass(
     body: UpTo<'_>,
-    stream: SendStream<Bytes>,
-    size: &FrameSize,
+    stream: Sender,
     carrier: Carrier,
     pool: &Pool,
 ) -> Result<(), SendBodyError<io::Error>> {
     // Pinned before it is wrapped: the wrapper would have room for it twice.
-    moving(pin!(send_body(body, stream, size)), carrier, pool).await
+    moving(pin!(stream.body(body)), carrier, pool).await
 }
 
 /// Reads a body that goes nowhere but to its tap.

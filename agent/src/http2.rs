@@ -16,9 +16,9 @@ use http::{HeaderMap, Request, Response};
 use http_body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
 use piko_tunnel::FrameSize;
-use piko_tunnel::body::{SendBodyError, send_body};
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::limits::{MAX_FRAME, MAX_HEADER_LIST, MAX_REMEMBERED_RESETS, MAX_SEND_BUFFER};
+use piko_tunnel::send::{SendBodyError, Sender};
 use tokio::sync::Mutex as Turn;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
@@ -121,7 +121,8 @@ impl SharedConnection {
         let sent = sender.send_request(Request::from_parts(parts, ()), end);
         drop(sender);
         let (mut response, stream) = sent.map_err(|error| why(&error, &body))?;
-        let upload = (!end).then(|| Box::pin(send_body(body.clone(), stream, &FrameSize::ANY)) as Upload);
+        let upload =
+            (!end).then(|| Box::pin(Sender::new(stream, FrameSize::ANY).body(body.clone())) as Upload);
         let mut busy = Busy { upload, _connection: self };
         let answered = poll_fn(|cx| {
             if let Poll::Ready(Err(BrokenBody)) = busy.drive(cx) {

@@ -11,10 +11,10 @@ use h2::server::SendResponse;
 use http::{Method, Response, StatusCode, Version, response};
 use hyper::body::Body as _;
 use piko_tunnel::FrameSize;
-use piko_tunnel::body::SendBodyError;
 use piko_tunnel::limits;
 use piko_tunnel::patience::Patience;
 use piko_tunnel::progress::Progress;
+use piko_tunnel::send::{SendBodyError, Sender};
 use piko_wire::headers;
 use tracing::debug;
 
@@ -132,7 +132,8 @@ pub(super) async fn pass_on(
     let mut broke_off = None;
     if !end {
         let body = UpTo::new(body, said.ends_at, going.tap(Way::Down), &passed);
-        if let Err(e) = answer::pass(body, stream, &going.frame_size, carrier, pool).await {
+        let stream = Sender::new(stream, going.frame_size.clone());
+        if let Err(e) = answer::pass(body, stream, carrier, pool).await {
             debug!(endpoint = %going.service.endpoint, error = ?e, "response broke off");
             if let SendBodyError::Source(error) = e {
                 let failure = of_body(&error);

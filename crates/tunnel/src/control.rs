@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::SessionError;
-use crate::body::{SendError, send_data};
 use crate::frame_size::FrameSize;
 use crate::limits::{CONTROL_WRITE_TIMEOUT, MAX_CONTROL_LINE};
+use crate::send::{SendError, Sender};
 
 /// The code of [`Message::Refused`] for an endpoint that the agent's token does not permit.
 pub const NOT_PERMITTED: &str = "endpoint_not_permitted";
@@ -87,7 +87,7 @@ pub struct ControlStream {
 }
 
 /// The writing half. [`ControlSender::finish`] ends it well.
-pub struct ControlSender(SendStream<Bytes>);
+pub struct ControlSender(Sender);
 
 /// The reading half.
 pub struct ControlReceiver {
@@ -107,7 +107,7 @@ pub(crate) struct Lines {
 impl ControlStream {
     pub(crate) fn new(send: SendStream<Bytes>, recv: RecvStream) -> Self {
         let receiver = ControlReceiver { stream: recv, lines: Lines::default() };
-        ControlStream { sender: ControlSender(send), receiver }
+        ControlStream { sender: ControlSender(Sender::new(send, FrameSize::ANY)), receiver }
     }
 
     /// Two owners, one for each direction.
@@ -131,23 +131,19 @@ impl ControlSender {
     pub async fn send(&mut self, message: &Message) -> Result<(), SessionError> {
         let mut line = serde_json::to_vec(message).map_err(SessionError::ControlMalformed)?;
         line.push(b'\n');
-        match timeout(CONTROL_WRITE_TIMEOUT, send_data(&mut self.0, line.into(), false, &FrameSize::ANY))
-            .await
-        {
+        match timeout(CONTROL_WRITE_TIMEOUT, self.0.data(line.into(), false)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(SendError::Ended(e))) => Err(e.into()),
             Ok(Err(SendError::Closed)) => Err(SessionError::Closed),
             Err(_) => Err(SessionError::ControlStuck(CONTROL_WRITE_TIMEOUT)),
         }
     }
-}
 
-impl ControlSender {
     /// Ends this direction: nothing more will be said. A tunnel can end well only once both ends did,
     /// since HTTP/2 waits for its open streams.
     pub fn finish(&mut self) {
         // It fails only on a stream that has ended anyway.
-        let _ = self.0.send_data(Bytes::new(), true);
+        let _ = self.0.finish();
     }
 }
 

@@ -5,7 +5,8 @@
 //! h2 client ([`node_session`]), the agent the h2 server ([`agent_session`]). The first stream the
 //! node opens is the control stream ([`control`]); each later one is a request, a WebSocket or a
 //! TCP connection. What arrives on a stream is read by a [`receive::Receiver`], which keeps one
-//! stream from holding what others need. `docs/protocol.md` has the whole of it.
+//! stream from holding what others need. What goes out is written by a [`send::Sender`].
+//! `docs/protocol.md` has the whole of it.
 //!
 //! This crate knows no routing, no configuration files and no metrics.
 
@@ -35,6 +36,7 @@ pub mod progress;
 pub mod read_size;
 pub mod receive;
 pub mod round_trip;
+pub mod send;
 mod settings;
 mod silence;
 pub mod stream;

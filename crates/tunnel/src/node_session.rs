@@ -9,18 +9,19 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use h2::SendStream;
 use h2::client::{Connection, SendRequest};
 use http::{Method, Request, StatusCode, Version};
 use tokio::time::{Instant, timeout};
 
 use crate::control::ControlStream;
 use crate::doubt::{Contact, Waiting};
-use crate::frame_size::FrameSize;
 use crate::gather::Gather;
 use crate::handshake::CONTROL_PATH;
 use crate::io::{Io, MeteredIo};
 use crate::joined::JoinedStream;
 use crate::limits::HANDSHAKE_TIMEOUT;
+use crate::send::Sender;
 use crate::upkeep::Upkeep;
 use crate::{SessionError, Settings, Windows};
 
@@ -84,8 +85,8 @@ async fn open_control(sender: SendRequest<Bytes>) -> Result<ControlStream, Sessi
 }
 
 impl Opener {
-    /// A sender for one stream. Fails if the tunnel has ended: nothing was sent. It does not wait for a stream to be
-    /// free, since h2 tells a new sender nothing of those it keeps waiting: whoever opens streams counts them, and stops at
+    /// A handle that opens one stream. Fails if the tunnel has ended: nothing was sent. It does not wait for a stream to be
+    /// free, since h2 tells a new handle nothing of those it keeps waiting: whoever opens streams counts them, and stops at
     /// [`MAX_REQUESTS`](crate::limits::MAX_REQUESTS).
     pub async fn ready(&self) -> Result<SendRequest<Bytes>, h2::Error> {
         self.sender.clone().ready().await
@@ -112,9 +113,9 @@ impl Opener {
         self.contact.round_trip().last()
     }
 
-    /// How large the frames are that requests send on this tunnel.
-    pub fn frame_size(&self) -> &FrameSize {
-        self.windows.frame_size()
+    /// The sending half of a request that was opened on this tunnel.
+    pub fn sender(&self, stream: SendStream<Bytes>) -> Sender {
+        Sender::new(stream, self.windows.frame_size().clone())
     }
 
     /// Where responses on this tunnel are received: [`Windows::receive`] takes the body of one.

@@ -11,14 +11,14 @@ use h2::{Reason, SendStream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::body::queue;
 use crate::receive::{ReceiveError, Receiver};
+use crate::send::{SendError, Sender};
 
 /// An h2 stream read and written as bytes. Half-close is kept: shutting down the write side sends
 /// END_STREAM, and reading goes on. Dropping it unfinished resets the stream.
 pub struct TunnelStream {
     /// Shared with those who wait for its end: see [`TunnelStream::reset`].
-    send: Arc<Mutex<SendStream<Bytes>>>,
+    send: Arc<Mutex<Sender>>,
     recv: Receiver,
     unread: Bytes,
     finished: bool,
@@ -28,7 +28,7 @@ impl TunnelStream {
     /// Both halves of one stream. `unread`: what was read of it already and is to be read again.
     pub fn new(send: SendStream<Bytes>, recv: Receiver, unread: Bytes) -> Self {
         recv.be_patient();
-        let send = Arc::new(Mutex::new(send));
+        let send = Arc::new(Mutex::new(Sender::new(send, recv.frame_size().clone())));
         TunnelStream { send, recv, unread, finished: false }
     }
 
@@ -36,14 +36,14 @@ impl TunnelStream {
     /// finished its side, writes only when there is something to write. To be awaited in the task that writes.
     pub fn reset(&self) -> impl Future<Output = ()> + use<> {
         let send = self.send.clone();
-        async move { drop(poll_fn(|cx| send.lock().poll_reset(cx)).await) }
+        poll_fn(move |cx| send.lock().poll_reset(cx))
     }
 }
 
 impl Drop for TunnelStream {
     fn drop(&mut self) {
         if !self.finished {
-            self.send.lock().send_reset(Reason::CANCEL);
+            self.send.lock().reset(Reason::CANCEL);
         }
     }
 }
@@ -59,7 +59,7 @@ impl AsyncRead for TunnelStream {
                 Some(Ok(data)) => self.unread = data,
                 Some(Err(ReceiveError::Stream(e))) => return Poll::Ready(Err(to_io(e))),
                 Some(Err(e @ ReceiveError::Stalled)) => {
-                    self.send.lock().send_reset(e.reset_reason());
+                    self.send.lock().reset(e.reset_reason());
                     return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, e)));
                 }
                 None => return Poll::Ready(Ok(())),
@@ -78,20 +78,9 @@ impl AsyncWrite for TunnelStream {
             return Poll::Ready(Ok(0));
         }
         let mut send = self.send.lock();
-        send.reserve_capacity(data.len());
-        loop {
-            return match ready!(send.poll_capacity(cx)) {
-                Some(Ok(0)) => continue,
-                Some(Ok(n)) => {
-                    let n = n.min(data.len());
-                    let data = Bytes::copy_from_slice(&data[..n]);
-                    queue(&mut send, data, false, self.recv.frame_size()).map_err(to_io)?;
-                    Poll::Ready(Ok(n))
-                }
-                Some(Err(e)) => Poll::Ready(Err(to_io(e))),
-                None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-            };
-        }
+        let granted = ready!(send.poll_window(cx, data.len()))?;
+        send.queue(Bytes::copy_from_slice(&data[..granted]), false)?;
+        Poll::Ready(Ok(granted))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -103,9 +92,18 @@ impl AsyncWrite for TunnelStream {
         if !self.finished {
             // Also if the next line fails: the stream has ended then, and has nothing to reset.
             self.finished = true;
-            self.send.lock().send_data(Bytes::new(), true).map_err(to_io)?;
+            self.send.lock().finish()?;
         }
         Poll::Ready(Ok(()))
+    }
+}
+
+impl From<SendError> for io::Error {
+    fn from(error: SendError) -> io::Error {
+        match error {
+            SendError::Ended(error) => to_io(error),
+            SendError::Closed => io::ErrorKind::BrokenPipe.into(),
+        }
     }
 }
 

@@ -11,7 +11,8 @@ use piko_test_support::http2::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, 
 use piko_tunnel::agent_session::{AgentSession, Incoming};
 use piko_tunnel::handshake::CONTROL_PATH;
 use piko_tunnel::node_session;
-use piko_tunnel::{Settings, TunnelConfig, limits};
+use piko_tunnel::send::Sender;
+use piko_tunnel::{FrameSize, Settings, TunnelConfig, limits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -108,14 +109,12 @@ async fn one_who_types_is_read_byte_by_byte_and_never_cut() {
         (opener.windows().receive(asked.0.await.unwrap().into_body()), stream, respond)
     };
     let (mut typed, mut keys, _respond) = open().await;
-    let (mut loud, mut noise, _respond) = open().await;
+    let (mut loud, noise, _respond) = open().await;
     // What else is on the tunnel has it gather small frames all the time, between two bytes as well.
     let noise = tokio::spawn(async move {
         let chunk = Bytes::from(vec![0; 64 << 10]);
-        while piko_tunnel::body::send_data(&mut noise, chunk.clone(), false, &piko_tunnel::FrameSize::ANY)
-            .await
-            .is_ok()
-        {
+        let mut noise = Sender::new(noise, FrameSize::ANY);
+        while noise.data(chunk.clone(), false).await.is_ok() {
             sleep(Duration::from_millis(1)).await;
         }
     });

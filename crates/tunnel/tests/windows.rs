@@ -12,9 +12,9 @@ use h2::client::SendRequest;
 use h2::{Reason, SendStream};
 use http::{Request, Response};
 use piko_tunnel::agent_session::{AgentSession, Incoming};
-use piko_tunnel::body::send_data;
 use piko_tunnel::node_session::{self, Opener};
 use piko_tunnel::receive::{ReceiveError, Receiver};
+use piko_tunnel::send::Sender;
 use piko_tunnel::{FrameSize, Settings, TunnelConfig, limits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::mpsc;
@@ -63,13 +63,13 @@ async fn open(opener: &Opener, end: bool) -> (h2::client::ResponseFuture, SendSt
 }
 
 /// Sends until the stream ends or nothing more is wanted, and says how much it was.
-async fn send_all(mut stream: SendStream<Bytes>, mut bytes: usize, size: FrameSize) -> usize {
+async fn send_all(mut stream: Sender, mut bytes: usize) -> usize {
     let chunk = Bytes::from(vec![b'x'; 64 << 10]);
     let all = bytes;
     while bytes > 0 {
         let chunk = chunk.slice(..chunk.len().min(bytes));
         let len = chunk.len();
-        if send_data(&mut stream, chunk, bytes == len, &size).await.is_err() {
+        if stream.data(chunk, bytes == len).await.is_err() {
             break;
         }
         bytes -= len;
@@ -91,7 +91,7 @@ fn serve(mut incoming: mpsc::Receiver<Incoming>, bytes: usize) {
         while let Some(Incoming { request, mut respond }) = incoming.recv().await {
             tokio::spawn(async move {
                 let stream = respond.send_response(Response::new(()), false).unwrap();
-                send_all(stream, bytes, request.body().frame_size().clone()).await
+                send_all(Sender::new(stream, request.body().frame_size().clone()), bytes).await
             });
         }
     });
@@ -128,12 +128,12 @@ async fn uploads_that_are_not_read_keep_nobody_waiting() {
     let mut deaf = Vec::new();
     for _ in 0..40 {
         let (_response, upload) = open(&opener, false).await;
-        tokio::spawn(send_all(upload, 64 * MIB, opener.frame_size().clone()));
+        tokio::spawn(send_all(opener.sender(upload), 64 * MIB));
         deaf.push((incoming.recv().await.unwrap(), _response));
         sleep(Duration::from_millis(100)).await;
     }
     let (_response, upload) = open(&opener, false).await;
-    let sent = tokio::spawn(send_all(upload, 64 * MIB, opener.frame_size().clone()));
+    let sent = tokio::spawn(send_all(opener.sender(upload), 64 * MIB));
     let mut request = incoming.recv().await.unwrap().request.into_body();
     let read = timeout(Duration::from_secs(60), read_all(&mut request)).await;
     assert_eq!(read.expect("others are served").unwrap(), 64 * MIB);
@@ -243,7 +243,7 @@ async fn an_upload_fills_a_link_of_100_ms_too() {
     let (near, far) = delayed(Duration::from_millis(50)).await;
     let (opener, mut incoming) = tunnel(near, far, &settings()).await;
     let (_response, upload) = open(&opener, false).await;
-    tokio::spawn(send_all(upload, 128 * MIB, opener.frame_size().clone()));
+    tokio::spawn(send_all(opener.sender(upload), 128 * MIB));
     let incoming = incoming.recv().await.unwrap();
     let start = Instant::now();
     assert_eq!(read_all(&mut incoming.request.into_body()).await.unwrap(), 128 * MIB);
@@ -284,9 +284,9 @@ async fn a_stream_that_cannot_send_takes_no_room_that_others_need() {
     let (opener, driver, _control) = node_session::handshake(near, &settings()).await.unwrap();
     tokio::spawn(driver.run());
     let (shut, upload) = open(&opener, false).await;
-    let shut = (shut.await.unwrap(), tokio::spawn(send_all(upload, 4 * MIB, opener.frame_size().clone())));
+    let shut = (shut.await.unwrap(), tokio::spawn(send_all(opener.sender(upload), 4 * MIB)));
     let (response, upload) = open(&opener, false).await;
-    let sent = timeout(Duration::from_secs(10), send_all(upload, 4 * MIB, opener.frame_size().clone())).await;
+    let sent = timeout(Duration::from_secs(10), send_all(opener.sender(upload), 4 * MIB)).await;
     assert_eq!(sent.expect("the other stream's upload goes on"), 4 * MIB);
     assert_eq!(response.await.unwrap().status(), 200);
     assert!(!shut.1.is_finished());
@@ -332,7 +332,9 @@ async fn transfers_both_ways_do_not_lock_each_other() {
             let (response, upload) = open(&opener, false).await;
             let Incoming { request, mut respond } = incoming.recv().await.unwrap();
             let answer = respond.send_response(Response::new(()), false).unwrap();
-            senders.extend([upload, answer].map(|stream| send_all(stream, 8 * MIB, FrameSize::ANY)));
+            senders.extend(
+                [upload, answer].map(|stream| send_all(Sender::new(stream, FrameSize::ANY), 8 * MIB)),
+            );
             bodies
                 .extend([request.into_body(), opener.windows().receive(response.await.unwrap().into_body())]);
         }

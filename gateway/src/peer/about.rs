@@ -16,7 +16,7 @@ use piko_tunnel::node_session::Opener;
 
 use super::ask::{AskError, ask_over};
 use crate::cluster::{Link, RemoteNode, Table};
-use crate::route::target::Sender;
+use crate::route::target::RequestHandle;
 
 const NEWS: &str = "/news";
 /// The id of the node that answers.
@@ -36,7 +36,7 @@ fn is_of(headers: &HeaderMap, node: &RemoteNode) -> bool {
 }
 
 /// Asks for the table messages that have not come in packets.
-pub(super) async fn news(link: Sender, far: Link, have: u64) -> Result<Vec<Message>, AskError> {
+pub(super) async fn news(link: RequestHandle, far: Link, have: u64) -> Result<Vec<Message>, AskError> {
     let question = format!("{NEWS}?epoch={}&have={have}", far.1);
     let answer = ask_over(link, &Method::GET, &question).await?;
     encoding::decode_all(&answer.body).ok_or(AskError::Malformed)

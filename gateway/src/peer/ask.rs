@@ -13,13 +13,13 @@ use h2::Reason;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use piko_tunnel::agent_session::Incoming;
-use piko_tunnel::body::send_answer;
 use piko_tunnel::handshake::INSPECT_PATH;
+use piko_tunnel::send::send_answer;
 use piko_wire::{NodeId, headers};
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::route::target::Sender;
+use crate::route::target::RequestHandle;
 use crate::route::{Links, Target};
 
 /// The whole answer of the other node.
@@ -81,7 +81,7 @@ pub(crate) async fn ask(
 }
 
 /// Asks the node at the other end of a link.
-pub(super) async fn ask_over(link: Sender, method: &Method, path: &str) -> Result<Answer, AskError> {
+pub(super) async fn ask_over(link: RequestHandle, method: &Method, path: &str) -> Result<Answer, AskError> {
     exchange(link, method, &format!("{PREFIX}{path}")).await
 }
 
@@ -90,7 +90,7 @@ pub(crate) async fn ask_agent(agent: &Target, path: &str) -> Result<Answer, AskE
     exchange(agent.open().await.1, &Method::GET, &format!("{INSPECT_PATH}{path}")).await
 }
 
-async fn exchange(sender: Sender, method: &Method, path: &str) -> Result<Answer, AskError> {
+async fn exchange(sender: RequestHandle, method: &Method, path: &str) -> Result<Answer, AskError> {
     let whole = async {
         let mut sender = sender.map_err(broke)?;
         let uri = format!("http://piko{path}");

@@ -1,9 +1,9 @@
 //! One stream of another node to an agent of this one, stream to stream, with no HTTP/1 in between.
 //!
 //! ```text
-//!            link                              tunnel
-//!  request ──Receiver──► up:   send_body ────► SendStream ──►  agent
-//!          ◄─SendStream─ down: send_body ◄──── Receiver   ◄──  its answer, 1xx and trailers with it
+//!             link              tunnel
+//!  request ──Receiver──► up ────Sender────►  agent
+//!          ◄──Sender─── down ◄──Receiver───  its answer, 1xx and trailers with it
 //! ```
 //! The directions know nothing of each other, except that the answer's end ends the upload: HTTP has
 //! no use for the rest of a request that was answered. A reset of either side reaches the other. This node
@@ -14,20 +14,21 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
+use h2::Reason;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::server::SendResponse;
-use h2::{Reason, SendStream};
 use http::{HeaderMap, Method, Request, Response, request};
 use piko_cluster::Hop;
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT, Traces};
 use piko_tunnel::FrameSize;
 use piko_tunnel::agent_session::Incoming;
 use piko_tunnel::blame::{self, late};
-use piko_tunnel::body::{RecvBody, SendBodyError, send_body};
+use piko_tunnel::body::RecvBody;
 use piko_tunnel::doubt::Waiting;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::node_session::Opener;
 use piko_tunnel::receive::{ReceiveError, Receiver};
+use piko_tunnel::send::{SendBodyError, Sender};
 use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey, grpc, headers};
 use smol_str::ToSmolStr as _;
 use tokio::time::timeout;
@@ -189,7 +190,7 @@ async fn pump(
     let up = async {
         match body {
             None => Ok(()),
-            Some(body) => send_up(body, upload, opener.frame_size()).await,
+            Some(body) => send_up(body, opener.sender(upload)).await,
         }
     };
     let down = send_down((response, waiting), respond, size, opener, connect, watch);
@@ -212,11 +213,11 @@ async fn pump(
 }
 
 /// The upload. Ends well when it is complete, or when the agent wants no more of it: its answer tells.
-async fn send_up(body: Receiver, upload: SendStream<Bytes>, size: &FrameSize) -> Result<(), Reason> {
+async fn send_up(body: Receiver, upload: Sender) -> Result<(), Reason> {
     let stalled = body.stalled();
     tokio::select! {
-        sent = send_body(RecvBody::new(body, None), upload, size) => match sent {
-            // The client broke off. `send_body` has told the agent.
+        sent = upload.body(RecvBody::new(body, None)) => match sent {
+            // The client broke off. `Sender::body` has told the agent.
             Err(SendBodyError::Source(e)) => Err(e.reset_reason()),
             Ok(()) | Err(SendBodyError::Stream(_)) => Ok(()),
         },
@@ -280,7 +281,7 @@ async fn send_down(
         return Ok(after);
     }
     tokio::select! {
-        sent = send_body(RecvBody::new(body, None), download, size) => match sent {
+        sent = Sender::new(download, size.clone()).body(RecvBody::new(body, None)) => match sent {
             Ok(()) => Ok(after),
             Err(SendBodyError::Source(ReceiveError::Stream(_))) => Err(Stop::BrokeOff),
             Err(SendBodyError::Source(e)) => Err(e.reset_reason().into()),

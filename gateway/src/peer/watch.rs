@@ -23,7 +23,7 @@ pub(super) const MAX_TRIES: usize = 3;
 /// Why a stream is not, or not wholly, passed on.
 pub(super) enum Stop {
     Reset(Reason),
-    /// The answer had begun. Its stream is reset as it is dropped, behind what was sent: see [`send_body`].
+    /// The answer had begun. Its stream is reset as it is dropped, behind what was sent: see `Sender::body`.
     BrokeOff,
     /// This agent's service has nothing of the request, or may get it twice: another one's is asked.
     Elsewhere,

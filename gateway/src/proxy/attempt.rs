@@ -6,8 +6,6 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use h2::SendStream;
 use h2::client::ResponseFuture;
 use http::{HeaderValue, Response};
 use piko_tunnel::blame::{Blame, late};
@@ -18,6 +16,7 @@ use piko_tunnel::node_session::Opener;
 use piko_tunnel::patience::Patience;
 use piko_tunnel::progress::Progress;
 use piko_tunnel::receive::Receiver;
+use piko_tunnel::send::Sender;
 use tokio::time::{sleep, timeout_at};
 
 use super::broken::AttemptError;
@@ -56,15 +55,14 @@ impl Attempt<'_, '_> {
     pub(super) async fn exchange(
         &self,
         response: (ResponseFuture, Waiting),
-        mut stream: SendStream<Bytes>,
+        mut stream: Sender,
         upload: &mut Upload,
         sent_whole: bool,
     ) -> Result<(), AttemptError> {
         let progress = Progress::default();
         let silence = self.gateway.timeouts.request_body;
-        let size = self.opener.frame_size();
         let done = {
-            let up = pin!(upload.send(self.client, &mut stream, size, &progress, silence, sent_whole));
+            let up = pin!(upload.send(self.client, &mut stream, &progress, silence, sent_whole));
             let down = pin!(self.answer(response, &progress));
             tokio::select! {
                 biased;
@@ -73,7 +71,7 @@ impl Attempt<'_, '_> {
             }
         };
         if matches!(done, Err(AttemptError::Upstream(_, Failure::Timeout))) && self.may_blame() {
-            stream.send_reset(late());
+            stream.reset(late());
         }
         done
     }

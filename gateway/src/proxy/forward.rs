@@ -21,7 +21,7 @@ use super::upload::Upload;
 use super::{outgoing, trace, upgraded};
 use crate::error::Failure;
 use crate::metrics::ShedReason;
-use crate::route::target::{Lane, Sender};
+use crate::route::target::{Lane, RequestHandle};
 use crate::route::{Ask, FailedWay, InFlight, Kind};
 
 /// Sends the request to an upstream and its answer to the client; to another upstream where that is safe.
@@ -190,7 +190,7 @@ async fn upstream(
 }
 
 impl Attempt<'_, '_> {
-    async fn run(&self, sender: Sender, upload: &mut Upload) -> Result<(), AttemptError> {
+    async fn run(&self, sender: RequestHandle, upload: &mut Upload) -> Result<(), AttemptError> {
         let nothing_sent = |_| AttemptError::Upstream(FailurePoint::NothingSent, Failure::Unreachable);
         let mut sender = sender.map_err(nothing_sent)?;
         let listener = self.ctx.listener.as_ref().ok_or(AttemptError::last(Failure::Internal))?;
@@ -225,6 +225,7 @@ impl Attempt<'_, '_> {
         let waiting = self.opener.wait();
         let sent = sender.send_request(request, end);
         let (response, stream) = sent.map_err(|e| AttemptError::stream(&e, false))?;
+        let stream = self.opener.sender(stream);
         match upgrade {
             Some(upgrade) => {
                 Box::pin(upgraded::run(self, upgrade, (response, waiting), (stream, body))).await

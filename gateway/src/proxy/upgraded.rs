@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use h2::Reason;
 use h2::client::ResponseFuture;
-use h2::{Reason, SendStream};
 use http::{HeaderValue, Response, StatusCode, header};
-use piko_tunnel::body::send_data;
 use piko_tunnel::doubt::Waiting;
 use piko_tunnel::handshake;
 use piko_tunnel::limits::LAST_FRAMES;
 use piko_tunnel::progress::Progress;
 use piko_tunnel::receive::Receiver;
+use piko_tunnel::send::Sender;
 use piko_wire::headers::{self, TCP_UPGRADE_TOKEN};
 use pingora_error::ErrorType;
 use pingora_http::ResponseHeader;
@@ -39,13 +39,13 @@ pub(super) async fn run(
     attempt: &Attempt<'_, '_>,
     upgrade: &Upgrade,
     response: (ResponseFuture, Waiting),
-    (mut stream, asked_with): (SendStream<Bytes>, Vec<Bytes>),
+    (mut stream, asked_with): (Sender, Vec<Bytes>),
 ) -> Result<(), AttemptError> {
     let progress = Progress::default();
     let mut unsent = asked_with.len();
     let sending = async {
         for piece in asked_with {
-            if send_data(&mut stream, piece, false, attempt.opener.frame_size()).await.is_err() {
+            if stream.data(piece, false).await.is_err() {
                 // Why, its answer tells.
                 break;
             }
@@ -110,7 +110,7 @@ fn taken(
 async fn splice(
     attempt: &Attempt<'_, '_>,
     upgrade: &Upgrade,
-    mut stream: SendStream<Bytes>,
+    mut stream: Sender,
     mut body: Download,
 ) -> Result<(), AttemptError> {
     body.be_patient();
@@ -121,14 +121,14 @@ async fn splice(
             match client.read(None).await.map_err(AttemptError::Client)? {
                 Piece::Data(data) => {
                     moved.touch();
-                    if send_data(&mut stream, data, false, attempt.opener.frame_size()).await.is_err() {
+                    if stream.data(data, false).await.is_err() {
                         // The service may have said why: its side ends as it did.
                         return Ok(());
                     }
                 }
                 Piece::Trailers(_) | Piece::End => {
                     // It fails only on a stream that has ended already.
-                    let _ = stream.send_data(Bytes::new(), true);
+                    let _ = stream.finish();
                     return Ok(());
                 }
             }

@@ -4,11 +4,10 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
-use h2::{Reason, SendStream};
+use h2::Reason;
 use http::HeaderMap;
-use piko_tunnel::FrameSize;
-use piko_tunnel::body::send_data;
 use piko_tunnel::progress::Progress;
+use piko_tunnel::send::Sender;
 use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIME};
 use piko_wire::headers;
 use tokio::task::yield_now;
@@ -80,15 +79,14 @@ impl Upload {
     pub(super) async fn send(
         &mut self,
         client: &Client<'_>,
-        stream: &mut SendStream<Bytes>,
-        size: &FrameSize,
+        stream: &mut Sender,
         progress: &Progress,
         silence: Option<Duration>,
         sent_whole: bool,
     ) -> AttemptError {
-        if !sent_whole && let Err(error) = self.copy(client, stream, size, progress, silence).await {
+        if !sent_whole && let Err(error) = self.copy(client, stream, progress, silence).await {
             // A body that broke off must not look like one that ended.
-            stream.send_reset(Reason::CANCEL);
+            stream.reset(Reason::CANCEL);
             return error;
         }
         self.outlast(client).await
@@ -119,13 +117,12 @@ impl Upload {
     async fn copy(
         &mut self,
         client: &Client<'_>,
-        stream: &mut SendStream<Bytes>,
-        size: &FrameSize,
+        stream: &mut Sender,
         progress: &Progress,
         silence: Option<Duration>,
     ) -> Result<(), AttemptError> {
         for piece in self.held.clone() {
-            if send_data(stream, piece, false, size).await.is_err() {
+            if stream.data(piece, false).await.is_err() {
                 return Ok(());
             }
         }
@@ -141,7 +138,7 @@ impl Upload {
             if end {
                 self.ended = Some(None);
             }
-            if send_data(stream, data, end, size).await.is_err() {
+            if stream.data(data, end).await.is_err() {
                 return Ok(());
             }
             progress.touch();
@@ -156,8 +153,8 @@ impl Upload {
         progress.touch();
         // An upstream that takes no more says why by its answer.
         let _ = match self.ended.as_ref().and_then(Option::as_ref).filter(|fields| !fields.is_empty()) {
-            Some(trailers) => stream.send_trailers(trailers.clone()),
-            None => stream.send_data(Bytes::new(), true),
+            Some(trailers) => stream.trailers(trailers.clone()),
+            None => stream.finish(),
         };
         Ok(())
     }

@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::workers;
 
 /// Sends one request. Fails where the tunnel has ended: nothing was sent then.
-pub(crate) type Sender = Result<SendRequest<Bytes>, h2::Error>;
+pub(crate) type RequestHandle = Result<SendRequest<Bytes>, h2::Error>;
 
 /// The other end of a target: an agent or a node.
 #[derive(Debug, Clone)]
@@ -156,7 +156,7 @@ impl Target {
 
     /// A sender for one stream, and the lane it is of. Where the worker's own has ended, and the worker has not seen that
     /// yet, the tunnel that the target began with takes its place: an agent that leaves would use up a request's tries.
-    pub(crate) async fn open(&self) -> (Lane, Sender) {
+    pub(crate) async fn open(&self) -> (Lane, RequestHandle) {
         let own = self.opener();
         let sender = own.opener.ready().await;
         if own.first || sender.is_ok() {
