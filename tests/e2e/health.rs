@@ -51,40 +51,59 @@ async fn what_reached_no_service_is_served_by_another_agent_whatever_the_method(
     assert!(aside(&nodes[0]).await.is_empty());
 }
 
-/// All agents that are left were set aside, each on a node of its own. Clients come through a third node.
-#[tokio::test]
-async fn posts_are_served_when_all_upstreams_are_due_and_their_service_is_back() {
-    let nodes = cluster(piko(), 3, &["--health.base-time=100ms", "--health.max-time=100ms"]).await;
-    let service = Service::start("good").await;
-    // It has its port, and refuses connections until it listens.
-    let late = tokio::net::TcpSocket::new_v4().unwrap();
-    late.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let start = |n: usize, addr| agent(piko(), nodes[n].upstream, &format!("my-endpoint/{addr}"), &[]);
-    let good = [2, 2].map(|n| start(n, service.addr));
-    let _late = [0, 1].map(|n| start(n, late.local_addr().unwrap()));
-    let set_aside = async || aside(&nodes[0]).await.len() + aside(&nodes[1]).await.len();
-    eventually("both are set aside", || async {
-        statuses(&nodes, 12).await;
-        (set_aside().await == 2).then_some(())
+/// Three nodes. The first two each have an agent that was set aside, and whose service works again. The third has two good agents.
+struct Recovery {
+    nodes: Vec<Node>,
+    good: [Program; 2],
+    _rest: ([Program; 2], [Service; 2]),
+}
+
+impl Recovery {
+    async fn start() -> Recovery {
+        let nodes = cluster(piko(), 3, &["--health.base-time=100ms", "--health.max-time=100ms"]).await;
+        let (well, ill) = (Service::start("well").await, Service::start("ill").await);
+        ill.answer_with(503);
+        let start = |n: usize, addr| agent(piko(), nodes[n].upstream, &format!("my-endpoint/{addr}"), &[]);
+        let (good, bad) = ([2, 2].map(|n| start(n, well.addr)), [0, 1].map(|n| start(n, ill.addr)));
+        eventually("both are set aside", || async {
+            statuses(&nodes, 12).await;
+            (count_aside(&nodes).await == 2).then_some(())
+        })
+        .await;
+        ill.answer_with(0);
+        Recovery { nodes, good, _rest: (bad, [well, ill]) }
+    }
+}
+
+async fn count_aside(nodes: &[Node]) -> usize {
+    aside(&nodes[0]).await.len() + aside(&nodes[1]).await.len()
+}
+
+/// Sends POSTs of so many bytes through the third node until an upstream has come back. None may fail.
+async fn post_until_one_is_back(nodes: &[Node], bytes: usize) {
+    eventually("an upstream is back", || async {
+        let answer =
+            send(nodes[2].proxy, "POST", "/upload", &[NAMED], vec![b'x'; bytes].into()).await.unwrap();
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        (count_aside(nodes).await < 2).then_some(())
     })
     .await;
+}
+
+/// Each node refused them, in the belief that the other had a better upstream.
+#[tokio::test]
+async fn posts_are_served_when_all_upstreams_are_due_and_their_service_is_back() {
+    let Recovery { nodes, good, _rest } = Recovery::start().await;
     drop(good);
     nodes[2].upstreams(0).await;
-    let (late, to) = (late.listen(16).unwrap(), service.addr);
-    tokio::spawn(async move {
-        while let Ok((mut near, _)) = late.accept().await {
-            let mut far = tokio::net::TcpStream::connect(to).await.unwrap();
-            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut near, &mut far).await });
-        }
-    });
-    let mut answers = Vec::new();
-    while set_aside().await > 0 {
-        let answer = send(nodes[2].proxy, "POST", "/", &[NAMED], Bytes::from("x")).await;
-        answers.push(answer.map_or(0, |answer| answer.status));
-        // The other nodes may not have heard for a moment that the good agents are gone.
-        assert!(answers.iter().filter(|status| **status != 200).count() <= 2, "{answers:?}");
-        assert!(answers.len() < 2_000, "they do not come back");
-    }
+    post_until_one_is_back(&nodes, 1).await;
+}
+
+/// They were refused when too much of their body had gone to send it again, and so failed although every service worked.
+#[tokio::test]
+async fn large_uploads_are_not_refused_by_a_node_whose_upstream_is_due() {
+    let recovery = Recovery::start().await;
+    post_until_one_is_back(&recovery.nodes, 1 << 20).await;
 }
 
 /// One service never answers, and all clients come through the other agent's node: their patience ends there, and the

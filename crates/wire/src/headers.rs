@@ -30,6 +30,8 @@ pub const FORWARD: HeaderName = HeaderName::from_static("x-piko-forward");
 pub const THROUGH: HeaderName = HeaderName::from_static("x-piko-through");
 /// Node to node: what the client is known again by, hashed. The node gives the stream to the agent that has the hash.
 pub const AFFINITY: HeaderName = HeaderName::from_static("x-piko-affinity");
+/// Node to node: the request has no other way left, so an upstream that is set aside is better than a refusal.
+pub const LAST_TRY: HeaderName = HeaderName::from_static("x-piko-last-try");
 
 /// The protocol named in `Upgrade` for the bytes of a TCP connection. WebSocket does, too.
 pub const TCP_UPGRADE_TOKEN: &str = "piko-tcp";
@@ -54,7 +56,7 @@ pub fn keep_unindexed(headers: &mut HeaderMap) {
 }
 
 /// Headers between nodes and agents only: dropped from what clients and services send.
-pub static PRIVATE: [HeaderName; 12] = [
+pub static PRIVATE: [HeaderName; 13] = [
     ENDPOINT,
     AUTHORIZATION,
     LISTENER,
@@ -67,6 +69,7 @@ pub static PRIVATE: [HeaderName; 12] = [
     TENANT_ID,
     THROUGH,
     AFFINITY,
+    LAST_TRY,
 ];
 
 /// Names that belong to one connection and have no constant in `http`.

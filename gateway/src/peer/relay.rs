@@ -39,7 +39,7 @@ use crate::error::Failure;
 use crate::route::affinity::Key;
 use crate::route::health::{Fault, Verdict};
 use crate::route::target::Lane;
-use crate::route::{Ask, FailedWay, InFlight, Router};
+use crate::route::{Ask, FailedWay, InFlight, Resend, Router};
 
 /// How long what a client said before it went may take to the service, which may read no more.
 const LAST_WORDS: Duration = Duration::from_secs(10);
@@ -70,10 +70,12 @@ pub(super) async fn relay(incoming: Incoming, router: &Router) {
     let key = parts.headers.remove(headers::AFFINITY).and_then(|key| Key::read(&key));
     let key = key.or_else(|| parts.headers.get(headers::CLIENT).map(|name| Key::of(name.as_bytes())));
     let repeatable = parts.method.is_idempotent() && body.is_end_stream();
+    let bodyless = body.is_end_stream() || wants_byte_stream(&parts);
+    let resend = Resend::take(&mut parts.headers, bodyless);
     let (mut body, mut tried) = (Some(body), Vec::new());
     loop {
         let opened = tokio::select! {
-            opened = open(router, &route, repeatable, key, &mut tried) => opened,
+            opened = open(router, &route, repeatable, key, resend, &mut tried) => opened,
             // The client is gone, or the other node asks elsewhere.
             _ = poll_fn(|cx| respond.poll_reset(cx)) => return,
         };
@@ -128,6 +130,11 @@ fn hop(headers: &mut HeaderMap) -> Option<Hop> {
     }
 }
 
+/// Is it a TCP connection or an upgrade? Their bytes come after the answer.
+fn wants_byte_stream(request: &request::Parts) -> bool {
+    request.method == Method::CONNECT || request.headers.contains_key(headers::UPGRADE)
+}
+
 /// Passes a stream on to another node, over this one's own link and no other way.
 async fn pass_on(
     router: &Router,
@@ -154,10 +161,11 @@ async fn open(
     route: &RouteKey,
     repeatable: bool,
     key: Option<Key>,
+    resend: Resend,
     tried: &mut Vec<FailedWay>,
 ) -> Option<(InFlight, Opener, SendRequest<Bytes>)> {
     while tried.len() < MAX_TRIES {
-        let there = router.select_local(route, Ask { tried, repeatable, key }).await?;
+        let there = router.select_local(route, Ask { tried, repeatable, key }, resend).await?;
         let (Lane { opener, .. }, sender) = there.target().open().await;
         match sender {
             Ok(sender) => return Some((there, opener, sender)),
@@ -180,7 +188,7 @@ async fn pump(
     let body = body.filter(|body| !body.is_end_stream());
     let connect = parts.method == Method::CONNECT;
     if let Some(body) = &body
-        && (connect || parts.headers.contains_key(headers::UPGRADE))
+        && wants_byte_stream(&parts)
     {
         body.be_patient();
     }

@@ -16,7 +16,7 @@ use super::gateway::Gateway;
 use super::incoming::Framing;
 use super::recognise::recognise;
 use super::request::Request;
-use super::retry::{FailurePoint, RetryFacts, may_retry};
+use super::retry::{FailurePoint, MAX_TRIES, RetryFacts, may_retry};
 use super::upload::Upload;
 use super::{outgoing, trace, upgraded};
 use crate::error::Failure;
@@ -65,6 +65,8 @@ pub(super) async fn forward(gateway: &Gateway, session: &mut Session, ctx: &mut 
             others.here || others.away
         };
         let hedge = in_flight.trial().filter(|_| repeatable && another());
+        // Not asked at the first try: every request would pay for it.
+        let last = ctx.tries > 1 && (ctx.tries >= MAX_TRIES || !another());
         let mut span = trace::attempt(ctx, in_flight.target());
         let traceparent = span.as_ref().map(Recording::traceparent);
         since = gateway.server_timing.then(Instant::now);
@@ -86,7 +88,7 @@ pub(super) async fn forward(gateway: &Gateway, session: &mut Session, ctx: &mut 
         let ran = {
             // Pinned here: the wait for both would move it, and have room for it twice.
             let work = std::pin::pin!(async {
-                match attempt.run(sender, &mut upload).await {
+                match attempt.run(sender, &mut upload, last).await {
                     // No other upstream could do better.
                     Err(AttemptError::Declined(happened, answer))
                         if !(may_retry(happened, request(&upload)) && another()) =>
@@ -190,7 +192,8 @@ async fn upstream(
 }
 
 impl Attempt<'_, '_> {
-    async fn run(&self, sender: RequestHandle, upload: &mut Upload) -> Result<(), AttemptError> {
+    /// Sends the head, and then all else. `last`: no other try can follow.
+    async fn run(&self, sender: RequestHandle, upload: &mut Upload, last: bool) -> Result<(), AttemptError> {
         let nothing_sent = |_| AttemptError::Upstream(FailurePoint::NothingSent, Failure::Unreachable);
         let mut sender = sender.map_err(nothing_sent)?;
         let listener = self.ctx.listener.as_ref().ok_or(AttemptError::last(Failure::Internal))?;
@@ -201,6 +204,9 @@ impl Attempt<'_, '_> {
         }
         if let (Kind::Node { .. }, Some(key)) = (self.in_flight.target().kind(), self.ctx.key()) {
             request.headers_mut().insert(headers::AFFINITY, key.write());
+        }
+        if last && matches!(self.in_flight.target().kind(), Kind::Node { .. }) {
+            request.headers_mut().insert(headers::LAST_TRY, HeaderValue::from_static("1"));
         }
         if let Some(node) = self.in_flight.through() {
             let node = HeaderValue::from_str(node).map_err(|_| AttemptError::last(Failure::Internal))?;

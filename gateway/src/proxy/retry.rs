@@ -5,7 +5,7 @@
 
 /// Most tries of one request, the first included. When a node is killed, its link, a detour to it and the last lanes of
 /// both may fail one after the other within a millisecond.
-const MAX_TRIES: usize = 6;
+pub(super) const MAX_TRIES: usize = 6;
 
 /// After this many tries, a request that may have reached a service is not tried again: one that makes agents crash must
 /// not go through all of them.

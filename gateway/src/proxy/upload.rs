@@ -17,9 +17,7 @@ use super::client::Client;
 use super::download::{FULL, SMALL};
 use super::exchange::Piece;
 use crate::error::Failure;
-
-/// What is kept of a body, so that it can be sent to another upstream. Bytes.
-pub(super) const MAX_HELD: usize = 64 << 10;
+use crate::route::MAX_HELD;
 
 /// A request's body: what was read of it, and what is still to come.
 pub(super) struct Upload {

@@ -10,6 +10,7 @@ mod links;
 mod pick;
 mod recent;
 pub(crate) mod registry;
+mod resend;
 mod resolve;
 pub(crate) mod stand;
 pub(crate) mod target;
@@ -35,6 +36,7 @@ pub(crate) use links::Links;
 use recent::Recent;
 pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;
+pub(crate) use resend::{MAX_HELD, Resend};
 use resolve::Liveness;
 pub(crate) use resolve::{Destination, RequestedName};
 pub(crate) use target::{Kind, Target};
@@ -256,9 +258,14 @@ impl Router {
     /// An upstream of this node for the endpoint, for requests that already made their hop. While no other node has
     /// one, it waits up to the grace as [`Router::select`] does: to the node that asks this one is a way that it has
     /// tried, so it would not come back for an agent that connects here a moment later.
-    pub(crate) async fn select_local(&self, route: &RouteKey, ask: Ask<'_>) -> Option<InFlight> {
+    pub(crate) async fn select_local(
+        &self,
+        route: &RouteKey,
+        ask: Ask<'_>,
+        resend: Resend,
+    ) -> Option<InFlight> {
         let in_vain = || self.table.remote(route).is_some() || self.is_full(route, ask.tried);
-        self.soon(route, false, || self.pick_local(route, ask), in_vain).await
+        self.soon(route, false, || self.pick_local(route, ask, resend), in_vain).await
     }
 
     /// The link to a node, for a stream that another node wants passed on to it.

@@ -8,11 +8,11 @@ use tokio::time::Instant;
 
 use super::affinity::Seat;
 use super::choose::{self, Candidate, Choices, Place};
-use super::health::{Fault, Standing};
+use super::health::Standing;
 use super::registry::{self, Upstreams};
 use super::stand::WayState;
 use super::upstream::{Mark, Upstream};
-use super::{Ask, FailedWay, InFlight, Router, Target, is_fresh, weigh};
+use super::{Ask, FailedWay, InFlight, Resend, Router, Target, is_fresh, weigh};
 use crate::cluster::{RemoteNode, RemoteRoute};
 
 /// How long an upstream that is due waits for a request which may be repeated elsewhere. Then any request tries it.
@@ -41,8 +41,8 @@ pub(super) enum RemoteAgents {
 }
 
 impl Router {
-    /// None while all here are set aside and another node has a good one: the request can still go there.
-    pub(super) fn pick_local(&self, route: &RouteKey, ask: Ask<'_>) -> Option<InFlight> {
+    /// An upstream for a relayed request. `None` also if all here are set aside and the request can go to a node with a good one.
+    pub(super) fn pick_local(&self, route: &RouteKey, ask: Ask<'_>, resend: Resend) -> Option<InFlight> {
         let mut choices = Choices::default();
         let local = self.registry.lookup(route)?;
         if let Some(trial) = self.add_local(&mut choices, &local, ask) {
@@ -51,12 +51,15 @@ impl Router {
         if let Some(good) = self.settle(&mut choices, ask, None) {
             return Some(good);
         }
-        if let Some(trial) = self.try_unreached(&local, ask) {
+        if resend != Resend::Possible
+            && let Some(trial) = self.try_any_due(&local, ask)
+        {
             return Some(trial);
         }
         let remote = self.table.remote(route);
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
-        if remote.any(|there| there.listed.good() > 0) { None } else { self.settle_aside(choices, ask, None) }
+        let better_elsewhere = resend != Resend::Impossible && remote.any(|there| there.listed.good() > 0);
+        if better_elsewhere { None } else { self.settle_aside(choices, ask, None) }
     }
 
     pub(super) fn pick(&self, route: &RouteKey, ask: Ask<'_>) -> Option<InFlight> {
@@ -185,18 +188,11 @@ impl Router {
         self.trial(upstream)
     }
 
-    /// Lets a relayed request of any method try an upstream that is due and whose service was unreachable. If the service
-    /// is still unreachable, the request can go elsewhere, as long as its body is held.
-    ///
-    /// Nodes list upstreams that are due as good. If all are due, each node would refuse a POST, in the belief that another
-    /// has a better one.
-    fn try_unreached(&self, local: &Upstreams, ask: Ask<'_>) -> Option<InFlight> {
-        let due = local
-            .iter()
-            .filter(|one| ask.is_fresh(&one.target) && matches!(WayState::of(one), WayState::Due));
-        let mut unreached =
-            due.filter(|one| one.health.lock().out().is_some_and(|out| out.why == Fault::Unreachable));
-        unreached.find_map(|one| self.trial(one))
+    /// Has a request try an upstream that is due, whatever its method.
+    fn try_any_due(&self, local: &Upstreams, ask: Ask<'_>) -> Option<InFlight> {
+        let mut due =
+            local.iter().filter(|one| ask.is_fresh(&one.target) && WayState::of(one) == WayState::Due);
+        due.find_map(|one| self.trial(one))
     }
 
     fn trial(&self, upstream: &Arc<Upstream>) -> Option<InFlight> {
