@@ -17,6 +17,7 @@ use http_body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
 use piko_tunnel::FrameSize;
 use piko_tunnel::io::BoxIo;
+use piko_tunnel::joined::JoinedStream;
 use piko_tunnel::limits::{MAX_FRAME, MAX_HEADER_LIST, MAX_REMEMBERED_RESETS, MAX_SEND_BUFFER};
 use piko_tunnel::send::{SendBodyError, Sender};
 use tokio::sync::Mutex as Turn;
@@ -26,7 +27,6 @@ use tracing::debug;
 
 use crate::alive::{self, Contact, OpenRequest};
 use crate::failure::{Failure, NoAnswer};
-use crate::heard_out::HeardOut;
 use crate::hints::Hints;
 use crate::limits::{CONNECTION_WINDOW, FIRST_STREAMS, STREAM_WINDOW};
 use crate::link::ExchangeError;
@@ -58,6 +58,7 @@ impl Slot {
 
     /// HTTP/2 on a new connection, which new requests take from now on. Those on the one before finish there.
     pub(crate) async fn start(&self, io: BoxIo) -> Result<SharedConnection, Failure> {
+        let io = JoinedStream::new(io);
         let (sender, mut connection) = Builder::new()
             .enable_push(false)
             .initial_max_send_streams(FIRST_STREAMS)
@@ -69,8 +70,7 @@ impl Slot {
             // Of clients that hung up: their late frames must not end the connection for all others.
             .max_concurrent_reset_streams(MAX_REMEMBERED_RESETS)
             .max_local_error_reset_streams(None)
-            // The service may have answered, said GOAWAY and closed, while bodies are still written to it.
-            .handshake::<_, Bytes>(HeardOut::new(io))
+            .handshake::<_, Bytes>(io.clone())
             .await
             .map_err(|_| Failure::Closed)?;
         let contact = Arc::new(Contact::default());
@@ -78,7 +78,7 @@ impl Slot {
         let moving = tokio::spawn(async move {
             let Some(pings) = connection.ping_pong() else { return };
             tokio::select! {
-                ended = connection => {
+                ended = poll_fn(|cx| io.turn(cx, |cx| Pin::new(&mut connection).poll(cx))) => {
                     let error = ended.err();
                     debug!(error = error.map(tracing::field::display), "connection to the service ended");
                 }

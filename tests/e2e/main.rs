@@ -22,6 +22,7 @@ mod edge;
 mod endings;
 mod errors;
 mod explain;
+mod full_sockets;
 mod grpc;
 mod grpc_interop;
 mod h2_conformance;

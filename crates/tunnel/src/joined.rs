@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  h2 ── HEADERS ──┐
-//!     ── DATA ─────┼─► out ── at the end of Joined::turn ─► one write
+//!     ── DATA ─────┼─► out ── at the end of JoinedStream::turn ─► one write
 //!     ── HEADERS ──┘
 //!     ── a piece larger than the room left ─► written at once, behind what is in `out`
 //! ```
@@ -14,7 +14,10 @@
 //! connection is full.
 //!
 //! A write that fails is told by the next read that brings nothing: the other end may have sent its last answers, closed,
-//! and left them here to be read. h2 would end every stream at the first write that fails.
+//! and left them here to be read. h2 would end every stream at the first write that fails. A write that timed out is told
+//! at once: that end has not closed, and may go on sending for ever.
+//!
+//! Every HTTP/2 connection runs on it: tunnels, links, and those of clients and to services.
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -36,7 +39,7 @@ const MOST: usize = 16 << 10;
 const SLICES: usize = 4;
 
 /// A byte stream whose writes within a [`JoinedStream::turn`] are joined. Clones are the same stream.
-pub(crate) struct JoinedStream<I> {
+pub struct JoinedStream<I> {
     // One task uses it at a time: the lock is never waited for.
     state: Arc<Mutex<State<I>>>,
 }
@@ -71,7 +74,7 @@ impl<I> Clone for JoinedStream<I> {
 
 impl<I: Io> JoinedStream<I> {
     /// Puts a joining stream on top of `io`. Outside of a turn it writes through.
-    pub(crate) fn new(io: I) -> Self {
+    pub fn new(io: I) -> Self {
         let (ahead, reading) = (ReadAhead::default(), Turn::default());
         let state = State { io, ahead, reading, out: Vec::new(), phase: Phase::Outside, failed: None };
         JoinedStream { state: Arc::new(Mutex::new(state)) }
@@ -79,25 +82,25 @@ impl<I: Io> JoinedStream<I> {
 
     /// One turn: polls the connection on this stream, then writes what that has left. What the stream does not take
     /// now is written as soon as it does, by a later turn, for which the task is woken.
-    pub(crate) fn turn<T>(&self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {
+    pub fn turn<T>(&self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {
         self.state.lock().phase = Phase::Reading;
         // Without the lock: h2 writes to this same stream, through it.
         let polled = poll(cx);
         let state = &mut *self.state.lock();
         state.phase = Phase::Outside;
         if let Poll::Ready(Err(error)) = state.poll_out(cx) {
-            state.fail(error);
-            // Nothing else may come of a stream that is broken.
-            cx.waker().wake_by_ref();
+            state.fail(error, cx);
         }
         polled
     }
 }
 
 impl<I: Io> State<I> {
-    fn fail(&mut self, error: Error) {
+    fn fail(&mut self, error: Error, cx: &Context<'_>) {
         self.failed = Some(error);
         self.out = Vec::new();
+        // Nothing else may wake the reader of a stream that is broken.
+        cx.waker().wake_by_ref();
     }
 
     fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
@@ -165,7 +168,7 @@ impl<I: Io> State<I> {
                 Ok(written) if before == 0 => return Poll::Ready(Ok(written)),
                 Ok(written) => written,
                 Err(error) => {
-                    self.fail(error);
+                    self.fail(error, cx);
                     return Poll::Ready(Ok(more));
                 }
             };
@@ -178,6 +181,9 @@ impl<I: Io> State<I> {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<Result<()>> {
+        if let Some(error) = self.failed.take_if(|error| error.kind() == ErrorKind::TimedOut) {
+            return Poll::Ready(Err(error));
+        }
         let before = out.filled().len();
         let read = self.reading.poll_read(cx, out, |cx, out| self.ahead.poll_read(&mut self.io, cx, out));
         if read.is_pending() && self.phase == Phase::Reading {
@@ -376,5 +382,13 @@ mod tests {
         joined.state.lock().io.room = usize::MAX;
         turn(&mut joined, |_| ());
         assert_eq!(writes(&joined), [taken * MOST]);
+    }
+
+    #[test]
+    fn a_write_that_timed_out_ends_a_stream_that_is_still_open() {
+        let (mut joined, mut cx) = (joined(0), Context::from_waker(Waker::noop()));
+        joined.state.lock().fail(ErrorKind::TimedOut.into(), &cx);
+        let read = Pin::new(&mut joined).poll_read(&mut cx, &mut ReadBuf::new(&mut [0]));
+        assert!(matches!(read, Poll::Ready(Err(error)) if error.kind() == ErrorKind::TimedOut));
     }
 }

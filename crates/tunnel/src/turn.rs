@@ -21,7 +21,7 @@ const LEAST: usize = 128;
 
 /// How a connection is read, so that others on its thread have their turns.
 #[derive(Debug, Default)]
-pub struct Turn {
+pub(crate) struct Turn {
     /// When it began, when the last bytes were read, and how many.
     reads: Option<(Instant, Instant, usize)>,
     /// How many bytes are read at once. `None`: as many as there is room for.
@@ -30,7 +30,7 @@ pub struct Turn {
 
 impl Turn {
     /// Reads. A connection that has had its time lets all others on the thread go first, and is woken after them.
-    pub fn poll_read(
+    pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
         out: &mut ReadBuf<'_>,

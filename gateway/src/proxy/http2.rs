@@ -16,6 +16,7 @@ use bytes::Bytes;
 use h2::Reason;
 use piko_net::Conn;
 use piko_net::socket::queue_little;
+use piko_tunnel::joined::JoinedStream;
 use pingora_core::apps::HttpServerApp as _;
 use pingora_core::server::ShutdownWatch;
 use pingora_http::RequestHeader;
@@ -71,7 +72,7 @@ pub(super) async fn serve(
     queue_little(conn.io().tcp());
     let digest = stream::digest(&conn);
     conn.watch_http2();
-    let conn = LingeringConnection::new(conn, tasks);
+    let io = JoinedStream::new(LingeringConnection::new(conn, tasks));
     let mut builder = h2::server::Builder::new();
     builder
         .max_concurrent_streams(MAX_STREAMS)
@@ -82,7 +83,7 @@ pub(super) async fn serve(
         .max_concurrent_reset_streams(MAX_REMEMBERED_RESETS)
         .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
         .max_local_error_reset_streams(Some(MAX_ERROR_RESETS));
-    let mut connection = match timeout(HANDSHAKE_TIME, builder.handshake::<_, Bytes>(conn)).await {
+    let mut connection = match timeout(HANDSHAKE_TIME, builder.handshake::<_, Bytes>(io.clone())).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return debug!(%error, "a client's HTTP/2 handshake failed"),
         Err(_) => return debug!("a client's HTTP/2 handshake took too long"),
@@ -94,7 +95,7 @@ pub(super) async fn serve(
     let mut unread = Unread::new();
     loop {
         let accept = poll_fn(|cx| {
-            let accepted = connection.poll_accept(cx);
+            let accepted = io.turn(cx, |cx| connection.poll_accept(cx));
             unread.gather();
             accepted
         });
@@ -142,7 +143,7 @@ pub(super) async fn serve(
     }
     // Requests in flight notice that their streams are gone, and are logged and counted like any whose client leaves.
     // What is left then is cut as the set drops.
-    drop(connection);
+    drop((connection, io));
     let _ = timeout(LAST_WORDS, async { while requests.join_next().await.is_some() {} }).await;
 }
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use piko_net::{Conn, Io};
-use piko_tunnel::turn::Turn;
 use pingora_core::protocols::l4::socket::SocketAddr;
 use pingora_core::protocols::tls::SslDigest;
 use pingora_core::protocols::{Digest, SocketDigest};
@@ -56,12 +55,11 @@ pub(super) struct LingeringConnection {
     conn: Option<Conn>,
     /// The port's: where the connection lingers.
     tasks: TaskTracker,
-    reading: Turn,
 }
 
 impl LingeringConnection {
     pub(super) fn new(conn: Conn, tasks: TaskTracker) -> LingeringConnection {
-        LingeringConnection { conn: Some(conn), tasks, reading: Turn::default() }
+        LingeringConnection { conn: Some(conn), tasks }
     }
 
     fn io(&mut self) -> io::Result<Pin<&mut Conn>> {
@@ -86,11 +84,7 @@ impl Drop for LingeringConnection {
 
 impl AsyncRead for LingeringConnection {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let this = self.get_mut();
-        let mut reading = std::mem::take(&mut this.reading);
-        let read = reading.poll_read(cx, buf, |cx, buf| this.io()?.poll_read(cx, buf));
-        this.reading = reading;
-        read
+        self.get_mut().io()?.poll_read(cx, buf)
     }
 }
 
