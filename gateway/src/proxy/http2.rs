@@ -8,7 +8,9 @@ mod exchange;
 mod unread;
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -67,7 +69,7 @@ pub(super) async fn serve(
     tasks: TaskTracker,
     serving: &ArcSwap<Serving>,
     shutdown: &ShutdownWatch,
-    mut phase: watch::Receiver<Phase>,
+    phase: watch::Receiver<Phase>,
 ) {
     queue_little(conn.io().tcp());
     let digest = stream::digest(&conn);
@@ -88,28 +90,33 @@ pub(super) async fn serve(
         Ok(Err(error)) => return debug!(%error, "a client's HTTP/2 handshake failed"),
         Err(_) => return debug!("a client's HTTP/2 handshake took too long"),
     };
-    let mut shutdown = shutdown.clone();
-    let (mut served, mut leaving) = (false, false);
+    // Made once: all connections share what it waits on.
+    let mut ending = pin!(end(shutdown.clone(), None));
+    let (mut phase, mut leaving) = (Some(phase), false);
     let mut malformed = 0;
     let mut requests = JoinSet::new();
     let mut unread = Unread::new();
     loop {
         let accept = poll_fn(|cx| {
+            // Here and not in an arm of the select, which would poll the connection once more for each request.
+            while let Poll::Ready(Some(_)) = requests.poll_join_next(cx) {}
             let accepted = io.turn(cx, |cx| connection.poll_accept(cx));
             unread.gather();
             accepted
         });
         let accepted = tokio::select! {
             biased;
-            () = end(&mut shutdown, &mut phase, served), if !leaving => {
+            () = &mut ending, if !leaving => {
                 leaving = true;
                 connection.graceful_shutdown();
                 continue;
             }
             accepted = accept => accepted,
-            Some(_) = requests.join_next() => continue,
         };
-        served = true;
+        // A client that comes to a node which sends clients away has one request served first.
+        if phase.is_some() {
+            ending.set(end(shutdown.clone(), phase.take()));
+        }
         let (request, mut respond) = match accepted {
             Some(Ok(accepted)) => accepted,
             Some(Err(error)) => {
@@ -147,11 +154,12 @@ pub(super) async fn serve(
     let _ = timeout(LAST_WORDS, async { while requests.join_next().await.is_some() {} }).await;
 }
 
-/// Waits until the client is to open no more streams: the port closes, or clients are to come back by way of another
-/// node. One that comes here all the same has a request `served` first.
-async fn end(shutdown: &mut ShutdownWatch, phase: &mut watch::Receiver<Phase>, served: bool) {
+/// Waits until the client is to open no more streams: the port closes, or `phase` says that clients are to come back by way
+/// of another node.
+async fn end(mut shutdown: ShutdownWatch, phase: Option<watch::Receiver<Phase>>) {
+    let sent_away = async { phase?.wait_for(|phase| phase.sends_away()).await.ok().map(drop) };
     tokio::select! {
         _ = shutdown.changed() => {}
-        _ = phase.wait_for(|phase| phase.sends_away()), if served => {}
+        Some(()) = sent_away => {}
     }
 }
