@@ -187,6 +187,10 @@ impl Lines {
                 return Ok(Some(line));
             }
         }
+        if self.buffer.is_empty() {
+            // An idle tunnel would keep room for all the listeners that its agent once registered.
+            self.buffer = BytesMut::new();
+        }
         self.searched = self.buffer.len();
         if self.searched > MAX_CONTROL_LINE {
             return Err(SessionError::ControlTooLong(MAX_CONTROL_LINE));
@@ -252,5 +256,13 @@ mod tests {
             assert!(lines.take().unwrap().is_none());
             assert_eq!(lines.searched, lines.buffer.len());
         }
+    }
+
+    #[test]
+    fn no_room_is_kept_once_all_lines_are_read() {
+        let mut lines = Lines::default();
+        lines.extend(&b"{}\n".repeat(1_000));
+        assert_eq!(std::iter::from_fn(|| lines.take().unwrap()).count(), 1_000);
+        assert!(!lines.buffer.try_reclaim(1));
     }
 }

@@ -16,7 +16,6 @@ use crate::io::{Io, MeteredIo};
 use crate::joined::JoinedStream;
 use crate::limits::{GATHER_AFTER, GATHER_EVERY, START_WINDOW};
 use crate::probe::Probe;
-use crate::round_trip::RoundTrip;
 use crate::silence::Silence;
 use crate::windows::Windows;
 use crate::{SessionError, Settings};
@@ -66,7 +65,6 @@ pub(crate) struct Upkeep {
     /// Small frames are gathered when this much was received, and not before this time.
     gather_at: (u64, Instant),
     probe: Probe,
-    round_trip: RoundTrip,
     /// The largest window that what is held leaves room for.
     allowed: u32,
     /// The window the other end was told, or is being told.
@@ -98,7 +96,6 @@ impl Upkeep {
             budget,
             stall: settings.stall_timeout,
             sent: None,
-            round_trip: contact.round_trip().clone(),
             silence: Silence::new(settings.ping_timeout, now),
             doubt: Doubt::new(contact.clone(), settings.ping_interval, now),
             contact,
@@ -130,7 +127,7 @@ impl Upkeep {
             match self.pings.poll_pong(cx) {
                 Poll::Ready(Ok(_)) => {
                     let received = self.windows.received();
-                    self.round_trip.measured(now - sent.at);
+                    self.contact.round_trip().measured(now - sent.at);
                     self.windows.tell_moved();
                     self.probe.measured(received - sent.received, now - sent.at, received, now);
                     grown = self.probe.window() > self.window;

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
+use hex::FromHex;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use piko_tunnel::handshake::BUNDLE;
@@ -22,7 +23,7 @@ use crate::workers;
 
 /// The bundles of all agents here, by name.
 #[derive(Default)]
-pub(super) struct Bundles(Mutex<HashMap<String, Bundle>>);
+pub(super) struct Bundles(Mutex<HashMap<BundleName, Bundle>>);
 
 /// A bundle as its lanes see it: the agent they work for, and whether its tunnel is still there.
 #[derive(Clone)]
@@ -35,7 +36,7 @@ pub(super) struct Bundle {
 /// A bundle's place in the map, for as long as its first tunnel lives.
 pub(super) struct Open<'a> {
     bundles: &'a Bundles,
-    name: String,
+    name: BundleName,
     ended: CancellationToken,
 }
 
@@ -57,24 +58,40 @@ impl NoLane {
     }
 }
 
-/// A new name, which cannot be guessed.
-pub(super) fn name() -> String {
-    hex::encode(rand::random::<[u8; 16]>())
+/// What an agent asks for more lanes by. It is a secret: whoever knows it can take that agent's requests.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct BundleName([u8; 16]);
+
+impl BundleName {
+    pub(super) fn random() -> BundleName {
+        BundleName(rand::random())
+    }
+
+    /// In hexadecimal, for the handshake.
+    pub(super) fn write(self) -> HeaderValue {
+        let mut value = HeaderValue::try_from(hex::encode(self.0)).expect("digits are valid in a header");
+        value.set_sensitive(true);
+        value
+    }
+
+    fn read(value: &HeaderValue) -> Option<BundleName> {
+        FromHex::from_hex(value).ok().map(BundleName)
+    }
 }
 
 impl Bundles {
     /// Lets the target have lanes until the guard drops.
-    pub(super) fn open(&self, name: String, target: &Arc<Target>) -> Open<'_> {
+    pub(super) fn open(&self, name: BundleName, target: &Arc<Target>) -> Open<'_> {
         let ended = CancellationToken::new();
         let bundle = Bundle { target: Arc::downgrade(target), ended: ended.clone() };
-        self.0.lock().insert(name.clone(), bundle);
+        self.0.lock().insert(name, bundle);
         Open { bundles: self, name, ended }
     }
 
     /// The bundle that a request for a lane names. Returns `None` for a request for a tunnel of its own.
     pub(super) fn asked(&self, headers: &HeaderMap) -> Option<Result<Bundle, NoLane>> {
-        let name = headers.get(BUNDLE).map(HeaderValue::to_str)?;
-        let bundle = name.ok().and_then(|name| self.0.lock().get(name).cloned());
+        let name = BundleName::read(headers.get(BUNDLE)?);
+        let bundle = name.and_then(|name| self.0.lock().get(&name).cloned());
         let Some(bundle) = bundle else { return Some(Err(NoLane::Unknown)) };
         let target = bundle.target.upgrade().filter(|target| target.accepts());
         Some(match (target, workers::current()) {

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
-use super::lanes::{self, Bundles};
+use super::lanes::{BundleName, Bundles};
 use super::rebalance;
 use super::shared::{Admission, Agent, Shared, UpstreamOptions};
 use super::tunnel;
@@ -195,7 +195,7 @@ async fn answer(
     watch.set(Standing::Busy);
     let said = |name| said(request.headers(), name);
     let id = said(AGENT_ID).unwrap_or_else(|| addr.to_string());
-    let agent = Agent { addr, id, version: said(AGENT_VERSION), admitted, bundle: lanes::name() };
+    let agent = Agent { addr, id, version: said(AGENT_VERSION), admitted, bundle: BundleName::random() };
     let upgrade = hyper::upgrade::on(&mut request);
     let mut headers = handshake::accepted(kind, request.headers(), shared.options.node_id.as_str());
     if shared.options.traces {
@@ -203,10 +203,7 @@ async fn answer(
     }
     if lane.is_none() {
         headers.insert(LANES, HeaderValue::from(shared.options.workers.count()));
-        if let Ok(mut name) = HeaderValue::from_str(&agent.bundle) {
-            name.set_sensitive(true);
-            headers.insert(BUNDLE, name);
-        }
+        headers.insert(BUNDLE, agent.bundle.write());
     }
     let mut response = Response::new(Full::default());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;

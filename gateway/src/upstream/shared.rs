@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::away::Tunnels;
-use super::lanes::Bundles;
+use super::lanes::{BundleName, Bundles};
 use crate::config::{ProxyConfig, ProxyTenantConfig, PublicUrl, RebalanceConfig};
 use crate::metrics::Metrics;
 use crate::route::registry::Registry;
@@ -82,5 +82,5 @@ pub(super) struct Agent {
     /// The tenant and the endpoints that its token is good for.
     pub(super) admitted: AdmittedRequest,
     /// The name it asks for more lanes by.
-    pub(super) bundle: String,
+    pub(super) bundle: BundleName,
 }
