@@ -109,7 +109,7 @@ fn way_here(upstream: &Upstream, here: &[u32]) -> Option<WayView> {
     let stand = WayState::of(upstream);
     let weight = if stand == WayState::Good { weigh::local(Some(*key), here) } else { 1 };
     let now = Instant::now();
-    let out = upstream.health.lock().out();
+    let out = upstream.out();
     let to = To::Here {
         agent: agent_id.clone(),
         addr: *addr,

@@ -3,14 +3,14 @@
 //! Health and load are the endpoint's, not the tunnel's: one bad listener does not take an agent's other
 //! endpoints off, and their traffic is no reason to starve this one.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 use piko_cluster::Load;
 use piko_wire::RouteKey;
 
-use super::health::Health;
+use super::health::{Health, Out};
 use super::target::Target;
 
 /// A tunnel, as one endpoint's upstream.
@@ -23,7 +23,8 @@ pub(crate) struct Upstream {
     mark: AtomicU8,
     /// Its agent's probe says that the service does not work.
     down: AtomicBool,
-    pub(super) health: Mutex<Health>,
+    /// Allocated at the first failure: most upstreams never have one.
+    pub(super) health: LazyLock<Box<Mutex<Health>>>,
 }
 
 /// An upstream's health as routing reads it, without a lock.
@@ -41,8 +42,8 @@ pub(super) enum Mark {
 impl Upstream {
     pub(super) fn new(target: Arc<Target>, route: RouteKey) -> Arc<Upstream> {
         let (load, served) = (Load::default(), AtomicU64::new(0));
-        let (mark, down, health) = (AtomicU8::new(Mark::In as u8), AtomicBool::new(false), Mutex::default());
-        Arc::new(Upstream { target, route, load, served, mark, down, health })
+        let (mark, down) = (AtomicU8::new(Mark::In as u8), AtomicBool::new(false));
+        Arc::new(Upstream { target, route, load, served, mark, down, health: LazyLock::new(Box::default) })
     }
 
     /// The mark by requests and probe together.
@@ -66,6 +67,11 @@ impl Upstream {
             1 => Mark::Out,
             _ => Mark::Due,
         }
+    }
+
+    /// Why requests have set it aside, and until when. Allocates no `health` for one that is well.
+    pub(super) fn out(&self) -> Option<Out> {
+        if self.by_requests() == Mark::In { None } else { self.health.lock().out() }
     }
 
     pub(super) fn set_mark(&self, mark: Mark) {

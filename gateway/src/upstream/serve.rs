@@ -33,8 +33,9 @@ use crate::metrics::Metrics;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
 
-/// Bytes of the future that runs one tunnel. It is there while the tunnel idles.
-const MAX_TUNNEL: usize = 1_600;
+/// Bytes of the future that runs one tunnel. It is there while the tunnel idles. With tokio's own fields, the task
+/// just fits the allocator's size of 1,536.
+const MAX_TUNNEL: usize = 1_424;
 /// How long what was cut may take to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// An agent speaks at once. Until its tunnel stands, a full port may cut it for another.
@@ -211,18 +212,14 @@ async fn answer(
     // A task of its own, since this one ends as soon as hyper has sent the 101.
     let tunnels = shared.tunnels.clone();
     let tunnel = async move {
-        match upgrade.await {
-            Ok(upgraded) => {
-                let io = raw(upgraded, kind).await;
-                match lane {
-                    Some(bundle) => {
-                        let Shared { options, metrics, cut, .. } = &*shared;
-                        bundle.run(io, &options.tunnel, metrics, cut).await;
-                    }
-                    None => tunnel::run(io, &agent, &shared).await,
-                }
-            }
-            Err(e) => debug!(agent.addr = %agent.addr, error = %e, "agent left during its upgrade"),
+        let upgraded = match upgrade.await {
+            Ok(upgraded) => upgraded,
+            Err(e) => return debug!(agent.addr = %agent.addr, error = %e, "agent left during its upgrade"),
+        };
+        let io = raw(upgraded, kind).await;
+        match lane {
+            Some(bundle) => bundle.run(io, &shared.options.tunnel, &shared.metrics, &shared.cut).await,
+            None => tunnel::run(io, &agent, &shared).await,
         }
     };
     debug_assert!(size_of_val(&tunnel) <= MAX_TUNNEL, "{} bytes", size_of_val(&tunnel));

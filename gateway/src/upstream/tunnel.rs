@@ -121,13 +121,7 @@ impl Listeners<'_> {
             let reply = tokio::select! {
                 message = message => match message {
                     Ok(Some(message)) => self.on(message),
-                    Ok(None) => {
-                        // The agent ended its side: nothing more is registered, streams in flight go on.
-                        self.open.clear();
-                        self.target.set_leaving();
-                        sender.finish();
-                        return std::future::pending().await;
-                    }
+                    Ok(None) => break,
                     Err(e) => return e,
                 },
                 grace = draining(&mut drain), if !told => {
@@ -155,6 +149,11 @@ impl Listeners<'_> {
                 return e;
             }
         }
+        // The agent ended its side: nothing more is registered, streams in flight go on.
+        self.open.clear();
+        self.target.set_leaving();
+        sender.finish();
+        std::future::pending().await
     }
 
     /// One line for a tunnel, however many endpoints it has.

@@ -62,7 +62,7 @@ impl Registry {
                     tunnel: upstream.target.id(),
                     key: upstream.target.kind().agent_key(),
                     round_trip: upstream.target.round_trip(),
-                    out: upstream.health.lock().out(),
+                    out: upstream.out(),
                     down: upstream.is_down(),
                 });
             }
