@@ -8,6 +8,7 @@ pub(crate) mod ask;
 mod connect;
 mod dial;
 mod lanes;
+mod pump;
 mod relay;
 mod serve;
 mod watch;

@@ -1,48 +1,32 @@
-//! One stream of another node to an agent of this one, stream to stream, with no HTTP/1 in between.
+//! One stream of another node: which agent of this one gets it, or which third node. `pump.rs` moves it.
 //!
-//! ```text
-//!             link              tunnel
-//!  request ──Receiver──► up ────Sender────►  agent
-//!          ◄──Sender─── down ◄──Receiver───  its answer, 1xx and trailers with it
-//! ```
-//! The directions know nothing of each other, except that the answer's end ends the upload: HTTP has
-//! no use for the rest of a request that was answered. A reset of either side reaches the other. This node
-//! judges the answer. A request without a body goes to another agent if no service got it, or if the tunnel broke before
-//! the answer and it may be repeated.
+//! A request without a body goes to another agent if no service got it, or if the tunnel broke before the answer and it may
+//! be repeated.
 
 use std::future::poll_fn;
-use std::time::Duration;
 
 use bytes::Bytes;
 use h2::Reason;
-use h2::client::{ResponseFuture, SendRequest};
+use h2::client::SendRequest;
 use h2::server::SendResponse;
-use http::{HeaderMap, Method, Request, Response, request};
+use http::{HeaderMap, Method, Request, request};
 use piko_cluster::Hop;
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT, Traces};
 use piko_tunnel::FrameSize;
 use piko_tunnel::agent_session::Incoming;
-use piko_tunnel::blame::{self, late};
-use piko_tunnel::body::RecvBody;
-use piko_tunnel::doubt::Waiting;
-use piko_tunnel::limits::MAX_INFORMATIONAL;
+use piko_tunnel::blame;
 use piko_tunnel::node_session::Opener;
-use piko_tunnel::receive::{ReceiveError, Receiver};
-use piko_tunnel::send::{SendBodyError, Sender};
-use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey, grpc, headers};
+use piko_tunnel::receive::Receiver;
+use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey, headers};
 use smol_str::ToSmolStr as _;
-use tokio::time::timeout;
 use tracing::debug;
 
-use super::watch::{Head, MAX_TRIES, Stop, Watch};
+use super::pump::{pump, wants_byte_stream};
+use super::watch::{MAX_TRIES, Stop, Watch};
 use crate::error::Failure;
 use crate::route::affinity::Key;
-use crate::route::health::{Fault, Verdict};
 use crate::route::target::Lane;
 use crate::route::{Ask, FailedWay, InFlight, Resend, Router};
-
-/// How long what a client said before it went may take to the service, which may read no more.
-const LAST_WORDS: Duration = Duration::from_secs(10);
 
 /// Relays one stream. A stream that no agent here started on is refused, so that the other node
 /// may send it elsewhere whatever its method.
@@ -130,11 +114,6 @@ fn hop(headers: &mut HeaderMap) -> Option<Hop> {
     }
 }
 
-/// Is it a TCP connection or an upgrade? Their bytes come after the answer.
-fn wants_byte_stream(request: &request::Parts) -> bool {
-    request.method == Method::CONNECT || request.headers.contains_key(headers::UPGRADE)
-}
-
 /// Passes a stream on to another node, over this one's own link and no other way.
 async fn pass_on(
     router: &Router,
@@ -173,138 +152,4 @@ async fn open(
         }
     }
     None
-}
-
-/// Moves the request one way and the response the other, until the response is complete or one breaks.
-/// What is dropped unfinished is reset: the agent sees CANCEL where the client went away.
-async fn pump(
-    (parts, body): (request::Parts, Option<Receiver>),
-    respond: &mut SendResponse<Bytes>,
-    size: &FrameSize,
-    mut sender: SendRequest<Bytes>,
-    opener: &Opener,
-    watch: &Watch<'_>,
-) -> Result<(), Stop> {
-    let body = body.filter(|body| !body.is_end_stream());
-    let connect = parts.method == Method::CONNECT;
-    if let Some(body) = &body
-        && wants_byte_stream(&parts)
-    {
-        body.be_patient();
-    }
-    let waiting = opener.wait();
-    let sent = sender.send_request(Request::from_parts(parts, ()), body.is_none());
-    let (response, upload) = sent.map_err(|_| Reason::REFUSED_STREAM)?;
-    let up = async {
-        match body {
-            None => Ok(()),
-            Some(body) => send_up(body, opener.sender(upload)).await,
-        }
-    };
-    let down = send_down((response, waiting), respond, size, opener, connect, watch);
-    tokio::pin!(up, down);
-    tokio::select! {
-        done = &mut down => match done? {
-            Remainder::Nothing => Ok(()),
-            Remainder::RestOfUpload => up.await.map_err(Stop::Reset),
-            Remainder::LastWords => {
-                // How it ends, its stream tells the agent.
-                let _ = timeout(LAST_WORDS, up).await;
-                Err(Reason::CANCEL.into())
-            }
-        },
-        done = &mut up => {
-            done?;
-            down.await.map(drop)
-        }
-    }
-}
-
-/// The upload. Ends well when it is complete, or when the agent wants no more of it: its answer tells.
-async fn send_up(body: Receiver, upload: Sender) -> Result<(), Reason> {
-    let stalled = body.stalled();
-    tokio::select! {
-        sent = upload.body(RecvBody::new(body, None)) => match sent {
-            // The client broke off. `Sender::body` has told the agent.
-            Err(SendBodyError::Source(e)) => Err(e.reset_reason()),
-            Ok(()) | Err(SendBodyError::Stream(_)) => Ok(()),
-        },
-        () = stalled.wait() => Err(ReceiveError::Stalled.reset_reason()),
-    }
-}
-
-/// The answer: informational heads as they come, then the final one, the body and its trailers.
-async fn send_down(
-    (mut response, waiting): (ResponseFuture, Waiting),
-    respond: &mut SendResponse<Bytes>,
-    size: &FrameSize,
-    opener: &Opener,
-    connect: bool,
-    watch: &Watch<'_>,
-) -> Result<Remainder, Stop> {
-    let mut informational = 0;
-    let response = loop {
-        let head = tokio::select! {
-            head = watch.head(&mut response, opener) => head?,
-            // The client hung up before there was an answer, or the other node has waited long enough.
-            reset = poll_fn(|cx| respond.poll_reset(cx)) => {
-                if reset.is_ok_and(|reason| reason == late()) {
-                    watch.there.judge(Verdict::Bad(Fault::Timeout));
-                }
-                return Err(Reason::CANCEL.into());
-            }
-        };
-        match head {
-            // More are dropped, and the wait goes on.
-            Head::Informational(_) if informational == MAX_INFORMATIONAL => {}
-            Head::Informational(head) => {
-                informational += 1;
-                respond.send_informational(head).map_err(|_| Reason::INTERNAL_ERROR)?;
-            }
-            Head::Final(response) => break response,
-        }
-    };
-    // The head is here: from now on the service may be silent, and that is no reason to doubt the tunnel.
-    drop(waiting);
-    let (mut parts, body) = response.into_parts();
-    watch.name_agent(&mut parts.headers);
-    let body = opener.windows().receive(body);
-    let end = body.is_end_stream();
-    let byte_stream = match connect {
-        true => parts.status.is_success(),
-        false => parts.headers.contains_key(headers::UPGRADED),
-    };
-    let after = if byte_stream { Remainder::RestOfUpload } else { Remainder::Nothing };
-    if byte_stream || grpc::may_stay_open(&parts.headers) {
-        watch.there.rest();
-    }
-    if byte_stream {
-        body.be_patient();
-    }
-    let stalled = body.stalled();
-    headers::keep_unindexed(&mut parts.headers);
-    let download = respond.send_response(Response::from_parts(parts, ()), end);
-    let download = download.map_err(|_| Reason::INTERNAL_ERROR)?;
-    if end {
-        return Ok(after);
-    }
-    tokio::select! {
-        sent = Sender::new(download, size.clone()).body(RecvBody::new(body, None)) => match sent {
-            Ok(()) => Ok(after),
-            Err(SendBodyError::Source(ReceiveError::Stream(_))) => Err(Stop::BrokeOff),
-            Err(SendBodyError::Source(e)) => Err(e.reset_reason().into()),
-            Err(SendBodyError::Stream(_)) if byte_stream => Ok(Remainder::LastWords),
-            Err(SendBodyError::Stream(_)) => Err(Reason::CANCEL.into()),
-        },
-        () = stalled.wait() => Err(ReceiveError::Stalled.reset_reason().into()),
-    }
-}
-
-/// What is left of a stream whose answer is complete.
-enum Remainder {
-    Nothing,
-    /// It is a byte stream: each side may still speak when the other has ended.
-    RestOfUpload,
-    /// The same, and the client is gone. What it said before is still on its way to the service.
-    LastWords,
 }
