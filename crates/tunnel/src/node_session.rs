@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use h2::SendStream;
 use h2::client::{Connection, SendRequest};
-use http::{Method, Request, StatusCode, Version};
+use http::{Method, Request, StatusCode, Uri};
 use tokio::time::{Instant, timeout};
 
 use crate::control::ControlStream;
@@ -69,13 +69,9 @@ pub async fn handshake<I: Io>(
 async fn open_control(sender: SendRequest<Bytes>) -> Result<ControlStream, SessionError> {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
-    *request.version_mut() = Version::HTTP_2;
-    *request.uri_mut() = http::Uri::builder()
-        .scheme("http")
-        .authority("piko")
-        .path_and_query(CONTROL_PATH)
-        .build()
-        .expect("a constant URI is valid");
+    // Without an authority (RFC 9113, section 8.3.1). h2 would make a header table for it: 600 bytes for each tunnel that
+    // never gets a request.
+    *request.uri_mut() = Uri::from_static(CONTROL_PATH);
     let (response, send) = sender.ready().await?.clone().send_request(request, false)?;
     let response = response.await?;
     if response.status() != StatusCode::OK {
