@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use piko_tunnel::limits::{MAX_MESSAGE_HEADERS, MAX_SEND_BUFFER, MAX_STREAMS};
+use piko_tunnel::limits::{MAX_FRAME, MAX_MESSAGE_HEADERS, MAX_STREAMS};
 
 /// A new connection, TLS included. TCP's own limit is two minutes; a listener's `timeout` may be longer, or none.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,8 +19,8 @@ pub(crate) const MAX_SERVED: usize = 2 * MAX_STREAMS as usize;
 /// sent more gets this: hyper clears a place for each further field before every response, which takes an eighth of an
 /// agent's time.
 pub(crate) const MAX_FIELDS: usize = MAX_MESSAGE_HEADERS / 32;
-/// A response head, and what is read at once of a body, bytes: what a stream of the tunnel takes at once. hyper's own is 400 KiB.
-pub(crate) const MAX_BUFFER: usize = MAX_SEND_BUFFER;
+/// A response head, and what is read at once of a body, bytes: the largest frame of a tunnel. hyper's own is 400 KiB.
+pub(crate) const MAX_BUFFER: usize = MAX_FRAME as usize;
 const _: () = assert!(MAX_BUFFER > MAX_MESSAGE_HEADERS);
 /// What one response of an HTTP/2 service may have on the way, bytes. hyper's own is 2 MiB; with the tunnel's window
 /// behind it, this much fills it again in time.

@@ -1,7 +1,7 @@
 //! How large the DATA frames are that a tunnel sends: small on a slow line, large on a fast one.
 //!
 //! Streams take turns frame by frame, so a small answer waits for frames of every transfer beside it. The largest frame
-//! takes 50 ms on a line of 20 Mbit/s. But each frame costs a write at the next hop, and fast lines need large ones. So a
+//! takes 200 ms on a line of 20 Mbit/s. But each frame costs a write at the next hop, and fast lines need large ones. So a
 //! frame has as many bytes as the tunnel has lately sent in 2 ms.
 
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::limits::MAX_FRAME;
+use crate::limits::{MAX_FRAME, SMALL_FRAME};
 
 /// A frame may always have so many bytes. They take 3 ms at 20 Mbit/s.
 const LEAST: usize = 8 << 10;
@@ -18,6 +18,10 @@ const LEAST: usize = 8 << 10;
 const LAP: Duration = Duration::from_millis(32);
 /// The bytes of a lap make so many frames.
 const FRAMES: usize = 16;
+/// Bytes of a page of memory.
+const PAGE: usize = 4 << 10;
+/// From so many bytes on, a slow copy costs more than one more frame: see [`FrameSize::next`].
+const LARGE: usize = 64 << 10;
 
 /// The size of one tunnel's frames. It follows the rate at which the tunnel sends.
 #[derive(Debug, Clone)]
@@ -46,8 +50,19 @@ impl FrameSize {
         }
     }
 
-    /// How many of the bytes that wait go into the next frame.
-    pub(crate) fn of(&self, waiting: usize) -> usize {
+    /// How many bytes of `data` go into its next frame.
+    ///
+    /// Large data that starts at a page boundary gets a small frame first. Otherwise Linux often copies it to offset 9 of a
+    /// page, behind the frame's header. AMD's Zen 4 copies some 15 times slower if the destination's offset in its page is 1
+    /// to 15 bytes more than the source's. Large buffers do start at a page boundary: transfers lost a tenth of their rate.
+    pub(crate) fn next(&self, data: &[u8]) -> usize {
+        let size = self.of(data.len());
+        let aligned = data.as_ptr().addr().is_multiple_of(PAGE);
+        if aligned && size >= LARGE { SMALL_FRAME } else { size }
+    }
+
+    /// How many of the bytes that wait may go into one frame.
+    fn of(&self, waiting: usize) -> usize {
         let Some(laps) = self.0.as_ref().filter(|_| waiting > LEAST) else { return waiting };
         let sent = laps.lock().count(0);
         waiting.min((sent / FRAMES).clamp(LEAST, MAX_FRAME as usize))
@@ -89,7 +104,7 @@ mod tests {
     async fn frames_follow_the_rate_up_and_down() {
         let size = FrameSize::measured();
         assert_eq!(at(&size, 20).await, LEAST);
-        assert_eq!(at(&size, 1_000).await, MAX_FRAME as usize);
+        assert_eq!(at(&size, 2_500).await, MAX_FRAME as usize);
         assert_eq!(at(&size, 200).await, 50_000, "the bytes of 2 ms");
         assert_eq!((size.of(1), size.of(20_000)), (1, 20_000), "no more than waits");
     }
@@ -97,9 +112,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn frames_grow_within_a_lap_and_begin_small_after_a_pause() {
         let size = FrameSize::measured();
-        size.count_sent(2 << 20);
+        size.count_sent(8 << 20);
         assert_eq!(size.of(MUCH), MAX_FRAME as usize);
         advance(2 * LAP).await;
         assert_eq!(size.of(MUCH), LEAST);
+    }
+
+    #[test]
+    fn no_large_frame_starts_at_a_page_boundary() {
+        let memory = vec![0; LARGE + 2 * PAGE];
+        let page = &memory[memory.as_ptr().align_offset(PAGE)..];
+        assert_eq!(FrameSize::ANY.next(&page[..LARGE]), SMALL_FRAME);
+        assert_eq!(FrameSize::ANY.next(&page[SMALL_FRAME..][..LARGE]), LARGE);
+        assert_eq!(FrameSize::ANY.next(&page[..LARGE - 1]), LARGE - 1);
     }
 }

@@ -11,11 +11,12 @@ pub const MAX_LISTENERS: usize = 10_000;
 pub const MAX_HEADER_LIST: u32 = 256 << 10;
 /// Headers of one message that a node or agent passes on: what leaves room under [`MAX_HEADER_LIST`].
 pub const MAX_MESSAGE_HEADERS: usize = 128 << 10;
-/// Largest HTTP/2 frame we accept, bytes. Each is a write of its own, and Linux sends a little less than 64 KiB in one go: with
-/// 128 KiB, a few bytes would go by themselves. Slow lines get smaller ones: see `frame_size.rs`.
-pub const MAX_FRAME: u32 = 127 << 10;
-/// Bytes one stream may queue in h2 before its sender waits: what a socket takes at once, and no more,
-/// since on a tunnel that stands still every upload holds as much.
+/// Largest HTTP/2 frame we accept, bytes. Each is a write and two reads, so fast lines need large ones. Linux sends a little
+/// less than 64 KiB in one go: with 512 KiB, a few bytes would go by themselves. Lines below 2 Gbit/s get smaller frames:
+/// see `frame_size.rs`.
+pub const MAX_FRAME: u32 = 508 << 10;
+/// Bytes one stream may queue in h2 before its sender waits: one frame is written while the next waits. No more,
+/// since on a tunnel that stands still every upload holds as much, if its window allows.
 pub const MAX_SEND_BUFFER: usize = 2 * MAX_FRAME as usize;
 /// Bytes buffered while the connection is full, so that h2 keeps reading (see `joined.rs`). Each control frame (PING, SETTINGS,
 /// their answers, GOAWAY) may wait behind one DATA frame. Beyond this limit, we stop reading until the peer reads.

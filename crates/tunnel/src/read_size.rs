@@ -1,7 +1,8 @@
 //! How much is read at once of a connection whose bytes go into a tunnel.
 //!
 //! Each read becomes a frame, and a write at the next hop: large ones make a transfer fast. But a piece keeps all the
-//! memory that it was read into. So the room for a read follows what the last one brought.
+//! memory that it was read into. So the room for a read follows what the last one brought, and only a long transfer gets
+//! room for a whole frame: thousands of uploads that stall at once would hold as much each.
 
 use std::io::Result;
 use std::pin::Pin;
@@ -15,14 +16,20 @@ use crate::limits::MAX_FRAME;
 
 /// Smallest room for a read, bytes: one record of TLS.
 const LEAST: usize = 16 << 10;
-/// A read has room for so many times the bytes of the last one: the third is a whole frame.
+/// A read has room for so many times the bytes of the last one.
 const GROWTH: usize = 4;
+/// Largest room for a read, bytes, until the connection has brought [`LONG`] bytes.
+const EARLY: usize = MAX_FRAME as usize / 4;
+/// More than the windows and sockets behind a reader that takes nothing usually hold.
+const LONG: usize = 16 << 20;
 
 /// The size of one connection's reads.
 #[derive(Debug, Default)]
 pub struct ReadSize {
     /// Bytes that the last read brought.
     last: usize,
+    /// Bytes that all reads brought.
+    total: usize,
 }
 
 impl ReadSize {
@@ -37,11 +44,13 @@ impl ReadSize {
         cx: &mut Context<'_>,
         buffer: &mut BytesMut,
     ) -> Poll<Result<usize>> {
-        let room = (self.last * GROWTH).clamp(LEAST, MAX_FRAME as usize);
+        let most = if self.total < LONG { EARLY } else { MAX_FRAME as usize };
+        let room = (self.last * GROWTH).clamp(LEAST, most);
         buffer.reserve(room);
         let read = poll_read_buf(Pin::new(io), cx, &mut buffer.limit(room));
         if let Poll::Ready(Ok(bytes)) = read {
             self.last = bytes;
+            self.total = self.total.saturating_add(bytes);
         }
         if buffer.is_empty() {
             *buffer = BytesMut::new();
@@ -65,10 +74,14 @@ mod tests {
     }
 
     #[test]
-    fn reads_grow_to_a_frame_and_shrink_for_a_trickle() {
+    fn reads_grow_to_a_frame_in_a_long_transfer_and_shrink_for_a_trickle() {
         let (mut size, frame) = (ReadSize::default(), MAX_FRAME as usize);
         let lengths = [(); 4].map(|()| read(&mut size, repeat(0)).len());
-        assert_eq!(lengths, [16 << 10, 64 << 10, frame, frame]);
+        assert_eq!(lengths, [16 << 10, 64 << 10, EARLY, EARLY]);
+        while size.total < LONG {
+            assert_eq!(read(&mut size, repeat(0)).len(), EARLY);
+        }
+        assert_eq!(read(&mut size, repeat(0)).len(), frame);
         let rooms = [(); 2].map(|()| read(&mut size, &b"x"[..]).capacity());
         assert_eq!(rooms, [frame, LEAST]);
     }

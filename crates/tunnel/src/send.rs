@@ -140,9 +140,8 @@ impl Sender {
 
     /// Hands bytes to h2 that it has window for. Each piece becomes a frame, and other streams have their turn after it.
     pub(crate) fn queue(&mut self, mut data: Bytes, end: bool) -> Result<(), SendError> {
-        let most = self.size.of(data.len());
         while !data.is_empty() {
-            let frame = data.split_to(most.min(data.len()));
+            let frame = data.split_to(self.size.next(&data));
             self.stream.send_data(frame, end && data.is_empty())?;
         }
         Ok(())
