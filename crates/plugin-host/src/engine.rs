@@ -3,14 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use tokio_util::task::AbortOnDropHandle;
 use wasmtime::component::{HasSelf, Linker};
 use wasmtime::{Config, Engine, PoolingAllocationConfig};
 
 use crate::bindings::Imports;
-use crate::limits::{MAX_CONFIGURED, MAX_MEMORY, SLICE, TICK};
+use crate::limits::{MAX_CONFIGURED, MAX_MEMORY};
+use crate::pace::Pace;
 use crate::store::State;
 use crate::threads::{Half, keep_apart, slow_threads};
 
@@ -97,8 +98,7 @@ impl Drop for Runtime {
     }
 }
 
-/// A clock that stands still while no plugin runs: an idle node does not wake a thousand times a second.
-/// It is quick while there are slow calls.
+/// The clock. It stands still while no plugin runs, so that an idle node does not wake for it. See [`Pace`].
 #[derive(Default)]
 struct Ticker {
     /// Calls under way: while there are any, the clock ticks.
@@ -111,23 +111,12 @@ struct Ticker {
 
 impl Ticker {
     fn run(&self, engine: &Engine) {
-        /// Time without a call before it sleeps, without a slow one before it slows down: under steady load it
-        /// never has to be woken.
-        const PATIENCE: Duration = Duration::from_millis(100);
-        let mut last_call = Instant::now();
-        let mut last_slow = None;
+        let mut pace = Pace::new(Instant::now());
         while !self.stop.load(Ordering::SeqCst) {
-            let quick = last_slow.is_some_and(|last: Instant| last.elapsed() < PATIENCE);
-            thread::sleep(if quick { SLICE } else { TICK });
+            thread::sleep(pace.pause());
             engine.increment_epoch();
-            let now = Instant::now();
-            if self.slow.load(Ordering::SeqCst) > 0 {
-                last_slow = Some(now);
-            }
-            if self.active.load(Ordering::SeqCst) > 0 {
-                last_call = now;
-            }
-            if now.duration_since(last_call) < PATIENCE {
+            pace.ticked(Instant::now(), self.active.load(Ordering::SeqCst), self.slow.load(Ordering::SeqCst));
+            if !pace.is_idle() {
                 continue;
             }
             self.asleep.store(true, Ordering::SeqCst);
@@ -136,7 +125,7 @@ impl Ticker {
                 thread::park();
             }
             self.asleep.store(false, Ordering::SeqCst);
-            last_call = Instant::now();
+            pace = Pace::new(Instant::now());
         }
     }
 }

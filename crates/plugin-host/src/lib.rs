@@ -31,6 +31,7 @@ mod kv;
 mod limits;
 mod lines;
 mod metrics;
+mod pace;
 mod pool;
 mod shared;
 mod store;

@@ -12,8 +12,11 @@ pub(crate) const MAX_MEMORY: u64 = 256 << 20;
 pub(crate) const MAX_INSTANCES: u32 = 256;
 /// Core instances in one component at most: Rust's have 3, Python's more than 33.
 pub(crate) const MAX_CORE_INSTANCES: usize = 100;
-/// How often a call is asked whether it has run out of time, and how long it may hold up other requests.
+/// How often a call that runs on is asked whether it has run out of time. One that has run for longer is slow.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
+/// How long the clock waits after a tick that met no call. Waking it each millisecond was a quarter of what a quick plugin
+/// costs a busy node. This and one [`TICK`] are the longest that a slow call holds up other requests.
+pub(crate) const CALM_TICK: Duration = Duration::from_millis(4);
 /// How long a slow call runs before it rests as long, and so how often it is asked: what wants its core meanwhile
 /// waits for that long, where a system's scheduler would let a busy thread run for milliseconds.
 pub(crate) const SLICE: Duration = Duration::from_micros(100);
