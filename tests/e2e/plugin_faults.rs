@@ -23,7 +23,8 @@ async fn whatever_a_plugin_does_its_request_is_refused_and_others_live() {
         ("big-body", "invalid"),
     ];
     for (n, (what, cause)) in causes.into_iter().enumerate() {
-        let answer = s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", what)]).await;
+        let answer = s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", what), ("x-request-id", what)]).await;
+        assert_eq!(answer.header("x-request-id"), what, "the request has its fields back");
         assert_eq!((answer.status, answer.header("x-piko-error")), (503, "plugin_failed"), "{what}");
         assert_eq!(answer.header("retry-after"), "1", "{what}");
         let errors = &s.plugin().await["errors"];
@@ -75,6 +76,7 @@ async fn allow_goes_on_without_the_plugin_and_without_its_edits() {
     let broken = s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "trap")]).await;
     assert_eq!(broken.status, 200);
     assert!(!broken.text().contains("x-edited"), "{}", broken.text());
+    assert!(broken.text().contains("x-chaos"), "the client's own fields go on: {}", broken.text());
 }
 
 #[tokio::test]

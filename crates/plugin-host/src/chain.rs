@@ -49,11 +49,12 @@ impl Chain {
     }
 
     /// Asks one plugin after the other. Each sees what those before it did.
-    pub async fn on_request(self: &Arc<Self>, head: RequestHead) -> (Outcome, ResponseChain) {
-        let mut taken = ResponseChain { chain: self.clone(), saw: 0 };
+    pub async fn on_request(self: Arc<Self>, head: RequestHead) -> (Outcome, ResponseChain) {
+        let mut taken = ResponseChain { chain: self, saw: 0 };
+        let plugins = &taken.chain.plugins;
         let mut head = Arc::new(head);
         let mut all = Vec::new();
-        for (i, plugin) in self.plugins.iter().enumerate() {
+        for (i, plugin) in plugins.iter().enumerate() {
             if !plugin.matches(head.endpoint.as_deref()) {
                 continue;
             }
@@ -64,7 +65,7 @@ impl Chain {
             }
             match plugin.on_request(&head).await {
                 Step::Next { edits, endpoint } => {
-                    let last = i + 1 == self.plugins.len();
+                    let last = i + 1 == plugins.len();
                     let head = Arc::make_mut(&mut head);
                     // Nobody reads what the last one edited: the fields need not be copied for it.
                     if !edits.is_empty() && !last {
@@ -72,7 +73,12 @@ impl Chain {
                         edits.iter().for_each(|edit| edit.apply(headers));
                     }
                     head.endpoint = endpoint;
-                    all.extend(edits);
+                    // Mostly only one plugin edits: its list need not be copied.
+                    if all.is_empty() {
+                        all = edits;
+                    } else {
+                        all.extend(edits);
+                    }
                 }
                 Step::Skip => {}
                 Step::Answer(answer) => return (Outcome::Answer(answer), taken),

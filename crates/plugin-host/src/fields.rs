@@ -1,7 +1,7 @@
 //! Header edits of one call: an overlay, dropped unless the call ends well. Everything is checked like what a
 //! client sends.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use http::header::{self, HeaderName};
@@ -93,7 +93,8 @@ pub(crate) fn status(code: u16) -> Option<StatusCode> {
 /// A head's fields with the edits of one call on top.
 #[derive(Default)]
 pub(crate) struct Fields {
-    base: Arc<HeaderMap>,
+    /// `None` between two calls: an empty map would be allocated after each.
+    base: Option<Arc<HeaderMap>>,
     size: usize,
     pub(crate) edits: Vec<Edit>,
 }
@@ -101,12 +102,17 @@ pub(crate) struct Fields {
 impl Fields {
     pub(crate) fn new(base: Arc<HeaderMap>) -> Self {
         let cost = |(name, value): (&HeaderName, &HeaderValue)| field_size(name, value);
-        Fields { size: base.iter().map(cost).sum(), base, edits: Vec::new() }
+        Fields { size: base.iter().map(cost).sum(), base: Some(base), edits: Vec::new() }
+    }
+
+    fn base(&self) -> &HeaderMap {
+        static EMPTY: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
+        self.base.as_deref().unwrap_or_else(|| &EMPTY)
     }
 
     pub(crate) fn first(&self, name: &str) -> Option<Vec<u8>> {
         if self.edits.is_empty() {
-            return self.base.get(name).map(|value| value.as_bytes().to_vec());
+            return self.base().get(name).map(|value| value.as_bytes().to_vec());
         }
         self.all(name).into_iter().next()
     }
@@ -115,7 +121,7 @@ impl Fields {
         let Ok(name) = HeaderName::try_from(name) else { return Vec::new() };
         let mine = || self.edits.iter().filter(|edit| *edit.name() == name);
         let replaced = mine().any(|edit| !matches!(edit, Edit::Append(..)));
-        let base = (!replaced).then(|| self.base.get_all(&name)).into_iter().flatten();
+        let base = (!replaced).then(|| self.base().get_all(&name)).into_iter().flatten();
         let mut values: Vec<_> = base.map(|value| value.as_bytes().to_vec()).collect();
         for edit in mine() {
             match edit {
@@ -135,9 +141,9 @@ impl Fields {
                 .collect()
         };
         if self.edits.is_empty() {
-            return list(&self.base);
+            return list(self.base());
         }
-        let mut headers = HeaderMap::clone(&self.base);
+        let mut headers = self.base().clone();
         self.edits.iter().for_each(|edit| edit.apply(&mut headers));
         list(&headers)
     }

@@ -99,7 +99,7 @@ impl Gateway {
                     client: ctx.came.address(),
                     admitted,
                 };
-                let decision = boxed(|| plugins::on_request(&chain, session, known)).await;
+                let decision = boxed(|| plugins::on_request(chain, session, known)).await;
                 trace::plugins(ctx);
                 let destination = match decision? {
                     Decision::Go(destination, taken) => {

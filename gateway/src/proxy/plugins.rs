@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{StatusCode, header};
+use http::{HeaderMap, Request, StatusCode, header, request};
 use piko_auth::{AdmittedRequest, Claims};
 use piko_plugin_host::{Answer, Chain, Edit, Outcome, RequestHead, ResponseChain, ResponseHead};
 use piko_wire::EndpointKey;
@@ -39,7 +39,7 @@ pub(super) enum Decision {
 
 /// Asks the plugins, and does what they say. Without an endpoint they may still know one.
 pub(super) async fn on_request(
-    chain: &Arc<Chain>,
+    chain: Arc<Chain>,
     session: &mut Session,
     known: RequestFacts<'_>,
 ) -> pingora_error::Result<Decision> {
@@ -54,14 +54,16 @@ pub(super) async fn on_request(
         known.client,
         known.admitted,
     );
-    let asked = head.endpoint.clone();
+    let (asked, lent) = (head.endpoint.clone(), head.headers.clone());
     let (outcome, taken) = chain.on_request(head).await;
+    // They are copied only if a call that failed still holds them.
+    let mut fields = Arc::unwrap_or_clone(lent);
+    if let Outcome::Next { edits, .. } = &outcome {
+        edits.iter().for_each(|edit| edit.apply(&mut fields));
+    }
+    replace_fields(session.req_header_mut(), fields);
     match outcome {
-        Outcome::Next { edits, endpoint } => {
-            let request = session.req_header_mut();
-            for edit in edits {
-                edit_request(request, edit)?;
-            }
+        Outcome::Next { endpoint, .. } => {
             // Where no plugin has named another, its name need not be read again.
             let found = found.filter(|found| endpoint == asked && !found.endpoint.endpoint.is_wildcard());
             if let Some(found) = found {
@@ -110,8 +112,9 @@ pub(super) async fn on_response(
     Ok(())
 }
 
+/// What plugins see of a request. Its fields are taken out of the session, and have to be put back.
 fn request_head(
-    session: &Session,
+    session: &mut Session,
     endpoint: Option<&EndpointKey>,
     authority: SmolStr,
     client: Option<IpAddr>,
@@ -135,17 +138,18 @@ fn request_head(
         claims: admitted.claims.as_deref().map(|claims| json(claims).into()),
         tenant: admitted.tenant.as_ref().map(|tenant| tenant.as_str().into()),
         endpoint: endpoint.map(EndpointKey::to_smolstr),
-        headers: Arc::new(request.headers.clone()),
+        headers: Arc::new(replace_fields(session.req_header_mut(), HeaderMap::new())),
     }
 }
 
-fn edit_request(request: &mut RequestHeader, edit: Edit) -> pingora_error::Result<()> {
-    match edit {
-        Edit::Set(name, value) => request.insert_header(name, value)?,
-        Edit::Append(name, value) => drop(request.append_header(name, value)?),
-        Edit::Remove(name) => drop(request.remove_header(&name)),
-    }
-    Ok(())
+/// Gives a head other fields, and returns those it had. Pingora gives no mutable access to the map, so the head is taken
+/// apart. That loses nothing: our sessions build their heads from the same parts.
+fn replace_fields(head: &mut RequestHeader, fields: HeaderMap) -> HeaderMap {
+    let (empty, ()) = Request::new(()).into_parts();
+    let mut parts = request::Parts::from(std::mem::replace(head, empty.into()));
+    let old = std::mem::replace(&mut parts.headers, fields);
+    *head = parts.into();
+    old
 }
 
 /// A plugin's answer, with framing of our own.

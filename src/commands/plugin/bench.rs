@@ -46,7 +46,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
             }
             let head = head.clone();
             let started = Instant::now();
-            let (outcome, _) = chain.on_request(head).await;
+            let (outcome, _) = chain.clone().on_request(head).await;
             let elapsed = started.elapsed();
             if matches!(outcome, Outcome::Failed) {
                 bail!("the plugin failed on this request; the log lines above say why");

@@ -126,7 +126,7 @@ impl Expect {
             differs.push(format!("{what}: expected {wanted}, got {got}"));
         };
         let mut headers = HeaderMap::clone(&head.headers);
-        match (chain.on_request(head).await.0, self.status) {
+        match (chain.clone().on_request(head).await.0, self.status) {
             (Outcome::Failed, _) => {
                 return vec!["the plugin failed; the log lines above say why".into()];
             }
