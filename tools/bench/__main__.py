@@ -4,7 +4,7 @@ one node and two nodes. Prints a report; `--write` puts it into docs/benchmarks.
 
 Everything runs on loopback, is bounded in time, and ends with this script.
 """
-import argparse, os, re, resource, shutil, subprocess, sys, time
+import argparse, os, random, re, resource, shutil, subprocess, sys, time
 from pathlib import Path
 from statistics import median
 
@@ -17,7 +17,20 @@ LOOP_TIMEOUT_MS = 10
 TWICE = "NGINX → NGINX"
 DEFAULT = "one node, access logs"
 WEBSOCKET = "one node, tunnel by WebSocket"
+PLUGIN = "one node, api-key plugin"
+#: A duel has so many times the rounds of a table, and each of its loads takes so many seconds.
+DUEL_ROUNDS, DUEL_SECONDS = 12, 0.25
 CURVE = (1, 4, 16, 64, 256, 1024, 4096)
+
+
+def shuffled(names):
+    """The order of a round. In a fixed one, each path would always follow the same other, and feel what that left behind."""
+    return random.sample(list(names), len(names))
+
+
+def short_load(**how):
+    """The load of a duel: requests a second, by port."""
+    return lambda port: wrk(port, DUEL_SECONDS, **how).rate
 
 
 class Bench:
@@ -52,7 +65,7 @@ class Bench:
             TWICE: (first, self.nginx),
             "one node": (self.a.proxy, {"node": self.a.process, "agent": self.agent}),
             DEFAULT: (logging.proxy, {"node": logging.process, "agent": logging_agent}),
-            "one node, api-key plugin": (self.p.proxy, {"node": self.p.process, "agent": p_agent}),
+            PLUGIN: (self.p.proxy, {"node": self.p.process, "agent": p_agent}),
             WEBSOCKET: (wrapped.proxy, {"node": wrapped.process, "agent": wrapped_agent}),
             "two nodes": (self.b.proxy, {"node": self.b.process, "second node": self.a.process, "agent": self.agent}),
         }
@@ -73,11 +86,23 @@ class Bench:
     def target(self, what, value, wanted):
         self.targets.append((what, f"{value:.2f}", wanted))
 
+    def compare(self, what, figures, of, to, wanted):
+        self.targets.append((what, figures.ratio_with_error(of, to), wanted))
+
+    def duel(self, what, of, to, rate, wanted):
+        """Two paths whose ratio is close to its target. A core's speed changes by a seventh from one round to the next,
+        however long they are: 12 rounds leave an error of 0.05. So a duel has many short ones."""
+        rates = Rounds((of, to))
+        for _ in range(DUEL_ROUNDS * self.options.rounds):
+            for name in shuffled((of, to)):
+                rates.add(name, rate(self.paths[name][0]))
+        self.compare(what, rates, of, to, wanted)
+
     def rounds(self, names, run, rounds=None, paths=None):
         """Runs each path in turn, several times. Requests a second, CPU seconds per 10,000 requests by process, p50, p99."""
         rates, costs, p50, p99 = (Rounds(names) for _ in range(4))
         for _ in range(rounds or self.options.rounds):
-            for name in names:
+            for name in shuffled(names):
                 port, processes = (paths or self.paths)[name]
                 before = {p: cpu(c) for p, c in processes.items()}
                 got = run(port)
@@ -103,12 +128,12 @@ class Bench:
                      ", ".join(f"{p} {v:.3f}" for p, v in self.cost(costs, name).items())) for name in self.paths]
             self.sections += ["", f"**{connections} kept connections, 13-byte answers**", "",
                               *table(("path", "requests/s", "÷ plain Pingora", "÷ NGINX twice", "CPU-s per 10,000 requests"), rows)]
-            self.target(f"one node ÷ NGINX twice, requests/s, {connections} connections", rates.ratio("one node", TWICE), wanted)
+            self.duel(f"one node ÷ NGINX twice, requests/s, {connections} connections", "one node", TWICE, short_load(connections=connections), wanted)
             self.target(f"node + agent ÷ NGINX twice, CPU, {connections} connections", self.cpu_ratio(costs, "one node", TWICE), "≤ 1.1")
             if connections == 64:
-                self.target("two nodes ÷ one node, requests/s", rates.ratio("two nodes", "one node"), "≥ 0.7")
-                self.target("with access logs, the default ÷ without, requests/s", rates.ratio(DEFAULT, "one node"), "")
-                self.target("with the api-key plugin ÷ without, requests/s", rates.ratio("one node, api-key plugin", "one node"), "≥ 0.95")
+                self.compare("two nodes ÷ one node, requests/s", rates, "two nodes", "one node", "≥ 0.7")
+                self.compare("with access logs, the default ÷ without, requests/s", rates, DEFAULT, "one node", "")
+                self.duel("with the api-key plugin ÷ without, requests/s", PLUGIN, "one node", short_load(), "≥ 0.95")
 
     def instructions(self):
         if not shutil.which("valgrind"):
@@ -134,7 +159,7 @@ class Bench:
         _, _, p50, p99 = self.rounds(names, lambda port: wrk(port, 1, 1))
         rows = [(name, f"{p50.of(name):.0f}", f"{p99.of(name):.0f}", f"{p50.ratio(name, TWICE):.2f}") for name in names]
         self.sections += ["", "**One connection**", "", *table(("path", "p50 µs", "p99 µs", "p50 ÷ NGINX twice"), rows)]
-        self.target("one node ÷ NGINX twice, p50 at one connection", p50.ratio("one node", TWICE), "≤ 1.35")
+        self.compare("one node ÷ NGINX twice, p50 at one connection", p50, "one node", TWICE, "≤ 1.35")
 
     def bodies(self):
         names, rows = ["plain Pingora", TWICE, "one node"], []
@@ -143,7 +168,7 @@ class Bench:
             rates, costs, _, _ = self.rounds(names, lambda port: wrk(port, 1, **args))
             rows.append((what, *(f"{rates.of(name):,.0f}" for name in names), f"{rates.ratio('one node', TWICE):.2f}", f"{self.cpu_ratio(costs, 'one node', TWICE):.2f}"))
             if wanted:
-                self.target(f"{what}: one node ÷ NGINX twice, requests/s", rates.ratio("one node", TWICE), wanted)
+                self.duel(f"{what}: one node ÷ NGINX twice, requests/s", "one node", TWICE, short_load(**args), wanted)
         self.sections += ["", "**Bodies, 64 connections, requests/s**", "", *table(("", *names, "node ÷ NGINX twice", "CPU ÷"), rows)]
 
     def tls(self):
@@ -155,7 +180,7 @@ class Bench:
         paths = {TWICE: (port, {"first": first, "second": self.nginx["second"]}), "one node": (node.proxy, {"node": node.process, "agent": behind})}
         wait_for("the endpoint is there", lambda: node.tunnels() >= 1)
         rates, costs, _, _ = self.rounds(list(paths), lambda port: wrk(port, 2, tls=True), paths=paths)
-        self.target("TLS for clients, 64 connections: one node ÷ NGINX twice, requests/s", rates.ratio("one node", TWICE), "")
+        self.compare("TLS for clients, 64 connections: one node ÷ NGINX twice, requests/s", rates, "one node", TWICE, "")
         for process in (first, node.process, behind):
             stop(process)
 
@@ -173,7 +198,7 @@ class Bench:
             beside = f", beside {busy} busy processes" if busy else ""
             rows.append((f"{clients} × {streams}{beside}", *(f"{rates.of(name):,.0f}" for name in paths), f"{rates.ratio('one node', TWICE):.2f}"))
             if clients > 1:
-                self.target(f"HTTP/2, {clients} × {streams}{beside}: one node ÷ NGINX (h2) → NGINX", rates.ratio("one node", TWICE), "≥ 1.0")
+                self.compare(f"HTTP/2, {clients} × {streams}{beside}: one node ÷ NGINX (h2) → NGINX", rates, "one node", TWICE, "≥ 1.0")
         self.sections += ["", "**HTTP/2 clients (h2c), connections × streams, requests/s**", "", *table(("", *paths, "÷"), rows)]
         stop(first)
 
@@ -184,15 +209,15 @@ class Bench:
         names = list(ports)
         speed = {up: Rounds(names) for up in (False, True)}
         for _ in range(self.options.rounds):
-            for name in names:
+            for name in shuffled(names):
                 for up in speed:
                     speed[up].add(name, transfer(ports[name], up))
         for process in ends:
             stop(process)
         rows = [(name, f"{speed[False].of(name):.0f}", f"{speed[True].of(name):.0f}") for name in names]
         self.sections += ["", "**256 MiB on one connection, MiB/s**", "", *table(("path", "down", "up"), rows)]
-        self.target("download, one node ÷ plain Pingora", speed[False].ratio("one node", "plain Pingora"), "≥ 1.0")
-        self.target("upload, one node ÷ plain Pingora", speed[True].ratio("one node", "plain Pingora"), "≥ 0.95")
+        self.duel("download, one node ÷ plain Pingora", "one node", "plain Pingora", lambda port: transfer(port, False), "≥ 1.0")
+        self.duel("upload, one node ÷ plain Pingora", "one node", "plain Pingora", lambda port: transfer(port, True), "≥ 0.95")
 
     def long_line(self):
         """The agent is 100 ms away (round trip) from its node."""
@@ -311,7 +336,8 @@ def main():
             getattr(bench, part)()
     model = re.search(r"model name\s*:\s*(.*)", Path("/proc/cpuinfo").read_text())
     head = [f"Measured {time.strftime('%Y-%m-%d')} on {os.cpu_count()} cores ({model[1] if model else 'unknown'}), Linux {os.uname().release}; program: {PIKO.relative_to(ROOT) if PIKO.is_relative_to(ROOT) else PIKO}. "
-            f"Load, proxies and service share them. Medians of {options.rounds} interleaved rounds; ratios are taken round by round.", ""]
+            f"Load, proxies and service share them. Medians of {options.rounds} interleaved rounds, and of {DUEL_ROUNDS * options.rounds} short ones for ratios close to their targets. "
+            "Ratios are taken round by round; ± is their standard error.", ""]
     report = "\n".join(head + table(("figure", "measured", "wanted"), bench.targets) + bench.sections) + "\n"
     print(report)
     if options.write:

@@ -1,5 +1,5 @@
 """The load: wrk, h2load, curl, and what an idle connection costs."""
-import base64, hashlib, re, select, socket, subprocess, sys, threading, time
+import base64, hashlib, math, re, select, socket, subprocess, sys, threading, time
 
 from parts import HEADERS, PIKO, ROOT, free_port, get, rss, scratch, start, wait_for
 
@@ -19,7 +19,10 @@ class Load:
 
 def wrk(port, seconds, connections=64, path="/", post=None, tls=False):
     """`post`: bytes of a body that each request sends."""
-    args = ["wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--timeout", "20s", "--latency", *flags()]
+    args = ["wrk", "-t1", f"-c{connections}", f"-d{math.ceil(seconds)}s", "--timeout", "20s", "--latency", *flags()]
+    if seconds % 1:
+        # wrk takes whole seconds only, but reports as usual when it is interrupted.
+        args = ["timeout", "--preserve-status", "--signal=INT", str(seconds), *args]
     if post:
         script = scratch / f"post-{post}.lua"
         script.write_text(f'wrk.method = "POST"\nwrk.body = string.rep("x", {post})\n')

@@ -1,6 +1,6 @@
 """The report: tables of medians, ratios taken round by round, and the cost curve as a picture."""
 import math
-from statistics import median
+from statistics import median, stdev
 
 
 class Rounds:
@@ -18,6 +18,12 @@ class Rounds:
 
     def ratio(self, of, to):
         return median(a / b for a, b in zip(self.figures[of], self.figures[to]))
+
+    def ratio_with_error(self, of, to):
+        """The ratio and its standard error, as text. That of a median is 1.25 times that of a mean."""
+        logs = [math.log(a / b) for a, b in zip(self.figures[of], self.figures[to])]
+        ratio = self.ratio(of, to)
+        return f"{ratio:.2f} ± {ratio * 1.25 * stdev(logs) / len(logs) ** 0.5:.2f}" if len(logs) > 1 else f"{ratio:.2f}"
 
 
 def table(head, rows):
