@@ -19,8 +19,9 @@ pub(crate) const MAX_SERVED: usize = 2 * MAX_STREAMS as usize;
 /// sent more gets this: hyper clears a place for each further field before every response, which takes an eighth of an
 /// agent's time.
 pub(crate) const MAX_FIELDS: usize = MAX_MESSAGE_HEADERS / 32;
-/// A response head, and what is read at once of a body, bytes: the largest frame of a tunnel. hyper's own is 400 KiB.
-pub(crate) const MAX_BUFFER: usize = MAX_FRAME as usize;
+/// A response head, and what is read or queued at once of a body, bytes. Each download to a slow client holds some two such
+/// buffers, so it is half of a tunnel's largest frame. hyper's own is 400 KiB.
+pub(crate) const MAX_BUFFER: usize = MAX_FRAME as usize / 2;
 const _: () = assert!(MAX_BUFFER > MAX_MESSAGE_HEADERS);
 /// What one response of an HTTP/2 service may have on the way, bytes. hyper's own is 2 MiB; with the tunnel's window
 /// behind it, this much fills it again in time.
