@@ -65,7 +65,7 @@ impl Chain {
             }
             match plugin.on_request(&head).await {
                 Step::Next { edits, endpoint } => {
-                    let last = i + 1 == plugins.len();
+                    let last = !plugins[i + 1..].iter().any(|later| later.matches(endpoint.as_deref()));
                     let head = Arc::make_mut(&mut head);
                     // Nobody reads what the last one edited: the fields need not be copied for it.
                     if !edits.is_empty() && !last {
