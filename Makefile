@@ -78,7 +78,7 @@ lint:
 	cd plugins && cargo fmt --check
 	cargo clippy --workspace --all-targets -- -D warnings
 
-# Compares throughput, CPU, latency and memory; writes docs/benchmarks.md. Some 25 minutes.
+# Compares throughput, CPU, latency and memory; writes docs/benchmarks.md. Some 35 minutes.
 bench: piko
 	tools/setup bench
 	python3 tools/bench --write

@@ -282,12 +282,13 @@ class Bench:
         count = self.options.idle
         node = Node("node-idle")
         tunnels = []
-        for batch in (1, 2):
+        # The first batch also fills the allocator's spare pages. The others differ by half a KiB a tunnel.
+        for batch in (1, 2, 3, 4):
             start(f"idle-{batch}", PIKO, "bench", "tunnels", "--url", f"http://127.0.0.1:{node.upstream}", "--tunnels", count)
             wait_for("the tunnels are open", lambda: node.tunnels() >= batch * count, 60)
             time.sleep(2)
             tunnels.append(rss(node.process))
-        self.target("node, KiB per idle tunnel", (tunnels[1] - tunnels[0]) / count, "≤ 24")
+        self.target("node, KiB per idle tunnel", (tunnels[-1] - tunnels[0]) / (3 * count), "≤ 24")
         stop(node.process)
         for kind, wanted in (("silent client", "≤ 17"), ("kept client", "≤ 30"), ("WebSocket", "≤ 36")):
             node = Node("node-idle")
