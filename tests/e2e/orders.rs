@@ -170,7 +170,11 @@ async fn an_agent_that_is_kicked_comes_back_and_no_request_fails() {
             (now.as_array()?.len() == 1 && now[0]["id"] != *number).then_some(())
         })
         .await;
-        let (code, told) = operator.says(node, &["tunnels", "kick", &id]).await;
+        // The list drops a tunnel with its listeners. It stays open a moment longer, for its last requests.
+        let (code, told) = eventually("the old one has ended", || async {
+            Some(operator.says(node, &["tunnels", "kick", &id]).await).filter(|(code, _)| *code != Some(0))
+        })
+        .await;
         assert!(code == Some(1) && told.contains("no such tunnel"), "{code:?} {told}");
     }
     load.more(100).await;
