@@ -67,7 +67,7 @@ impl Chain {
                 Step::Next { edits, endpoint } => {
                     let last = !plugins[i + 1..].iter().any(|later| later.matches(endpoint.as_deref()));
                     let head = Arc::make_mut(&mut head);
-                    // Nobody reads what the last one edited: the fields need not be copied for it.
+                    // The fields are copied and edited here only if a later plugin will read them.
                     if !edits.is_empty() && !last {
                         let headers = Arc::make_mut(&mut head.headers);
                         edits.iter().for_each(|edit| edit.apply(headers));

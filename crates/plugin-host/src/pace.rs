@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::limits::{CALM_TICK, SLICE, TICK};
 
-/// What "lately" is. Under steady load, the clock never has to be woken.
+/// How far back "lately" reaches in the table above. Under steady load, the clock never has to be woken.
 const PATIENCE: Duration = Duration::from_millis(100);
 
 /// What the clock's ticks have met.
@@ -22,12 +22,12 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// Of a clock that a call has just woken.
+    /// The pace of a clock that a call has just woken.
     pub(crate) fn new(now: Instant) -> Pace {
         Pace { last_tick: now, last_call: now, last_slow: None }
     }
 
-    /// A tick met so many calls, of which so many are slow.
+    /// Records a tick. `calls` were running at that moment, and `slow` of them on the threads of slow calls.
     pub(crate) fn ticked(&mut self, now: Instant, calls: usize, slow: usize) {
         self.last_tick = now;
         if calls > 0 {

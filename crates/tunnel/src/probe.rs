@@ -25,7 +25,8 @@ const REST: Duration = Duration::from_millis(100);
 const MAX_REST: Duration = Duration::from_secs(10);
 /// About how long a thread waits for its core on a busy machine. A window has to last for so long.
 const QUICK: Duration = Duration::from_millis(2);
-/// Largest window for that reason, bytes: four of the largest frames. Larger ones measured little faster, and a client that stops reading holds all of it.
+/// Largest window for that reason, bytes: four of the largest frames. Larger ones measured little faster, and a
+/// client that stops reading holds all of it.
 const MAX_QUICK: u32 = 2 << 20;
 /// The pace is taken over so many windows: a single one may come at once on any line.
 const LAP: u32 = 8;

@@ -20,7 +20,7 @@ const LEAST: usize = 16 << 10;
 const GROWTH: usize = 4;
 /// Largest room for a read, bytes, until the connection has brought [`LONG`] bytes.
 const EARLY: usize = MAX_FRAME as usize / 4;
-/// More than the windows and sockets behind a reader that takes nothing usually hold.
+/// Bytes after which a transfer counts as long. If its reader takes nothing, windows and sockets are usually full before.
 const LONG: usize = 16 << 20;
 
 /// The size of one connection's reads.
