@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use piko_net::gate::Standing;
 use piko_net::socket::{SILENCE, ask_after};
-use piko_net::{AcceptedConnection, Counts, GateLimits, Port as NetPort, Refusals};
+use piko_net::{AcceptedConnection, Counts, GateLimits, Port as NetPort, Refusals, Seat};
 use piko_tunnel::io::BoxIo;
 use piko_wire::EndpointId;
 use tokio::runtime::Handle;
@@ -112,7 +112,7 @@ impl Forwarder {
 async fn accept(listener: TcpListener, port: Port, dialer: Arc<Dialer>, stop: CancellationToken) {
     let open = NetPort::new(LIMITS, Arc::new(Counts::new("forward")), Refusals::default());
     let (endpoint, cut) = (port.endpoint.clone(), stop.clone());
-    let started = open.accept(listener, &Handle::current(), Handle::current, move |accepted| {
+    let started = open.accept(listener, &Handle::current(), Seat::here, move |accepted| {
         let (dialer, endpoint, cut) = (dialer.clone(), endpoint.clone(), cut.clone());
         async move {
             cut.run_until_cancelled(forward(accepted, &endpoint, &dialer)).await;

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::gate::Standing;
-use piko_net::{Conn, ConnLimits, Counts, GateLimits, Port, Refusals};
+use piko_net::{Conn, ConnLimits, Counts, GateLimits, Port, Refusals, Seat};
 use tokio::runtime::Handle;
 
 /// Connections at once: scrapers and open pages are few. A full port closes the one idle longest for a new one.
@@ -50,7 +50,7 @@ where
     A: Future<Output = Response<Full<Bytes>>> + Send,
 {
     let port = Port::new(PLACES, Arc::new(Counts::new(name)), Refusals::default());
-    port.accept(listener, &Handle::current(), Handle::current, move |accepted| {
+    port.accept(listener, &Handle::current(), Seat::here, move |accepted| {
         let answer = answer.clone();
         async move {
             let Some(conn) = Conn::open(accepted, None, LIMITS).await else { return };

@@ -1,7 +1,7 @@
 //! The one accept loop: of every TCP port, on every thread that serves it.
 
 use std::future::{Future, poll_fn};
-use std::net::{SocketAddr, TcpListener as StdListener};
+use std::net::{IpAddr, SocketAddr, TcpListener as StdListener};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -62,6 +62,11 @@ impl Seat {
     pub fn new(on: Handle, held: impl Send + 'static) -> Seat {
         Seat { on, held: Some(Box::new(held)) }
     }
+
+    /// On the runtime that accepted the connection, wherever it comes from.
+    pub fn here(_from: IpAddr) -> Seat {
+        Handle::current().into()
+    }
 }
 
 impl From<Handle> for Seat {
@@ -93,7 +98,7 @@ impl Port {
     }
 
     /// Accepts from `listener` on the runtime `on`, until [`Port::close`]. `serve` runs as a task of its own
-    /// for each connection, where `at` says: on the same runtime, the next in turn, or the one with fewest.
+    /// for each connection, where `at` says for its address: on the same runtime, the next in turn, or the one with fewest.
     ///
     /// # Errors
     /// If the runtime cannot watch the listener.
@@ -101,7 +106,7 @@ impl Port {
         &self,
         listener: StdListener,
         on: &Handle,
-        at: impl Fn() -> A + Send + Sync + 'static,
+        at: impl Fn(IpAddr) -> A + Send + Sync + 'static,
         serve: S,
     ) -> std::io::Result<()>
     where
@@ -116,7 +121,7 @@ impl Port {
             TcpListener::from_std(listener)?
         };
         let (port, serve) = (self.clone(), Arc::new(serve));
-        let at = move || at().into();
+        let at = move |from| at(from).into();
         self.tasks.spawn_on(async move { port.run(listener, at, serve).await }, on);
         Ok(())
     }
@@ -161,7 +166,7 @@ impl Port {
         cut
     }
 
-    async fn run<S, F>(&self, listener: TcpListener, at: impl Fn() -> Seat, serve: Arc<S>)
+    async fn run<S, F>(&self, listener: TcpListener, at: impl Fn(IpAddr) -> Seat, serve: Arc<S>)
     where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
@@ -198,7 +203,7 @@ impl Port {
     }
 
     /// Takes the clients that were connected before the port closed: closing the listener would reset them.
-    async fn finish<S, F>(&self, listener: &TcpListener, at: &impl Fn() -> Seat, serve: &Arc<S>)
+    async fn finish<S, F>(&self, listener: &TcpListener, at: &impl Fn(IpAddr) -> Seat, serve: &Arc<S>)
     where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
@@ -213,7 +218,7 @@ impl Port {
         }
     }
 
-    fn admit<S, F>(&self, stream: TcpStream, from: SocketAddr, at: &impl Fn() -> Seat, serve: &Arc<S>)
+    fn admit<S, F>(&self, stream: TcpStream, from: SocketAddr, at: &impl Fn(IpAddr) -> Seat, serve: &Arc<S>)
     where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
@@ -227,7 +232,7 @@ impl Port {
         // It fails only on a connection that is gone already.
         let _ = stream.set_nodelay(true);
         let watch = place.watch();
-        let (serve, Seat { on: to, held }) = (serve.clone(), at());
+        let (serve, Seat { on: to, held }) = (serve.clone(), at(from.ip()));
         let task = if to.id() == Handle::current().id() {
             self.tasks.spawn(async move {
                 let _held = held;
@@ -304,7 +309,7 @@ mod tests {
                 accepted.stream.write_all(&byte).await.unwrap();
             }
         };
-        port.accept(listener, &Handle::current(), Handle::current, serve).unwrap();
+        port.accept(listener, &Handle::current(), Seat::here, serve).unwrap();
         (port, addr)
     }
 

@@ -25,7 +25,7 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::gate::Standing;
-use piko_net::{Conn, ConnLimits, Port, Reason};
+use piko_net::{Conn, ConnLimits, Port, Reason, Seat};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -71,7 +71,7 @@ impl Admin {
     ) -> io::Result<Admin> {
         let admin = Admin { port, stop: CancellationToken::new() };
         let stop = admin.stop.clone();
-        admin.port.accept(listener, &Handle::current(), Handle::current, move |accepted| {
+        admin.port.accept(listener, &Handle::current(), Seat::here, move |accepted| {
             let (tls, state, stop) = (tls.clone(), state.clone(), stop.clone());
             async move {
                 if let Some(conn) = tls.open(accepted, LIMITS).await {

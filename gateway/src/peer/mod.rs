@@ -11,6 +11,7 @@ mod lanes;
 mod pump;
 mod relay;
 mod serve;
+mod spread;
 mod watch;
 
 pub(crate) use connect::Connector;

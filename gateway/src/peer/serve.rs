@@ -21,6 +21,7 @@ use tracing::debug;
 
 use super::ask::{self, Answers};
 use super::relay::{relay, traced};
+use super::spread::Spread;
 use crate::route::Router;
 use crate::trust::Door;
 use crate::workers::Workers;
@@ -91,8 +92,9 @@ impl PeerPort {
             cut: peer.cut.clone(),
             tasks: peer.tasks.clone(),
         };
-        let turn = move || workers.next().clone();
-        peer.port.accept(listener, &Handle::current(), turn, move |accepted| {
+        let spread = Spread::new(workers);
+        let seat = move |from| spread.seat(from);
+        peer.port.accept(listener, &Handle::current(), seat, move |accepted| {
             let shared = shared.clone();
             async move {
                 let cut = shared.cut.clone();

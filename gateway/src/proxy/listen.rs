@@ -103,7 +103,7 @@ impl Proxy {
             port.accept(
                 listener.try_clone()?,
                 worker,
-                move || evenly.seat(index),
+                move |_| evenly.seat(index),
                 move |accepted| {
                     let apps = apps.clone();
                     async move {

@@ -94,7 +94,7 @@ impl UpstreamPort {
         }
         // Tunnels live long and are few: they go round the workers in turn, whichever accepted them.
         let (workers, shared) = (options.workers.clone(), upstream.shared.clone());
-        let turn = move || workers.next().clone();
+        let turn = move |_| workers.next().clone();
         upstream.port.accept(listener, &Handle::current(), turn, move |accepted| {
             let shared = shared.clone();
             async move {
