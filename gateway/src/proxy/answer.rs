@@ -52,6 +52,14 @@ impl Attempt<'_, '_> {
                 Some(Ok(Next::Data(data, end))) => {
                     self.client.queue(data, end).map_err(AttemptError::Client)?;
                     ended = end;
+                    // A large frame mostly has a small one before it (see `FrameSize::next`): they share a write.
+                    if !ended
+                        && self.client.has_room()
+                        && let Some(more) = body.next_now()
+                    {
+                        next = Some(more);
+                        continue;
+                    }
                 }
                 Some(Ok(Next::End(trailers))) => {
                     self.client.queue_end(trailers).map_err(AttemptError::Client)?;

@@ -103,9 +103,14 @@ impl<'s> Client<'s> {
         self.exchange.send_head(head, end)
     }
 
-    /// Queues a piece of the answer's body. One piece at a time: [`Client::flush`] comes before the next.
+    /// Queues a piece of the answer's body. [`Client::flush`] comes before the next, unless [`Client::has_room`].
     pub(super) fn queue(&self, data: Bytes, end: bool) -> Result<()> {
         self.exchange.queue(data, end)
+    }
+
+    /// May one more piece be queued, to go out in one write with what is queued?
+    pub(super) fn has_room(&self) -> bool {
+        self.exchange.has_room()
     }
 
     /// Queues the end of the answer.

@@ -88,8 +88,11 @@ pub(super) trait Exchange: Send + Sync + 'static {
     /// Queues the answer's head, or an informational one (RFC 9110, section 15.2). `end`: nothing follows.
     fn send_head(&self, head: ResponseHeader, end: bool) -> Result<()>;
 
-    /// Queues a piece of the answer's body. One at a time: [`Exchange::poll_flush`] comes before the next.
+    /// Queues a piece of the answer's body. [`Exchange::poll_flush`] comes before the next, unless [`Exchange::has_room`].
     fn queue(&self, data: Bytes, end: bool) -> Result<()>;
+
+    /// May one more piece be queued, to go out in one write with what is queued?
+    fn has_room(&self) -> bool;
 
     /// Ends the answer, with trailers where there are some and the client can have them.
     fn send_end(&self, trailers: Option<HeaderMap>) -> Result<()>;

@@ -214,6 +214,11 @@ impl Answer {
         self.front.len() + self.piece.len() + self.back.len()
     }
 
+    /// Is so little queued that the next piece may join it?
+    pub(super) fn has_room(&self) -> bool {
+        self.queued() <= COPIED
+    }
+
     /// All that was queued is written.
     pub(super) fn is_flushed(&self) -> bool {
         self.queued() == 0
@@ -295,6 +300,17 @@ mod tests {
         answer.end(trailers.as_ref())?;
         let text = String::from_utf8(answer.front).unwrap();
         Ok((keep, text.replace("\r\n\r\n", "|").replace("\r\n", "/")))
+    }
+
+    #[test]
+    fn pieces_may_join_until_a_few_kib_or_a_large_one_are_queued() {
+        let room_after = |lengths: &[usize]| {
+            let mut answer = Answer::default();
+            lengths.iter().for_each(|length| answer.piece(vec![0; *length].into(), false).unwrap());
+            answer.has_room()
+        };
+        assert!(room_after(&[1 << 10]) && room_after(&[1 << 10; 4]));
+        assert!(!room_after(&[1 << 10; 5]) && !room_after(&[COPIED + 1]));
     }
 
     #[test]

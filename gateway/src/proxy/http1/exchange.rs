@@ -227,6 +227,10 @@ impl Exchange for Http1 {
         state.answer.piece(data, end).inspect_err(|_| state.keep = false)
     }
 
+    fn has_room(&self) -> bool {
+        self.state.lock().answer.has_room()
+    }
+
     fn send_end(&self, trailers: Option<HeaderMap>) -> Result<()> {
         let state = &mut *self.state.lock();
         state.answer.end(trailers.as_ref()).inspect_err(|_| state.keep = false)

@@ -161,6 +161,11 @@ impl Exchange for Http2 {
         Ok(())
     }
 
+    /// Each piece is a frame. The connection joins their writes.
+    fn has_room(&self) -> bool {
+        false
+    }
+
     /// Hands what is queued to h2, as the client's window allows.
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let streams = &mut *self.streams.lock();
