@@ -19,15 +19,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::limits::MAX_FRAME;
+
 /// First rest after a measurement that changed nothing. Each costs one small frame each way, so rests double.
 const REST: Duration = Duration::from_millis(100);
 /// Longest rest.
 const MAX_REST: Duration = Duration::from_secs(10);
-/// About how long a thread waits for its core on a busy machine. A window has to last for so long.
-const QUICK: Duration = Duration::from_millis(2);
-/// Largest window for that reason, bytes: four of the largest frames. Larger ones measured little faster, and a
-/// client that stops reading holds all of it.
-const MAX_QUICK: u32 = 2 << 20;
+/// A window has to last for so long. On a busy machine, the thread at each end waits some 2 ms for its core.
+const QUICK: Duration = Duration::from_millis(4);
+/// Largest window for that reason, bytes: a client that stops reading holds all of it. It is a whole number of the largest
+/// frames. Otherwise the end of each window would cut a frame in two, at the cost of one more write at each hop.
+const MAX_QUICK: u32 = 8 * MAX_FRAME;
 /// The pace is taken over so many windows: a single one may come at once on any line.
 const LAP: u32 = 8;
 

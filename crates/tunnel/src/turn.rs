@@ -3,6 +3,9 @@
 //! A peer that sends small frames without end always has bytes to read. h2 reads on until there are none, and tokio stops it
 //! after 128 reads only: a hundred thousand frames later, for which everybody else on the thread would wait. Some frames
 //! cost more than others: one that changes the windows of all streams takes as long as there are streams.
+//!
+//! A turn also ends after a large frame. Its stream then passes it on while it is in the processor's cache. h2 alone would read a
+//! whole window first, and the sender would get none of that window back meanwhile.
 
 use std::future::Future as _;
 use std::io::Result;
@@ -14,22 +17,36 @@ use tokio::io::ReadBuf;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-/// Reads of one connection without a pause: some thousand frames, or a megabyte of large ones.
+use crate::limits::MAX_FRAME;
+
+/// Reads of one connection without a pause: some thousand small frames.
 const LONGEST: Duration = Duration::from_micros(500);
+/// Bytes after which a turn ends: half of the largest frame.
+const ENOUGH: usize = MAX_FRAME as usize / 2;
 /// What is read at once where that much takes longer, bytes: a few frames.
 const LEAST: usize = 128;
 
 /// How a connection is read, so that others on its thread have their turns.
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
-    /// When it began, when the last bytes were read, and how many.
-    reads: Option<(Instant, Instant, usize)>,
+    /// The turn that is under way.
+    reads: Option<Reads>,
     /// How many bytes are read at once. `None`: as many as there is room for.
     most: Option<usize>,
 }
 
+/// The reads since the connection last waited or paused.
+#[derive(Debug)]
+struct Reads {
+    began: Instant,
+    /// Bytes of all of them.
+    total: usize,
+    /// When the last one began, and its bytes.
+    last: (Instant, usize),
+}
+
 impl Turn {
-    /// Reads. A connection that has had its time lets all others on the thread go first, and is woken after them.
+    /// Reads. A connection that has had its time or its bytes lets all others on the thread go first, and is woken after them.
     pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -37,16 +54,16 @@ impl Turn {
         read: impl FnOnce(&mut Context<'_>, &mut ReadBuf<'_>) -> Poll<Result<()>>,
     ) -> Poll<Result<()>> {
         let now = Instant::now();
-        let began = match self.reads.take() {
-            Some((began, last, bytes)) => {
+        let (began, total) = match self.reads.take() {
+            Some(Reads { began, total, last: (last, bytes) }) => {
                 self.adapt(now - last, bytes);
-                if now - began >= LONGEST {
+                if now - began >= LONGEST || total >= ENOUGH {
                     // Not a wake-up of our own: the runtime would look for new bytes of others after 61 of those only.
                     ready!(pin!(yield_now()).poll(cx));
                 }
-                began
+                (began, total)
             }
-            None => now,
+            None => (now, 0),
         };
         let before = out.filled().len();
         match self.most.filter(|most| *most < out.remaining()) {
@@ -58,7 +75,8 @@ impl Turn {
             }
             None => ready!(read(cx, out))?,
         }
-        self.reads = Some((began, now, out.filled().len() - before));
+        let bytes = out.filled().len() - before;
+        self.reads = Some(Reads { began, total: total + bytes, last: (now, bytes) });
         Poll::Ready(Ok(()))
     }
 
@@ -68,8 +86,7 @@ impl Turn {
             self.most = Some((bytes / 2).max(LEAST));
         } else if took < LONGEST / 4 {
             // No buffer has room for more than the largest frame.
-            self.most =
-                self.most.map(|most| most * 2).filter(|most| *most <= crate::limits::MAX_FRAME as usize);
+            self.most = self.most.map(|most| most * 2).filter(|most| *most <= MAX_FRAME as usize);
         }
     }
 }
@@ -117,6 +134,15 @@ mod tests {
             }
             advance(LONGEST / 5).await;
             assert_eq!(read(&mut turn, true).await, (ROOM, true));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_that_has_read_much_pauses_however_quick_that_was() {
+        let mut turn = Turn::default();
+        let reads = ENOUGH.div_ceil(ROOM);
+        for n in 0..=2 * reads {
+            assert_eq!(read(&mut turn, true).await, (ROOM, n == reads || n == 2 * reads), "read {n}");
         }
     }
 
