@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use piko_net::dial;
 use piko_net::files;
+use piko_net::loopback;
 use piko_net::socket::SILENCE;
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::io::BoxIo;
@@ -173,7 +174,9 @@ async fn dial(host: &str, port: u16, silence: Option<Duration>) -> Result<TcpStr
         }
     };
     let found = lookup_host((host, port)).await.map_err(failed(|_| of_lookup()))?;
-    dial::connect(found, silence).await.map_err(failed(of_connect))
+    let stream = dial::connect(found, silence).await.map_err(failed(of_connect))?;
+    loopback::send_unpaced(&stream);
+    Ok(stream)
 }
 
 /// Why a name was not found. A resolver that can open neither its files nor a socket says the same as of a wrong name.

@@ -1,6 +1,8 @@
 //! A connection that acknowledges an answer's parts as they come. A service may write head and body apart. Then its system keeps
 //! the second part back until the first is acknowledged (RFC 896), and ours waits 40 ms with that, in case it has something
 //! to send (RFC 1122, section 4.2.3.2): every answer would take as long.
+//!
+//! It sees each read, so it also notices when a download begins: see [`loopback::fix_buffer`].
 
 use std::io::{IoSlice, Result};
 use std::pin::Pin;
@@ -8,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
+use piko_net::loopback;
 use piko_tunnel::io::BoxIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -15,11 +18,15 @@ use crate::unframed::tcp;
 
 /// A larger piece is not the last small one of a write: its system goes on by itself.
 const SMALL: usize = 1400;
+/// A read of so many bytes is part of a download.
+const LARGE: usize = 32 << 10;
 
 /// Such a connection.
 pub(crate) struct Prompt {
     io: BoxIo,
     haste: Haste,
+    /// Its receive buffer needs no more attention.
+    buffer_settled: bool,
 }
 
 /// What whoever waits for an answer, and its connection, know of each other.
@@ -48,7 +55,7 @@ impl Haste {
 
 impl Prompt {
     pub(crate) fn new(io: BoxIo) -> Prompt {
-        Prompt { io, haste: Haste::default() }
+        Prompt { io, haste: Haste::default(), buffer_settled: false }
     }
 
     pub(crate) fn haste(&self) -> Haste {
@@ -69,7 +76,13 @@ impl AsyncRead for Prompt {
         let before = out.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, out);
         match read {
-            Poll::Ready(_) => self.set_owes(out.filled().len() - before < SMALL),
+            Poll::Ready(_) => {
+                let bytes = out.filled().len() - before;
+                self.set_owes(bytes < SMALL);
+                if bytes >= LARGE && !self.buffer_settled {
+                    self.buffer_settled = tcp(&*self.io).is_none_or(loopback::fix_buffer);
+                }
+            }
             Poll::Pending if self.haste.owes() && self.haste.0.waits.load(Relaxed) => {
                 self.set_owes(false);
                 #[cfg(target_os = "linux")]
@@ -127,6 +140,25 @@ mod tests {
         let polled =
             poll_fn(|cx| Poll::Ready(Pin::new(&mut *near).poll_read(cx, &mut ReadBuf::new(&mut byte))));
         assert!(polled.await.is_pending());
+    }
+
+    /// Linux let it grow to 10 MiB.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_download_from_a_local_service_settles_the_receive_buffer() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        // As if it had grown: when it does is up to the system.
+        socket.set_recv_buffer_size(200 << 10).unwrap();
+        let mut near = Prompt::new(Box::new(socket.connect(listener.local_addr().unwrap()).await.unwrap()));
+        let (mut service, _) = listener.accept().await.unwrap();
+        let mut room = vec![0; 1 << 20];
+        service.write_all(b"a head").await.unwrap();
+        near.read_exact(&mut room[..6]).await.unwrap();
+        assert!(!near.buffer_settled, "small answers cost no system call");
+        let body = room.clone();
+        tokio::try_join!(service.write_all(&body), near.read_exact(&mut room)).unwrap();
+        assert!(near.buffer_settled);
     }
 
     #[tokio::test]

@@ -5,7 +5,7 @@
 //! [`Conn`] after its first byte and its TLS handshake: a byte stream with deadlines for heads and writes,
 //! a lingering close, and a budget for HTTP/2 control frames ([`http2`]). [`files`] shares the process's
 //! descriptors out between the ports. [`Counts`] says what was cut, by reason. [`dial`] is the other way round: it connects.
-//! [`socket`] sets the options of both kinds of connection.
+//! [`socket`] sets the options of both kinds of connection, and [`loopback`] those of one to a service on this machine.
 
 #![forbid(unsafe_code)]
 
@@ -15,6 +15,7 @@ pub mod dial;
 pub mod files;
 pub mod gate;
 pub mod http2;
+pub mod loopback;
 pub mod port;
 pub mod proxy_protocol;
 pub mod socket;
