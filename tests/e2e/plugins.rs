@@ -291,6 +291,20 @@ async fn a_chain_sees_what_those_before_did_and_responses_come_back_through_it()
     assert_eq!(live.text(), "[] 0");
 }
 
+/// A request's fields are copied for later plugins only if one of them matches, which need not be the next one.
+#[tokio::test]
+async fn edits_reach_a_later_plugin_across_one_for_other_endpoints() {
+    let keys = json!({ "tenant_header": "x-chaos", "keys": [{ "key": "k", "tenant": "config" }] });
+    let s = setup(json!([
+        { "name": "keys", "path": component("api-key"), "config": keys },
+        { "name": "only-b", "path": component("chaos"), "endpoints": ["b"], "config": "of b" },
+        { "name": "only-a", "path": component("chaos"), "endpoints": ["a"], "config": "of a" },
+    ]))
+    .await;
+    let answer = s.get("/", &[("x-piko-endpoint", "a"), ("x-api-key", "k")]).await;
+    assert!(answer.text().contains("of a"), "{}", answer.text());
+}
+
 #[tokio::test]
 async fn state_outlives_instances_but_memory_need_not() {
     let entry = json!({ "name": "x", "path": component("chaos"), "isolation": "per_request" });

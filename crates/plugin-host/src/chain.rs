@@ -70,7 +70,7 @@ impl Chain {
                     // The fields are copied and edited here only if a later plugin will read them.
                     if !edits.is_empty() && !last {
                         let headers = Arc::make_mut(&mut head.headers);
-                        edits.iter().for_each(|edit| edit.apply(headers));
+                        edits.iter().for_each(|edit| edit.clone().apply(headers));
                     }
                     head.endpoint = endpoint;
                     // Mostly only one plugin edits: its list need not be copied.
@@ -115,7 +115,7 @@ impl ResponseChain {
             let Some(subject) = plugin.on_response(&head).await.ok()? else { continue };
             head.status = subject.status;
             let headers = Arc::make_mut(&mut head.headers);
-            subject.fields.edits.iter().for_each(|edit| edit.apply(headers));
+            subject.fields.edits.iter().for_each(|edit| edit.clone().apply(headers));
             all.extend(subject.fields.edits);
         }
         Some((head.status, all))

@@ -42,10 +42,10 @@ impl Edit {
     }
 
     /// Makes the change. It was checked when the plugin asked for it.
-    pub fn apply(&self, headers: &mut HeaderMap) {
+    pub fn apply(self, headers: &mut HeaderMap) {
         match self {
-            Edit::Set(name, value) => drop(headers.insert(name, value.clone())),
-            Edit::Append(name, value) => drop(headers.append(name, value.clone())),
+            Edit::Set(name, value) => drop(headers.insert(name, value)),
+            Edit::Append(name, value) => drop(headers.append(name, value)),
             Edit::Remove(name) => drop(headers.remove(name)),
         }
     }
@@ -75,7 +75,7 @@ impl Answer {
             append.map_err(|e| format!("header {:?}: {}", repeated(&name), word(e)))?;
         }
         let mut headers = HeaderMap::new();
-        fields.edits.iter().for_each(|edit| edit.apply(&mut headers));
+        fields.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
         Ok(Answer { status, headers, body: response.body.into() })
     }
 }
@@ -144,7 +144,7 @@ impl Fields {
             return list(self.base());
         }
         let mut headers = self.base().clone();
-        self.edits.iter().for_each(|edit| edit.apply(&mut headers));
+        self.edits.iter().for_each(|edit| edit.clone().apply(&mut headers));
         list(&headers)
     }
 

@@ -41,7 +41,7 @@ pub fn plugin_edits(input: &[u8]) {
         };
         assert_eq!(fields.edits.len() - before, usize::from(done.is_ok()), "an edit is made or refused");
         let mut made = base.clone();
-        fields.edits.iter().for_each(|edit| edit.apply(&mut made));
+        fields.edits.iter().for_each(|edit| edit.clone().apply(&mut made));
         let all: Vec<_> = made.get_all(name.as_str()).iter().map(|value| value.as_bytes().to_vec()).collect();
         assert_eq!(fields.all(&name), all, "{name}");
         assert_eq!(fields.first(&name), all.first().cloned(), "{name}");
@@ -49,7 +49,7 @@ pub fn plugin_edits(input: &[u8]) {
     }
     assert!(fields.edits.iter().all(|edit| {
         let mut alone = HeaderMap::new();
-        edit.apply(&mut alone);
+        edit.clone().apply(&mut alone);
         alone.keys().all(is_theirs)
     }));
     let status = u16::from(input.first().copied().unwrap_or_default()) * 4;

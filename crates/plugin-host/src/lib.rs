@@ -25,6 +25,7 @@ pub mod fuzz;
 mod handles;
 mod head;
 mod host;
+mod idle;
 mod imports;
 mod inspect;
 mod kv;

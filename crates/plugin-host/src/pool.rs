@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use wasmtime::component::{ComponentNamedList, Lift, Resource, TypedFunc};
 use wasmtime::{Store, UpdateDeadline};
@@ -18,6 +17,7 @@ use crate::config::{Isolation, PluginConfig};
 use crate::engine::Runtime;
 use crate::fields::MAX_PASSED;
 use crate::handles::{RequestRes, ResponseRes};
+use crate::idle::Idle;
 use crate::lines;
 use crate::shared::{Cause, Shared};
 use crate::store::{Limiter, State, Subject};
@@ -45,13 +45,13 @@ pub(crate) struct Pool {
     timeout: Duration,
     isolation: Isolation,
     permits: Semaphore,
-    /// `None` once a newer version has taken over: who still waits for a response needs an instance for one call at most.
-    idle: Mutex<Option<Vec<Instance>>>,
+    /// Closed once a newer version has taken over: who still waits for a response needs an instance for one call at most.
+    idle: Idle<Box<Instance>>,
     /// Calls that begin on the threads of slow ones, since one had to be cut just now.
     wary: AtomicU32,
 }
 
-/// One instance, in a store of its own.
+/// One instance, in a store of its own. It is kept in a box, since each call moves it several times.
 struct Instance {
     store: Store<State>,
     on_request: Option<TypedFunc<(Resource<RequestRes>,), (Verdict,)>>,
@@ -80,7 +80,7 @@ impl Pool {
             timeout: config.timeout.into(),
             isolation: config.isolation,
             permits: Semaphore::new(config.max_instances as usize),
-            idle: Mutex::new(Some(Vec::new())),
+            idle: Idle::new(),
             wary: AtomicU32::new(0),
         })
     }
@@ -95,14 +95,12 @@ impl Pool {
 
     /// A newer version has taken over: no instance is kept any more. An open WebSocket may hold this one for days.
     pub(crate) fn retire(&self) {
-        *self.idle.lock() = None;
+        self.idle.close();
     }
 
-    fn keep(&self, instance: Instance) {
-        if self.isolation == Isolation::Pooled
-            && let Some(idle) = &mut *self.idle.lock()
-        {
-            idle.push(instance);
+    fn keep(&self, instance: Box<Instance>) {
+        if self.isolation == Isolation::Pooled {
+            self.idle.put(instance);
         }
     }
 
@@ -127,9 +125,9 @@ impl Pool {
     /// ones begin there.
     async fn run<P, R>(
         &self,
-        mut instance: Instance,
+        mut instance: Box<Instance>,
         call: TypedFunc<(Resource<P>,), R>,
-    ) -> Result<(R, Instance), Failed>
+    ) -> Result<(R, Box<Instance>), Failed>
     where
         P: 'static,
         R: ComponentNamedList + Lift + Send + Sync + 'static,
@@ -157,7 +155,7 @@ impl Pool {
     }
 
     /// An instance, armed for one call. Dropped with the call unless it is put back.
-    async fn take(&self, subject: Subject) -> Result<(SemaphorePermit<'_>, Instance), Failed> {
+    async fn take(&self, subject: Subject) -> Result<(SemaphorePermit<'_>, Box<Instance>), Failed> {
         // First without a timer: mostly an instance is free.
         let permit = match self.permits.try_acquire() {
             Ok(permit) => permit,
@@ -169,8 +167,7 @@ impl Pool {
                 }
             },
         };
-        let idle = self.idle.lock().as_mut().and_then(Vec::pop);
-        let mut instance = match idle {
+        let mut instance = match self.idle.take() {
             Some(instance) => instance,
             None => {
                 let _ticking = self.runtime.ticking();
@@ -187,7 +184,7 @@ impl Pool {
         Ok((permit, instance))
     }
 
-    fn put_back(&self, mut instance: Instance) -> Subject {
+    fn put_back(&self, mut instance: Box<Instance>) -> Subject {
         let subject = std::mem::take(&mut instance.store.data_mut().subject);
         instance.calls += 1;
         if instance.calls < MAX_CALLS {
@@ -196,7 +193,7 @@ impl Pool {
         subject
     }
 
-    async fn instantiate(&self) -> Result<Instance, LoadError> {
+    async fn instantiate(&self) -> Result<Box<Instance>, LoadError> {
         let state = State {
             shared: self.shared.clone(),
             limiter: Limiter::new(self.memory, &self.shared),
@@ -229,7 +226,7 @@ impl Pool {
         let (on_request, on_response) =
             (on_request.transpose().map_err(link)?, on_response.transpose().map_err(link)?);
         match init.call_async(&mut store, (&self.init,)).await {
-            Ok((Ok(()),)) => Ok(Instance { store, on_request, on_response, calls: 0 }),
+            Ok((Ok(()),)) => Ok(Box::new(Instance { store, on_request, on_response, calls: 0 })),
             Ok((Err(reason),)) => Err(LoadError::Refused(lines::cut(&reason).to_owned())),
             Err(e) => Err(failed(&e, &store)),
         }

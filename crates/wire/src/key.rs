@@ -145,7 +145,7 @@ impl fmt::Display for EndpointKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.tenant {
             Some(tenant) => write!(f, "{tenant}/{}", self.endpoint),
-            None => write!(f, "{}", self.endpoint),
+            None => f.write_str(self.endpoint.as_str()),
         }
     }
 }

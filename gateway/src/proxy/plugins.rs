@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, StatusCode, header, request};
+use http::{HeaderMap, HeaderValue, Request, StatusCode, header, request};
 use piko_auth::{AdmittedRequest, Claims};
 use piko_plugin_host::{Answer, Chain, Edit, Outcome, RequestHead, ResponseChain, ResponseHead};
 use piko_wire::EndpointKey;
@@ -43,23 +43,31 @@ pub(super) async fn on_request(
     session: &mut Session,
     known: RequestFacts<'_>,
 ) -> pingora_error::Result<Decision> {
-    let found = match known.found {
+    let RequestFacts { found, authority, client, admitted } = known;
+    let found = match found {
         Err(Failure::MissingEndpoint) => None,
         found => Some(found.map_err(Failure::into_error)?),
     };
-    let head = request_head(
-        session,
-        found.as_ref().map(|found| &found.endpoint),
-        known.authority,
-        known.client,
-        known.admitted,
-    );
-    let (asked, lent) = (head.endpoint.clone(), head.headers.clone());
-    let (outcome, taken) = chain.on_request(head).await;
+    let asked = found.as_ref().map(|found| found.endpoint.to_smolstr());
+    let scheme = SmolStr::new_static(scheme(session));
+    // The fields are lent. Nothing may return before they are back.
+    let lent = Arc::new(replace_fields(session.req_header_mut(), HeaderMap::new()));
+    let head = RequestHead {
+        method: session.req_header().method.clone(),
+        target: String::from_utf8_lossy(session.req_header().raw_path()).into(),
+        authority,
+        scheme,
+        client,
+        claims: admitted.claims.as_deref().map(json),
+        tenant: admitted.tenant.as_ref().map(|tenant| tenant.as_str().into()),
+        endpoint: asked.clone(),
+        headers: lent.clone(),
+    };
+    let (mut outcome, taken) = chain.on_request(head).await;
     // They are copied only if a call that failed still holds them.
     let mut fields = Arc::unwrap_or_clone(lent);
-    if let Outcome::Next { edits, .. } = &outcome {
-        edits.iter().for_each(|edit| edit.apply(&mut fields));
+    if let Outcome::Next { edits, .. } = &mut outcome {
+        edits.drain(..).for_each(|edit| edit.apply(&mut fields));
     }
     replace_fields(session.req_header_mut(), fields);
     match outcome {
@@ -112,34 +120,17 @@ pub(super) async fn on_response(
     Ok(())
 }
 
-/// What plugins see of a request. Its fields are taken out of the session, and have to be put back.
-fn request_head(
-    session: &mut Session,
-    endpoint: Option<&EndpointKey>,
-    authority: SmolStr,
-    client: Option<IpAddr>,
-    admitted: &AdmittedRequest,
-) -> RequestHead {
-    let request = session.req_header();
-    // The word of a proxy that is trusted, where there is one.
-    let told = request.headers.get(forwarded::PROTO).and_then(|proto| proto.to_str().ok());
-    let scheme = match told {
-        Some("https") => "https",
-        Some("http") => "http",
+/// `http` or `https`, as the client sees it: by the word of a proxy that is trusted, where there is one.
+fn scheme(session: &Session) -> &'static str {
+    match session.req_header().headers.get(forwarded::PROTO).map(HeaderValue::as_bytes) {
+        Some(b"https") => "https",
+        Some(b"http") => "http",
         _ => forwarded::scheme(session),
-    };
-    let json = |claims: &Claims| serde_json::to_vec(claims.json()).unwrap_or_default();
-    RequestHead {
-        method: request.method.clone(),
-        target: String::from_utf8_lossy(request.raw_path()).into(),
-        authority,
-        scheme: scheme.into(),
-        client,
-        claims: admitted.claims.as_deref().map(|claims| json(claims).into()),
-        tenant: admitted.tenant.as_ref().map(|tenant| tenant.as_str().into()),
-        endpoint: endpoint.map(EndpointKey::to_smolstr),
-        headers: Arc::new(replace_fields(session.req_header_mut(), HeaderMap::new())),
     }
+}
+
+fn json(claims: &Claims) -> Bytes {
+    serde_json::to_vec(claims.json()).unwrap_or_default().into()
 }
 
 /// Gives a head other fields, and returns those it had. Pingora gives no mutable access to the map, so the head is taken

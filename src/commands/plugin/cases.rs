@@ -131,7 +131,7 @@ impl Expect {
                 return vec!["the plugin failed; the log lines above say why".into()];
             }
             (Outcome::Next { edits, endpoint }, None) => {
-                edits.iter().for_each(|edit| edit.apply(&mut headers));
+                edits.into_iter().for_each(|edit| edit.apply(&mut headers));
                 let got = endpoint.as_deref().unwrap_or("none");
                 if let Some(wanted) = self.endpoint.as_deref().filter(|wanted| *wanted != got) {
                     differ("endpoint", &wanted, &got);

@@ -1,0 +1,63 @@
+//! The instances that wait for a call. A thread gets back the one that it had last, which is still in its core's cache.
+
+use std::thread::{self, ThreadId};
+
+use parking_lot::Mutex;
+
+thread_local! {
+    static THREAD: ThreadId = thread::current().id();
+}
+
+/// Each with the thread that had it last, the newest at the end. `None` once it is closed.
+pub(crate) struct Idle<T>(Mutex<Option<Vec<(ThreadId, T)>>>);
+
+impl<T> Idle<T> {
+    pub(crate) fn new() -> Idle<T> {
+        Idle(Mutex::new(Some(Vec::new())))
+    }
+
+    /// The newest of the calling thread, else the newest of any: no instance is made while one is free.
+    pub(crate) fn take(&self) -> Option<T> {
+        let own = THREAD.with(|id| *id);
+        let mut idle = self.0.lock();
+        let idle = idle.as_mut()?;
+        let at = idle.iter().rposition(|(thread, _)| *thread == own).or(idle.len().checked_sub(1))?;
+        Some(idle.remove(at).1)
+    }
+
+    /// Keeps one for later, unless this is closed.
+    pub(crate) fn put(&self, instance: T) {
+        if let Some(idle) = &mut *self.0.lock() {
+            idle.push((THREAD.with(|id| *id), instance));
+        }
+    }
+
+    /// Drops all, and keeps none from now on.
+    pub(crate) fn close(&self) {
+        *self.0.lock() = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_thread_takes_its_own_first_and_then_those_of_others() {
+        let idle = Idle::new();
+        idle.put("older");
+        idle.put("newer");
+        thread::scope(|scope| drop(scope.spawn(|| idle.put("another thread's"))));
+        let taken: Vec<_> = std::iter::from_fn(|| idle.take()).collect();
+        assert_eq!(taken, ["newer", "older", "another thread's"]);
+    }
+
+    #[test]
+    fn nothing_is_kept_after_the_close() {
+        let idle = Idle::new();
+        idle.put(1);
+        idle.close();
+        idle.put(2);
+        assert_eq!(idle.take(), None);
+    }
+}
