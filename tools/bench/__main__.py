@@ -131,7 +131,7 @@ class Bench:
             self.duel(f"one node ÷ NGINX twice, requests/s, {connections} connections", "one node", TWICE, short_load(connections=connections), wanted)
             self.target(f"node + agent ÷ NGINX twice, CPU, {connections} connections", self.cpu_ratio(costs, "one node", TWICE), "≤ 1.1")
             if connections == 64:
-                self.compare("two nodes ÷ one node, requests/s", rates, "two nodes", "one node", "≥ 0.7")
+                self.duel("two nodes ÷ one node, requests/s", "two nodes", "one node", short_load(), "≥ 0.7")
                 self.compare("with access logs, the default ÷ without, requests/s", rates, DEFAULT, "one node", "")
                 self.duel("with the api-key plugin ÷ without, requests/s", PLUGIN, "one node", short_load(), "≥ 0.95")
 
