@@ -214,9 +214,9 @@ impl Answer {
         self.front.len() + self.piece.len() + self.back.len()
     }
 
-    /// Is so little queued that the next piece may join it?
+    /// Is so little queued that the next piece may join it? Not where pieces are dropped: there would be room for ever.
     pub(super) fn has_room(&self) -> bool {
-        self.queued() <= COPIED
+        self.framing != Framing::Absent && self.queued() <= COPIED
     }
 
     /// All that was queued is written.
@@ -311,6 +311,7 @@ mod tests {
         };
         assert!(room_after(&[1 << 10]) && room_after(&[1 << 10; 4]));
         assert!(!room_after(&[1 << 10; 5]) && !room_after(&[COPIED + 1]));
+        assert!(!Answer { framing: Framing::Absent, ..Answer::default() }.has_room(), "the answer to a HEAD");
     }
 
     #[test]
