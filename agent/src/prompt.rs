@@ -2,7 +2,7 @@
 //! the second part back until the first is acknowledged (RFC 896), and ours waits 40 ms with that, in case it has something
 //! to send (RFC 1122, section 4.2.3.2): every answer would take as long.
 //!
-//! It sees each read, so it also notices when a download begins: see [`loopback::fix_buffer`].
+//! It sees each read, so it also notices when a download begins: see [`loopback::cap_receive_buffer`].
 
 use std::io::{IoSlice, Result};
 use std::pin::Pin;
@@ -25,7 +25,7 @@ const LARGE: usize = 32 << 10;
 pub(crate) struct Prompt {
     io: BoxIo,
     haste: Haste,
-    /// Its receive buffer needs no more attention.
+    /// Its receive buffer is capped, or is not to be capped.
     buffer_settled: bool,
 }
 
@@ -80,7 +80,7 @@ impl AsyncRead for Prompt {
                 let bytes = out.filled().len() - before;
                 self.set_owes(bytes < SMALL);
                 if bytes >= LARGE && !self.buffer_settled {
-                    self.buffer_settled = tcp(&*self.io).is_none_or(loopback::fix_buffer);
+                    self.buffer_settled = tcp(&*self.io).is_none_or(loopback::cap_receive_buffer);
                 }
             }
             Poll::Pending if self.haste.owes() && self.haste.0.waits.load(Relaxed) => {

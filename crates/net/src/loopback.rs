@@ -1,12 +1,12 @@
-//! Options of a TCP connection to a service on this machine. Linux's defaults are made for a network, and there is none between.
-//! They are left alone on other connections, and on other systems.
+//! Options of a TCP connection to a service on this machine. Linux's defaults are made for networks, and slow loopback down.
+//! These functions do nothing to other connections, or on other systems.
 
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
-/// A receive buffer of so many bytes has grown: Linux begins with half of it.
+/// A receive buffer of this many bytes has grown at least once: Linux starts with 128 KiB.
 const GROWN: usize = 256 << 10;
-/// The receive buffer that [`fix_buffer`] asks for, bytes. Linux doubles it, which makes room for three of an agent's reads.
+/// The receive buffer that [`cap_receive_buffer`] asks for, bytes. Linux doubles it, which makes room for three of an agent's reads.
 /// With a third of it, downloads measured slower than before.
 const BUFFER: usize = 384 << 10;
 
@@ -14,8 +14,8 @@ fn applies(socket: &TcpStream) -> bool {
     cfg!(target_os = "linux") && socket.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
 }
 
-/// Chooses Reno as congestion control, which every process may. Where BBR is the default, it sets a timer for nearly each
-/// packet: uploads measured 6 to 10 % slower.
+/// Switches the connection to Reno congestion control, which needs no privileges. BBR, the default of some systems, paces
+/// packets with timers: uploads measured 6 to 10 % slower with it.
 pub fn send_unpaced(socket: &TcpStream) {
     if applies(socket) {
         // Without it, the connection works all the same.
@@ -30,8 +30,9 @@ pub fn send_unpaced(socket: &TcpStream) {
 /// Linux lets both grow to 10 MiB and more, and a quick service keeps them full. Bytes then wait until they have left the
 /// processor's cache, and a download that stalls holds all of that memory.
 ///
-/// The window stays about as it is at this call. So the buffer must have grown once: the first window is a single packet.
-pub fn fix_buffer(socket: &TcpStream) -> bool {
+/// The window keeps about the size that it has at this call. So this waits until the buffer has grown once: the initial
+/// window holds about one loopback packet of 64 KiB.
+pub fn cap_receive_buffer(socket: &TcpStream) -> bool {
     if !applies(socket) {
         return true;
     }
@@ -65,14 +66,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_buffer_is_fixed_only_once_it_has_grown() {
+    async fn a_buffer_is_capped_only_once_it_has_grown() {
         let (stream, _listener) = connection().await;
         let socket = SockRef::from(&stream);
         socket.set_recv_buffer_size(GROWN / 4).unwrap();
-        assert!(!fix_buffer(&stream));
+        assert!(!cap_receive_buffer(&stream));
         assert_eq!(socket.recv_buffer_size().unwrap(), GROWN / 2);
         socket.set_recv_buffer_size(GROWN / 2).unwrap();
-        assert!(fix_buffer(&stream));
+        assert!(cap_receive_buffer(&stream));
         // `net.core.rmem_max` may allow less than was asked for.
         assert!((GROWN + 1..=2 * BUFFER).contains(&socket.recv_buffer_size().unwrap()));
     }

@@ -8,7 +8,7 @@ thread_local! {
     static THREAD: ThreadId = thread::current().id();
 }
 
-/// Each with the thread that had it last, the newest at the end. `None` once it is closed.
+/// Idle instances, newest last, each with the thread that used it last. The list is `None` after [`Idle::close`].
 pub(crate) struct Idle<T>(Mutex<Option<Vec<(ThreadId, T)>>>);
 
 impl<T> Idle<T> {
@@ -16,7 +16,7 @@ impl<T> Idle<T> {
         Idle(Mutex::new(Some(Vec::new())))
     }
 
-    /// The newest of the calling thread, else the newest of any: no instance is made while one is free.
+    /// Takes the calling thread's newest instance, or else the newest of any thread. Returns `None` only if none is idle.
     pub(crate) fn take(&self) -> Option<T> {
         let own = THREAD.with(|id| *id);
         let mut idle = self.0.lock();

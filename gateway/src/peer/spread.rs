@@ -1,7 +1,7 @@
 //! Which worker serves a link that arrives: the one with the fewest from the same address.
 //!
-//! A busy node dials a lane for each of its workers. If two of them meet on one worker here, that worker is the limit, and
-//! so is the one lane that it has to each agent. Taking the workers in turn is not enough: other connections take turns, too.
+//! A busy node dials a lane for each of its workers. If two of them land on one worker here, that worker does all their work
+//! while another is idle. Round robin does not prevent that, since other connections arrive between the lanes.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -50,7 +50,7 @@ pub(super) async fn on_request(
     };
     let asked = found.as_ref().map(|found| found.endpoint.to_smolstr());
     let scheme = SmolStr::new_static(scheme(session));
-    // The fields are lent. Nothing may return before they are back.
+    // The session has no fields while the plugins borrow them: do not return before they are put back below.
     let lent = Arc::new(replace_fields(session.req_header_mut(), HeaderMap::new()));
     let head = RequestHead {
         method: session.req_header().method.clone(),

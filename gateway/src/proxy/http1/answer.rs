@@ -214,7 +214,8 @@ impl Answer {
         self.front.len() + self.piece.len() + self.back.len()
     }
 
-    /// Is so little queued that the next piece may join it? Not where pieces are dropped: there would be room for ever.
+    /// Is so little queued that the next piece may join it? Never for an answer without a body: its pieces are dropped, so
+    /// the queue would never fill and the caller would never flush.
     pub(super) fn has_room(&self) -> bool {
         self.framing != Framing::Absent && self.queued() <= COPIED
     }
