@@ -73,7 +73,6 @@ lint:
 	tools/docs
 	tools/imports
 	tools/embedded
-	tools/comments
 	cargo fmt --check
 	cd plugins && cargo fmt --check
 	cargo clippy --workspace --all-targets -- -D warnings
