@@ -73,6 +73,7 @@ lint:
 	tools/docs
 	tools/imports
 	tools/embedded
+	tools/lint/scripts
 	cargo fmt --check
 	cd plugins && cargo fmt --check
 	cargo clippy --workspace --all-targets -- -D warnings
