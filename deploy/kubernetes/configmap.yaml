@@ -13,6 +13,12 @@ data:
       secret_file: /secrets/cluster
       gossip:
         advertise_addr: "${POD_IP}"
+      peer:
+        advertise_addr: "${POD_IP}"
+    # Every pod has a private address, and so has every external client after source NAT: trust none of them.
+    # Behind an Ingress or a Gateway, list the addresses of its pods to keep the client's address and scheme.
+    proxy:
+      trusted_proxies: []
     # Inside the cluster, NAME.NAMESPACE.svc and NAME.NAMESPACE are names of the admin port.
     admin:
       allowed_hosts: ["*.svc", "piko-admin.${POD_NAMESPACE}"]

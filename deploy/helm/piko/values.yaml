@@ -20,6 +20,8 @@ server:
   replicas: 3
   # Keys of config/server.yaml as they are; they win over the chart's (cluster, admin.allowed_hosts). Times to leave are below.
   # Secrets do not belong here: see env.
+  # The chart defaults proxy.trusted_proxies to [], so X-Forwarded-* headers are replaced. Behind an Ingress or a Gateway, list
+  # the addresses of its pods to keep the client's address and scheme: {proxy: {trusted_proxies: [10.244.8.0/24]}}.
   config: {}
   # Environment of the container, as Kubernetes has it. Secrets by reference:
   # - name: PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY
@@ -38,6 +40,12 @@ server:
   service:
     type: ClusterIP
     annotations: {}
+    # For LoadBalancer and NodePort. Local preserves the client's address; Cluster (Kubernetes' default) replaces it with that
+    # of a Kubernetes node.
+    externalTrafficPolicy: ""
+  # Expect a PROXY protocol header on both ports of the Service. Requires config.proxy.trusted_proxies; connections from those
+  # addresses without the header are closed.
+  proxyProtocol: false
   # With `admin.auth`, probes and Prometheus need a token; with `admin.tls`, scheme HTTPS.
   probes:
     scheme: HTTP

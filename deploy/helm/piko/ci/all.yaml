@@ -9,7 +9,7 @@ server:
     - name: PIKO_PROXY_AUTH_HMAC_SECRET_KEY
       valueFrom: {secretKeyRef: {name: piko-keys, key: clients}}
   tls: {proxy: proxy-tls, upstream: upstream-tls}
-  service: {type: LoadBalancer, annotations: {example.com/kind: internal}}
+  service: {type: LoadBalancer, externalTrafficPolicy: Local, annotations: {example.com/kind: internal}}
   probes: {scheme: HTTPS, httpHeaders: [{name: authorization, value: Bearer probe}]}
   autoscaling: {enabled: true}
   serviceMonitor:

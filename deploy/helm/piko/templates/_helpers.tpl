@@ -33,7 +33,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if hasKey $.Values.server.config $key }}{{ fail (printf "server.config.%s: set server.%s instead, so that Kubernetes waits as long" $key $value) }}{{ end }}
 {{- end }}
 {{- $cluster := dict "node_id_prefix" "${POD_NAME}-" "join" (list (include "piko.name" .)) "abort_if_join_fails" false
-      "secret_file" "/secrets/cluster" "gossip" (dict "advertise_addr" "${POD_IP}") }}
+      "secret_file" "/secrets/cluster" "gossip" (dict "advertise_addr" "${POD_IP}") "peer" (dict "advertise_addr" "${POD_IP}") }}
 {{- $hosts := list "*.svc" (printf "%s-admin.${POD_NAMESPACE}" (include "piko.name" .)) }}
 {{- $config := dict "cluster" $cluster "admin" (dict "allowed_hosts" $hosts) "shutdown_delay" (printf "%ds" (int .Values.server.shutdownDelaySeconds))
       "grace_period" (printf "%ds" (int .Values.server.gracePeriodSeconds)) }}
@@ -42,7 +42,25 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- $_ := set $config $port (dict "tls" (dict "cert" (printf "/tls/%s/tls.crt" $port) "key" (printf "/tls/%s/tls.key" $port))) }}
 {{- end }}
 {{- end }}
-{{- toYaml (mergeOverwrite $config (deepCopy .Values.server.config)) }}
+{{- $config = mergeOverwrite $config (deepCopy .Values.server.config) }}
+{{- $proxy := $config.proxy | default dict }}
+{{- $env := dict }}
+{{- range .Values.server.env }}{{ $_ := set $env .name (.value | default "") }}{{ end }}
+{{- if .Values.server.proxyProtocol }}
+{{- if not (or $proxy.trusted_proxies (hasKey $env "PIKO_PROXY_TRUSTED_PROXIES")) }}
+{{- fail "server.proxyProtocol: set server.config.proxy.trusted_proxies to the addresses that the load balancer connects from" }}
+{{- end }}
+{{- $_ := set $proxy "proxy_protocol" true }}
+{{- $_ := set $config "upstream" (set ($config.upstream | default dict) "proxy_protocol" true) }}
+{{- end }}
+{{- /*
+A node trusts private addresses by default. In Kubernetes that is every pod and, after source NAT, every external client.
+The PROXY protocol is the exception: it needs a non-empty list, and the load balancer's header replaces the source address.
+*/}}
+{{- $proxyProtocol := or $proxy.proxy_protocol (ne (toString (dig "PIKO_PROXY_PROXY_PROTOCOL" "false" $env)) "false") }}
+{{- if and (kindIs "invalid" $proxy.trusted_proxies) (not $proxyProtocol) }}{{ $_ := set $proxy "trusted_proxies" list }}{{ end }}
+{{- with $proxy }}{{ $_ := set $config "proxy" . }}{{ end }}
+{{- toYaml $config }}
 {{- end }}
 
 {{- define "piko.agentConfig" -}}

@@ -91,6 +91,8 @@ spec:
   endpoints:
     - port: admin
       interval: {{ .interval }}
+      # The operator adds a target label `endpoint`, which would otherwise rename Piko's to `exported_endpoint`.
+      honorLabels: true
       {{- if ne $.Values.server.probes.scheme "HTTP" }}
       scheme: {{ lower $.Values.server.probes.scheme }}
       {{- end }}

@@ -31,6 +31,13 @@ metadata:
   {{- end }}
 spec:
   type: {{ .Values.server.service.type }}
+  {{- with .Values.server.service.externalTrafficPolicy }}
+  {{- if not (has $.Values.server.service.type (list "LoadBalancer" "NodePort")) }}
+  {{- fail "server.service.externalTrafficPolicy requires server.service.type LoadBalancer or NodePort" }}
+  {{- end }}
+  {{- if not (has . (list "Cluster" "Local")) }}{{ fail "server.service.externalTrafficPolicy must be Cluster or Local" }}{{ end }}
+  externalTrafficPolicy: {{ . }}
+  {{- end }}
   selector:
     {{- include "piko.selector" . | nindent 4 }}
   ports:
