@@ -2,6 +2,7 @@
 //! a program that embeds an agent fills one in without it.
 
 mod duration;
+pub mod file;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod spec;
