@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins test test-parts test-plugins test-programs simulation fuzz lint bench million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins test test-parts test-plugins test-programs simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
 
 # The program, optimised: bin/piko. Its debug information, for backtraces and perf, is beside it: bin/piko.debug
 piko:
@@ -78,10 +78,15 @@ lint:
 	cd plugins && cargo fmt --check
 	cargo clippy --workspace --all-targets -- -D warnings
 
-# Compares throughput, CPU, latency and memory; writes docs/benchmarks.md. Some 35 minutes.
+# Compares throughput, CPU, latency and memory; writes docs/benchmarks.md. About half an hour.
 bench: piko
 	tools/setup bench
 	python3 tools/bench --write
+
+# The comparison with NGINX, plugin overhead and memory only; writes docs/benchmarks.md. About six minutes.
+bench-quick: piko
+	tools/setup bench
+	python3 tools/bench --only curve,bodies,plugins,memory --rounds 10 --write
 
 # piko:latest, in the local container engine.
 image:

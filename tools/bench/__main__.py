@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """make bench: the same load, interleaved, against the service itself, a plain Pingora reverse proxy, NGINX -> NGINX,
-one node and two nodes. Prints a report; `--write` puts it into docs/benchmarks.md, `--only PART,PART` runs some parts.
+one node and two nodes. Prints a report; `--only PART,PART` runs some parts, `--write` replaces all results in docs/benchmarks.md.
 
 Everything runs on loopback, is bounded in time, and ends with this script.
 """
@@ -10,7 +10,7 @@ from statistics import median
 
 import instructions, load, narrow, overload, pairs, parts
 from load import Busy, h2load, idle_kib, loop_once, plugin_us, transfer, with_client, wrk
-from parts import API_KEY, PIKO, ROOT, Node, agent, cpu, free_port, get, nginx, rss, scratch, start, stop, traced, wait_for
+from parts import API_KEY, CURVE, NGINX_POOL, PIKO, ROOT, Node, agent, cpu, free_port, get, nginx, rss, scratch, start, stop, traced, wait_for
 from report import Rounds, curve, table
 
 LOOP_TIMEOUT_MS = 10
@@ -18,19 +18,19 @@ TWICE = "NGINX → NGINX"
 DEFAULT = "one node, access logs"
 WEBSOCKET = "one node, tunnel by WebSocket"
 PLUGIN = "one node, api-key plugin"
-#: A duel has so many times the rounds of a table, and each of its loads takes so many seconds.
-DUEL_ROUNDS, DUEL_SECONDS = 12, 0.25
-CURVE = (1, 4, 16, 64, 256, 1024, 4096)
+PAIR = (TWICE, "one node")
+VERSUS_NGINX = ("NGINX requests/s", "Piko requests/s", "Piko ÷ NGINX", "NGINX CPU µs/request", "Piko CPU µs/request", "Piko ÷ NGINX")
+#: A duel has so many times the rounds of a table.
+DUEL_ROUNDS = 12
+#: Comparisons with NGINX use twice the rounds at this length: more samples reduce the error, longer ones do not.
+SHORT_SECONDS = 0.5
+#: From this many connections on, rounds are longer so that connection setup does not dominate them.
+MANY_CONNECTIONS, LONG_SECONDS = 1024, 3
 
 
 def shuffled(names):
     """The order of a round. In a fixed one, each path would always follow the same other, and feel what that left behind."""
     return random.sample(list(names), len(names))
-
-
-def short_load(**how):
-    """The load of a duel: requests a second, by port."""
-    return lambda port: wrk(port, DUEL_SECONDS, **how).rate
 
 
 class Bench:
@@ -83,20 +83,23 @@ class Bench:
         client.write_text(f'[client]\nremote_addr = "127.0.0.1:{control}"\ndefault_token = "bench"\n[client.services.bench]\nlocal_addr = "127.0.0.1:{origin}"\n')
         return port, {"server": start("rathole-server", "rathole", "--server", server), "client": start("rathole-client", "rathole", "--client", client)}
 
-    def target(self, what, value, wanted):
-        self.targets.append((what, f"{value:.2f}", wanted))
+    def target(self, what, value):
+        self.targets.append((what, f"{value:.2f}"))
 
-    def compare(self, what, figures, of, to, wanted):
-        self.targets.append((what, figures.ratio_with_error(of, to), wanted))
+    def compare(self, what, figures, of, to):
+        self.targets.append((what, figures.ratio_with_error(of, to)))
 
-    def duel(self, what, of, to, rate, wanted):
-        """Two paths whose ratio is close to its target. A core's speed changes by a seventh from one round to the next,
+    def section(self, title: str, method: str, head: tuple[str, ...], rows: list[tuple[object, ...]]) -> None:
+        self.sections += ["", f"### {title}", "", method, "", *table(head, rows)]
+
+    def duel(self, what, of, to, rate):
+        """Two paths whose ratio is close to 1. A core's speed changes by a seventh from one round to the next,
         however long they are: 12 rounds leave an error of 0.05. So a duel has many short ones."""
         rates = Rounds((of, to))
         for _ in range(DUEL_ROUNDS * self.options.rounds):
             for name in shuffled((of, to)):
                 rates.add(name, rate(self.paths[name][0]))
-        self.compare(what, rates, of, to, wanted)
+        self.compare(f"{what} ({DUEL_ROUNDS * self.options.rounds} rounds)", rates, of, to)
 
     def rounds(self, names, run, rounds=None, paths=None):
         """Runs each path in turn, several times. Requests a second, CPU seconds per 10,000 requests by process, p50, p99."""
@@ -122,18 +125,12 @@ class Bench:
     # The parts, in the order of the report.
 
     def requests(self):
-        for connections, wanted in ((64, "≥ 1.05"), (256, "≥ 1.2")):
-            rates, costs, _, _ = self.rounds(list(self.paths), lambda port: wrk(port, self.options.seconds, connections))
-            rows = [(name, f"{rates.of(name):,.0f}", f"{rates.ratio(name, 'plain Pingora'):.2f}", f"{rates.ratio(name, TWICE):.2f}",
-                     ", ".join(f"{p} {v:.3f}" for p, v in self.cost(costs, name).items())) for name in self.paths]
-            self.sections += ["", f"**{connections} kept connections, 13-byte answers**", "",
-                              *table(("path", "requests/s", "÷ plain Pingora", "÷ NGINX twice", "CPU-s per 10,000 requests"), rows)]
-            self.duel(f"one node ÷ NGINX twice, requests/s, {connections} connections", "one node", TWICE, short_load(connections=connections), wanted)
-            self.target(f"node + agent ÷ NGINX twice, CPU, {connections} connections", self.cpu_ratio(costs, "one node", TWICE), "≤ 1.1")
-            if connections == 64:
-                self.duel("two nodes ÷ one node, requests/s", "two nodes", "one node", short_load(), "≥ 0.7")
-                self.compare("with access logs, the default ÷ without, requests/s", rates, DEFAULT, "one node", "")
-                self.duel("with the api-key plugin ÷ without, requests/s", PLUGIN, "one node", short_load(), "≥ 0.95")
+        names = [name for name in self.paths if name != TWICE]
+        rates, costs, _, _ = self.rounds(names, lambda port: wrk(port, self.options.seconds))
+        rows = [(name, rates.ratio_with_error(name, "one node"), ", ".join(f"{p} {100 * v:.1f}" for p, v in self.cost(costs, name).items()))
+                for name in names]
+        self.section("Throughput by configuration", f"GET, 64 connections, rounds of {self.options.seconds} s.",
+                     ("path", "requests/s ÷ one node", "CPU µs/request"), rows)
 
     def instructions(self):
         if not shutil.which("valgrind"):
@@ -141,7 +138,7 @@ class Bench:
         ways = {"GET": {}, "GET, with access logs, the default": {"logs": True}, "POST, 500 bytes": {"post": 500}, "GET, 1 % traced": {"flags": traced(self.origin_port)}}
         found = [(what, instructions.of(str(n), self.origin_port, **way)) for n, (what, way) in enumerate(ways.items())]
         rows = [(what, *(f"{count[program]:,.0f}" for program in ("node", "agent"))) for what, count in found]
-        self.sections += ["", "**Instructions of a request, without the kernel's**", "", *table(("", "node", "agent"), rows)]
+        self.section("Instructions per request", "User space only, counted once by callgrind.", ("request", "node", "agent"), rows)
 
     def system_calls(self):
         rows = []
@@ -152,24 +149,27 @@ class Bench:
                 rows.append((name, f"{total:.1f}", ", ".join(f"{call} {count:.1f}" for call, count in sorted(calls.items()) if count >= 0.1)))
             else:
                 rows.append((name, "", "not counted: strace needs root"))
-        self.sections += ["", "**System calls of a request, one connection**", "", *table(("path", "all", "which"), rows)]
+        self.section("System calls per request", "One connection, counted once by strace.", ("path", "total", "by call"), rows)
 
     def latency(self):
-        names = [name for name in self.paths if name != "rathole (TCP)"]
+        names = [name for name in self.paths if name not in (TWICE, "rathole (TCP)")]
         _, _, p50, p99 = self.rounds(names, lambda port: wrk(port, 1, 1))
-        rows = [(name, f"{p50.of(name):.0f}", f"{p99.of(name):.0f}", f"{p50.ratio(name, TWICE):.2f}") for name in names]
-        self.sections += ["", "**One connection**", "", *table(("path", "p50 µs", "p99 µs", "p50 ÷ NGINX twice"), rows)]
-        self.compare("one node ÷ NGINX twice, p50 at one connection", p50, "one node", TWICE, "≤ 1.35")
+        rows = [(name, p50.ratio_with_error(name, "one node"), p99.ratio_with_error(name, "one node")) for name in names if name != "one node"]
+        self.section("Latency by configuration", "GET, one connection, rounds of 1 s.", ("path", "p50 ÷ one node", "p99 ÷ one node"), rows)
+
+    def versus_nginx(self, label: str, rates: Rounds, costs: Rounds) -> tuple[str, ...]:
+        """A table row with the columns of VERSUS_NGINX."""
+        micros = (100 * median(sum(c.values()) for c in costs.figures[name]) for name in PAIR)
+        return (label, *(f"{rates.of(name):,.0f}" for name in PAIR), rates.ratio_with_error("one node", TWICE),
+                *(f"{value:.0f}" for value in micros), f"{self.cpu_ratio(costs, 'one node', TWICE):.2f}")
 
     def bodies(self):
-        names, rows = ["plain Pingora", TWICE, "one node"], []
-        for what, args, wanted in (("GET, 1 KiB", {"path": "/bytes/1024"}, None), ("GET, 64 KiB", {"path": "/bytes/65536"}, None),
-                                   ("POST, 500 bytes", {"post": 500}, "≥ 0.95"), ("POST, 10 kB", {"post": 10_000}, "≥ 0.95")):
-            rates, costs, _, _ = self.rounds(names, lambda port: wrk(port, 1, **args))
-            rows.append((what, *(f"{rates.of(name):,.0f}" for name in names), f"{rates.ratio('one node', TWICE):.2f}", f"{self.cpu_ratio(costs, 'one node', TWICE):.2f}"))
-            if wanted:
-                self.duel(f"{what}: one node ÷ NGINX twice, requests/s", "one node", TWICE, short_load(**args), wanted)
-        self.sections += ["", "**Bodies, 64 connections, requests/s**", "", *table(("", *names, "node ÷ NGINX twice", "CPU ÷"), rows)]
+        rows, rounds = [], 2 * self.options.rounds
+        for what, args in (("GET, 1 KiB", {"path": "/bytes/1024"}), ("GET, 64 KiB", {"path": "/bytes/65536"}),
+                           ("POST, 500 bytes", {"post": 500}), ("POST, 10 kB", {"post": 10_000})):
+            rates, costs, _, _ = self.rounds(PAIR, lambda port: wrk(port, SHORT_SECONDS, **args), rounds)
+            rows.append(self.versus_nginx(what, rates, costs))
+        self.section("Request and response bodies", f"64 connections, {rounds} rounds of {SHORT_SECONDS} s.", ("request", *VERSUS_NGINX), rows)
 
     def tls(self):
         cert, key = parts.certificate()
@@ -180,7 +180,7 @@ class Bench:
         paths = {TWICE: (port, {"first": first, "second": self.nginx["second"]}), "one node": (node.proxy, {"node": node.process, "agent": behind})}
         wait_for("the endpoint is there", lambda: node.tunnels() >= 1)
         rates, costs, _, _ = self.rounds(list(paths), lambda port: wrk(port, 2, tls=True), paths=paths)
-        self.compare("TLS for clients, 64 connections: one node ÷ NGINX twice, requests/s", rates, "one node", TWICE, "")
+        self.section("TLS clients", "GET, rounds of 2 s.", ("connections", *VERSUS_NGINX), [self.versus_nginx("64", rates, costs)])
         for process in (first, node.process, behind):
             stop(process)
 
@@ -194,12 +194,11 @@ class Bench:
         rows = []
         for clients, streams, busy in ((1, 1, 0), (64, 1, 0), (10, 10, 0), (10, 100, 0), (64, 1, 16), (10, 10, 16), (10, 100, 16)):
             with Busy(busy):
-                rates, _, _, _ = self.rounds(list(paths), lambda port: h2load(port, self.options.seconds, clients, streams), self.options.rounds if not busy else 4, paths)
+                rates, costs, _, _ = self.rounds(list(paths), lambda port: h2load(port, self.options.seconds, clients, streams), self.options.rounds if not busy else 4, paths)
             beside = f", beside {busy} busy processes" if busy else ""
-            rows.append((f"{clients} × {streams}{beside}", *(f"{rates.of(name):,.0f}" for name in paths), f"{rates.ratio('one node', TWICE):.2f}"))
-            if clients > 1:
-                self.compare(f"HTTP/2, {clients} × {streams}{beside}: one node ÷ NGINX (h2) → NGINX", rates, "one node", TWICE, "≥ 1.0")
-        self.sections += ["", "**HTTP/2 clients (h2c), connections × streams, requests/s**", "", *table(("", *paths, "÷"), rows)]
+            rows.append(self.versus_nginx(f"{clients} × {streams}{beside}", rates, costs))
+        self.section("HTTP/2 clients", f"h2load without TLS, rounds of {self.options.seconds} s; 4 rounds beside busy processes.",
+                     ("connections × streams", *VERSUS_NGINX), rows)
         stop(first)
 
     def bulk(self):
@@ -215,9 +214,9 @@ class Bench:
         for process in ends:
             stop(process)
         rows = [(name, f"{speed[False].of(name):.0f}", f"{speed[True].of(name):.0f}") for name in names]
-        self.sections += ["", "**256 MiB on one connection, MiB/s**", "", *table(("path", "down", "up"), rows)]
-        self.duel("download, one node ÷ plain Pingora", "one node", "plain Pingora", lambda port: transfer(port, False), "≥ 1.0")
-        self.duel("upload, one node ÷ plain Pingora", "one node", "plain Pingora", lambda port: transfer(port, True), "≥ 0.95")
+        self.section("Bulk transfer", "256 MiB on one connection with curl.", ("path", "download MiB/s", "upload MiB/s"), rows)
+        self.duel("download, one node ÷ plain Pingora", "one node", "plain Pingora", lambda port: transfer(port, False))
+        self.duel("upload, one node ÷ plain Pingora", "one node", "plain Pingora", lambda port: transfer(port, True))
 
     def long_line(self):
         """The agent is 100 ms away (round trip) from its node."""
@@ -227,7 +226,7 @@ class Bench:
         wait_for("the far endpoint answers", lambda: get(far.proxy)[0] == 200)
         for up in (False, True):
             mbit = median(transfer(far.proxy, up, 128) for _ in range(3)) * 8 * 1.048576
-            self.target(f"one stream over a 100 ms line, {'up' if up else 'down'}, Mbit/s", mbit, "≥ 200")
+            self.target(f"one stream with a 100 ms round trip, {'upload' if up else 'download'}, Mbit/s (3 rounds)", mbit)
         stop(behind), stop(far.process)
 
     def slow_line(self):
@@ -237,8 +236,8 @@ class Bench:
         wait_for("the endpoint answers", lambda: get(node.proxy)[0] == 200)
         ports = {"no tunnel, a connection each": narrow.Line(self.origin_port).port, "one node": node.proxy}
         rows = [(name, downloads, *(f"{figure:.0f}" for figure in narrow.beside(port, downloads))) for downloads in (1, 6) for name, port in ports.items()]
-        self.sections += ["", f"**A small answer beside downloads, on a line of {narrow.MBIT} Mbit/s**", "",
-                          *table(("path", "downloads", "small answer, median ms", "downloads, Mbit/s"), rows)]
+        self.section("Latency on a saturated link", f"Small requests beside downloads on a {narrow.MBIT} Mbit/s link, one run.",
+                     ("path", "downloads", "p50 ms", "download Mbit/s"), rows)
         stop(behind), stop(node.process)
 
     def plugins(self):
@@ -248,20 +247,20 @@ class Bench:
         for _ in range(self.options.rounds):
             for looping, p99s in ((False, calm), (True, disturbed)):
                 p99s.append(with_client(port, looping, LOOP_TIMEOUT_MS / 1e3, lambda: wrk(port, 1, 1).p99))
-        self.target("one plugin with four host calls, p50 µs", plugin_us(1), "≤ 5")
-        self.target("five such plugins in a chain, p50 µs", plugin_us(5), "≤ 25")
-        self.target("an endless loop is cut, median ms after its timeout", median(cut) - LOOP_TIMEOUT_MS, "≤ 2")
-        self.target("p99 of others while a client's requests loop in a plugin ÷ while they do not", median(disturbed) / median(calm), "≤ 2")
+        self.target("one plugin with four host calls, p50 µs (`piko plugin bench`)", plugin_us(1))
+        self.target("five such plugins in a chain, p50 µs", plugin_us(5))
+        self.target("looping plugin aborted, ms after its timeout (median of 50)", median(cut) - LOOP_TIMEOUT_MS)
+        self.target("p99 of other requests, with ÷ without a looping plugin", median(disturbed) / median(calm))
 
     def traces(self):
         """What tracing one request of a hundred costs node and agent."""
         ratio, error = pairs.cpu_ratio(self.origin_port, {"flags": traced(self.origin_port)}, {}, 3 * self.options.rounds)
-        self.targets.append(("1 % of the requests traced ÷ none, CPU", f"{ratio:.3f} ± {error:.3f}", "≤ 1.02"))
+        self.targets.append(("1 % of the requests traced ÷ none, CPU", f"{ratio:.3f} ± {error:.3f}"))
 
     def routable(self):
         soon = subprocess.run([PIKO, "bench", "routable", "--url", f"http://127.0.0.1:{self.a.upstream}", "--proxy", f"127.0.0.1:{self.b.proxy}",
                                "--service", f"127.0.0.1:{self.origin_port}"], capture_output=True, text=True, check=True).stdout
-        self.target("listening on one node → served by the other, p99 ms", float(soon.split()[1]), "≤ 100")
+        self.target("route propagation to a second node, p99 ms", float(soon.split()[1]))
 
     def overload(self):
         """More requests than a service can do, with limits that fit it and without."""
@@ -272,10 +271,9 @@ class Bench:
             wait_for("the endpoint is there", lambda: node.tunnels() >= 1)
             (at, _), (above, refused) = (overload.goodput(node.proxy, times, self.options.seconds + 3) for times in (1, 3))
             rows.append((what, f"{at:.0f}", f"{above:.0f}", f"{refused:.1f}"))
-            self.target(f"goodput at 3 × capacity ÷ at capacity, {what}", above / at, "≥ 0.9" if proxy is overload.LIMITS else "")
             stop(behind), stop(node.process)
-        self.sections += ["", f"**Overload: a service that does {overload.CAPACITY:.0f} requests/s, clients that wait {overload.PATIENCE:.0f} s**", "",
-                          *table(("", "good answers/s at capacity", "at 3 × capacity", "ms to a 503, median"), rows)]
+        self.section("Overload", f"A service with a capacity of {overload.CAPACITY:.0f} requests/s, a client timeout of {overload.PATIENCE:.0f} s, one run.",
+                     ("node", "goodput at capacity, requests/s", "at 3 × capacity", "p50 ms to a 503"), rows)
 
     def memory(self):
         """What one more idle thing costs, in a node of its own."""
@@ -288,33 +286,40 @@ class Bench:
             wait_for("the tunnels are open", lambda: node.tunnels() >= batch * count, 60)
             time.sleep(2)
             tunnels.append(rss(node.process))
-        self.target("node, KiB per idle tunnel", (tunnels[-1] - tunnels[0]) / (3 * count), "≤ 24")
+        rows = [("tunnel", f"{(tunnels[-1] - tunnels[0]) / (3 * count):.1f}")]
         stop(node.process)
-        for kind, wanted in (("silent client", "≤ 17"), ("kept client", "≤ 30"), ("WebSocket", "≤ 36")):
+        for kind, label in (("silent client", "client before its first request"), ("kept client", "keep-alive client"), ("WebSocket", "WebSocket")):
             node = Node("node-idle")
             service = load.websocket_service() if kind == "WebSocket" else self.origin_port
             behind = agent("agent-idle", node.upstream, f"bench/127.0.0.1:{service}")
             wait_for("the endpoint is there", lambda: node.tunnels() >= 1)
-            self.target(f"node, KiB per idle {kind}", idle_kib(node.process, node.proxy, kind, count), wanted)
+            rows.append((label, f"{idle_kib(node.process, node.proxy, kind, count):.1f}"))
             stop(behind), stop(node.process)
+        self.section("Memory per idle connection", f"Growth of the node's RSS, in batches of {count:,} connections after a warm-up batch.", ("connection", "KiB"), rows)
 
     def curve(self):
         """The cost of a request by how many connections there are."""
-        names = [TWICE, "one node"]
-        rate, cost = {n: [] for n in names}, {n: [] for n in names}
+        rate, cost, rows = {n: [] for n in PAIR}, {n: [] for n in PAIR}, []
+        short, long = 2 * self.options.rounds, max(1, self.options.rounds // 2)
         for connections in CURVE:
-            rates, costs, _, _ = self.rounds(names, lambda port: wrk(port, self.options.seconds, connections), max(3, self.options.rounds // 3))
-            for name in names:
+            rounds, seconds = (short, SHORT_SECONDS) if connections < MANY_CONNECTIONS else (long, LONG_SECONDS)
+            # Fill the connection pools before measuring.
+            self.rounds(PAIR, lambda port: wrk(port, seconds, connections), 1)
+            rates, costs, p50, p99 = self.rounds(PAIR, lambda port: wrk(port, seconds, connections), rounds)
+            rows.append(self.versus_nginx(f"{connections:,}", rates, costs))
+            for name in PAIR:
                 rate[name].append(rates.of(name))
-                cost[name].append(median(sum(c.values()) for c in costs.figures[name]))
-        rows = [(n, *(f"{rate[name][i]:,.0f}" for name in names), *(f"{cost[name][i]:.3f}" for name in names)) for i, n in enumerate(CURVE)]
-        self.sections += ["", "**From 1 to 4,096 connections**", "", "![requests a second by connections](benchmarks-rate.svg)", "",
-                          "![CPU of a request by connections](benchmarks-cost.svg)", "",
-                          *table(("connections", *(f"{n}, requests/s" for n in names), *(f"{n}, CPU-s per 10,000" for n in names)), rows)]
-        self.pictures = {"rate": curve("Requests a second", "requests/s", CURVE, rate), "cost": curve("CPU seconds per 10,000 requests", "CPU-s", CURVE, cost)}
+                cost[name].append(100 * median(sum(c.values()) for c in costs.figures[name]))
+            if connections == 1:
+                latency = [(what, *(f"{q.of(name):.0f}" for name in PAIR), q.ratio_with_error("one node", TWICE)) for what, q in (("p50", p50), ("p99", p99))]
+        self.section("Throughput and CPU", f"GET, {short} rounds of {SHORT_SECONDS} s; from {MANY_CONNECTIONS:,} connections on, {long} rounds of {LONG_SECONDS} s.",
+                     ("connections", *VERSUS_NGINX), rows)
+        self.sections += ["", "![Requests per second by connection count](benchmarks-rate.svg)", "", "![CPU time per request by connection count](benchmarks-cost.svg)"]
+        self.section("Latency", "The rounds with one connection above.", ("percentile", "NGINX µs", "Piko µs", "Piko ÷ NGINX"), latency)
+        self.pictures = {"rate": curve("Requests per second", "requests/s", CURVE, rate), "cost": curve("CPU time per request", "µs", CURVE, cost)}
 
 
-PARTS = ("requests", "instructions", "system_calls", "latency", "bodies", "tls", "http2", "bulk", "long_line", "slow_line", "plugins", "traces", "routable", "overload", "memory", "curve")
+PARTS = ("curve", "bodies", "tls", "http2", "requests", "latency", "instructions", "system_calls", "bulk", "long_line", "slow_line", "plugins", "traces", "routable", "overload", "memory")
 
 
 def main():
@@ -328,6 +333,8 @@ def main():
     chosen = options.only.split(",") if options.only else PARTS
     if unknown := set(chosen) - set(PARTS):
         sys.exit(f"no such part: {', '.join(unknown)}; there are {', '.join(PARTS)}")
+    if options.write and PIKO != (ROOT / "bin" / "piko").resolve():
+        sys.exit("--write publishes results for bin/piko only, as built by `make piko`: unset PIKO")
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 20_000), hard))
     bench = Bench(options)
@@ -336,15 +343,22 @@ def main():
             print(f"… {part}", file=sys.stderr, flush=True)
             getattr(bench, part)()
     model = re.search(r"model name\s*:\s*(.*)", Path("/proc/cpuinfo").read_text())
-    head = [f"Measured {time.strftime('%Y-%m-%d')} on {os.cpu_count()} cores ({model[1] if model else 'unknown'}), Linux {os.uname().release}; program: {PIKO.relative_to(ROOT) if PIKO.is_relative_to(ROOT) else PIKO}. "
-            f"Load, proxies and service share them. Medians of {options.rounds} interleaved rounds, and of {DUEL_ROUNDS * options.rounds} short ones for ratios close to their targets. "
-            "Ratios are taken round by round; ± is their standard error.", ""]
-    report = "\n".join(head + table(("figure", "measured", "wanted"), bench.targets) + bench.sections) + "\n"
+    version = subprocess.check_output([PIKO, "--version"], text=True).strip()
+    build = "built by `make piko`" if options.write else f"at {PIKO}"
+    baseline = subprocess.run([bench.nginx["first"].args[0], "-v"], capture_output=True, text=True).stderr.split("/")[-1].strip()
+    head = [f"Measured on {time.strftime('%Y-%m-%d')} with {version}, {build}, and NGINX {baseline} (`keepalive {NGINX_POOL}`).",
+            f"Hardware: {os.cpu_count()} cores ({model[1] if model else 'unknown'}), Linux {os.uname().release.split('-')[0]}. "
+            f"{options.rounds} rounds unless stated otherwise.", "", f"Command: `python3 tools/bench {' '.join(sys.argv[1:])}`"]
+    if bench.targets:
+        bench.section("Other measurements", "One node and one agent unless stated otherwise.", ("measurement", "value"), bench.targets)
+    report = "\n".join(head + bench.sections) + "\n"
     print(report)
     if options.write:
         page = ROOT / "docs" / "benchmarks.md"
         mark = "<!-- written by make bench -->\n"
         page.write_text(page.read_text().split(mark)[0] + mark + report)
+        for stale in page.parent.glob("benchmarks-*.svg"):
+            stale.unlink()
         for name, picture in getattr(bench, "pictures", {}).items():
             (ROOT / "docs" / f"benchmarks-{name}.svg").write_text(picture)
 

@@ -8,6 +8,10 @@ PIKO = Path(os.environ.get("PIKO", ROOT / "bin" / "piko")).resolve()
 HEADERS = {"x-piko-endpoint": "bench", "x-api-key": "bench"}
 #: A plugin that checks the key of these headers, sets a tenant and strips the key.
 API_KEY = {"name": "keys", "path": str(ROOT / "plugins/dist/api-key.wasm"), "endpoints": ["bench"], "config": {"keys": [{"key": "bench", "tenant": "t"}]}}
+#: The connection counts that are measured. No other load has more requests in flight than the largest.
+CURVE = (1, 4, 16, 64, 256, 1024, 4096)
+#: NGINX's upstream pool and listen backlog. With fewer than there are client connections, it would keep reconnecting.
+NGINX_POOL = max(CURVE)
 scratch = Path(tempfile.mkdtemp(prefix="piko-bench-"))
 children = []
 
@@ -86,12 +90,12 @@ def nginx(name, port, upstream, listen="", server=""):
     conf.write_text(f"""
 daemon off; master_process off; pid {scratch}/{name}.pid; worker_processes 1; error_log {scratch}/{name}.error;
 worker_rlimit_nofile 20000;
-events {{ worker_connections 10000; }}
+events {{ worker_connections {4 * NGINX_POOL}; }}
 http {{
   access_log off; {temp} keepalive_requests 100000000; client_max_body_size 0; proxy_request_buffering off; proxy_max_temp_file_size 0;
-  upstream next {{ server 127.0.0.1:{upstream}; keepalive 128; keepalive_requests 100000000; }}
+  upstream next {{ server 127.0.0.1:{upstream}; keepalive {NGINX_POOL}; keepalive_requests 100000000; }}
   server {{
-    listen 127.0.0.1:{port} {listen}; {server}
+    listen 127.0.0.1:{port} {listen} backlog={NGINX_POOL}; {server}
     location / {{ proxy_http_version 1.1; proxy_set_header Connection ""; proxy_set_header Host $http_host; proxy_pass http://next; }}
   }}
 }}""")

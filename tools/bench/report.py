@@ -49,7 +49,7 @@ def curve(title, unit, xs, series):
         parts += [f'<line x1="{x(n):.0f}" x2="{x(n):.0f}" y1="30" y2="{height - bottom}" stroke="#eee"/>', text(x(n), height - 24, n)]
     for step in range(int((high - low) * 4) + 1):
         v = 10 ** (low + step / 4)
-        parts += [f'<line x1="{left}" x2="{width - 20}" y1="{y(v):.0f}" y2="{y(v):.0f}" stroke="#eee"/>', text(left - 6, y(v) + 4, f"{v:.3g}", "end")]
+        parts += [f'<line x1="{left}" x2="{width - 20}" y1="{y(v):.0f}" y2="{y(v):.0f}" stroke="#eee"/>', text(left - 6, y(v) + 4, f"{v:,.0f}", "end")]
     for (name, line), colour in zip(series.items(), COLOURS):
         points = " ".join(f"{x(n):.1f},{y(v):.1f}" for n, v in zip(xs, line))
         parts.append(f'<polyline points="{points}" fill="none" stroke="{colour}" stroke-width="2"/>')

@@ -1,0 +1,32 @@
+"""Check that tools/bench publishes a fair comparison."""
+
+import importlib
+import os
+import re
+import shutil
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+from unittest import mock
+
+BENCH = Path(__file__).resolve().parents[2] / "tools/bench"
+
+
+class BenchTest(unittest.TestCase):
+    def test_nginx_pool_covers_the_largest_connection_count(self) -> None:
+        with mock.patch.object(sys, "path", [str(BENCH), *sys.path]):
+            parts = importlib.import_module("parts")
+        self.addCleanup(shutil.rmtree, parts.scratch)
+        with mock.patch.object(parts, "start"):
+            parts.nginx("hop", 1, 2)
+        config = (parts.scratch / "hop.conf").read_text()
+        pool = int(re.search(r"keepalive (\d+);", config)[1])
+        self.assertGreaterEqual(pool, max(parts.CURVE))
+        self.assertGreater(int(re.search(r"worker_connections (\d+);", config)[1]), 2 * pool)
+
+    def test_results_of_other_builds_are_not_published(self) -> None:
+        env = {**os.environ, "PIKO": "target/pgo/release/piko"}
+        result = subprocess.run([sys.executable, BENCH, "--write"], env=env, capture_output=True, text=True)
+        self.assertEqual(result.returncode, 1)
+        self.assertIn("bin/piko only", result.stderr)
