@@ -1,0 +1,153 @@
+# What to listen on, and the services behind it.
+listeners: []
+# The same in short, for HTTP: `my-endpoint/localhost:4000`.
+endpoints: []
+
+connect:
+  # The upstream port of the cluster, usually a load balancer's. A path is kept as prefix.
+  url: "http://localhost:8001"
+  # Bearer token.
+  token: ""
+  # A file that holds the token. Read again for each connection.
+  token_file: null
+  # The tenant whose keys verify the token.
+  tenant_id: ""
+  # How long the first connect may take. Afterwards the agent tries for ever.
+  timeout: 30s
+  # Tunnels at once, each to another node, from 1 to 8: when one is lost, clients notice nothing. Where there are
+  # fewer nodes, fewer.
+  tunnels: 2
+  # More headers of the requests for connections, for who stands before the nodes: `NAME: VALUE`.
+  headers: []
+  # `auto`, `upgrade` or `websocket`.
+  transport: auto
+  # A proxy on the way: `http://user:password@host:3128`, `https://…`, or SOCKS 5: `socks5://…`, and `socks5h://…` for
+  # one that looks up names. An `https` one has to be known to the system or to `tls.root_cas`. Empty: the one that
+  # `HTTPS_PROXY` (for https), `HTTP_PROXY` (for http) or `ALL_PROXY` name, but for what `NO_PROXY` excepts.
+  proxy_url: ""
+  tls:
+    # PEM file of root certificates to trust instead of the system's.
+    root_cas: null
+    # PEM file of our own certificate, for servers that ask for one.
+    cert: null
+    # PEM file of its key.
+    key: null
+    # The name the server's certificate has to be for. Empty: the host that is connected to.
+    server_name: ""
+    # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+    insecure_skip_verify: false
+# For listeners without a `timeout` of their own: time to a service's response headers. None for requests that
+# accept `text/event-stream`; a gRPC call has its own deadline, or none.
+timeout: 1m
+
+http_client:
+  # How often a silent connection is probed by TCP.
+  keep_alive_timeout: 30s
+  # How long an idle connection is kept. Shorter than the services' own limit, so that no request meets the
+  # close: gunicorn has 2 s, uvicorn, Node and Apache 5 s. A shorter time that the service announces in
+  # `Keep-Alive` is kept to, too.
+  idle_conn_timeout: 1.5s
+  # Idle connections kept to one service. -1: no limit.
+  max_idle_conns: 512
+  # For configurations of Piko. Nothing is compressed here, nor asked for compressed.
+  disable_compression: false
+
+server:
+  # Open it: `/metrics`, `/health`, and `/ready`, which is 503 while there is no tunnel.
+  enabled: false
+  # Where to listen.
+  bind_addr: ":5000"
+
+inspect:
+  # Where to listen, on this machine only; where it is taken, on the next port that is free. Left out: there is no
+  # inspector, but for `piko agent http`, which has one on `127.0.0.1:4040`.
+  bind_addr: null
+  # Nodes may ask for recent requests, without their secrets: whoever has a token for an admin port of the cluster
+  # sees them. This needs no `bind_addr`.
+  nodes: false
+  # No inspector, whatever else is said.
+  disable: false
+  # How much of each body is kept: what is longer is cut, and cannot be sent again.
+  max_body: 64KiB
+  # What all requests that are kept take of memory: the oldest go first.
+  memory: 32MiB
+  # Names of headers and query parameters that are secrets, beside those that always are: `authorization`,
+  # `proxy-authorization`, `cookie`, `set-cookie`, `x-api-key`, `access_token` and the like.
+  redact: []
+  # Show secrets.
+  show_secrets: false
+
+tunnel:
+  # Largest HTTP/2 window of one stream. It begins with 256KiB and grows up to here as the measured
+  # round trip needs; it caps one transfer at window / round-trip time (8MiB: 640 Mbit/s over 100 ms).
+  stream_window: 8MiB
+  # What all streams of one tunnel may hold in memory while their readers take nothing. The nearer
+  # it comes, the smaller windows get; beyond it, the streams that hold most for longest are reset.
+  connection_window: 32MiB
+  # A stream that holds bytes of which its reader takes none for so long is reset. A stream that is
+  # only idle lives. Readers of TCP connections and WebSockets get ten times as long. 0: no limit.
+  stall_timeout: 1m
+  # How often the other end is asked whether it lives.
+  ping_interval: 10s
+  # How long nothing may move on a tunnel that waits for that answer, before it is taken for dead.
+  # The answer itself may take twelve times as long: on a slow line it waits behind all that was sent.
+  ping_timeout: 5s
+
+access_log:
+  # `debug`, `info`, `warn` or `error`.
+  level: info
+  # What a line says, by the names in docs/observability.md. Default: what most people look for.
+  fields: []
+  # Only requests that were answered with this status or a higher one are logged. 0: all. What a node or an agent
+  # could not serve always is.
+  min_status: 0
+  # One line for so many requests that were answered with a status below 400; the others are logged all. Node and
+  # agent choose the same requests where both have the same number here. 1: each has its line.
+  sample_one_in: 1
+  request_headers:
+    # Only these.
+    allow_list: []
+    # All but these.
+    block_list: []
+  response_headers:
+    # Only these.
+    allow_list: []
+    # All but these.
+    block_list: []
+  # Write no access log.
+  disable: false
+
+traces:
+  # The collector that spans are sent to by OTLP: `http://localhost:4317`. Empty: no traces, and `traceparent` passes
+  # as it comes.
+  endpoint: ""
+  # `grpc`, on port 4317 of most collectors, or `http` (protobuf, on port 4318).
+  protocol: grpc
+  # The part of requests that is traced, from 0 to 1, where nobody before this program has decided. A service reads
+  # in `traceparent` that its request is traced; other requests pass unchanged.
+  sample_ratio: 0.01
+  # Who the spans are from. Empty: `piko-server` or `piko-agent`.
+  service_name: ""
+  # Headers for the collector, such as a key that it asks for. In the file only.
+  headers: {}
+  tls:
+    # PEM file of root certificates to trust instead of the system's.
+    root_cas: null
+    # PEM file of our own certificate, for servers that ask for one.
+    cert: null
+    # PEM file of its key.
+    key: null
+    # The name the server's certificate has to be for. Empty: the host that is connected to.
+    server_name: ""
+    # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+    insecure_skip_verify: false
+
+log:
+  # `debug`, `info`, `warn` or `error`.
+  level: info
+  # `text` for people, `json` or `logfmt` for machines; `auto`: text at a terminal, else JSON.
+  format: auto
+  # Modules to log from `debug` on, whatever `level` says.
+  subsystems: []
+# How long a stopping agent waits for requests to finish.
+grace_period: 1m

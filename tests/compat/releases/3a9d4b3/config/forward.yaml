@@ -1,0 +1,39 @@
+# Local ports: `{addr, endpoint_id}`. In the file only.
+ports: []
+
+connect:
+  # The proxy port of the cluster, usually a load balancer's. A path is kept as prefix.
+  url: "http://localhost:8000"
+  # Bearer token.
+  token: ""
+  # A file that holds the token. Read again for each connection.
+  token_file: null
+  # How long connecting to an endpoint may take.
+  timeout: 30s
+  # More headers of the requests for connections, such as an API key that a plugin asks for: `x-api-key: KEY`.
+  headers: []
+  # `auto`, `upgrade` or `websocket`.
+  transport: auto
+  # A proxy on the way: `http://user:password@host:3128`, `https://…`, or SOCKS 5: `socks5://…`, and `socks5h://…` for
+  # one that looks up names. An `https` one has to be known to the system or to `tls.root_cas`. Empty: the one that
+  # `HTTPS_PROXY` (for https), `HTTP_PROXY` (for http) or `ALL_PROXY` name, but for what `NO_PROXY` excepts.
+  proxy_url: ""
+  tls:
+    # PEM file of root certificates to trust instead of the system's.
+    root_cas: null
+    # PEM file of our own certificate, for servers that ask for one.
+    cert: null
+    # PEM file of its key.
+    key: null
+    # The name the server's certificate has to be for. Empty: the host that is connected to.
+    server_name: ""
+    # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+    insecure_skip_verify: false
+
+log:
+  # `debug`, `info`, `warn` or `error`.
+  level: info
+  # `text` for people, `json` or `logfmt` for machines; `auto`: text at a terminal, else JSON.
+  format: auto
+  # Modules to log from `debug` on, whatever `level` says.
+  subsystems: []
