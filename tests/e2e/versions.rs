@@ -1,6 +1,6 @@
-//! The last release and this program in one cluster, as an upgrade has them (docs/operations.md, "Upgrades").
+//! Mixed-version clusters: an earlier release and the current build, as during a rolling upgrade.
 //!
-//! Run by `make versions`, which builds the release and names it in `PIKO_LAST_RELEASE`.
+//! `make versions` builds each release and passes its path in `PIKO_LAST_RELEASE`.
 
 #![allow(clippy::print_stderr, reason = "says why it cannot run")]
 
