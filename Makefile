@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins test test-parts test-plugins test-programs simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins test test-parts test-plugins test-programs test-compat simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
 
 # The program, optimised: bin/piko. Its debug information, for backtraces and perf, is beside it: bin/piko.debug
 piko:
@@ -22,7 +22,7 @@ test: export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(getconf _NPROCESSORS_O
 test:
 	tools/setup test programs-few
 	cargo test --workspace --test e2e
-	$(MAKE) --jobs=2 test-parts test-programs
+	$(MAKE) --jobs=2 test-parts test-programs test-compat
 
 # All but `e2e`, the program end to end, which takes the whole machine.
 test-parts:
@@ -39,7 +39,11 @@ test-plugins:
 test-programs:
 	PIKO=target/debug/piko tests/programs/run aria2 git redis-server registry rsync ssh
 
-# The last release, built, and its nodes and agents with today's. Some minutes the first time.
+# Fails if anything that a release offered is gone: tests/compat/README.md.
+test-compat:
+	python3 tests/compat target/debug/piko
+
+# Earlier releases, built from history, in a cluster with the current build. Several minutes the first time.
 versions:
 	tools/setup build
 	tests/versions
