@@ -30,7 +30,7 @@ impl Fingerprint {
     /// The current fingerprint of the file that `self` was taken from. Costs only `stat` calls if it is untouched.
     #[must_use]
     pub fn refresh(&self, path: &Path) -> Fingerprint {
-        let path = super::expand_home(path);
+        let path = super::path::expand_home(path);
         let Some(meta) = std::fs::metadata(&path).ok().filter(Metadata::is_file) else {
             return Fingerprint::default();
         };

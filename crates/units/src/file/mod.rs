@@ -9,8 +9,8 @@
 
 mod encoding;
 mod fingerprint;
+mod path;
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
@@ -18,6 +18,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 pub use fingerprint::Fingerprint;
+use path::is_stdin;
+pub use path::{expand_home, is_stream};
 
 /// Default size limit in bytes. The largest ordinary input, a system CA bundle, is about 250 KiB.
 pub const MAX_SIZE: u64 = 4 << 20;
@@ -54,24 +56,6 @@ pub fn read_secret(path: &Path) -> io::Result<String> {
 pub fn read_pem(path: &Path) -> io::Result<String> {
     let bytes = encoding::to_utf8(read_raw(path, MAX_SIZE)?)?;
     Ok(String::from_utf8_lossy(&bytes).replace('\u{FEFF}', ""))
-}
-
-/// Replaces a leading `~` component with the home directory, unless the path exists as written.
-pub fn expand_home(path: &Path) -> Cow<'_, Path> {
-    let in_home = || Some(std::env::home_dir()?.join(path.strip_prefix("~").ok()?));
-    match path.starts_with("~") && !path.exists() {
-        true => in_home().map_or(Cow::Borrowed(path), Cow::Owned),
-        false => Cow::Borrowed(path),
-    }
-}
-
-/// Whether `path` names standard input, a pipe or a device, which can be read only once.
-pub fn is_stream(path: &Path) -> bool {
-    is_stdin(path) || std::fs::metadata(expand_home(path)).is_ok_and(|meta| !meta.is_file() && !meta.is_dir())
-}
-
-fn is_stdin(path: &Path) -> bool {
-    path == Path::new("/dev/stdin") || (path == Path::new("-") && !path.exists())
 }
 
 fn read_raw(path: &Path, max_size: u64) -> io::Result<Vec<u8>> {
