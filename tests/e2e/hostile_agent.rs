@@ -39,7 +39,8 @@ async fn tunnel(node: &Node) -> (Connection<TcpStream, Bytes>, (RecvStream, Send
 /// of them is some MB of HPACK.
 #[tokio::test]
 async fn informational_heads_do_not_pile_up_behind_a_client_that_does_not_read() {
-    let node = Node::start(piko(), &[], &[]);
+    // On a busy machine, encoding the heads keeps this agent from acknowledging a PING in time.
+    let node = Node::start(piko(), &[], &["--tunnel.ping-timeout=50s"]);
     node.ready().await;
     let (mut agent, _control) = tunnel(&node).await;
     let client = TcpSocket::new_v4().unwrap();
