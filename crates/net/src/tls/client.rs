@@ -4,20 +4,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use piko_units::Invalid;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::client::WantsClientCert;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::ServerName;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::files::{TlsError, certificates, private_key, provider, refuse_unnamed, roots};
+use super::files::{TlsError, certified_key, provider, refuse_unnamed};
+use super::verifier::{SkipVerify, TrustedRoots};
 
 /// TLS to a server.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClientTlsConfig {
-    /// PEM file of root certificates to trust instead of the system's.
+    /// PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
     pub root_cas: Option<PathBuf>,
     /// PEM file of our own certificate, for servers that ask for one.
     pub cert: Option<PathBuf>,
@@ -68,21 +70,16 @@ impl ClientTls {
     /// # Errors
     /// If one is missing, is no PEM, or certificate and key do not fit.
     pub fn load(config: &ClientTlsConfig) -> Result<ClientTls, TlsError> {
+        // `validate` has refused an invalid name.
+        let server_name = ServerName::try_from(config.server_name.clone()).ok();
         let builder =
-            ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        let builder = match &config.root_cas {
-            _ if config.insecure_skip_verify => {
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate(provider())))
-            }
-            Some(path) => builder.with_root_certificates(roots(path)?),
-            None => builder.with_root_certificates(system_roots()),
-        };
+            builder(config, || TrustedRoots::load(config.root_cas.as_deref(), server_name.clone()))?;
         let client = match config.cert.as_deref().zip(config.key.as_deref()) {
-            Some((cert, key)) => builder.with_client_auth_cert(certificates(cert)?, private_key(key)?)?,
+            Some((cert, key)) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified_key(cert, key)?)))
+            }
             None => builder.with_no_client_auth(),
         };
-        // A name that is none was refused by `validate`.
-        let server_name = ServerName::try_from(config.server_name.clone()).ok();
         Ok(ClientTls { config: Arc::new(client), server_name })
     }
 
@@ -91,19 +88,8 @@ impl ClientTls {
     /// # Errors
     /// If a file is missing or is no PEM.
     pub(super) fn for_proxy(config: &ClientTlsConfig) -> Result<ClientTls, TlsError> {
-        let builder =
-            ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        let builder = match &config.root_cas {
-            _ if config.insecure_skip_verify => {
-                builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate(provider())))
-            }
-            Some(path) => {
-                let mut both = system_roots();
-                both.extend(roots(path)?.roots);
-                builder.with_root_certificates(both)
-            }
-            None => builder.with_root_certificates(system_roots()),
-        };
+        let roots = || Ok(TrustedRoots::load(config.root_cas.as_deref(), None)?.with_system_roots());
+        let builder = builder(config, roots)?;
         Ok(ClientTls { config: Arc::new(builder.with_no_client_auth()), server_name: None })
     }
 
@@ -119,51 +105,12 @@ impl ClientTls {
     }
 }
 
-fn system_roots() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    for cert in rustls_native_certs::load_native_certs().certs {
-        // A root this library cannot read is one less to trust.
-        let _ = roots.add(cert);
-    }
-    roots
-}
-
-/// Takes every certificate, for `insecure_skip_verify`, and between nodes that prove afterwards who they are. The
-/// handshake's signatures are still checked.
-#[derive(Debug)]
-pub struct AnyCertificate(pub Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, cert, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, cert, signature, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+fn builder(
+    config: &ClientTlsConfig,
+    roots: impl FnOnce() -> Result<TrustedRoots, TlsError>,
+) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsError> {
+    let verifier: Arc<dyn ServerCertVerifier> =
+        if config.insecure_skip_verify { Arc::new(SkipVerify) } else { Arc::new(roots()?) };
+    let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(verifier))
 }

@@ -11,7 +11,9 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use tracing::{info, warn};
 
-use super::files::{TlsError, provider, roots};
+use super::files::{TlsError, provider, trust_store};
+use super::hints::explain;
+use super::pinned::Pins;
 use super::renewal::Renewal;
 
 /// Clients with a certificate of a root in a file.
@@ -27,14 +29,16 @@ pub(super) struct LiveClients {
 #[derive(Debug)]
 struct Version {
     verifier: Arc<dyn ClientCertVerifier>,
+    pins: Pins,
     next: OnceLock<Box<Version>>,
 }
 
 impl Version {
     fn read(path: &Path) -> Result<Version, TlsError> {
-        let roots = Arc::new(roots(path)?);
-        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-        Ok(Version { verifier: verifier.map_err(|e| TlsError::file(path, e))?, next: OnceLock::new() })
+        let (roots, certificates) = trust_store(path)?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+        let verifier = verifier.map_err(|e| TlsError::file(path, e))?;
+        Ok(Version { verifier, pins: Pins(certificates), next: OnceLock::new() })
     }
 }
 
@@ -78,7 +82,11 @@ impl ClientCertVerifier for LiveClients {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.newest().verifier.verify_client_cert(cert, chain, now)
+        let Version { verifier, pins, .. } = self.newest();
+        match pins.find(cert) {
+            Some(pinned) => pinned.verify_validity(now).map(|()| ClientCertVerified::assertion()),
+            None => verifier.verify_client_cert(cert, chain, now).map_err(explain),
+        }
     }
 
     fn verify_tls12_signature(
@@ -87,7 +95,15 @@ impl ClientCertVerifier for LiveClients {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.newest().verifier.verify_tls12_signature(message, cert, signature)
+        let Version { verifier, pins, .. } = self.newest();
+        match pins.find(cert) {
+            Some(pinned) => pinned.verify_tls12_signature(
+                message,
+                signature,
+                &provider().signature_verification_algorithms,
+            ),
+            None => verifier.verify_tls12_signature(message, cert, signature),
+        }
     }
 
     fn verify_tls13_signature(
@@ -96,7 +112,15 @@ impl ClientCertVerifier for LiveClients {
         cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.newest().verifier.verify_tls13_signature(message, cert, signature)
+        let Version { verifier, pins, .. } = self.newest();
+        match pins.find(cert) {
+            Some(pinned) => pinned.verify_tls13_signature(
+                message,
+                signature,
+                &provider().signature_verification_algorithms,
+            ),
+            None => verifier.verify_tls13_signature(message, cert, signature),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -108,7 +132,7 @@ impl ClientCertVerifier for LiveClients {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
-    use crate::tls::renewal::write_later;
+    use crate::tls::renewal::rewrite;
 
     #[test]
     fn renewed_roots_decide_who_may_connect() {
@@ -122,10 +146,10 @@ mod tests {
             clients.verify_client_cert(pair.cert.der(), &[], UnixTime::now()).is_ok()
         };
         assert!(takes(&first) && !takes(&second));
-        write_later(&path, &second.cert.pem(), 10);
+        rewrite(&path, &second.cert.pem());
         clients.renew();
         assert!(!takes(&first) && takes(&second));
-        write_later(&path, "half a fi", 20);
+        rewrite(&path, "half a fi");
         clients.renew();
         assert!(takes(&second), "what cannot be read changes nothing");
     }

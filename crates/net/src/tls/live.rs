@@ -74,7 +74,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::tls::renewal::write_later;
+    use crate::tls::renewal::rewrite;
 
     #[test]
     fn renewed_files_are_read_for_the_next_connection() {
@@ -85,24 +85,24 @@ mod tests {
             key: Some(key.clone()),
             ..ClientTlsConfig::default()
         };
-        let write = |after: u64, cert_text: &str, key_text: &str| {
-            write_later(&cert, cert_text, after);
-            write_later(&key, key_text, after);
+        let write = |cert_text: &str, key_text: &str| {
+            rewrite(&cert, cert_text);
+            rewrite(&key, key_text);
         };
-        let renew = |after: u64| {
+        let renew = || {
             let pair = rcgen::generate_simple_self_signed(["client".to_owned()]).unwrap();
-            write(after, &pair.cert.pem(), &pair.signing_key.serialize_pem());
+            write(&pair.cert.pem(), &pair.signing_key.serialize_pem());
         };
-        renew(0);
+        renew();
         let tls = LiveClientTls::load(&config).unwrap();
         let first = tls.current().config;
         assert!(Arc::ptr_eq(&first, &tls.current().config), "nothing has changed");
-        renew(10);
+        renew();
         let second = tls.current().config;
         assert!(!Arc::ptr_eq(&first, &second));
-        write(20, "half a fi", "le");
+        write("half a fi", "le");
         assert!(Arc::ptr_eq(&second, &tls.current().config), "what cannot be read changes nothing");
-        renew(30);
+        renew();
         assert!(!Arc::ptr_eq(&second, &tls.current().config));
     }
 

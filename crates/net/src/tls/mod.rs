@@ -5,16 +5,22 @@ mod accept;
 mod client;
 mod clients;
 mod files;
+mod hints;
 #[cfg(feature = "https")]
 mod https;
 mod live;
+mod pinned;
 mod renewal;
 mod server;
+mod verifier;
+mod x509;
 
 pub use accept::{HANDSHAKE_TIMEOUT, Io, accept, first_byte};
-pub use client::{AnyCertificate, ClientTls, ClientTlsConfig};
+pub use client::{ClientTls, ClientTlsConfig};
 pub use files::{TlsError, provider};
+pub use hints::describe;
 #[cfg(feature = "https")]
 pub use https::{Connector, LiveConnector};
 pub use live::LiveClientTls;
 pub use server::{ServerTls, ServerTlsConfig};
+pub use verifier::AnyCertificate;

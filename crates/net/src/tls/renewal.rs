@@ -1,7 +1,8 @@
 //! Files that are renewed while we run: when they are read again, and what is said of those that cannot be read.
 
 use std::path::PathBuf;
-use std::time::SystemTime;
+
+use piko_units::file::Fingerprint;
 
 use super::files::TlsError;
 
@@ -9,8 +10,7 @@ use super::files::TlsError;
 #[derive(Debug, Default)]
 pub(super) struct Renewal {
     files: Vec<PathBuf>,
-    /// When each had been written; none for one that was not there.
-    written: Vec<Option<SystemTime>>,
+    fingerprints: Vec<Fingerprint>,
     /// What is wrong with those that are there now, once it was told.
     refused: Option<String>,
 }
@@ -19,7 +19,11 @@ impl Renewal {
     /// Looks at files that are to be read right after this: one that is written meanwhile is read once more.
     pub(super) fn begin<'p>(files: impl IntoIterator<Item = &'p PathBuf>) -> Renewal {
         let files: Vec<_> = files.into_iter().cloned().collect();
-        Renewal { written: written(&files), files, refused: None }
+        Renewal {
+            fingerprints: files.iter().map(|path| Fingerprint::of(path)).collect(),
+            files,
+            refused: None,
+        }
     }
 
     /// Reads the files again if one has changed since they were read. Those that cannot be read are tried each time, as
@@ -28,8 +32,10 @@ impl Renewal {
         &mut self,
         read: impl FnOnce() -> Result<T, TlsError>,
     ) -> Option<Result<T, TlsError>> {
-        let written = written(&self.files);
-        if written == self.written {
+        let files = self.fingerprints.iter().zip(&self.files);
+        let current: Vec<_> = files.map(|(fingerprint, path)| fingerprint.refresh(path)).collect();
+        if current == self.fingerprints {
+            self.fingerprints = current;
             self.refused = None;
             return None;
         }
@@ -37,26 +43,20 @@ impl Renewal {
         let wrong = done.as_ref().err().map(ToString::to_string);
         let told = wrong.is_some() && wrong == self.refused;
         if wrong.is_none() {
-            self.written = written;
+            self.fingerprints = current;
         }
         self.refused = wrong;
         (!told).then_some(done)
     }
 }
 
-fn written(files: &[PathBuf]) -> Vec<Option<SystemTime>> {
-    let written = |path: &PathBuf| std::fs::metadata(path).and_then(|meta| meta.modified()).ok();
-    files.iter().map(written).collect()
-}
-
-/// Writes a file as if that many seconds had gone by: written twice within a tick of the file system's clock, it would
-/// look unchanged.
+/// Rewrites a file but keeps its modification time, as `cp -p` and reproducible images do.
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
-pub(super) fn write_later(path: &std::path::Path, text: &str, seconds: u64) {
+pub(super) fn rewrite(path: &std::path::Path, text: &str) {
     std::fs::write(path, text).unwrap();
     let file = std::fs::File::options().append(true).open(path).unwrap();
-    file.set_modified(SystemTime::now() + std::time::Duration::from_secs(seconds)).unwrap();
+    file.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
 }
 
 #[cfg(test)]
@@ -68,14 +68,14 @@ mod tests {
     fn files_that_could_not_be_read_are_tried_again_and_told_of_once() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        write_later(&path, "one", 0);
+        rewrite(&path, "one");
         let mut renewal = Renewal::begin([&path]);
         // Written while it was being read for the first time.
-        write_later(&path, "two", 10);
+        rewrite(&path, "two");
         let text = || std::fs::read_to_string(&path).map_err(|e| TlsError::file(&path, e));
         assert_eq!(renewal.renew(text).unwrap().unwrap(), "two");
         assert!(renewal.renew(text).is_none(), "nothing has changed");
-        write_later(&path, "three", 20);
+        rewrite(&path, "three");
         let no =
             |why: &'static str| move || Err::<String, _>(TlsError::file(std::path::Path::new("file"), why));
         assert!(renewal.renew(no("not yours")).unwrap().is_err());

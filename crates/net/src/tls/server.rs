@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::clients::LiveClients;
-use super::files::{TlsError, certificates, private_key, provider, refuse_unnamed};
+use super::files::{TlsError, certified_key, provider, refuse_unnamed};
 use super::renewal::Renewal;
 
 /// How often the files are looked at.
@@ -109,13 +109,13 @@ struct LiveCert {
 impl LiveCert {
     fn load(cert: PathBuf, key: PathBuf) -> Result<Self, TlsError> {
         let renewal = Mutex::new(Renewal::begin([&cert, &key]));
-        let current = ArcSwap::from_pointee(read(&cert, &key)?);
+        let current = ArcSwap::from_pointee(certified_key(&cert, &key)?);
         Ok(LiveCert { cert, key, renewal, current })
     }
 
     fn renew(&self) {
         let cert = self.cert.display();
-        match self.renewal.lock().renew(|| read(&self.cert, &self.key)) {
+        match self.renewal.lock().renew(|| certified_key(&self.cert, &self.key)) {
             None => {}
             Some(Ok(renewed)) => {
                 self.current.store(Arc::new(renewed));
@@ -124,10 +124,6 @@ impl LiveCert {
             Some(Err(error)) => warn!(%cert, %error, "renewed certificate refused, the old one stays"),
         }
     }
-}
-
-fn read(cert: &std::path::Path, key: &std::path::Path) -> Result<CertifiedKey, TlsError> {
-    Ok(CertifiedKey::from_der(certificates(cert)?, private_key(key)?, &provider())?)
 }
 
 impl ResolvesServerCert for LiveCert {
@@ -140,7 +136,7 @@ impl ResolvesServerCert for LiveCert {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
-    use crate::tls::renewal::write_later;
+    use crate::tls::renewal::rewrite;
 
     #[test]
     fn a_renewed_certificate_is_taken_and_a_bad_one_is_not() {
@@ -148,22 +144,22 @@ mod tests {
         let pair = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let (first, second) = (pair(), pair());
         let [cert, key] = ["cert", "key"].map(|file| dir.path().join(file));
-        let write = |after: u64, cert_text: &str, pair: &rcgen::CertifiedKey<rcgen::KeyPair>| {
-            write_later(&cert, cert_text, after);
-            write_later(&key, &pair.signing_key.serialize_pem(), after);
+        let write = |cert_text: &str, pair: &rcgen::CertifiedKey<rcgen::KeyPair>| {
+            rewrite(&cert, cert_text);
+            rewrite(&key, &pair.signing_key.serialize_pem());
         };
-        write(0, &first.cert.pem(), &first);
+        write(&first.cert.pem(), &first);
         let live = LiveCert::load(cert.clone(), key.clone()).unwrap();
         let serves = |pair: &rcgen::CertifiedKey<_>| live.current.load().cert[0] == *pair.cert.der();
         assert!(serves(&first));
-        write(10, &second.cert.pem(), &second);
+        write(&second.cert.pem(), &second);
         live.renew();
         assert!(serves(&second));
-        write(20, "half a fi", &second);
+        write("half a fi", &second);
         live.renew();
         assert!(serves(&second));
         // The key of another certificate.
-        write(30, &first.cert.pem(), &second);
+        write(&first.cert.pem(), &second);
         live.renew();
         assert!(serves(&second));
     }

@@ -1,0 +1,88 @@
+//! Certificate pinning: a peer certificate that is itself listed in `root_cas` or `client_cas`.
+//!
+//! webpki refuses a CA certificate as an end entity, and any version 1 certificate. `openssl req -x509` makes the first
+//! kind and `openssl x509 -req` the second, and OpenSSL clients accept both once they are named as roots. A pinned
+//! certificate needs no chain. Its validity period, its name and the handshake signature are still checked.
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::client::verify_server_name;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error};
+
+use super::hints::rejected;
+use super::x509::Fields;
+
+/// The certificates of a trust file.
+#[derive(Debug, Default)]
+pub(super) struct Pins(pub(super) Vec<CertificateDer<'static>>);
+
+/// A peer certificate that is byte for byte one of the [`Pins`].
+pub(super) struct Pinned<'a> {
+    der: &'a CertificateDer<'a>,
+    fields: Fields<'a>,
+}
+
+impl Pins {
+    pub(super) fn find<'a>(&self, der: &'a CertificateDer<'a>) -> Option<Pinned<'a>> {
+        self.0.iter().find(|pin| pin.as_ref() == der.as_ref())?;
+        Some(Pinned { der, fields: Fields::parse(der)? })
+    }
+}
+
+impl Pinned<'_> {
+    pub(super) fn verify_validity(&self, now: UnixTime) -> Result<(), Error> {
+        match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
+            now if now < self.fields.not_before => Err(CertificateError::NotValidYet.into()),
+            now if now > self.fields.not_after => Err(CertificateError::Expired.into()),
+            _ => Ok(()),
+        }
+    }
+
+    /// The common name counts only without subject alternative names (RFC 6125, section 6.4.4).
+    pub(super) fn verify_name(&self, name: &ServerName<'_>) -> Result<(), Error> {
+        if self.fields.has_alt_names {
+            return verify_server_name(&ParsedCertificate::try_from(self.der)?, name);
+        }
+        let (host, common_name) = (name.to_str(), self.fields.common_name.unwrap_or_default());
+        let (host, pattern) = match (name, common_name.strip_prefix("*."), host.split_once('.')) {
+            (ServerName::DnsName(_), Some(domain), Some((_, parent))) => (parent, domain),
+            _ => (&*host, common_name),
+        };
+        match host.eq_ignore_ascii_case(pattern) {
+            true => Ok(()),
+            false => Err(rejected(format!(
+                "the certificate is for {common_name:?}, not {:?}; connect by that name, or set tls.server_name",
+                name.to_str()
+            ))),
+        }
+    }
+
+    pub(super) fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        signed: &DigitallySignedStruct,
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let public_key = SubjectPublicKeyInfoDer::from(self.fields.public_key);
+        let key =
+            webpki::RawPublicKeyEntity::try_from(&public_key).map_err(|_| CertificateError::BadEncoding)?;
+        // A TLS 1.2 scheme does not name the curve, so several algorithms may apply.
+        let candidates = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        candidates
+            .flat_map(|(_, algorithms)| algorithms.iter())
+            .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok())
+            .then(HandshakeSignatureValid::assertion)
+            .ok_or_else(|| CertificateError::BadSignature.into())
+    }
+
+    pub(super) fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        signed: &DigitallySignedStruct,
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature_with_raw_key(message, &self.fields.public_key.into(), signed, algorithms)
+    }
+}
