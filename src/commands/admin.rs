@@ -74,7 +74,7 @@ impl Admin {
     /// A token file that cannot be read, half of a key pair.
     pub(crate) fn new(args: AdminArgs) -> anyhow::Result<Admin> {
         let token = match &args.token_file {
-            Some(file) => Some(std::fs::read_to_string(file).with_context(|| format!("read {file}"))?),
+            Some(file) => Some(super::secrets::read(file)?),
             None => std::env::var(TOKEN_VARIABLE).ok(),
         };
         let token = token.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty());

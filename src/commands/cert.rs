@@ -125,7 +125,7 @@ fn new(dir: &Path, args: &NewArgs) -> anyhow::Result<String> {
         new_ca(dir)?;
     }
     let path = dir.join("ca-key.pem");
-    let text = std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
+    let text = piko_units::file::read_pem(&path).with_context(|| format!("read {}", path.display()))?;
     let ca_key = KeyPair::from_pem(&text)
         .with_context(|| format!("{} is no key of `piko cert ca`", path.display()))?;
     let issuer = Issuer::new(ca_params(), ca_key);

@@ -1,7 +1,7 @@
 //! Secrets in and out of commands: read from a file, standard input or a variable, written to files that their owner
 //! alone can read. Never an argument: every user of a machine can list those.
 
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 #[cfg(unix)]
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -13,9 +13,6 @@ use piko_auth::sign;
 use rand::TryRngCore as _;
 use rand::rngs::OsRng;
 
-/// Most that is read of a secret, bytes: keys are a few kilobytes, key sets a few more.
-const MAX: u64 = 1 << 20;
-
 /// 32 random bytes as text, as `openssl rand -base64 32` makes them.
 pub(super) fn random() -> anyhow::Result<String> {
     let mut bytes = [0; 32];
@@ -25,17 +22,8 @@ pub(super) fn random() -> anyhow::Result<String> {
 
 /// The text of a file, or of standard input where it is `-`.
 pub(super) fn read(file: &str) -> anyhow::Result<String> {
-    let mut text = String::new();
-    let from: Box<dyn std::io::Read> = match file {
-        "-" => Box::new(std::io::stdin().lock()),
-        path => Box::new(std::fs::File::open(path).with_context(|| format!("read {path}"))?),
-    };
     let name = if file == "-" { "standard input" } else { file };
-    from.take(MAX).read_to_string(&mut text).with_context(|| format!("read {name}"))?;
-    if text.len() as u64 == MAX {
-        bail!("{name} is too long for a key or a token");
-    }
-    Ok(text)
+    piko_units::file::read_secret(Path::new(file)).with_context(|| format!("read {name}"))
 }
 
 /// Writes files that belong together, each with its text and whether it is private. Where one of them is there already or
@@ -61,7 +49,7 @@ pub(super) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
         return write_new(path, text, true);
     }
     let is_token = |old: String| old.trim().is_empty() || sign::read(&old).is_ok();
-    if !std::fs::read_to_string(path).is_ok_and(is_token) {
+    if piko_units::file::is_stream(path) || !piko_units::file::read_text(path).is_ok_and(is_token) {
         bail!(is_there(path));
     }
     let aside = path.with_added_extension(format!("new-{}", std::process::id()));

@@ -192,3 +192,29 @@ async fn a_cluster_secret_made_here_joins_nodes() {
     let nodes = piko_test_support::program::cluster(piko(), 2, &[&flag]).await;
     assert_eq!(nodes[0].statuses().await, ["active", "active"]);
 }
+
+#[test]
+fn keys_and_tokens_saved_on_windows_are_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let stdout = |args: &[&str]| {
+        let output = piko_test_support::program::run(piko(), args);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    stdout(&["token", "key", "-a", "ES256", &path("key")]);
+    let encodings: [fn(String) -> Vec<u8>; 2] =
+        [String::into_bytes, |text| text.encode_utf16().flat_map(u16::to_le_bytes).collect()];
+    for encode in encodings {
+        let save = |name: &str, text: String| {
+            std::fs::write(path(name), encode(format!("\u{FEFF}{}", text.replace('\n', "\r\n")))).unwrap();
+            path(name)
+        };
+        let [private, public] = ["key", "key.pub"].map(|name| std::fs::read_to_string(path(name)).unwrap());
+        let token = stdout(&["token", "new", "-k", &save("private", private), "-e", "a"]);
+        assert!(
+            stdout(&["token", "verify", &save("token", token), "-k", &save("public", public)])
+                .contains("ES256")
+        );
+    }
+}

@@ -168,7 +168,7 @@ fn read(dir: &Path, known: &dyn Fn(&str) -> bool) -> Result<HashMap<String, Stri
         if size > MAX_PAGE {
             return Err(PagesError::TooLarge { path, size });
         }
-        files.insert(name.to_owned(), std::fs::read_to_string(&path).map_err(failed(&path))?);
+        files.insert(name.to_owned(), piko_units::file::read_text(&path).map_err(failed(&path))?);
     }
     Ok(files)
 }

@@ -56,9 +56,9 @@ pub(crate) fn check(secret: &str) -> Result<(), SecretError> {
 /// # Errors
 /// If it cannot be read or is too short.
 pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
-    let text = std::fs::read_to_string(path)?;
+    let text = piko_units::file::read_secret(path)?;
     check(&text)?;
-    Ok(text.trim().to_owned())
+    Ok(text)
 }
 
 impl ClusterKey {

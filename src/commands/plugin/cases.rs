@@ -71,7 +71,7 @@ pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
     // What the plugin says is of interest where it breaks.
     crate::log::init(&LogConfig { level: "warn".into(), ..LogConfig::default() }, true);
     let wrong = |why: &dyn Display| BadConfig(format!("{}: {why}", path.display()));
-    let text = std::fs::read_to_string(path).map_err(|e| wrong(&e))?;
+    let text = piko_units::file::read_text(path).map_err(|e| wrong(&e))?;
     let file: Cases = serde_yaml::from_str(&text).map_err(|e| wrong(&e))?;
     let mut requests = Vec::new();
     for (at, case) in file.cases.iter().enumerate() {

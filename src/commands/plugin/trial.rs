@@ -81,7 +81,9 @@ impl Trial {
             None => Value::Null,
             Some(text) => {
                 let text = match text.strip_prefix('@') {
-                    Some(file) => std::fs::read_to_string(file).with_context(|| format!("read {file}"))?,
+                    Some(file) => {
+                        piko_units::file::read_text(file.as_ref()).with_context(|| format!("read {file}"))?
+                    }
                     None => text.clone(),
                 };
                 serde_yaml::from_str(&text).context("--config is no YAML")?

@@ -152,7 +152,7 @@ fn of_key(file: Option<String>, mut auth: AuthConfig) -> anyhow::Result<Verifier
         let set = sign::Signer::from_text(key)?.key_set().context("the key has no public half")?;
         return of_set(&set.to_string());
     }
-    if !key.starts_with("-----BEGIN") {
+    if !key.contains("-----BEGIN") {
         auth.hmac_secret_key = serde_json::from_value(key.into())?;
         return Verifier::new(&auth).context("read the secret")?.context("the file with the key is empty");
     }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use piko_net::tls::{ClientTls, ClientTlsConfig, ServerTls, ServerTlsConfig};
+use piko_units::file;
 use x509_parser::pem::Pem;
 use x509_parser::time::ASN1Time;
 
@@ -13,7 +14,10 @@ const SOON_DAYS: i64 = 14;
 
 /// Can it be read by this user?
 pub(super) fn readable(key: &str, path: &Path) -> Option<Finding> {
+    let path = &*file::expand_home(path);
     let opened = match std::fs::metadata(path) {
+        // Opening a pipe would block, or take its content from the reader that needs it.
+        _ if file::is_stream(path) => Ok(()),
         Ok(meta) if meta.is_dir() => std::fs::read_dir(path).map(drop),
         _ => std::fs::File::open(path).map(drop),
     };
@@ -58,10 +62,11 @@ fn missing(key: &str, files: &[(&str, &Option<std::path::PathBuf>)]) -> Vec<Find
 
 /// From when until when the certificates of a file are good. A file that is no PEM was told already.
 fn dates(key: &str, path: &Path) -> Vec<Finding> {
-    let Ok(text) = std::fs::read(path) else { return Vec::new() };
+    let Ok(text) = file::read_pem(path) else { return Vec::new() };
     let now = ASN1Time::now();
-    let certificates =
-        Pem::iter_from_buffer(&text).filter_map(Result::ok).filter(|pem| pem.label == "CERTIFICATE");
+    let certificates = Pem::iter_from_buffer(text.as_bytes())
+        .filter_map(Result::ok)
+        .filter(|pem| pem.label == "CERTIFICATE");
     let told = certificates.filter_map(|pem| {
         let certificate = pem.parse_x509().ok()?;
         let validity = certificate.validity();

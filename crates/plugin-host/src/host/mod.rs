@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use piko_units::file::Fingerprint;
 use prometheus::Registry;
-use slot::{Slot, Stamp, slot};
+use slot::{Slot, fingerprint, slot};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -136,7 +137,7 @@ impl Host {
         let mut loaded = 0;
         for (index, config) in plugins.iter().enumerate() {
             // Before the file is read: if it changes in between, `watch` still sees something new.
-            let stamp = Stamp::of(&config.path);
+            let stamp = fingerprint(&config.path, None);
             let before = old.iter().find(|slot| slot.version.config.name == config.name);
             if let Some(same) = before.filter(|slot| slot.version.config == *config && slot.stamp == stamp) {
                 slots.push(same.clone());
@@ -162,12 +163,17 @@ impl Host {
 
     /// Reloads plugins whose files change, until stopped.
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
-        let mut seen: Vec<(PathBuf, Option<Stamp>)> = Vec::new();
+        let mut seen: Vec<(PathBuf, Option<Fingerprint>)> = Vec::new();
         while stop.run_until_cancelled(tokio::time::sleep(WATCH)).await.is_some() {
             let slots = self.slots.lock().clone();
             let now: Vec<_> = slots
                 .iter()
-                .map(|slot| (slot.version.config.path.clone(), Stamp::of(&slot.version.config.path)))
+                .map(|slot| {
+                    let path = &slot.version.config.path;
+                    let known =
+                        seen.iter().find(|(seen, _)| seen == path).and_then(|(_, known)| known.as_ref());
+                    (path.clone(), fingerprint(path, known))
+                })
                 .collect();
             for (slot, file) in slots.iter().zip(&now) {
                 // A file that is gone is no new version, and one still being written looks different next time.
@@ -189,7 +195,7 @@ impl Host {
         let Some(at) = slots.iter().position(|slot| slot.version.config.name == name) else { return };
         let before = slots[at].clone();
         // Before the file is read, as in `reload`.
-        let stamp = Stamp::of(&before.version.config.path);
+        let stamp = fingerprint(&before.version.config.path, None);
         match self.load(&before.version.config, Some(&before), When::Reload).await {
             Ok(version) => slots[at] = slot(version, Some(&before), stamp),
             Err(e) => {

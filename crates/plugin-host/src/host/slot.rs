@@ -2,7 +2,8 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
+
+use piko_units::file::Fingerprint;
 
 use crate::version::Version;
 
@@ -12,7 +13,7 @@ pub(super) struct Slot {
     /// How many versions there were, this one included.
     pub(super) number: u64,
     /// The newest file looked at, good or not.
-    pub(super) stamp: Option<Stamp>,
+    pub(super) stamp: Option<Fingerprint>,
     /// Why that file was not taken.
     pub(super) refused: Option<String>,
 }
@@ -24,51 +25,13 @@ impl Slot {
     }
 }
 
-/// Tells one state of a file from another without reading it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Stamp {
-    /// Inode, owner and mode: one that could not be read may be put right without a write.
-    #[cfg(unix)]
-    file: (u64, u32, u32),
-    size: u64,
-    modified: Option<SystemTime>,
-}
-
-impl Stamp {
-    pub(super) fn of(path: &Path) -> Option<Stamp> {
-        let meta = std::fs::metadata(path).ok()?;
-        Some(Stamp {
-            #[cfg(unix)]
-            file: {
-                use std::os::unix::fs::MetadataExt as _;
-                (meta.ino(), meta.uid(), meta.mode())
-            },
-            size: meta.len(),
-            modified: meta.modified().ok(),
-        })
-    }
+/// The file's current fingerprint, or `None` if it does not exist. `known` saves reading an untouched file.
+pub(super) fn fingerprint(path: &Path, known: Option<&Fingerprint>) -> Option<Fingerprint> {
+    path.exists().then(|| known.cloned().unwrap_or_default().refresh(path))
 }
 
 /// The place of a version that was just loaded.
-pub(super) fn slot(version: Version, before: Option<&Slot>, stamp: Option<Stamp>) -> Slot {
+pub(super) fn slot(version: Version, before: Option<&Slot>, stamp: Option<Fingerprint>) -> Slot {
     let number = before.map_or(0, |slot| slot.number) + 1;
     Slot { version: Arc::new(version), number, stamp, refused: None }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs::{Permissions, set_permissions};
-
-    use super::*;
-
-    #[cfg(unix)]
-    #[test]
-    fn a_file_that_may_be_read_at_last_is_another_one() {
-        use std::os::unix::fs::PermissionsExt as _;
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        let before = Stamp::of(file.path());
-        assert!(before.is_some() && before == Stamp::of(file.path()));
-        set_permissions(file.path(), Permissions::from_mode(0o644)).expect("an own file");
-        assert_ne!(before, Stamp::of(file.path()));
-    }
 }
