@@ -36,6 +36,7 @@ impl Default for Endpoints {
 
 #[derive(Deserialize)]
 pub(super) struct Payload {
+    #[serde(default, deserialize_with = "present")]
     exp: Option<f64>,
     /// Absent is one thing, `null` another: a token that says `"piko": null` is malformed.
     #[serde(default, deserialize_with = "present")]
@@ -62,8 +63,8 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> R
 }
 
 impl Payload {
-    /// `allow_all`: a token that names no endpoints is good for all of them.
-    pub(super) fn claims(self, allow_all: bool) -> Claims {
+    /// `allow_all`: a token that names no endpoints is good for all of them. `leeway` extends its lifetime.
+    pub(super) fn claims(self, allow_all: bool, leeway: Duration) -> Claims {
         let Payload { exp, piko, rest: mut all } = self;
         let seconds = exp.and_then(|exp| Duration::try_from_secs_f64(exp).ok());
         if let Some(exp) = exp {
@@ -81,7 +82,7 @@ impl Payload {
             // No endpoint is named; or there is something unknown, which may have been meant to restrict the token.
             _ => Endpoints::default(),
         };
-        let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds));
+        let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds.saturating_add(leeway)));
         Claims { endpoints, tenant, tenants, expires, all }
     }
 }

@@ -1,5 +1,8 @@
 //! The keys of `proxy.auth`, `upstream.auth`, `admin.auth` and of each tenant.
 
+use std::path::PathBuf;
+
+use piko_net::tls::ClientTlsConfig;
 use piko_units::{HumanDuration, Secret};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,6 +21,9 @@ pub struct AuthConfig {
     pub audience: String,
     /// What `iss` has to be. Empty: anything.
     pub issuer: String,
+    /// Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh token
+    /// passes where the issuer's clock is slightly ahead.
+    pub leeway: Option<HumanDuration>,
     /// Let tunnels live on when the token that opened them expires.
     pub disable_disconnect_on_expiry: bool,
     /// Take tokens that name no endpoints (`piko.endpoints`) for all endpoints of their tenant, as Piko does.
@@ -34,15 +40,19 @@ pub struct AuthConfig {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct JwksConfig {
-    /// `https://…`, `http://…` or `file:///…`. Empty: none.
+    /// `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: none.
     pub endpoint: String,
     /// How old the keys may get before they are fetched again, beside the requests. A token with an unknown
-    /// `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure.
+    /// `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure. 0: one hour.
     pub cache_ttl: HumanDuration,
     /// How long the old keys stay good beyond `cache_ttl` while fetching fails. 0: for ever.
     pub stale_ttl: HumanDuration,
     /// How long fetching may take.
     pub timeout: HumanDuration,
+    /// File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
+    pub token_file: Option<PathBuf>,
+    /// TLS to the endpoint, such as a private CA.
+    pub tls: ClientTlsConfig,
 }
 
 impl Default for JwksConfig {
@@ -53,6 +63,8 @@ impl Default for JwksConfig {
             // Over a weekend.
             stale_ttl: HumanDuration::secs(72 * 3600),
             timeout: HumanDuration::secs(5),
+            token_file: None,
+            tls: ClientTlsConfig::default(),
         }
     }
 }

@@ -49,9 +49,8 @@ pub fn token(input: &[u8]) {
 /// A set has public keys alone, none of them short.
 pub fn key_set(input: &[u8]) {
     let Ok(keys) = key_set::parse(input) else { return };
-    assert!(!keys.is_empty(), "an empty set is a failure");
-    for (kid, key) in keys {
-        assert!(!kid.is_empty());
+    assert!(!keys.0.is_empty(), "an empty set is a failure");
+    for key in keys.0 {
         for symmetric in [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512] {
             assert!(!key.fits(symmetric), "a published secret");
         }

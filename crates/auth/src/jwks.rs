@@ -4,26 +4,18 @@
 //! A request with a key that is known waits for nothing. One with an unknown `kid`, which may be a new key or
 //! made up, asks the task for another fetch and waits a moment for it.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use bytes::Bytes;
-use http::{Request, Uri};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
-use piko_net::tls::{ClientTls, ClientTlsConfig, Connector};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-use url::Url;
 
 use super::Denied;
 use super::config::{JwksConfig, KeyError};
+use super::jwks_source::Source;
 use super::key_set::{JwksKey, Keys, parse};
 
 /// No fetch begins sooner after the one before: anyone can make up a `kid` and ask for another.
@@ -35,14 +27,6 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(3);
 /// While fetching fails, a line is logged this often.
 const WARN_AGAIN: Duration = Duration::from_secs(60);
-/// Largest key set read, bytes.
-const MAX_SET: usize = 1 << 20;
-
-/// Where a key set is published.
-enum Source {
-    File(PathBuf),
-    Http { url: Uri, client: Box<Client<Connector, Empty<Bytes>>> },
-}
 
 /// The state of the task that fetches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,54 +60,6 @@ pub struct Jwks {
     wanted: Notify,
 }
 
-impl Source {
-    fn parse(endpoint: &str) -> Result<(Source, String), KeyError> {
-        let wrong = |message: String| KeyError::new("jwks.endpoint", message);
-        let words = "write it like https://host/jwks.json or file:///path/jwks.json";
-        let url = Url::parse(endpoint).map_err(|_| wrong(format!("{endpoint:?} is no URL; {words}")))?;
-        match url.scheme() {
-            "file" => {
-                let path =
-                    url.to_file_path().map_err(|()| wrong(format!("{endpoint:?} names no file; {words}")))?;
-                let name = path.display().to_string();
-                Ok((Source::File(path), name))
-            }
-            scheme @ ("http" | "https") => {
-                let tls = match scheme {
-                    "https" => ClientTls::load(&ClientTlsConfig::default()),
-                    _ => ClientTls::untrusting(),
-                };
-                let tls = tls.map_err(|e| wrong(e.to_string()))?;
-                let connector = tls.connector(HttpConnector::new(), false);
-                let uri: Uri =
-                    url.as_str().parse().map_err(|_| wrong(format!("{endpoint:?} is no URL; {words}")))?;
-                let client = Box::new(Client::builder(TokioExecutor::new()).build(connector));
-                let port = url.port().map_or_else(String::new, |port| format!(":{port}"));
-                let host = url.host_str().unwrap_or_default();
-                let name = format!("{scheme}://{host}{port}{}", url.path());
-                Ok((Source::Http { url: uri, client }, name))
-            }
-            scheme => Err(wrong(format!("unsupported scheme: {scheme}; {words}"))),
-        }
-    }
-
-    async fn fetch(&self) -> Result<Vec<u8>, String> {
-        match self {
-            Source::File(path) => tokio::fs::read(path).await.map_err(|e| e.to_string()),
-            Source::Http { url, client } => {
-                let mut request = Request::new(Empty::new());
-                request.uri_mut().clone_from(url);
-                let response = client.request(request).await.map_err(|e| e.to_string())?;
-                if !response.status().is_success() {
-                    return Err(format!("answered {}", response.status()));
-                }
-                let body = Limited::new(response.into_body(), MAX_SET).collect().await;
-                Ok(body.map_err(|e| e.to_string())?.to_bytes().to_vec())
-            }
-        }
-    }
-}
-
 impl Fetch {
     fn has_ended(self) -> bool {
         self != Fetch::Running
@@ -133,12 +69,12 @@ impl Fetch {
 impl Jwks {
     /// Nothing is fetched until [`Jwks::keep`] runs.
     pub(super) fn new(config: &JwksConfig) -> Result<Arc<Jwks>, KeyError> {
-        let (source, name) = Source::parse(&config.endpoint)?;
+        let (source, name) = Source::new(config)?;
         Ok(Arc::new(Jwks {
             config: config.clone(),
             source,
             name,
-            ttl: config.cache_ttl.into(),
+            ttl: config.cache_ttl.limit().unwrap_or(JwksConfig::default().cache_ttl.get()),
             stale_ttl: config.stale_ttl.limit(),
             timeout: config.timeout.into(),
             fetched: ArcSwapOption::empty(),
@@ -237,18 +173,18 @@ impl Jwks {
         self.known().map(drop).map_err(none)
     }
 
-    /// The key of that name.
+    /// The candidate keys for a token with that `kid`, or without one.
     ///
     /// # Errors
     /// If there is no such key, or there are no keys at all.
-    pub(super) async fn key(&self, kid: &str) -> Result<Arc<JwksKey>, Denied> {
+    pub(super) async fn keys(&self, kid: Option<&str>) -> Result<Vec<Arc<JwksKey>>, Denied> {
         // Without good keys the request fails at once, and has the next fetch come early. Only an unknown name waits.
         let known = self.known().inspect_err(|_| self.wanted.notify_one())?;
-        if let Some(key) = known.keys.get(kid) {
-            return Ok(key.clone());
+        if let Some(keys) = known.keys.find(kid) {
+            return Ok(keys);
         }
         Box::pin(self.fetched_again()).await;
-        self.known()?.keys.get(kid).cloned().ok_or(Denied::Invalid)
+        self.known()?.keys.find(kid).ok_or(Denied::Invalid)
     }
 
     #[cfg(test)]
@@ -286,7 +222,7 @@ impl Jwks {
     async fn fetch(&self) -> Result<usize, String> {
         let text = match timeout(self.timeout, self.source.fetch()).await {
             Ok(text) => text,
-            Err(_) => Err(format!("no answer within {:?}", self.timeout)),
+            Err(_) => Err(format!("no complete response within {:?}", self.timeout)),
         };
         let keys = parse(&text?).map_err(|e| e.to_string())?;
         let count = keys.len();

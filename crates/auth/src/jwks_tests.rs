@@ -102,6 +102,7 @@ fn only_public_keys_of_good_size_are_taken_from_a_set() {
     };
     for good in [
         jwk("rsa", "k", json!({})),
+        jwk("rsa", "", json!({})),
         jwk("rsa", "k", json!({ "alg": "RS384", "use": "sig" })),
         jwk("ec", "k", json!({ "alg": "ES256", "key_ops": ["verify"] })),
     ] {
@@ -119,7 +120,6 @@ fn only_public_keys_of_good_size_are_taken_from_a_set() {
         jwk("rsa", "k", json!({ "alg": "HS256" })),
         jwk("rsa", "k", json!({ "use": "enc" })),
         jwk("rsa", "k", json!({ "key_ops": ["encrypt"] })),
-        jwk("rsa", "", json!({})),
         json!({ "kty": "of a later time", "kid": "x" }),
         json!(7),
     ] {
@@ -202,7 +202,7 @@ async fn a_reload_while_the_source_is_down_loses_no_keys() {
         guard.take_over(std::slice::from_ref(&known));
         let set = guard.key_sets().next().unwrap();
         assert_eq!(Arc::ptr_eq(&set, &known), is_known, "one task fetches for both");
-        assert!(set.key("one").await.is_ok());
+        assert!(set.keys(Some("one")).await.is_ok());
     }
 }
 
@@ -248,4 +248,58 @@ fn what_is_secret_in_a_url_is_not_logged() {
     let endpoint = "https://user:password@keys.example.com/set.json?token=secret".to_owned();
     let config = JwksConfig { endpoint, ..JwksConfig::default() };
     assert_eq!(jwks::Jwks::new(&config).unwrap().name(), "https://keys.example.com/set.json");
+}
+
+/// Signs with the RSA test key under any header, including those that jsonwebtoken's `Header` cannot hold.
+fn with_header(header: Value) -> String {
+    use base64::Engine as _;
+    let encode = |part: Value| base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(part.to_string());
+    let algorithm = serde_json::from_value(header["alg"].clone()).unwrap();
+    let input = format!("{}.{}", encode(header), encode(json!({})));
+    let key = EncodingKey::from_rsa_pem(RSA).unwrap();
+    format!("{input}.{}", jsonwebtoken::crypto::sign(input.as_bytes(), &key, algorithm).unwrap())
+}
+
+async fn accepts(keys: Value, header: Value) -> bool {
+    let set = json!({ "keys": keys }).to_string();
+    let verifier = Verifier::of_set(set.as_bytes(), &AuthConfig::default()).unwrap();
+    verifier.verify(&with_header(header)).await.is_ok()
+}
+
+#[tokio::test]
+async fn unknown_header_parameters_are_ignored_unless_critical() {
+    let keys = || json!([jwk("rsa", "k", json!({}))]);
+    for extra in [json!(1_700_000_000), json!(true), json!({ "a": [1] }), Value::Null] {
+        let header = json!({ "alg": "RS256", "kid": "k", "oiat": extra });
+        assert!(accepts(keys(), header.clone()).await, "{header}");
+        assert_eq!(crate::sign::read(&with_header(header.clone())).unwrap().header, header);
+    }
+    assert!(!accepts(keys(), json!({ "alg": "RS256", "kid": "k", "crit": ["oiat"], "oiat": 1 })).await);
+}
+
+#[tokio::test]
+async fn every_key_under_one_kid_is_kept() {
+    let keys = || {
+        let rsa = |alg| jwk("rsa", "k", json!({ "alg": alg }));
+        json!([rsa("RS256"), rsa("PS256"), jwk("ec", "k", json!({}))])
+    };
+    for (alg, accepted) in [("RS256", true), ("PS256", true), ("RS384", false)] {
+        assert_eq!(accepts(keys(), json!({ "alg": alg, "kid": "k" })).await, accepted, "{alg}");
+    }
+}
+
+#[tokio::test]
+async fn kid_is_optional_in_tokens_and_keys() {
+    let keys = |count: usize| (0..count).map(|n| jwk("rsa", &format!("k{n}"), json!({}))).collect::<Value>();
+    assert!(accepts(keys(1), json!({ "alg": "RS256" })).await);
+    assert!(!accepts(keys(5), json!({ "alg": "RS256" })).await, "too many keys to try");
+    assert!(!accepts(keys(1), json!({ "alg": "RS256", "kid": "other" })).await);
+    assert!(accepts(json!([jwk("rsa", "", json!({}))]), json!({ "alg": "RS256", "kid": "k" })).await);
+}
+
+#[tokio::test]
+async fn padded_key_material_is_accepted() {
+    let mut key = jwk("rsa", "k", json!({}));
+    key["n"] = format!("{}==", key["n"].as_str().unwrap().replace('-', "+").replace('_', "/")).into();
+    assert!(accepts(json!([key]), json!({ "alg": "RS256", "kid": "k" })).await);
 }

@@ -1,6 +1,5 @@
 //! A JSON Web Key Set (RFC 7517) as it is published, to the keys that this node takes.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
@@ -12,11 +11,27 @@ pub(super) const MIN_RSA_BITS: usize = 2048;
 /// A public key, and the algorithms it may be used with (RFC 8725, section 3.1).
 pub(super) struct JwksKey {
     pub(super) key: DecodingKey,
+    kid: Option<String>,
     algorithms: Vec<Algorithm>,
 }
 
-/// The keys of a set, by `kid`.
-pub(super) type Keys = HashMap<String, Arc<JwksKey>>;
+/// The usable keys of a set. Several may share a `kid` (RFC 7517, section 4.5).
+pub(super) struct Keys(pub(super) Vec<Arc<JwksKey>>);
+
+impl Keys {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// The keys named `kid`, or else those without a name. A token without a `kid` may use any key.
+    pub(super) fn find(&self, kid: Option<&str>) -> Option<Vec<Arc<JwksKey>>> {
+        let named = |name: Option<&str>| {
+            let keys: Vec<_> = self.0.iter().filter(|key| key.kid.as_deref() == name).cloned().collect();
+            (!keys.is_empty()).then_some(keys)
+        };
+        if kid.is_none() { Some(self.0.clone()) } else { named(kid).or_else(|| named(None)) }
+    }
+}
 
 /// Why a text is not taken for a key set.
 #[derive(Debug, thiserror::Error)]
@@ -26,7 +41,7 @@ pub enum KeySetError {
     Json(#[from] serde_json::Error),
     /// A set that was emptied by mistake must not take the place of good keys.
     #[error(
-        "none of its {published} keys is of use: wanted are public keys with a kid, RSA of {MIN_RSA_BITS} bits or more, \
+        "none of its {published} keys is of use: wanted are public keys: RSA of {MIN_RSA_BITS} bits or more, \
          P-256, P-384 or Ed25519"
     )]
     NoneOfUse {
@@ -46,16 +61,22 @@ pub(super) fn parse(text: &[u8]) -> Result<Keys, KeySetError> {
     }
     let set: Set = serde_json::from_slice(text)?;
     let published = set.keys.len();
-    let keys = set.keys.into_iter().filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
-    let named = keys.filter_map(|jwk| {
-        let kid = jwk.common.key_id.clone().filter(|kid| !kid.is_empty())?;
-        Some((kid, Arc::new(JwksKey::new(&jwk)?)))
-    });
-    let keys: Keys = named.collect();
+    let keys = set.keys.into_iter().map(normalize).filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
+    let keys: Vec<_> = keys.filter_map(|jwk| JwksKey::new(&jwk).map(Arc::new)).collect();
     if keys.is_empty() {
         return Err(KeySetError::NoneOfUse { published });
     }
-    Ok(keys)
+    Ok(Keys(keys))
+}
+
+/// Converts key material from padded or standard base64, which some issuers publish, to base64url.
+fn normalize(mut jwk: serde_json::Value) -> serde_json::Value {
+    for member in ["n", "e", "x", "y"] {
+        if let Some(serde_json::Value::String(text)) = jwk.get_mut(member) {
+            *text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
+        }
+    }
+    jwk
 }
 
 impl JwksKey {
@@ -85,7 +106,8 @@ impl JwksKey {
         }
         let key = DecodingKey::from_jwk(jwk).ok()?;
         let short = matches!(jwk.algorithm, AlgorithmParameters::RSA(_)) && rsa_bits(&key) < MIN_RSA_BITS;
-        (!short && !algorithms.is_empty()).then_some(JwksKey { key, algorithms })
+        let kid = jwk.common.key_id.clone().filter(|kid| !kid.is_empty());
+        (!short && !algorithms.is_empty()).then_some(JwksKey { key, kid, algorithms })
     }
 
     /// Is the key good for tokens of that algorithm?

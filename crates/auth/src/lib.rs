@@ -11,8 +11,10 @@ mod denied;
 pub mod fuzz;
 mod guard;
 mod jwks;
+mod jwks_source;
 mod key_set;
 pub mod sign;
+mod token;
 mod verifier;
 
 pub use claims::Claims;

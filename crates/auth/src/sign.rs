@@ -8,6 +8,7 @@ use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::{Map, Value, json};
 
 use super::key_set::{MIN_RSA_BITS, rsa_bits_of_jwk};
+use super::token::Token;
 use super::verifier::MIN_SECRET;
 
 /// Algorithms of tokens that a node takes, with what each is signed with.
@@ -61,7 +62,8 @@ impl Signer {
         let text = text.trim();
         let signer =
             |key, good: &'static [Algorithm], public| Signer { key, algorithm: good[0], good, public };
-        if !text.starts_with("-----BEGIN") {
+        // A PEM key behind a comment must not be mistaken for an HMAC secret.
+        if !text.contains("-----BEGIN") {
             return match text.len() {
                 short if short < MIN_SECRET => Err(SignError::ShortSecret(short)),
                 _ => {
@@ -185,10 +187,8 @@ pub struct NoToken(#[from] jsonwebtoken::errors::Error);
 /// # Errors
 /// If it is no token.
 pub fn read(token: &str) -> Result<Read, NoToken> {
-    let read = jsonwebtoken::dangerous::insecure_decode::<Map<String, Value>>(token.trim())?;
-    // A header that was read as JSON can be written as such.
-    let header = serde_json::to_value(&read.header).unwrap_or_default();
-    Ok(Read { header, claims: read.claims })
+    let token = Token::split(token.trim())?;
+    Ok(Read { header: token.header()?, claims: token.unverified_payload()? })
 }
 
 #[cfg(test)]
@@ -226,10 +226,11 @@ mod tests {
                 super::super::key_set::parse(signer.key_set().unwrap().to_string().as_bytes()).unwrap();
             let kid = read(&token).unwrap().header["kid"].as_str().unwrap().to_owned();
             let header = jsonwebtoken::decode_header(&token).unwrap();
-            assert!(keys[&kid].fits(header.alg), "{algorithm}");
+            assert!(keys.find(Some(&kid)).unwrap()[0].fits(header.alg), "{algorithm}");
             let validation = jsonwebtoken::Validation::new(header.alg);
             assert!(
-                jsonwebtoken::decode::<Value>(&token, &keys[&kid].key, &validation).is_ok(),
+                jsonwebtoken::decode::<Value>(&token, &keys.find(Some(&kid)).unwrap()[0].key, &validation)
+                    .is_ok(),
                 "{algorithm}"
             );
         }

@@ -283,3 +283,18 @@ fn wrong_keys_are_named() {
     assert!(short.key.ends_with("rsa_public_key") && short.message.contains("1024 bits"), "{short:?}");
     assert_eq!(rsa(include_str!("testdata/rsa-public.pem")).validate("x"), Ok(()));
 }
+
+#[tokio::test]
+async fn leeway_tolerates_clock_skew() {
+    let verify = async |leeway: Option<u64>, claims| {
+        let config = AuthConfig { leeway: leeway.map(piko_units::HumanDuration::secs), ..hmac() };
+        verifier(config).verify(&token(Algorithm::HS256, SECRET, claims)).await
+    };
+    assert!(verify(None, json!({ "nbf": now() + 5 })).await.is_ok());
+    assert_eq!(verify(None, json!({ "exp": now() - 1 })).await.unwrap_err(), Denied::Expired);
+    assert!(verify(Some(600), json!({ "nbf": now() + 300 })).await.is_ok());
+    assert_eq!(verify(Some(600), json!({ "nbf": now() + 1200 })).await.unwrap_err(), Denied::Invalid);
+    assert_eq!(verify(Some(600), json!({ "exp": now() - 601 })).await.unwrap_err(), Denied::Expired);
+    let late = verify(Some(600), json!({ "exp": now() - 10 })).await.unwrap();
+    assert!(late.remaining().unwrap() > Duration::ZERO, "its tunnel would close at once");
+}

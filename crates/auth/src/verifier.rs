@@ -1,16 +1,25 @@
 //! From the keys of a configuration to what checks a token: signature, time, audience, issuer.
 
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use jsonwebtoken::{Algorithm, DecodingKey};
 use piko_units::Invalid;
 
 use super::claims::{Claims, Payload};
 use super::config::{AuthConfig, KeyError};
 use super::denied::Denied;
 use super::jwks::Jwks;
+use super::jwks_source::parse_endpoint;
 use super::key_set::{JwksKey, KeySetError, Keys as KeysByName, MIN_RSA_BITS, parse, rsa_bits};
+use super::token::{Header, Token, Validation};
+
+/// Tolerance for `nbf` unless `leeway` is set.
+const DEFAULT_NBF_LEEWAY: Duration = Duration::from_secs(10);
+
+/// Most keys tried for one token: a forged token costs one signature check for each.
+const MAX_CANDIDATES: usize = 4;
 
 /// Longest token looked at, bytes: above it, a header holds no token but an attack.
 const MAX_TOKEN: usize = 16 << 10;
@@ -22,8 +31,7 @@ pub(super) const MIN_SECRET: usize = 32;
 /// Verifies the tokens of one port or tenant.
 pub struct Verifier {
     keys: Keys,
-    audience: String,
-    issuer: String,
+    validation: Validation,
     ends_with_token: bool,
     allow_all_endpoints: bool,
     forward_authorization: bool,
@@ -38,8 +46,8 @@ pub enum Flaw {
     /// The configuration has no key for that algorithm.
     #[error("is signed by {0:?}, for which no key is configured")]
     NoKey(Algorithm),
-    /// It does not say which key of the set it is signed with.
-    #[error("has no kid, which says which key of the set it is signed with")]
+    /// It names no key, and the set has too many to try.
+    #[error("has no kid, and the set has more than {MAX_CANDIDATES} keys for its algorithm")]
     NoKid,
     /// The key of that `kid` cannot be had.
     #[error("is signed with a key (kid) that the set does not have: {0}")]
@@ -53,6 +61,10 @@ pub enum Flaw {
 }
 
 impl Flaw {
+    fn is_bad_signature(&self) -> bool {
+        matches!(self, Flaw::Wrong(e) if matches!(e.kind(), ErrorKind::InvalidSignature))
+    }
+
     /// What its bearer is told.
     fn denied(&self) -> Denied {
         match self {
@@ -87,14 +99,23 @@ enum Keys {
 }
 
 impl AuthConfig {
-    /// Checks the keys, by making the verifier. `key`: where this stands in the file.
+    /// Checks the keys without opening a file. `key`: where this stands in the file.
     pub fn validate(&self, key: &str) -> Result<(), Invalid> {
-        Verifier::new(self).map(drop).map_err(|e| Invalid::new(format!("{key}.{}", e.key), e.to_string()))
+        self.jwks.tls.validate(&format!("{key}.jwks.tls"))?;
+        Keys::inline(self).map(drop).map_err(|e| Invalid::new(format!("{key}.{}", e.key), e.to_string()))
     }
 }
 
 impl Keys {
     fn new(config: &AuthConfig) -> Result<Option<Keys>, KeyError> {
+        match Keys::inline(config)? {
+            None if !config.jwks.endpoint.is_empty() => Ok(Some(Keys::Jwks(Jwks::new(&config.jwks)?))),
+            keys => Ok(keys),
+        }
+    }
+
+    /// Validates the whole configuration and returns the keys that it holds inline.
+    fn inline(config: &AuthConfig) -> Result<Option<Keys>, KeyError> {
         let pem = |key, text: &str, parse: fn(&[u8]) -> jsonwebtoken::errors::Result<DecodingKey>| {
             let given = (!text.is_empty()).then(|| parse(text.as_bytes()));
             given.transpose().map_err(|e| {
@@ -124,10 +145,10 @@ impl Keys {
         if any_static {
             return Err(KeyError::new("jwks.endpoint", "cannot be set together with another key"));
         }
-        if config.jwks.cache_ttl.get().is_zero() || config.jwks.timeout.get().is_zero() {
-            return Err(KeyError::new("jwks", "cache_ttl and timeout must be more than 0"));
+        if config.jwks.timeout.get().is_zero() {
+            return Err(KeyError::new("jwks.timeout", "must be more than 0"));
         }
-        Ok(Some(Keys::Jwks(Jwks::new(&config.jwks)?)))
+        parse_endpoint(&config.jwks.endpoint).map(|_| None)
     }
 }
 
@@ -151,8 +172,12 @@ impl Verifier {
     fn with(keys: Keys, config: &AuthConfig) -> Verifier {
         Verifier {
             keys,
-            audience: config.audience.clone(),
-            issuer: config.issuer.clone(),
+            validation: Validation {
+                audience: config.audience.clone(),
+                issuer: config.issuer.clone(),
+                exp_leeway: config.leeway.map_or(Duration::ZERO, Duration::from),
+                nbf_leeway: config.leeway.map_or(DEFAULT_NBF_LEEWAY, Duration::from),
+            },
             ends_with_token: !config.disable_disconnect_on_expiry,
             allow_all_endpoints: config.allow_all_endpoints,
             forward_authorization: config.forward_authorization,
@@ -192,7 +217,10 @@ impl Verifier {
         if token.len() > MAX_TOKEN {
             return Err(Flaw::Malformed);
         }
-        let header = jsonwebtoken::decode_header(token).map_err(|_| Flaw::Malformed)?;
+        let token = &Token::split(token).map_err(|_| Flaw::Malformed)?;
+        let header =
+            token.header::<Header>().ok().filter(|header| header.crit.is_none()).ok_or(Flaw::Malformed)?;
+        let kid = header.kid.as_deref().filter(|kid| !kid.is_empty());
         // The key decides which algorithms are good, never the token: RFC 8725, section 3.1.
         match &self.keys {
             Keys::Static { hmac, rsa, ecdsa } => {
@@ -205,47 +233,40 @@ impl Verifier {
                 self.decode(token, header.alg, key.as_ref().ok_or(Flaw::NoKey(header.alg))?)
             }
             Keys::Jwks(jwks) => {
-                let kid = header.kid.as_deref().ok_or(Flaw::NoKid)?;
-                let key = jwks.key(kid).await.map_err(Flaw::Key)?;
-                self.decode_by(token, header.alg, &key)
+                let decoded = self.decode_by(token, &header, &jwks.keys(kid).await.map_err(Flaw::Key)?);
+                // Without a `kid`, a rotated key shows only as a bad signature.
+                decoded.inspect_err(|flaw| {
+                    if kid.is_none() && flaw.is_bad_signature() {
+                        jwks.renew();
+                    }
+                })
             }
             Keys::Set(keys) => {
-                let kid = header.kid.as_deref().ok_or(Flaw::NoKid)?;
-                self.decode_by(token, header.alg, keys.get(kid).ok_or(Flaw::Key(Denied::Invalid))?)
+                self.decode_by(token, &header, &keys.find(kid).ok_or(Flaw::Key(Denied::Invalid))?)
             }
         }
     }
 
-    fn decode_by(&self, token: &str, algorithm: Algorithm, key: &JwksKey) -> Result<Claims, Flaw> {
-        if !key.fits(algorithm) {
-            return Err(Flaw::Misfit(algorithm));
+    fn decode_by(&self, token: &Token<'_>, header: &Header, keys: &[Arc<JwksKey>]) -> Result<Claims, Flaw> {
+        let candidates = keys.iter().filter(|key| key.fits(header.alg));
+        if header.kid.is_none() && candidates.clone().count() > MAX_CANDIDATES {
+            return Err(Flaw::NoKid);
         }
-        self.decode(token, algorithm, &key.key)
+        let mut last = Flaw::Misfit(header.alg);
+        for key in candidates.take(MAX_CANDIDATES) {
+            match self.decode(token, header.alg, &key.key) {
+                Err(flaw) if flaw.is_bad_signature() => last = flaw,
+                decoded => return decoded,
+            }
+        }
+        Err(last)
     }
 
-    fn decode(&self, token: &str, algorithm: Algorithm, key: &DecodingKey) -> Result<Claims, Flaw> {
-        let payload = jsonwebtoken::decode::<Payload>(token, key, &self.validation(algorithm));
-        let claims = payload.map_err(Flaw::Wrong)?.claims.claims(self.allow_all_endpoints);
+    fn decode(&self, token: &Token<'_>, algorithm: Algorithm, key: &DecodingKey) -> Result<Claims, Flaw> {
+        let payload: Payload = token.verify(algorithm, key).map_err(Flaw::Wrong)?;
+        let claims = payload.claims(self.allow_all_endpoints, self.validation.exp_leeway);
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+        self.validation.check(claims.json(), now).map_err(Flaw::Wrong)?;
         Ok(if self.ends_with_token { claims } else { claims.without_end() })
-    }
-
-    fn validation(&self, algorithm: Algorithm) -> Validation {
-        let mut validation = Validation::new(algorithm);
-        validation.leeway = 0;
-        // At its end a token has ended (RFC 7519, section 4.1.4). What it opened in that second would end at once.
-        validation.reject_tokens_expiring_in_less_than = 1;
-        validation.validate_nbf = true;
-        // `exp` is among them by default, but a token without it is good: it does not expire.
-        validation.required_spec_claims.clear();
-        validation.validate_aud = !self.audience.is_empty();
-        if !self.audience.is_empty() {
-            validation.set_audience(&[&self.audience]);
-            validation.required_spec_claims.insert("aud".into());
-        }
-        if !self.issuer.is_empty() {
-            validation.set_issuer(&[&self.issuer]);
-            validation.required_spec_claims.insert("iss".into());
-        }
-        validation
     }
 }

@@ -15,6 +15,8 @@ pub mod dial;
 pub mod files;
 pub mod gate;
 pub mod http2;
+#[cfg(feature = "https")]
+pub mod http_client;
 pub mod loopback;
 pub mod port;
 pub mod proxy_protocol;

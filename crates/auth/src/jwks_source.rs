@@ -1,0 +1,81 @@
+//! The location of a key set: a file or an HTTP server.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use http::{HeaderValue, Request, Uri, header};
+use piko_net::http_client::{HttpClient, Limits};
+use piko_net::tls::LiveClientTls;
+use piko_units::file;
+use url::Url;
+
+use super::config::{JwksConfig, KeyError};
+
+/// Largest key set, in bytes.
+const MAX_SIZE: usize = 1 << 20;
+
+pub(super) enum Source {
+    File(PathBuf),
+    Http { url: Uri, token_file: Option<PathBuf>, client: Box<HttpClient> },
+}
+
+/// Checks `jwks.endpoint` without opening a file.
+pub(super) fn parse_endpoint(endpoint: &str) -> Result<Url, KeyError> {
+    // The text is not quoted: it may hold a password.
+    let invalid = |problem: String| {
+        let message = format!("{problem}; write it like https://host/jwks.json or file:///path/jwks.json");
+        KeyError::new("jwks.endpoint", message)
+    };
+    let url = Url::parse(endpoint).map_err(|e| invalid(format!("is no URL ({e})")))?;
+    match url.scheme() {
+        "file" if url.to_file_path().is_err() => Err(invalid("names no file".into())),
+        "http" | "https" if url.as_str().parse::<Uri>().is_err() => Err(invalid("is no URL".into())),
+        "file" | "http" | "https" => Ok(url),
+        scheme => Err(invalid(format!("unsupported scheme: {scheme}"))),
+    }
+}
+
+impl Source {
+    /// Returns the source and its name for logs, which omits credentials and the query.
+    pub(super) fn new(config: &JwksConfig) -> Result<(Source, String), KeyError> {
+        let url = parse_endpoint(&config.endpoint)?;
+        if let ("file", Ok(path)) = (url.scheme(), url.to_file_path()) {
+            let name = path.display().to_string();
+            return Ok((Source::File(path), name));
+        }
+        let tls = LiveClientTls::load(&config.tls).map_err(|e| KeyError::new("jwks.tls", e.to_string()))?;
+        let client =
+            Box::new(HttpClient::new(tls, Limits { timeout: config.timeout.get(), max_body: MAX_SIZE }));
+        let name = format!("{}{}", url.origin().ascii_serialization(), url.path());
+        let url = url.as_str().parse().map_err(|_| KeyError::new("jwks.endpoint", "is no URL"))?;
+        Ok((Source::Http { url, token_file: config.token_file.clone(), client }, name))
+    }
+
+    pub(super) async fn fetch(&self) -> Result<Bytes, String> {
+        let (url, token_file, client) = match self {
+            Source::File(path) => return read(path.clone()).await.map(Bytes::from),
+            Source::Http { url, token_file, client } => (url, token_file, client),
+        };
+        let mut request = Request::new(Bytes::new());
+        request.uri_mut().clone_from(url);
+        if let Some(path) = token_file {
+            let invalid = |problem: &str| format!("jwks.token_file: {}: {problem}", path.display());
+            let token = read(path.clone()).await.map_err(|e| invalid(&e))?;
+            let bearer = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+            let mut bearer = bearer.map_err(|_| invalid("expected one line with a token"))?;
+            bearer.set_sensitive(true);
+            request.headers_mut().insert(header::AUTHORIZATION, bearer);
+        }
+        let response = client.send(request).await.map_err(|e| e.to_string())?;
+        if !response.status().is_success() {
+            return Err(format!("the server responded with {}", response.status()));
+        }
+        let body = response.into_body();
+        Ok(if body.starts_with("\u{FEFF}".as_bytes()) { body.slice(3..) } else { body })
+    }
+}
+
+async fn read(path: PathBuf) -> Result<String, String> {
+    let read = tokio::task::spawn_blocking(move || file::read_text_limited(&path, MAX_SIZE as u64));
+    read.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())
+}

@@ -1,0 +1,104 @@
+//! JWT decoding (RFC 7515, section 7.1) and registered claim checks (RFC 7519, section 4.1).
+//!
+//! jsonwebtoken checks the signature. Its own decoder is not used because it refuses valid headers, such as one with a
+//! numeric private parameter, and has a single leeway for `exp` and `nbf`.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::errors::{ErrorKind, Result};
+use jsonwebtoken::{Algorithm, DecodingKey};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Map, Value};
+
+/// A token split into its parts. Nothing is verified yet.
+pub(super) struct Token<'a> {
+    header: &'a str,
+    payload: &'a str,
+    signing_input: &'a str,
+    signature: &'a str,
+}
+
+/// The header parameters that affect verification. Others are ignored (RFC 7515, section 4).
+#[derive(Deserialize)]
+pub(super) struct Header {
+    pub(super) alg: Algorithm,
+    pub(super) kid: Option<String>,
+    /// No extension is supported, so a token that requires one is invalid (RFC 7515, section 4.1.11).
+    pub(super) crit: Option<IgnoredAny>,
+}
+
+/// The checks on a token's registered claims.
+pub(super) struct Validation {
+    /// Empty: any.
+    pub(super) audience: String,
+    /// Empty: any.
+    pub(super) issuer: String,
+    pub(super) exp_leeway: Duration,
+    pub(super) nbf_leeway: Duration,
+}
+
+impl<'a> Token<'a> {
+    pub(super) fn split(text: &'a str) -> Result<Token<'a>> {
+        let (signing_input, signature) = text.rsplit_once('.').ok_or(ErrorKind::InvalidToken)?;
+        let (header, payload) = signing_input.split_once('.').ok_or(ErrorKind::InvalidToken)?;
+        Ok(Token { header, payload, signing_input, signature })
+    }
+
+    pub(super) fn header<T: DeserializeOwned>(&self) -> Result<T> {
+        decode(self.header)
+    }
+
+    pub(super) fn unverified_payload<T: DeserializeOwned>(&self) -> Result<T> {
+        decode(self.payload)
+    }
+
+    /// The payload, if `key` signed it. The caller has checked that the key permits `algorithm`.
+    pub(super) fn verify<T: DeserializeOwned>(&self, algorithm: Algorithm, key: &DecodingKey) -> Result<T> {
+        match jsonwebtoken::crypto::verify(self.signature, self.signing_input.as_bytes(), key, algorithm)? {
+            true => decode(self.payload),
+            false => Err(ErrorKind::InvalidSignature.into()),
+        }
+    }
+}
+
+fn decode<T: DeserializeOwned>(part: &str) -> Result<T> {
+    let json = URL_SAFE_NO_PAD.decode(part).map_err(|_| ErrorKind::InvalidToken)?;
+    // serde would also fill a struct from an array.
+    if !json.trim_ascii_start().starts_with(b"{") {
+        return Err(ErrorKind::InvalidToken.into());
+    }
+    Ok(serde_json::from_slice(&json)?)
+}
+
+impl Validation {
+    /// `now`: Unix time in seconds. A token without `exp` does not expire.
+    pub(super) fn check(&self, claims: &Map<String, Value>, now: f64) -> Result<()> {
+        let time = |name: &str| {
+            let seconds = |value: &Value| value.as_f64().filter(|seconds| *seconds >= 0.0);
+            let invalid = || ErrorKind::InvalidClaimFormat(name.to_owned());
+            claims.get(name).map(|value| seconds(value).ok_or_else(invalid)).transpose()
+        };
+        if time("exp")?.is_some_and(|exp| now >= exp + self.exp_leeway.as_secs_f64()) {
+            return Err(ErrorKind::ExpiredSignature.into());
+        }
+        if time("nbf")?.is_some_and(|nbf| now + self.nbf_leeway.as_secs_f64() < nbf) {
+            return Err(ErrorKind::ImmatureSignature.into());
+        }
+        expect(claims, "iss", &self.issuer, ErrorKind::InvalidIssuer)?;
+        expect(claims, "aud", &self.audience, ErrorKind::InvalidAudience)
+    }
+}
+
+/// Checks that the claim is `expected`, or is a list that contains it.
+fn expect(claims: &Map<String, Value>, name: &str, expected: &str, mismatch: ErrorKind) -> Result<()> {
+    match claims.get(name) {
+        _ if expected.is_empty() => Ok(()),
+        Some(Value::String(value)) if value == expected => Ok(()),
+        Some(Value::Array(values)) if values.iter().any(|value| value == expected) => Ok(()),
+        Some(_) => Err(mismatch.into()),
+        None => Err(ErrorKind::MissingRequiredClaim(name.to_owned()).into()),
+    }
+}

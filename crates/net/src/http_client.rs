@@ -1,0 +1,136 @@
+//! Outbound HTTP client of a node, for key sets, trace collectors and any other server that it calls.
+//!
+//! All such requests share one behavior: a `User-Agent`, the proxy variables (`HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY`,
+//! `NO_PROXY`), TLS files that reload, a timeout, a response size limit, and errors that show their cause. Credentials
+//! in the URL are sent as basic auth and never appear in an error.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http::{Request, Response};
+use parking_lot::Mutex;
+use reqwest::redirect::{Action, Attempt, Policy};
+use reqwest::{Client, Url};
+use rustls::ClientConfig;
+
+use crate::tls::{LiveClientTls, describe};
+
+const USER_AGENT: &str = concat!("piko/", env!("CARGO_PKG_VERSION"));
+const MAX_REDIRECTS: usize = 5;
+
+/// Bounds on one request.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// For the whole exchange, including redirects and the response body.
+    pub timeout: Duration,
+    /// Largest response body, in bytes.
+    pub max_body: usize,
+}
+
+/// A failed request.
+#[derive(Debug, thiserror::Error)]
+pub enum HttpError {
+    /// [`Limits::timeout`] passed.
+    #[error("no complete response within {0:?}")]
+    Timeout(Duration),
+    /// The response exceeds [`Limits::max_body`].
+    #[error("response body is larger than {0} bytes")]
+    TooLarge(usize),
+    /// Resolving, connecting, TLS, a redirect or the protocol failed.
+    #[error("{0}")]
+    Transport(String),
+}
+
+/// An HTTP/1.1 client with a connection pool.
+#[derive(Debug)]
+pub struct HttpClient {
+    tls: LiveClientTls,
+    limits: Limits,
+    pools: Mutex<Option<Pools>>,
+}
+
+/// The clients for one version of the TLS files.
+#[derive(Debug, Clone)]
+struct Pools {
+    tls: Arc<ClientConfig>,
+    proxied: Client,
+    /// For loopback hosts, which a proxy cannot reach.
+    direct: Client,
+}
+
+impl HttpClient {
+    /// Connects to nothing until the first request.
+    pub fn new(tls: LiveClientTls, limits: Limits) -> HttpClient {
+        HttpClient { tls, limits, pools: Mutex::new(None) }
+    }
+
+    /// Sends a request and buffers the response, whatever its status.
+    ///
+    /// # Errors
+    /// If no complete response arrives within the limits.
+    pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let timeout = self.limits.timeout;
+        tokio::time::timeout(timeout, self.exchange(request))
+            .await
+            .map_err(|_| HttpError::Timeout(timeout))?
+    }
+
+    async fn exchange(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let (head, body) = request.into_parts();
+        let url = Url::parse(&head.uri.to_string())
+            .map_err(|e| HttpError::Transport(format!("invalid URL: {e}")))?;
+        let pools = self.pools()?;
+        let client = if is_loopback(&url) { pools.direct } else { pools.proxied };
+        let request = client.request(head.method, url).headers(head.headers);
+        let mut received = if body.is_empty() { request } else { request.body(body) }.send().await?;
+        let mut body = BytesMut::new();
+        while let Some(chunk) = received.chunk().await? {
+            if body.len() + chunk.len() > self.limits.max_body {
+                return Err(HttpError::TooLarge(self.limits.max_body));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        let mut response = Response::new(body.freeze());
+        *response.status_mut() = received.status();
+        *response.headers_mut() = std::mem::take(received.headers_mut());
+        Ok(response)
+    }
+
+    fn pools(&self) -> Result<Pools, HttpError> {
+        let tls = self.tls.current().config;
+        let mut pools = self.pools.lock();
+        if let Some(current) = pools.as_ref().filter(|pools| Arc::ptr_eq(&pools.tls, &tls)) {
+            return Ok(current.clone());
+        }
+        let builder = || {
+            let builder = Client::builder().tls_backend_preconfigured(ClientConfig::clone(&tls));
+            builder.user_agent(USER_AGENT).referer(false).redirect(Policy::custom(redirect))
+        };
+        let (proxied, direct) = (builder().build()?, builder().no_proxy().build()?);
+        Ok(pools.insert(Pools { tls, proxied, direct }).clone())
+    }
+}
+
+impl From<reqwest::Error> for HttpError {
+    fn from(error: reqwest::Error) -> HttpError {
+        HttpError::Transport(describe(&error.without_url()))
+    }
+}
+
+fn redirect(attempt: Attempt<'_>) -> Action {
+    let was_https = attempt.previous().iter().any(|url| url.scheme() == "https");
+    if was_https && attempt.url().scheme() != "https" {
+        attempt.error("refused a redirect from https to http")
+    } else if attempt.previous().len() > MAX_REDIRECTS {
+        attempt.error(format!("more than {MAX_REDIRECTS} redirects"))
+    } else {
+        attempt.follow()
+    }
+}
+
+fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+}
