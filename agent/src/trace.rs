@@ -29,7 +29,7 @@ impl Spans {
         whole.set("piko.endpoint", Some(service.endpoint.as_str()));
         let mut asking = whole.ask(head.method.as_str());
         asking.set("http.request.method", Some(head.method.as_str()));
-        asking.set("server.address", Some(service.addr.as_str()));
+        asking.set_address(["server.address", "server.port"], service.addr.as_str());
         head.headers.insert(TRACEPARENT, asking.traceparent());
         Some(Spans { asking, whole })
     }

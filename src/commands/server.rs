@@ -125,7 +125,7 @@ async fn reload(
     if now.is_empty() && !started_with.is_empty() {
         return Err("the file says nothing any more; if that is meant, restart the node".to_owned());
     }
-    let (log, ratio) = (config.log.clone(), config.traces.sample_ratio);
+    let (log, ratio) = (config.log.clone(), traces::sample_ratio(&config.traces));
     let done = node.reload(config).await.map_err(|e| e.to_string())?;
     log::set(&log);
     traces.set_ratio(ratio);

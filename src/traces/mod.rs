@@ -1,26 +1,21 @@
-//! Sends spans to a collector, by OTLP. The only file that knows how; docs/observability.md, "Traces", says what is in them.
+//! Sends spans to a collector, by OTLP. docs/observability.md, "Traces", says what is in them.
 
 mod convert;
+mod environment;
+mod exporter;
 
 use std::time::Duration;
 
 use anyhow::Context as _;
-use http::HeaderMap;
 use opentelemetry::KeyValue;
-use opentelemetry_http::hyper::HyperClient;
-use opentelemetry_otlp::{
-    Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _, WithTonicConfig as _,
-};
+use opentelemetry_otlp::SpanExporter;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SpanExporter as _;
-use piko_net::tls::{ClientTls, LiveClientTls, LiveConnector};
-use piko_telemetry::traces::{Span, Traces, TracesConfig, TracesProtocol};
+use piko_telemetry::traces::{Span, Traces, TracesConfig};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::metadata::MetadataMap;
-use tonic::transport::Endpoint;
 use tracing::warn;
 
 /// Spans of one message: some 500 KiB at most, where collectors take 4 MiB.
@@ -33,9 +28,6 @@ const GATHER: Duration = Duration::from_secs(1);
 /// the spans. They have room to wait for so long.
 const NAP: Duration = Duration::from_millis(50);
 
-/// How long a collector has to take a message. Meanwhile spans wait, as many as have room.
-const ANSWER: Duration = Duration::from_secs(10);
-
 /// How long a program that ends waits for the last message.
 const LAST: Duration = Duration::from_secs(3);
 
@@ -47,6 +39,8 @@ pub(crate) struct UnsentSpans {
     traces: Traces,
     spans: Receiver<Span>,
     exporter: SpanExporter,
+    /// The collector's host, for logs.
+    endpoint: String,
 }
 
 /// Sends spans, until it is told to finish.
@@ -60,53 +54,35 @@ pub(crate) struct Export {
 /// # Errors
 /// If a file of its TLS cannot be read, or the address is none.
 pub(crate) fn new(config: &TracesConfig) -> anyhow::Result<(Traces, Option<UnsentSpans>)> {
-    if config.endpoint.is_empty() {
+    let Some(settings) = environment::settings(config, &environment::process)? else {
         return Ok((Traces::default(), None));
-    }
-    let exporter = exporter(config).context("traces")?;
-    let (traces, spans) = Traces::new(config.sample_ratio);
-    Ok((traces.clone(), Some(UnsentSpans { traces, spans, exporter })))
+    };
+    let exporter = exporter::build(&settings).context("traces")?;
+    let (traces, spans) = Traces::new(settings.config.sample_ratio);
+    let endpoint =
+        url::Url::parse(&settings.config.endpoint).context("traces")?.origin().ascii_serialization();
+    Ok((traces.clone(), Some(UnsentSpans { traces, spans, exporter, endpoint })))
 }
 
-fn exporter(config: &TracesConfig) -> anyhow::Result<SpanExporter> {
-    let by_tls = config.endpoint.starts_with("https:");
-    let tls = if by_tls { LiveClientTls::load(&config.tls)? } else { ClientTls::untrusting()?.into() };
-    let grpc = config.protocol == TracesProtocol::Grpc;
-    let connector = LiveConnector::new(tls, grpc);
-    let headers = config.headers.iter().map(|(name, value)| (name.clone(), value.expose().to_owned()));
-    let headers = headers.collect();
-    if grpc {
-        let channel = Endpoint::from_shared(config.endpoint.clone())?.connect_with_connector_lazy(connector);
-        let headers = MetadataMap::from_headers(HeaderMap::try_from(&headers)?);
-        let builder = SpanExporter::builder().with_tonic().with_timeout(ANSWER);
-        return Ok(builder.with_channel(channel).with_metadata(headers).build()?);
-    }
-    let builder = SpanExporter::builder().with_http().with_protocol(Protocol::HttpBinary);
-    let client = HyperClient::new(connector, ANSWER, None);
-    let builder = builder.with_http_client(client).with_headers(headers).with_timeout(ANSWER);
-    Ok(builder.with_endpoint(messages_at(&config.endpoint)).build()?)
-}
-
-/// Where a collector takes spans by HTTP: at its path of the specification, where the endpoint has none of its own.
-fn messages_at(endpoint: &str) -> String {
-    let base = endpoint.trim_end_matches('/');
-    let has_path = base.split_once("://").is_some_and(|(_, rest)| rest.contains('/'));
-    if has_path { endpoint.to_owned() } else { format!("{base}/v1/traces") }
+/// The effective sample ratio, for a reload.
+pub(crate) fn sample_ratio(config: &TracesConfig) -> f64 {
+    environment::sample_ratio(config, &environment::process)
 }
 
 impl UnsentSpans {
     /// Sends them as the program `name`, if the configuration has none, or this `instance` of it.
     pub(crate) fn start(self, config: &TracesConfig, name: &str, instance: &str) -> Export {
-        let UnsentSpans { traces, spans, mut exporter } = self;
-        let name = if config.service_name.is_empty() { name } else { &config.service_name };
-        let about = [
+        let UnsentSpans { traces, spans, mut exporter, endpoint } = self;
+        let defaults = [
             KeyValue::new("service.version", env!("CARGO_PKG_VERSION")),
             KeyValue::new("service.instance.id", instance.to_owned()),
         ];
-        let resource = Resource::builder_empty().with_service_name(name.to_owned()).with_attributes(about);
+        let configured = environment::resource(config, &environment::process);
+        let resource = Resource::builder_empty().with_service_name(name.to_owned()).with_attributes(defaults);
+        let resource =
+            resource.with_attributes(configured.into_iter().map(|(key, value)| KeyValue::new(key, value)));
         exporter.set_resource(&resource.build());
         let stop = CancellationToken::new();
-        let endpoint = config.endpoint.clone();
         let sending = send(traces, spans, exporter, endpoint, stop.clone());
         Export { stop, task: AbortOnDropHandle::new(tokio::spawn(sending)) }
     }
@@ -136,7 +112,8 @@ async fn send(
             return;
         }
         let size = batch.len() as u64;
-        let sent = timeout(ANSWER, exporter.export(batch.into_iter().map(convert::span).collect())).await;
+        let sent =
+            timeout(exporter::TIMEOUT, exporter.export(batch.into_iter().map(convert::span).collect())).await;
         let failed = match sent {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
@@ -198,12 +175,5 @@ mod tests {
         stop.cancel();
         assert_eq!(gather(&mut spans, &stop).await.len(), 1, "what is there when it stops");
         assert!(gather(&mut spans, &stop).await.is_empty());
-    }
-
-    #[test]
-    fn a_collector_takes_spans_at_its_path() {
-        assert_eq!(messages_at("http://localhost:4318"), "http://localhost:4318/v1/traces");
-        assert_eq!(messages_at("http://localhost:4318/"), "http://localhost:4318/v1/traces");
-        assert_eq!(messages_at("https://a.example/otlp/v1/traces"), "https://a.example/otlp/v1/traces");
     }
 }

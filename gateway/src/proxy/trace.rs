@@ -57,9 +57,13 @@ pub(super) fn finish(session: &Session, ctx: &mut Request, status: u16, failure:
     trace.set("http.request.method", Some(head.method.as_str()));
     trace.set("url.path", Some(head.uri.path()));
     trace.set("url.scheme", Some(forwarded::scheme(session)));
-    trace.set("server.address", incoming::authority(head).ok().flatten());
+    if let Ok(Some(authority)) = incoming::authority(head) {
+        trace.set_address(["server.address", "server.port"], authority);
+    }
     trace.set("user_agent.original", text(header::USER_AGENT));
-    trace.set("client.address", ctx.came.client().as_deref());
+    if let Some(client) = ctx.came.client() {
+        trace.set_address(["client.address", "client.port"], &client);
+    }
     trace.set("network.protocol.version", Some(version(head.version)));
     trace.set("http.response.status_code", (status != 0).then_some(status));
     trace.set("http.request.body.size", Some(session.body_bytes_read()));

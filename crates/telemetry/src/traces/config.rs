@@ -13,15 +13,15 @@ use piko_units::{Invalid, Secret};
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TracesConfig {
-    /// The collector that spans are sent to by OTLP: `http://localhost:4317`. Empty: no traces, and `traceparent` passes
-    /// as it comes.
+    /// The collector that spans are sent to by OTLP: `http://localhost:4317`. Over HTTP, `/v1/traces` is appended.
+    /// Empty: `OTEL_EXPORTER_OTLP_ENDPOINT`; without that, tracing is off and `traceparent` passes unchanged.
     pub endpoint: String,
     /// `grpc`, on port 4317 of most collectors, or `http` (protobuf, on port 4318).
     pub protocol: TracesProtocol,
     /// The part of requests that is traced, from 0 to 1, where nobody before this program has decided. A service reads
     /// in `traceparent` that its request is traced; other requests pass unchanged.
     pub sample_ratio: f64,
-    /// Who the spans are from. Empty: `piko-server` or `piko-agent`.
+    /// Who the spans are from. Empty: `OTEL_SERVICE_NAME`, else `piko-server` or `piko-agent`.
     pub service_name: String,
     /// Headers for the collector, such as a key that it asks for. In the file only.
     pub headers: BTreeMap<String, Secret>,

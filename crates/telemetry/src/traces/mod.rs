@@ -139,6 +139,15 @@ impl Recording {
         self.span.attributes.push((name, value));
     }
 
+    /// Sets an address and a port attribute from `host`, `host:port` or a URL. The semantic conventions keep them apart.
+    pub fn set_address(&mut self, [address, port]: [&'static str; 2], text: &str) {
+        let authority = text.split_once("://").and_then(|(_, rest)| rest.split('/').next()).unwrap_or(text);
+        let split = authority.rsplit_once(':').filter(|(host, _)| host.ends_with(']') || !host.contains(':'));
+        let (host, number) = split.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?))).unzip();
+        self.set(address, Some(host.unwrap_or(authority).trim_matches(['[', ']'])));
+        self.set(port, number);
+    }
+
     /// Something happened `after` its start.
     pub fn event(&mut self, name: &'static str, after: Duration, attributes: Vec<Attribute>) {
         let at = self.span.start + after;
@@ -231,5 +240,23 @@ mod tests {
             drop(traces.begin(None, || "GET".into()));
         }
         assert_eq!((traces.take_lost(), traces.take_lost()), (5, 0));
+    }
+
+    #[test]
+    fn addresses_and_ports_are_separate_attributes() {
+        for (text, host, port) in [
+            ("a.example:8000", "a.example", Some(8000)),
+            ("https://a.example:8443/base", "a.example", Some(8443)),
+            ("[::1]:80", "::1", Some(80)),
+            ("2001:db8::80", "2001:db8::80", None),
+            ("a.example", "a.example", None),
+        ] {
+            let (traces, _spans) = Traces::new(1.0);
+            let mut recording = traces.begin(None, || "GET".into()).expect("everything is sampled");
+            recording.set_address(["address", "port"], text);
+            let port = port.map(|port| ("port", Value::Number(port)));
+            let expected: Vec<_> = [("address", host.into())].into_iter().chain(port).collect();
+            assert_eq!(recording.span.attributes, expected, "{text}");
+        }
     }
 }
