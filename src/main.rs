@@ -2,6 +2,7 @@
 
 mod colours;
 mod commands;
+mod json;
 mod log;
 mod memory;
 mod signal;

@@ -42,7 +42,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let asked = process::block_on(admin.send(Method::GET, "/status/explain", &query))?;
     let explained = asked.with_context(|| format!("failed to ask about {text}"))?;
     let shown = match args.json {
-        true => serde_json::to_string_pretty(&explained)? + "\n",
+        true => crate::json::pretty(&explained)?,
         false => told(text, &explained),
     };
     process::print(shown.as_bytes())?;

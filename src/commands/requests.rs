@@ -130,7 +130,7 @@ pub(crate) fn replay(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
 
 async fn show(source: &Source, id: u64, json: bool) -> anyhow::Result<ExitCode> {
     let one = source.get(&format!("/api/requests/{id}")).await?;
-    let shown = if json { format!("{one}\n") } else { whole(&one) };
+    let shown = if json { crate::json::line(&one) } else { whole(&one) };
     process::print(shown.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -156,7 +156,7 @@ async fn list(source: &Source, filter: &Filter, follow: bool, json: bool) -> any
         let due = requests.iter().filter(|one| !follow || !one["duration_ms"].is_null());
         let due: Vec<_> = due.map(|one| (one["id"].as_u64(), one)).collect();
         let new: Vec<_> = due.iter().filter(|(id, _)| !said.contains(id)).take(most).collect();
-        let shown = new.iter().rev().map(|(_, one)| if json { format!("{one}\n") } else { line(one) });
+        let shown = new.iter().rev().map(|(_, one)| if json { crate::json::line(one) } else { line(one) });
         let is_read = process::print_on(shown.collect::<String>().as_bytes())?;
         if !follow || !is_read {
             return Ok(ExitCode::SUCCESS);
@@ -172,7 +172,7 @@ async fn compare(source: &Source, args: &DiffArgs) -> anyhow::Result<ExitCode> {
     let told = source.get(&path).await?;
     let found =
         told["differences"].as_array().context("the answer has no differences; is this an inspector?")?;
-    let shown = if args.json { format!("{told}\n") } else { found.iter().map(difference).collect() };
+    let shown = if args.json { crate::json::line(&told) } else { found.iter().map(difference).collect() };
     process::print(shown.as_bytes())?;
     Ok(ExitCode::from(u8::from(!found.is_empty())))
 }
@@ -196,7 +196,7 @@ async fn once_more(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
         let version = inspector.get("/api/requests?limit=0").await?["version"].clone();
         let one = inspector.get(&path).await?;
         if !one["duration_ms"].is_null() {
-            let shown = if json { format!("{one}\n") } else { line(&one) };
+            let shown = if json { crate::json::line(&one) } else { line(&one) };
             process::print(shown.as_bytes())?;
             return Ok(if one["error"].is_null() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }

@@ -161,7 +161,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             nodes.retain(|node| node["status"] == status);
         }
         Ok(match (output, list) {
-            (Output::Json, _) => serde_json::to_string_pretty(&answer)? + "\n",
+            (Output::Json, _) => crate::json::pretty(&answer)?,
             (Output::Table, Some("endpoints")) if answer.as_array().is_some_and(Vec::is_empty) => {
                 "no agent listens on an endpoint\n".to_owned()
             }

@@ -46,7 +46,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let tunnels = process::block_on_one(admin.ask("/status/upstream/tunnels"))??;
     let shown = match args.json {
-        true => serde_json::to_string_pretty(&tunnels)? + "\n",
+        true => crate::json::pretty(&tunnels)?,
         false if tunnels.as_array().is_some_and(Vec::is_empty) => {
             "no agent has a tunnel to this node\n".to_owned()
         }

@@ -13,6 +13,8 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
+use crate::json::escape_controls;
+
 /// About what a line of the access log has, bytes.
 const LINE: usize = 512;
 
@@ -26,7 +28,7 @@ where
 {
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut to: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let time = super::time::now().to_string();
-        to.write_str(str::from_utf8(&line(&time, event)).map_err(|_| fmt::Error)?)
+        to.write_str(&escape_controls(str::from_utf8(&line(&time, event)).map_err(|_| fmt::Error)?))
     }
 }
 

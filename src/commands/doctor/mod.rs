@@ -59,7 +59,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
     };
     let shown = match json {
-        true => serde_json::to_string_pretty(&report)? + "\n",
+        true => crate::json::pretty(&report)?,
         false => report.told(),
     };
     process::print(shown.as_bytes())?;

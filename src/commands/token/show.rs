@@ -68,8 +68,8 @@ pub(super) fn words(read: &Read, now: SystemTime) -> String {
         ("expires", Some(expires)),
     ];
     let lines = lines.into_iter().filter_map(|(name, value)| Some(format!("{name:<12}{}", value?)));
-    let claims = serde_json::to_string_pretty(&read.claims).unwrap_or_default();
-    lines.chain([format!("\n{claims}")]).collect::<Vec<_>>().join("\n")
+    let claims = crate::json::pretty(&read.claims).unwrap_or_default();
+    lines.chain([format!("\n{}", claims.trim_end())]).collect::<Vec<_>>().join("\n")
 }
 
 /// A time of a token, from here.
