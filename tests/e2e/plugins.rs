@@ -95,6 +95,7 @@ async fn api_key_lets_in_who_has_one_and_tells_the_service_who_it_is() {
     assert_eq!(s.node.metric("piko_plugin_denials_total").await, 5.0);
     assert_eq!(s.node.metric("piko_plugin_calls_total").await, 7.0);
     assert_eq!(s.node.metric("piko_plugin_counted_total").await, 5.0);
+    assert_eq!(s.node.metric("piko_plugin_counter_total").await, 5.0, "the name of the first release");
     let status = run(piko(), &["status", "plugins", "--server.url", &format!("http://{}", s.node.admin)]);
     let text = String::from_utf8_lossy(&status.stdout).into_owned();
     for part in

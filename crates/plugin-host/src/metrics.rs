@@ -1,6 +1,8 @@
 //! Every metric of plugins, declared once.
 
 use piko_telemetry::metrics::{add, counters, gauges};
+use prometheus::core::{Collector, Desc};
+use prometheus::proto::MetricFamily;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Registry};
 
 /// Seconds: a call takes microseconds, and at most its timeout.
@@ -25,6 +27,9 @@ impl Metrics {
             "piko_plugin_call_duration_seconds",
             "Time of a call, waiting for an instance included",
         );
+        let counted =
+            counters(r, "piko_plugin_counted_total", "What plugins count themselves", &["plugin", "name"]);
+        add(r, Alias::new(counted.clone(), "piko_plugin_counter_total"));
         Metrics {
             calls: counters(r, "piko_plugin_calls_total", "Calls of a hook", &["plugin", "hook"]),
             latency: add(r, HistogramVec::new(latency.buckets(LATENCY.to_vec()), &["plugin", "hook"])),
@@ -54,12 +59,38 @@ impl Metrics {
                 "Log lines of a plugin, and of its failures, beyond a hundred a second",
                 &["plugin"],
             ),
-            counters: counters(
-                r,
-                "piko_plugin_counted_total",
-                "What plugins count themselves",
-                &["plugin", "name"],
-            ),
+            counters: counted,
         }
+    }
+}
+
+/// A counter exported a second time, under the name that an earlier release used.
+#[derive(Clone)]
+struct Alias {
+    counter: IntCounterVec,
+    desc: Desc,
+}
+
+impl Alias {
+    fn new(counter: IntCounterVec, name: &str) -> prometheus::Result<Alias> {
+        let Desc { fq_name, variable_labels, .. } = counter.desc()[0].clone();
+        let desc =
+            Desc::new(name.to_owned(), format!("Deprecated alias of {fq_name}"), variable_labels, [].into())?;
+        Ok(Alias { counter, desc })
+    }
+}
+
+impl Collector for Alias {
+    fn desc(&self) -> Vec<&Desc> {
+        vec![&self.desc]
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let mut families = self.counter.collect();
+        for family in &mut families {
+            family.set_name(self.desc.fq_name.clone());
+            family.set_help(self.desc.help.clone());
+        }
+        families
     }
 }

@@ -5,6 +5,7 @@
 //! seconds of CPU, and brings four packages to every program that embeds an agent.
 
 use std::fs::read_to_string;
+use std::time::UNIX_EPOCH;
 
 use piko_net::files;
 use prometheus::{Counter, IntGauge, IntGaugeVec, Registry};
@@ -31,7 +32,9 @@ impl ProcessMetrics {
     /// Declares them.
     pub fn new(r: &Registry) -> ProcessMetrics {
         let started = gauge(r, "process_start_time_seconds", "When the process began, in seconds since 1970");
-        started.set(started_at().map_or(0, value));
+        // systemd's `ProcSubset=pid` hides the boot time. Metrics are declared at startup, so the clock is close enough.
+        let now = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        started.set(value(started_at().unwrap_or_else(now)));
         ProcessMetrics {
             cpu: add(r, Counter::new("process_cpu_seconds_total", "CPU time that the process has used")),
             memory: gauge(r, "process_resident_memory_bytes", "Memory of the process that is in RAM"),
@@ -106,7 +109,7 @@ fn number(file: &str, word: &str) -> Option<u64> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
-    use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+    use std::time::{Duration, Instant, SystemTime};
 
     use super::*;
 
