@@ -95,7 +95,9 @@ async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
     let service = service_fn(move |request| {
         let (state, watch) = (state.clone(), watch.clone());
         async move {
-            watch.set(Standing::Busy);
+            // A read-only request stays evictable. Otherwise clients that queue for `/metrics` could hold every
+            // connection, and probes would be refused.
+            watch.set(if request.method().is_safe() { Standing::Idle } else { Standing::Busy });
             let answer = routes::answer(&request, &state, probes_only).await;
             // From here on it may be cut for a newcomer, if it does not read: see `Gate`.
             watch.set(Standing::Idle);
