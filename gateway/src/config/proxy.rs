@@ -134,7 +134,8 @@ pub struct HttpConfig {
     /// has none waiting. Ten times as long for TCP connections and WebSockets. 0: no limit, and a client that
     /// stops reading holds its place for ever.
     pub write_timeout: HumanDuration,
-    /// How long an idle connection is kept for its next request.
+    /// How long an idle connection is kept for its next request. Keep it above the load balancer's own idle timeout
+    /// (Google Cloud: 600s), or clients see sporadic 502s.
     pub idle_timeout: HumanDuration,
     /// Largest header block of a request: names, values and 32 bytes each. Larger ones are answered 431,
     /// as are those of more than 500 fields.
@@ -210,7 +211,7 @@ impl Default for HttpConfig {
             read_header_timeout: HumanDuration::secs(10),
             read_timeout: HumanDuration::secs(0),
             write_timeout: HumanDuration::secs(60),
-            idle_timeout: HumanDuration::secs(300),
+            idle_timeout: HumanDuration::secs(620),
             max_header_bytes: ByteSize(limits::MAX_MESSAGE_HEADERS as u64),
             underscore_headers: UnderscoreHeaders::default(),
         }

@@ -1,5 +1,6 @@
 //! What a node brings to its cluster: a secret, an identity, and where the others are.
 
+use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use piko_wire::InvalidNode;
@@ -43,19 +44,28 @@ pub(super) fn options(
     let c = &config.cluster;
     let id = if c.node_id.is_empty() { cluster::node_id(&c.node_id_prefix)? } else { c.node_id.parse()? };
     let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    // Gossip's address has to be an address, not a name: it is memberlist's id for this node.
+    let gossip: Option<SocketAddr> = advertised(&c.gossip.advertise_addr, bound.gossip).parse().ok();
+    // On a host with several networks, the address chosen for gossip is the one that other nodes can reach.
+    let advertise = |configured: &str, bound: SocketAddr| match gossip.map(|gossip| gossip.ip()) {
+        Some(ip)
+            if configured.is_empty() && bound.ip().is_unspecified() && (bound.is_ipv6() || ip.is_ipv4()) =>
+        {
+            SocketAddr::new(ip, bound.port()).to_string()
+        }
+        _ => advertised(configured, bound),
+    };
     let identity = Identity {
         id,
         epoch,
         proxy_addr: advertised(&config.proxy.advertise_addr, bound.proxy),
         admin_addr: advertised(&config.admin.advertise_addr, bound.admin),
-        peer_addr: advertised(&c.peer.advertise_addr, bound.peer),
+        peer_addr: advertise(&c.peer.advertise_addr, bound.peer),
     };
-    // Gossip's address has to be an address, not a name: it is memberlist's id for this node.
-    let advertise = advertised(&c.gossip.advertise_addr, bound.gossip).parse().ok();
     Ok(cluster::Options {
         identity,
         bind: bound.gossip,
-        advertise,
+        advertise: gossip,
         join: c.join.clone(),
         join_timeout: c.join_timeout.into(),
         abort_if_join_fails: c.abort_if_join_fails,
@@ -65,4 +75,26 @@ pub(super) fn options(
         gossip_interval: c.gossip.interval.into(),
         max_packet_size: c.gossip.max_packet_size,
     })
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_peer_address_defaults_to_the_gossip_host() {
+        let peer_addr = |gossip: &str, peer: &str, bound: &str| {
+            let mut config = Config::default();
+            config.cluster.gossip.advertise_addr = gossip.into();
+            config.cluster.peer.advertise_addr = peer.into();
+            let (local, peer) = ("127.0.0.1:1".parse().unwrap(), bound.parse().unwrap());
+            let bound = LocalAddrs { proxy: local, upstream: local, admin: local, gossip: local, peer };
+            options(&config, &bound, None).unwrap().identity.peer_addr
+        };
+        assert_eq!(peer_addr("fd00::5", "", "[::]:8004"), "[fd00::5]:8004");
+        assert_eq!(peer_addr("192.0.2.5:9003", "", "0.0.0.0:8004"), "192.0.2.5:8004");
+        assert_eq!(peer_addr("fd00::5", "node.example:1", "[::]:8004"), "node.example:1");
+        assert_eq!(peer_addr("fd00::5", "", "192.0.2.6:8004"), "192.0.2.6:8004");
+    }
 }
