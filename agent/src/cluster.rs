@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use piko_net::tls::LiveClientTls;
 
 use crate::config::ConnectConfig;
-use crate::dial::{self, DialOptions, NodeConnection, Purpose};
+use crate::dial::{self, DialError, DialOptions, LostTunnels, NodeConnection, Purpose};
 use crate::error::AgentError;
 use crate::way_out;
 
@@ -16,6 +16,7 @@ pub(crate) struct Cluster {
     token_file: Option<PathBuf>,
     /// Its files may be renewed, too.
     tls: Option<LiveClientTls>,
+    pub(crate) lost: LostTunnels,
 }
 
 impl Cluster {
@@ -43,7 +44,7 @@ impl Cluster {
             server_name: first.and_then(|tls| tls.server_name),
             proxy,
         };
-        Ok(Cluster { options, token_file: connect.token_file.clone(), tls })
+        Ok(Cluster { options, token_file: connect.token_file.clone(), tls, lost: LostTunnels::default() })
     }
 
     /// A connection to some node.
@@ -55,7 +56,14 @@ impl Cluster {
         if let Some(tls) = &self.tls {
             options.tls = Some(tls.current().config);
         }
-        Ok(dial::dial(&options, purpose).await?)
+        let is_tunnel = matches!(purpose, Purpose::Tunnel { .. });
+        let lost = if is_tunnel { self.lost.write(&mut options.headers) } else { Vec::new() };
+        let dialed = dial::dial(&options, purpose).await;
+        // A node acts on the report before it refuses a second tunnel.
+        if matches!(dialed, Ok(_) | Err(DialError::Refused { status: http::StatusCode::CONFLICT, .. })) {
+            self.lost.reported(&lost);
+        }
+        Ok(dialed?)
     }
 }
 

@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::agent::{Agent, Event, say_failed};
+use crate::dial::Bundle;
 use crate::error::AgentError;
 use crate::health::UnhealthyEndpoints;
 use crate::lanes::Lanes;
@@ -60,8 +61,8 @@ struct RunningAgent<'a, T> {
     threads: Arc<Threads>,
     plan: Plan,
     serving: Serving,
-    /// The number that the plan knows a tunnel's task by, and its node.
-    ids: HashMap<task::Id, (u64, NodeId)>,
+    /// The number that the plan knows a tunnel's task by, its node and its bundle.
+    ids: HashMap<task::Id, (u64, NodeId, Option<Bundle>)>,
     leaves: Leaves,
     /// The numbers of tunnels whose nodes have asked the agent to leave.
     drains: mpsc::Sender<u64>,
@@ -142,8 +143,9 @@ impl<T: Fn(Event)> RunningAgent<'_, T> {
             self.serving.spawn(lanes.keep(bundle));
         }
         let owner = Owner { id, drains: self.drains.clone(), unhealthy: self.unhealthy.clone() };
+        let bundle = tunnel.bundle.clone();
         let serving = tunnel.serve(agent.services.clone(), Some(owner), leave);
-        self.ids.insert(place.spawn(&mut self.serving, serving).id(), (id, node_id.clone()));
+        self.ids.insert(place.spawn(&mut self.serving, serving).id(), (id, node_id.clone(), bundle));
         self.count();
         (self.tell)(Event::Connected { node_id, public });
     }
@@ -154,12 +156,15 @@ impl<T: Fn(Event)> RunningAgent<'_, T> {
             Err(e) => (e.id(), e.to_string()),
         };
         // The task that keeps lanes is no tunnel, and has no number.
-        let Some((id, node_id)) = self.ids.remove(&task) else { return };
+        let Some((id, node_id, bundle)) = self.ids.remove(&task) else { return };
         let alone = self.plan.ended(id, Instant::now());
         self.agent.metrics.closed(id);
         if let Some(leave) = self.leaves.remove(&id) {
             // Its lanes are of no use without it.
             leave.cancel();
+            if let Some(bundle) = &bundle {
+                self.agent.cluster.lost.add(&node_id, bundle);
+            }
             warn!(node.id = %node_id, reason, "disconnected");
         }
         self.count();

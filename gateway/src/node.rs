@@ -116,7 +116,7 @@ impl Node {
         let options = UpstreamOptions {
             node_id: cluster.table().local_id(),
             tunnel: Settings { moved: shared.metrics.targets.moved.clone(), ..shared.settings.clone() },
-            admission: ArcSwap::from_pointee(reload::admission(&config.proxy, &guards)),
+            admission: ArcSwap::from_pointee(reload::admission(&config, &guards)),
             tls: Acceptor::new(tls.upstream.as_ref())?,
             tunnels,
             rebalance: config.upstream.rebalance.clone(),
@@ -200,7 +200,7 @@ impl Node {
         let plugins = self.plugins.load(&config.plugins, When::Reload).await?;
         // Nothing can fail from here on.
         self.router.set_rules(config.health.rules());
-        self.parts.upstream.reload(reload::admission(&config.proxy, &guards));
+        self.parts.upstream.reload(reload::admission(&config, &guards));
         self.parts.proxy.reload(fresh);
         self.admin.auth.store(guards.operators.clone());
         guards.key_sets().iter().for_each(|keys| keys.renew());

@@ -18,7 +18,7 @@ use crate::upstream::Admission;
 const FIRST_KEYS: Duration = Duration::from_secs(3);
 
 /// The keys that a running node takes: each of these, and what is below it. The last three are the program's.
-pub(crate) const TAKEN: [&str; 25] = [
+pub(crate) const TAKEN: [&str; 26] = [
     "admin.auth",
     "health",
     "plugins",
@@ -40,6 +40,7 @@ pub(crate) const TAKEN: [&str; 25] = [
     "proxy.timeout",
     "proxy.trusted_proxies",
     "upstream.auth",
+    "upstream.proxy_protocol",
     "upstream.tenants",
     "log.level",
     "log.subsystems",
@@ -129,7 +130,7 @@ pub(crate) fn fresh(config: &ProxyConfig, guards: &Guards) -> Result<PreparedCon
 }
 
 /// Whom the upstream port admits, and what agents are told.
-pub(crate) fn admission(config: &ProxyConfig, guards: &Guards) -> Admission {
+pub(crate) fn admission(config: &Config, guards: &Guards) -> Admission {
     Admission::new(config, guards.agents.clone())
 }
 

@@ -64,7 +64,9 @@ async fn admin_clients_that_do_not_read_keep_no_probe_out() {
         let _ = stream.try_write(ask.as_bytes());
         deaf.push(stream);
     }
-    healthy(&node).await;
+    for path in ["/health", "/ready"].repeat(10) {
+        assert_eq!(get(node.admin, path, &[]).await.unwrap().status, 200, "{path}");
+    }
     eventually("those who read nothing are cut", || async {
         (cut(&node, "admin", "write_stall").await + cut(&node, "admin", "evicted").await > 20.0).then_some(())
     })
@@ -262,4 +264,28 @@ async fn a_client_of_a_full_port_is_told_503() {
     .await;
     assert_eq!(node.metric("piko_proxy_requests_in_flight").await, 6.0, "none was cut for another");
     drop(slow);
+}
+
+#[tokio::test]
+async fn the_upstream_port_reads_the_proxy_protocol() {
+    let node = Node::start(piko(), &[], &["--upstream.proxy-protocol=true"]);
+    node.ready().await;
+    let balancer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let service = Service::start("one").await;
+    let _agent = agent(piko(), balancer.local_addr().unwrap(), &format!("app/{}", service.addr), &[]);
+    let relay = async {
+        let (mut agent, _) = balancer.accept().await.unwrap();
+        let mut upstream = TcpStream::connect(node.upstream).await.unwrap();
+        upstream.write_all(b"PROXY TCP4 192.0.2.7 192.0.2.1 40000 8001\r\n").await.unwrap();
+        tokio::io::copy_bidirectional(&mut agent, &mut upstream).await
+    };
+    let check = async {
+        node.routes("app", 200).await;
+        let endpoints = node.status("/status/proxy/endpoints").await.to_string();
+        assert!(endpoints.contains("192.0.2.7:40000"), "{endpoints}");
+    };
+    tokio::select! {
+        ended = relay => panic!("the tunnel ended: {ended:?}"),
+        () = check => {}
+    }
 }

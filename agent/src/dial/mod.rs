@@ -1,6 +1,7 @@
 //! The agent's half of the handshake: from a URL to the bytes of a tunnel.
 
 mod error;
+mod lost;
 mod purpose;
 
 use std::net::SocketAddr;
@@ -11,6 +12,7 @@ pub use error::DialError;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
+pub(crate) use lost::LostTunnels;
 use piko_net::dial as tcp;
 use piko_net::socket::{SILENCE, queue_little};
 use piko_tunnel::handshake::{

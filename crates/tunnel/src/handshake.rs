@@ -31,6 +31,10 @@ pub const AGENT_VERSION: HeaderName = HeaderName::from_static("x-piko-agent-vers
 
 /// In the request: ids of nodes that the agent has tunnels to, and wants no other from. Such a node answers 409.
 pub const KNOWN_NODES: HeaderName = HeaderName::from_static("x-piko-known-nodes");
+/// In the request: tunnels that the agent has lost, each as `BUNDLE@NODE`. Their nodes may not have noticed yet.
+pub const LOST_TUNNELS: HeaderName = HeaderName::from_static("x-piko-lost-tunnels");
+/// Entries of [`LOST_TUNNELS`] that a node acts on.
+pub const MAX_LOST_TUNNELS: usize = 16;
 /// In the 101: the name of the tunnel's bundle, which only its two ends know. In a request: the bundle that one
 /// more lane is for.
 pub const BUNDLE: HeaderName = HeaderName::from_static("x-piko-bundle");
@@ -144,6 +148,13 @@ pub fn websocket_accept(key: &HeaderValue) -> Option<HeaderValue> {
 /// Does the agent have a tunnel to this node?
 pub fn is_known(request: &HeaderMap, node_id: &str) -> bool {
     lists(request, KNOWN_NODES, node_id)
+}
+
+/// The node and bundle name of each tunnel in [`LOST_TUNNELS`].
+pub fn lost_tunnels(request: &HeaderMap) -> impl Iterator<Item = (piko_wire::NodeId, &str)> {
+    let list = request.get(LOST_TUNNELS).and_then(|list| list.to_str().ok()).unwrap_or_default();
+    let entries = list.split(',').take(MAX_LOST_TUNNELS).filter_map(|entry| entry.trim().split_once('@'));
+    entries.filter_map(|(bundle, node)| Some((node.parse().ok()?, bundle)))
 }
 
 /// Is `token` one of the comma-separated words of the header?

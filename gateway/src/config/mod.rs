@@ -123,6 +123,11 @@ impl ConfigSpec for Config {
         }
         self.proxy.validate()?;
         self.upstream.validate()?;
+        if self.upstream.proxy_protocol && self.proxy.trusted_proxies.is_empty() {
+            let message =
+                "applies only to proxy.trusted_proxies, which is empty; list the load balancers there";
+            return Err(Invalid::new("upstream.proxy_protocol", message));
+        }
         self.admin.validate()?;
         self.cluster.peer.connections.validate("cluster.peer.connections")?;
         self.log.validate()?;

@@ -22,6 +22,9 @@ pub struct UpstreamConfig {
     pub auth: AuthConfig,
     /// TLS on this port.
     pub tls: ServerTlsConfig,
+    /// Expect a PROXY protocol header (v1 or v2) on connections from `proxy.trusted_proxies`, as `proxy.proxy_protocol`
+    /// does. Needed when the load balancer sends it on every port.
+    pub proxy_protocol: bool,
     /// How many connections of agents.
     pub connections: ConnectionsConfig,
     /// Sending agents to other nodes, where this one has more than its share.
@@ -81,7 +84,8 @@ pub struct AdminConfig {
 pub struct PeerConfig {
     /// Where to listen. Default: `:8004` with a secret, else `127.0.0.1:8004`.
     pub bind_addr: Option<BindAddr>,
-    /// The address others use, where it differs from the bound one.
+    /// The address that other nodes dial. Default: the bound address, or the host of `cluster.gossip.advertise_addr` when
+    /// bound to all interfaces.
     pub advertise_addr: String,
     /// TLS between nodes with certificates of yours that they check: all of the cluster or none. Nodes that have a
     /// secret need nothing here: it proves who they are. Without a certificate here, `proxy.tls` serves both.
@@ -111,6 +115,7 @@ impl Default for UpstreamConfig {
             advertise_addr: String::new(),
             auth: AuthConfig::default(),
             tls: ServerTlsConfig::default(),
+            proxy_protocol: false,
             connections: ConnectionsConfig::default(),
             rebalance: RebalanceConfig::default(),
             tenants: Vec::new(),

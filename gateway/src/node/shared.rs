@@ -24,7 +24,7 @@ use crate::route::target::Targets;
 use crate::route::{Links, Registry, Router};
 use crate::tls::{Acceptor, NodeTls};
 use crate::trust::Door;
-use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort};
+use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort, replaced};
 use crate::workers::Workers;
 
 /// Where requests may go, and the router that chooses.
@@ -118,7 +118,9 @@ impl Shared {
                 let state = state.clone();
                 Box::pin(async move {
                     let query = query.as_deref();
-                    match peer::about::answer(&method, &path, query, &state.table) {
+                    let internal = peer::about::answer(&method, &path, query, &state.table)
+                        .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels));
+                    match internal {
                         Some(about) => about,
                         None => admin::answer_peer(&method, &path, query, &state).await,
                     }
@@ -139,6 +141,7 @@ impl Shared {
         let parts = UpstreamParts {
             registry: self.routing.registry.clone(),
             table: self.routing.table.clone(),
+            links: self.routing.links.clone(),
             targets: self.routing.targets.clone(),
             metrics: self.metrics.clone(),
         };

@@ -8,6 +8,7 @@ use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::lanes::Bundles;
 use crate::route::target::TargetId;
 
 /// The tunnels of a node, by number.
@@ -16,6 +17,7 @@ pub(crate) struct Tunnels {
     /// All agents are to go, those that come included, and how long they have. Zero: as long as it takes.
     drain: watch::Sender<Option<Duration>>,
     open: Mutex<HashMap<TargetId, Tunnel>>,
+    pub(super) bundles: Bundles,
 }
 
 struct Tunnel {

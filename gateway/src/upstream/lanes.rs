@@ -14,7 +14,7 @@ use piko_tunnel::handshake::BUNDLE;
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::{Settings, node_session};
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
+use tracing::{debug, info};
 
 use crate::metrics::Metrics;
 use crate::route::lane;
@@ -37,7 +37,8 @@ pub(super) struct Bundle {
 pub(super) struct Open<'a> {
     bundles: &'a Bundles,
     name: BundleName,
-    ended: CancellationToken,
+    /// Cancelled when the tunnel has to close: the node stops, or the agent has replaced it.
+    pub(super) ended: CancellationToken,
 }
 
 /// Why a lane is refused: the agent tries again, or does without.
@@ -74,23 +75,33 @@ impl BundleName {
         value
     }
 
-    fn read(value: &HeaderValue) -> Option<BundleName> {
-        FromHex::from_hex(value).ok().map(BundleName)
+    pub(super) fn parse(hex: impl AsRef<[u8]>) -> Option<BundleName> {
+        FromHex::from_hex(hex).ok().map(BundleName)
     }
 }
 
 impl Bundles {
     /// Lets the target have lanes until the guard drops.
-    pub(super) fn open(&self, name: BundleName, target: &Arc<Target>) -> Open<'_> {
-        let ended = CancellationToken::new();
+    pub(super) fn open(&self, name: BundleName, target: &Arc<Target>, stop: &CancellationToken) -> Open<'_> {
+        let ended = stop.child_token();
         let bundle = Bundle { target: Arc::downgrade(target), ended: ended.clone() };
         self.0.lock().insert(name, bundle);
         Open { bundles: self, name, ended }
     }
 
+    /// Closes the tunnel of a bundle, if it is still open.
+    pub(super) fn close(&self, name: BundleName) {
+        let Some(bundle) = self.0.lock().get(&name).cloned() else { return };
+        if let Some(target) = bundle.target.upgrade() {
+            target.set_leaving();
+            info!(agent.id = target.kind().name(), "closing a tunnel that its agent has replaced");
+        }
+        bundle.ended.cancel();
+    }
+
     /// The bundle that a request for a lane names. Returns `None` for a request for a tunnel of its own.
     pub(super) fn asked(&self, headers: &HeaderMap) -> Option<Result<Bundle, NoLane>> {
-        let name = BundleName::read(headers.get(BUNDLE)?);
+        let name = BundleName::parse(headers.get(BUNDLE)?);
         let bundle = name.and_then(|name| self.0.lock().get(&name).cloned());
         let Some(bundle) = bundle else { return Some(Err(NoLane::Unknown)) };
         let target = bundle.target.upgrade().filter(|target| target.accepts());

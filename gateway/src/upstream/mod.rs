@@ -4,6 +4,7 @@ mod away;
 mod changes;
 mod lanes;
 mod rebalance;
+pub(crate) mod replaced;
 mod reports;
 mod serve;
 mod shared;

@@ -24,12 +24,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
-use super::lanes::{BundleName, Bundles};
+use super::lanes::BundleName;
 use super::rebalance;
+use super::replaced::Reporter;
 use super::shared::{Admission, Agent, Shared, UpstreamOptions};
 use super::tunnel;
 use crate::cluster::Table;
 use crate::metrics::Metrics;
+use crate::route::Links;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
 
@@ -62,6 +64,7 @@ pub(crate) struct UpstreamPort {
 pub(crate) struct UpstreamParts {
     pub(crate) registry: Arc<Registry>,
     pub(crate) table: Arc<Table>,
+    pub(crate) links: Arc<Links>,
     pub(crate) targets: Arc<Targets>,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -74,7 +77,7 @@ impl UpstreamPort {
         options: UpstreamOptions,
         parts: UpstreamParts,
     ) -> std::io::Result<UpstreamPort> {
-        let UpstreamParts { registry, table, targets, metrics } = parts;
+        let UpstreamParts { registry, table, links, targets, metrics } = parts;
         let shared = Arc::new(Shared {
             options,
             registry,
@@ -82,7 +85,7 @@ impl UpstreamPort {
             metrics,
             cut: CancellationToken::new(),
             tunnels: TaskTracker::new(),
-            bundles: Bundles::default(),
+            replaced: Reporter::new(links),
         });
         let accepting = CancellationToken::new();
         let upstream = UpstreamPort { shared, port, rebalance: TaskTracker::new(), accepting };
@@ -137,6 +140,9 @@ impl UpstreamPort {
 
 /// Speaks HTTP/1.1 until the upgrade or the refusal.
 async fn greet(accepted: AcceptedConnection, shared: Arc<Shared>) {
+    let is_balancer = shared.options.admission.load().balancers.contains(accepted.from.ip());
+    let accepted = if is_balancer { accepted.from_balancer().await } else { Some(accepted) };
+    let Some(accepted) = accepted else { return };
     let Some(conn) = shared.options.tls.clone().open(accepted, LIMITS).await else { return };
     queue_little(conn.io().tcp());
     let (addr, watch) = (conn.from(), conn.watch());
@@ -180,12 +186,13 @@ async fn answer(
             return refuse(denied.status(), denied.code(), denied.words());
         }
     };
+    shared.replaced.report(request.headers(), &shared.options.node_id, &shared.options.tunnels, &shared.cut);
     // Only after its token: a stranger learns no node's id this way.
     if handshake::is_known(request.headers(), shared.options.node_id.as_str()) {
         shared.metrics.upstream.handshake_refused("already_connected");
         return refuse(StatusCode::CONFLICT, "already_connected", "this agent has a tunnel to this node");
     }
-    let lane = match shared.bundles.asked(request.headers()).transpose() {
+    let lane = match shared.options.tunnels.bundles.asked(request.headers()).transpose() {
         Ok(lane) => lane,
         Err(none) => {
             let words = "no lane for this worker; the tunnel goes on without it";

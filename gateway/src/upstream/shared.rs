@@ -12,8 +12,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::away::Tunnels;
-use super::lanes::{BundleName, Bundles};
-use crate::config::{ProxyConfig, ProxyTenantConfig, PublicUrl, RebalanceConfig};
+use super::lanes::BundleName;
+use super::replaced::Reporter;
+use crate::config::{Config, ProxyTenantConfig, PublicUrl, RebalanceConfig, TrustedProxies};
 use crate::metrics::Metrics;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
@@ -51,14 +52,24 @@ pub(crate) struct Admission {
     pub public: Option<PublicUrl>,
     /// The first domain of each tenant that has one.
     pub domains: HashMap<TenantId, String>,
+    /// Load balancers whose connections start with a PROXY protocol header.
+    pub balancers: TrustedProxies,
 }
 
 impl Admission {
     /// As the configuration says, and by these keys.
-    pub(crate) fn new(config: &ProxyConfig, auth: Arc<Guard>) -> Admission {
+    pub(crate) fn new(config: &Config, auth: Arc<Guard>) -> Admission {
+        let Config { proxy, upstream, .. } = config;
+        let balancers = if upstream.proxy_protocol { &proxy.trusted_proxies[..] } else { &[] };
+        let balancers = TrustedProxies::parse(balancers).unwrap_or_default();
         let domain =
             |(id, tenant): (TenantId, &ProxyTenantConfig)| Some((id, tenant.domains.first()?.clone()));
-        Admission { auth, public: config.public(), domains: config.tenants().filter_map(domain).collect() }
+        Admission {
+            auth,
+            public: proxy.public(),
+            domains: proxy.tenants().filter_map(domain).collect(),
+            balancers,
+        }
     }
 }
 
@@ -70,7 +81,7 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<Metrics>,
     pub(super) cut: CancellationToken,
     pub(super) tunnels: TaskTracker,
-    pub(super) bundles: Bundles,
+    pub(super) replaced: Reporter,
 }
 
 /// An agent that asks for a tunnel.

@@ -54,7 +54,7 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
     let (agent_id, version) = (agent.id.clone(), agent.version.clone());
     let kind = Kind::Agent { addr: agent.addr, agent_id, key: agent_key(&agent.id), version };
     let target = shared.targets.add(kind, opener);
-    let _bundle = shared.bundles.open(agent.bundle, &target);
+    let bundle = shared.options.tunnels.bundles.open(agent.bundle, &target, &shared.cut);
     let (mut sender, mut receiver) = control.split();
     let mut listeners = Listeners {
         agent,
@@ -73,7 +73,7 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
             info!(agent.addr = %agent.addr, agent.id, "token expired");
             SessionError::Closed
         }
-        () = shared.cut.cancelled() => SessionError::Closed,
+        () = bundle.ended.cancelled() => SessionError::Closed,
     };
     target.set_leaving();
     info!(agent.addr = %agent.addr, agent.id, reason = %ended, "agent disconnected");

@@ -1,0 +1,37 @@
+//! Tunnels that ended unexpectedly. Their nodes may not have noticed, so the next handshake names them.
+
+use std::collections::VecDeque;
+
+use http::{HeaderMap, HeaderValue};
+use parking_lot::Mutex;
+use piko_tunnel::handshake::{LOST_TUNNELS, MAX_LOST_TUNNELS};
+use piko_wire::NodeId;
+
+use super::Bundle;
+
+/// The most recently lost tunnels that no node has been told about.
+#[derive(Default)]
+pub(crate) struct LostTunnels(Mutex<VecDeque<String>>);
+
+impl LostTunnels {
+    pub(crate) fn add(&self, node: &NodeId, bundle: &Bundle) {
+        let mut lost = self.0.lock();
+        lost.truncate(MAX_LOST_TUNNELS - 1);
+        lost.push_front(format!("{}@{node}", bundle.id.to_str().unwrap_or_default()));
+    }
+
+    /// Adds the header to a handshake and returns the entries in it.
+    pub(crate) fn write(&self, headers: &mut HeaderMap) -> Vec<String> {
+        let entries = Vec::from(self.0.lock().clone());
+        if let (false, Ok(mut list)) = (entries.is_empty(), HeaderValue::try_from(entries.join(","))) {
+            list.set_sensitive(true);
+            headers.insert(LOST_TUNNELS, list);
+        }
+        entries
+    }
+
+    /// Forgets the entries that a node has received.
+    pub(crate) fn reported(&self, entries: &[String]) {
+        self.0.lock().retain(|entry| !entries.contains(entry));
+    }
+}
