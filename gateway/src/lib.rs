@@ -10,11 +10,13 @@
 mod admin;
 mod background;
 mod cluster;
+mod compat;
 pub mod config;
 mod error;
 mod heartbeat;
 mod metrics;
-mod node;
+#[doc(hidden)] // Public in release f304093.
+pub mod node;
 mod peer;
 mod phase;
 mod plugins;
@@ -23,12 +25,15 @@ mod proxy;
 mod reload;
 mod route;
 mod shutdown;
-mod tls;
+#[doc(hidden)] // Public in release f304093.
+pub mod tls;
 mod trust;
 mod upstream;
-mod workers;
+#[doc(hidden)] // Public in release f304093.
+pub mod workers;
 
 pub use admin::{Order, ReloadReport, ReloadResult};
+pub use compat::{auth, plugin_host};
 pub use node::{LocalAddrs, Node, StartError};
 #[cfg(fuzzing)]
 pub use proxy::fuzz;

@@ -1,5 +1,6 @@
 //! One node, put together: the only file that knows every part.
 
+mod compat;
 mod error;
 mod membership;
 mod shared;

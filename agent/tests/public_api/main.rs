@@ -12,6 +12,7 @@ mod macros;
 
 mod agent;
 mod config;
+mod legacy;
 mod shared_types;
 
 use std::fmt::Debug;

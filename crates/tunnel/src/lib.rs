@@ -16,6 +16,7 @@ pub mod backoff;
 pub mod blame;
 pub mod body;
 pub mod boxed;
+mod compat;
 mod config;
 pub mod control;
 pub mod doubt;
@@ -45,6 +46,8 @@ mod upkeep;
 pub mod websocket;
 mod windows;
 
+#[allow(deprecated, reason = "the deprecation is addressed to users of this crate")]
+pub use compat::{EndpointId, endpoint};
 pub use config::TunnelConfig;
 pub use error::SessionError;
 pub use frame_size::FrameSize;

@@ -11,6 +11,7 @@
 mod macros;
 
 mod config;
+mod legacy;
 mod node;
 mod shared_types;
 

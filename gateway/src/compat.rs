@@ -1,0 +1,29 @@
+//! Paths that release f304093 exported, kept so that its users still compile.
+
+/// Former location of the authentication configuration, which is now in `piko-auth`.
+pub mod auth {
+    /// Former path of [`piko_auth::AuthConfig`].
+    #[deprecated(note = "use `piko_auth::AuthConfig`")]
+    pub type AuthConfig = piko_auth::AuthConfig;
+
+    /// Former path of [`piko_auth::JwksConfig`].
+    #[deprecated(note = "use `piko_auth::JwksConfig`")]
+    pub type JwksConfig = piko_auth::JwksConfig;
+
+    /// Former path of [`piko_auth::KeyError`].
+    #[deprecated(note = "use `piko_auth::KeyError`")]
+    pub type KeyError = piko_auth::KeyError;
+}
+
+/// Former re-export of `piko-plugin-host`. New code should depend on that crate directly.
+pub mod plugin_host {
+    pub use piko_plugin_host::*;
+
+    /// Former name of [`piko_plugin_host::ReloadCounts`].
+    #[deprecated(note = "use `piko_plugin_host::ReloadCounts`")]
+    pub type Reloaded = piko_plugin_host::ReloadCounts;
+
+    /// Former name of [`piko_plugin_host::ComponentInfo`].
+    #[deprecated(note = "use `piko_plugin_host::ComponentInfo`")]
+    pub type Found = piko_plugin_host::ComponentInfo;
+}

@@ -1,0 +1,16 @@
+//! Methods that `Node` had in release f304093, kept so that its users still compile.
+
+use piko_plugin_host::{HostError, PluginConfig, ReloadCounts, When};
+
+use super::Node;
+
+impl Node {
+    /// Replaces the plugin chain atomically and leaves the rest of the configuration unchanged.
+    ///
+    /// # Errors
+    /// Returns an error if a plugin fails to load. The current chain then stays in place.
+    #[deprecated(note = "use `Node::reload`, which applies every reloadable setting")]
+    pub async fn reload_plugins(&self, plugins: &[PluginConfig]) -> Result<ReloadCounts, HostError> {
+        self.plugins.load(plugins, When::Reload).await
+    }
+}
