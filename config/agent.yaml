@@ -26,7 +26,7 @@ connect:
   # `HTTPS_PROXY` (for https), `HTTP_PROXY` (for http) or `ALL_PROXY` name, but for what `NO_PROXY` excepts.
   proxy_url: ""
   tls:
-    # PEM file of root certificates to trust instead of the system's.
+    # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
     root_cas: null
     # PEM file of our own certificate, for servers that ask for one.
     cert: null
@@ -118,20 +118,20 @@ access_log:
   disable: false
 
 traces:
-  # The collector that spans are sent to by OTLP: `http://localhost:4317`. Empty: no traces, and `traceparent` passes
-  # as it comes.
+  # The collector that spans are sent to by OTLP: `http://localhost:4317`. Over HTTP, `/v1/traces` is appended.
+  # Empty: `OTEL_EXPORTER_OTLP_ENDPOINT`; without that, tracing is off and `traceparent` passes unchanged.
   endpoint: ""
   # `grpc`, on port 4317 of most collectors, or `http` (protobuf, on port 4318).
   protocol: grpc
   # The part of requests that is traced, from 0 to 1, where nobody before this program has decided. A service reads
   # in `traceparent` that its request is traced; other requests pass unchanged.
   sample_ratio: 0.01
-  # Who the spans are from. Empty: `piko-server` or `piko-agent`.
+  # Who the spans are from. Empty: `OTEL_SERVICE_NAME`, else `piko-server` or `piko-agent`.
   service_name: ""
   # Headers for the collector, such as a key that it asks for. In the file only.
   headers: {}
   tls:
-    # PEM file of root certificates to trust instead of the system's.
+    # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
     root_cas: null
     # PEM file of our own certificate, for servers that ask for one.
     cert: null

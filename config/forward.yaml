@@ -19,7 +19,7 @@ connect:
   # `HTTPS_PROXY` (for https), `HTTP_PROXY` (for http) or `ALL_PROXY` name, but for what `NO_PROXY` excepts.
   proxy_url: ""
   tls:
-    # PEM file of root certificates to trust instead of the system's.
+    # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
     root_cas: null
     # PEM file of our own certificate, for servers that ask for one.
     cert: null

@@ -61,8 +61,9 @@ proxy:
     # has none waiting. Ten times as long for TCP connections and WebSockets. 0: no limit, and a client that
     # stops reading holds its place for ever.
     write_timeout: 1m
-    # How long an idle connection is kept for its next request.
-    idle_timeout: 5m
+    # How long an idle connection is kept for its next request. Keep it above the load balancer's own idle timeout
+    # (Google Cloud: 600s), or clients see sporadic 502s.
+    idle_timeout: 10m20s
     # Largest header block of a request: names, values and 32 bytes each. Larger ones are answered 431,
     # as are those of more than 500 fields.
     max_header_bytes: 128KiB
@@ -114,6 +115,9 @@ proxy:
     audience: ""
     # What `iss` has to be. Empty: anything.
     issuer: ""
+    # Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh token
+    # passes where the issuer's clock is slightly ahead.
+    leeway: null
     # Let tunnels live on when the token that opened them expires.
     disable_disconnect_on_expiry: false
     # Take tokens that name no endpoints (`piko.endpoints`) for all endpoints of their tenant, as Piko does.
@@ -123,15 +127,28 @@ proxy:
     # For clients' ports. Off, it is removed; one that was not checked always passes.
     forward_authorization: false
     jwks:
-      # `https://…`, `http://…` or `file:///…`. Empty: none.
+      # `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: none.
       endpoint: ""
       # How old the keys may get before they are fetched again, beside the requests. A token with an unknown
-      # `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure.
+      # `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure. 0: one hour.
       cache_ttl: 1h
       # How long the old keys stay good beyond `cache_ttl` while fetching fails. 0: for ever.
       stale_ttl: 72h
       # How long fetching may take.
       timeout: 5s
+      # File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
+      token_file: null
+      tls:
+        # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
+        root_cas: null
+        # PEM file of our own certificate, for servers that ask for one.
+        cert: null
+        # PEM file of its key.
+        key: null
+        # The name the server's certificate has to be for. Empty: the host that is connected to.
+        server_name: ""
+        # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+        insecure_skip_verify: false
   # Tenants whose endpoints clients reach by a domain, or with keys of their own:
   # `acme: {domains: [acme.example.com], auth: {…}}`. With `auth`, requests to that tenant need its tokens and no
   # others. In the file only.
@@ -160,6 +177,9 @@ upstream:
     audience: ""
     # What `iss` has to be. Empty: anything.
     issuer: ""
+    # Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh token
+    # passes where the issuer's clock is slightly ahead.
+    leeway: null
     # Let tunnels live on when the token that opened them expires.
     disable_disconnect_on_expiry: false
     # Take tokens that name no endpoints (`piko.endpoints`) for all endpoints of their tenant, as Piko does.
@@ -169,15 +189,28 @@ upstream:
     # For clients' ports. Off, it is removed; one that was not checked always passes.
     forward_authorization: false
     jwks:
-      # `https://…`, `http://…` or `file:///…`. Empty: none.
+      # `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: none.
       endpoint: ""
       # How old the keys may get before they are fetched again, beside the requests. A token with an unknown
-      # `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure.
+      # `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure. 0: one hour.
       cache_ttl: 1h
       # How long the old keys stay good beyond `cache_ttl` while fetching fails. 0: for ever.
       stale_ttl: 72h
       # How long fetching may take.
       timeout: 5s
+      # File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
+      token_file: null
+      tls:
+        # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
+        root_cas: null
+        # PEM file of our own certificate, for servers that ask for one.
+        cert: null
+        # PEM file of its key.
+        key: null
+        # The name the server's certificate has to be for. Empty: the host that is connected to.
+        server_name: ""
+        # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+        insecure_skip_verify: false
   tls:
     # PEM file of the port's certificate and those that lead to its root. Read again when it changes.
     cert: null
@@ -185,6 +218,9 @@ upstream:
     key: null
     # PEM file of roots: only clients with a certificate of one of them may connect. Read again when it changes.
     client_cas: null
+  # Expect a PROXY protocol header (v1 or v2) on connections from `proxy.trusted_proxies`, as `proxy.proxy_protocol`
+  # does. Needed when the load balancer sends it on every port.
+  proxy_protocol: false
   connections:
     # Connections at once. A full port closes the one that has been idle longest for a new one. 0: the port's
     # part of the descriptors that the system allows this process.
@@ -220,6 +256,9 @@ admin:
     audience: ""
     # What `iss` has to be. Empty: anything.
     issuer: ""
+    # Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh token
+    # passes where the issuer's clock is slightly ahead.
+    leeway: null
     # Let tunnels live on when the token that opened them expires.
     disable_disconnect_on_expiry: false
     # Take tokens that name no endpoints (`piko.endpoints`) for all endpoints of their tenant, as Piko does.
@@ -229,15 +268,28 @@ admin:
     # For clients' ports. Off, it is removed; one that was not checked always passes.
     forward_authorization: false
     jwks:
-      # `https://…`, `http://…` or `file:///…`. Empty: none.
+      # `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: none.
       endpoint: ""
       # How old the keys may get before they are fetched again, beside the requests. A token with an unknown
-      # `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure.
+      # `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure. 0: one hour.
       cache_ttl: 1h
       # How long the old keys stay good beyond `cache_ttl` while fetching fails. 0: for ever.
       stale_ttl: 72h
       # How long fetching may take.
       timeout: 5s
+      # File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
+      token_file: null
+      tls:
+        # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
+        root_cas: null
+        # PEM file of our own certificate, for servers that ask for one.
+        cert: null
+        # PEM file of its key.
+        key: null
+        # The name the server's certificate has to be for. Empty: the host that is connected to.
+        server_name: ""
+        # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+        insecure_skip_verify: false
   tls:
     # PEM file of the port's certificate and those that lead to its root. Read again when it changes.
     cert: null
@@ -296,7 +348,8 @@ cluster:
   peer:
     # Where to listen. Default: `:8004` with a secret, else `127.0.0.1:8004`.
     bind_addr: null
-    # The address others use, where it differs from the bound one.
+    # The address that other nodes dial. Default: the bound address, or the host of `cluster.gossip.advertise_addr` when
+    # bound to all interfaces.
     advertise_addr: ""
     tls:
       # PEM file of the port's certificate and those that lead to its root. Read again when it changes.
@@ -306,7 +359,7 @@ cluster:
       # PEM file of roots: only clients with a certificate of one of them may connect. Read again when it changes.
       client_cas: null
       client:
-        # PEM file of root certificates to trust instead of the system's.
+        # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
         root_cas: null
         # PEM file of our own certificate, for servers that ask for one.
         cert: null
@@ -370,20 +423,20 @@ metrics:
   max_endpoints: 100
 
 traces:
-  # The collector that spans are sent to by OTLP: `http://localhost:4317`. Empty: no traces, and `traceparent` passes
-  # as it comes.
+  # The collector that spans are sent to by OTLP: `http://localhost:4317`. Over HTTP, `/v1/traces` is appended.
+  # Empty: `OTEL_EXPORTER_OTLP_ENDPOINT`; without that, tracing is off and `traceparent` passes unchanged.
   endpoint: ""
   # `grpc`, on port 4317 of most collectors, or `http` (protobuf, on port 4318).
   protocol: grpc
   # The part of requests that is traced, from 0 to 1, where nobody before this program has decided. A service reads
   # in `traceparent` that its request is traced; other requests pass unchanged.
   sample_ratio: 0.01
-  # Who the spans are from. Empty: `piko-server` or `piko-agent`.
+  # Who the spans are from. Empty: `OTEL_SERVICE_NAME`, else `piko-server` or `piko-agent`.
   service_name: ""
   # Headers for the collector, such as a key that it asks for. In the file only.
   headers: {}
   tls:
-    # PEM file of root certificates to trust instead of the system's.
+    # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
     root_cas: null
     # PEM file of our own certificate, for servers that ask for one.
     cert: null
