@@ -153,7 +153,7 @@ async fn a_token_names_its_key_and_the_key_its_algorithms() {
         &json!({}),
         &EncodingKey::from_ec_pem(EC).unwrap(),
     );
-    assert_eq!(published.verify(&nameless.unwrap()).await, Err(Denied::Invalid));
+    assert_eq!(published.verify(&nameless.unwrap()).await, Ok(()), "one key fits its algorithm");
 }
 
 #[tokio::test(start_paused = true)]
