@@ -19,7 +19,7 @@ use tower_http::services::fs::ServeFileSystemResponseBody;
 use tower_service::Service as _;
 use tracing::debug;
 
-use super::shown;
+use super::lookup;
 use crate::commands::process;
 
 /// The agent keeps fewer connections to a service; more would be a fault of ours.
@@ -90,13 +90,13 @@ async fn answer(
 ) -> Result<Response<Either<ServeFileSystemResponseBody, String>>, JoinError> {
     let (folder, path) = (served.clone(), request.uri().path().to_owned());
     // The file system may keep it waiting.
-    let Some(about) = spawn_blocking(move || shown::find(&folder, &path)).await? else {
+    let Some(about) = spawn_blocking(move || lookup::find(&folder, &path)).await? else {
         let mut missing = Response::new(Either::Right("There is no such file here.\n".to_owned()));
         *missing.status_mut() = StatusCode::NOT_FOUND;
         missing.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
         return Ok(missing);
     };
-    shown::settle(&mut request, &about);
+    lookup::settle(&mut request, &about);
     let Ok(found) = ServeDir::new(served).call(request).await;
     Ok(found.map(Either::Left))
 }

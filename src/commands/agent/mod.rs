@@ -3,10 +3,10 @@
 
 #[cfg_attr(not(unix), path = "no_folder.rs")]
 mod folder;
+#[cfg(unix)]
+mod lookup;
 mod name;
 mod screen;
-#[cfg(unix)]
-mod shown;
 
 use std::io::Write as _;
 use std::num::NonZero;
