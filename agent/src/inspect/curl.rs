@@ -40,24 +40,26 @@ fn with_body(exchange: &Exchange, secrets: &Secrets, body: Vec<u8>) -> String {
         Method::HEAD if body.is_empty() => words.push("--head".into()),
         _ => words.push(format!("-X {}", quoted(asked.method.as_str()))),
     }
-    words.push(quoted(&shown::url(exchange, secrets)));
+    words.push(quoted(shown::url(exchange, secrets)));
     if !names(&asked.host, &exchange.endpoint) {
         // The client said it in a header, which no node passes on.
-        words.push(format!("-H {}", quoted(&format!("{}: {}", headers::ENDPOINT, exchange.endpoint))));
+        words.push(format!("-H {}", quoted(format!("{}: {}", headers::ENDPOINT, exchange.endpoint))));
     }
     if let Some(protocol) = &asked.upgrade {
         // `Connection` and `Upgrade` are not among the fields: each hop has its own.
-        let protocol = quoted(&format!("upgrade: {}", String::from_utf8_lossy(protocol.as_bytes())));
+        let protocol = quoted([b"upgrade: ", protocol.as_bytes()].concat());
         words.push(format!("--http1.1 --no-buffer -H 'connection: upgrade' -H {protocol}"));
     }
-    for (name, value) in secrets.fields(&asked.fields) {
+    for (name, value) in &asked.fields {
+        let name = name.as_str();
         if name == header::ACCEPT_ENCODING.as_str() {
             // What the client can open, curl may not: it asks for what it opens, and nobody gets bytes for a text.
             words.push("--compressed".into());
-        } else if name != header::HOST.as_str() && !BY_PROXIES.contains(&&*name) {
+        } else if name != header::HOST.as_str() && !BY_PROXIES.contains(&name) {
             // curl takes out a header with nothing behind its colon; with `;` it sends one that is empty.
-            let line = if value.is_empty() { format!("{name};") } else { format!("{name}: {value}") };
-            words.push(format!("-H {}", quoted(&line)));
+            let value = secrets.field_bytes(name, value);
+            let separator: &[u8] = if value.is_empty() { b";" } else { b": " };
+            words.push(format!("-H {}", quoted([name.as_bytes(), separator, &value].concat())));
         }
     }
     if body.is_empty() {
@@ -67,14 +69,11 @@ fn with_body(exchange: &Exchange, secrets: &Secrets, body: Vec<u8>) -> String {
         // It would say that a form comes.
         words.push("-H 'content-type:'".into());
     }
-    match String::from_utf8(body) {
-        Ok(text) if !text.contains('\0') => {
-            // Not `--data-binary`, which takes what begins with `@` for the name of a file.
-            words.push(format!("--data-raw {}", quoted(&text)));
-            words.join(" ")
-        }
-        Ok(text) => packed(text.as_bytes(), &words),
-        Err(e) => packed(e.as_bytes(), &words),
+    match printable(&body) {
+        // Not `--data-binary`, which takes what begins with `@` for the name of a file.
+        Some(text) => format!("{} --data-raw {}", words.join(" "), quoted(text)),
+        // An argument cannot hold NUL, and `$(…)` drops trailing newlines.
+        None => format!("echo {} | base64 -d | {} --data-binary @-", STANDARD.encode(body), words.join(" ")),
     }
 }
 
@@ -84,14 +83,31 @@ fn names(host: &str, endpoint: &str) -> bool {
     endpoint.starts_with('*') || start.is_some() && host[endpoint.len()..].starts_with('.')
 }
 
-/// Bytes that no shell takes as an argument.
-fn packed(body: &[u8], words: &[String]) -> String {
-    format!("echo {} | base64 -d | {} --data-binary @-", STANDARD.encode(body), words.join(" "))
+/// The bytes as text, if they are safe to paste. A terminal acts on control characters even inside quotes (Ctrl-C ends the
+/// quote, Tab completes), and bidirectional controls make a command read differently from what it does.
+fn printable(bytes: &[u8]) -> Option<&str> {
+    let is_control = |c: char| {
+        c.is_control() && c != '\n'
+            || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    };
+    str::from_utf8(bytes).ok().filter(|text| !text.contains(is_control))
 }
 
-/// One word for a POSIX shell, whatever is in it.
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "'\\''"))
+/// One shell word, in printable characters, that expands to exactly these bytes.
+fn quoted(bytes: impl AsRef<[u8]>) -> String {
+    if let Some(text) = printable(bytes.as_ref()) {
+        // Backslashes go outside the quotes too: inside, fish takes them for escapes.
+        let parts: Vec<_> = text.split('\\').map(|part| part.replace('\'', r"'\''")).collect();
+        return format!("'{}'", parts.join(r"'\\'"));
+    }
+    let escaped = bytes.as_ref().iter().enumerate().map(|(i, &byte)| {
+        // printf takes a leading dash for an option.
+        match byte.is_ascii_alphanumeric() || b" :;,./=?&_".contains(&byte) || byte == b'-' && i > 0 {
+            true => char::from(byte).to_string(),
+            false => format!("\\{byte:03o}"),
+        }
+    });
+    format!("\"$(printf '{}')\"", escaped.collect::<String>())
 }
 
 #[cfg(test)]
@@ -224,5 +240,43 @@ mod tests {
             );
             words(&command);
         }
+    }
+
+    #[test]
+    fn a_command_has_no_control_characters_and_sends_the_same_bytes() {
+        let run = |command: &str| {
+            assert!(command.bytes().all(|byte| matches!(byte, b' '..=b'~')), "{command:?}");
+            let script = format!("curl() {{ printf '%s\\n' \"$@\"; cat; }}; {command}");
+            Command::new("sh").args(["-c", &script]).output().unwrap().stdout
+        };
+        for body in ["a\x03\ntouch x #\n", "\x1b[201~", "a\tb", "a\r\n", "\x7f", "\u{9b}", "\u{202e}"] {
+            assert!(
+                run(&told(Method::POST, "/", &[], body.as_bytes()))
+                    .ends_with(format!("@-\n{body}").as_bytes())
+            );
+        }
+        let ring = Arc::new(Ring::new(&InspectConfig::default()));
+        let fields = [("-x", &b"caf\xe9\t'%s\\n$(id)!"[..]), ("referer", b"/\xe9?token=\xe9")];
+        let fields = fields.map(|(name, value)| (name.parse().unwrap(), value.try_into().unwrap()));
+        let (path, host) = ("/\u{9b}1".parse().unwrap(), "a.example".into());
+        let upgrade = Some("a\tb".parse().unwrap());
+        let asked =
+            RequestHead { method: Method::GET, path, host, fields: HeaderMap::from_iter(fields), upgrade };
+        let _seen = RecordedRequest::begin(&ring, "a", asked, None).unwrap();
+        let output = run(&command(&ring.one(1).unwrap(), &ring.secrets));
+        let words: Vec<_> = output.split(|byte| *byte == b'\n').collect();
+        for expected in [
+            &b"http://a.example/\xc2\x9b1"[..],
+            b"upgrade: a\tb",
+            b"-x: caf\xe9\t'%s\\n$(id)!",
+            b"referer: /\xe9?token=********",
+        ] {
+            assert!(words.contains(&expected), "{}", output.escape_ascii());
+        }
+    }
+
+    #[test]
+    fn backslashes_stay_outside_quotes() {
+        assert_eq!(quoted(r"a\'b"), r"'a'\\''\''b'");
     }
 }

@@ -58,11 +58,21 @@ impl Secrets {
 
     /// The value of a field as it may be shown.
     pub(super) fn field(&self, name: &str, value: &HeaderValue) -> String {
-        let value = String::from_utf8_lossy(value.as_bytes());
+        self.redact(name, &String::from_utf8_lossy(value.as_bytes()))
+    }
+
+    /// Like [`Secrets::field`], but keeps bytes that are not UTF-8.
+    pub(super) fn field_bytes(&self, name: &str, value: &HeaderValue) -> Vec<u8> {
+        // Latin-1 maps each byte to one character and back, and redaction only adds ASCII.
+        let latin1: String = value.as_bytes().iter().copied().map(char::from).collect();
+        self.redact(name, &latin1).chars().filter_map(|c| u8::try_from(c).ok()).collect()
+    }
+
+    fn redact(&self, name: &str, value: &str) -> String {
         match self.hides(name, |name| FIELDS.iter().any(|end| name.ends_with(end))) {
-            true => hidden(&value),
-            false if URLS.contains(&name) => self.parameters(&value),
-            false => value.into_owned(),
+            true => hidden(value),
+            false if URLS.contains(&name) => self.parameters(value),
+            false => value.to_owned(),
         }
     }
 
