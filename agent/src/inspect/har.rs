@@ -42,14 +42,23 @@ fn entry(exchange: &Exchange, secrets: &Secrets, room: &mut usize) -> Option<Val
         "bodySize": exchange.up.size.load(Relaxed),
     });
     if exchange.up.size.load(Relaxed) > 0 {
-        request["postData"] = json!({"mimeType": shown::content_type(&asked.fields), "params": []});
+        // No `params`: it excludes `text`, and readers that find both ignore the text.
+        request["postData"] = json!({"mimeType": shown::content_type(&asked.fields)});
         put(&mut request["postData"], exchange, (&asked.fields, &exchange.up), room);
     }
     let mut content = json!({
         "size": exchange.down.size.load(Relaxed),
         "mimeType": shown::content_type(&answered.fields),
     });
-    put(&mut content, exchange, (&answered.fields, &exchange.down), room);
+    if let Some(decoded) = put(&mut content, exchange, (&answered.fields, &exchange.down), room) {
+        // `size` is that of the decoded content. For a truncated body, only a lower bound is known.
+        let (decoded, received) = (decoded as u64, exchange.down.size.load(Relaxed));
+        let truncated = exchange.down.cut.load(Relaxed);
+        content["size"] = if truncated { decoded.max(received) } else { decoded }.into();
+        if !truncated && answered.fields.contains_key(header::CONTENT_ENCODING) {
+            content["compression"] = decoded.saturating_sub(received).into();
+        }
+    }
     let location = answered.fields.get(header::LOCATION);
     Some(json!({
         "startedDateTime": iso(exchange.started),
@@ -80,11 +89,18 @@ fn pair(name: &str, value: &str) -> Value {
     json!({"name": name, "value": value})
 }
 
-/// The text of a body, and how it is to be read. Readers take it for opened, whatever `Content-Encoding` says.
-fn put(into: &mut Value, exchange: &Exchange, (fields, body): (&HeaderMap, &Recording), room: &mut usize) {
+/// Adds a body's `text` and `encoding`. Readers expect it decoded, whatever `Content-Encoding` says. Returns the decoded
+/// length if it had to be decoded.
+fn put(
+    into: &mut Value,
+    exchange: &Exchange,
+    (fields, body): (&HeaderMap, &Recording),
+    room: &mut usize,
+) -> Option<usize> {
     let kept = body.kept.lock().clone();
     let opened = shown::open(exchange, fields, &kept).filter(|opened| opened.len() <= *room);
-    *room -= opened.as_ref().map_or(0, Vec::len);
+    let decoded = opened.as_ref().map(Vec::len);
+    *room -= decoded.unwrap_or(0);
     match opened.map_or_else(|| shown::content(fields, &kept), |opened| shown::plain(&opened)) {
         Content::Text(text) => into["text"] = text.into(),
         Content::Bytes(base64) => {
@@ -95,6 +111,7 @@ fn put(into: &mut Value, exchange: &Exchange, (fields, body): (&HeaderMap, &Reco
     if body.cut.load(Relaxed) {
         into["comment"] = format!("cut: {} bytes are kept", kept.len()).into();
     }
+    decoded
 }
 
 /// `2026-11-26T18:55:00.000Z`, after Howard Hinnant's `civil_from_days`.
@@ -170,7 +187,7 @@ mod tests {
             assert!(!entry["response"][key].is_null(), "{key}");
         }
         assert_eq!(entry["request"]["queryString"][0], json!({"name": "b", "value": "c d"}));
-        assert_eq!(entry["request"]["postData"]["text"], "text");
+        assert_eq!(entry["request"]["postData"], json!({"mimeType": "text/plain", "text": "text"}));
         assert_eq!(entry["response"]["content"]["encoding"], "base64");
         assert_eq!(entry["response"]["content"]["text"], "/w==");
         assert_eq!(entry["response"]["statusText"], "Created");
@@ -195,7 +212,7 @@ mod tests {
         let content =
             |room: &mut usize| entry(&one, &ring.secrets, room).unwrap()["response"]["content"].clone();
         let mut room = 7;
-        assert_eq!(content(&mut room)["text"], "hello");
+        assert_eq!(content(&mut room), json!({"size": 5, "compression": 0, "mimeType": "", "text": "hello"}));
         assert_eq!(content(&mut room)["encoding"], "base64", "many small ones may hold gigabytes");
     }
 }
