@@ -115,7 +115,8 @@ impl AgentError {
     pub(crate) fn is_retryable(&self) -> bool {
         match self {
             AgentError::Dial(e) => e.is_retryable(),
-            AgentError::Session(_) => true,
+            // The token file was readable at startup, so it is probably being replaced.
+            AgentError::Session(_) | AgentError::TokenFile(_) => true,
             _ => false,
         }
     }

@@ -1,6 +1,7 @@
 //! An agent's life: it connects, keeps its listeners registered, and leaves well.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use piko_tunnel::SessionError;
 use piko_tunnel::backoff::Backoff;
@@ -20,6 +21,9 @@ use crate::service::Target;
 use crate::threads::{Place, Threads};
 use crate::tunnel::{DialResult, Tunnel};
 use crate::{metrics, tunnels};
+
+/// No new attempt at the first connection starts with less than this left of `connect.timeout`.
+const MIN_ATTEMPT: Duration = Duration::from_millis(200);
 
 impl Agent {
     /// Runs until `shutdown`; then leaves well: no new streams, those open finish, up to the grace
@@ -103,10 +107,8 @@ impl Agent {
                 // No node is known yet, so the first cannot come; the second is the end of the time.
                 Ok(Ok((DialResult::Known, _))) | Err(_) => {}
             }
-            let pause = backoff.pause();
-            if Instant::now() + pause >= deadline {
-                break;
-            }
+            let left = deadline.saturating_duration_since(Instant::now());
+            let Some(pause) = next_pause(&mut backoff, left) else { break };
             if let Some(error) = &last {
                 say_failed(error, tries, pause, tell);
             }
@@ -130,6 +132,28 @@ impl Agent {
         };
         if timeout(self.grace, done).await.is_err() {
             warn!("requests did not finish within the grace period");
+        }
+    }
+}
+
+/// The pause before the next attempt, if there is time for one. Pauses shrink towards the deadline, so that a node that
+/// comes up shortly before it is still reached.
+fn next_pause(backoff: &mut Backoff, left: Duration) -> Option<Duration> {
+    (left >= MIN_ATTEMPT).then(|| backoff.pause().min(left / 2))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_connection_is_retried_until_the_deadline() {
+        for _ in 0..100 {
+            let (mut backoff, mut left) = (Backoff::agent(), Duration::from_secs(30));
+            while let Some(pause) = next_pause(&mut backoff, left) {
+                left -= pause;
+            }
+            assert!((MIN_ATTEMPT / 2..MIN_ATTEMPT).contains(&left), "{left:?} left at the last attempt");
         }
     }
 }
