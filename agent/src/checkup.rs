@@ -104,7 +104,10 @@ pub async fn service(listener: &Listener) -> Result<(), Trouble> {
         ServiceAddr::Tcp(place) => {
             let connecting = connect::bytes(place, listener.proxy_protocol, None);
             let limit = listener.timeout.limit().unwrap_or(crate::limits::CONNECT_TIMEOUT);
-            tokio::time::timeout(limit, connecting).await.unwrap_or(Err(Failure::Timeout)).map(drop)
+            let connecting = tokio::time::timeout(limit, connecting);
+            connect::timed(async { connecting.await.unwrap_or_else(|_| Err(connect::timed_out())) })
+                .await
+                .map(drop)
         }
         ServiceAddr::Http(addr) => {
             let tls = match addr.scheme {

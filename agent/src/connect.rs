@@ -17,14 +17,15 @@ use piko_net::tls::LiveClientTls;
 use piko_tunnel::io::BoxIo;
 use rustls::pki_types::ServerName;
 use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 #[cfg(unix)]
 use tokio::net::UnixStream;
-use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tracing::debug;
 
 use crate::config::{HttpAddr, HttpClientConfig, HttpScheme, Place, ProxyProtocol};
+use crate::dns;
 use crate::failure::{Failure, of_connect, of_tls};
 use crate::limits::CONNECT_TIMEOUT;
 use crate::service_tls::ServiceTls;
@@ -34,20 +35,35 @@ const H2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
 
 tokio::task_local! {
-    /// How long the request that a task serves has waited for new connections. Of those who ask for one, most know no
-    /// more than that there is none.
-    static WAITED: Cell<Option<Duration>>;
+    /// The connection attempts of the request that a task serves.
+    static ATTEMPTS: Attempts;
 }
 
-/// Serves a request, so that [`waited`] tells of it.
+#[derive(Default)]
+struct Attempts {
+    /// Their total duration.
+    waited: Cell<Option<Duration>>,
+    /// The last one has not got past its DNS lookup.
+    resolving: Cell<bool>,
+}
+
+/// Serves a request, so that [`waited`] and [`timed_out`] know its connection attempts.
 pub(crate) fn timed<T>(serving: impl Future<Output = T>) -> impl Future<Output = T> {
-    WAITED.scope(Cell::new(None), serving)
+    ATTEMPTS.scope(Attempts::default(), serving)
 }
 
 /// How long the request that the calling task serves has waited for new connections to its service, those that failed
 /// included. Returns `None` if it needed none.
 pub(crate) fn waited() -> Option<Duration> {
-    WAITED.try_with(Cell::get).ok().flatten()
+    ATTEMPTS.try_with(|attempts| attempts.waited.get()).ok().flatten()
+}
+
+/// The failure for a request whose timeout has elapsed: the service is not at fault if its name was still being resolved.
+pub(crate) fn timed_out() -> Failure {
+    match ATTEMPTS.try_with(|attempts| attempts.resolving.get()) {
+        Ok(true) => Failure::Dns,
+        _ => Failure::Timeout,
+    }
 }
 
 /// Connecting, until it is dropped: a request that is given up meanwhile has waited, too.
@@ -57,7 +73,8 @@ impl Drop for Connecting {
     fn drop(&mut self) {
         let more = self.0.elapsed();
         // Probes belong to no request.
-        let _ = WAITED.try_with(|waited| waited.set(Some(waited.get().unwrap_or_default() + more)));
+        let _ = ATTEMPTS
+            .try_with(|Attempts { waited, .. }| waited.set(Some(waited.get().unwrap_or_default() + more)));
     }
 }
 
@@ -173,7 +190,10 @@ async fn dial(host: &str, port: u16, silence: Option<Duration>) -> Result<TcpStr
             failure(&error)
         }
     };
-    let found = lookup_host((host, port)).await.map_err(failed(|_| of_lookup()))?;
+    let resolving = |now| ATTEMPTS.try_with(|attempts| attempts.resolving.set(now)).unwrap_or_default();
+    resolving(true);
+    let found = dns::lookup(host, port).await.map_err(failed(|_| of_lookup()))?;
+    resolving(false);
     let stream = dial::connect(found, silence).await.map_err(failed(of_connect))?;
     loopback::send_unpaced(&stream);
     Ok(stream)
@@ -232,5 +252,28 @@ impl Tls {
         let mut config = (*self.live.current().config).clone();
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         TlsConnector::from(Arc::new(config))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_during_the_lookup_is_a_dns_failure() {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+        runtime.unwrap().block_on(timed(async {
+            // The lookup cannot finish while the only blocking thread is busy. The resolver parses this name itself.
+            let (release, busy) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || busy.recv());
+            timeout(Duration::from_millis(1), dial("127.1", 1, None)).await.unwrap_err();
+            assert_eq!(timed_out(), Failure::Dns);
+            drop(release);
+            let service = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            dial("127.0.0.1", service.local_addr().unwrap().port(), None).await.unwrap();
+            assert_eq!(timed_out(), Failure::Timeout);
+        }));
     }
 }

@@ -27,6 +27,7 @@ mod cluster;
 pub mod config;
 mod connect;
 mod dial;
+mod dns;
 mod error;
 mod failure;
 mod forward;

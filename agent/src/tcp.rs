@@ -23,7 +23,7 @@ use tracing::debug;
 
 use crate::config::Place;
 use crate::connect;
-use crate::failure::{Failure, reply};
+use crate::failure::reply;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::request::{CLIENT_GONE, count};
 use crate::service::Service;
@@ -45,7 +45,7 @@ pub(crate) async fn serve(
         connected = tokio::time::timeout(limit, connect::bytes(place, service.proxy_protocol, client)) => connected,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return counted.done(CLIENT_GONE),
     };
-    let far = match connected.unwrap_or(Err(Failure::Timeout)) {
+    let far = match connected.unwrap_or_else(|_| Err(connect::timed_out())) {
         Ok(stream) => stream,
         Err(failure) => {
             service.complaints.say(failure, &service.endpoint, &service.addr);

@@ -24,6 +24,7 @@ use super::redact;
 use super::ring::Ring;
 use crate::answer::{self, UpTo};
 use crate::ask::Ask;
+use crate::connect;
 use crate::failure::{Failure, NoAnswer};
 use crate::pool::Pool;
 use crate::service::{Service, Target};
@@ -151,8 +152,8 @@ async fn exchanged(
     let way_back = service.addressing.apply(&mut ask)?;
     let (method, patience) = (ask.method.clone(), ask.patience(service.timeout));
     let asking = Box::pin(pool.ask(Box::new(ask), body.into()));
-    let answered = Progress::default().with(patience, asking).await;
-    let (response, mut carrier) = answered.ok_or(Failure::Timeout)??;
+    let responded = async { Progress::default().with(patience, asking).await.ok_or_else(connect::timed_out) };
+    let (response, mut carrier) = connect::timed(responded).await??;
     let (mut parts, body) = response.into_parts();
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         return Err(Failure::UnaskedUpgrade.into());

@@ -21,6 +21,7 @@ use tracing::debug;
 use crate::addressing::WayBack;
 use crate::answer::{self, AnnouncedBody, UpTo};
 use crate::ask::Ask;
+use crate::connect;
 use crate::failure::{Failure, NoAnswer, of_body};
 use crate::hints;
 use crate::inspect::capture::{RecordedRequest, Tap, Way};
@@ -98,7 +99,7 @@ pub(super) async fn first_of(
             biased;
             answered = &mut asking => {
                 arriving.pass_rest(respond);
-                return answered.ok_or(Failure::Timeout)?;
+                return answered.ok_or_else(connect::timed_out)?;
             }
             hint = arriving.next() => arriving.send(hint, respond),
             _ = poll_fn(|cx| respond.poll_reset(cx)) => return Err(NoAnswer::ClientGone),
