@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
 use piko_wire::headers;
+use rustls::AlertDescription;
 
-use crate::advice::{of_certificate, of_connect, of_http, of_https, of_refusal};
+use crate::advice::{is_certificate, of_certificate, of_connect, of_http, of_https, of_refusal};
 use crate::proxy::ProxyError;
 
 /// Why there is no tunnel.
@@ -44,30 +45,48 @@ impl From<ProxyError> for DialError {
     fn from(error: ProxyError) -> Self {
         match error {
             ProxyError::Failed(name, e) => DialError::Connect(name, e),
-            ProxyError::Certificate(name, e) => DialError::Certificate(name, e),
+            ProxyError::Tls(name, e) => DialError::tls(name, e),
         }
     }
 }
 
 impl DialError {
+    /// Classifies a failed TLS handshake.
+    pub(super) fn tls(name: String, error: std::io::Error) -> DialError {
+        // A server sends these while it is overloaded, is shutting down, or has no certificate for the name yet.
+        let transient = matches!(
+            error.get_ref().and_then(|inner| inner.downcast_ref()),
+            Some(rustls::Error::AlertReceived(
+                AlertDescription::InternalError
+                    | AlertDescription::UnrecognisedName
+                    | AlertDescription::UserCanceled
+                    | AlertDescription::CloseNotify
+            ))
+        );
+        match is_certificate(&error) && !transient {
+            true => DialError::Certificate(name, error),
+            false => DialError::Connect(name, error),
+        }
+    }
+
     /// May another try with the same configuration succeed?
     pub fn is_retryable(&self) -> bool {
         match self {
             DialError::Connect(..) | DialError::Late(..) | DialError::Http(..) => true,
             DialError::Url(_) | DialError::Certificate(..) => false,
             DialError::Refused { status, .. } => {
-                matches!(status.as_u16(), 408 | 429 | 500 | 502 | 503 | 504)
+                matches!(status.as_u16(), 408 | 425 | 429 | 500 | 502..=599)
             }
         }
     }
 
-    /// Did something on the way not pass our upgrade? WebSocket may get through then.
-    pub(super) fn suggests_websocket(&self) -> bool {
+    /// Whether an intermediary may have refused this kind of upgrade, so that the other transport is worth a try.
+    pub(super) fn suggests_other_transport(&self) -> bool {
         match self {
-            DialError::Refused { status, by_node, .. } => {
-                // 426 comes from a node when something on the way dropped `Upgrade`. A balancer may answer anything.
-                *status == StatusCode::UPGRADE_REQUIRED || (!by_node && !self.is_retryable())
-            }
+            // A node responds 426 when something on the way dropped `Upgrade`.
+            DialError::Refused { status, by_node: true, .. } => *status == StatusCode::UPGRADE_REQUIRED,
+            // A load balancer may respond with anything; these statuses are about the node behind it.
+            DialError::Refused { status, .. } => !matches!(status.as_u16(), 408 | 429 | 500 | 502..=504),
             _ => false,
         }
     }
@@ -104,5 +123,27 @@ mod tests {
         for page in ["<html>404</html>", "two\nlines", "\x1b[2J", &"x".repeat(81), ""] {
             assert_eq!(says(page), "not found", "{page:?}");
         }
+    }
+
+    #[test]
+    fn transient_statuses_are_retried() {
+        let retried = |status| {
+            let status = StatusCode::from_u16(status).expect("a valid status");
+            refused(status, &HeaderMap::new(), b"", false).is_retryable()
+        };
+        assert!([408, 425, 429, 500, 502, 503, 504, 507, 520, 521, 524, 530, 599].into_iter().all(retried));
+        assert!(![200, 301, 400, 401, 403, 404, 426, 501].into_iter().any(retried));
+    }
+
+    #[test]
+    fn transient_tls_alerts_are_retried() {
+        let retried = |alert| {
+            DialError::tls("node".into(), std::io::Error::other(rustls::Error::AlertReceived(alert)))
+                .is_retryable()
+        };
+        assert!(retried(AlertDescription::InternalError) && retried(AlertDescription::UnrecognisedName));
+        assert!(
+            !retried(AlertDescription::BadCertificate) && !retried(AlertDescription::CertificateRequired)
+        );
     }
 }

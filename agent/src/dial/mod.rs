@@ -22,17 +22,18 @@ use piko_tunnel::io::{self, BoxIo};
 use piko_tunnel::websocket;
 use piko_wire::{NodeId, TENANT_ID};
 pub(crate) use purpose::{Bundle, Purpose};
-use tokio::net::lookup_host;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, pki_types::ServerName};
 
-use crate::advice::is_certificate;
 use crate::config::{ServerUrl, Transport};
+use crate::dns;
 use crate::proxy::Proxy;
 use crate::unframed::Unframed;
 
 /// How much of a refusal's body is read, bytes: it is a sentence.
 const MAX_REFUSAL: usize = 8 << 10;
+/// Web application firewalls refuse requests without a `User-Agent`.
+const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("piko/", env!("CARGO_PKG_VERSION")));
 
 /// Where to dial, and with which credentials.
 #[derive(Clone)]
@@ -57,6 +58,12 @@ pub(crate) struct DialOptions {
     pub proxy: Option<Proxy>,
 }
 
+impl DialOptions {
+    fn user_agent(&self) -> HeaderValue {
+        self.headers.get(header::USER_AGENT).cloned().unwrap_or(USER_AGENT)
+    }
+}
+
 /// A connection's bytes after the 101.
 pub(crate) struct NodeConnection {
     /// The bundle to ask for more lanes with. `None` from a node that knows no lanes.
@@ -79,7 +86,7 @@ pub(crate) async fn dial(options: &DialOptions, purpose: &Purpose) -> Result<Nod
         Transport::Upgrade => ask(options, purpose, false).await,
         Transport::Websocket => ask(options, purpose, true).await,
         Transport::Auto => match ask(options, purpose, false).await {
-            Err(e) if e.suggests_websocket() => ask(options, purpose, true).await,
+            Err(e) if e.suggests_other_transport() => ask(options, purpose, true).await,
             answered => answered,
         },
     }
@@ -161,10 +168,11 @@ async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, Soc
     let whole = async {
         let failed = |e| DialError::Connect(name.clone(), e);
         let (stream, addr) = match &options.proxy {
-            Some(proxy) => proxy.connect(host, port).await?,
+            Some(proxy) => proxy.connect(host, port, &options.user_agent()).await?,
             None => {
-                let found = lookup_host((host, port)).await.map_err(failed)?;
-                let stream = tcp::connect(purpose.in_order(found), Some(SILENCE)).await.map_err(failed)?;
+                let found = dns::lookup(host, port).await.map_err(failed)?;
+                let stream =
+                    tcp::connect(purpose.in_order(found.into_iter()), Some(SILENCE)).await.map_err(failed)?;
                 queue_little(&stream);
                 let addr = stream.peer_addr().map_err(failed)?;
                 (Box::new(stream) as BoxIo, addr)
@@ -177,8 +185,7 @@ async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, Soc
         };
         match TlsConnector::from(tls).connect(server, stream).await {
             Ok(stream) => Ok((Box::new(stream) as BoxIo, addr)),
-            Err(e) if is_certificate(&e) => Err(DialError::Certificate(name.clone(), e)),
-            Err(e) => Err(failed(e)),
+            Err(e) => Err(DialError::tls(name.clone(), e)),
         }
     };
     let late = |_| DialError::Late(options.url.to_string(), within);
@@ -192,6 +199,7 @@ fn request(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Request
     *request.uri_mut() = format!("{prefix}{}", purpose.path()).parse().unwrap_or_default();
     *request.headers_mut() = options.headers.clone();
     let headers = request.headers_mut();
+    headers.insert(header::USER_AGENT, options.user_agent());
     let mut set = |name, value: &str, secret: bool| {
         if let Ok(mut value) = HeaderValue::from_str(value) {
             value.set_sensitive(secret);

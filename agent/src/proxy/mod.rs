@@ -1,25 +1,25 @@
-//! Through a proxy on the way to a node: HTTP (CONNECT), the same over TLS, or SOCKS 5.
+//! Forward proxies between the agent and a node: HTTP CONNECT, the same over TLS, and SOCKS5.
 
-use std::future::{Ready, ready};
+mod http;
+mod socks;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use http::{HeaderValue, Uri};
-use hyper_util::client::legacy::connect::proxy::{SocksV5, Tunnel};
-use hyper_util::rt::TokioIo;
+use ::http::{HeaderValue, Uri};
 use piko_net::dial;
 use piko_net::socket::{SILENCE, queue_little};
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::io::BoxIo;
-use rand::seq::IteratorRandom as _;
-use tokio::net::lookup_host;
+use rand::seq::SliceRandom as _;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tower_service::Service;
 
-use crate::advice::is_certificate;
+use crate::dns;
+
+/// Addresses of one name that a SOCKS5 proxy is asked for, one after another.
+const MAX_SOCKS_TARGETS: usize = 8;
 
 /// The kinds of proxy that there are, by the scheme of their URL.
 pub(crate) const SCHEMES: [&str; 4] = ["http", "https", "socks5", "socks5h"];
@@ -46,8 +46,8 @@ enum Kind {
 pub(crate) enum ProxyError {
     /// It cannot be reached, or refuses.
     Failed(String, io::Error),
-    /// Its certificate is not accepted.
-    Certificate(String, io::Error),
+    /// The TLS handshake with it failed.
+    Tls(String, io::Error),
 }
 
 /// Without its password.
@@ -81,47 +81,38 @@ impl Proxy {
     }
 
     /// A connection through the proxy, and where the proxy is. `host`: without brackets.
-    pub(crate) async fn connect(&self, host: &str, port: u16) -> Result<(BoxIo, SocketAddr), ProxyError> {
+    pub(crate) async fn connect(
+        &self,
+        host: &str,
+        port: u16,
+        user_agent: &HeaderValue,
+    ) -> Result<(BoxIo, SocketAddr), ProxyError> {
         let failed = |e: io::Error| ProxyError::Failed(format!("proxy {}", self.address), e);
-        let (near, addr) = self.reach().await?;
-        let near = Open(Some(TokioIo::new(near)));
-        let target = |host: &str, port: u16| {
-            let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-            format!("http://{host}:{port}").parse::<Uri>().map_err(|e| failed(io::Error::other(e)))
-        };
-        let far = match &self.kind {
+        let (user, targets) = match &self.kind {
             Kind::Http { authorization, .. } => {
-                let mut tunnel = Tunnel::new(self.address.clone(), near);
-                if let Some(authorization) = authorization {
-                    tunnel = tunnel.with_auth(authorization.clone());
-                }
-                let connected = tunnel.call(target(host, port)?).await;
-                connected.map_err(|e| failed(io::Error::other(e.to_string())))?
+                let (io, addr) = self.reach().await?;
+                let tunnel = http::handshake(io, (host, port), authorization.as_ref(), user_agent).await;
+                return Ok((tunnel.map_err(failed)?, addr));
             }
-            Kind::Socks { user, names } => {
-                let mut socks = SocksV5::new(self.address.clone(), near);
-                if let Some((user, password)) = user.clone() {
-                    socks = socks.with_auth(user, password);
-                }
-                let target = match names {
-                    true => target(host, port)?,
-                    false => {
-                        // Any of them: one may be dead, and the next try takes another.
-                        let found = lookup_host((host, port)).await.and_then(|all| {
-                            let any = all.choose(&mut rand::rng());
-                            any.ok_or_else(|| io::Error::other("the name has no address"))
-                        });
-                        let hint =
-                            |e| io::Error::other(format!("{e}; socks5h:// lets the proxy look up {host}"));
-                        let found = found.map_err(|e| failed(hint(e)))?;
-                        target(&found.ip().to_string(), port)?
-                    }
-                };
-                let connected = socks.call(target).await;
-                connected.map_err(|e| failed(io::Error::other(e.to_string())))?
+            Kind::Socks { user, names: true } => (user, vec![host.to_owned()]),
+            Kind::Socks { user, names: false } => {
+                let hint = |e| io::Error::other(format!("{e}; socks5h:// lets the proxy look up {host}"));
+                let mut addrs = dns::lookup(host, port).await.map_err(|e| failed(hint(e)))?;
+                addrs.shuffle(&mut rand::rng());
+                (user, addrs.iter().take(MAX_SOCKS_TARGETS).map(|addr| addr.ip().to_string()).collect())
             }
         };
-        Ok((far.into_inner(), addr))
+        // The proxy may reach only some of the addresses, such as those of IPv4.
+        let mut error = io::Error::other("the name has no address");
+        for target in targets {
+            let (mut io, addr) = self.reach().await?;
+            socks::authenticate(&mut io, user.as_ref()).await.map_err(failed)?;
+            match socks::connect(io, &target, port).await {
+                Ok(tunnel) => return Ok((tunnel, addr)),
+                Err(e) => error = e,
+            }
+        }
+        Err(failed(error))
     }
 
     /// A connection to the proxy itself.
@@ -135,7 +126,7 @@ impl Proxy {
             Kind::Socks { .. } => (None, 1080),
         };
         let port = self.address.port_u16().unwrap_or(usual);
-        let found = lookup_host((host, port)).await.map_err(failed)?;
+        let found = dns::lookup(host, port).await.map_err(failed)?;
         let stream = dial::connect(found, Some(SILENCE)).await.map_err(failed)?;
         queue_little(&stream);
         let addr = stream.peer_addr().map_err(failed)?;
@@ -144,25 +135,36 @@ impl Proxy {
         let server = server.map_err(|e| failed(io::Error::other(e)))?;
         match TlsConnector::from(tls).connect(server, stream).await {
             Ok(stream) => Ok((Box::new(stream), addr)),
-            Err(e) if is_certificate(&e) => Err(ProxyError::Certificate(name(), e)),
-            Err(e) => Err(failed(e)),
+            Err(e) => Err(ProxyError::Tls(name(), e)),
         }
     }
 }
 
-/// A connection that is there already, for what wants to open one.
-struct Open(Option<TokioIo<BoxIo>>);
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 
-impl Service<Uri> for Open {
-    type Response = TokioIo<BoxIo>;
-    type Error = io::Error;
-    type Future = Ready<io::Result<TokioIo<BoxIo>>>;
+    use super::*;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        ready(self.0.take().ok_or_else(|| io::ErrorKind::NotConnected.into()))
+    /// Runs a handshake against a proxy that sends `replies` one byte at a time. Returns the tunnel's bytes or the error,
+    /// and what the proxy received.
+    pub(super) async fn scripted(
+        replies: &[u8],
+        handshake: impl AsyncFnOnce(BoxIo) -> io::Result<BoxIo>,
+    ) -> (Result<String, String>, Vec<u8>) {
+        let (near, far) = duplex(1);
+        let (mut from_client, mut to_client) = split(far);
+        let client = async {
+            let (mut tunnel, mut payload) = (handshake(Box::new(near)).await?, String::new());
+            tunnel.read_to_string(&mut payload).await.map(|_| payload)
+        };
+        let reply = async {
+            let _ = to_client.write_all(replies).await;
+            let _ = to_client.shutdown().await;
+        };
+        let mut received = Vec::new();
+        let (tunnel, (), _) = tokio::join!(client, reply, from_client.read_to_end(&mut received));
+        (tunnel.map_err(|e| e.to_string()), received)
     }
 }
