@@ -5,12 +5,14 @@
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::{Sink as _, Stream as _};
 use http::HeaderMap;
 use http::header::SEC_WEBSOCKET_PROTOCOL;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
@@ -27,6 +29,8 @@ const READ_BUFFER: usize = 16 << 10;
 const WRITE_BUFFER: usize = 4 << 10;
 /// The text message that ends its sender's direction.
 const END: &str = "end";
+/// Well below the idle timeouts of load balancers, which start at 30 s.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A WebSocket as a byte stream.
 pub struct WebSocketIo<S> {
@@ -38,6 +42,10 @@ pub struct WebSocketIo<S> {
     said_end: bool,
     /// The other end has.
     heard_end: bool,
+    /// See [`WebSocketIo::keep_alive`].
+    pings: Option<Interval>,
+    /// A write or flush returned `Pending`. Sending a ping now would replace the writer's waker with the reader's.
+    write_pending: bool,
 }
 
 /// The node's end, after its 101.
@@ -57,7 +65,15 @@ async fn wrap<S: Io>(io: S, role: Role) -> WebSocketIo<S> {
         .max_message_size(Some(MAX_MESSAGE))
         .max_frame_size(Some(MAX_MESSAGE));
     let messages = WebSocketStream::from_raw_socket(io, role, Some(config)).await;
-    WebSocketIo { messages, unread: Bytes::new(), half_close: false, said_end: false, heard_end: false }
+    WebSocketIo {
+        messages,
+        unread: Bytes::new(),
+        half_close: false,
+        said_end: false,
+        heard_end: false,
+        pings: None,
+        write_pending: false,
+    }
 }
 
 impl<S: Io> WebSocketIo<S> {
@@ -65,6 +81,33 @@ impl<S: Io> WebSocketIo<S> {
     #[must_use]
     pub fn agreed(self, headers: &HeaderMap) -> WebSocketIo<S> {
         WebSocketIo { half_close: lists(headers, SEC_WEBSOCKET_PROTOCOL, WS_TCP_PROTOCOL), ..self }
+    }
+
+    /// Sends a ping every 10 s while a read is pending, so that intermediaries do not close an idle connection.
+    #[must_use]
+    pub fn keep_alive(self) -> WebSocketIo<S> {
+        let mut pings = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        WebSocketIo { pings: Some(pings), ..self }
+    }
+
+    /// Sends a ping if one is due. Best effort: the next read or write reports errors, and a full socket is not idle.
+    fn poll_ping(&mut self, cx: &mut Context<'_>) {
+        // After `END` the peer stops reading, and would take unread pings for a stalled stream.
+        let Some(pings) = self.pings.as_mut().filter(|_| !self.said_end) else { return };
+        while pings.poll_tick(cx).is_ready() {
+            let mut messages = Pin::new(&mut self.messages);
+            if !self.write_pending && matches!(messages.as_mut().poll_ready(cx), Poll::Ready(Ok(()))) {
+                let _ = messages.as_mut().start_send(Message::Ping(Bytes::new()));
+                let _ = messages.poll_flush(cx);
+            }
+        }
+    }
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let polled = Pin::new(&mut self.messages).poll_ready(cx);
+        self.write_pending = polled.is_pending();
+        polled.map_err(to_io)
     }
 
     /// Closes the connection, once both directions have ended. Before, a balancer may take the end of one for that of both.
@@ -88,7 +131,11 @@ impl<S: Io> AsyncRead for WebSocketIo<S> {
                 }
                 return Poll::Ready(Ok(()));
             }
-            match ready!(Pin::new(&mut self.messages).poll_next(cx)) {
+            let Poll::Ready(message) = Pin::new(&mut self.messages).poll_next(cx) else {
+                self.poll_ping(cx);
+                return Poll::Pending;
+            };
+            match message {
                 Some(Ok(Message::Binary(data))) => self.unread = data,
                 // tungstenite answers PINGs by itself.
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
@@ -116,7 +163,7 @@ impl<S: Io> AsyncRead for WebSocketIo<S> {
 
 impl<S: Io> AsyncWrite for WebSocketIo<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(Pin::new(&mut self.messages).poll_ready(cx)).map_err(to_io)?;
+        ready!(self.poll_ready(cx))?;
         let n = data.len().min(MAX_MESSAGE);
         let message = Message::Binary(Bytes::copy_from_slice(&data[..n]));
         Pin::new(&mut self.messages).start_send(message).map_err(to_io)?;
@@ -124,7 +171,9 @@ impl<S: Io> AsyncWrite for WebSocketIo<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.messages).poll_flush(cx).map_err(to_io)
+        let polled = Pin::new(&mut self.messages).poll_flush(cx);
+        self.write_pending = polled.is_pending();
+        polled.map_err(to_io)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -136,7 +185,7 @@ impl<S: Io> AsyncWrite for WebSocketIo<S> {
             };
         }
         if !self.said_end {
-            ready!(Pin::new(&mut self.messages).poll_ready(cx)).map_err(to_io)?;
+            ready!(self.poll_ready(cx))?;
             Pin::new(&mut self.messages).start_send(Message::text(END)).map_err(to_io)?;
             self.said_end = true;
         }
@@ -213,5 +262,22 @@ mod tests {
         };
         let (_near, got) = tokio::join!(write, read);
         assert!(got == expected);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_connection_is_pinged_until_its_write_side_ends() {
+        let agreed =
+            HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WS_TCP_PROTOCOL))]);
+        let (near, mut far) = tokio::io::duplex(1000);
+        let mut near = client(near).await.agreed(&agreed).keep_alive();
+        let idle = PING_INTERVAL * 7 / 2;
+        tokio::time::timeout(idle, near.read_u8()).await.unwrap_err();
+        near.shutdown().await.unwrap();
+        tokio::time::timeout(idle, near.read_u8()).await.unwrap_err();
+        drop(near);
+        let mut sent = Vec::new();
+        far.read_to_end(&mut sent).await.unwrap();
+        // A masked ping has 6 bytes, `END` has 9.
+        assert_eq!((sent.len(), [sent[0], sent[6], sent[12], sent[18]]), (27, [0x89, 0x89, 0x89, 0x81]));
     }
 }
