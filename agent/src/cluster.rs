@@ -1,8 +1,10 @@
 //! How an agent or a forwarder reaches the cluster: where, as whom, and by which way.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use piko_net::tls::LiveClientTls;
+use piko_units::{Invalid, file};
 
 use crate::config::ConnectConfig;
 use crate::dial::{self, DialError, DialOptions, LostTunnels, NodeConnection, Purpose};
@@ -23,8 +25,9 @@ impl Cluster {
     /// Reads the files; dials nothing yet.
     pub(crate) fn new(connect: &ConnectConfig) -> Result<Cluster, AgentError> {
         let token = match &connect.token_file {
-            Some(path) => Some(read_token(path)?),
-            None => (!connect.token.is_empty()).then(|| connect.token.expose().to_owned()),
+            Some(path) => read_token(path)?,
+            None => parse_token(connect.token.expose())
+                .map_err(|message| AgentError::Config(Invalid::new("connect.token", message)))?,
         };
         let url = connect.parsed_url().map_err(AgentError::Config)?;
         let tls = match url.scheme() {
@@ -51,7 +54,7 @@ impl Cluster {
     pub(crate) async fn dial(&self, purpose: &Purpose) -> Result<NodeConnection, AgentError> {
         let mut options = self.options.clone();
         if let Some(path) = &self.token_file {
-            options.token = Some(read_token(path)?);
+            options.token = read_token(path)?;
         }
         if let Some(tls) = &self.tls {
             options.tls = Some(tls.current().config);
@@ -67,6 +70,46 @@ impl Cluster {
     }
 }
 
-fn read_token(path: &Path) -> Result<String, AgentError> {
-    Ok(std::fs::read_to_string(path).map_err(AgentError::TokenFile)?.trim().to_owned())
+fn read_token(path: &Path) -> Result<Option<String>, AgentError> {
+    let text = file::read_secret(path).map_err(AgentError::TokenFile)?;
+    parse_token(&text)
+        .map_err(|message| AgentError::TokenFile(io::Error::new(io::ErrorKind::InvalidData, message)))
+}
+
+/// `None` for an empty token. One that cannot be a header value is an error: it would otherwise not be sent.
+fn parse_token(text: &str) -> Result<Option<String>, &'static str> {
+    match text.trim() {
+        "" => Ok(None),
+        token if token.contains(char::is_control) => {
+            Err("has several lines or control characters; it must be the token alone, on one line")
+        }
+        token => Ok(Some(token.to_owned())),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_one_trimmed_line() {
+        assert_eq!(parse_token("a.b.c\n"), Ok(Some("a.b.c".into())));
+        assert_eq!(parse_token(" \n"), Ok(None));
+        assert!(parse_token("# mine\na.b.c").unwrap_err().contains("one line"));
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_token_from_a_pipe_serves_every_connection() {
+        use std::io::Write as _;
+        use std::os::fd::AsRawFd as _;
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all("\u{feff}a.b.c\r\n".as_bytes()).unwrap();
+        drop(writer);
+        let path = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
+        for _ in 0..2 {
+            assert_eq!(read_token(&path).unwrap().as_deref(), Some("a.b.c"));
+        }
+    }
 }
