@@ -46,8 +46,14 @@ impl Cluster {
             tls: first.as_ref().map(|tls| tls.config.clone()),
             server_name: first.and_then(|tls| tls.server_name),
             proxy,
+            prefer_websocket: false,
         };
         Ok(Cluster { options, token_file: connect.token_file.clone(), tls, lost: LostTunnels::default() })
+    }
+
+    /// Makes `connect.transport: auto` try WebSocket first.
+    pub(crate) fn prefer_websocket(&mut self) {
+        self.options.prefer_websocket = true;
     }
 
     /// A connection to some node.

@@ -1,6 +1,7 @@
 //! Local ports whose connections go to endpoints: `piko forward`, and [`Dialer`] for programs.
 
-use std::net::TcpListener;
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use crate::cluster::Cluster;
-use crate::config::{ConnectConfig, ForwardConfig, Port};
+use crate::config::{ConnectConfig, ForwardConfig};
 use crate::dial::{DialError, Purpose};
 use crate::error::AgentError;
 use crate::splice::splice;
@@ -43,6 +44,14 @@ impl Dialer {
         Ok(Dialer { cluster: Cluster::new(connect)?, within: connect.timeout.into() })
     }
 
+    /// Makes `connect.transport: auto` prefer WebSocket, whose pings keep idle connections open through load balancers.
+    /// Such a connection buffers writes until they are flushed, and sends pings only while a read is pending.
+    #[must_use]
+    pub fn keep_alive(mut self) -> Dialer {
+        self.cluster.prefer_websocket();
+        self
+    }
+
     /// The bytes of a new connection. Shutting down its write side ends that direction only. Dropped without that, it breaks
     /// off for the service, too.
     ///
@@ -60,7 +69,14 @@ impl Dialer {
 /// Local ports that are bound, and forward as soon as [`Forwarder::run`] does.
 pub struct Forwarder {
     dialer: Arc<Dialer>,
-    ports: Vec<(TcpListener, Port)>,
+    ports: Vec<BoundPort>,
+}
+
+struct BoundPort {
+    endpoint: EndpointId,
+    listener: TcpListener,
+    /// The same port on `::1`, for a port on `localhost`.
+    ipv6: Option<TcpListener>,
 }
 
 impl Forwarder {
@@ -73,51 +89,70 @@ impl Forwarder {
         if wanted.is_empty() {
             return Err(AgentError::NoPorts);
         }
-        let dialer = Arc::new(Dialer::new(&config.connect())?);
+        let dialer = Arc::new(Dialer::new(&config.connect())?.keep_alive());
         let mut ports = Vec::with_capacity(wanted.len());
         for (i, port) in wanted.into_iter().enumerate() {
-            let bound = tokio::net::TcpListener::bind(port.addr.socket()).await;
-            let bound = bound.and_then(|listener| {
-                ask_after(&listener, SILENCE)?;
-                listener.into_std()
-            });
-            let listener = bound.map_err(|source| AgentError::Bind {
+            let listener = listen(port.addr.socket()).await.map_err(|source| AgentError::Bind {
                 key: format!("ports[{i}].addr"),
                 addr: port.addr.to_string(),
                 source,
             })?;
-            ports.push((listener, port));
+            ports.push(BoundPort { endpoint: port.endpoint, listener, ipv6: None });
+        }
+        // Last, so that a port that is configured on `[::1]` takes precedence.
+        for (port, _) in ports.iter_mut().zip(&config.ports).filter(|(_, config)| config.is_localhost()) {
+            port.ipv6 = listen_on_ipv6_loopback(&port.listener).await;
         }
         Ok(Forwarder { dialer, ports })
     }
 
-    /// What is forwarded: the bound address and the endpoint of each port.
-    pub fn ports(&self) -> Vec<(std::net::SocketAddr, EndpointId)> {
-        let bound = |(listener, port): &(TcpListener, Port)| {
-            Some((listener.local_addr().ok()?, port.endpoint.clone()))
-        };
+    /// What is forwarded: the bound address and the endpoint of each port. A port on `localhost` is listed once, on
+    /// 127.0.0.1.
+    pub fn ports(&self) -> Vec<(SocketAddr, EndpointId)> {
+        let bound = |port: &BoundPort| Some((port.listener.local_addr().ok()?, port.endpoint.clone()));
         self.ports.iter().filter_map(bound).collect()
     }
 
     /// Forwards until `stop`, which cuts what is open: a TCP connection has no end of its own to wait for.
     pub async fn run(self, stop: CancellationToken) {
         let mut ports = JoinSet::new();
-        for (listener, port) in self.ports {
-            ports.spawn(accept(listener, port, self.dialer.clone(), stop.clone()));
+        for port in self.ports {
+            ports.spawn(accept(port, self.dialer.clone(), stop.clone()));
         }
         while ports.join_next().await.is_some() {}
     }
 }
 
-async fn accept(listener: TcpListener, port: Port, dialer: Arc<Dialer>, stop: CancellationToken) {
+async fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
+    let listener = tokio::net::TcpListener::bind(addr).await?;
+    ask_after(&listener, SILENCE)?;
+    listener.into_std()
+}
+
+/// Listens on `::1` at the port of `ipv4`, since clients resolve `localhost` to either. As with `ssh -L`, one is enough.
+async fn listen_on_ipv6_loopback(ipv4: &TcpListener) -> Option<TcpListener> {
+    let addr = SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.local_addr().ok()?.port()));
+    let report = |error: &io::Error| match error.kind() {
+        io::ErrorKind::AddrInUse => {
+            warn!(port.addr = %addr, "address in use: clients of localhost may reach another listener; use 127.0.0.1");
+        }
+        _ => debug!(port.addr = %addr, %error, "no IPv6 loopback"),
+    };
+    listen(addr).await.inspect_err(report).ok()
+}
+
+async fn accept(port: BoundPort, dialer: Arc<Dialer>, stop: CancellationToken) {
     let open = NetPort::new(LIMITS, Arc::new(Counts::new("forward")), Refusals::default());
     let (endpoint, cut) = (port.endpoint.clone(), stop.clone());
-    let started = open.accept(listener, &Handle::current(), Seat::here, move |accepted| {
+    let serve = move |accepted| {
         let (dialer, endpoint, cut) = (dialer.clone(), endpoint.clone(), cut.clone());
         async move {
             cut.run_until_cancelled(forward(accepted, &endpoint, &dialer)).await;
         }
-    });
+    };
+    let mut listeners = std::iter::once(port.listener).chain(port.ipv6);
+    let started = listeners
+        .try_for_each(|listener| open.accept(listener, &Handle::current(), Seat::here, serve.clone()));
     match started {
         Ok(()) => stop.cancelled().await,
         Err(e) => warn!(endpoint = %port.endpoint, error = %e, "cannot accept connections"),
@@ -144,10 +179,13 @@ async fn forward(accepted: AcceptedConnection, endpoint: &EndpointId, dialer: &D
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
+    use piko_test_support::within;
     use piko_units::HumanDuration;
-    use tokio::io::{AsyncBufReadExt as _, BufReader};
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio_util::task::AbortOnDropHandle;
 
     use super::*;
+    use crate::config::PortConfig;
 
     /// No forwarder got past a plugin that asks for an API key.
     #[tokio::test]
@@ -176,5 +214,83 @@ mod tests {
         let dialed = Dialer::new(&connect).unwrap().dial(&"db".parse().unwrap()).await;
         let late = AgentError::from(DialError::Late("db".into(), Duration::from_secs(25)));
         assert_eq!(dialed.err().unwrap().to_string(), late.to_string());
+    }
+
+    /// Accepts a connection, and responds to its request head, which it returns.
+    async fn respond(node: &tokio::net::TcpListener, response: &str) -> String {
+        let (mut stream, mut head) = (BufReader::new(node.accept().await.unwrap().0), String::new());
+        while !head.ends_with("\r\n\r\n") {
+            assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
+        }
+        stream.write_all(response.as_bytes()).await.unwrap();
+        head
+    }
+
+    #[tokio::test]
+    async fn websocket_is_preferred_where_it_can_half_close() {
+        const SWITCH: &str = "HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: x\r\n";
+        let (agreed, plain) =
+            (format!("{SWITCH}sec-websocket-protocol: piko-tcp.v1\r\n\r\n"), format!("{SWITCH}\r\n"));
+        let refused = "HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
+        let node = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", node.local_addr().unwrap());
+        let dialer = Dialer::new(&ConnectConfig { url, ..ConnectConfig::default() }).unwrap().keep_alive();
+        let endpoint = "db".parse().unwrap();
+        for exchanges in [
+            &[("websocket", agreed.as_str())][..],
+            &[("websocket", &plain), ("piko-tcp", &plain)],
+            &[("websocket", refused), ("piko-tcp", &plain)],
+        ] {
+            let serve = async {
+                for (upgrade, response) in exchanges {
+                    let head = respond(&node, response).await;
+                    assert!(head.contains(&format!("\nupgrade: {upgrade}\r")), "{head}");
+                }
+            };
+            within("the handshakes", async { tokio::join!(dialer.dial(&endpoint), serve) }).await.0.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_user_agent_is_sent_unless_one_is_configured() {
+        let default = concat!("piko/", env!("CARGO_PKG_VERSION"));
+        for (headers, expected) in [("[]", default), (r#"["User-Agent: mine"]"#, "mine")] {
+            for through_proxy in [false, true] {
+                let node = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+                let url = format!("http://{}", node.local_addr().unwrap());
+                let proxy_url = if through_proxy { url.clone() } else { String::new() }.into();
+                let headers = serde_json::from_str(headers).unwrap();
+                let dialer =
+                    Dialer::new(&ConnectConfig { url, headers, proxy_url, ..ConnectConfig::default() });
+                let (dialer, endpoint) = (dialer.unwrap(), "db".parse().unwrap());
+                let (_, head) =
+                    tokio::join!(dialer.dial(&endpoint), respond(&node, "HTTP/1.1 503 No\r\n\r\n"));
+                assert_eq!(head.starts_with("CONNECT"), through_proxy);
+                let head = head.to_lowercase();
+                let sent: Vec<_> =
+                    head.lines().filter_map(|line| line.strip_prefix("user-agent: ")).collect();
+                assert_eq!(sent, [expected]);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn localhost_is_both_loopback_addresses() {
+        let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
+        for (addr, both) in [("0", true), ("localhost:0", true), ("127.0.0.1:0", false)] {
+            let node = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let ports = vec![PortConfig { addr: addr.into(), endpoint_id: "db".into() }];
+            let mut config = ForwardConfig { ports, ..ForwardConfig::default() };
+            config.connect.url = format!("http://{}", node.local_addr().unwrap());
+            let forwarder = Forwarder::bind(&config).await.unwrap();
+            assert_eq!(forwarder.ports[0].ipv6.is_some(), both && has_ipv6, "{addr}");
+            let [(ipv4, _)] = forwarder.ports()[..] else { panic!("one port is configured") };
+            let ipv6 = (both && has_ipv6).then(|| SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.port())));
+            let _running = AbortOnDropHandle::new(tokio::spawn(forwarder.run(CancellationToken::new())));
+            for addr in std::iter::once(ipv4).chain(ipv6) {
+                let _client = tokio::net::TcpStream::connect(addr).await.unwrap();
+                within("it is forwarded", respond(&node, "HTTP/1.1 503 No\r\n\r\n")).await;
+            }
+        }
     }
 }

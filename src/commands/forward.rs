@@ -83,7 +83,8 @@ async fn pipe(config: ForwardConfig) -> anyhow::Result<ExitCode> {
     const PIECE: usize = 64 << 10;
     let signals = signal::shutdown().or_hangup();
     let port = config.resolve().map_err(ConfigError::Invalid)?.pop().context("an endpoint")?;
-    let far = Dialer::new(&config.connect())?.dial(&port.endpoint).await.context("failed to run forward")?;
+    let dialer = Dialer::new(&config.connect())?.keep_alive();
+    let far = dialer.dial(&port.endpoint).await.context("failed to run forward")?;
     let (from_far, mut to_far) = split(far);
     let up = async {
         // A far end that takes no more may still say why.

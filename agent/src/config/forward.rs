@@ -27,12 +27,19 @@ pub struct ForwardConfig {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PortConfig {
-    /// Where to listen: `5432` (this machine only), `127.0.0.1:5432`, or `:5432` for every address.
+    /// Where to listen: `5432` or `localhost:5432` (127.0.0.1 and ::1), `127.0.0.1:5432`, or `:5432` for every address.
     #[serde(deserialize_with = "text_or_number")]
     #[schemars(extend("type" = ["string", "integer"]))]
     pub addr: String,
     /// Where its connections go.
     pub endpoint_id: String,
+}
+
+impl PortConfig {
+    /// Whether the address stands for both loopback addresses.
+    pub(crate) fn is_localhost(&self) -> bool {
+        self.addr.strip_prefix("localhost:").unwrap_or(&self.addr).parse::<u16>().is_ok()
+    }
 }
 
 /// The cluster, as a client sees it.
@@ -49,7 +56,8 @@ pub struct ForwardConnectConfig {
     pub timeout: HumanDuration,
     /// More headers of the requests for connections, such as an API key that a plugin asks for: `x-api-key: KEY`.
     pub headers: ExtraHeaders,
-    /// `auto`, `upgrade` or `websocket`.
+    /// `auto` (WebSocket, else `upgrade`), `websocket` or `upgrade`. WebSocket pings keep idle connections open through
+    /// load balancers; `upgrade` has no pings and less overhead.
     pub transport: Transport,
     /// A proxy on the way: `http://user:password@host:3128`, `https://…`, or SOCKS 5: `socks5://…`, and `socks5h://…` for
     /// one that looks up names. An `https` one has to be known to the system or to `tls.root_cas`. Empty: the one that

@@ -22,6 +22,7 @@ use piko_tunnel::io::{self, BoxIo};
 use piko_tunnel::websocket;
 use piko_wire::{NodeId, TENANT_ID};
 pub(crate) use purpose::{Bundle, Purpose};
+use tokio::io::AsyncWriteExt as _;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, pki_types::ServerName};
 
@@ -56,6 +57,8 @@ pub(crate) struct DialOptions {
     pub server_name: Option<ServerName<'static>>,
     /// A proxy on the way.
     pub proxy: Option<Proxy>,
+    /// [`Transport::Auto`] tries WebSocket first.
+    pub prefer_websocket: bool,
 }
 
 impl DialOptions {
@@ -78,6 +81,8 @@ pub(crate) struct NodeConnection {
     pub addr: SocketAddr,
     /// It decides which requests are traced.
     pub traces: bool,
+    /// The response selected a WebSocket subprotocol.
+    has_subprotocol: bool,
 }
 
 /// Dials a node and asks for a connection of that purpose.
@@ -85,6 +90,19 @@ pub(crate) async fn dial(options: &DialOptions, purpose: &Purpose) -> Result<Nod
     match options.transport {
         Transport::Upgrade => ask(options, purpose, false).await,
         Transport::Websocket => ask(options, purpose, true).await,
+        Transport::Auto if options.prefer_websocket => match ask(options, purpose, true).await {
+            Err(e) if e.suggests_other_transport() => ask(options, purpose, false).await,
+            // Agents that predate the subprotocol cannot half-close over WebSocket, which would lose data.
+            Ok(mut connection) if !connection.has_subprotocol => {
+                let _ = connection.io.shutdown().await;
+                drop(connection);
+                match ask(options, purpose, false).await {
+                    Err(e) if e.suggests_other_transport() => ask(options, purpose, true).await,
+                    result => result,
+                }
+            }
+            result => result,
+        },
         Transport::Auto => match ask(options, purpose, false).await {
             Err(e) if e.suggests_other_transport() => ask(options, purpose, true).await,
             answered => answered,
@@ -142,7 +160,12 @@ async fn ask(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Resul
         io = Box::new(Unframed::new(io));
     }
     let io = io::again(read, io);
-    let io: BoxIo = if websocket { Box::new(websocket::client(io).await.agreed(&headers)) } else { io };
+    let io: BoxIo = match (websocket, forwards) {
+        (false, _) => io,
+        // A tunnel has HTTP/2 PINGs.
+        (true, false) => Box::new(websocket::client(io).await),
+        (true, true) => Box::new(websocket::client(io).await.agreed(&headers).keep_alive()),
+    };
     let said = |name| headers.get(name).and_then(|value| value.to_str().ok());
     Ok(NodeConnection {
         bundle: Bundle::of(&headers, addr),
@@ -151,6 +174,7 @@ async fn ask(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Resul
         node_version: said(NODE_VERSION).map(str::to_owned),
         addr,
         traces: headers.contains_key(TRACES),
+        has_subprotocol: headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL),
     })
 }
 
