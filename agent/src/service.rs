@@ -75,6 +75,7 @@ fn service(
         ServiceAddr::Http(addr) => {
             let addressing = Addressing {
                 host: listener.host.clone(),
+                addr: addr.authority(),
                 prefix: addr.prefix.clone(),
                 scheme: if addr.scheme == HttpScheme::Https { "https" } else { "http" },
                 map_back: listener.rewrite_responses,

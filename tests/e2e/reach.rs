@@ -111,10 +111,14 @@ async fn a_service_is_called_by_its_own_name_and_answers_by_the_clients() {
         format!(
             "{{endpoint_id: back, addr: 'http://{moved}/app', host_header: service, rewrite_responses: true}}"
         ),
+        format!(
+            "{{endpoint_id: own, addr: 'http://localhost:{}/app', rewrite_responses: true}}",
+            moved.port()
+        ),
         format!("{{endpoint_id: asis, addr: 'http://{moved}/app', host_header: service}}"),
     ];
     let _agent = agent_with(dir.path(), &node, &listeners);
-    node.upstreams(5).await;
+    node.upstreams(6).await;
     let own = service.addr.to_string();
     for (endpoint, host, origin) in [
         ("known", own.as_str(), format!("http://{own}")),
@@ -126,10 +130,13 @@ async fn a_service_is_called_by_its_own_name_and_answers_by_the_clients() {
         let seen = seen(&get(node.proxy, "/", &headers).await.unwrap());
         assert_eq!(seen["headers"]["host"], json!([host]), "{endpoint}");
         assert_eq!(seen["headers"]["origin"], json!([origin]), "{endpoint}");
-        assert_eq!(seen["headers"]["x-forwarded-host"], json!(["shop.example"]), "{endpoint}");
+        assert_eq!(seen["headers"]["x-forwarded-host"], json!([host]), "{endpoint}");
+        let original = if endpoint == "kept" { json!(null) } else { json!(["shop.example"]) };
+        assert_eq!(seen["headers"]["x-original-host"], original, "{endpoint}");
     }
     for (endpoint, location, cookie) in [
         ("back", "http://shop.example/login".to_owned(), "a=1; Path=/"),
+        ("own", "http://shop.example/login".to_owned(), "a=1; Path=/"),
         ("asis", format!("http://{moved}/app/login"), "a=1; Path=/app; Domain=127.0.0.1"),
     ] {
         let headers = [("x-piko-endpoint", endpoint), ("host", "shop.example")];
