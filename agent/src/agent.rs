@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use crate::cluster::Cluster;
 use crate::config::{AgentConfig, InspectConfig, Listener, ServerConfig};
+use crate::connect::InProcess;
 use crate::error::AgentError;
 use crate::inspect::api;
 use crate::inspect::ring::Ring;
@@ -74,7 +75,7 @@ pub struct Agent {
 impl Agent {
     /// Checks the configuration; connects to nothing yet. The runtime that calls [`Agent::run`] will carry its traffic.
     pub fn new(config: AgentConfig) -> Result<Agent, AgentError> {
-        Agent::on(config, None, &Traces::default())
+        Agent::on(config, None, &Traces::default(), None)
     }
 
     /// The same, with that many threads of its own for its traffic. One a core carries most. Spans of its requests go
@@ -84,13 +85,26 @@ impl Agent {
         threads: NonZero<usize>,
         traces: &Traces,
     ) -> Result<Agent, AgentError> {
-        Agent::on(config, Some(threads), traces)
+        Agent::on(config, Some(threads), traces, None)
+    }
+
+    /// Like [`Agent::with_threads`], but HTTP listeners connect to an HTTP/1.1 server in this process, which accepts its
+    /// connections from `server`. For `piko agent http --serve`; not part of the stable API.
+    #[doc(hidden)]
+    pub fn in_process(
+        config: AgentConfig,
+        threads: NonZero<usize>,
+        traces: &Traces,
+        server: tokio::sync::mpsc::Sender<tokio::io::DuplexStream>,
+    ) -> Result<Agent, AgentError> {
+        Agent::on(config, Some(threads), traces, Some(server))
     }
 
     fn on(
         config: AgentConfig,
         threads: Option<NonZero<usize>>,
         traces: &Traces,
+        in_process: Option<InProcess>,
     ) -> Result<Agent, AgentError> {
         let listeners = config.resolve().map_err(AgentError::Config)?;
         if listeners.is_empty() {
@@ -100,7 +114,7 @@ impl Agent {
         let inspector = inspector(&config.inspect)?;
         let ring = config.inspect.keeps().then(|| Arc::new(Ring::new(&config.inspect)));
         let shared = (&metrics, traces, ring.as_ref());
-        let services = service::all(&listeners, shared, threads.map_or(1, NonZero::get))?;
+        let services = service::all(&listeners, shared, threads.map_or(1, NonZero::get), in_process)?;
         let services = services.into_iter().map(|s| (s.endpoint.to_string(), s)).collect();
         Ok(Agent {
             listeners,

@@ -16,10 +16,11 @@ use piko_net::socket::SILENCE;
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::io::BoxIo;
 use rustls::pki_types::ServerName;
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::net::TcpStream;
 #[cfg(unix)]
 use tokio::net::UnixStream;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tracing::debug;
@@ -33,6 +34,11 @@ use crate::service_tls::ServiceTls;
 /// HTTP/2 and HTTP/1.1 as TLS names them (RFC 7301).
 const H2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
+/// Bytes buffered in each direction of an in-process connection.
+const IN_PROCESS_BUFFER: usize = 128 << 10;
+
+/// The accept queue of an HTTP/1.1 server in the same process.
+pub(crate) type InProcess = mpsc::Sender<DuplexStream>;
 
 tokio::task_local! {
     /// The connection attempts of the request that a task serves.
@@ -96,6 +102,7 @@ enum Way {
         silence: Option<Duration>,
     },
     Unix(PathBuf),
+    InProcess(InProcess),
 }
 
 struct Tls {
@@ -129,6 +136,11 @@ impl Connector {
         };
         let prior_knowledge = addr.scheme == HttpScheme::H2c;
         Some(Connector { way, tls, prior_knowledge, http1_required: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn in_process(server: InProcess) -> Connector {
+        let way = Way::InProcess(server);
+        Connector { way, tls: None, prior_knowledge: false, http1_required: AtomicBool::new(false) }
     }
 
     /// Connects, within a limit, to speak what the service chooses.
@@ -167,6 +179,11 @@ impl Connector {
                     of_connect(&e)
                 })?;
                 return Ok(ServiceConnection { io, http2: false });
+            }
+            Way::InProcess(server) => {
+                let (near, far) = duplex(IN_PROCESS_BUFFER);
+                server.send(far).await.map_err(|_| Failure::Refused)?;
+                return Ok(ServiceConnection { io: Box::new(near), http2: false });
             }
         };
         let Some(tls) = &self.tls else {

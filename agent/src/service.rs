@@ -14,7 +14,7 @@ use crate::addressing::Addressing;
 use crate::config::{
     Health, HttpAddr, HttpClientConfig, HttpScheme, Listener, Place, ProxyProtocol, ServiceAddr,
 };
-use crate::connect::Connector;
+use crate::connect::{Connector, InProcess};
 use crate::error::AgentError;
 use crate::failure::Complaints;
 use crate::inspect::ring::Ring;
@@ -55,13 +55,14 @@ pub(crate) enum Target {
 }
 
 /// The services of all listeners. Those with the same address and the same keys for their connections share a
-/// pool. `threads`: as many as streams come from.
+/// pool. `threads`: as many as streams come from. `in_process` replaces the address of every HTTP listener.
 pub(crate) fn all(
     listeners: &[Listener],
     shared: (&Arc<Metrics>, &Traces, Option<&Arc<Ring>>),
     threads: usize,
+    in_process: Option<InProcess>,
 ) -> Result<Vec<Arc<Service>>, AgentError> {
-    let mut pools = Pools { threads, pools: Vec::new() };
+    let mut pools = Pools { threads, in_process, pools: Vec::new() };
     listeners.iter().map(|listener| service(listener, &mut pools, shared).map(Arc::new)).collect()
 }
 
@@ -112,6 +113,7 @@ struct PoolKey {
 
 struct Pools {
     threads: usize,
+    in_process: Option<InProcess>,
     pools: Vec<(PoolKey, Arc<Pool>)>,
 }
 
@@ -123,13 +125,18 @@ impl Pools {
         if let Some((_, pool)) = self.pools.iter().find(|(known, _)| *known == key) {
             return Ok(pool.clone());
         }
-        let pool = Arc::new(pool(&key, listener, self.threads)?);
+        let pool = Arc::new(pool(&key, listener, self.threads, self.in_process.clone())?);
         self.pools.push((key, pool.clone()));
         Ok(pool)
     }
 }
 
-fn pool(key: &PoolKey, listener: &Listener, threads: usize) -> Result<Pool, AgentError> {
+fn pool(
+    key: &PoolKey,
+    listener: &Listener,
+    threads: usize,
+    in_process: Option<InProcess>,
+) -> Result<Pool, AgentError> {
     let wrong = || AgentError::Service(listener.service.to_string());
     // Reading the system's roots takes a while: only where a service needs them.
     let tls = key.tls.as_ref().map(LiveClientTls::load).transpose();
@@ -137,7 +144,10 @@ fn pool(key: &PoolKey, listener: &Listener, threads: usize) -> Result<Pool, Agen
         tls.map_err(|source| AgentError::ServiceTls { endpoint: listener.endpoint.to_string(), source })?;
     let scheme = if tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
     let authority = key.addr.authority().ok_or_else(wrong)?;
-    let connector = Connector::new(&key.addr, tls, &key.client).ok_or_else(wrong)?;
+    let connector = match in_process {
+        Some(server) => Connector::in_process(server),
+        None => Connector::new(&key.addr, tls, &key.client).ok_or_else(wrong)?,
+    };
     let idle = (key.client.idle_conn_timeout.limit(), key.client.max_idle());
     Ok(Pool::new((scheme, authority), connector, idle, threads))
 }

@@ -1,14 +1,14 @@
 //! What makes the first five minutes with an agent: a name, a URL, a folder, a login, and words when it fails.
 
-use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::net::UnixStream;
 use std::path::Path;
 
-use piko_test_support::client::get;
+use piko_test_support::client::{get, send};
 use piko_test_support::program::{ByShell, Node, Program, run};
 use piko_test_support::service::Service;
-use piko_test_support::{eventually, free_addr};
+use piko_test_support::{eventually, free_addr, within};
 use serde_json::Value;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use crate::piko;
 
@@ -66,7 +66,7 @@ async fn a_folder_is_served_to_who_logs_in() {
     let good = ("authorization", "Basic bWU6c2VjcmV0IHdvcmQ=");
     let page = ask("/", &[good]).await;
     assert_eq!((page.status, page.text()), (200, "<h1>hello</h1>".to_owned()));
-    assert_eq!(page.header("content-type"), "text/html");
+    assert_eq!(page.header("content-type"), "text/html; charset=utf-8");
     assert_eq!(ask("/nothing", &[good]).await.status, 404);
     let parts = ask("/", &[good, ("range", "bytes=0-1,4-5")]).await;
     assert_eq!((parts.status, parts.text()), (200, "<h1>hello</h1>".to_owned()), "it was 416");
@@ -102,47 +102,41 @@ async fn an_agent_that_would_not_ask_for_the_login_it_was_given_does_not_start()
     }
 }
 
-/// The socket of a served folder is this user's alone.
 #[tokio::test]
-async fn others_on_the_machine_cannot_open_a_served_folder() {
+async fn a_folder_is_served_without_a_temporary_folder() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let dir = tempfile::tempdir().unwrap();
-    let (tmp, site) = (dir.path().join("tmp"), dir.path().display().to_string());
-    std::fs::create_dir(&tmp).unwrap();
-    let words = ["agent", "http", "site", "--serve", &site];
-    let mut words: Vec<String> = words.iter().map(ToString::to_string).collect();
-    words.push(format!("--connect.url=http://{}", node.upstream));
-    let mut agent = Program::start_with(piko(), &words, &[("TMPDIR", tmp.display().to_string())]);
+    let large: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 251) as u8).collect();
+    std::fs::write(dir.path().join("large"), &large).unwrap();
+    let (site, url) = (dir.path().display().to_string(), format!("--connect.url=http://{}", node.upstream));
+    let words = ["agent", "http", "site", "--serve", &site, &url].map(str::to_owned);
+    let _agent = Program::start_with(piko(), &words, &[("TMPDIR", format!("{site}/missing"))]);
     node.routes("site", 404).await;
-    let held: Vec<_> = std::fs::read_dir(&tmp).unwrap().map(|entry| entry.unwrap()).collect();
-    assert_eq!(held.len(), 1);
-    assert_eq!(held[0].metadata().unwrap().permissions().mode() & 0o777, 0o700);
-    agent.signal("TERM");
-    agent.ended("the agent").await;
-    assert_eq!(std::fs::read_dir(&tmp).unwrap().count(), 0, "it leaves nothing behind");
+    let headers = [("x-piko-endpoint", "site")];
+    assert!(get(node.proxy, "/large", &headers).await.unwrap().body == large);
+    let head = send(node.proxy, "HEAD", "/large", &headers, Default::default()).await.unwrap();
+    assert_eq!((head.status, head.header("content-length"), head.body.len()), (200, "3000000", 0));
+    let post = send(node.proxy, "POST", "/large", &headers, "a=1".into()).await.unwrap();
+    assert_eq!((post.status, post.header("allow")), (405, "GET,HEAD"));
 }
 
-/// It ended at once, and the folder of its socket stayed.
 #[tokio::test]
 async fn an_agent_leaves_well_when_its_terminal_is_closed() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let dir = tempfile::tempdir().unwrap();
-    let (tmp, site) = (dir.path().join("tmp"), dir.path().display().to_string());
-    std::fs::create_dir(&tmp).unwrap();
-    let program = piko().display().to_string();
+    let (program, log) = (piko().display().to_string(), dir.path().join("log"));
     let url = format!("--connect.url=http://{}", node.upstream);
     // The tests themselves may run under `nohup`.
-    let agent = format!("exec env --default-signal=HUP {program} agent http site --serve {site} {url}");
-    let words = ["-q", "-c", &agent, "/dev/null"].map(str::to_owned);
-    let tmp_dir = [("TMPDIR", tmp.display().to_string())];
-    let mut terminal = Program::start_with(Path::new("script"), &words, &tmp_dir);
-    node.routes("site", 404).await;
-    assert_eq!(std::fs::read_dir(&tmp).unwrap().count(), 1);
+    let agent =
+        format!("exec env --default-signal=HUP {program} agent http site 1 {url} 2>{}", log.display());
+    let mut terminal =
+        Program::start(Path::new("script"), &["-q", "-c", &agent, "/dev/null"].map(str::to_owned));
+    node.upstreams(1).await;
     terminal.kill();
-    eventually("it leaves nothing behind", || async {
-        (std::fs::read_dir(&tmp).unwrap().count() == 0).then_some(())
+    eventually("it drains", || async {
+        std::fs::read_to_string(&log).unwrap().contains("leaving: finishing requests").then_some(())
     })
     .await;
 }
@@ -162,32 +156,34 @@ async fn a_service_that_is_told_to_reload_goes_on() {
     node.upstreams(1).await;
 }
 
-/// A few hundred slow downloads ended the agent: accepting one more failed.
 #[tokio::test]
-async fn connections_that_take_every_descriptor_do_not_end_an_agent() {
+async fn downloads_that_take_every_descriptor_do_not_end_an_agent() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("index.html"), "here").unwrap();
-    let tmp = dir.path().join("tmp");
-    std::fs::create_dir(&tmp).unwrap();
-    let few = ByShell::new(piko(), "ulimit -n 100 && ulimit -S -n 60 &&", "");
+    std::fs::File::create(dir.path().join("large")).unwrap().set_len(1 << 30).unwrap();
+    let few = ByShell::new(piko(), "ulimit -n 40 && ulimit -S -n 30 && export TOKIO_WORKER_THREADS=1 &&", "");
     let site = dir.path().display().to_string();
-    let mut words =
-        ["agent", "--log.level=debug", "http", "site", "--serve", &site].map(str::to_owned).to_vec();
+    let mut words = ["agent", "http", "site", "--serve", &site].map(str::to_owned).to_vec();
     words.push(format!("--connect.url=http://{}", node.upstream));
-    let agent = Program::start_with(&few.path, &words, &[("TMPDIR", tmp.display().to_string())]);
+    let agent = Program::start(&few.path, &words);
     node.routes("site", 200).await;
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", agent.pid())).unwrap();
     let files = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
-    assert_eq!(files.split_whitespace().nth(3), Some("100"), "the soft limit is raised");
-    // Straight to the folder's socket: a download takes two more, and which of the three fails is chance.
-    let socket = std::fs::read_dir(&tmp).unwrap().next().unwrap().unwrap().path().join("serve.sock");
-    let held: Vec<_> = (0..100).map(|_| UnixStream::connect(&socket).unwrap()).collect();
-    eventually("no descriptor is left", || async {
-        agent.log().contains("cannot accept a connection").then_some(())
-    })
-    .await;
+    assert_eq!(files.split_whitespace().nth(3), Some("40"), "the soft limit is raised");
+    let mut held = Vec::new();
+    loop {
+        let mut download = TcpStream::connect(node.proxy).await.unwrap();
+        download.write_all(b"GET /large HTTP/1.1\r\nhost: a\r\nx-piko-endpoint: site\r\n\r\n").await.unwrap();
+        let mut status = [0; 12];
+        within("a response", download.read_exact(&mut status)).await.unwrap();
+        if &status == b"HTTP/1.1 503" {
+            break;
+        }
+        assert!(&status == b"HTTP/1.1 200" && held.len() < 40, "{}", status.escape_ascii());
+        held.push(download);
+    }
     drop(held);
     node.routes("site", 200).await;
 }

@@ -230,7 +230,7 @@ mod tests {
             ..AgentConfig::default()
         };
         let shared = (&Arc::new(Metrics::new()), &Traces::default(), None);
-        let service = service::all(&config.resolve().unwrap(), shared, 1).unwrap().remove(0);
+        let service = service::all(&config.resolve().unwrap(), shared, 1, None).unwrap().remove(0);
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let place = Threads::start(None).unwrap().first();
         let edit = (&*exchange(b""), Edit::default());

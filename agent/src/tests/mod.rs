@@ -64,7 +64,7 @@ impl Tunnel {
 
     async fn with(config: AgentConfig) -> Tunnel {
         let (metrics, traces) = (Arc::new(Metrics::new()), Traces::default());
-        let all = service::all(&config.resolve().unwrap(), (&metrics, &traces, None), 1).unwrap();
+        let all = service::all(&config.resolve().unwrap(), (&metrics, &traces, None), 1, None).unwrap();
         let mut tasks = JoinSet::new();
         for service in &all {
             if let Target::Http(pool) = &service.target {

@@ -1,66 +1,59 @@
-//! What of a folder `--serve` shows, and what a request for it has to be before `ServeDir` answers it.
+//! The mapping from a request path to a file of a served folder, and the rule for what is never served.
 
 use std::ffi::OsStr;
-use std::fs::Metadata;
-use std::path::{Component, Path};
+use std::path::{Path, PathBuf};
 
-use hyper::header::{HeaderMap, HeaderValue, IF_RANGE, RANGE};
-use hyper::{Request, Uri};
 use percent_encoding::percent_decode_str;
 
 /// The only hidden folder that is meant for others (RFC 8615).
 const WELL_KNOWN: &str = ".well-known";
 
-/// Looks up what a request asks for. Returns `None` where others may not have it: what is hidden (`.git`, `.env`), what a
-/// link fetches from outside of the folder, and what is no file, such as a pipe, on which one would wait for ever.
-pub(super) fn find(folder: &Path, path: &str) -> Option<Metadata> {
-    let folder = folder.canonicalize().ok()?;
-    let mut file = folder.join(&*percent_decode_str(path.trim_start_matches('/')).decode_utf8().ok()?);
-    if path.ends_with('/') {
-        file.push("index.html");
-    }
-    // With every link on the way followed.
-    let file = file.canonicalize().ok()?;
-    if file.strip_prefix(&folder).ok()?.components().any(is_hidden) {
+/// What a request path names.
+pub(super) enum Entry {
+    File {
+        /// With all links resolved.
+        path: PathBuf,
+        /// As it was requested. Its extension gives the media type.
+        name: PathBuf,
+    },
+    /// A folder, requested without a trailing slash.
+    Folder,
+}
+
+/// Looks up a request path. Returns `None` for what is missing or must not be served: hidden names (`.git`, `.env`), links
+/// to those or out of `root`, and special files such as pipes, which would block.
+pub(super) fn find(root: &Path, path: &str) -> Option<Entry> {
+    // For each request: `root` may be a link that a deployment swaps.
+    let root = root.canonicalize().ok()?;
+    let mut name = PathBuf::from(&*percent_decode_str(path.trim_start_matches('/')).decode_utf8().ok()?);
+    if name.has_root() || name.iter().any(|part| is_hidden(part) && part != ".") {
         return None;
     }
-    file.metadata().ok().filter(|about| about.is_file() || about.is_dir())
-}
-
-fn is_hidden(part: Component<'_>) -> bool {
-    let name = part.as_os_str();
-    name.as_encoded_bytes().starts_with(b".") && name != OsStr::new(WELL_KNOWN)
-}
-
-/// Puts right what `ServeDir` takes otherwise than it is meant.
-pub(super) fn settle<B>(request: &mut Request<B>, about: &Metadata) {
-    // It redirects to what was asked for and a slash. `//folder/` would be another host.
-    if let Some(rest) = request.uri().path_and_query().and_then(|path| path.as_str().strip_prefix("//"))
-        && let Ok(path) = format!("/{}", rest.trim_start_matches('/')).parse::<Uri>()
-    {
-        *request.uri_mut() = path;
+    if path.ends_with('/') {
+        name.push("index.html");
     }
-    let headers = request.headers_mut();
-    match range(headers, about).map(HeaderValue::try_from) {
-        Some(Ok(range)) => drop(headers.insert(RANGE, range)),
-        // Who asks for a part has to take the whole, too (RFC 9110, section 14.2).
-        _ => drop(headers.remove(RANGE)),
-    }
-}
-
-/// The part of a file to send: one range of bytes, and only if the client's other parts are of the same file.
-fn range(headers: &HeaderMap, about: &Metadata) -> Option<String> {
-    let asked = headers.get(RANGE)?.to_str().ok()?;
-    let range = asked.strip_prefix("bytes=").filter(|range| !range.contains(',') && about.len() > 0)?;
-    if let Some(known) = headers.get(IF_RANGE) {
-        let modified = httpdate::fmt_http_date(about.modified().ok()?);
-        if known.as_bytes() != modified.as_bytes() {
+    let target = root.join(&name).canonicalize().ok()?;
+    let mut parent = root.clone();
+    for part in target.strip_prefix(&root).ok()? {
+        if is_hidden(part) && !is_volume_data(&parent, part) {
             return None;
         }
+        parent.push(part);
     }
-    let last = range.strip_prefix('-').and_then(|last| last.parse::<u64>().ok());
-    // More than there is means all of it (section 14.1.2).
-    Some(if last.is_some_and(|last| last > about.len()) { "bytes=0-".into() } else { asked.into() })
+    let metadata = target.metadata().ok()?;
+    match metadata.is_file() {
+        true => Some(Entry::File { path: target, name }),
+        false => (metadata.is_dir() && !path.ends_with('/')).then_some(Entry::Folder),
+    }
+}
+
+fn is_hidden(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(b".") && name != WELL_KNOWN
+}
+
+/// Kubernetes keeps the files of a ConfigMap or projected volume in `..TIMESTAMP`, and links to them through `..data`.
+fn is_volume_data(parent: &Path, name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(b"..") && parent.join("..data").is_symlink()
 }
 
 #[cfg(test)]
@@ -118,44 +111,30 @@ mod tests {
         }
     }
 
-    /// What is asked of `ServeDir`: the path, and the range.
-    fn settled(path: &str, about: &Metadata, fields: &[(&str, &str)]) -> (String, Option<String>) {
-        let request =
-            fields.iter().fold(Request::get(path), |request, (name, value)| request.header(*name, *value));
-        let mut request = request.body(()).unwrap();
-        settle(&mut request, about);
-        let range = request.headers().get(RANGE).map(|range| range.to_str().unwrap().to_owned());
-        (request.uri().to_string(), range)
-    }
-
     #[test]
-    fn no_redirect_leads_to_another_host() {
-        let about = std::fs::metadata(".").unwrap();
-        let path = |path| settled(path, &about, &[]).0;
-        assert_eq!(path("//evil.example?a=//b"), "/evil.example?a=//b");
-        assert_eq!(path("///evil.example"), "/evil.example");
-        assert_eq!(path("/a//b?c"), "/a//b?c");
-    }
-
-    /// A download that was resumed after the file had changed was half of each.
-    #[test]
-    fn a_part_is_sent_where_it_fits_to_the_others() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let about = || file.as_file().metadata().unwrap();
-        let range = |fields: &[(&str, &str)]| settled("/", &about(), fields).1;
-        assert_eq!(range(&[("range", "bytes=0-")]), None, "nothing is there");
-        std::fs::write(file.path(), "hello").unwrap();
-        let modified = httpdate::fmt_http_date(about().modified().unwrap());
-        for same in ["bytes=2-", "bytes=0-3", "bytes=-5", "bytes=9-"] {
-            assert_eq!(range(&[("range", same)]).as_deref(), Some(same));
-            assert_eq!(range(&[("range", same), ("if-range", &modified)]).as_deref(), Some(same));
-        }
-        assert_eq!(range(&[("range", "bytes=-6")]).as_deref(), Some("bytes=0-"));
-        for whole in ["bytes=0-1,3-4", "lines=0-1"] {
-            assert_eq!(range(&[("range", whole)]), None, "{whole}");
-        }
-        for other in ["\"etag\"", "Sun, 06 Nov 1994 08:49:37 GMT"] {
-            assert_eq!(range(&[("range", "bytes=2-"), ("if-range", other)]), None, "{other}");
+    fn a_config_map_volume_is_served_under_its_keys() {
+        let dir = tempfile::tempdir().unwrap();
+        for (volume, at) in [(dir.path().to_owned(), ""), (dir.path().join("mounted"), "/mounted")] {
+            std::fs::create_dir_all(volume.join("..2026_01_01/css")).unwrap();
+            symlink("..2026_01_01", volume.join("..data")).unwrap();
+            for file in ["index.html", ".env", "css/a.css"] {
+                std::fs::write(volume.join("..data").join(file), file).unwrap();
+            }
+            for (link, key) in
+                [("index.html", "index.html"), (".env", ".env"), ("css", "css"), ("env", ".env")]
+            {
+                symlink(Path::new("..data").join(key), volume.join(link)).unwrap();
+            }
+            let found = |path: &str| find(dir.path(), &format!("{at}{path}")).is_some();
+            assert_eq!(["/", "/index.html", "/css/a.css"].map(found), [true; 3], "{at}");
+            assert_eq!(
+                ["/.env", "/env", "/..data/index.html", "/..2026_01_01/"].map(found),
+                [false; 4],
+                "{at}"
+            );
+            std::fs::remove_file(volume.join("..data")).unwrap();
+            symlink("..2026_01_01/index.html", volume.join("other")).unwrap();
+            assert!(!found("/other"), "without ..data it is a hidden folder like any other");
         }
     }
 }

@@ -1,12 +1,16 @@
 //! `piko agent`: keep a service's endpoints registered. Both spellings: Piko's
 //! `--endpoints my-endpoint/localhost:4000` and today's `agent http my-endpoint 4000`.
 
+#[cfg(unix)]
+mod file;
 #[cfg_attr(not(unix), path = "no_folder.rs")]
 mod folder;
 #[cfg(unix)]
 mod lookup;
 mod name;
 mod screen;
+#[cfg(unix)]
+mod validators;
 
 use std::io::Write as _;
 use std::num::NonZero;
@@ -19,6 +23,7 @@ use piko_agent::config::{AgentConfig, HostHeader, ListenerConfig, Protocol, Prox
 use piko_agent::{Agent, Event};
 use piko_config::{ConfigError, Flags};
 use piko_units::{ConfigSpec as _, Invalid, Secret};
+use tokio::sync::mpsc;
 use tracing::warn;
 
 use crate::commands::process::LOGIN_VARIABLE;
@@ -29,6 +34,9 @@ use screen::{Line, Screen};
 
 /// Where the inspector is, for who starts an agent by hand.
 const INSPECTOR: &str = "127.0.0.1:4040";
+
+/// The listener's `addr` with `--serve`. Never dialled: the folder is served in this process.
+const FOLDER_ADDR: &str = "http://localhost";
 
 /// What `agent http` and `agent tcp` take.
 const WHAT: &str = "The endpoint's name (left out: one is made up), and the service: 4000, host:port, \
@@ -139,8 +147,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 fn endpoint_and_addr(what: &[String], folder: Option<&Folder>) -> anyhow::Result<(String, String)> {
     Ok(match (what, folder) {
         ([endpoint, _, ..], Some(_)) => bail!("--serve is the service: give {endpoint} alone, without ADDR"),
-        ([endpoint], Some(folder)) => (endpoint.clone(), folder.addr()),
-        ([], Some(folder)) => (name::made_up(), folder.addr()),
+        ([endpoint], Some(_)) => (endpoint.clone(), FOLDER_ADDR.into()),
+        ([], Some(_)) => (name::made_up(), FOLDER_ADDR.into()),
         ([addr], None) => (name::made_up(), addr.clone()),
         ([endpoint, addr, ..], None) => (endpoint.clone(), addr.clone()),
         ([], None) => unreachable!("clap requires one"),
@@ -187,7 +195,7 @@ impl HttpArgs {
             }
             (None, None) => return Ok(None),
         };
-        Ok(Some(text.trim_end_matches(['\r', '\n']).to_owned().into()))
+        Ok(Some(text.trim_matches(['\r', '\n']).to_owned().into()))
     }
 }
 
@@ -201,10 +209,15 @@ async fn serve(
     let url = config.connect.shown_url();
     let (traces, unsent) = traces::new(&config.traces)?;
     let traced = config.traces.clone();
-    let agent = Agent::with_threads(config, threads, &traces).context("failed to run agent")?;
+    let (to_folder, incoming) = mpsc::channel(1);
+    let agent = match folder {
+        Some(_) => Agent::in_process(config, threads, &traces, to_folder),
+        None => Agent::with_threads(config, threads, &traces),
+    };
+    let agent = agent.context("failed to run agent")?;
     let instance = format!("{:016x}", rand::random::<u64>());
     let export = unsent.map(|unsent| unsent.start(&traced, "piko-agent", &instance));
-    let shown = folder.as_ref().map(|folder| folder.served().display().to_string());
+    let shown = folder.as_ref().map(|folder| folder.path().display().to_string());
     let lines = agent.listeners().iter().map(|listener| Line::of(listener, shown.as_deref())).collect();
     let screen = Screen::new(lines, url, agent.inspector(), qr);
     let greeted = AtomicBool::new(false);
@@ -217,7 +230,7 @@ async fn serve(
     };
     let serving = async {
         match &folder {
-            Some(folder) => folder.serve().await,
+            Some(folder) => folder.serve(incoming).await,
             None => std::future::pending().await,
         }
     };
@@ -231,7 +244,7 @@ async fn serve(
     tokio::select! {
         done = agent.run(signals.first.clone(), tell) => done.context("failed to run agent")?,
         () = leaving => {}
-        failed = serving => match failed.context("serve the folder")? {},
+        never = serving => match never {},
         () = signals.second.cancelled() => warn!("second signal: stopping at once"),
     }
     if let Some(export) = export {

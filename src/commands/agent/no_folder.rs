@@ -1,27 +1,27 @@
-//! `--serve DIR` where there are no Unix sockets: on a port, every user of the machine could read the folder.
+//! A stand-in for `--serve DIR` outside Unix, whose path rules and file metadata the file server relies on.
 
 use std::convert::Infallible;
 use std::path::Path;
 
 use anyhow::bail;
+use tokio::io::DuplexStream;
+use tokio::sync::mpsc;
 
-/// There is none.
+/// Cannot be constructed.
 pub(super) enum Folder {}
 
 impl Folder {
     pub(super) fn new(_: &str) -> anyhow::Result<Folder> {
-        bail!("--serve needs Unix sockets: start a web server for the folder, and give its address")
+        bail!(
+            "--serve is not available on this system: start a web server for the folder, and give its address"
+        )
     }
 
-    pub(super) fn addr(&self) -> String {
+    pub(super) fn path(&self) -> &Path {
         match *self {}
     }
 
-    pub(super) async fn serve(&self) -> std::io::Result<Infallible> {
-        match *self {}
-    }
-
-    pub(super) fn served(&self) -> &Path {
+    pub(super) async fn serve(&self, _: mpsc::Receiver<DuplexStream>) -> Infallible {
         match *self {}
     }
 }
