@@ -92,6 +92,8 @@ async fn an_agent_that_would_not_ask_for_the_login_it_was_given_does_not_start()
             "is empty, so nobody would",
         ),
         (&["agent", "http", "web", "4000"], Some(""), "is empty, so nobody would"),
+        (&["agent", "http", "web", "4000"], Some("anna:a\nben:b\n"), "one USER:PASSWORD, on one line"),
+        (&["agent", "http", "web", "4000"], Some("anna:$apr1$a$b"), "is an htpasswd hash"),
         (&["agent", "--endpoints=web/4000"], Some("me:secret"), "PIKO_BASIC_AUTH: is for `piko agent http`"),
     ] {
         let words: Vec<String> = words.iter().map(ToString::to_string).collect();

@@ -98,6 +98,15 @@ fn check_login(login: &Secret, service: &ServiceAddr) -> Result<(), &'static str
         _ if login.is_empty() => {
             Err("is empty, so nobody would have to log in; write USER:PASSWORD, or leave it out")
         }
+        // RFC 7617, section 2: no client can send a control character, so nobody could log in.
+        _ if login.expose().contains(char::is_control) => {
+            Err("has several lines or control characters; a listener takes one USER:PASSWORD, on one line")
+        }
+        (Some((_, password)), _)
+            if ["$apr1$", "$2y$", "{SHA}"].iter().any(|hash| password.starts_with(hash)) =>
+        {
+            Err("is an htpasswd hash, which is not supported; write USER:PASSWORD with the password itself")
+        }
         // RFC 7617, section 2: no user has a colon, and no password is empty to any purpose.
         (Some((user, password)), _) if !user.is_empty() && !password.is_empty() => Ok(()),
         _ => Err("must be USER:PASSWORD"),
