@@ -151,12 +151,12 @@ fn http(addr: &str) -> Result<HttpAddr, String> {
         let url = url.filter(|_| prefix.is_empty() || prefix.starts_with('/')).ok_or_else(wrong)?;
         return Ok(HttpAddr { scheme: HttpScheme::Http, place, prefix: prefix_of(addr, prefix, &url)? });
     }
-    let (scheme, rest) = match addr.split_once("://") {
-        None => (HttpScheme::Http, addr),
-        Some(("http", rest)) => (HttpScheme::Http, rest),
-        Some(("https", rest)) => (HttpScheme::Https, rest),
-        Some(("h2c", rest)) => (HttpScheme::H2c, rest),
-        Some((other, _)) => {
+    let (scheme, rest) = addr.split_once("://").unwrap_or(("http", addr));
+    let scheme = match scheme.to_ascii_lowercase().as_str() {
+        "http" | "ws" => HttpScheme::Http,
+        "https" | "wss" => HttpScheme::Https,
+        "h2c" => HttpScheme::H2c,
+        other => {
             return Err(format!("{other:?} is no scheme of a service; write http, https, h2c or unix:/path"));
         }
     };
@@ -164,7 +164,7 @@ fn http(addr: &str) -> Result<HttpAddr, String> {
         return Err(format!("{addr:?}: a unix socket is written unix:/run/app.sock, without a scheme"));
     }
     let bare = !addr.contains("://");
-    let rest = if port(rest).is_some() && bare { format!("localhost:{rest}") } else { rest.to_owned() };
+    let rest = if port(rest).is_some() && bare { format!("localhost:{rest}") } else { with_host(rest) };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     if authority.contains('@') {
         // Not repeated: it may be a password.
@@ -198,7 +198,11 @@ fn tcp(addr: &str) -> Result<Place, String> {
     if let Some(path) = addr.strip_prefix("unix:") {
         return unix(addr, path);
     }
-    let rest = addr.strip_prefix("tcp://").unwrap_or(addr);
+    let rest = match addr.split_once("://") {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("tcp") => rest,
+        _ => addr,
+    };
+    let rest = &with_host(rest);
     if let Some((scheme, _)) = rest.split_once("://") {
         return Err(format!("{scheme:?} is no scheme of a TCP service; write host:port or unix:/path"));
     }
@@ -218,6 +222,12 @@ fn tcp(addr: &str) -> Result<Place, String> {
         host if host.is_empty() || bare.is_none() && host.contains(':') => Err(unclear(addr)),
         host => Ok(Place::Tcp { host: host.to_owned(), port }),
     }
+}
+
+/// Go reads `:3000` as a port of this machine.
+fn with_host(authority: &str) -> String {
+    let is_port = authority.strip_prefix(':').and_then(|rest| port(rest.split('/').next()?)).is_some();
+    if is_port { format!("localhost{authority}") } else { authority.to_owned() }
 }
 
 fn unix(addr: &str, path: &str) -> Result<Place, String> {
@@ -254,6 +264,10 @@ mod tests {
         for (text, shown) in [
             ("8080", "http://localhost:8080"),
             ("80", "http://localhost"),
+            (":3000", "http://localhost:3000"),
+            ("http://:3000/a", "http://localhost:3000/a"),
+            ("HTTPS://app:8443", "https://app:8443"),
+            ("ws://app:1", "http://app:1"),
             ("1.2.3.4:8080", "http://1.2.3.4:8080"),
             ("https://1.2.3.4:8080", "https://1.2.3.4:8080"),
             ("https://google.com", "https://google.com"),
@@ -271,6 +285,8 @@ mod tests {
         }
         for (text, shown) in [
             ("22", "tcp://localhost:22"),
+            (":22", "tcp://localhost:22"),
+            ("TCP://db:1", "tcp://db:1"),
             ("db:5432", "tcp://db:5432"),
             ("tcp://db:5432", "tcp://db:5432"),
             ("[::1]:5432", "tcp://[::1]:5432"),
@@ -285,7 +301,7 @@ mod tests {
         for (protocol, text, words) in [
             (Protocol::Http, "invalid", "is no service"),
             (Protocol::Http, "", "is no service"),
-            (Protocol::Http, ":80", "is no service"),
+            (Protocol::Http, ":", "is no service"),
             (Protocol::Http, "http://", "is no service"),
             (Protocol::Http, "host:0", "port"),
             (Protocol::Http, "host:70000", "port"),

@@ -82,7 +82,13 @@ impl ConnectConfig {
                 format!("invalid url: {:?}; write it like http://localhost:8001", self.shown_url()),
             )
         };
-        let url: ServerUrl = self.url.parse().map_err(|_| wrong())?;
+        // Piko in Go also accepts the WebSocket schemes, which name the same ports.
+        let url = match self.url.trim().split_once("://") {
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("ws") => format!("http://{rest}"),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("wss") => format!("https://{rest}"),
+            _ => self.url.clone(),
+        };
+        let url: ServerUrl = url.parse().map_err(|_| wrong())?;
         if matches!(url.scheme(), "http" | "https") { Ok(url) } else { Err(wrong()) }
     }
 
@@ -139,6 +145,14 @@ impl ConnectConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn websocket_schemes_stand_for_http_and_https() {
+        for (url, parsed) in [("ws://a:1/b", "http://a:1/b"), ("WSS://a", "https://a/")] {
+            let config = ConnectConfig { url: url.into(), ..ConnectConfig::default() };
+            assert_eq!(config.parsed_url().map(|url| url.to_string()), Ok(parsed.into()));
+        }
+    }
 
     #[test]
     fn a_token_that_all_on_the_way_can_read_is_warned_of() {

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use piko_telemetry::access_log::Side;
+use piko_tunnel::limits::MAX_LISTENERS;
 use piko_units::{Invalid, Secret};
 use piko_wire::EndpointId;
 
@@ -70,6 +71,13 @@ impl AgentConfig {
                 health,
             };
             match places.get(&listener.endpoint).map(|at| &listeners[*at]) {
+                None if listeners.len() == MAX_LISTENERS => {
+                    let list = key.split('[').next().unwrap_or_default();
+                    let message = format!(
+                        "exceeds the limit of {MAX_LISTENERS} listeners; split them over several agents"
+                    );
+                    return Err(Invalid::new(list, message));
+                }
                 None => {
                     places.insert(listener.endpoint.clone(), listeners.len());
                     listeners.push(listener);
@@ -130,6 +138,15 @@ mod tests {
         let twice = endpoints(&["a/localhost:1", "a/localhost:2"]).resolve().unwrap_err();
         assert!(twice.message.contains("two services"), "{twice:?}");
         assert!(endpoints(&["a"]).resolve().unwrap_err().message.contains("my-endpoint/localhost:4000"));
+    }
+
+    #[test]
+    fn listeners_are_limited_to_what_a_node_accepts() {
+        let endpoints = (0..MAX_LISTENERS).map(|n| format!("e{n}/localhost:1")).collect();
+        let mut config = AgentConfig { endpoints, ..AgentConfig::default() };
+        assert_eq!(config.resolve().unwrap().len(), MAX_LISTENERS);
+        config.listeners.push(ListenerConfig::new("more", "1", Protocol::Http));
+        assert!(config.resolve().unwrap_err().message.contains("limit of 10000 listeners"));
     }
 
     fn listeners(yaml: &str) -> Result<Vec<Listener>, String> {
