@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::spec::InvalidValue;
 
-/// A duration as Go writes it: `500ms`, `30s`, `1m30s`, `1.5h`. A bare `0` is none.
+/// A duration as Go writes it: `500ms`, `30s`, `1m30s`, `1.5h`; also days of 24 hours, `7d`. A bare `0` is none.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct HumanDuration(Duration);
 
@@ -55,11 +55,12 @@ impl FromStr for HumanDuration {
             let (unit, after) = after.split_at(unit_end);
             let scale = match unit {
                 "ns" => 1e-9,
-                "us" | "µs" => 1e-6,
+                "us" | "µs" | "μs" => 1e-6,
                 "ms" => 1e-3,
                 "s" => 1.0,
                 "m" => 60.0,
                 "h" => 3600.0,
+                "d" => 86_400.0,
                 _ => return Err(wrong()),
             };
             seconds += number.parse::<f64>().map_err(|_| wrong())? * scale;
@@ -114,11 +115,12 @@ mod tests {
             ("1m0s", 60_000),
             ("1h2m3s", 3_723_000),
             ("1.5h", 5_400_000),
+            ("1d", 86_400_000),
             ("0", 0),
         ] {
             assert_eq!(text.parse::<HumanDuration>().unwrap().get(), Duration::from_millis(millis), "{text}");
         }
-        for wrong in ["", "30", "1d", "s", "-1s", "1..2s"] {
+        for wrong in ["", "30", "1w", "s", "-1s", "1..2s"] {
             assert!(wrong.parse::<HumanDuration>().unwrap_err().to_string().contains("30s"), "{wrong}");
         }
         assert_eq!(HumanDuration::secs(90).to_string(), "1m30s");

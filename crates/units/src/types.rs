@@ -23,6 +23,9 @@ impl FromStr for ByteSize {
 
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
         let wrong = || InvalidValue::new(text, "size", "65536, 64KiB or 16MiB");
+        if let Some(hex) = text.strip_prefix("0x") {
+            return u64::from_str_radix(hex, 16).map(ByteSize).map_err(|_| wrong());
+        }
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
         let scale: u64 = match unit.trim() {
@@ -140,13 +143,12 @@ pub struct UnfilledSecret;
 
 /// The first reference to a variable in a text, such as `${NAME}` or `${NAME:default}`.
 pub fn reference_in(text: &str) -> Option<&str> {
-    text.match_indices("${").find_map(|(at, _)| {
-        let (inside, _) = text[at + "${".len()..].split_once('}')?;
-        let name = inside.split(':').next().unwrap_or_default();
-        let is_name =
-            !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        is_name.then(|| &text[at..at + "${}".len() + inside.len()])
-    })
+    let (at, _) = text.match_indices("${").find(|(at, open)| {
+        let rest = &text[at + open.len()..];
+        let after = rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
+        after.len() < rest.len() && after.starts_with([':', '}'])
+    })?;
+    Some(&text[at..=at + text[at..].find('}')?])
 }
 
 impl fmt::Display for Secret {
