@@ -69,7 +69,7 @@ fn filter(config: &LogConfig, terminal: bool) -> EnvFilter {
     if terminal && level == "info" {
         filter.push_str(",piko_agent::agent=off,piko_agent::run=off,piko_agent::tunnels=off");
     }
-    for subsystem in &config.subsystems {
+    for subsystem in config.targets() {
         filter.push_str(&format!(",{subsystem}=debug"));
     }
     EnvFilter::try_new(&filter).unwrap_or_else(|_| EnvFilter::new("info"))
@@ -80,6 +80,21 @@ mod tests {
     use tracing::{Level, enabled};
 
     use super::*;
+
+    #[test]
+    fn subsystems_of_piko_in_go_enable_their_targets() {
+        let subsystems = vec!["proxy.access".into(), "upstream".into()];
+        let config = LogConfig { level: "error".into(), subsystems, ..LogConfig::default() };
+        assert_eq!(config.validate(), Ok(()));
+        tracing::subscriber::with_default(
+            tracing_subscriber::registry().with(filter(&config, false)),
+            || {
+                assert!(enabled!(target: "piko::access", Level::DEBUG));
+                assert!(enabled!(target: "piko_gateway::upstream::tunnel", Level::DEBUG));
+                assert!(!enabled!(target: "piko_gateway::proxy", Level::DEBUG));
+            },
+        );
+    }
 
     /// A thousand PING answers that nobody had asked for were a thousand lines, of any client.
     #[test]

@@ -7,6 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use piko_units::Invalid;
 
+/// The subsystems of Piko in Go, and the targets that log the same here.
+const GO_SUBSYSTEMS: [(&[&str], &[&str]); 7] = [
+    (&["proxy.access", "proxy.http.access", "proxy.tcp.access"], &["piko::access"]),
+    (&["proxy", "proxy.http", "proxy.tcp"], &["piko_gateway::proxy", "piko_agent"]),
+    (&["upstream"], &["piko_gateway::upstream"]),
+    (&["admin"], &["piko_gateway::admin"]),
+    (&["cluster", "gossip"], &["piko_gateway::cluster", "piko_cluster"]),
+    (&["client", "forwarder"], &["piko_agent"]),
+    (&["main", "server"], &["piko::commands", "piko_gateway::node"]),
+];
+
 /// Log lines.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -54,12 +65,21 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
+    /// The log targets of `subsystems`, with the names of Piko in Go translated.
+    pub fn targets(&self) -> impl Iterator<Item = &str> {
+        self.subsystems.iter().flat_map(|name| {
+            let go = GO_SUBSYSTEMS.iter().find(|(names, _)| names.contains(&name.as_str()));
+            go.map_or_else(|| vec![name.as_str()], |(_, targets)| targets.to_vec())
+        })
+    }
+
     /// Is the level one of four, and each subsystem a module's path?
     pub fn validate(&self) -> Result<(), Invalid> {
         check_level("log.level", &self.level)?;
         let is_word =
             |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        match self.subsystems.iter().position(|path| !path.split("::").all(is_word)) {
+        let is_go = |name: &str| GO_SUBSYSTEMS.iter().any(|(names, _)| names.contains(&name));
+        match self.subsystems.iter().position(|path| !is_go(path) && !path.split("::").all(is_word)) {
             None => Ok(()),
             Some(i) => {
                 let message = format!(
