@@ -1,5 +1,7 @@
 //! The keys of `upstream`, `admin` and `cluster.peer`.
 
+use std::collections::HashSet;
+
 use piko_auth::AuthConfig;
 use piko_net::tls::{ClientTlsConfig, ServerTlsConfig};
 use piko_units::{BindAddr, Invalid};
@@ -153,6 +155,7 @@ impl UpstreamConfig {
         self.tls.validate("upstream.tls")?;
         self.connections.validate("upstream.connections")?;
         self.rebalance.validate()?;
+        let mut ids = HashSet::new();
         for (i, tenant) in self.tenants.iter().enumerate() {
             let key = |name: &str| format!("upstream.tenants[{i}].{name}");
             if tenant.id.is_empty() {
@@ -161,7 +164,7 @@ impl UpstreamConfig {
             if let Err(e) = tenant.id.parse::<TenantId>() {
                 return Err(Invalid::new(key("id"), format!("{:?}: {e}", tenant.id)));
             }
-            if self.tenants[..i].iter().any(|other| other.id == tenant.id) {
+            if !ids.insert(&tenant.id) {
                 return Err(Invalid::new(key("id"), format!("{:?} is there twice", tenant.id)));
             }
             tenant.auth.validate(&key("auth"))?;
