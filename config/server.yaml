@@ -65,7 +65,7 @@ proxy:
     # (Google Cloud: 600s), or clients see sporadic 502s.
     idle_timeout: 10m20s
     # Largest header block of a request: names, values and 32 bytes each. Larger ones are answered 431,
-    # as are those of more than 500 fields.
+    # as are those of more than 500 fields. From 1KiB to 128KiB; 0 or a larger value means 128KiB.
     max_header_bytes: 128KiB
     # What becomes of header names with an underscore: `drop`, `pass` or `reject` (400). CGI, WSGI and PHP
     # know `X_Tenant` and `X-Tenant` by one name, so a client could speak as this node or a plugin by them.

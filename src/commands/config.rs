@@ -122,8 +122,8 @@ fn tell<T>(
             false => errors.push(told),
         }
     }
-    let lines = warnings.iter().map(|told| format!("warning: {told}\n"));
-    let lines = lines.chain(errors.iter().map(|told| format!("error: {told}\n")));
+    let lines = warnings.iter().map(|told| format!("warning: {}\n", config::escape(told)));
+    let lines = lines.chain(errors.iter().map(|told| format!("error: {}\n", config::escape(told))));
     // Nobody reads it where it cannot be written; the exit code says it as well.
     let _ = std::io::stderr().write_all(lines.collect::<String>().as_bytes());
     if errors.is_empty() {

@@ -24,16 +24,17 @@ impl Kind {
     /// Whose file it is, by its keys: only a forwarder has ports; only an agent has listeners, endpoints or a cluster to
     /// connect to; only a node has ports for others.
     fn said_in(path: &Path) -> Option<Kind> {
-        let text = text::read(path).unwrap_or_default();
-        // What is no YAML is told whatever the kind is.
-        let root: serde_yaml::Value = serde_yaml::from_str(&text).unwrap_or_default();
+        // A file that cannot be parsed gets the same error for every kind.
+        let root = text::read_yaml(path).ok()?;
         let has = |keys: &[&str]| keys.iter().any(|key| root.get(*key).is_some());
         let kinds = [
             (Kind::Forward, &["ports"][..]),
             (Kind::Agent, &["listeners", "endpoints", "connect"]),
             (Kind::Server, &["proxy", "upstream", "admin", "cluster"]),
         ];
-        kinds.into_iter().find(|(_, keys)| has(keys)).map(|(kind, _)| kind)
+        let old_agent = root["server"].get("url").is_some() || root["auth"].get("api_key").is_some();
+        let known = kinds.into_iter().find(|(kind, keys)| has(keys) || *kind == Kind::Agent && old_agent);
+        known.map(|(kind, _)| kind)
     }
 
     /// The command that a file is for, where a node was given the file of who connects to one, or the other way round.

@@ -1,12 +1,11 @@
 //! `piko migrate`: a configuration of Piko in Go, frp, ngrok or cloudflared, in today's words.
 
-use std::fmt::Display;
 use std::io::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
 
 use piko_agent::config::{AgentConfig, ForwardConfig};
-use piko_config::{foreign, migrated};
+use piko_config::{escape, foreign, migrated};
 use piko_gateway::config::Config;
 use piko_units::ConfigSpec;
 
@@ -36,10 +35,13 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let path = Path::new(&args.file);
     let out = args.out.as_deref();
-    if let Some((tool, translated)) = foreign::translated(path)? {
-        let left = translated.left_out.iter().map(|told| format!("not taken: {told}\n"));
-        let head = format!("an agent's configuration, made of one of {}:\n", tool.name());
-        return say_and_write(head + &left.collect::<String>(), &translated.kept, &translated.yaml, out);
+    if let Some((tool, translation)) = foreign::translated::<AgentConfig>(path)? {
+        let text = format!("an agent's configuration, made of one of {}:\n", tool.name());
+        let mut report = Report { text, failed: false };
+        report.add("not taken", &translation.left_out);
+        report.add_errors("to mend, as it decides who gets in", &translation.kept);
+        report.add_errors("to mend", &translation.errors);
+        return report.finish(&translation.yaml, out);
     }
     match args.kind.unwrap_or_else(|| Kind::of(path)) {
         Kind::Server => write::<Config>(path, out),
@@ -50,24 +52,40 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 
 fn write<T: ConfigSpec>(path: &Path, out: Option<&str>) -> anyhow::Result<ExitCode> {
     let migrated = migrated::<T>(path)?;
-    let renamed = migrated.renamed.iter().map(|(old, now)| format!("renamed: {old} is {now} now\n"));
-    let left = migrated.left_out.iter().map(|told| format!("left out: {told}\n"));
-    say_and_write(renamed.chain(left).collect(), &migrated.kept, &migrated.yaml, out)
+    let mut report = Report::default();
+    report.add("renamed", migrated.renamed.iter().map(|(old, now)| format!("{old} is {now} now")));
+    report.add("left out", &migrated.left_out);
+    report.add_errors("to mend, as it may decide who gets in", &migrated.kept);
+    report.finish(&migrated.yaml, out)
 }
 
-/// `kept`: what decides who gets in, and has to be mended before anything starts with the file.
-fn say_and_write(
-    mut told: String,
-    kept: &[impl Display],
-    yaml: &str,
-    out: Option<&str>,
-) -> anyhow::Result<ExitCode> {
-    told.extend(kept.iter().map(|told| format!("to mend, as it decides who gets in: {told}\n")));
-    // Nobody reads it where it cannot be written; the file says the rest.
-    let _ = std::io::stderr().write_all(told.as_bytes());
-    match out {
-        Some(out) => secrets::write_new(Path::new(out), yaml, true)?,
-        None => process::print(yaml.as_bytes())?,
+/// The messages for stderr, one a line.
+#[derive(Default)]
+struct Report {
+    text: String,
+    /// The output cannot be used as it is.
+    failed: bool,
+}
+
+impl Report {
+    fn add(&mut self, label: &str, messages: impl IntoIterator<Item: ToString>) {
+        for message in messages {
+            self.text += &format!("{label}: {}\n", escape(&message.to_string()));
+        }
     }
-    Ok(if kept.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(BAD_CONFIG) })
+
+    fn add_errors(&mut self, label: &str, errors: &[impl std::fmt::Display]) {
+        self.failed |= !errors.is_empty();
+        self.add(label, errors);
+    }
+
+    fn finish(self, yaml: &str, out: Option<&str>) -> anyhow::Result<ExitCode> {
+        // If stderr is closed, the exit code and the file still carry the result.
+        let _ = std::io::stderr().write_all(self.text.as_bytes());
+        match out {
+            Some(out) => secrets::write_new(Path::new(out), yaml, true)?,
+            None => process::print(yaml.as_bytes())?,
+        }
+        Ok(if self.failed { ExitCode::from(BAD_CONFIG) } else { ExitCode::SUCCESS })
+    }
 }

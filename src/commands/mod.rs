@@ -57,10 +57,15 @@ const FAILED: u8 = 1;
 #[command(
     name = "piko",
     version,
+    disable_version_flag = true,
+    args_override_self = true,
     after_help = "Exit codes: 0 done, 1 failed, 2 usage, 69 nobody answers, 77 not permitted, 78 bad configuration.\n\
                   From nothing: piko server, then piko agent http my-endpoint 4000, then piko status endpoints."
 )]
 struct Piko {
+    /// Print version
+    #[arg(short = 'V', short_alias = 'v', long, action = clap::ArgAction::Version)]
+    version: (),
     #[command(subcommand)]
     command: Command,
 }

@@ -6,9 +6,10 @@ use std::process::{Command as Process, ExitCode};
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use piko_agent::config::AgentConfig;
-use piko_config::check_all;
+use piko_config::{PathSetting, check_all, escape};
 use piko_gateway::config::Config;
 use piko_units::ConfigSpec;
+use piko_units::file::expand_home;
 
 use crate::commands::exit::BadConfig;
 use crate::commands::process;
@@ -72,7 +73,8 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let text = match command {
         Command::Install { unit, config, print } => {
             let config = config.unwrap_or_else(|| format!("/etc/piko/{}.yaml", unit.kind));
-            let config = std::path::absolute(&config).with_context(|| format!("find {config}"))?;
+            let config = std::path::absolute(expand_home(Path::new(&config)))
+                .with_context(|| format!("find {config}"))?;
             let program = std::env::current_exe().context("find this program")?;
             let text = unit_for(&unit.kind, &program, &config)?;
             if print {
@@ -93,22 +95,47 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 /// The unit with this machine's paths.
 fn unit_for(kind: &str, program: &Path, config: &Path) -> anyhow::Result<String> {
-    let quoted = |path: &Path| match path.to_str() {
-        // A `%` begins a specifier, a space ends a word (systemd.service(5)).
-        Some(text)
-            if text.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '%' | '"' | '\\' | '$' | ';')) =>
-        {
-            Ok(text.to_owned())
-        }
-        _ => {
-            bail!("{} has characters that a unit gives a meaning: move it to a plainer path", path.display())
-        }
-    };
     let (unit, default) = match kind {
         "agent" => (AGENT, "/etc/piko/agent.yaml"),
         _ => (SERVER, "/etc/piko/server.yaml"),
     };
-    Ok(unit.replace(PROGRAM, &quoted(program)?).replace(default, &quoted(config)?))
+    // systemd rejects these in the name of a program, quoted or not, and expands no `$$` there.
+    if program.to_string_lossy().contains(['"', '\'', '\\', '$']) {
+        bail!(
+            "{program:?}: systemd runs no program with a quote, a backslash or $ in its path; copy it to {PROGRAM}"
+        );
+    }
+    let (program, config) = (quote(program)?, quote(config)?);
+    // Either path may contain the other's placeholder.
+    let parts: Vec<_> = unit.split(PROGRAM).map(|part| part.replace(default, &config)).collect();
+    Ok(parts.join(&program))
+}
+
+/// A path as one word of a command line (systemd.service(5), "Command lines").
+fn quote(path: &Path) -> anyhow::Result<String> {
+    let Some(text) = path.to_str().filter(|text| !text.contains(char::is_control)) else {
+        bail!(
+            "{path:?}: a unit cannot hold control characters or invalid UTF-8; move the file to a plainer path"
+        );
+    };
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-+@:,=~".contains(c)) {
+        return Ok(text.to_owned());
+    }
+    let escaped = text.replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%").replace('$', "$$");
+    Ok(format!("\"{escaped}\""))
+}
+
+/// Fails for a path that resolves for this command but would not for the service, which starts in `/` as its own user.
+fn check_path(PathSetting { key, written, resolved }: &PathSetting) -> anyhow::Result<()> {
+    let reason = if written.starts_with("~") && resolved != written {
+        "`~` is your home directory, which a service cannot read"
+    } else if resolved.is_relative() && !resolved.exists() {
+        "is not beside the configuration file, and a service starts in /"
+    } else {
+        return Ok(());
+    };
+    let hint = "write an absolute path, or put it beside the configuration file";
+    Err(BadConfig(escape(&format!("{key}: {}: {reason}; {hint}", written.display()))).into())
 }
 
 /// Fails for a file that a service would not find, though it is there. `better`: where it would.
@@ -126,25 +153,40 @@ fn check_seen(path: &Path, better: &str) -> anyhow::Result<()> {
 }
 
 fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
-    fn check<T: ConfigSpec>(path: &Path) -> anyhow::Result<()> {
+    fn check<T: ConfigSpec>(path: &Path) -> anyhow::Result<Vec<PathSetting>> {
         let checked = check_all::<T>(path, true);
         match checked.mistakes.is_empty() {
-            true => Ok(()),
+            true => Ok(checked.paths),
             false => {
                 let lines: Vec<_> = checked.mistakes.iter().map(ToString::to_string).collect();
                 Err(BadConfig(lines.join("\nerror: ")).into())
             }
         }
     }
-    match unit.kind.as_str() {
+    // From here on, relative paths resolve as they will for the service.
+    let file = std::path::absolute(unit.path()).context("find the unit's folder")?;
+    std::env::set_current_dir("/").context("change to /")?;
+    let paths = match unit.kind.as_str() {
         "agent" => check::<AgentConfig>(config)?,
         _ => check::<Config>(config)?,
+    };
+    let mut notes = String::new();
+    for path in &paths {
+        match check_path(path) {
+            Err(e) if unit.is_live() => return Err(e),
+            // An image or a package may get the file later.
+            Err(e) => notes += &format!("warning: {e}\n"),
+            Ok(()) => {}
+        }
+        if unit.is_live() && path.resolved.exists() {
+            check_seen(&path.resolved, "/etc/piko").with_context(|| escape(&path.key))?;
+        }
     }
-    let file = unit.path();
-    let path = file.display();
+    let shown = unit.path();
+    let path = shown.display();
     std::fs::write(&file, text).with_context(|| format!("write {path}"))?;
     if !unit.is_live() {
-        return Ok(format!("{path}: written\n"));
+        return Ok(format!("{path}: written\n{notes}"));
     }
     systemctl(&["daemon-reload"])?;
     let warning = match readable_by_all(config) {
@@ -202,8 +244,21 @@ mod tests {
             let line = format!("ExecStart=/opt/piko {kind} --config.path /srv/my.yaml");
             assert!(unit.lines().any(|told| told.starts_with(&line)), "{unit}");
             assert!(unit.contains("NoNewPrivileges=yes") && !unit.contains(PROGRAM));
-            assert!(unit_for(kind, Path::new("/opt/my piko"), Path::new("/x")).is_err());
         }
+    }
+
+    #[test]
+    fn special_characters_in_paths_are_quoted_or_refused() {
+        let exec_start = |program: &str, config: &str| {
+            let unit = unit_for("agent", Path::new(program), Path::new(config)).ok()?;
+            unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).map(str::to_owned)
+        };
+        assert_eq!(
+            exec_start("/opt/my 100%/piko", r#"/o'neill/"$HOME" %h\n;ä.yaml"#).unwrap(),
+            r#""/opt/my 100%%/piko" agent --config.path "/o'neill/\"$$HOME\" %%h\\n;ä.yaml""#
+        );
+        assert_eq!(exec_start("/piko", "/a\nExecStartPre=/bin/false"), None);
+        assert_eq!(exec_start("/o'neill/piko", "/a.yaml"), None);
     }
 
     /// The unit was written, and failed to start: 203/EXEC.

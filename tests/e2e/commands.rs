@@ -84,7 +84,7 @@ fn an_old_configuration_is_written_in_todays_words() {
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{said}");
     assert!(said.contains("renamed: proxy.gateway_timeout is proxy.timeout now"), "{said}");
-    assert!(said.contains(&format!("left out: config: {old}:7:1: usage: unknown key")), "{said}");
+    assert!(said.contains(&format!("left out: {old}:8:3: usage.disable: was removed")), "{said}");
     let written = std::fs::read_to_string(new).unwrap();
     for line in ["  timeout: 15s", "    hmac_secret_key: 0123456789abcdef0123456789abcdef"] {
         assert!(written.lines().any(|told| told == line), "{line}\n{written}");
@@ -104,7 +104,7 @@ fn a_secret_that_is_too_short_is_kept_and_refused() {
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(78), "{said}");
     assert!(
-        said.contains("to mend, as it decides who gets in: ") && !said.contains("my-secret-key"),
+        said.contains("to mend, as it may decide who gets in: ") && !said.contains("my-secret-key"),
         "{said}"
     );
     let checked = run(piko(), &["config", "check", "--kind", "server", new]);

@@ -106,6 +106,9 @@ impl ConfigSpec for AgentConfig {
         ("server.heartbeat_timeout", "tunnel.ping_timeout"),
     ];
 
+    const REMOVED: &'static [(&'static str, &'static str)] =
+        &[("stream.max_window_size", "windows grow by themselves, up to tunnel.stream_window")];
+
     fn validate(&self) -> Result<(), Invalid> {
         self.resolve()?;
         self.connect.validate()?;

@@ -3,32 +3,33 @@
 use std::path::Path;
 
 use piko_units::ConfigSpec;
+use serde_json::Value as Json;
 use serde_yaml::{Mapping, Value};
 
 use crate::error::ConfigError;
-use crate::file::File;
-use crate::lines::place_of_key;
+use crate::file::{Context, File};
 use crate::places::{Places, Source};
-use crate::references::unset;
-use crate::{expand, include, keys};
+use crate::references::{MOST, unset};
+use crate::{expand, include};
 
 /// A configuration, parsed: the file that was named, then those it includes.
 pub(crate) struct Document {
     pub(crate) files: Vec<File>,
+    pub(crate) schema: Json,
 }
 
 /// Reads the file and those it includes, and moves old spellings to today's. Types are not checked yet.
 pub(crate) fn parse<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<Document, ConfigError> {
-    let mut first = File::parse::<T>(path, expand_env)?;
-    first.changed |= first.root.get(include::KEY).is_some();
+    let context = Context::new::<T>(expand_env);
+    let mut first = File::parse::<T>(path, &context)?;
     let included = include::take(&mut first)?;
     let mut files = vec![first];
     for included in included {
-        let file = File::parse::<T>(&included, expand_env)?;
+        let file = File::parse::<T>(&included, &context)?;
         include::refuse(&file, path)?;
         files.push(file);
     }
-    Ok(Document { files })
+    Ok(Document { files, schema: context.schema })
 }
 
 /// Reads and checks a configuration, and returns it with today's spellings, and where each key is.
@@ -37,11 +38,11 @@ pub(crate) fn read<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<(Valu
     if let Some(open) = parsed.files.iter().flat_map(unset).find(|unset| unset.opens) {
         return Err(open.into());
     }
-    parsed.fill::<T>();
+    parsed.fill();
     if let Some(mistake) = parsed.files.iter().find_map(File::mistyped::<T>) {
         return Err(mistake);
     }
-    let places = parsed.places::<T>();
+    let places = parsed.places();
     let (root, twice) = parsed.whole(&places);
     match twice.into_iter().next() {
         Some(mistake) => Err(mistake),
@@ -51,20 +52,21 @@ pub(crate) fn read<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<(Valu
 
 impl Document {
     /// Puts the values of the variables in.
-    pub(crate) fn fill<T: ConfigSpec>(&mut self) {
+    pub(crate) fn fill(&mut self) {
         for file in self.files.iter_mut().filter(|file| !file.references.is_empty()) {
-            expand::fill(&mut file.root, file.plain.as_ref(), &keys::inlined::<T>(), &file.references);
+            expand::fill(&mut file.root, file.plain.as_ref(), &self.schema, &file.references);
         }
     }
 
     /// Where each key is.
-    pub(crate) fn places<T: ConfigSpec>(&self) -> Places {
+    pub(crate) fn places(&self) -> Places {
         let source = |file: &File| Source {
             path: file.path.clone(),
-            text: file.text.clone(),
+            lines: file.lines.clone(),
+            renamed: file.renamed.clone(),
             root: file.root.clone(),
         };
-        Places { files: self.files.iter().map(source).collect(), aliases: T::ALIASES }
+        Places::new(self.files.iter().map(source).collect())
     }
 
     /// All files as one, and a mistake for each value that stands in two.
@@ -72,10 +74,10 @@ impl Document {
         let mut root = Value::Mapping(Mapping::new());
         let mut mistakes = Vec::new();
         for file in &self.files {
-            for key in include::add(&mut root, &file.root) {
+            for key in include::add(&mut root, &file.root).into_iter().take(MOST - mistakes.len()) {
                 let there = places.all(&key);
                 let first = there.first().map_or("another file", String::as_str);
-                let at = place_of_key(&file.text, &key);
+                let at = file.place(&key);
                 let message = format!("{key}: is in {first} already; a value has one place");
                 mistakes.push(ConfigError::File { path: file.path.clone(), at, message });
             }

@@ -20,7 +20,7 @@ pub fn effective<T: ConfigSpec>(flags: &Flags<T>) -> Result<String, ConfigError>
     let config: T = load(flags)?;
     let json = redacted(&config);
     let places = match flags.path() {
-        Some(path) => Some(document::parse::<T>(Path::new(&path), flags.expands())?.places::<T>()),
+        Some(path) => Some(document::parse::<T>(Path::new(&path), flags.expands())?.places()),
         None => None,
     };
     let origin = |key: &Key| origin(flags, places.as_ref(), key);
@@ -39,8 +39,8 @@ pub fn effective<T: ConfigSpec>(flags: &Flags<T>) -> Result<String, ConfigError>
 
 /// Where a value was given: its flag, its variable, or its places in files. `None` for a default.
 pub(crate) fn origin<T: ConfigSpec>(flags: &Flags<T>, places: Option<&Places>, key: &Key) -> Option<String> {
-    if flags.typed(key).is_some() {
-        return Some(format!("--{}", key.flag()));
+    if let Some((name, _)) = flags.values(key).first() {
+        return Some(format!("--{}", keys::flag(name)));
     }
     if let Some(name) = key.env_names(T::ALIASES).into_iter().find(|name| std::env::var_os(name).is_some()) {
         return Some(name);

@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use piko_units::Invalid;
 
 use crate::lines::Place;
+use crate::terminal::escape;
 
 /// Why a configuration is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
-    #[error("config: read {}: {source}", path.display())]
+    #[error("config: read {}: {source}", escape(&path.to_string_lossy()))]
     Read {
         /// The file that was asked for.
         path: PathBuf,
@@ -18,7 +19,7 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// The file was read, and something in it is wrong.
-    #[error("config: {}{}: {message}", path.display(), shown(at.as_ref()))]
+    #[error("config: {}{}: {}", escape(&path.to_string_lossy()), shown(at.as_ref()), escape(message))]
     File {
         /// The file with the mistake.
         path: PathBuf,
@@ -28,7 +29,7 @@ pub enum ConfigError {
         message: String,
     },
     /// A flag or an environment variable is wrong.
-    #[error("config: {origin}: {message}")]
+    #[error("config: {}: {}", escape(origin), escape(message))]
     Value {
         /// Its name as it was typed: `--proxy.timeout` or `PIKO_PROXY_TIMEOUT`.
         origin: String,
@@ -36,7 +37,7 @@ pub enum ConfigError {
         message: String,
     },
     /// The whole makes no sense.
-    #[error("config: {}: {}", .0.key, .0.message)]
+    #[error("config: {}: {}", escape(&.0.key), escape(&.0.message))]
     Invalid(Invalid),
 }
 

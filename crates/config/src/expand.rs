@@ -7,6 +7,9 @@
 use serde_json::Value as Json;
 use serde_yaml::Value;
 
+use crate::keys;
+use crate::typed::scalars;
+
 impl Reference {
     /// Does it stand for nothing: no such variable, and no default?
     pub(crate) fn is_unset(&self) -> bool {
@@ -80,10 +83,13 @@ pub(crate) fn numbers(text: &str) -> impl Iterator<Item = usize> {
 
 /// The reference that `text` starts with: its variable, its default, its length.
 fn reference(text: &str) -> Option<(&str, &str, usize)> {
-    if let Some((inside, _)) = text.strip_prefix("${").and_then(|rest| rest.split_once('}')) {
-        // One that goes over a line's end is none: lines keep their numbers.
-        let (name, default) = inside.split_once(':').unwrap_or((inside, ""));
-        return (!inside.contains('\n')).then_some((name, default, inside.len() + "${}".len()));
+    if let Some(rest) = text.strip_prefix("${") {
+        // A reference ends on its own line, so lines keep their numbers, and before the next one, so the scan is linear.
+        let is_end = |(at, found): &(usize, &str)| *found != "$" || rest[*at..].starts_with("${");
+        let (end, _) =
+            rest.match_indices(['}', '\n', '$']).find(is_end).filter(|(_, found)| *found == "}")?;
+        let (name, default) = rest[..end].split_once(':').unwrap_or((&rest[..end], ""));
+        return Some((name, default, end + "${}".len()));
     }
     let name = &text[1..];
     let end = name.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(name.len());
@@ -111,10 +117,7 @@ pub(crate) fn fill(value: &mut Value, plain: Option<&Value>, schema: &Json, refe
                 // A key is no place for a value: what is written there stays.
                 let name = key.as_str().map(|key| filled(key, references, |reference| &reference.text));
                 let name = name.unwrap_or_default();
-                let schema = match &schema["properties"][&name] {
-                    Json::Null => &schema["additionalProperties"],
-                    known => known,
-                };
+                let schema = keys::field(schema, &name);
                 let mut value = value;
                 fill(&mut value, plain.and_then(|plain| plain.get(&key)), schema, references);
                 let key = if key.is_string() { Value::String(name) } else { key };
@@ -129,11 +132,15 @@ pub(crate) fn fill(value: &mut Value, plain: Option<&Value>, schema: &Json, refe
         Value::Tagged(tagged) => fill(&mut tagged.value, None, schema, references),
         Value::String(text) if is_marked(text) => {
             let is_plain = plain.is_some_and(Value::is_number);
-            let text = filled(text, references, |reference| &reference.value);
-            *value = typed(text, is_plain, schema);
+            *value = typed(expanded(text, references), is_plain, schema);
         }
         _ => {}
     }
+}
+
+/// A text with the values of its references.
+pub(crate) fn expanded(text: &str, references: &[Reference]) -> String {
+    filled(text, references, |reference| &reference.value)
 }
 
 /// A text with its marks replaced.
@@ -160,16 +167,15 @@ fn filled<'r>(text: &str, references: &'r [Reference], by: impl Fn(&'r Reference
 
 /// A value as its key takes it. Where the key takes anything, what a plain scalar says is a number or a boolean.
 fn typed(text: String, is_plain: bool, schema: &Json) -> Value {
-    let takes = |kind: &str| match &schema["type"] {
-        Json::String(only) => only == kind,
-        Json::Array(kinds) => kinds.iter().any(|one| one == kind),
-        _ => false,
-    };
+    let takes = |kind| keys::takes(schema, kind);
     if text.is_empty() && is_plain && takes("null") {
         return Value::Null;
     }
     if takes("string") {
         return Value::String(text);
+    }
+    if let Some(flag) = scalars::boolean(&text).filter(|_| takes("boolean")) {
+        return flag.into();
     }
     if takes("array") {
         let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());

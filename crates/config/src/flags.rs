@@ -8,6 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use piko_units::ConfigSpec;
 
 use crate::keys::{self, Key, Shape};
+use crate::typed::scalars;
 
 /// The flags of a configuration among a command's arguments: `--config.path`, `--config.expand-env` and one for every
 /// key. They join the command's own by `#[command(flatten)]`.
@@ -63,19 +64,77 @@ impl<T: ConfigSpec> Flags<T> {
     /// Are variables in the file expanded?
     pub(crate) fn expands(&self) -> bool {
         let variable = || std::env::var("PIKO_CONFIG_EXPAND_ENV").is_ok_and(|v| v == "true" || v == "1");
-        self.matches.iter().any(|matches| matches.get_flag("config.expand-env")) || variable()
+        self.switch("config.expand-env").unwrap_or_else(variable)
     }
 
-    /// What was typed for a key.
-    pub(crate) fn typed(&self, key: &Key) -> Option<Vec<String>> {
+    /// The values on the command line for a key, under each spelling that is used. The current one comes first.
+    pub(crate) fn values(&self, key: &Key) -> Vec<(String, Vec<String>)> {
         // Lists of structs have no flag, and clap (a debug build) panics when asked for one that does not exist.
         if key.shape == Shape::Structs {
-            return None;
+            return Vec::new();
         }
-        let typed = |one: &&ArgMatches| one.value_source(&key.path) == Some(ValueSource::CommandLine);
-        let matches = self.matches.iter().find(typed)?;
-        Some(matches.get_many::<String>(&key.path).into_iter().flatten().cloned().collect())
+        let spellings = std::iter::once(key.path.as_str()).chain(old_spellings::<T>(key));
+        let mut values: Vec<_> =
+            spellings.filter_map(|name| Some((name.to_owned(), self.given(name)?))).collect();
+        if let Some(section) = access_log_switch(key) {
+            values.extend(self.switch(section).map(|on| (section.to_owned(), vec![(!on).to_string()])));
+        }
+        values
     }
+
+    /// The TLS sections whose `enabled` flag is on the command line, with its value.
+    pub(crate) fn tls_switches(&self) -> Vec<(String, bool)> {
+        let given = |key: &Key| {
+            let section = tls_switch(key)?;
+            Some((section.to_owned(), self.switch(&format!("{section}.enabled"))?))
+        };
+        keys::of::<T>().iter().filter_map(given).collect()
+    }
+
+    /// The values on the command line for one flag.
+    pub(crate) fn given(&self, id: &str) -> Option<Vec<String>> {
+        Some(self.matches_with(id)?.get_many::<String>(id).into_iter().flatten().cloned().collect())
+    }
+
+    fn switch(&self, id: &str) -> Option<bool> {
+        self.matches_with(id)?.get_one(id).copied()
+    }
+
+    fn matches_with(&self, id: &str) -> Option<&ArgMatches> {
+        self.matches.iter().find(|matches| matches.value_source(id) == Some(ValueSource::CommandLine))
+    }
+}
+
+fn old_spellings<T: ConfigSpec>(key: &Key) -> impl Iterator<Item = &str> {
+    T::ALIASES.iter().filter(|(_, current)| *current == key.path).map(|(old, _)| *old)
+}
+
+/// `--access-log=false` of Piko in Go stands for `--access-log.disable`.
+fn access_log_switch(key: &Key) -> Option<&str> {
+    key.path.strip_suffix(".disable").filter(|section| section.ends_with("access_log"))
+}
+
+/// Piko in Go has `--SECTION.enabled` for the TLS of each port.
+fn tls_switch(key: &Key) -> Option<&str> {
+    key.path.strip_suffix(".client_cas")
+}
+
+fn arg(id: &str, shape: Shape) -> Arg {
+    let arg = Arg::new(id.to_owned()).long(keys::flag(id));
+    match shape {
+        Shape::Bool => {
+            // `--flag` alone means true, and must not take the argument after it for its value.
+            let arg = arg.num_args(0..=1).require_equals(true).default_missing_value("true");
+            arg.value_name("true|false")
+        }
+        Shape::List => arg.action(ArgAction::Append).value_delimiter(',').value_name("VALUE,..."),
+        // A token may begin with a dash.
+        _ => arg.value_name("VALUE").allow_hyphen_values(true),
+    }
+}
+
+fn switch_arg(id: &str) -> Arg {
+    arg(id, Shape::Bool).value_parser(|text: &str| scalars::switch(text).ok_or("expected true or false"))
 }
 
 fn with_flags<T: ConfigSpec>(command: Command) -> Command {
@@ -87,31 +146,24 @@ fn with_flags<T: ConfigSpec>(command: Command) -> Command {
                 .help("YAML configuration file [env: PIKO_CONFIG_PATH]"),
         )
         .arg(
-            Arg::new("config.expand-env")
-                .long("config.expand-env")
-                .action(ArgAction::SetTrue)
+            switch_arg("config.expand-env")
                 .help("Expand ${VAR} and ${VAR:default} in the file [env: PIKO_CONFIG_EXPAND_ENV]"),
         );
-    let command = command.next_line_help(true);
-    let all = keys::of::<T>();
-    let aliases = |key: &Key| {
-        let path = key.path.clone();
-        T::ALIASES.iter().filter(move |(_, now)| *now == path).map(|(old, _)| keys::flag(old))
-    };
-    all.iter().filter(|key| key.shape != Shape::Structs).fold(command, |command, key| {
-        let arg = Arg::new(key.path.clone()).long(key.flag()).help(key.help_line()).aliases(aliases(key));
-        let arg = arg.help_heading(heading(&key.path));
-        command.arg(match key.shape {
-            Shape::Bool => {
-                // `--flag` alone means true, and must not take the argument after it for its value.
-                let arg = arg.num_args(0..=1).require_equals(true).default_missing_value("true");
-                arg.value_name("true|false")
-            }
-            Shape::List => arg.action(ArgAction::Append).value_delimiter(',').value_name("VALUE,..."),
-            // A token may begin with a dash.
-            _ => arg.value_name("VALUE").allow_hyphen_values(true),
-        })
-    })
+    // The last of a repeated flag wins, so that a script can append to a base command.
+    let mut command = command.next_line_help(true).args_override_self(true);
+    let mut hidden = Vec::new();
+    for key in keys::of::<T>().iter().filter(|key| key.shape != Shape::Structs) {
+        command =
+            command.arg(arg(&key.path, key.shape).help(key.help_line()).help_heading(heading(&key.path)));
+        hidden.extend(old_spellings::<T>(key).map(|old| arg(old, key.shape)));
+        hidden.extend(access_log_switch(key).map(switch_arg));
+        hidden.extend(tls_switch(key).map(|section| switch_arg(&format!("{section}.enabled"))));
+    }
+    for (key, _) in T::REMOVED {
+        let is_bool = key.ends_with(".disable") || key.ends_with(".insecure_skip_verify");
+        hidden.push(arg(key, if is_bool { Shape::Bool } else { Shape::Text }));
+    }
+    command.args(hidden.into_iter().map(|arg| arg.hide(true)))
 }
 
 /// Under which heading of `--help` a key stands: nobody reads a hundred flags in one list.

@@ -39,7 +39,7 @@ fn shape(value: &Value) -> String {
 pub fn config_lines(input: &[u8]) {
     let Ok(input) = std::str::from_utf8(input) else { return };
     if let Some((path, text)) = input.split_once('\n') {
-        let line = lines::place_of_key(text, path).map(|place| place.line);
+        let line = lines::Lines::of(text).nearest(path).map(|place| place.line);
         assert!(line.is_none_or(|line| (1..=text.lines().count()).contains(&line)), "{line:?}");
     }
 }

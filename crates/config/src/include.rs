@@ -1,16 +1,18 @@
 //! `include:`: one configuration in several files. It does not matter which of them says what: lists stand one after the
 //! other, sections are put together, and a value has one place.
 
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
+use piko_units::file::expand_home;
 use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::error::ConfigError;
 use crate::expand;
 use crate::file::File;
+use crate::input::limits::MAX_INCLUDES;
 use crate::keys;
-use crate::lines::place_of_key;
 
 /// Not a key of any configuration, but of the file it is in.
 pub(crate) const KEY: &str = "include";
@@ -25,21 +27,24 @@ pub(crate) fn take(file: &mut File) -> Result<Vec<PathBuf>, ConfigError> {
         one => vec![one],
     };
     let folder = file.path.parent().unwrap_or(Path::new(""));
-    let mut paths = Vec::new();
+    let (mut paths, mut seen) = (Vec::new(), HashSet::new());
     for (at, name) in named.iter().enumerate() {
         let Some(name) = name.as_str() else {
             return Err(wrong(file, "include: expected a file or a folder, or a list of them"));
         };
-        let path = folder.join(name);
+        let path = folder.join(expand_home(Path::new(name)));
         let found = match path.is_dir() {
             true => in_folder(&path),
             false => std::fs::metadata(&path).map(|_| vec![path.clone()]),
         };
         let found = found.map_err(|e| wrong(file, &format!("include[{at}]: {}: {e}", path.display())))?;
-        if let Some(twice) = found.iter().find(|path| paths.contains(*path)) {
+        if let Some(twice) = found.iter().find(|path| !seen.insert((*path).clone())) {
             return Err(wrong(file, &format!("include[{at}]: {} is there twice", twice.display())));
         }
         paths.extend(found);
+        if paths.len() > MAX_INCLUDES {
+            return Err(wrong(file, &format!("include[{at}]: exceeds the limit of {MAX_INCLUDES} files")));
+        }
     }
     Ok(paths)
 }
@@ -72,11 +77,7 @@ pub(crate) fn refuse(file: &File, by: &Path) -> Result<(), ConfigError> {
 }
 
 fn wrong(file: &File, message: &str) -> ConfigError {
-    ConfigError::File {
-        path: file.path.clone(),
-        at: place_of_key(&file.text, KEY),
-        message: message.to_owned(),
-    }
+    ConfigError::File { path: file.path.clone(), at: file.place(KEY), message: message.to_owned() }
 }
 
 /// Adds what another file says. Returns the keys that have a value in both; the first one's stays.

@@ -25,6 +25,8 @@ pub(crate) struct Key {
     pub(crate) help: String,
     pub(crate) default: Json,
     pub(crate) shape: Shape,
+    /// Only for [`Shape::Structs`], whose values are YAML.
+    pub(crate) schema: Json,
 }
 
 /// Every key of `T`, in the order of its fields.
@@ -43,6 +45,23 @@ pub(crate) fn inlined<T: ConfigSpec>() -> Json {
     settings.into_generator().into_root_schema_for::<T>().to_value()
 }
 
+/// The schema of a mapping's entry. Null if it has none.
+pub(crate) fn field<'s>(schema: &'s Json, name: &str) -> &'s Json {
+    match &schema["properties"][name] {
+        Json::Null => &schema["additionalProperties"],
+        known => known,
+    }
+}
+
+/// Whether a schema allows a JSON type.
+pub(crate) fn takes(schema: &Json, kind: &str) -> bool {
+    match &schema["type"] {
+        Json::String(only) => only == kind,
+        Json::Array(kinds) => kinds.iter().any(|one| one == kind),
+        _ => false,
+    }
+}
+
 fn walk(path: &str, default: &Json, schema: &Json, keys: &mut Vec<Key>) {
     // A map that is empty by default has names of the user's for keys: in the file only.
     let Some(fields) = default.as_object().filter(|fields| !fields.is_empty()) else {
@@ -55,7 +74,8 @@ fn walk(path: &str, default: &Json, schema: &Json, keys: &mut Vec<Key>) {
             Json::Object(_) => Shape::Structs,
             _ => Shape::Text,
         };
-        keys.push(Key { path: path.to_owned(), help, default: default.clone(), shape });
+        let schema = if shape == Shape::Structs { schema.clone() } else { Json::Null };
+        keys.push(Key { path: path.to_owned(), help, default: default.clone(), shape, schema });
         return;
     };
     // The fields in the order they are declared, which the schema keeps or the default does.
@@ -70,7 +90,7 @@ pub(crate) fn flag(path: &str) -> String {
 }
 
 /// A key's environment variable: `PIKO_PROXY_BIND_ADDR` for `proxy.bind_addr`.
-fn env(path: &str) -> String {
+pub(crate) fn env(path: &str) -> String {
     format!("PIKO_{}", path.replace(['.', '-'], "_").to_uppercase())
 }
 
@@ -99,24 +119,6 @@ impl Key {
             other => format!(" [default: {other}]"),
         };
         format!("{first}{default} [env: {}]", env(&self.path))
-    }
-
-    /// A flag's or a variable's text as a YAML value.
-    pub(crate) fn value(&self, texts: &[String]) -> Value {
-        let scalar = |text: &str| match self.shape {
-            Shape::Bool | Shape::Number => serde_yaml::from_str(text).unwrap_or_else(|_| text.into()),
-            _ => Value::String(text.to_owned()),
-        };
-        match self.shape {
-            Shape::List => {
-                let items = texts.iter().flat_map(|text| text.split(','));
-                Value::Sequence(items.map(str::trim).filter(|s| !s.is_empty()).map(Value::from).collect())
-            }
-            Shape::Structs => {
-                texts.last().and_then(|text| serde_yaml::from_str(text).ok()).unwrap_or(Value::Null)
-            }
-            _ => scalar(texts.last().map(String::as_str).unwrap_or_default()),
-        }
     }
 }
 
@@ -159,6 +161,17 @@ pub(crate) fn lookup<'v>(root: &'v Value, path: &str) -> Option<&'v Value> {
     })
 }
 
+/// The value at a path, to change it.
+pub(crate) fn lookup_mut<'v>(root: &'v mut Value, path: &str) -> Option<&'v mut Value> {
+    path.split('.').filter(|part| !part.is_empty()).map(part).try_fold(root, |at, (name, index)| {
+        let value = at.get_mut(name)?;
+        match index {
+            Some(index) => value.get_mut(index),
+            None => Some(value),
+        }
+    })
+}
+
 /// Puts a value at a path, making the mappings on the way.
 pub(crate) fn put(root: &mut Value, path: &str, value: Value) {
     let mut at = root;
@@ -177,24 +190,36 @@ pub(crate) fn put(root: &mut Value, path: &str, value: Value) {
 pub(crate) fn take(root: &mut Value, path: &str) -> Option<Value> {
     match path.split_once('.') {
         Some((first, rest)) => take(root.get_mut(first)?, rest),
-        None => root.as_mapping_mut()?.remove(path),
+        None => root.as_mapping_mut()?.shift_remove(path),
     }
 }
 
-/// Every scalar by its key, as errors write them: `upstream.tenants[0].id`.
-pub(crate) fn leaves(key: &str, value: &Json) -> Vec<(String, Json)> {
-    match value {
-        Json::Object(fields) => {
-            let each = |(name, value): (&String, &Json)| match key {
-                "" => leaves(name, value),
-                key => leaves(&format!("{key}.{name}"), value),
-            };
-            fields.iter().flat_map(each).collect()
-        }
-        Json::Array(items) => {
-            let each = |(i, value): (usize, &Json)| leaves(&format!("{key}[{i}]"), value);
-            items.iter().enumerate().flat_map(each).collect()
-        }
-        scalar => vec![(key.to_owned(), scalar.clone())],
+/// Takes the value at a path out, and with it the sections that held nothing else.
+pub(crate) fn take_pruning(root: &mut Value, path: &str) -> Option<Value> {
+    let Some((first, rest)) = path.split_once('.') else { return take(root, path) };
+    let section = root.get_mut(first)?;
+    let value = take_pruning(section, rest)?;
+    if section.as_mapping().is_some_and(Mapping::is_empty) {
+        take(root, first);
     }
+    Some(value)
+}
+
+/// The strings that `wanted` accepts, by their keys as errors write them: `upstream.tenants[0].id`.
+pub(crate) fn strings<'v>(root: &'v Json, wanted: &dyn Fn(&str, &str) -> bool) -> Vec<(String, &'v str)> {
+    let (mut found, mut pending) = (Vec::new(), vec![(String::new(), root)]);
+    while let Some((key, value)) = pending.pop() {
+        match value {
+            Json::Object(fields) => {
+                pending.extend(fields.iter().rev().map(|(name, value)| (below(&key, name), value)));
+            }
+            Json::Array(items) => {
+                pending
+                    .extend(items.iter().enumerate().rev().map(|(at, item)| (format!("{key}[{at}]"), item)));
+            }
+            Json::String(text) if wanted(&key, text) => found.push((key, text.as_str())),
+            _ => {}
+        }
+    }
+    found
 }

@@ -8,6 +8,7 @@
 //! A program that embeds an agent needs neither this nor clap nor YAML.
 
 mod changes;
+mod compat;
 mod document;
 mod effective;
 mod error;
@@ -18,6 +19,7 @@ pub mod foreign;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod include;
+mod input;
 mod keys;
 mod lines;
 mod load;
@@ -26,7 +28,9 @@ mod mistakes;
 mod places;
 mod print;
 mod references;
+mod terminal;
 pub mod text;
+mod typed;
 mod warnings;
 mod words;
 
@@ -39,4 +43,6 @@ pub use migrate::{MigratedFile, migrated};
 pub use mistakes::{CheckResult, check_all};
 pub use places::Places;
 pub use print::{commented, schema};
+pub use terminal::escape;
+pub use typed::paths::PathSetting;
 pub use warnings::{DUMPABLE, variables, warnings};

@@ -1,6 +1,8 @@
-//! The place of a key in a text, by its path: for mistakes that are found after parsing, where places are forgotten.
+//! Positions of keys in a text, for errors that are found after parsing.
 
+use std::collections::HashMap;
 use std::fmt;
+use std::sync::Arc;
 
 use crate::keys;
 
@@ -19,141 +21,124 @@ impl fmt::Display for Place {
     }
 }
 
-/// Where a key like `plugins[1].path` is; where it is not in the text, what should hold it.
-/// Follows indentation. What a flow collection (`{…}`) holds is where that begins.
-pub(crate) fn place_of_key(text: &str, path: &str) -> Option<Place> {
-    follow(text, path).0
+/// The keys and list items of a text, by indentation. Whatever is inside `{…}` on one line has the position of its
+/// parent. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Lines(Arc<HashMap<(Id, Step), Entry>>);
+
+/// Identifies a key or an item. The root is 0.
+type Id = usize;
+
+#[derive(PartialEq, Eq, Hash)]
+enum Step {
+    Key(Box<str>),
+    Item(usize),
 }
 
-/// The same for a key that has a line of its own.
-pub(crate) fn whole_place_of_key(text: &str, path: &str) -> Option<Place> {
-    let (place, is_whole) = follow(text, path);
-    place.filter(|_| is_whole)
+struct Entry {
+    id: Id,
+    place: Place,
+    duplicate: Option<Place>,
 }
 
-/// How far a path leads, and whether that is all of it.
-fn follow(text: &str, path: &str) -> (Option<Place>, bool) {
-    let lines: Vec<Line> = text.lines().map(Line::of).collect();
-    let mut found = None;
-    let mut section = Section { first: 0, deeper_than: None };
-    for part in path.split('.') {
-        let (name, index) = keys::part(part);
-        let Some(at) = section.find(&lines, |line| line.is_key(name)) else { return (found, false) };
-        found = Some(lines[at].place(at));
-        section = Section { first: at + 1, deeper_than: Some(lines[at].indent) };
-        if let Some(index) = index {
-            let Some(at) = nth_item(&lines, at + 1, lines[at].indent, index) else { return (found, false) };
-            found = Some(lines[at].place(at));
-            // The item's first key is on the line of its dash.
-            section = Section { first: at, deeper_than: Some(lines[at].dash.unwrap_or_default()) };
-        }
-    }
-    (found, true)
+/// A key or an item whose children may still follow.
+struct Open {
+    id: Id,
+    column: usize,
+    is_item: bool,
+    items: usize,
 }
 
-/// Where a key stands the second time, if it is written twice.
-pub(crate) fn second_place_of_key(text: &str, path: &str) -> Option<Place> {
-    let first = whole_place_of_key(text, path)?;
-    let name = path.rsplit('.').next()?;
-    let mut later = text.lines().map(Line::of).enumerate().skip(first.line);
-    later
-        .find(|(_, line)| line.indent + 1 == first.column && line.is_key(name))
-        .map(|(at, line)| line.place(at))
-}
-
-/// The first key of that name, wherever it stands.
-pub(crate) fn place_of_name(text: &str, name: &str) -> Option<Place> {
-    let mut lines = text.lines().map(Line::of).enumerate();
-    lines.find(|(_, line)| line.is_key(name)).map(|(at, line)| line.place(at))
-}
-
-struct Line<'t> {
-    /// Columns before its content, dashes of lists included.
-    indent: usize,
-    /// The column of its first dash, if it begins an item.
-    dash: Option<usize>,
-    content: &'t str,
-}
-
-impl Line<'_> {
-    fn of(line: &str) -> Line<'_> {
-        let mut content = line.trim_start();
-        let mut dash = None;
-        while let Some(rest) = content.strip_prefix("- ") {
-            dash = dash.or(Some(line.len() - content.len()));
-            content = rest.trim_start();
-        }
-        if content == "-" {
-            dash = dash.or(Some(line.len() - content.len()));
-        }
-        Line { indent: line.len() - content.len(), dash, content }
-    }
-
-    fn place(&self, at: usize) -> Place {
-        Place { line: at + 1, column: self.indent + 1 }
-    }
-
-    fn is_key(&self, name: &str) -> bool {
-        !name.is_empty() && self.content.strip_prefix(name).is_some_and(|rest| rest.starts_with(':'))
-    }
-
-    fn says_nothing(&self) -> bool {
-        self.content.is_empty() || self.content.starts_with('#')
-    }
-}
-
-/// The lines from one on, as long as they are indented deeper.
-struct Section {
-    first: usize,
-    deeper_than: Option<usize>,
-}
-
-impl Section {
-    fn find(&self, lines: &[Line], wanted: impl Fn(&Line) -> bool) -> Option<usize> {
-        // The keys of a mapping are equally far in; what is further in belongs to one of them.
-        let mut column = None;
-        for (at, line) in lines.iter().enumerate().skip(self.first).filter(|(_, line)| !line.says_nothing()) {
-            if self.deeper_than.is_some_and(|least| line.indent <= least) {
-                return None;
-            }
-            // The item after this one.
-            if at > self.first && line.dash.is_some_and(|dash| Some(dash) == self.deeper_than) {
-                return None;
-            }
-            if line.indent == *column.get_or_insert(line.indent) && wanted(line) {
-                return Some(at);
+impl Lines {
+    pub(crate) fn of(text: &str) -> Lines {
+        let mut entries: HashMap<(Id, Step), Entry> = HashMap::new();
+        let mut open: Vec<Open> = Vec::new();
+        for (number, line) in (1..).zip(text.lines()) {
+            let mut rest = line.trim_start();
+            loop {
+                let column = line.len() - rest.len();
+                let item = rest.strip_prefix("- ").or((rest == "-").then_some("")).map(str::trim_start);
+                let name = key_name(rest);
+                if item.is_none() && name.is_none() {
+                    break;
+                }
+                // The dashes of a list may be as far left as its key.
+                let is_closed = |top: &mut Open| {
+                    top.column > column || top.column == column && (top.is_item || item.is_none())
+                };
+                while open.pop_if(is_closed).is_some() {}
+                let step = match (item, open.last_mut()) {
+                    (Some(_), Some(list)) => {
+                        list.items += 1;
+                        Step::Item(list.items - 1)
+                    }
+                    _ => Step::Key(name.unwrap_or_default().into()),
+                };
+                let content = item.filter(|item| !item.is_empty()).unwrap_or(rest);
+                let place = Place { line: number, column: line.len() - content.len() + 1 };
+                let (parent, id) = (open.last().map_or(0, |top| top.id), entries.len() + 1);
+                let entry = entries.entry((parent, step)).and_modify(|entry| {
+                    entry.duplicate.get_or_insert(place);
+                });
+                let id = entry.or_insert(Entry { id, place, duplicate: None }).id;
+                open.push(Open { id, column, is_item: item.is_some(), items: 0 });
+                let Some(item) = item else { break };
+                rest = item;
             }
         }
-        None
+        Lines(Arc::new(entries))
+    }
+
+    /// The position of a key such as `plugins[1].path`, or of its closest parent that has one.
+    pub(crate) fn nearest(&self, path: &str) -> Option<Place> {
+        self.follow(path).0.map(|entry| entry.place)
+    }
+
+    /// The same, under the old spelling if `renamed` has the key.
+    pub(crate) fn nearest_spelling(&self, path: &str, renamed: &[(&str, &str)]) -> Option<Place> {
+        self.nearest(renamed.iter().find(|(_, current)| *current == path).map_or(path, |(old, _)| old))
+    }
+
+    /// The second position of a key that is written twice.
+    pub(crate) fn duplicate(&self, path: &str) -> Option<Place> {
+        let (entry, is_whole) = self.follow(path);
+        entry.filter(|_| is_whole)?.duplicate
+    }
+
+    /// The last entry on a path, and whether it is the end of the path.
+    fn follow(&self, path: &str) -> (Option<&Entry>, bool) {
+        let parts = path.split('.').map(keys::part);
+        let steps = parts.flat_map(|(name, index)| [Some(Step::Key(name.into())), index.map(Step::Item)]);
+        let mut found: Option<&Entry> = None;
+        for step in steps.flatten() {
+            match self.0.get(&(found.map_or(0, |entry| entry.id), step)) {
+                Some(entry) => found = Some(entry),
+                None => return (found, false),
+            }
+        }
+        (found, true)
     }
 }
 
-/// The line of an item of the list below a key. Its dashes may be as far left as the key.
-fn nth_item(lines: &[Line], first: usize, key: usize, index: usize) -> Option<usize> {
-    let items = lines.iter().enumerate().skip(first).filter(|(_, line)| !line.says_nothing());
-    let mut column = None;
-    let mut seen = 0;
-    for (at, line) in items {
-        // Further left than the key, or beside it and no item: the list is over.
-        if line.dash.unwrap_or(line.indent) < key || line.dash.is_none() && line.indent <= key {
-            return None;
+/// The key that a line's content starts with.
+fn key_name(content: &str) -> Option<&str> {
+    match content.chars().next()? {
+        '#' | '{' | '[' => None,
+        '-' if content.starts_with("- ") => None,
+        quote @ ('"' | '\'') => {
+            content[1..].split_once(quote).filter(|(_, rest)| rest.starts_with(':')).map(|(name, _)| name)
         }
-        let Some(dash) = line.dash else { continue };
-        // An item of a list inside this one.
-        if *column.get_or_insert(dash) != dash {
-            continue;
-        }
-        if seen == index {
-            return Some(at);
-        }
-        seen += 1;
+        _ => content.split_once(':').map(|(name, _)| name.trim_end()),
     }
-    None
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn place_of_key(text: &str, path: &str) -> Option<Place> {
+        Lines::of(text).nearest(path)
+    }
 
     #[test]
     fn the_line_of_a_key_is_that_of_its_own_section() {
@@ -197,9 +182,10 @@ lists:
         assert_eq!(place_of_key(text, "nowhere.at.all"), None);
         assert_eq!(place_of_key("a:\n  log: 1\nlog: 2\n", "log").map(|place| place.line), Some(3));
         let twice = "a:\n  b: 1\n  c: {b: 1}\n  b: 2\nb: 3\n";
-        assert_eq!(second_place_of_key(twice, "a.b"), Some(Place { line: 4, column: 3 }));
-        assert_eq!(second_place_of_key(twice, "b"), None);
-        assert_eq!(place_of_name(text, "config"), Some(Place { line: 13, column: 5 }));
+        assert_eq!(Lines::of(twice).duplicate("a.b"), Some(Place { line: 4, column: 3 }));
+        assert_eq!(Lines::of(twice).duplicate("b"), None);
+        let json = "{\n  \"a\": {\n    \"b\": 1\n  }\n}\n";
+        assert_eq!(place_of_key(json, "a.b"), Some(Place { line: 3, column: 5 }));
         assert_eq!(place_of_key(text, "plugins[1].name"), Some(Place { line: 12, column: 5 }));
     }
 }

@@ -1,85 +1,175 @@
-//! From a file, the environment and the flags to one configuration that was checked.
+//! Layering of file, environment and flags into one validated configuration.
 
+use std::cell::RefCell;
 use std::path::Path;
 
 use piko_units::{ConfigSpec, Invalid};
-use serde_yaml::Value;
+use serde_yaml::{Mapping, Value};
 
-use crate::document;
+use crate::compat::{aliases, switches};
 use crate::error::ConfigError;
 use crate::flags::Flags;
-use crate::keys::{self, Key};
+use crate::input::limits::Budget;
+use crate::input::yaml;
+use crate::keys::{self, Key, Shape};
 use crate::places::Places;
-use crate::words;
+use crate::typed::paths::{self, PathSetting};
+use crate::typed::{deserialize, scalars};
+use crate::{document, words};
 
-/// The configuration of a command: file, then environment, then flags; checked.
+/// The configuration of a command: file, then environment, then flags; validated.
 pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
-    let path = flags.path();
-    let (mut root, places) = match &path {
-        Some(path) => {
-            let (root, places) = document::read::<T>(Path::new(path), flags.expands())?;
-            (root, Some(places))
-        }
-        None => (Value::Mapping(serde_yaml::Mapping::new()), None),
+    let (mut root, places) = match flags.path() {
+        Some(path) => document::read::<T>(Path::new(&path), flags.expands())?,
+        None => (Value::Mapping(Mapping::new()), Places::default()),
     };
-    let all = keys::of::<T>();
-    for key in &all {
-        for name in key.env_names(T::ALIASES) {
-            if let Ok(text) = std::env::var(&name) {
-                set::<T>(&mut root, key, &[text], name)?;
-                // Today's name comes first, and wins over older ones.
-                break;
-            }
+    let mut overridden = Vec::new();
+    for key in keys::of::<T>() {
+        let mut below = in_file(&root, &places, &key);
+        for layer in [from_env::<T>(&key), from_flags(flags, &key)] {
+            let Some(setting) = agreed(layer)? else { continue };
+            refuse_clearing(&setting, below.as_ref())?;
+            set::<T>(&mut root, &key, &setting)?;
+            overridden.push(key.path.clone());
+            below = Some(setting);
         }
     }
-    for key in &all {
-        if let Some(texts) = flags.typed(key) {
-            set::<T>(&mut root, key, &texts, format!("--{}", key.flag()))?;
+    for (section, enabled) in flags.tls_switches() {
+        keys::put(&mut root, &format!("{section}.enabled"), enabled.into());
+        if let Some(Value::Mapping(tls)) = keys::lookup_mut(&mut root, &section) {
+            switches::tls_enabled(tls, &section, &mut Vec::new()).map_err(ConfigError::Invalid)?;
         }
     }
-    finish(root).map_err(|e| match &places {
-        Some(places) => located(e, places),
-        None => e,
-    })
+    let file_of = |key: &str| places.file_of(key).filter(|_| !overridden.iter().any(|other| other == key));
+    Ok(finish(&root, file_of).map_err(|e| located(e, &places))?.0)
 }
 
 /// Checks one file as a command would, environment and flags aside.
 pub fn check_file<T: ConfigSpec>(path: &Path, expand: bool) -> Result<T, ConfigError> {
     let (root, places) = document::read::<T>(path, expand)?;
-    finish(root).map_err(|e| located(e, &places))
+    Ok(finish(&root, |key| places.file_of(key)).map_err(|e| located(e, &places))?.0)
 }
 
-/// An error of the whole, with the place of its key.
-fn located(e: ConfigError, places: &Places) -> ConfigError {
-    match e {
-        ConfigError::Invalid(Invalid { key, message }) => places.mistake(&key, &format!("{key}: {message}")),
-        other => other,
+fn located(Invalid { key, message }: Invalid, places: &Places) -> ConfigError {
+    match places.files.is_empty() {
+        true => ConfigError::Invalid(Invalid { key, message }),
+        false => places.mistake(&key, &format!("{key}: {message}")),
     }
 }
 
-pub(crate) fn finish<T: ConfigSpec>(root: Value) -> Result<T, ConfigError> {
-    let config: T = serde_yaml::from_value(root)
-        .map_err(|e| ConfigError::Invalid(Invalid::new("configuration", e.to_string())))?;
-    config.validate().map_err(ConfigError::Invalid)?;
-    Ok(config)
+/// Deserializes, resolves paths and validates. `file_of` returns the file that sets a key.
+pub(crate) fn finish<'p, T: ConfigSpec>(
+    root: &Value,
+    file_of: impl Fn(&str) -> Option<&'p Path>,
+) -> Result<(T, Vec<PathSetting>), Invalid> {
+    let settings = RefCell::new(Vec::new());
+    let resolve = |key: &str, written: &str| {
+        let resolved = paths::resolve(written, file_of(key));
+        let setting = PathSetting { key: key.into(), written: written.into(), resolved: resolved.clone() };
+        settings.borrow_mut().push(setting);
+        resolved
+    };
+    let config: T = deserialize::from_value(root, Some(&resolve)).map_err(|e| words::invalid::<T>(&e))?;
+    config.validate()?;
+    Ok((config, settings.into_inner()))
 }
 
-/// Sets one key from text and checks at once that its type takes it, to name the origin if not.
-fn set<T: ConfigSpec>(
-    root: &mut Value,
-    key: &Key,
-    texts: &[String],
+/// A key's value in one layer, under one spelling.
+struct Setting {
+    /// The flag, the variable, or the key with its position.
     origin: String,
-) -> Result<(), ConfigError> {
-    let value = key.value(texts);
-    let mut alone = Value::Mapping(serde_yaml::Mapping::new());
+    texts: Vec<String>,
+    is_old_spelling: bool,
+}
+
+impl Setting {
+    fn text(&self) -> &str {
+        self.texts.last().map_or("", String::as_str)
+    }
+}
+
+fn in_file(root: &Value, places: &Places, key: &Key) -> Option<Setting> {
+    let text = yaml::scalar_text(keys::lookup(root, &key.path)?)?;
+    let renamed = &places.find(&key.path)?.source.renamed;
+    let old = renamed.iter().find(|(_, current)| *current == key.path).map(|(old, _)| *old);
+    let origin = format!("{} ({})", old.unwrap_or(&key.path), places.show(&key.path)?);
+    Some(Setting { origin, texts: vec![text], is_old_spelling: old.is_some() })
+}
+
+fn from_env<T: ConfigSpec>(key: &Key) -> Vec<Setting> {
+    let setting = |(at, origin): (usize, String)| {
+        Some(Setting { texts: vec![std::env::var(&origin).ok()?], origin, is_old_spelling: at > 0 })
+    };
+    key.env_names(T::ALIASES).into_iter().enumerate().filter_map(setting).collect()
+}
+
+fn from_flags<T: ConfigSpec>(flags: &Flags<T>, key: &Key) -> Vec<Setting> {
+    let setting = |(name, texts): (String, Vec<String>)| Setting {
+        origin: format!("--{}", keys::flag(&name)),
+        texts,
+        is_old_spelling: name != key.path,
+    };
+    flags.values(key).into_iter().map(setting).collect()
+}
+
+/// The setting of one layer, provided that all of its spellings agree.
+fn agreed(layer: Vec<Setting>) -> Result<Option<Setting>, ConfigError> {
+    let mut spellings = layer.into_iter();
+    let Some(first) = spellings.next() else { return Ok(None) };
+    match spellings.find(|other| !aliases::is_same(first.text(), other.text())) {
+        Some(other) => Err(conflict(&other, &first)),
+        None => Ok(Some(first)),
+    }
+}
+
+/// A higher layer overrides a lower one under any spelling, but an empty value under another spelling is a leftover
+/// of a template. It would clear a key that protects a port.
+fn refuse_clearing(setting: &Setting, below: Option<&Setting>) -> Result<(), ConfigError> {
+    let is_cleared = |below: &&Setting| {
+        below.is_old_spelling != setting.is_old_spelling
+            && setting.text().is_empty()
+            && !below.text().is_empty()
+    };
+    below.filter(is_cleared).map_or(Ok(()), |below| Err(conflict(setting, below)))
+}
+
+fn conflict(setting: &Setting, other: &Setting) -> ConfigError {
+    ConfigError::Value { origin: setting.origin.clone(), message: aliases::conflict(&other.origin) }
+}
+
+/// Sets one key and checks its type at once, so that an error names the flag or variable.
+fn set<T: ConfigSpec>(root: &mut Value, key: &Key, setting: &Setting) -> Result<(), ConfigError> {
+    let value = parse_value(key, &setting.texts);
+    let mut alone = Value::Mapping(Mapping::new());
     keys::put(&mut alone, &key.path, value.clone());
-    if let Err(e) = serde_yaml::from_value::<T>(alone) {
-        let (start, message) = (format!("{}: ", key.path), e.to_string());
-        let message = message.strip_prefix(&start).unwrap_or(&message);
-        let message = words::explain::<T>(&format!("{start}{message}"));
-        return Err(ConfigError::Value { origin, message: message.replacen(&start, "", 1) });
+    if let Err(e) = deserialize::from_value::<T>(&alone, None) {
+        let Invalid { key: wrong, message } = words::invalid::<T>(&e);
+        let message = if wrong == key.path { message } else { format!("{wrong}: {message}") };
+        return Err(ConfigError::Value { origin: setting.origin.clone(), message });
     }
     keys::put(root, &key.path, value);
     Ok(())
+}
+
+/// A flag's or a variable's text as a YAML value.
+fn parse_value(key: &Key, texts: &[String]) -> Value {
+    let scalar = |text: &str| match key.shape {
+        Shape::Bool => scalars::switch(text).map_or_else(|| text.into(), Value::Bool),
+        Shape::Number => serde_yaml::from_str(text).unwrap_or_else(|_| text.into()),
+        _ => Value::String(text.to_owned()),
+    };
+    match key.shape {
+        Shape::List => {
+            let items = texts.iter().flat_map(|text| text.split(','));
+            Value::Sequence(items.map(str::trim).filter(|s| !s.is_empty()).map(Value::from).collect())
+        }
+        Shape::Structs => {
+            let text = texts.last().map_or("", String::as_str);
+            // Invalid YAML stays text, which the key's type rejects. An empty list could remove a plugin.
+            let mut value = yaml::parse(text, &Budget::default()).unwrap_or_else(|_| text.into());
+            scalars::coerce(&mut value, &key.schema);
+            value
+        }
+        _ => scalar(texts.last().map(String::as_str).unwrap_or_default()),
+    }
 }

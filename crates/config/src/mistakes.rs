@@ -12,11 +12,13 @@ use serde_yaml::Value;
 
 use crate::document::{self, Document};
 use crate::error::ConfigError;
+use crate::keys;
 use crate::load::finish;
 use crate::places::Places;
 use crate::references::{self, MOST};
+use crate::terminal::escape;
+use crate::typed::paths::PathSetting;
 use crate::warnings::file_warnings;
-use crate::{keys, words};
 
 /// What became of a file that was looked at.
 pub struct CheckResult<T> {
@@ -28,6 +30,8 @@ pub struct CheckResult<T> {
     pub notes: Vec<String>,
     /// Where its keys are.
     pub places: Places,
+    /// The files and folders that it names.
+    pub paths: Vec<PathSetting>,
 }
 
 /// Looks at a configuration as a command would, environment and flags aside.
@@ -35,17 +39,19 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let mut parsed = match document::parse::<T>(path, expand) {
         Ok(parsed) => parsed,
         Err(mistake) => {
-            let places = Places { files: Vec::new(), aliases: T::ALIASES };
-            return CheckResult { config: None, mistakes: vec![mistake], notes: Vec::new(), places };
+            let (notes, places, paths) = Default::default();
+            return CheckResult { config: None, mistakes: vec![mistake], notes, places, paths };
         }
     };
     // Before variables are put in: a secret that one of them holds is not in the file.
-    let written = parsed.places::<T>();
+    let written = parsed.places();
     // No mistakes here: variables may be set where the command runs.
     let mut notes: Vec<_> = parsed.files.iter().flat_map(|file| references::notes(file, expand)).collect();
-    parsed.fill::<T>();
-    let places = parsed.places::<T>();
-    let (config, search) = search(&places, &parsed);
+    notes.extend(parsed.files.iter().flat_map(|file| file.warnings.clone()));
+    parsed.fill();
+    let places = parsed.places();
+    let (loaded, search) = search(&places, &parsed);
+    let (config, paths) = loaded.unzip();
     let wrong = search.cut.into_iter().filter(|cut| cut.follows.is_none()).map(|cut| cut.mistake);
     let mut mistakes: Vec<_> = search.told.into_iter().chain(wrong).collect();
     sort(&mut mistakes, &places);
@@ -54,7 +60,8 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     if let Some(config) = &config {
         notes.extend(file_warnings(&written, config));
     }
-    CheckResult { config, mistakes, notes, places }
+    let notes = notes.iter().map(|note| escape(note)).collect();
+    CheckResult { config, mistakes, notes, places, paths: paths.unwrap_or_default() }
 }
 
 /// What has to be taken out of a document for the rest to be right.
@@ -77,16 +84,19 @@ pub(crate) fn sort(mistakes: &mut [ConfigError], places: &Places) {
     let file = |path: &PathBuf| places.files.iter().position(|file| file.path == *path);
     mistakes.sort_by_key(|mistake| match mistake {
         ConfigError::File { path, at, .. } => (file(path), *at),
-        _ => (None, None),
+        _ => (Some(usize::MAX), None),
     });
 }
 
-fn search<'p, T: ConfigSpec>(places: &'p Places, parsed: &Document) -> (Option<T>, Search<'p>) {
+/// A configuration and the paths in it.
+type Loaded<T> = (T, Vec<PathSetting>);
+
+fn search<'p, T: ConfigSpec>(places: &'p Places, parsed: &Document) -> (Option<Loaded<T>>, Search<'p>) {
     let (mut root, told) = parsed.whole(places);
     let mut search = Search { places, cut: Vec::new(), told };
     // A file's own text knows places that are lost once several are one.
     let first = match &parsed.files[..] {
-        [only] => only.mistyped::<T>().map(|error| Mistake { key: culprit_of::<T>(&root, &error), error }),
+        [only] => only.mistyped::<T>(),
         _ => None,
     };
     (search.run::<T>(&mut root, first), search)
@@ -99,58 +109,33 @@ struct Search<'p> {
     told: Vec<ConfigError>,
 }
 
-/// One mistake, and the key to take out.
-struct Mistake {
-    error: ConfigError,
-    key: Option<String>,
-}
-
 impl Search<'_> {
-    /// What is left is right.
-    fn run<T: ConfigSpec>(&mut self, root: &mut Value, mut first: Option<Mistake>) -> Option<T> {
-        for _ in 0..MOST {
-            let found = match first.take() {
-                Some(found) => found,
-                None => match self.next::<T>(root) {
-                    Ok(config) => return Some(config),
-                    Err(found) => found,
-                },
-            };
-            let Some(key) = found.key else {
-                self.told.push(found.error);
+    /// What is left is right. `first` replaces the first error.
+    fn run<T: ConfigSpec>(&mut self, root: &mut Value, mut first: Option<ConfigError>) -> Option<Loaded<T>> {
+        loop {
+            let Invalid { key, message } =
+                match finish(root, |key| self.places.file_of(&self.as_written(key))) {
+                    Ok(loaded) => return Some(loaded),
+                    Err(invalid) => invalid,
+                };
+            if self.cut.len() == MOST {
+                let message =
+                    format!("has more errors than the {MOST} that were found; fix these and run again");
+                self.told.push(ConfigError::Invalid(Invalid::new("configuration", message)));
                 return None;
-            };
-            let follows = self.cause(&self.as_written(&key), &found.error);
+            }
+            let named = self.as_written(&key);
+            let error =
+                first.take().unwrap_or_else(|| self.places.mistake(&named, &format!("{named}: {message}")));
+            let follows = self.cause(&named, &error);
             // What is not there is missing in what should hold it.
             let Some(key) = successors(Some(key.as_str()), |key| parent(key)).find(|key| cut(root, key))
             else {
-                self.told.extend(follows.is_none().then_some(found.error));
+                self.told.extend(follows.is_none().then_some(error));
                 return None;
             };
-            self.cut.push(Cut { key: self.as_written(key), mistake: found.error, follows });
+            self.cut.push(Cut { key: self.as_written(key), mistake: error, follows });
         }
-        None
-    }
-
-    fn next<T: ConfigSpec>(&self, root: &Value) -> Result<T, Mistake> {
-        let at = |key: &str, message: String| {
-            let named = self.as_written(key);
-            let error = self.places.mistake(&named, &message.replacen(key, &named, 1));
-            Mistake { error, key: Some(key.to_owned()) }
-        };
-        if root.as_mapping().is_some_and(|all| !all.is_empty()) {
-            // From text, since only that tells the key with the mistake.
-            let text = serde_yaml::to_string(root).unwrap_or_default();
-            if let Err(e) = serde_yaml::from_str::<T>(&text) {
-                let message = words::without_location(&e);
-                let key = words::key_of(&message);
-                return Err(at(&key, words::explain::<T>(&message)));
-            }
-        }
-        finish::<T>(root.clone()).map_err(|e| match e {
-            ConfigError::Invalid(Invalid { key, message }) => at(&key, format!("{key}: {message}")),
-            error => Mistake { error, key: None },
-        })
     }
 
     /// What was taken out, if a mistake only says that it is missing.
@@ -206,9 +191,9 @@ fn parent(key: &str) -> Option<&str> {
 /// Takes a key out of a document; of a list, the item.
 pub(crate) fn cut(root: &mut Value, key: &str) -> bool {
     let (parent, last) = key.rsplit_once('.').unwrap_or(("", key));
-    let Some(parent) = descend(root, parent) else { return false };
+    let Some(parent) = keys::lookup_mut(root, parent) else { return false };
     match keys::part(last) {
-        (name, None) => parent.as_mapping_mut().is_some_and(|all| all.remove(name).is_some()),
+        (name, None) => parent.as_mapping_mut().is_some_and(|all| all.shift_remove(name).is_some()),
         (name, Some(index)) => match parent.get_mut(name).and_then(Value::as_sequence_mut) {
             Some(list) if index < list.len() => {
                 list.remove(index);
@@ -219,28 +204,6 @@ pub(crate) fn cut(root: &mut Value, key: &str) -> bool {
     }
 }
 
-fn descend<'v>(root: &'v mut Value, path: &str) -> Option<&'v mut Value> {
-    path.split('.').filter(|part| !part.is_empty()).map(keys::part).try_fold(root, |at, (name, index)| {
-        let value = at.get_mut(name)?;
-        match index {
-            Some(index) => value.get_mut(index),
-            None => Some(value),
-        }
-    })
-}
-
-/// Which key to take out for a mistake of the whole text.
-fn culprit_of<T: ConfigSpec>(root: &Value, error: &ConfigError) -> Option<String> {
-    let ConfigError::File { message, .. } = error else { return None };
-    // What serde says of what is left names it in full, where the text's own message may not.
-    let text = serde_yaml::to_string(root).ok()?;
-    match serde_yaml::from_str::<T>(&text) {
-        Err(e) => Some(words::key_of(&words::without_location(&e))),
-        Ok(_) => message.split(": ").next().map(str::to_owned),
-    }
-    .filter(|key| !key.is_empty())
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
@@ -249,8 +212,7 @@ mod tests {
     #[test]
     fn what_is_taken_out_of_a_list_keeps_its_number() {
         let mut root: Value = serde_yaml::from_str("a: {b: [0, 1, 2, 3]}\nc: 1").unwrap();
-        let mut search =
-            Search { places: &Places { files: Vec::new(), aliases: &[] }, cut: Vec::new(), told: Vec::new() };
+        let mut search = Search { places: &Places::default(), cut: Vec::new(), told: Vec::new() };
         for (now, written) in
             [("a.b[1]", "a.b[1]"), ("a.b[1]", "a.b[2]"), ("a.b[0]", "a.b[0]"), ("a.b[0]", "a.b[3]")]
         {

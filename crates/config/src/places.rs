@@ -1,24 +1,29 @@
 //! Where each key of a configuration stands: in which of its files, at which line and column.
 
-use std::path::PathBuf;
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
 
 use piko_units::{Invalid, reference_in};
 use serde_yaml::Value;
 
+use crate::compat::aliases::Alias;
 use crate::error::ConfigError;
 use crate::keys;
-use crate::lines::{Place, place_of_key, whole_place_of_key};
+use crate::lines::{Lines, Place};
 
 /// The files of a configuration, the one that was named first.
+#[derive(Default)]
 pub struct Places {
     pub(crate) files: Vec<Source>,
-    pub(crate) aliases: &'static [(&'static str, &'static str)],
+    /// For each top-level list, the file and the index in that file of every item.
+    items: HashMap<String, Vec<(usize, usize)>>,
 }
 
 /// A file as it was read.
 pub(crate) struct Source {
     pub(crate) path: PathBuf,
-    pub(crate) text: String,
+    pub(crate) lines: Lines,
+    pub(crate) renamed: Vec<Alias>,
     /// What it says, in today's spellings.
     pub(crate) root: Value,
 }
@@ -33,6 +38,23 @@ pub(crate) struct Spot<'p> {
 }
 
 impl Places {
+    pub(crate) fn new(files: Vec<Source>) -> Places {
+        let mut items: HashMap<String, Vec<_>> = HashMap::new();
+        for (file, source) in files.iter().enumerate() {
+            for (name, value) in source.root.as_mapping().into_iter().flatten() {
+                if let (Some(name), Some(list)) = (name.as_str(), value.as_sequence()) {
+                    items.entry(name.into()).or_default().extend((0..list.len()).map(|index| (file, index)));
+                }
+            }
+        }
+        Places { files, items }
+    }
+
+    /// The file that sets a key.
+    pub(crate) fn file_of(&self, key: &str) -> Option<&Path> {
+        self.find(key).filter(|spot| spot.is_there).map(|spot| spot.source.path.as_path())
+    }
+
     /// `FILE:LINE:COLUMN` of a key, or of the section that it would be in.
     pub fn show(&self, key: &str) -> Option<String> {
         let spot = self.find(key)?;
@@ -70,7 +92,19 @@ impl Places {
 
     /// The file that has the key, or most of what leads to it.
     pub(crate) fn find(&self, key: &str) -> Option<Spot<'_>> {
-        let mut holders: Vec<(&Source, &Value)> = self.files.iter().map(|file| (file, &file.root)).collect();
+        // With one file for each listener, searching all files for each of them would take quadratic time.
+        let (first, rest) = key.split_at(key.find('.').unwrap_or(key.len()));
+        let (list, index) = keys::part(first);
+        match index.and_then(|index| self.items.get(list)?.get(index)) {
+            Some(&(file, index)) => {
+                Places::find_in(&self.files[file..=file], &format!("{list}[{index}]{rest}"))
+            }
+            None => Places::find_in(&self.files, key),
+        }
+    }
+
+    fn find_in<'p>(files: &'p [Source], key: &str) -> Option<Spot<'p>> {
+        let mut holders: Vec<(&Source, &Value)> = files.iter().map(|file| (file, &file.root)).collect();
         let mut written = String::new();
         let mut is_there = true;
         for part in key.split('.') {
@@ -106,10 +140,7 @@ impl Places {
     }
 
     fn place_in(&self, source: &Source, key: &str) -> Option<Place> {
-        // Under an older spelling, if that is what the file has.
-        let old = || self.aliases.iter().filter(|(_, now)| *now == key).map(|(old, _)| *old);
-        let whole = std::iter::once(key).chain(old()).find_map(|key| whole_place_of_key(&source.text, key));
-        whole.or_else(|| std::iter::once(key).chain(old()).find_map(|key| place_of_key(&source.text, key)))
+        source.lines.nearest_spelling(key, &source.renamed)
     }
 }
 
@@ -122,17 +153,15 @@ mod tests {
     fn a_key_is_found_in_the_file_that_has_it() {
         let file = |path: &str, text: &str| Source {
             path: path.into(),
-            text: text.into(),
+            lines: Lines::of(text),
+            renamed: vec![("old.b", "new.b")],
             root: serde_yaml::from_str(text).unwrap(),
         };
-        let places = Places {
-            files: vec![
-                file("a", "old:\n  b: 1\nlist:\n  - x: 1\n  - x: 2\n"),
-                file("b", "list:\n  - x: 3\n    y: 1\nmore: {c: 1}\n"),
-                file("c", "list: []\n"),
-            ],
-            aliases: &[("old.b", "new.b")],
-        };
+        let places = Places::new(vec![
+            file("a", "old:\n  b: 1\nlist:\n  - x: 1\n  - x: 2\n"),
+            file("b", "list:\n  - x: 3\n    y: 1\nmore: {c: 1}\n"),
+            file("c", "list: []\n"),
+        ]);
         for (key, at) in [
             ("list[1].x", "a:5:5"),
             ("list[2].y", "b:3:5"),

@@ -9,8 +9,8 @@ use serde_json::Value as Json;
 use crate::error::{ConfigError, shown};
 use crate::expand::{self, Reference};
 use crate::file::File;
-use crate::keys::leaves;
-use crate::lines::{Place, place_of_key};
+use crate::keys;
+use crate::lines::Place;
 
 /// Nobody reads more at once; and the work for each grows with the file.
 pub(crate) const MOST: usize = 100;
@@ -46,41 +46,53 @@ pub(crate) fn notes(file: &File, expands: bool) -> Vec<String> {
 
 /// Those of a file that is not filled in yet.
 pub(crate) fn unset(file: &File) -> Vec<Unset> {
-    let scalars = scalars(file);
+    if file.references.is_empty() {
+        return Vec::new();
+    }
+    let scalars = scalars(file, expand::is_marked);
     let named = scalars.iter().flat_map(|(key, text)| expand::numbers(text).map(move |number| (key, number)));
     let references = named.filter_map(|(key, number)| Some((key, file.references.get(number)?)));
     let say = |(key, reference): (&String, &Reference)| {
         let (name, text) = (&reference.name, reference.text());
-        let opens = key.split('.').any(|part| DOORS.contains(&part));
+        let opens = opens(key);
         let why = match opens {
             true => format!("and this says who gets in; write ${{{name}:}} if it may be empty"),
             false => "so nothing stands there".to_owned(),
         };
         let message = format!("{key}: {text}: {name} is not set, {why}");
-        Unset { path: file.path.clone(), at: place_of_key(&file.text, key), message, opens }
+        Unset { path: file.path.clone(), at: file.place(key), message, opens }
     };
-    references.filter(|(_, reference)| reference.is_unset()).take(MOST).map(say).collect()
+    let mut unset: Vec<_> = references.filter(|(_, reference)| reference.is_unset()).collect();
+    // Those that stop a start come first, so that the limit hides none of them.
+    unset.sort_by_key(|(key, _)| !opens(key));
+    unset.into_iter().take(MOST).map(say).collect()
+}
+
+fn opens(key: &str) -> bool {
+    key.split('.').any(|part| DOORS.contains(&part))
 }
 
 /// References in a file that is read without `--config.expand-env`.
 fn unfilled(file: &File) -> Vec<String> {
     let say = |(key, text): (String, String)| {
         let reference = reference_in(&text)?;
-        let at = shown(place_of_key(&file.text, &key).as_ref());
+        let at = shown(file.place(&key).as_ref());
         let path = file.path.display();
         Some(format!(
             "{path}{at}: {key}: {reference} stays as it is written; --config.expand-env or PIKO_CONFIG_EXPAND_ENV=true \
              puts in what the variable holds"
         ))
     };
-    scalars(file).into_iter().filter_map(say).collect()
+    scalars(file, |text| reference_in(text).is_some()).into_iter().take(MOST).filter_map(say).collect()
 }
 
-/// Every text of a file, by its key.
-fn scalars(file: &File) -> Vec<(String, String)> {
+/// The strings of a file that `wanted` accepts, by their keys.
+fn scalars(file: &File, wanted: fn(&str) -> bool) -> Vec<(String, String)> {
     let json = serde_json::to_value(&file.root).unwrap_or(Json::Null);
-    let text = |(key, value): (String, Json)| Some((key, value.as_str()?.to_owned()));
-    leaves("", &json).into_iter().filter_map(text).collect()
+    keys::strings(&json, &|_, text| wanted(text))
+        .into_iter()
+        .map(|(key, text)| (key, text.to_owned()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -92,6 +104,7 @@ mod tests {
     use piko_units::{ConfigSpec, Invalid};
 
     use super::*;
+    use crate::file::Context;
 
     #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
     struct Any {}
@@ -108,7 +121,8 @@ mod tests {
         let path = dir.path().join("server.yaml");
         std::fs::write(&path, "# ${PIKO_TEST_NONE}\nkeys:\n  - key: ${PIKO_TEST_NONE}\n    more: 1\n")
             .unwrap();
-        let [written, expanded] = [false, true].map(|expand| File::parse::<Any>(&path, expand).unwrap());
+        let [written, expanded] =
+            [false, true].map(|expand| File::parse::<Any>(&path, &Context::new::<Any>(expand)).unwrap());
         let (as_written, nowhere) = (unfilled(&written), unset(&expanded));
         assert!(
             as_written.len() == 1 && as_written[0].contains(":3:5: keys[0].key: ${PIKO_TEST_NONE} stays")
@@ -126,7 +140,9 @@ mod tests {
         let path = dir.path().join("server.yaml");
         let opens = |text: &str| {
             std::fs::write(&path, text).unwrap();
-            unset(&File::parse::<Any>(&path, true).unwrap()).iter().any(|unset| unset.opens)
+            unset(&File::parse::<Any>(&path, &Context::new::<Any>(true)).unwrap())
+                .iter()
+                .any(|unset| unset.opens)
         };
         assert!(opens("proxy: {tls: {client_cas: '${PIKO_TEST_NONE}'}}"));
         assert!(!opens("proxy: {tls: {client_cas: '${PIKO_TEST_NONE:}'}, url: '${PIKO_TEST_NONE}'}"));

@@ -1,63 +1,73 @@
-//! A file's text, however an editor has saved it.
+//! Reading an input file as text and as YAML, with errors that name the position.
 
 use std::io;
 use std::path::Path;
 
-/// Reads a file of text: UTF-8, or UTF-16 with its mark, as Windows saves "Unicode". The mark itself is no text.
+use piko_units::file::read_text_limited;
+use serde_yaml::Value;
+
+use crate::error::ConfigError;
+use crate::input::limits::{Budget, Exceeded, MAX_BYTES};
+use crate::input::yaml;
+use crate::lines::{Lines, Place};
+use crate::words::{without_location, written_twice};
+
+/// Reads a YAML file within the input limits, merge keys expanded.
 ///
 /// # Errors
-/// If it cannot be read, or is in another encoding: which byte says so, and what helps.
-pub fn read(path: &Path) -> io::Result<String> {
-    let bytes = std::fs::read(path)?;
-    match &bytes[..] {
-        [0xFF, 0xFE, units @ ..] => utf16(units, u16::from_le_bytes),
-        [0xFE, 0xFF, units @ ..] => utf16(units, u16::from_be_bytes),
-        _ => utf8(bytes),
-    }
+/// If it cannot be read, exceeds a limit or is not YAML.
+pub fn read_yaml(path: &Path) -> Result<Value, ConfigError> {
+    let budget = Budget::default();
+    parse_yaml(path, &read_within(path, &budget)?, &budget)
 }
 
-fn utf8(bytes: Vec<u8>) -> io::Result<String> {
-    let text = String::from_utf8(bytes).map_err(|e| {
-        let before = &e.as_bytes()[..e.utf8_error().valid_up_to()];
-        let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
-        wrong(format!("line {line} has a character that is not in UTF-8: save the file as UTF-8"))
+pub(crate) fn read_within(path: &Path, budget: &Budget) -> Result<String, ConfigError> {
+    let too_large =
+        |limit: Exceeded| ConfigError::File { path: path.into(), at: None, message: limit.to_string() };
+    let text = read_text_limited(path, MAX_BYTES as u64).map_err(|source| match source.kind() {
+        io::ErrorKind::FileTooLarge => too_large(Exceeded::Size),
+        _ => ConfigError::Read { path: path.into(), source },
     })?;
-    Ok(text.strip_prefix('\u{FEFF}').map(str::to_owned).unwrap_or(text))
+    budget.add_file(&text).map_err(too_large)?;
+    Ok(text)
 }
 
-fn utf16(units: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
-    let (units, rest) = units.as_chunks::<2>();
-    let text = char::decode_utf16(units.iter().map(|two| unit(*two))).collect::<Result<String, _>>();
-    let broken = || wrong("its first bytes say UTF-16, the others are none: save the file as UTF-8".into());
-    text.ok().filter(|_| rest.is_empty()).ok_or_else(broken)
+pub(crate) fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, ConfigError> {
+    let wrong = |at, message| ConfigError::File { path: path.into(), at, message };
+    let mut root = yaml::parse(text, budget).map_err(|e| match e {
+        yaml::Error::Limit(limit, at) => wrong(at, limit.to_string()),
+        yaml::Error::Syntax(e) => {
+            let (message, at) = (without_location(&e), yaml::place_of(&e));
+            if let Some(key) = written_twice(&message) {
+                // The parser only reports where the mapping begins.
+                let at = Lines::of(text).duplicate(&key).or(at);
+                return wrong(at, format!("{key}: is written twice; one of them has to go"));
+            }
+            let mut message = format!("not valid YAML: {message}{}", hint(text, at));
+            if path.extension().is_some_and(|name| name == "toml") {
+                message += "; configuration is YAML here (`piko migrate` translates frp's TOML)";
+            }
+            wrong(at, message)
+        }
+    })?;
+    yaml::merge(&mut root, "").map_err(|key| {
+        let message = format!("{key}: expected the name of keys and values, such as `<<: *web` for `&web`");
+        wrong(Lines::of(text).nearest(&key), message)
+    })?;
+    Ok(root)
 }
 
-fn wrong(message: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, message)
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test may panic")]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let saved = |bytes: &[u8]| {
-            std::fs::write(file.path(), bytes).unwrap();
-            read(file.path()).map_err(|e| e.to_string())
-        };
-        let text = "a: ä\r\nb: 😀\n";
-        let utf16 = |mark: u16, bytes: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            std::iter::once(mark).chain(text.encode_utf16()).flat_map(bytes).collect()
-        };
-        assert_eq!(saved(text.as_bytes()).unwrap(), text);
-        assert_eq!(saved(&[b"\xEF\xBB\xBF", text.as_bytes()].concat()).unwrap(), text);
-        assert_eq!(saved(&utf16(0xFEFF, u16::to_le_bytes)).unwrap(), text);
-        assert_eq!(saved(&utf16(0xFEFF, u16::to_be_bytes)).unwrap(), text);
-        assert_eq!(saved(b"").unwrap(), "");
-        assert!(saved(b"a: b\nc: \xE4\n").unwrap_err().starts_with("line 2 has a character"));
-        assert!(saved(b"\xFF\xFEa").unwrap_err().contains("save the file as UTF-8"));
+/// A hint for common syntax errors that the parser's message does not explain.
+fn hint(text: &str, at: Option<Place>) -> &'static str {
+    let line = at.and_then(|at| text.lines().nth(at.line.checked_sub(1)?)).unwrap_or_default();
+    let value = line.split_once(": ").map_or_else(|| line.trim_start_matches([' ', '-']), |(_, value)| value);
+    if line.trim_start_matches(' ').starts_with('\t') {
+        " (the line begins with a tab: indent with spaces)"
+    } else if line.contains('\u{A0}') {
+        " (the line has a no-break space: replace it with a space)"
+    } else if value.trim_start().starts_with('*') {
+        " (text that begins with * needs quotes)"
+    } else {
+        ""
     }
 }

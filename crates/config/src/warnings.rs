@@ -6,10 +6,12 @@ use std::path::Path;
 use piko_units::{ConfigSpec, Secret};
 use serde_json::Value as Json;
 
+use crate::compat::removed;
 use crate::document::{self, Document};
 use crate::flags::Flags;
-use crate::keys::{self, Key, leaves};
+use crate::keys::{self, Key};
 use crate::places::Places;
+use crate::terminal::escape;
 use crate::{effective, expand, references};
 
 /// Variables of every command that are no keys.
@@ -25,7 +27,8 @@ const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.cl
 pub fn variables<T: ConfigSpec>() -> Vec<String> {
     let keys = keys::of::<T>();
     let names = keys.iter().flat_map(|key| key.env_names(T::ALIASES));
-    names.chain(ALWAYS_KNOWN.map(str::to_owned)).collect()
+    let removed = T::REMOVED.iter().map(|(key, _)| keys::env(key));
+    names.chain(removed).chain(ALWAYS_KNOWN.map(str::to_owned)).collect()
 }
 
 /// The warnings about a configuration that was loaded. `known`: variables of all commands, for one environment
@@ -34,7 +37,7 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     let keys = keys::of::<T>();
     let json = serde_json::to_value(config).unwrap_or(Json::Null);
     let document = flags.path().and_then(|path| document::parse::<T>(Path::new(&path), flags.expands()).ok());
-    let places = document.as_ref().map(Document::places::<T>);
+    let places = document.as_ref().map(Document::places);
     let mut all = in_arguments(flags, &json, &keys);
     all.extend(of_config(config, &json, places.as_ref()));
     let variables: Vec<(String, String)> = std::env::vars_os()
@@ -53,6 +56,23 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     let references = files().flat_map(|file| &file.references);
     let named: Vec<&str> = references.map(|reference| reference.name.as_str()).collect();
     all.extend(unknown_variables(&variables, known, &named));
+    all.extend(files().flat_map(|file| file.warnings.clone()));
+    all.extend(removed_overrides(flags));
+    all.iter().map(|warning| escape(warning)).collect()
+}
+
+/// Flags and variables that set a removed key.
+fn removed_overrides<T: ConfigSpec>(flags: &Flags<T>) -> Vec<String> {
+    let mut all = Vec::new();
+    for (key, hint) in T::REMOVED {
+        let flag = (format!("--{}", keys::flag(key)), flags.given(key).and_then(|mut texts| texts.pop()));
+        let variable = (keys::env(key), std::env::var(keys::env(key)).ok());
+        for (origin, text) in [flag, variable] {
+            if text.is_some_and(|text| !matches!(text.as_str(), "" | "false")) {
+                all.push(format!("{origin}: {}", removed::warning(hint)));
+            }
+        }
+    }
     all
 }
 
@@ -63,16 +83,15 @@ pub(crate) fn file_warnings<T: ConfigSpec>(places: &Places, config: &T) -> Vec<S
 
 fn of_config<T: ConfigSpec>(config: &T, json: &Json, places: Option<&Places>) -> Vec<String> {
     let mut all = Vec::new();
-    let leaves = leaves("", json);
-    for (key, value) in &leaves {
-        // Below a plugin, a key means what the plugin says.
-        let names_file = SECRET_FILES.iter().any(|end| key.ends_with(end)) && !key.starts_with("plugins[");
-        if let Some(path) = value.as_str().filter(|_| names_file) {
-            all.extend(open_to_all(Path::new(path)).map(|cure| format!("{key}: {cure}")));
-        }
+    // Below a plugin, a key means what the plugin says.
+    let names_file = |key: &str, _: &str| {
+        SECRET_FILES.iter().any(|end| key.ends_with(end)) && !key.starts_with("plugins[")
+    };
+    for (key, path) in keys::strings(json, &names_file) {
+        all.extend(open_to_all(Path::new(path)).map(|cure| format!("{key}: {cure}")));
     }
     if let Some(places) = places {
-        for (key, _) in leaves.iter().filter(|(_, value)| is_secret(value)) {
+        for (key, _) in &keys::strings(json, &|_, text| text == Secret::SHOWN) {
             let Some(spot) = places.find(key).filter(|spot| spot.is_there) else { continue };
             let value = keys::lookup(&spot.source.root, &spot.key).and_then(serde_yaml::Value::as_str);
             if value.is_some_and(|text| !expand::is_marked(text)) {
@@ -86,7 +105,7 @@ fn of_config<T: ConfigSpec>(config: &T, json: &Json, places: Option<&Places>) ->
 
 /// Arguments are read by every user of the machine.
 fn in_arguments<T: ConfigSpec>(flags: &Flags<T>, json: &Json, keys: &[Key]) -> Vec<String> {
-    let typed = keys.iter().filter(|key| flags.typed(key).is_some());
+    let typed = keys.iter().filter(|key| !flags.values(key).is_empty());
     let pointer = |key: &Key| format!("/{}", key.path.replace('.', "/"));
     let secret = typed.filter(|key| json.pointer(&pointer(key)).is_some_and(is_secret));
     let say = |key: &Key| {
@@ -200,6 +219,7 @@ mod tests {
             help: String::new(),
             default: "".into(),
             shape: keys::Shape::Text,
+            schema: Json::Null,
         };
         let keys =
             ["admin.auth.hmac_secret_key", "admin.auth.audience", "proxy.auth.hmac_secret_key"].map(key);

@@ -1,12 +1,13 @@
 //! What serde says against a value, in words for who wrote the file: what is there, and what would be right.
 
-use piko_units::ConfigSpec;
+use piko_units::{ConfigSpec, Invalid};
 use serde_json::Value as Json;
 
 use crate::keys::{self, Shape, below, scalar};
+use crate::typed::deserialize::TypeError;
 
 /// What the message about a key that does not exist says behind the key.
-pub(crate) const UNKNOWN: &str = ": unknown key; ";
+pub(crate) const UNKNOWN: &str = "unknown key; ";
 
 /// serde_yaml ends its messages with the place, which we print first.
 pub(crate) fn without_location(error: &serde_yaml::Error) -> String {
@@ -23,43 +24,46 @@ pub(crate) fn written_twice(message: &str) -> Option<String> {
     Some(format!("{}{}", section.replace(": ", "."), key.strip_suffix('"')?))
 }
 
-/// The key that serde's message is about: what it starts with, and what is unknown there.
-pub(crate) fn key_of(message: &str) -> String {
-    let (path, said) = path_and_words(message);
-    let unknown = said.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
-    unknown.map_or_else(|| path.to_owned(), |key| below(path, key))
+/// The key that an error is about. For an unknown key, serde reports the section.
+pub(crate) fn key_of(TypeError { key, message }: &TypeError) -> String {
+    let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
+    unknown.map_or_else(|| key.clone(), |name| below(key, name))
 }
 
-/// A message of serde in plain words. What our own types say is plain already, and stays.
-pub(crate) fn explain<T: ConfigSpec>(message: &str) -> String {
-    let (path, said) = path_and_words(message);
-    let quoted = |start: &str| said.strip_prefix(start)?.split_once('`');
+/// A type error as `KEY: MESSAGE`.
+pub(crate) fn explain<T: ConfigSpec>(error: &TypeError) -> String {
+    let Invalid { key, message } = invalid::<T>(error);
+    format!("{key}: {message}")
+}
+
+/// A type error in plain words. The messages of Piko's own types are kept.
+pub(crate) fn invalid<T: ConfigSpec>(TypeError { key, message }: &TypeError) -> Invalid {
+    let quoted = |start: &str| message.strip_prefix(start)?.split_once('`');
     if let Some((unknown, known)) = quoted("unknown field `") {
-        return format!("{}{UNKNOWN}{}", below(path, unknown), nearest(unknown, known));
+        return Invalid::new(below(key, unknown), format!("{UNKNOWN}{}", nearest(unknown, known)));
     }
     if let Some((unknown, known)) = quoted("unknown variant `") {
-        return format!("{path}: unknown value `{unknown}`; {}", nearest(unknown, known));
+        return Invalid::new(key, format!("unknown value `{unknown}`; {}", nearest(unknown, known)));
     }
     if let Some((missing, _)) = quoted("missing field `") {
-        let key = below(path, missing);
-        let example = example::<T>(&key);
-        return format!("{key}: is missing; give one{example}");
+        let key = below(key, missing);
+        return Invalid::new(&key, format!("is missing; give one{}", example::<T>(&key)));
     }
-    let wrong = said.strip_prefix("invalid type: ").or_else(|| said.strip_prefix("invalid value: "));
+    let wrong = message.strip_prefix("invalid type: ").or_else(|| message.strip_prefix("invalid value: "));
     match wrong.and_then(|wrong| wrong.rsplit_once(", expected ")) {
         Some((there, expected)) => {
-            format!("{path}: expected {}, not {}", wanted::<T>(path, expected), found(there))
+            Invalid::new(key, format!("expected {}, not {}", wanted::<T>(key, expected), found(there)))
         }
-        None => message.to_owned(),
+        None => Invalid::new(key, message),
     }
 }
 
-/// The key that a message starts with, if it does, and the rest.
-fn path_and_words(message: &str) -> (&str, &str) {
-    match message.split_once(": ") {
-        Some((path, said)) if !path.contains([' ', '`']) => (path, said),
-        _ => ("", message),
-    }
+/// An error of the YAML parser, split into the key that it starts with and the rest.
+pub(crate) fn type_error(error: &serde_yaml::Error) -> TypeError {
+    let whole = without_location(error);
+    let (key, message) =
+        whole.split_once(": ").filter(|(key, _)| !key.contains([' ', '`'])).unwrap_or(("", &whole));
+    TypeError { key: key.into(), message: message.into() }
 }
 
 /// The nearest of the names that serde lists in back-quotes; all of them if none is near.
@@ -94,7 +98,7 @@ fn wanted<T: ConfigSpec>(path: &str, expected: &str) -> String {
         "a map" => return "keys and values".to_owned(),
         _ if expected.starts_with("struct ") => return "keys and values".to_owned(),
         "a sequence" => "a list",
-        "a string" => "text",
+        "a string" | "path string" => "text",
         "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number from 0",
         "i8" | "i16" | "i32" | "i64" | "isize" => "a whole number",
         "f32" | "f64" => "a number",
@@ -107,10 +111,7 @@ fn wanted<T: ConfigSpec>(path: &str, expected: &str) -> String {
 fn example<T: ConfigSpec>(key: &str) -> String {
     let schema = keys::inlined::<T>();
     let at = key.split('.').map(keys::part).fold(&schema, |at, (name, index)| {
-        let at = match &at["properties"][name] {
-            Json::Null => &at["additionalProperties"],
-            known => known,
-        };
+        let at = keys::field(at, name);
         if index.is_some() { &at["items"] } else { at }
     });
     let says_nothing = |value: &&Json| match value {
@@ -193,8 +194,9 @@ mod tests {
             ("items: [{adr: 1}]", "items[0].adr: unknown key; did you mean `addr`?"),
             ("zzz: 1", "zzz: unknown key; known here: number, yes, timeout, way, domains, items, named"),
         ] {
-            let error = serde_yaml::from_str::<Root>(yaml).expect_err(yaml);
-            assert_eq!(explain::<Root>(&without_location(&error)), told, "{yaml}");
+            let root = serde_yaml::from_str(yaml).expect(yaml);
+            let error = crate::typed::deserialize::from_value::<Root>(&root, None).expect_err(yaml);
+            assert_eq!(explain::<Root>(&error), told, "{yaml}");
         }
     }
 }

@@ -9,6 +9,9 @@ pub trait ConfigSpec: Serialize + DeserializeOwned + JsonSchema + Default {
     /// Other spellings of keys, older first: `("proxy.gateway_timeout", "proxy.timeout")`.
     const ALIASES: &'static [(&'static str, &'static str)] = &[];
 
+    /// Keys that are accepted but have no effect, each with a hint that names its replacement.
+    const REMOVED: &'static [(&'static str, &'static str)] = &[];
+
     /// What serde cannot check: values that make no sense, alone or together.
     fn validate(&self) -> Result<(), Invalid>;
 

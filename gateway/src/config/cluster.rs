@@ -83,23 +83,51 @@ impl Default for ClusterConfig {
 impl ClusterConfig {
     /// Where gossip listens.
     pub fn gossip_bind(&self) -> BindAddr {
-        self.gossip.bind_addr.clone().unwrap_or_else(|| self.by_default(8003))
+        self.bind(self.gossip.bind_addr.as_ref(), 8003)
     }
 
     /// Where other nodes' requests come.
     pub fn peer_bind(&self) -> BindAddr {
-        self.peer.bind_addr.clone().unwrap_or_else(|| self.by_default(8004))
+        self.bind(self.peer.bind_addr.as_ref(), 8004)
     }
 
-    /// On this machine alone, as long as there is no telling a node from a stranger.
-    fn by_default(&self, port: u16) -> BindAddr {
-        let open = self.has_secret() || self.insecure;
-        bind(&if open { format!(":{port}") } else { format!("127.0.0.1:{port}") })
+    /// Without a secret, nothing tells a node from a stranger, so the default is loopback.
+    fn bind(&self, configured: Option<&BindAddr>, default_port: u16) -> BindAddr {
+        let loopback = |port| bind(&format!("127.0.0.1:{port}"));
+        match configured {
+            Some(addr) if self.is_confined(addr) => loopback(addr.socket().port()),
+            Some(addr) => addr.clone(),
+            None if self.is_open() => bind(&format!(":{default_port}")),
+            None => loopback(default_port),
+        }
     }
 
-    /// Is one configured? Its file is read at the start.
+    fn is_open(&self) -> bool {
+        self.has_secret() || self.insecure
+    }
+
+    /// The default file of the first release has `secret: ""` beside `:8003` and `:8004`. It still runs a single node.
+    fn is_confined(&self, addr: &BindAddr) -> bool {
+        self.secret.is_some() && !self.is_open() && addr.to_string().starts_with(':')
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        let mut addrs = self.gossip.bind_addr.iter().chain(&self.peer.bind_addr);
+        addrs.any(|addr| self.is_confined(addr)).then(|| {
+            "cluster.secret: is empty, so the gossip and peer ports listen on 127.0.0.1 only; for nodes on other \
+             machines, set cluster.secret or cluster.secret_file"
+                .to_owned()
+        })
+    }
+
+    /// Whether a secret is configured. Its file is read at the start.
     pub fn has_secret(&self) -> bool {
-        self.secret.is_some() || self.secret_file.is_some()
+        self.inline_secret().is_some() || self.secret_file.is_some()
+    }
+
+    /// `secret`, unless it is empty.
+    pub(crate) fn inline_secret(&self) -> Option<&Secret> {
+        self.secret.as_ref().filter(|secret| !secret.is_empty())
     }
 
     /// Endpoints that one tenant may have on this node, so that other nodes have room for the others'.
@@ -112,7 +140,7 @@ impl ClusterConfig {
         if !self.node_id.is_empty() && !self.node_id_prefix.is_empty() {
             return wrong("node_id_prefix", "cannot be set together with cluster.node_id".into());
         }
-        if let Some(secret) = &self.secret {
+        if let Some(secret) = self.inline_secret() {
             if self.secret_file.is_some() {
                 return wrong("secret_file", "cannot be set together with cluster.secret".into());
             }
@@ -144,7 +172,7 @@ impl ClusterConfig {
             }
         }
         self.peer.tls.validate("cluster.peer.tls")?;
-        if self.has_secret() || self.insecure { Ok(()) } else { self.stays_on_this_machine() }
+        if self.is_open() { Ok(()) } else { self.stays_on_this_machine() }
     }
 
     /// Without a secret, whoever can reach this node can be one of the cluster.
@@ -161,6 +189,7 @@ impl ClusterConfig {
         for (key, addr) in binds {
             if let Some(addr) = addr
                 && !addr.socket().ip().is_loopback()
+                && !self.is_confined(addr)
             {
                 return refuse(key, format!("{addr} is reached from beyond this machine"));
             }
@@ -256,8 +285,27 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_secret_keeps_the_cluster_ports_on_loopback() {
+        let mut config = with(|c| {
+            c.secret = Some(Secret::default());
+            (c.gossip.bind_addr, c.peer.bind_addr) = (Some(bind(":7003")), Some(bind(":7004")));
+        });
+        config.validate().unwrap();
+        assert_eq!(
+            (config.gossip_bind(), config.peer_bind()),
+            (bind("127.0.0.1:7003"), bind("127.0.0.1:7004"))
+        );
+        assert!(config.warning().unwrap().contains("127.0.0.1 only"));
+        config.join = vec!["10.0.0.2".into()];
+        assert_eq!(config.validate().unwrap_err().key, "cluster.join");
+        config.secret_file = Some("/some/file".into());
+        config.validate().unwrap();
+        assert_eq!((config.gossip_bind(), config.warning()), (bind(":7003"), None));
+    }
+
+    #[test]
     fn a_secret_that_is_none_is_refused() {
-        for short in ["", "x", "fifteen bytes.."] {
+        for short in [" ", "x", "fifteen bytes.."] {
             let refused = with(|c| c.secret = Some(short.to_owned().into())).validate().unwrap_err();
             assert_eq!(refused.key, "cluster.secret", "{short:?}");
         }

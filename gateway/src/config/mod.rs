@@ -90,6 +90,9 @@ impl Default for Config {
     }
 }
 
+const ADMIN_CLIENT: &str = "nodes forward admin requests over the peer port; see cluster.peer.tls.client";
+const UPSTREAM_CLIENT: &str = "nodes never dial the upstream port; see cluster.peer.tls.client";
+
 impl ConfigSpec for Config {
     const ALIASES: &'static [(&'static str, &'static str)] = &[
         ("proxy.gateway_timeout", "proxy.timeout"),
@@ -110,6 +113,21 @@ impl ConfigSpec for Config {
         ("gossip.advertise_addr", "cluster.gossip.advertise_addr"),
         ("gossip.interval", "cluster.gossip.interval"),
         ("gossip.max_packet_size", "cluster.gossip.max_packet_size"),
+    ];
+
+    const REMOVED: &'static [(&'static str, &'static str)] = &[
+        ("admin.tls.client.cert", ADMIN_CLIENT),
+        ("admin.tls.client.key", ADMIN_CLIENT),
+        ("admin.tls.client.root_cas", ADMIN_CLIENT),
+        ("admin.tls.client.insecure_skip_verify", ADMIN_CLIENT),
+        ("admin.tls.client.server_name", ADMIN_CLIENT),
+        ("upstream.tls.client.cert", UPSTREAM_CLIENT),
+        ("upstream.tls.client.key", UPSTREAM_CLIENT),
+        ("upstream.tls.client.root_cas", UPSTREAM_CLIENT),
+        ("upstream.tls.client.insecure_skip_verify", UPSTREAM_CLIENT),
+        ("upstream.tls.client.server_name", UPSTREAM_CLIENT),
+        ("usage.disable", "a node sends no usage reports"),
+        ("stream.max_window_size", "windows grow by themselves, up to tunnel.stream_window"),
     ];
 
     fn validate(&self) -> Result<(), Invalid> {
@@ -136,6 +154,10 @@ impl ConfigSpec for Config {
         self.tunnel.validate()?;
         self.health.validate()?;
         self.cluster.validate()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        self.proxy.http.warning().into_iter().chain(self.cluster.warning()).collect()
     }
 }
 

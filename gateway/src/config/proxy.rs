@@ -138,7 +138,7 @@ pub struct HttpConfig {
     /// (Google Cloud: 600s), or clients see sporadic 502s.
     pub idle_timeout: HumanDuration,
     /// Largest header block of a request: names, values and 32 bytes each. Larger ones are answered 431,
-    /// as are those of more than 500 fields.
+    /// as are those of more than 500 fields. From 1KiB to 128KiB; 0 or a larger value means 128KiB.
     pub max_header_bytes: ByteSize,
     /// What becomes of header names with an underscore: `drop`, `pass` or `reject` (400). CGI, WSGI and PHP
     /// know `X_Tenant` and `X-Tenant` by one name, so a client could speak as this node or a plugin by them.
@@ -199,6 +199,19 @@ impl Default for ProxyConfig {
 }
 
 impl HttpConfig {
+    /// `max_header_bytes`, capped at what fits through a tunnel.
+    pub(crate) fn header_limit(&self) -> usize {
+        let configured = usize::try_from(self.max_header_bytes.0).ok().filter(|bytes| *bytes > 0);
+        configured.unwrap_or(usize::MAX).min(limits::MAX_MESSAGE_HEADERS)
+    }
+
+    pub(super) fn warning(&self) -> Option<String> {
+        let (configured, limit) = (self.max_header_bytes, ByteSize(self.header_limit() as u64));
+        (configured > limit).then(|| {
+            format!("proxy.http.max_header_bytes: {configured} does not fit through a tunnel; the limit is {limit}")
+        })
+    }
+
     /// Do headers whose names have an underscore go through?
     pub fn passes_underscores(&self) -> bool {
         self.underscore_headers == UnderscoreHeaders::Pass
@@ -241,9 +254,8 @@ impl ProxyConfig {
         PublicUrl::parse(&self.public_url)?;
         self.limits.validate()?;
         self.connections.validate("proxy.connections")?;
-        if !(1 << 10..=limits::MAX_MESSAGE_HEADERS as u64).contains(&self.http.max_header_bytes.0) {
-            let message = "must be from 1KiB to 128KiB: no more fits through a tunnel";
-            return Err(Invalid::new("proxy.http.max_header_bytes", message));
+        if self.http.header_limit() < 1 << 10 {
+            return Err(Invalid::new("proxy.http.max_header_bytes", "must be from 1KiB to 128KiB"));
         }
         Ok(())
     }

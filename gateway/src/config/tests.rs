@@ -99,6 +99,17 @@ fn every_key_is_a_flag_that_means_the_same() {
 }
 
 #[test]
+fn a_header_limit_above_the_tunnels_is_capped() {
+    for (configured, limit, warns) in [(1 << 20, 128 << 10, true), (0, 128 << 10, false), (4096, 4096, false)]
+    {
+        let mut config = Config::default();
+        config.proxy.http.max_header_bytes = piko_units::ByteSize(configured);
+        assert_eq!(config.validate(), Ok(()));
+        assert_eq!((config.proxy.http.header_limit(), !config.warnings().is_empty()), (limit, warns));
+    }
+}
+
+#[test]
 fn tenants_that_cannot_be_are_named() {
     let keyed = AuthConfig { hmac_secret_key: "k".repeat(32).into(), ..AuthConfig::default() };
     let mut config = Config::default();

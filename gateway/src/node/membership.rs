@@ -16,7 +16,7 @@ use crate::trust::secret;
 /// The key made of the cluster secret, which the configuration or its file has.
 pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartError> {
     let cluster = &config.cluster;
-    let (key, text) = match (&cluster.secret_file, &cluster.secret) {
+    let (key, text) = match (&cluster.secret_file, cluster.inline_secret()) {
         (Some(path), _) => (format!("cluster.secret_file: {}", path.display()), secret::read(path)),
         (None, Some(secret)) => ("cluster.secret".to_owned(), Ok(secret.expose().to_owned())),
         (None, None) => {

@@ -83,7 +83,7 @@ impl ServingConfig {
         let http = &config.http;
         let (head, idle, write) =
             (http.read_header_timeout.limit(), http.idle_timeout.limit(), http.write_timeout.limit());
-        let max_header_bytes = usize::try_from(http.max_header_bytes.0).unwrap_or(usize::MAX);
+        let max_header_bytes = http.header_limit();
         let Rules { domains, endpoints, limits, .. } = self.rules.clone();
         let gateway = Gateway {
             limits,

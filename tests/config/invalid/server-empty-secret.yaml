@@ -1,3 +1,4 @@
-# line 3: cluster.secret: is empty; a secret has 16 bytes or more
+# line 4: cluster.join: 10.0.0.2 is beyond this machine, and without a secret
 cluster:
   secret: ""
+  join: [10.0.0.2]

@@ -1,4 +1,4 @@
-# line 3: an endpoint name has only letters, digits
+# line 4: an endpoint name has only letters, digits
 proxy:
   endpoints:
     "a b": {timeout: 1m}

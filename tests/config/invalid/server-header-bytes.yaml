@@ -1,4 +1,4 @@
 # line 4: must be from 1KiB to 128KiB
 proxy:
   http:
-    max_header_bytes: 1048576
+    max_header_bytes: 100

@@ -1,194 +1,214 @@
-//! An agent's configuration that comes to be, and how the values of other files are read for it.
+//! The agent configuration that a translator builds.
 
+use std::collections::HashMap;
+use std::net::{IpAddr, Ipv6Addr};
+
+use piko_units::ConfigSpec;
 use serde_yaml::{Mapping, Value};
 
-/// An agent's configuration, made of another tool's.
-#[derive(Debug, Default)]
-pub struct Translation {
-    /// Our file, as YAML. Secrets of the other one are in it.
-    pub yaml: String,
-    /// What is not in it, and what to do about that: no values of secrets.
-    pub left_out: Vec<String>,
-    /// The same of what decided who gets in. It is named in the file, too, and no agent starts with that.
-    pub kept: Vec<String>,
-}
+use super::frp_template;
+use crate::input::limits::MAX_BYTES;
+use crate::terminal::escape;
+use crate::typed::deserialize;
+use crate::words;
 
-/// The key that names it. It is none of ours, so that whoever writes a script with `piko migrate` opens nothing.
+/// An unknown key that lists the lost protections. No agent starts until someone removes it.
 const GUARDED: &str = "remove_once_guarded";
 
-/// An agent's file that comes to be.
+/// The listeners that one agent may have.
+pub(super) const MAX_LISTENERS: usize = 10_000;
+
+/// The result of a translation. Messages are escaped and show no secrets.
+#[derive(Debug, Default)]
+pub struct Translation {
+    /// The agent's file. It includes the secrets that were translated.
+    pub yaml: String,
+    /// Harmless differences, and services that are not published.
+    pub left_out: Vec<String>,
+    /// Lost protections. The file names them too, and no agent starts with it.
+    pub kept: Vec<String>,
+    /// Other reasons why the file cannot be used as it is.
+    pub errors: Vec<String>,
+}
+
+/// A listener without its endpoint.
+#[derive(Clone, PartialEq)]
+pub(super) struct Service(Mapping);
+
+impl Service {
+    pub(super) fn http(addr: impl Into<String>) -> Service {
+        Service(Mapping::from_iter([("addr".into(), addr.into().into())]))
+    }
+
+    pub(super) fn tcp(addr: impl Into<String>) -> Service {
+        Service::http(addr).with("protocol", Some("tcp"))
+    }
+
+    pub(super) fn with(mut self, key: &str, value: Option<impl Into<Value>>) -> Service {
+        if let Some(value) = value {
+            self.0.insert(key.into(), value.into());
+        }
+        self
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Agent {
     pub(super) url: Option<String>,
-    listeners: Vec<Value>,
-    left_out: Vec<String>,
-    guards: Vec<String>,
+    listeners: Vec<(String, Service)>,
+    /// The index in `listeners` of each endpoint.
+    endpoints: HashMap<String, usize>,
+    /// An estimate of the output's size.
+    bytes: usize,
+    /// Endpoints of hosts whose route was dropped, each with the name of that route.
+    dropped_routes: Vec<(String, String)>,
+    notes: Vec<String>,
+    protections: Vec<(String, String)>,
 }
 
 impl Agent {
-    pub(super) fn leave(&mut self, told: impl Into<String>) {
-        self.left_out.push(told.into());
+    pub(super) fn note(&mut self, message: impl Into<String>) {
+        self.notes.push(message.into());
     }
 
-    /// Adds a listener with what else is known of it. Endpoints are names of one label: a host's first.
-    pub(super) fn listen(&mut self, name: &str, addr: String, protocol: &str, more: Mapping) {
-        if let Some(folder) = addr.strip_prefix("file://") {
-            return self
-                .leave(format!("{name}: files are served by `piko agent http NAME --serve {folder}`"));
+    /// Records something that a published service loses and that may have protected it.
+    pub(super) fn protection(&mut self, key: impl Into<String>, reason: impl Into<String>) {
+        self.protections.push((key.into(), reason.into()));
+    }
+
+    /// Records a dropped route of a host. If its endpoint is published, the route's requests reach that service.
+    pub(super) fn drop_route(&mut self, host: &str, route: &str) {
+        self.dropped_routes.push((endpoint_id(&first_label(host)), route.to_owned()));
+    }
+
+    /// Whether the output exceeds a limit. Nothing more is added then.
+    pub(super) fn is_full(&self) -> bool {
+        self.listeners.len() > MAX_LISTENERS || self.bytes > MAX_BYTES
+    }
+
+    /// Publishes a service under the first label of a host.
+    pub(super) fn listen_on_host(&mut self, host: &str, service: &Service) {
+        let (label, shown) = (first_label(host), clip(host));
+        if label.is_empty() || label.contains('*') {
+            let hint = "an endpoint needs a name; `*.NAME` listens on every name below that one";
+            return self.note(format!("{shown}: is not published: {hint}"));
         }
-        let endpoint = name.split('.').next().unwrap_or_default();
-        if endpoint.is_empty() || endpoint == "*" {
-            return self.leave(format!(
-                "{name}: an endpoint needs a name; `*.NAME` listens on every name below that one"
-            ));
+        if host.contains('.') {
+            let hint = "the nodes serve the rest of the name, with proxy.domains";
+            self.note(format!("{shown}: the endpoint is {}; {hint}", clip(&label)));
         }
+        self.add(host, &label, service);
+    }
+
+    /// Publishes a service under a name that is not a host, so its dots are kept.
+    pub(super) fn listen(&mut self, name: &str, service: &Service) {
+        self.add(name, name, service);
+    }
+
+    fn add(&mut self, source: &str, name: &str, service: &Service) {
+        if self.is_full() {
+            return;
+        }
+        self.bytes += name.len() + serde_json::to_string(&service.0).map_or(0, |json| json.len());
+        let mut endpoint = endpoint_id(name);
         if endpoint != name {
-            self.leave(format!(
-                "{name}: the endpoint is {endpoint}; the nodes serve the rest of the name, with proxy.domains"
-            ));
+            let hint = "names have letters, digits and - _ . ~";
+            self.note(format!("{}: the endpoint is {}; {hint}", clip(name), clip(&endpoint)));
         }
-        let fits = |c: char| c.is_ascii_alphanumeric() || "-_~".contains(c);
-        let fitting = endpoint.replace(|c| !fits(c), "-");
-        if fitting != endpoint {
-            self.leave(format!(
-                "{endpoint}: the endpoint is {fitting}; names have letters, digits and - _ . ~"
-            ));
+        match self.endpoints.get(&endpoint) {
+            None => {}
+            // Two hosts of one service may begin alike.
+            Some(&at) if self.listeners[at].1 == *service => return,
+            Some(_) => {
+                let taken = clip(&endpoint);
+                endpoint = format!("{endpoint}-{}", self.listeners.len() + 1);
+                let reason = format!(
+                    "would reach the endpoint {taken}, which has another service or login; its own listener is {}",
+                    clip(&endpoint)
+                );
+                self.protection(clip(source), reason);
+            }
         }
-        let endpoint = fitting.as_str();
-        let mut listener = Mapping::new();
-        listener.insert("endpoint_id".into(), endpoint.into());
-        listener.insert("addr".into(), addr.into());
-        if protocol != "http" {
-            listener.insert("protocol".into(), protocol.into());
-            self.leave(format!(
-                "{endpoint}: clients reach TCP by `piko forward tcp PORT {endpoint}`, not by a port"
-            ));
+        if service.0.contains_key("protocol") {
+            let name = clip(&endpoint);
+            self.note(format!("{name}: clients reach TCP by `piko forward tcp PORT {name}`, not by a port"));
         }
-        listener.extend(more);
-        let listener = Value::from(listener);
-        match self.listeners.iter().find(|other| other["endpoint_id"] == listener["endpoint_id"]) {
-            None => self.listeners.push(listener),
-            // Two names of one service may begin alike.
-            Some(other) if *other == listener => {}
-            Some(_) => self.leave(format!(
-                "{name}: the endpoint {endpoint} is another service above; add a listener with a name of its own"
-            )),
+        self.endpoints.insert(endpoint.clone(), self.listeners.len());
+        self.listeners.push((endpoint, service.clone()));
+    }
+
+    /// Writes the file and checks it as a configuration of type `T`.
+    pub(super) fn finish<T: ConfigSpec>(mut self) -> Translation {
+        for (endpoint, route) in std::mem::take(&mut self.dropped_routes) {
+            if self.endpoints.contains_key(&endpoint) {
+                let reason =
+                    format!("is not translated, so its requests would reach the endpoint {endpoint}");
+                self.protection(route, reason);
+            }
         }
-    }
-
-    pub(super) fn finish(self) -> Translation {
-        let mut root = Mapping::new();
-        let mut connect = Mapping::new();
-        // What every agent has to know, and no other tool's file says.
-        connect.insert("url".into(), self.url.unwrap_or_else(|| "http://localhost:8001".into()).into());
-        root.insert("connect".into(), connect.into());
-        root.insert("listeners".into(), self.listeners.into());
-        if !self.guards.is_empty() {
-            root.insert(GUARDED.into(), self.guards.clone().into());
+        let mut errors = Vec::new();
+        if self.listeners.is_empty() {
+            errors.push("no service could be translated, so the file has no listeners".to_owned());
+            let unused = std::mem::take(&mut self.protections);
+            self.notes.extend(unused.iter().map(|(key, _)| format!("{key}: is not translated")));
         }
-        let kept = self.guards.iter().map(|guard| {
-            format!(
-                "{guard} {OPEN}; see `proxy.auth` and plugins at the nodes, and take `{GUARDED}` out then"
-            )
-        });
-        let kept = kept.collect();
-        let mut left_out = self.left_out;
-        left_out.push("connect.url: write where the nodes' upstream port is".into());
-        Translation { yaml: serde_yaml::to_string(&root).unwrap_or_default(), left_out, kept }
-    }
-}
-
-/// A text or number, as text.
-pub(super) fn text(value: &Value, key: &str) -> Option<String> {
-    match value.get(key)? {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(number) => Some(number.to_string()),
-        _ => None,
-    }
-}
-
-/// A list of texts, or a single one.
-pub(super) fn texts(value: &Value, key: &str) -> Vec<String> {
-    match value.get(key) {
-        Some(Value::Sequence(all)) => all.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
-        Some(Value::String(one)) => vec![one.clone()],
-        _ => Vec::new(),
-    }
-}
-
-/// Adds a key, if there is a value.
-pub(super) fn put(mapping: &mut Mapping, key: &str, value: Option<impl Into<Value>>) {
-    if let Some(value) = value {
-        mapping.insert(key.into(), value.into());
-    }
-}
-
-/// The address of an HTTP service that speaks HTTP/2. Where it has TLS, that is found out there.
-pub(super) fn http2(addr: String) -> String {
-    match addr.split_once("://") {
-        Some(("http", rest)) => format!("h2c://{rest}"),
-        Some(_) => addr,
-        None if addr.contains(':') => format!("h2c://{addr}"),
-        None => format!("h2c://localhost:{addr}"),
-    }
-}
-
-/// What is said of keys that decide who gets in, and where to.
-const OPEN: &str = "is not taken over, so everybody would get in";
-
-const TCP_ALONE: &str = "is for TCP alone here; an HTTP service reads `X-Forwarded-For`";
-
-/// What is said of keys that are worth more than their name.
-const TOLD: [(&str, &str); 29] = [
-    ("access", OPEN),
-    ("bindings", OPEN),
-    ("ip_restriction", OPEN),
-    ("ip_restrictions", OPEN),
-    ("mutual_tls_cas", OPEN),
-    ("oauth", OPEN),
-    ("oidc", OPEN),
-    ("policy", OPEN),
-    ("policy_file", OPEN),
-    ("traffic_policy", OPEN),
-    ("traffic_policy_file", OPEN),
-    ("traffic_policy_name", OPEN),
-    ("user_agent_filter", OPEN),
-    ("verify_webhook", OPEN),
-    ("locations", OPEN),
-    ("connect_timeout", "is `connect.timeout` here"),
-    ("healthCheck", "is `health` of a listener here"),
-    ("inspect_db_size", "is `inspect.memory` here"),
-    ("log", "is `log` here"),
-    ("log_format", "is `log.format` here"),
-    ("log_level", "is `log.level` here"),
-    ("loglevel", "is `log.level` here"),
-    ("proxyProtocolVersion", TCP_ALONE),
-    ("proxy_proto", TCP_ALONE),
-    ("proxy_protocol", TCP_ALONE),
-    ("proxy_url", "is `connect.proxy_url` here"),
-    ("root_cas", "is `connect.tls.root_cas` here"),
-    ("visitors", "are `piko forward tcp PORT NAME` here"),
-    ("web_addr", "is `inspect.bind_addr` here"),
-];
-
-/// Names the keys that were not looked at.
-pub(super) fn leave_rest(agent: &mut Agent, of: &str, value: &Value, known: &[&str]) {
-    let keys = value.as_mapping().into_iter().flat_map(Mapping::keys).filter_map(Value::as_str);
-    for key in keys.filter(|key| !known.contains(key)) {
-        match TOLD.iter().find(|(told, _)| *told == key) {
-            Some((_, told)) if *told == OPEN => agent.guards.push(format!("{of}{key}")),
-            Some((_, told)) => agent.leave(format!("{of}{key}: {told}")),
-            None => agent.leave(format!("{of}{key}: an agent has no such key here")),
+        let listener = |(endpoint, service): (String, Service)| {
+            Value::Mapping([("endpoint_id".into(), endpoint.into())].into_iter().chain(service.0).collect())
+        };
+        let url = self.url.unwrap_or_else(|| "http://localhost:8001".into());
+        let mut root = Value::from(Mapping::from_iter([
+            ("connect".into(), Mapping::from_iter([("url".into(), url.into())]).into()),
+            ("listeners".into(), self.listeners.into_iter().map(listener).collect()),
+        ]));
+        if frp_template::is_in(&serde_json::to_string(&root).unwrap_or_default()) {
+            let hint = "check it with `piko config check --expand-env`, and start with --config.expand-env";
+            errors.push(format!("the file refers to environment variables as ${{NAME}}; {hint}"));
+        } else {
+            let config = deserialize::from_value::<T>(&root, None).map_err(|e| words::invalid::<T>(&e));
+            let invalid = config.and_then(|config| config.validate()).err();
+            errors.extend(invalid.map(|invalid| format!("{}: {}", invalid.key, invalid.message)));
+        }
+        let shown = |message: &String| escape(&frp_template::unmark(message));
+        if !self.protections.is_empty() {
+            root[GUARDED] = self.protections.iter().map(|(key, _)| shown(key)).collect();
+        }
+        let hint = format!("see `proxy.auth` and plugins at the nodes, then remove `{GUARDED}`");
+        self.notes.push("connect.url: write where the nodes' upstream port is".into());
+        Translation {
+            yaml: frp_template::to_references(serde_yaml::to_string(&root).unwrap_or_default()),
+            left_out: self.notes.iter().map(shown).collect(),
+            kept: self.protections.iter().map(|(key, why)| shown(&format!("{key} {why}; {hint}"))).collect(),
+            errors: errors.iter().map(shown).collect(),
         }
     }
 }
 
-/// The agent's configuration that a translator makes of a file, and what it tells.
-#[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test may panic")]
-pub(super) fn made_by(translate: fn(&Value, &mut Agent), file: &Value) -> (Value, Vec<String>) {
-    let mut agent = Agent::default();
-    translate(file, &mut agent);
-    let translated = agent.finish();
-    (serde_yaml::from_str(&translated.yaml).unwrap(), [translated.kept, translated.left_out].concat())
+fn first_label(host: &str) -> String {
+    let label = host.split(['.', ':']).next().unwrap_or_default();
+    if frp_template::is_in(label) { label.to_owned() } else { label.to_ascii_lowercase() }
+}
+
+fn endpoint_id(name: &str) -> String {
+    let fits = |c: char| c.is_ascii_alphanumeric() || "-_.~".contains(c) || frp_template::is_mark(c);
+    name.replace(|c| !fits(c), "-")
+}
+
+/// Shortens a name for messages, which may repeat it for every key.
+pub(super) fn clip(name: &str) -> String {
+    match name.char_indices().nth(128) {
+        Some((end, _)) => format!("{}…", &name[..end]),
+        None => name.to_owned(),
+    }
+}
+
+/// `host:port`, with brackets around an IPv6 address.
+pub(super) fn host_port(host: &str, port: &str) -> String {
+    match host.parse::<Ipv6Addr>() {
+        Ok(_) => format!("[{host}]:{port}"),
+        Err(_) => format!("{host}:{port}"),
+    }
+}
+
+pub(super) fn is_ip(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok()
 }

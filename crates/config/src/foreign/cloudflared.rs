@@ -1,138 +1,201 @@
-//! `config.yml` of cloudflared (<https://developers.cloudflare.com/tunnel>), for a tunnel that is configured locally.
+//! `config.yml` of cloudflared (<https://developers.cloudflare.com/tunnel>), for a locally managed tunnel.
+
+use std::collections::HashMap;
 
 use serde_yaml::{Mapping, Value};
 
-use super::agent::{Agent, http2, leave_rest, put, text};
+use super::agent::{Agent, Service};
+use super::section::{Harmless, NO_EQUIVALENT, Section, USE_TOKEN};
 
-/// What is taken of `originRequest`.
-const ORIGIN: [&str; 5] = ["caPool", "http2Origin", "httpHostHeader", "noTLSVerify", "originServerName"];
+/// Settings of the connector. They concern its connection to Cloudflare, not who reaches a service.
+const CONNECTOR: [Harmless; 6] = [
+    ("credentials-file credentials-contents cred-file origincert token token-file", USE_TOKEN),
+    ("loglevel logfile log-directory transport-loglevel proto-loglevel output", "see `log`"),
+    ("metrics metrics-update-freq", "see `server`"),
+    ("grace-period", "is `grace_period` here"),
+    ("warp-routing", "private networks are not routed; publish each service as a listener"),
+    (
+        "autoupdate-freq compression-quality edge* features ha-connections heartbeat-* label management-diagnostics \
+         no-autoupdate no-chunked-encoding pidfile post-quantum protocol proxy-connect-timeout proxy-dns* \
+         proxy-keepalive-* proxy-no-happy-eyeballs proxy-tcp-keepalive proxy-tls-timeout quic-* region retries tag \
+         trace-output",
+        NO_EQUIVALENT,
+    ),
+];
 
-/// Protocols of TCP services, and the port of an address without one.
+const ORIGIN: [Harmless; 3] = [
+    ("connectTimeout tlsTimeout", "see `timeout` of a listener"),
+    ("keepAliveConnections keepAliveTimeout tcpKeepAlive", "see `http_client`"),
+    ("disableChunkedEncoding matchSNItoHost noHappyEyeballs", NO_EQUIVALENT),
+];
+
+/// Schemes of TCP services and their default ports.
 const TCP: [(&str, u16); 4] = [("tcp", 7864), ("ssh", 22), ("rdp", 3389), ("smb", 445)];
 
-pub(super) fn translate(root: &Value, agent: &mut Agent) {
-    if root.get("credentials-file").is_some() {
-        agent.leave("credentials-file: agents prove who they are with a token (`piko token new`)");
+/// Patterns of `path` that match every request.
+const EVERY_PATH: [&str; 7] = ["/", "^/", ".*", "/*", "/.*", "^/.*", "^/.*$"];
+
+/// The translated part of `originRequest`.
+struct Origin {
+    host_header: Option<String>,
+    skip_verify: Option<bool>,
+    root_cas: Option<String>,
+    server_name: Option<String>,
+}
+
+impl Origin {
+    fn of(section: &Section, [host_header, skip_verify, root_cas, server_name]: [&'static str; 4]) -> Origin {
+        // It only applies to https, where an agent negotiates HTTP/2 by itself.
+        section.ignore(&["http2Origin", "http2-origin"]);
+        Origin {
+            host_header: section.text(host_header),
+            skip_verify: section.flag(skip_verify),
+            root_cas: section.text(root_cas),
+            server_name: section.text(server_name),
+        }
     }
-    leave_rest(
-        agent,
-        "",
-        root,
-        &["tunnel", "credentials-file", "hostname", "url", "ingress", "originRequest"],
-    );
-    let everywhere = root.get("originRequest").unwrap_or(&Value::Null);
-    leave_rest(agent, "originRequest.", everywhere, &ORIGIN);
-    // A tunnel to a single service has no rules, and often no name but its own.
-    let only = text(root, "url").map(|service| {
-        let name = text(root, "hostname").or_else(|| text(root, "tunnel")).unwrap_or_default();
-        Value::from(Mapping::from_iter([
-            ("hostname".into(), name.into()),
-            ("service".into(), service.into()),
-        ]))
-    });
-    let rules = root.get("ingress").and_then(Value::as_sequence).into_iter().flatten();
-    for rule in only.iter().chain(rules) {
-        let service = text(rule, "service").unwrap_or_default();
-        let Some(host) = text(rule, "hostname") else {
-            agent.leave(format!(
-                "ingress {service}: unknown names are answered by the nodes (`endpoint_unknown`)"
-            ));
-            continue;
-        };
-        if rule.get("path").is_some() {
-            agent.leave(format!(
-                "ingress {host}: an endpoint has one service for all paths; a plugin can reroute"
-            ));
-            continue;
+
+    fn of_request(section: &Section) -> Origin {
+        Origin::of(section, ["httpHostHeader", "noTLSVerify", "caPool", "originServerName"])
+    }
+
+    fn or(self, defaults: &Origin) -> Origin {
+        Origin {
+            host_header: self.host_header.or_else(|| defaults.host_header.clone()),
+            skip_verify: self.skip_verify.or(defaults.skip_verify),
+            root_cas: self.root_cas.or_else(|| defaults.root_cas.clone()),
+            server_name: self.server_name.or_else(|| defaults.server_name.clone()),
         }
-        let own = rule.get("originRequest").unwrap_or(&Value::Null);
-        leave_rest(agent, &format!("ingress {host}: originRequest."), own, &ORIGIN);
-        let (scheme, rest) = service.split_once(':').unwrap_or((service.as_str(), ""));
-        match scheme {
-            "http" | "https" | "unix" => {
-                let of = |key: &str| own.get(key).or_else(|| everywhere.get(key)).cloned();
-                let mut more = Mapping::new();
-                put(&mut more, "host_header", of("httpHostHeader"));
-                let mut tls = Mapping::new();
-                put(&mut tls, "insecure_skip_verify", of("noTLSVerify"));
-                put(&mut tls, "root_cas", of("caPool"));
-                put(&mut tls, "server_name", of("originServerName"));
-                put(&mut more, "tls", (!tls.is_empty()).then_some(tls));
-                let is_http2 = scheme != "unix" && of("http2Origin") == Some(true.into());
-                let service = if is_http2 { http2(service) } else { service };
-                agent.listen(&host, service, "http", more);
-            }
-            _ => match TCP.iter().find(|(name, _)| *name == scheme) {
-                Some((_, port)) => {
-                    let addr = rest.trim_start_matches('/');
-                    let addr = if addr.contains(':') { addr.to_owned() } else { format!("{addr}:{port}") };
-                    agent.listen(&host, addr, "tcp", Mapping::new());
-                }
-                None => agent.leave(format!("ingress {host}: nothing here is like service {service:?}")),
-            },
+    }
+
+    fn tls(&self) -> Option<Mapping> {
+        let mut tls = Mapping::new();
+        if self.skip_verify == Some(true) {
+            tls.insert("insecure_skip_verify".into(), true.into());
+        } else if let Some(roots) = &self.root_cas {
+            tls.insert("root_cas".into(), roots.as_str().into());
         }
-        leave_rest(agent, &format!("ingress {host}: "), rule, &["hostname", "service", "originRequest"]);
+        tls.extend(self.server_name.iter().map(|name| ("server_name".into(), name.as_str().into())));
+        (!tls.is_empty()).then_some(tls)
     }
 }
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test may panic")]
-mod tests {
-    use super::super::agent::made_by;
-    use super::*;
+/// Earlier rules by their host pattern: a host, `*.domain`, or `*`. The first rule that matches a request wins.
+#[derive(Default)]
+struct Rules(HashMap<String, String>);
 
-    fn agent_of(file: &str) -> (Value, Vec<String>) {
-        made_by(translate, &serde_yaml::from_str(file).unwrap())
+impl Rules {
+    fn add(&mut self, host: &str, rule: &Section) {
+        self.0.entry(host.to_owned()).or_insert_with(|| rule.name().to_owned());
     }
 
-    /// A host that Access protected was open, and nothing was said.
-    #[test]
-    fn what_is_not_taken_of_a_request_to_a_service_is_told() {
-        let (agent, left) = agent_of(
-            "originRequest: {connectTimeout: 5s}\ningress:\n\
-             - {hostname: pay.example.com, service: 'http://localhost:1', originRequest: {access: {required: true}}}\n\
-             - {hostname: rpc.example.com, service: 'http://localhost:2', originRequest: {http2Origin: true}}\n",
-        );
-        assert_eq!(agent["listeners"][1]["addr"], "h2c://localhost:2");
-        let told = left.join("\n");
-        for words in [
-            "ingress pay.example.com: originRequest.access is not taken over, so everybody would get in",
-            "originRequest.connectTimeout: ",
-        ] {
-            assert!(told.contains(words), "{words}: {told}");
+    /// The name of a rule whose pattern covers `host`.
+    fn covering(&self, host: &str) -> Option<&String> {
+        // A host name has at most 127 labels.
+        let wildcards = host.rmatch_indices('.').take(127).map(|(dot, _)| format!("*{}", &host[dot..]));
+        [host.to_owned(), "*".to_owned()]
+            .into_iter()
+            .chain(wildcards)
+            .find_map(|pattern| self.0.get(&pattern))
+    }
+}
+
+pub(super) fn translate(root: &Value, agent: &mut Agent) {
+    let file = Section::new(root, "");
+    agent.note(
+        "Access policies and firewall rules in Cloudflare's dashboard are not in this file; check them",
+    );
+    let tunnel = file.text("tunnel").or_else(|| file.text("name")).unwrap_or_else(|| "default".into());
+    let request = file.section("originRequest");
+    let flags =
+        Origin::of(&file, ["http-host-header", "no-tls-verify", "origin-ca-pool", "origin-server-name"]);
+    let defaults = Origin::of_request(&request).or(&flags);
+    let (url, host) = (file.text("url"), file.text("hostname"));
+    let url = url.map(|url| if url.contains("://") { url } else { format!("http://{url}") });
+    let url = url.or_else(|| Some(format!("unix:{}", file.text("unix-socket")?)));
+    match (file.list("ingress"), url) {
+        ([], Some(url)) => match (service(&url, &defaults), host) {
+            (Some(service), Some(host)) => agent.listen_on_host(&host, &service),
+            (Some(service), None) => agent.listen(&tunnel, &service),
+            (None, _) => agent.note("url: is not published: this kind of service has no equivalent"),
+        },
+        (rules, url) => {
+            if url.is_some() {
+                agent.note("url: is not published: `ingress` replaces it");
+            }
+            translate_rules(rules, &tunnel, &defaults, agent);
         }
     }
+    request.finish(agent, &ORIGIN);
+    file.finish(agent, &CONNECTOR);
+}
 
-    /// The file of cloudflared's own first steps became an agent without listeners.
-    #[test]
-    fn a_tunnel_to_one_service_is_a_listener() {
-        let (agent, left) = agent_of(
-            "url: http://localhost:8000\ntunnel: 6ff42ae2-765d\ncredentials-file: /root/6ff42ae2-765d.json\n",
-        );
-        let expected = "connect: {url: 'http://localhost:8001'}\nlisteners:\n\
-             - {endpoint_id: 6ff42ae2-765d, addr: 'http://localhost:8000'}\n";
-        assert_eq!(agent, serde_yaml::from_str::<Value>(expected).unwrap());
-        assert!(!left.join("\n").contains("url: an agent"), "{left:?}");
-    }
-
-    #[test]
-    fn ingress_rules_are_listeners() {
-        let (agent, left) = agent_of(
-            "tunnel: 6ff42ae2\ncredentials-file: /root/6ff42ae2.json\nprotocol: quic\ningress:\n\
-             - {hostname: app.example.com, service: 'http://localhost:8000'}\n\
-             - {hostname: tls.example.com, service: 'https://localhost:8443', originRequest: {noTLSVerify: true}}\n\
-             - {hostname: ssh.example.com, service: 'ssh://localhost'}\n\
-             - {hostname: app.example.com, path: /static, service: 'http://localhost:9000'}\n\
-             - {service: 'http_status:404'}\n",
-        );
-        let expected = "connect: {url: 'http://localhost:8001'}\nlisteners:\n\
-             - {endpoint_id: app, addr: 'http://localhost:8000'}\n\
-             - {endpoint_id: tls, addr: 'https://localhost:8443', tls: {insecure_skip_verify: true}}\n\
-             - {endpoint_id: ssh, addr: 'localhost:22', protocol: tcp}\n";
-        assert_eq!(agent, serde_yaml::from_str::<Value>(expected).unwrap());
-        let told = left.join("\n");
-        for words in ["protocol: ", "app.example.com: an endpoint has one service", "http_status:404"] {
-            assert!(told.contains(words), "{words}: {told}");
+fn translate_rules(rules: &[Value], tunnel: &str, defaults: &Origin, agent: &mut Agent) {
+    let (mut all_paths, mut some_paths) = (Rules::default(), Rules::default());
+    let mut first_dropped: Option<String> = None;
+    for (index, rule) in rules.iter().enumerate() {
+        let rule = Section::new(rule, format!("ingress[{index}]."));
+        let host = rule.text("hostname").map_or_else(|| "*".to_owned(), |host| host.to_ascii_lowercase());
+        let skip = |agent: &mut Agent, why: &str| {
+            agent.note(format!("{} ({host}): is not published: {why}", rule.name()));
+        };
+        if let Some(earlier) = all_paths.covering(&host) {
+            skip(agent, &format!("{earlier} takes all of its requests"));
+            continue;
         }
+        if rule.text("path").is_some_and(|path| !EVERY_PATH.contains(&path.as_str())) {
+            some_paths.add(&host, &rule);
+            first_dropped.get_or_insert_with(|| rule.name().to_owned());
+            skip(agent, "an endpoint has one service for all paths; a plugin can route by path");
+            continue;
+        }
+        all_paths.add(&host, &rule);
+        let request = rule.section("originRequest");
+        let url = rule.text("service").unwrap_or_default();
+        let service = service(&url, &Origin::of_request(&request).or(defaults));
+        let Some(service) = service.filter(|_| !host.starts_with("*.")) else {
+            first_dropped.get_or_insert_with(|| rule.name().to_owned());
+            if host == "*" && url.starts_with("http_status:") {
+                skip(agent, "the nodes respond to unknown names with `endpoint_unknown`");
+            } else if host.starts_with("*.") {
+                skip(agent, "an endpoint needs a name; `*.NAME` listens on every name below that one");
+            } else {
+                agent.drop_route(&host, rule.name());
+                skip(agent, "this kind of service has no equivalent");
+            }
+            continue;
+        };
+        // The rule for all other hosts only gets the requests that no earlier rule took.
+        let bypassed = if host == "*" { first_dropped.as_ref() } else { some_paths.covering(&host) };
+        if let Some(earlier) = bypassed {
+            let reason =
+                format!("is not translated, so its requests would reach the service of {}", rule.name());
+            agent.protection(earlier, reason);
+        }
+        if host == "*" {
+            agent
+                .note(format!("{}: has no hostname, so its endpoint is named after the tunnel", rule.name()));
+            agent.listen(tunnel, &service);
+        } else {
+            agent.listen_on_host(&host, &service);
+        }
+        request.finish(agent, &ORIGIN);
+        rule.finish(agent, &[]);
     }
+}
+
+fn service(url: &str, origin: &Origin) -> Option<Service> {
+    let (scheme, rest) = url.split_once(':')?;
+    let service = match scheme.to_ascii_lowercase().as_str() {
+        "http" | "ws" => Service::http(format!("http:{rest}")),
+        "https" | "wss" => Service::http(format!("https:{rest}")).with("tls", origin.tls()),
+        "unix" => Service::http(format!("unix:{rest}")),
+        scheme => {
+            let (_, port) = TCP.iter().find(|(name, _)| *name == scheme)?;
+            let addr = rest.trim_matches('/');
+            let has_port = addr.contains(':') && !addr.ends_with(']');
+            return Some(Service::tcp(if has_port { addr.to_owned() } else { format!("{addr}:{port}") }));
+        }
+    };
+    Some(service.with("host_header", origin.host_header.clone()))
 }

@@ -1,162 +1,152 @@
 //! `frpc.toml` (<https://gofrp.org>, version 0.52 and later).
 
-use serde_yaml::{Mapping, Value};
+use std::collections::HashSet;
 
-use super::agent::{Agent, leave_rest, put, text, texts};
+use serde_yaml::Value;
 
-/// Below `transport`; in the older files beside the others.
+use super::agent::{Agent, Service, clip, host_port, is_ip};
+use super::frp_ini;
+use super::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
+use crate::input::yaml;
+
+/// Below `transport`; in INI files beside the other keys.
 const PROXY_PROTOCOL: &str = "proxyProtocolVersion";
 
+/// Settings of the client. They concern its connection to frps, not who reaches a service.
+const CLIENT: [Harmless; 7] = [
+    ("auth user token auth_token privilege_* authenticat* oidc_*", USE_TOKEN),
+    ("log log_* disable_log_color", "is `log` here"),
+    ("visitors", "are `piko forward tcp PORT NAME` here"),
+    ("includes", "these files are not translated; migrate each of them, and list the results in `include`"),
+    ("transport protocol http_proxy tls_* disable_custom_tls_first_byte", "see `connect` and `connect.tls`"),
+    ("webServer admin_* assets_dir pprof_enable", "see `server` and `inspect`"),
+    (
+        "clientID dnsServer featureGates loginFailExit metadatas natHoleStunServer store udpPacketSize version \
+         virtualNet connect_server_local_ip dial_server_* dns_server heartbeat_* login_fail_exit meta_* \
+         nat_hole_stun_server pool_count quic_* tcp_mux* udp_packet_size",
+        NO_EQUIVALENT,
+    ),
+];
+
+const PROXY: [Harmless; 5] = [
+    ("healthCheck health_check_*", "is `health` of a listener here"),
+    ("loadBalancer group group_key", "agents with the same endpoint share its requests"),
+    ("useEncryption use_encryption", "an https `connect.url` encrypts the whole tunnel"),
+    (PROXY_PROTOCOL, TCP_ONLY),
+    (
+        "annotations metadatas meta_* useCompression use_compression bandwidthLimit* bandwidth_limit*",
+        NO_EQUIVALENT,
+    ),
+];
+
 pub(super) fn translate(root: &Value, agent: &mut Agent) {
-    let server = text(root, "serverAddr").unwrap_or_else(|| "localhost".into());
-    agent.url = Some(format!("http://{server}:8001"));
-    for secret in ["auth", "user"] {
-        if root.get(secret).is_some() {
-            agent.leave(format!("{secret}: agents prove who they are with a token (`piko token new`)"));
-        }
+    let client = Section::new(root, "");
+    let server = client.text("serverAddr").unwrap_or_else(|| "localhost".into());
+    let scheme = if asks_for_encryption(root) { "https" } else { "http" };
+    agent.url = Some(format!("{scheme}://{}", host_port(&server, "8001")));
+    client.ignore(&["serverPort"]);
+    let started: HashSet<String> = client.texts("start").into_iter().collect();
+    for (index, proxy) in client.list("proxies").iter().enumerate() {
+        let proxy = Section::item(proxy, "proxies", index, "name");
+        translate_proxy(&proxy, &started, agent);
     }
-    leave_rest(agent, "", root, &["serverAddr", "serverPort", "auth", "user", "proxies"]);
-    for proxy in root.get("proxies").and_then(Value::as_sequence).into_iter().flatten() {
-        let name = text(proxy, "name").unwrap_or_default();
-        let kind = text(proxy, "type").unwrap_or_default();
-        let of = format!("proxies.{name}.");
-        let Some(port) = text(proxy, "localPort") else {
-            agent.leave(match text(proxy, "role").as_deref() {
-                Some("visitor") => format!("proxies.{name}: a visitor is `piko forward tcp PORT NAME` here"),
-                _ => format!("{of}plugin: only proxies with a localPort have the same here"),
-            });
-            continue;
-        };
-        let host = text(proxy, "localIP").unwrap_or_else(|| "127.0.0.1".into());
-        let addr = format!("{host}:{port}");
-        let mut more = Mapping::new();
-        let transport = proxy.get("transport").unwrap_or(&Value::Null);
-        match kind.as_str() {
-            "tcp" => {
-                let version = text(transport, PROXY_PROTOCOL).or_else(|| text(proxy, PROXY_PROTOCOL));
-                put(&mut more, "proxy_protocol", version.filter(|version| !version.is_empty()));
-                agent.listen(&name, addr, "tcp", more);
-            }
-            "http" => {
-                put(&mut more, "host_header", text(proxy, "hostHeaderRewrite"));
-                // One of the two is enough for frp to ask. Here that is refused, rather than open.
-                let login =
-                    ["httpUser", "httpPassword"].map(|key| text(proxy, key).unwrap_or_default()).join(":");
-                put(&mut more, "basic_auth", (login != ":").then_some(login));
-                let mut names = texts(proxy, "customDomains");
-                names.extend(text(proxy, "subdomain"));
-                if names.is_empty() {
-                    names.push(name.clone());
-                }
-                for name in names {
-                    agent.listen(&name, addr.clone(), "http", more.clone());
-                }
-            }
-            "stcp" | "xtcp" => {
-                agent.leave(format!(
-                    "proxies.{name}: write a listener of protocol tcp, and `piko forward tcp PORT {name}` for its \
-                     visitors; tokens (`proxy.auth`) are what secretKey is"
-                ));
-                continue;
-            }
-            other => {
-                agent.leave(format!(
-                    "proxies.{name}: nothing here is like type {other:?}; there is http, and tcp"
-                ));
-                continue;
-            }
-        }
-        let known = [
-            "name",
-            "type",
-            "localIP",
-            "localPort",
-            "remotePort",
-            "customDomains",
-            "subdomain",
-            "hostHeaderRewrite",
-            "httpUser",
-            "httpPassword",
-            "transport",
-        ];
-        let of_tcp: &[&str] = if kind == "tcp" { &[PROXY_PROTOCOL] } else { &[] };
-        leave_rest(agent, &format!("{of}transport."), transport, of_tcp);
-        leave_rest(agent, &of, proxy, &[&known, of_tcp].concat());
-    }
+    client.finish(agent, &CLIENT);
 }
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test may panic")]
-mod tests {
-    use super::super::agent::made_by;
-    use super::*;
+/// Whether the file asks for an encrypted tunnel. The new one must not be in clear text then.
+fn asks_for_encryption(root: &Value) -> bool {
+    let is_on =
+        |value: &Value| yaml::scalar_text(value).is_some_and(|text| text.eq_ignore_ascii_case("true"));
+    let encrypts =
+        |proxy: &Value| is_on(&proxy["transport"]["useEncryption"]) || is_on(&proxy["use_encryption"]);
+    let (transport, tls) = (&root["transport"], &root["transport"]["tls"]);
+    let files =
+        [&tls["certFile"], &tls["trustedCaFile"], &root["tls_cert_file"], &root["tls_trusted_ca_file"]];
+    is_on(&tls["enable"])
+        || is_on(&root["tls_enable"])
+        || files.iter().any(|file| file.is_string())
+        || [&transport["protocol"], &root["protocol"]].iter().any(|name| *name == "wss" || *name == "quic")
+        || root["proxies"].as_sequence().into_iter().flatten().any(encrypts)
+}
 
-    fn agent_of(file: &str) -> (Value, Vec<String>) {
-        made_by(translate, &toml::from_str(file).unwrap())
+fn translate_proxy(proxy: &Section, started: &HashSet<String>, agent: &mut Agent) {
+    let name = proxy.text("name").unwrap_or_default();
+    let is_started = |name: &str| started.is_empty() || started.contains(name);
+    let range = name.strip_prefix("range:");
+    let skip =
+        |agent: &mut Agent, why: &str| agent.note(format!("{}: is not published: {why}", proxy.name()));
+    if proxy.flag("enabled") == Some(false) {
+        return skip(agent, "it is disabled");
     }
-
-    #[test]
-    fn proxies_are_listeners() {
-        let (agent, left) = agent_of(
-            r#"
-            serverAddr = "frp.example.com"
-            serverPort = 7000
-            auth.token = "hunter2"
-            log.level = "info"
-
-            [[proxies]]
-            name = "ssh"
-            type = "tcp"
-            localIP = "10.0.0.5"
-            localPort = 22
-            remotePort = 6000
-            transport.proxyProtocolVersion = "v2"
-            transport.useEncryption = true
-
-            [[proxies]]
-            name = "web"
-            type = "http"
-            localPort = 8080
-            customDomains = ["shop.example.com"]
-            httpUser = "me"
-            httpPassword = "open sesame"
-            healthCheck.type = "http"
-
-            [[proxies]]
-            name = "half"
-            type = "http"
-            localPort = 8081
-            httpUser = "me"
-
-            [[proxies]]
-            name = "dns"
-            type = "udp"
-            localPort = 53
-
-            [[proxies]]
-            name = "vnc"
-            type = "stcp"
-            secretKey = "hunter2"
-            localPort = 5900
-            "#,
-        );
-        let expected = "connect: {url: 'http://frp.example.com:8001'}\nlisteners:\n\
-             - {endpoint_id: ssh, addr: '10.0.0.5:22', protocol: tcp, proxy_protocol: v2}\n\
-             - {endpoint_id: shop, addr: '127.0.0.1:8080', basic_auth: 'me:open sesame'}\n\
-             - {endpoint_id: half, addr: '127.0.0.1:8081', basic_auth: 'me:'}\n";
-        assert_eq!(agent, serde_yaml::from_str::<Value>(expected).unwrap());
-        let told = left.join("\n");
-        for words in [
-            "piko token new",
-            "log: is `log` here",
-            "proxies.dns: ",
-            "piko forward tcp PORT vnc",
-            "piko forward tcp PORT ssh",
-            "proxies.ssh.transport.useEncryption: ",
-            "proxies.web.healthCheck: is `health` of a listener here",
-        ] {
-            assert!(told.contains(words), "{words}: {told}");
+    if range.is_none() && !is_started(&name) {
+        return skip(agent, "`start` does not list it");
+    }
+    if proxy.text("role").as_deref() == Some("visitor") {
+        return skip(agent, "a visitor is `piko forward tcp PORT NAME` here");
+    }
+    let kind = proxy.text("type").unwrap_or_else(|| "tcp".into());
+    let mut hosts = Vec::new();
+    if kind == "http" {
+        hosts = proxy.texts("customDomains");
+        hosts.extend(proxy.text("subdomain"));
+    }
+    // frp ignores the port of a proxy that has a plugin.
+    let Some(port) = proxy.text("localPort").filter(|_| !proxy.has("plugin")) else {
+        hosts.iter().for_each(|host| agent.drop_route(host, proxy.name()));
+        return skip(agent, "only a proxy with a localPort and without a plugin has an equivalent");
+    };
+    let ip = proxy.text("localIP").unwrap_or_else(|| "127.0.0.1".into());
+    let transport = proxy.section("transport");
+    match kind.as_str() {
+        "tcp" => {
+            let version = transport.text(PROXY_PROTOCOL).or_else(|| proxy.text(PROXY_PROTOCOL));
+            let service =
+                |port: &str| Service::tcp(host_port(&ip, port)).with("proxy_protocol", version.clone());
+            match range.map(|name| (name, frp_ini::ports(&port))) {
+                None => agent.listen(&name, &service(&port)),
+                Some((_, None)) => return skip(agent, "its local_port is not a list like 6000-6002,6010"),
+                // frp makes a proxy of each port and numbers them.
+                Some((name, Some(ports))) => {
+                    let mut is_left_out = false;
+                    for (number, port) in ports.take(usize::from(u16::MAX)).enumerate() {
+                        let name = format!("{}_{number}", clip(name));
+                        match is_started(&name) {
+                            _ if agent.is_full() => break,
+                            true => agent.listen(&name, &service(&port.to_string())),
+                            false => is_left_out = true,
+                        }
+                    }
+                    if is_left_out {
+                        agent.note(format!(
+                            "{}: only the ports that `start` lists are published",
+                            proxy.name()
+                        ));
+                    }
+                }
+            }
         }
-        assert!(!told.contains("hunter2") && !told.contains("sesame"), "{told}");
+        "http" => {
+            // frp asks for a login if either half is set. Here half a login is an error, which keeps the service closed.
+            let login = ["httpUser", "httpPassword"].map(|key| proxy.text(key).unwrap_or_default()).join(":");
+            let service = Service::http(host_port(&ip, &port))
+                .with("host_header", proxy.text("hostHeaderRewrite"))
+                .with("basic_auth", (login != ":").then_some(login));
+            proxy.take("locations", |paths| {
+                section::texts(paths)?.iter().any(|path| path == "/").then_some(())
+            });
+            if hosts.is_empty() || hosts.iter().any(|host| is_ip(host)) {
+                agent.listen(&name, &service);
+            }
+            hosts.iter().filter(|host| !is_ip(host)).for_each(|host| agent.listen_on_host(host, &service));
+        }
+        "stcp" | "xtcp" => {
+            let hint = "write a listener of protocol tcp, and `piko forward tcp PORT NAME` for its visitors; \
+                        tokens (`proxy.auth`) replace secretKey";
+            return skip(agent, hint);
+        }
+        other => return skip(agent, &format!("type {other:?} has no equivalent; there are http and tcp")),
     }
+    proxy.ignore(&["remotePort"]);
+    transport.finish(agent, &PROXY);
+    proxy.finish(agent, &PROXY);
 }

@@ -1,21 +1,29 @@
-//! Configuration of other tools: told apart from ours, and an agent's made of it as far as there is the same here.
+//! Detection of frp's, ngrok's and cloudflared's files, and their translation to an agent's configuration.
 
 mod agent;
 mod cloudflared;
 mod frp;
 mod frp_ini;
+mod frp_template;
 mod ngrok;
+mod section;
 
 use std::path::Path;
 
+use piko_units::ConfigSpec;
 use serde_yaml::Value;
 
 use crate::error::ConfigError;
+use crate::input::limits::{self, Budget, MAX_BYTES};
+use crate::lines::Place;
 use crate::text;
-use agent::Agent;
 pub use agent::Translation;
+use agent::{Agent, MAX_LISTENERS};
 
-/// A tool whose files people bring along.
+/// Top-level keys that only frp has.
+const FRP_KEYS: [&str; 6] = ["serverAddr", "serverPort", "visitors", "proxies", "bindPort", "bind_port"];
+
+/// A tool whose files can be translated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tool {
     /// `frpc.toml`, or the same as YAML or JSON, or `frpc.ini`.
@@ -27,29 +35,31 @@ pub enum Tool {
 }
 
 impl Tool {
-    /// Whose file it is, if it is one of these.
+    /// The tool that a parsed file belongs to. `None` for Piko's own files.
     pub fn of(root: &Value) -> Option<Tool> {
         let has = |key: &str| root.get(key).is_some();
-        if has("serverAddr") || has("proxies") && !has("connect") || is_of_frps(root) {
+        // Piko has `tunnel` and `endpoints` too, but as a mapping and a list of strings.
+        let names_tunnel = root["tunnel"].is_string() || has("credentials-file");
+        let has_endpoints = ["upstream", "url"].iter().any(|key| root["endpoints"][0].get(key).is_some());
+        if ["connect", "listeners", "proxy"].iter().any(|key| has(key)) {
+            None
+        } else if FRP_KEYS.iter().any(|key| has(key)) {
             Some(Tool::Frp)
-        } else if has("ingress") || has("tunnel") && has("credentials-file") {
+        } else if has("ingress") || names_tunnel || has("url") {
             Some(Tool::Cloudflared)
-        } else if has("tunnels") || has("authtoken") || has("version") && has("agent") {
+        } else if has("tunnels") || has("authtoken") || has("agent") && has("version") || has_endpoints {
             Some(Tool::Ngrok)
         } else {
             None
         }
     }
 
-    /// Whose file it is, if it is INI or TOML. No configuration of ours can be read as one of those.
+    /// The tool that a file belongs to, if the file is frp's INI or TOML.
     pub(crate) fn of_text(text: &str) -> Option<Tool> {
-        match frp_ini::is_one(text) {
-            true => Some(Tool::Frp),
-            false => Tool::of(&toml::from_str(text).ok()?),
-        }
+        (frp_ini::is_one(text) || has_frp_key(text, '=')).then_some(Tool::Frp)
     }
 
-    /// As people call it.
+    /// The tool's name.
     pub fn name(self) -> &'static str {
         match self {
             Tool::Frp => "frp",
@@ -59,36 +69,27 @@ impl Tool {
     }
 }
 
-/// The configuration of frp's server has a port for agents; theirs have none.
-fn is_of_frps(root: &Value) -> bool {
-    ["bindPort", "bind_port"].iter().any(|key| root.get(*key).is_some())
+/// Whether a line sets a top-level key of frp. This works on templates, which no parser accepts.
+fn has_frp_key(text: &str, separator: char) -> bool {
+    let sets =
+        |line: &str| line.split_once(separator).is_some_and(|(key, _)| FRP_KEYS.contains(&key.trim_end()));
+    text.lines().any(|line| sets(line) || separator == '=' && line.trim() == "[[proxies]]")
 }
 
-/// Reads a file of another tool. Returns `None` if it is none of those.
+/// Translates a file of another tool to a configuration of type `T`. Returns `None` for any other YAML file.
 ///
 /// # Errors
-/// If it cannot be read, is neither YAML nor INI nor TOML, or is the server's.
-pub fn translated(path: &Path) -> Result<Option<(Tool, Translation)>, ConfigError> {
-    let text = text::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-    let wrong = |message| ConfigError::File { path: path.to_owned(), at: None, message };
-    let of_toml = |e: toml::de::Error| {
-        let line = e.span().map(|at| text[..at.start].matches('\n').count() + 1);
-        let at = line.map_or_else(String::new, |line| format!(" in line {line}"));
-        let cure = if text.contains("{{") { "; write out what frp puts in for {{ … }}" } else { "" };
-        wrong(format!("not valid TOML{at}: {}{cure}", e.message()))
-    };
-    let root: Value = if frp_ini::is_one(&text) {
-        frp_ini::read(&text).map_err(|e| wrong(format!("not valid INI: {e}")))?
-    } else if Tool::of_text(&text).is_some() || path.extension().is_some_and(|name| name == "toml") {
-        toml::from_str(&text).map_err(of_toml)?
-    } else {
-        serde_yaml::from_str(&text).map_err(|e| wrong(format!("not valid YAML: {e}")))?
-    };
+/// If it cannot be read or parsed, exceeds a limit, or configures frp's server.
+pub fn translated<T: ConfigSpec>(path: &Path) -> Result<Option<(Tool, Translation)>, ConfigError> {
+    let wrong =
+        |message: &str| ConfigError::File { path: path.to_owned(), at: None, message: message.into() };
+    let root = parse(path)?;
     let Some(tool) = Tool::of(&root) else { return Ok(None) };
-    if is_of_frps(&root) {
-        let words = "this is the configuration of frps. Here, `piko server` takes its place, and needs no file to begin \
-                     with; docs/migrate-from-others.md has the keys";
-        return Err(wrong(words.into()));
+    if ["bindPort", "bind_port"].iter().any(|key| root.get(key).is_some()) {
+        return Err(wrong(
+            "this is the configuration of frps. `piko server` takes its place and needs no file to begin with; \
+             docs/migrate-from-others.md has the keys",
+        ));
     }
     let mut agent = Agent::default();
     match tool {
@@ -96,26 +97,63 @@ pub fn translated(path: &Path) -> Result<Option<(Tool, Translation)>, ConfigErro
         Tool::Ngrok => ngrok::translate(&root, &mut agent),
         Tool::Cloudflared => cloudflared::translate(&root, &mut agent),
     }
-    Ok(Some((tool, agent.finish())))
+    if agent.is_full() {
+        return Err(wrong(&format!(
+            "the result exceeds an agent's limit of {MAX_LISTENERS} listeners or {} MiB; split the file",
+            MAX_BYTES >> 20
+        )));
+    }
+    Ok(Some((tool, agent.finish::<T>())))
+}
+
+fn parse(path: &Path) -> Result<Value, ConfigError> {
+    let budget = Budget::default();
+    let mut text = text::read_within(path, &budget)?;
+    let wrong = |line: Option<usize>, message: String| ConfigError::File {
+        path: path.to_owned(),
+        at: line.map(|line| Place { line, column: 1 }),
+        message,
+    };
+    let extension = path.extension().unwrap_or_default();
+    let is_ini = extension == "ini" || frp_ini::is_one(&text);
+    let is_toml = !is_ini && (extension == "toml" || has_frp_key(&text, '='));
+    if is_ini || is_toml || has_frp_key(&text, ':') || text.contains(".Envs.") {
+        text = frp_template::mark(&text, is_toml).map_err(|line| {
+            let message =
+                "only templates like {{ .Envs.NAME }} are translated; write out what frp renders here";
+            wrong(Some(line), message.into())
+        })?;
+    }
+    if !is_ini && !is_toml {
+        return text::parse_yaml(path, &text, &budget);
+    }
+    limits::check_tokens(&text).map_err(|limit| wrong(None, limit.to_string()))?;
+    if is_ini {
+        return frp_ini::read(&text).map_err(|e| wrong(None, format!("not valid INI: {e}")));
+    }
+    toml::from_str(&text).map_err(|e| {
+        let line = e.span().map(|at| text[..at.start].matches('\n').count() + 1);
+        wrong(line, format!("not valid TOML: {}", e.message()))
+    })
 }
 
 #[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
 
     #[test]
-    fn files_of_others_are_told_apart_from_ours() {
-        let tool = |text: &str| Tool::of(&serde_yaml::from_str(text).unwrap());
+    fn files_of_other_tools_are_recognized() {
+        let tool = |text: &str| Tool::of(&serde_yaml::from_str(text).expect(text));
         assert_eq!(tool("serverAddr: a\nproxies: []"), Some(Tool::Frp));
         assert_eq!(tool("version: '2'\nauthtoken: a\ntunnels: {}"), Some(Tool::Ngrok));
         assert_eq!(tool("version: '3'\nagent: {authtoken: a}"), Some(Tool::Ngrok));
-        assert_eq!(tool("tunnel: a\ncredentials-file: b"), Some(Tool::Cloudflared));
+        assert_eq!(tool("version: 3\nendpoints: [{upstream: {url: 80}}]"), Some(Tool::Ngrok));
+        assert_eq!(tool("tunnel: a\nurl: b"), Some(Tool::Cloudflared));
         assert_eq!(tool("bindPort: 7000"), Some(Tool::Frp));
-        assert_eq!(tool("connect: {}\nlisteners: []"), None);
-        assert_eq!(tool("proxy: {}\ntunnel: {}"), None);
-        let toml = "serverAddr = \"127.0.0.1\"\n\n[[proxies]]\nname = \"ssh\"\n";
-        assert_eq!(Tool::of_text(toml), Some(Tool::Frp), "YAML takes it for a text");
+        for ours in ["connect: {}\nlisteners: []", "tunnel: {}", "endpoints: [a/localhost:1]"] {
+            assert_eq!(tool(ours), None, "{ours}");
+        }
+        assert_eq!(Tool::of_text("serverAddr = \"127.0.0.1\"\n"), Some(Tool::Frp));
         assert_eq!(Tool::of_text("proxies: []"), None);
     }
 }

@@ -2,178 +2,174 @@
 
 use serde_yaml::{Mapping, Value};
 
-use super::agent::{Agent, http2, leave_rest, put, text, texts};
+use super::agent::{Agent, Service, clip};
+use super::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
+
+/// Settings of the agent. They concern its connection to ngrok, not who reaches a service.
+const AGENT: [Harmless; 8] = [
+    ("authtoken api_key", USE_TOKEN),
+    ("connect_timeout", "is `connect.timeout` here"),
+    ("inspect_db_size", "is `inspect.memory` here"),
+    ("log log_format log_level", "see `log`"),
+    ("proxy_url http_proxy socks5_proxy", "is `connect.proxy_url` here"),
+    ("root_cas connect_cas trust_host_root_certs", "see `connect.tls.root_cas`"),
+    ("web_addr web_allow_hosts", "see `inspect.bind_addr`"),
+    (
+        "connect_interface connect_url console_ui* crl_noverify description dns_resolver_ips heartbeat_* metadata \
+         region remote_management server_addr update*",
+        NO_EQUIVALENT,
+    ),
+];
+
+const ENDPOINT: [Harmless; 4] = [
+    ("schemes bind_tls", "the nodes decide between HTTP and HTTPS, with `proxy.tls`"),
+    ("proxy_proto proxy_protocol", TCP_ONLY),
+    ("pooling_enabled", "agents with the same endpoint share its requests"),
+    ("circuit_breaker compression websocket_tcp_converter", NO_EQUIVALENT),
+];
 
 pub(super) fn translate(root: &Value, agent: &mut Agent) {
-    if text(root, "authtoken").is_some() || root.get("agent").is_some() {
-        agent.leave("authtoken: agents prove who they are with a token of your own (`piko token new`)");
-    }
-    leave_rest(agent, "", root, &["version", "authtoken", "agent", "tunnels", "endpoints"]);
-    leave_rest(agent, "agent.", root.get("agent").unwrap_or(&Value::Null), &["authtoken"]);
-    let tunnels = root.get("tunnels").and_then(Value::as_mapping);
-    for (name, tunnel) in tunnels.into_iter().flatten() {
+    let file = Section::new(root, "");
+    file.ignore(&["version"]);
+    file.section("agent").finish(agent, &AGENT);
+    for (name, tunnel) in file.take("tunnels", Value::as_mapping).into_iter().flatten() {
         let name = name.as_str().unwrap_or_default();
-        let of = format!("tunnels.{name}.");
-        let Some(addr) = text(tunnel, "addr") else {
-            agent.leave(format!("{of}labels: give the listener an address"));
-            continue;
-        };
-        let protocol = match text(tunnel, "proto").as_deref() {
-            None | Some("http" | "https") => "http",
-            Some("tcp") => "tcp",
-            Some(other) => {
-                agent.leave(format!(
-                    "tunnels.{name}: nothing here is like proto {other:?}; there is http, and tcp"
+        translate_tunnel(name, &Section::new(tunnel, format!("tunnels.{}.", clip(name))), agent);
+    }
+    for (index, endpoint) in file.list("endpoints").iter().enumerate() {
+        translate_endpoint(&Section::item(endpoint, "endpoints", index, "name"), agent);
+    }
+    file.finish(agent, &AGENT);
+}
+
+fn translate_tunnel(name: &str, tunnel: &Section, agent: &mut Agent) {
+    let Some(addr) = address(tunnel, "addr", agent) else { return };
+    let host = ["domain", "hostname", "subdomain"].into_iter().find_map(|key| tunnel.text(key));
+    let service = match tunnel.text("proto").as_deref() {
+        None | Some("http" | "https") => {
+            let host_header = tunnel.text("host_header").filter(|host| host != "preserve");
+            // Version 1 has a single login, as `auth`.
+            let mut logins = tunnel.texts("basic_auth").into_iter().chain(tunnel.text("auth"));
+            let service = http_service(addr, tunnel, "app_protocol", agent)
+                .with(
+                    "host_header",
+                    host_header.map(|host| if host == "rewrite" { "service".into() } else { host }),
+                )
+                .with("basic_auth", logins.next());
+            if logins.next().is_some() {
+                agent.note(format!(
+                    "{}: a listener has one login; the first was taken",
+                    tunnel.key("basic_auth")
                 ));
-                continue;
             }
-        };
-        let mut more = Mapping::new();
-        let host =
-            text(tunnel, "host_header").map(|host| if host == "rewrite" { "service".into() } else { host });
-        put(&mut more, "host_header", host);
-        // ngrok 2 calls it `auth`, and has one.
-        let mut logins = texts(tunnel, "basic_auth").into_iter().chain(text(tunnel, "auth"));
-        put(&mut more, "basic_auth", logins.next());
-        if logins.next().is_some() {
-            agent.leave(format!("{of}basic_auth: a listener has one login; the first was taken"));
+            service
         }
-        let domain = ["domain", "hostname", "subdomain"].iter().find_map(|key| text(tunnel, key));
-        let mut known = vec![
-            "addr",
-            "proto",
-            "host_header",
-            "basic_auth",
-            "auth",
-            "domain",
-            "hostname",
-            "subdomain",
-            "schemes",
-            "bind_tls",
-            "remote_addr",
-            "inspect",
-        ];
-        if protocol == "tcp" {
-            put(&mut more, "proxy_protocol", proxy_protocol(tunnel, "proxy_proto"));
-            known.push("proxy_proto");
-        }
-        agent.listen(domain.as_deref().unwrap_or(name), addr, protocol, more);
-        leave_rest(agent, &of, tunnel, &known);
+        Some("tcp") => tcp_service(&addr, tunnel, "proxy_proto"),
+        Some(other) => return unsupported(tunnel, other, agent),
+    };
+    check_public(tunnel, host.as_deref().unwrap_or_default(), agent);
+    match host {
+        Some(host) => agent.listen_on_host(&host, &service),
+        None => agent.listen(name, &service),
     }
-    for endpoint in root.get("endpoints").and_then(Value::as_sequence).into_iter().flatten() {
-        let name = text(endpoint, "name").unwrap_or_default();
-        let of = format!("endpoints.{name}.");
-        let upstream = endpoint.get("upstream").unwrap_or(&Value::Null);
-        let url = text(endpoint, "url").unwrap_or_default();
-        let (scheme, host) = url.split_once("://").unwrap_or(("https", url.as_str()));
-        let (mut more, mut known) = (Mapping::new(), vec!["url", "protocol"]);
-        if scheme == "tcp" {
-            put(&mut more, "proxy_protocol", proxy_protocol(upstream, "proxy_protocol"));
-            known.push("proxy_protocol");
+    tunnel.ignore(&["remote_addr", "inspect", "description", "metadata"]);
+    tunnel.finish(agent, &ENDPOINT);
+}
+
+fn translate_endpoint(endpoint: &Section, agent: &mut Agent) {
+    let url = endpoint.text("url").unwrap_or_default();
+    let (scheme, rest) = url.split_once("://").unwrap_or(("https", &url));
+    let host = rest.split([':', '/']).next().unwrap_or_default();
+    let upstream = endpoint.section("upstream");
+    let Some(addr) = address(&upstream, "url", agent) else { return };
+    let name = endpoint.text("name").unwrap_or_else(|| "default".into());
+    match scheme.to_ascii_lowercase().as_str() {
+        "tcp" => agent.listen(&name, &tcp_service(&addr, &upstream, "proxy_protocol")),
+        "http" | "https" => {
+            let service = http_service(addr, &upstream, "protocol", agent);
+            if host.is_empty() { agent.listen(&name, &service) } else { agent.listen_on_host(host, &service) }
         }
-        leave_rest(agent, &format!("{of}upstream."), upstream, &known);
-        let is_http2 = text(upstream, "protocol").is_some_and(|protocol| protocol == "http2");
-        let Some(upstream) = text(upstream, "url") else {
-            agent.leave(format!("{of}upstream: give the listener an address"));
-            continue;
-        };
-        let host = host.split([':', '/']).next().filter(|host| !host.is_empty()).unwrap_or(&name);
-        match (scheme, upstream.strip_prefix("tcp://")) {
-            ("tls", _) => {
-                agent.leave(format!("endpoints.{name}: nothing here is like tls://; there is http, and tcp"));
-                continue;
-            }
-            ("tcp", addr) => agent.listen(&name, addr.unwrap_or(&upstream).to_owned(), "tcp", more),
-            _ if is_http2 => agent.listen(host, http2(upstream), "http", Mapping::new()),
-            _ => agent.listen(host, upstream, "http", Mapping::new()),
+        other => return unsupported(endpoint, other, agent),
+    }
+    check_public(endpoint, host, agent);
+    endpoint.ignore(&["description", "metadata"]);
+    upstream.finish(agent, &ENDPOINT);
+    endpoint.finish(agent, &ENDPOINT);
+}
+
+/// The address of a service, if a listener can forward to it.
+fn address(section: &Section, key: &'static str, agent: &mut Agent) -> Option<String> {
+    let addr = section.text(key);
+    let why = match addr.as_deref() {
+        None => "it has no address",
+        Some(addr) if addr.starts_with("file:") => {
+            "files are served by `piko agent http NAME --serve FOLDER`"
         }
-        let mut known = vec!["name", "url", "upstream", "description", "metadata"];
-        // An endpoint without any is public; `internal` is for the account's other endpoints alone.
-        if texts(endpoint, "bindings").iter().any(|binding| binding == "public") {
-            known.push("bindings");
-        }
-        leave_rest(agent, &of, endpoint, &known);
+        Some(_) => return addr,
+    };
+    agent.note(format!("{}: is not published: {why}", section.name()));
+    None
+}
+
+fn unsupported(section: &Section, protocol: &str, agent: &mut Agent) {
+    let name = section.name();
+    agent.note(format!("{name}: is not published: {protocol:?} has no equivalent; there are http and tcp"));
+}
+
+/// An endpoint is private if its host ends in `.internal`, or if its bindings do not include `public`.
+fn check_public(section: &Section, host: &str, agent: &mut Agent) {
+    section.take("bindings", |all| section::texts(all)?.iter().any(|one| one == "public").then_some(()));
+    if host.trim_end_matches('.').to_ascii_lowercase().ends_with(".internal") {
+        agent.protection(section.name(), "is private at ngrok (.internal), and would be public here");
     }
 }
 
-/// The version of the PROXY protocol, which ngrok writes as a number; 0 is none.
-fn proxy_protocol(value: &Value, key: &str) -> Option<String> {
-    text(value, key).filter(|version| version != "0").map(|version| format!("v{version}"))
+fn http_service(addr: String, section: &Section, protocol_key: &'static str, agent: &mut Agent) -> Service {
+    let is_http2 = section.text(protocol_key).is_some_and(|protocol| protocol == "http2");
+    let (scheme, authority) = match addr.split_once("://") {
+        Some((scheme, rest)) => (scheme.to_ascii_lowercase(), rest.to_owned()),
+        None => {
+            let authority = match addr.trim_start_matches(':').parse::<u16>() {
+                Ok(port) => format!("localhost:{port}"),
+                Err(_) => addr.clone(),
+            };
+            // ngrok infers TLS from the port.
+            (if authority.ends_with(":443") { "https" } else { "http" }.to_owned(), authority)
+        }
+    };
+    match scheme.as_str() {
+        "https" => Service::http(format!("https://{authority}")).with("tls", tls(&authority, section, agent)),
+        "http" if is_http2 => Service::http(format!("h2c://{authority}")),
+        // A bare host needs its scheme here.
+        "http" if !authority.contains(':') => Service::http(format!("http://{authority}")),
+        _ => Service::http(addr),
+    }
 }
 
-#[cfg(test)]
-#[allow(clippy::unwrap_used, reason = "a test may panic")]
-mod tests {
-    use super::super::agent::made_by;
-    use super::*;
-
-    fn agent_of(file: &str) -> (Value, Vec<String>) {
-        made_by(translate, &serde_yaml::from_str(file).unwrap())
+/// By default ngrok accepts any certificate of a service. That carries over only where no network is in between.
+fn tls(authority: &str, section: &Section, agent: &mut Agent) -> Option<Mapping> {
+    let verifies = section.flag("upstream_tls_verify") == Some(true);
+    if let Some(roots) = section.text("upstream_tls_verify_cas") {
+        return Some(Mapping::from_iter([("root_cas".into(), roots.into())]));
     }
-
-    fn yaml(text: &str) -> Value {
-        serde_yaml::from_str(text).unwrap()
+    if verifies {
+        return None;
     }
+    let is_host = |host| {
+        authority.strip_prefix(host).is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '/']))
+    };
+    let is_loopback = ["localhost", "127.0.0.1", "[::1]"].into_iter().any(is_host);
+    let hint = match is_loopback {
+        true => "so tls.insecure_skip_verify is set; tls.root_cas would verify it",
+        false => "an agent does not; set tls.root_cas, or tls.insecure_skip_verify, if it is self-signed",
+    };
+    agent.note(format!("{}: ngrok accepts any certificate of the service, {hint}", section.name()));
+    is_loopback.then(|| Mapping::from_iter([("insecure_skip_verify".into(), true.into())]))
+}
 
-    #[test]
-    fn what_a_service_speaks_is_taken_and_files_are_told_of() {
-        let (agent, left) = agent_of(
-            "agent: {authtoken: hunter2, proxy_url: 'http://proxy:3128'}\nendpoints:\n\
-             - {name: a, upstream: {url: 'http://localhost:9000', protocol: http2, proxy_protocol: 2}}\n\
-             - {name: b, upstream: {url: 9001, protocol: http2}}\n\
-             - {name: c, upstream: {url: 'https://localhost:9002', protocol: http2}, traffic_policy: {}}\n\
-             tunnels: {files: {proto: http, addr: 'file:///var/www'}}\n",
-        );
-        let listeners = agent["listeners"].as_sequence().unwrap();
-        let addrs: Vec<_> = listeners.iter().map(|listener| listener["addr"].as_str().unwrap()).collect();
-        assert_eq!(addrs, ["h2c://localhost:9000", "h2c://localhost:9001", "https://localhost:9002"]);
-        let told = left.join("\n");
-        for words in [
-            "agent.proxy_url: is `connect.proxy_url` here",
-            "endpoints.a.upstream.proxy_protocol: ",
-            "endpoints.c.traffic_policy is not taken over, so everybody would get in",
-            "files: files are served by `piko agent http NAME --serve /var/www`",
-        ] {
-            assert!(told.contains(words), "{words}: {told}");
-        }
-    }
-
-    #[test]
-    fn tunnels_and_endpoints_are_listeners() {
-        let (agent, left) = agent_of(
-            "version: '2'\nauthtoken: hunter2\nweb_addr: localhost:4040\ntunnels:\n\
-             \x20 web: {proto: http, addr: 4000, host_header: rewrite, basic_auth: ['me:open', 'you:open']}\n\
-             \x20 shop: {proto: http, addr: 'https://localhost:8443', domain: shop.ngrok.app}\n\
-             \x20 old: {proto: http, addr: 4001, auth: 'me:older'}\n\
-             \x20 ssh: {proto: tcp, addr: 22, proxy_proto: 1}\n\
-             \x20 raw: {proto: tls, addr: 443}\n\
-             \x20 www: {proto: http, addr: 4002, domain: shop.example.com, policy_file: /p.yml}\n",
-        );
-        let expected = "connect: {url: 'http://localhost:8001'}\nlisteners:\n\
-             - {endpoint_id: web, addr: '4000', host_header: service, basic_auth: 'me:open'}\n\
-             - {endpoint_id: shop, addr: 'https://localhost:8443'}\n\
-             - {endpoint_id: old, addr: '4001', basic_auth: 'me:older'}\n\
-             - {endpoint_id: ssh, addr: '22', protocol: tcp, proxy_protocol: v1}\n\
-             remove_once_guarded: [tunnels.www.policy_file]\n";
-        assert_eq!(agent, yaml(expected));
-        let told = left.join("\n");
-        assert!(told.contains("web_addr: ") && told.contains("tunnels.raw: ") && !told.contains("hunter2"));
-        assert!(told.contains("shop.example.com: the endpoint shop is another service above"), "{told}");
-        assert!(
-            told.contains("tunnels.www.policy_file is not taken over, so everybody would get in"),
-            "{told}"
-        );
-
-        let (agent, _) = agent_of(
-            "version: 3\nagent: {authtoken: hunter2}\nendpoints:\n\
-             - {name: app, url: 'https://app.ngrok.app', upstream: {url: 'http://localhost:3000'}}\n\
-             - {name: db, url: 'tcp://1.tcp.ngrok.io:1', upstream: {url: 'tcp://localhost:5432', proxy_protocol: 2}, bindings: [public]}\n\
-             - {name: own, url: 'https://own.internal', upstream: {url: 9000}, bindings: [internal]}\n",
-        );
-        let expected = "connect: {url: 'http://localhost:8001'}\nlisteners:\n\
-             - {endpoint_id: app, addr: 'http://localhost:3000'}\n\
-             - {endpoint_id: db, addr: 'localhost:5432', protocol: tcp, proxy_protocol: v2}\n\
-             - {endpoint_id: own, addr: '9000'}\nremove_once_guarded: [endpoints.own.bindings]\n";
-        assert_eq!(agent, yaml(expected));
-    }
+fn tcp_service(addr: &str, section: &Section, proxy_protocol_key: &'static str) -> Service {
+    // ngrok writes the version as a number; 0 is none.
+    let version = section.text(proxy_protocol_key).filter(|version| version != "0");
+    let version = version.map(|version| format!("v{}", version.trim_start_matches('v')));
+    Service::tcp(addr.strip_prefix("tcp://").unwrap_or(addr)).with("proxy_protocol", version)
 }

@@ -1,0 +1,5 @@
+//! Conversion of a value tree to a configuration type.
+
+pub(crate) mod deserialize;
+pub(crate) mod paths;
+pub(crate) mod scalars;

@@ -1,0 +1,198 @@
+//! Configuration from other releases and from Piko in Go: spellings, removed keys, values and paths.
+
+use std::path::Path;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::piko;
+
+const KEY: &str = "0123456789abcdef0123456789abcdef";
+
+/// A working directory for `piko`, which is also its home.
+pub(crate) struct Folder(TempDir);
+
+#[derive(Debug)]
+pub(crate) struct Outcome {
+    pub(crate) code: Option<i32>,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
+}
+
+impl Folder {
+    pub(crate) fn with(files: &[(&str, &str)]) -> Folder {
+        let folder = Folder(tempfile::tempdir().unwrap());
+        files.iter().for_each(|(name, text)| folder.write(name, text));
+        folder
+    }
+
+    fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub(crate) fn write(&self, name: &str, text: &str) {
+        let path = self.path().join(name);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+
+    /// Runs `piko` with the words of `line`.
+    pub(crate) fn run(&self, line: &str, env: &[(&str, &str)]) -> Outcome {
+        let mut command = Command::new(piko());
+        command.args(line.split_whitespace()).current_dir(self.path()).env("HOME", self.path());
+        let output = command.envs(env.iter().copied()).output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        Outcome { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+    }
+
+    fn effective(&self, kind: &str, flags: &str, env: &[(&str, &str)]) -> serde_yaml::Value {
+        let outcome = self.run(&format!("config print --effective {kind} -- {flags}"), env);
+        assert_eq!(outcome.code, Some(0), "{outcome:?}");
+        serde_yaml::from_str(&outcome.stdout).unwrap()
+    }
+}
+
+#[test]
+fn two_spellings_with_different_values_are_an_error_that_names_both() {
+    let current = format!("upstream:\n  auth:\n    hmac_secret_key: {KEY}\n");
+    let old = "auth:\n  token_hmac_secret_key: ''\n";
+    let folder = Folder::with(&[
+        ("both.yaml", &format!("{current}{old}")),
+        ("current.yaml", &current),
+        ("old.yaml", old),
+        ("split.yaml", &format!("{current}include: old.yaml\n")),
+    ]);
+    let (variable, old_variable) = ("PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY", "PIKO_AUTH_TOKEN_HMAC_SECRET_KEY");
+    let (flag, old_flag) = ("--upstream.auth.hmac-secret-key", "--auth.token-hmac-secret-key");
+    let print = |flags: &str| format!("config print --effective server -- {flags}");
+    for (line, env, names) in [
+        ("config check both.yaml".into(), vec![], ["both.yaml:5:3", "both.yaml:3:5"]),
+        ("migrate both.yaml".into(), vec![], ["both.yaml:5:3", "both.yaml:3:5"]),
+        ("config check split.yaml".into(), vec![], ["old.yaml:2:3", "split.yaml:3:5"]),
+        (print(&format!("{flag}={KEY} {old_flag}=")), vec![], [flag, old_flag]),
+        (print(""), vec![(variable, KEY), (old_variable, "")], [variable, old_variable]),
+        (print("--config.path=current.yaml"), vec![(old_variable, "")], [old_variable, "current.yaml:3:5"]),
+        (print(&format!("{old_flag}=")), vec![(variable, KEY)], [old_flag, variable]),
+    ] {
+        let Outcome { code, stdout, stderr } = folder.run(&line, &env);
+        assert_eq!((code, stdout.as_str()), (Some(78), ""), "{line}: {stderr}");
+        assert!(names.iter().all(|name| stderr.contains(name)) && !stderr.contains(KEY), "{line}: {stderr}");
+    }
+}
+
+#[test]
+fn spellings_may_agree_and_a_higher_layer_wins_under_either() {
+    let folder = Folder::with(&[("a.yaml", "proxy: {timeout: 2m, gateway_timeout: 120s}\n")]);
+    let timeout = |flags: &str| folder.effective("server", flags, &[])["proxy"]["timeout"].clone();
+    assert_eq!(timeout("--config.path=a.yaml"), "2m");
+    assert_eq!(timeout("--config.path=a.yaml --proxy.gateway-timeout=5s"), "5s");
+    assert_eq!(timeout("--proxy.timeout=1s --proxy.timeout=2s"), "2s");
+}
+
+#[test]
+fn a_removed_key_is_accepted_and_names_its_replacement_if_it_is_set() {
+    let folder = Folder::with(&[
+        (
+            "unset.yaml",
+            "admin: {tls: {client: {root_cas: null, server_name: '', insecure_skip_verify: false}}}",
+        ),
+        ("set.yaml", "admin:\n  tls:\n    client:\n      root_cas: ca.pem\n"),
+    ]);
+    let unset = folder.run("config check unset.yaml", &[]);
+    assert_eq!((unset.code, unset.stderr.as_str()), (Some(0), ""));
+    let names_replacement = |outcome: &Outcome, origin: &str| {
+        let mut lines = outcome.stderr.lines();
+        assert!(
+            lines.any(|line| line.contains(origin) && line.contains("cluster.peer.tls.client")),
+            "{outcome:?}"
+        );
+    };
+    for command in ["config check", "migrate"] {
+        let set = folder.run(&format!("{command} set.yaml"), &[]);
+        assert_eq!(set.code, Some(0), "{set:?}");
+        names_replacement(&set, "set.yaml:4:7: admin.tls.client.root_cas");
+    }
+    // The missing secret ends the node after its warnings.
+    let ports = ["proxy", "upstream", "admin", "cluster.gossip", "cluster.peer"];
+    let ports = ports.map(|port| format!("--{port}.bind-addr=127.0.0.1:0")).join(" ");
+    let line = format!("server {ports} --cluster.secret-file=none --admin.tls.client.insecure-skip-verify");
+    let started = folder.run(&line, &[("PIKO_ADMIN_TLS_CLIENT_CERT", "a.pem")]);
+    names_replacement(&started, "--admin.tls.client.insecure-skip-verify");
+    names_replacement(&started, "PIKO_ADMIN_TLS_CLIENT_CERT");
+}
+
+#[test]
+fn values_and_flags_of_piko_in_go_keep_their_meaning() {
+    let server = "proxy:\n  access_log: false\n  tls: {enabled: false, cert: c, key: k}\n\
+                  \x20 endpoints: {1001: {timeout: 1s}}\n\
+                  upstream:\n  auth:\n    issuer:\n    audience: 1.10\n    jwks: {timeout: 0s}\ncluster: {abort_if_join_fails: no, node_id: 7}\n";
+    let agent = "listeners:\n- {endpoint_id: 1001, addr: ':3000', protocol: '', access_log: off}\n";
+    let folder = Folder::with(&[("server.yaml", server), ("agent.yaml", agent)]);
+    let config = folder.effective("server", "--config.path=server.yaml", &[]);
+    assert_eq!(config["proxy"]["access_log"]["disable"], true);
+    assert!(config["proxy"]["tls"]["cert"].is_null());
+    assert_eq!(config["proxy"]["endpoints"]["1001"]["timeout"], "1s");
+    assert_eq!(config["upstream"]["auth"]["audience"], "1.10");
+    assert_eq!(config["cluster"]["abort_if_join_fails"], false);
+    assert_eq!(config["cluster"]["node_id"], "7");
+    assert_eq!(config["upstream"]["auth"]["jwks"]["timeout"], "5s");
+    let config = folder.effective("agent", "--config.path=agent.yaml --access-log=false", &[]);
+    assert_eq!(config["listeners"][0]["endpoint_id"], "1001");
+    assert_eq!(config["listeners"][0]["access_log"]["disable"], true);
+    assert_eq!(config["access_log"]["disable"], true);
+    let flags =
+        "--usage.disable --config.expand-env=true --cluster.abort-if-join-fails=0 --proxy.tls.enabled=false";
+    assert_eq!(folder.effective("server", flags, &[])["cluster"]["abort_if_join_fails"], false);
+    assert_eq!(folder.run("-v", &[]).stdout, format!("piko {}\n", env!("CARGO_PKG_VERSION")));
+}
+
+#[test]
+fn a_protection_without_a_value_is_an_error_not_the_default() {
+    for (text, key) in [
+        ("upstream:\n  auth:\n    rsa_public_key:\n", "upstream.auth.rsa_public_key"),
+        ("upstream:\n  auth:\n    hmac_secret_key:\n", "upstream.auth.hmac_secret_key"),
+        ("proxy:\n  tls:\n    enabled: true\n", "proxy.tls.enabled"),
+    ] {
+        let outcome = Folder::with(&[("a.yaml", text)]).run("config check a.yaml", &[]);
+        assert_eq!(outcome.code, Some(78), "{text}");
+        assert!(outcome.stderr.contains("a.yaml:3:") && outcome.stderr.contains(key), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_relative_path_is_found_in_the_working_directory_then_beside_its_file() {
+    let server = "include: more/plugins.yaml\ncluster: {secret_file: ~/secret}\n\
+                  proxy: {tls: {cert: cert, key: key, client_cas: missing}, error_pages: {dir: pages}}\n\
+                  upstream: {auth: {jwks: {endpoint: 'file://keys.json'}}}\n";
+    let folder = Folder::with(&[
+        ("etc/server.yaml", server),
+        ("etc/more/plugins.yaml", "plugins: [{name: a, path: a.wasm, config: {path: a.wasm}}]\n"),
+    ]);
+    for name in ["etc/cert", "etc/key", "key", "etc/pages/502.html", "etc/keys.json", "etc/more/a.wasm"] {
+        folder.write(name, "");
+    }
+    let config = folder.effective("server", "--config.path=etc/server.yaml", &[]);
+    let (tls, root) = (&config["proxy"]["tls"], folder.path().display());
+    assert_eq!([&tls["cert"], &tls["key"], &tls["client_cas"]], ["etc/cert", "key", "missing"]);
+    assert_eq!(config["proxy"]["error_pages"]["dir"], "etc/pages");
+    assert_eq!(config["plugins"][0]["path"], "etc/more/a.wasm");
+    assert_eq!(config["cluster"]["secret_file"], format!("{root}/secret"));
+    assert_eq!(config["upstream"]["auth"]["jwks"]["endpoint"], format!("file://{root}/etc/keys.json"));
+    let by_flag = folder.effective("server", "--config.path=etc/server.yaml --proxy.tls.cert=cert", &[]);
+    assert_eq!(by_flag["proxy"]["tls"]["cert"], "cert");
+}
+
+#[test]
+fn service_install_names_paths_that_the_service_would_not_find() {
+    let folder = Folder::with(&[("etc/beside", "t"), ("only-here", "t")]);
+    for (path, warns) in [("beside", false), ("only-here", true), ("~/only-here", true)] {
+        folder.write("etc/agent.yaml", &format!("connect: {{token_file: {path}}}\n"));
+        let outcome = folder.run("service install agent --config.path etc/agent.yaml --unit-dir etc", &[]);
+        assert_eq!(
+            (outcome.code, outcome.stdout.contains("connect.token_file")),
+            (Some(0), warns),
+            "{outcome:?}"
+        );
+        assert!(folder.path().join("etc/piko-agent.service").exists());
+    }
+}

@@ -1,0 +1,197 @@
+//! `piko migrate`: a result either protects what the original did, or stops every start.
+
+use serde_yaml::Value;
+
+use crate::config_input::{Folder, Outcome};
+
+/// Migrates a file. Also returns the exit code of `config check` for the result.
+fn migrate(name: &str, text: &str) -> (Outcome, Option<i32>) {
+    let folder = Folder::with(&[(name, text)]);
+    let outcome = folder.run(&format!("migrate {name}"), &[]);
+    folder.write("new.yaml", &outcome.stdout);
+    let checked = folder.run("config check new.yaml", &[]).code;
+    (outcome, checked)
+}
+
+/// Asserts a usable result with these listeners.
+#[track_caller]
+fn assert_listeners(name: &str, text: &str, expected: &str) -> Outcome {
+    let (outcome, checked) = migrate(name, text);
+    assert_eq!((outcome.code, checked), (Some(0), Some(0)), "{outcome:?}");
+    assert_eq!(yaml(&outcome.stdout)["listeners"], yaml(expected), "{outcome:?}");
+    assert!(!outcome.stderr.contains("hunter2"), "{outcome:?}");
+    outcome
+}
+
+/// Asserts a result that no agent starts with, because of this one protection.
+#[track_caller]
+fn assert_guarded(name: &str, text: &str, protection: &str) {
+    let (outcome, checked) = migrate(name, text);
+    assert_eq!((outcome.code, checked), (Some(78), Some(78)), "{text}\n{outcome:?}");
+    assert_eq!(yaml(&outcome.stdout)["remove_once_guarded"], Value::from(vec![protection]), "{outcome:?}");
+    assert!(outcome.stderr.contains(protection) && !outcome.stderr.contains("hunter2"), "{outcome:?}");
+}
+
+fn yaml(text: &str) -> Value {
+    serde_yaml::from_str(text).unwrap()
+}
+
+#[test]
+fn frp_proxies_become_listeners() {
+    let file = r#"
+serverAddr = "::1"
+auth.token = "hunter2"
+log.level = "info"
+start = ["nas.shell", "nas.files", "web", "off", "dns"]
+proxies = [
+  { name = "nas.shell", type = "tcp", localIP = "::1", localPort = 22, transport.proxyProtocolVersion = "v2" },
+  { name = "nas.files", type = "tcp", localPort = 445, remotePort = 6000, transport.useEncryption = true },
+  { name = "web", type = "http", localPort = 80, customDomains = ["Shop.example.com", "shop.lan"], locations = ["/"], httpUser = "me", httpPassword = "hunter2" },
+  { name = "off", type = "tcp", localPort = 1, enabled = false },
+  { name = "unlisted", type = "tcp", localPort = 2 },
+  { name = "dns", type = "udp", localPort = 53, unheardOf = true },
+]
+"#;
+    let expected = "- {endpoint_id: nas.shell, addr: '[::1]:22', protocol: tcp, proxy_protocol: v2}\n\
+                    - {endpoint_id: nas.files, addr: '127.0.0.1:445', protocol: tcp}\n\
+                    - {endpoint_id: shop, addr: '127.0.0.1:80', basic_auth: 'me:hunter2'}\n";
+    let outcome = assert_listeners("frpc.toml", file, expected);
+    assert_eq!(yaml(&outcome.stdout)["connect"]["url"], "https://[::1]:8001");
+    for name in ["off", "unlisted", "dns"] {
+        assert!(outcome.stderr.contains(&format!("proxies.{name}: is not published")), "{outcome:?}");
+    }
+}
+
+#[test]
+fn frp_ini_has_ranges_a_default_type_and_merged_sections() {
+    let file = "[common]\r\ntoken = hunter2\r\n[range:game]\r\nlocal_port = 6000-6001,6010\r\n\
+                [web]\r\ntype = http\r\nlocal_port = 80\r\nhttp_user = me\r\n[web]\r\nhttp_pwd = hunter2\r\n";
+    let expected = "- {endpoint_id: game_0, addr: '127.0.0.1:6000', protocol: tcp}\n\
+                    - {endpoint_id: game_1, addr: '127.0.0.1:6001', protocol: tcp}\n\
+                    - {endpoint_id: game_2, addr: '127.0.0.1:6010', protocol: tcp}\n\
+                    - {endpoint_id: web, addr: '127.0.0.1:80', basic_auth: 'me:hunter2'}\n";
+    assert_listeners("frpc.ini", file, expected);
+    let (outcome, _) = migrate("frpc.ini", "[common]\n[range:all]\nlocal_port = 1-65535\n");
+    assert!(outcome.code == Some(78) && outcome.stderr.contains("limit of 10000 listeners"), "{outcome:?}");
+}
+
+#[test]
+fn frp_templates_become_references_that_must_be_set() {
+    let file = "[[proxies]]\nname = \"a\"\ntype = \"http\"\nlocalPort = {{ .Envs.PORT }}\n\
+                httpUser = \"$me\"\nhttpPassword = \"{{ .Envs.PASSWORD }}\"\n";
+    let (outcome, checked) = migrate("frpc.toml", file);
+    assert_eq!((outcome.code, checked), (Some(78), Some(78)), "{outcome:?}");
+    let expected = "[{endpoint_id: a, addr: '127.0.0.1:${PORT}', basic_auth: '$$me:${PASSWORD}'}]";
+    assert_eq!(yaml(&outcome.stdout)["listeners"], yaml(expected));
+    let folder = Folder::with(&[("new.yaml", &outcome.stdout)]);
+    let expanded = folder.run("config check --expand-env new.yaml", &[("PORT", "80"), ("PASSWORD", "p")]);
+    assert_eq!(expanded.code, Some(0), "{expanded:?}");
+    let (outcome, _) = migrate("frpc.toml", &file.replace(".Envs.PASSWORD", "printf \"x\""));
+    assert!(outcome.code == Some(78) && outcome.stderr.contains("frpc.toml:6:"), "{outcome:?}");
+}
+
+#[test]
+fn ngrok_tunnels_and_endpoints_become_listeners() {
+    let file = "version: 2\nauthtoken: hunter2\nregion: eu\ntunnels:\n\
+                \x20 a: &login {proto: http, addr: 4000, host_header: rewrite, basic_auth: ['me:hunter2']}\n\
+                \x20 b: {<<: *login, addr: 4001, host_header: preserve}\n\
+                \x20 8443: {addr: 'https://localhost:8443'}\n\
+                \x20 d: {addr: 'https://nas.lan', domain: nas.ngrok.app}\n\
+                \x20 ssh: {proto: tcp, addr: 22, proxy_proto: 1}\n";
+    let expected = "- {endpoint_id: a, addr: '4000', host_header: service, basic_auth: 'me:hunter2'}\n\
+                    - {endpoint_id: b, addr: '4001', basic_auth: 'me:hunter2'}\n\
+                    - {endpoint_id: '8443', addr: 'https://localhost:8443', tls: {insecure_skip_verify: true}}\n\
+                    - {endpoint_id: nas, addr: 'https://nas.lan'}\n\
+                    - {endpoint_id: ssh, addr: '22', protocol: tcp, proxy_protocol: v1}\n";
+    assert!(assert_listeners("ngrok.yml", file, expected).stderr.contains("set tls.root_cas"));
+    let file = "version: 3\nendpoints:\n\
+                - {name: a, url: 'https://app.ngrok.app', upstream: {url: 9001, protocol: http2}}\n\
+                - {name: db, url: 'tcp://', upstream: {url: 'tcp://db:5432'}, bindings: [public]}\n";
+    let expected = "[{endpoint_id: app, addr: 'h2c://localhost:9001'}, {endpoint_id: db, addr: 'db:5432', protocol: tcp}]";
+    assert_listeners("ngrok.yml", file, expected);
+}
+
+#[test]
+fn cloudflared_rules_become_listeners_in_order() {
+    let file = "tunnel: home\noriginRequest: {http2Origin: true, noTLSVerify: true, connectTimeout: 5s}\ningress:\n\
+                - {hostname: app.example.com, service: 'http://localhost:8000'}\n\
+                - {hostname: app.example.com, path: /unreachable, service: 'http://localhost:9000'}\n\
+                - {hostname: tls.example.com, service: 'https://localhost:8443'}\n\
+                - {hostname: ssh.example.com, service: 'ssh://[::1]'}\n\
+                - {hostname: '*.old.example.com', service: 'http_status:404'}\n\
+                - {hostname: blocked.old.example.com, service: 'http://localhost:9001'}\n\
+                - {service: 'http_status:404'}\n";
+    let expected = "- {endpoint_id: app, addr: 'http://localhost:8000'}\n\
+                    - {endpoint_id: tls, addr: 'https://localhost:8443', tls: {insecure_skip_verify: true}}\n\
+                    - {endpoint_id: ssh, addr: '[::1]:22', protocol: tcp}\n";
+    assert_listeners("config.yml", file, expected);
+    for only in ["url: localhost:1", "ingress: [{service: 'http://localhost:1'}]"] {
+        let expected = "[{endpoint_id: home, addr: 'http://localhost:1'}]";
+        assert_listeners("config.yml", &format!("tunnel: home\n{only}\n"), expected);
+    }
+}
+
+#[test]
+fn whatever_a_published_service_loses_counts_as_a_protection() {
+    let site = "{name: a, type: http, localPort: 1, customDomains: [files.lan]";
+    for (rest, protection) in [
+        (", unheardOf: false}", "proxies.a.unheardOf"),
+        (", locations: [/public]}", "proxies.a.locations"),
+        (", httpPassword: [hunter2]}", "proxies.a.httpPassword"),
+        ("}, {name: b, type: http, subdomain: files, locations: [/admin], plugin: {type: x}}", "proxies.b"),
+        (
+            "}, {type: http, localPort: 1, customDomains: [files.org], httpUser: u, httpPassword: p}",
+            "files.org",
+        ),
+    ] {
+        assert_guarded("frpc.yaml", &format!("proxies: [{site}{rest}]"), protection);
+    }
+    for (file, protection) in [
+        ("endpoints: [{name: a, url: 'https://a.internal', upstream: {url: 1}}]", "endpoints.a"),
+        ("endpoints: [{name: a, url: 'tcp://a.INTERNAL:22', upstream: {url: 1}}]", "endpoints.a"),
+        ("endpoints: [{name: a, bindings: [kubernetes], upstream: {url: 1}}]", "endpoints.a.bindings"),
+        ("tunnels: {a: {addr: 1, domain: a.internal}}", "tunnels.a"),
+        ("tunnels: {a: {addr: 1, labels: [edge=e]}}", "tunnels.a.labels"),
+        ("tunnels: {a: {addr: 1, oauth: {provider: google}}}", "tunnels.a.oauth"),
+    ] {
+        assert_guarded("ngrok.yml", file, protection);
+    }
+    let served = "{hostname: a.example.com, service: 'http://localhost:1'}";
+    for host in ["hostname: A.example.com,", "hostname: '*.example.com',", ""] {
+        let file = format!("ingress: [{{{host} path: ^/admin, service: 'http_status:404'}}, {served}]");
+        assert_guarded("config.yml", &file, "ingress[0]");
+    }
+    let blocked =
+        "ingress: [{hostname: b.example.com, service: 'http_status:403'}, {service: 'http://localhost:1'}]";
+    assert_guarded("config.yml", blocked, "ingress[0]");
+    let access = format!("originRequest: {{access: {{required: true}}}}\ningress: [{served}]");
+    assert_guarded("config.yml", &access, "originRequest.access");
+}
+
+#[test]
+fn an_unusable_result_is_a_failure() {
+    let many: String =
+        (0..150).map(|n| format!("- {{endpoint_id: e{n}, addr: 1, timeout: soon}}\n")).collect();
+    for (text, message) in [
+        ("proxies: [{name: a, type: udp, localPort: 1}]", "no listeners"),
+        ("proxies: [{name: a, type: http, localPort: 1, httpUser: me}]", "basic_auth: must be USER:PASSWORD"),
+        ("admin: {bind_addr: 'ip6-localhost:1'}", "admin.bind_addr"),
+        ("proxy: {trusted_proxies: [balancer]}", "proxy.trusted_proxies"),
+        ("listeners: [{endpoint_id: a, addr: 1, basicauth: 'me:p'}]", "listeners[0].basicauth"),
+        (&format!("listeners:\n{many}"), "more errors than the 100"),
+    ] {
+        let (outcome, checked) = migrate("old.yaml", text);
+        assert!(outcome.code == Some(78) && outcome.stderr.contains(message), "{outcome:?}");
+        assert!(checked == Some(78) || message == "no listeners", "{outcome:?}");
+    }
+}
+
+#[test]
+fn control_characters_in_a_file_are_escaped() {
+    let name = r#""a\e[2J\nforged\u009b""#;
+    for text in [format!("proxies: [{{name: {name}, localPort: 1, {name}: 1}}]"), format!("{name}: 1")] {
+        let (Outcome { stdout, stderr, .. }, _) = migrate("old.yaml", &text);
+        assert!(stderr.contains(r"a\u{1b}[2J\nforged\u{9b}"), "{stderr}");
+        assert!(!(stdout + &stderr).contains(['\u{1b}', '\u{9b}']) && !stderr.contains("\nforged"));
+    }
+}
