@@ -44,6 +44,9 @@ pub(super) fn with_what_is_meant(mut error: clap::Error, typed: &[OsString]) -> 
     };
     let is_misspelt = error.get(ContextKind::SuggestedSubcommand).is_some();
     let meant = match error.kind() {
+        ErrorKind::InvalidSubcommand if typed.get(1) == Some(&"bench") => {
+            Some("make bench, in a checkout of the source".to_owned())
+        }
         ErrorKind::InvalidSubcommand => {
             let wrong = wrong(ContextKind::InvalidSubcommand);
             let kind = if is_misspelt { None } else { without_kind(&typed, &wrong) };
@@ -101,6 +104,7 @@ mod tests {
         for (typed, meant) in [
             ("piko http 8080", "tip: write piko agent http 8080\n"),
             ("piko tunnel --url http://localhost:8080", "tip: write piko agent http 8080\n"),
+            ("piko bench http", "tip: write make bench"),
             ("piko agent 8080", "tip: write piko agent http 8080\n"),
             ("/bin/piko agent my-endpoint 8080", "tip: write piko agent http my-endpoint 8080\n"),
             ("piko forward 5432 my-database", "tip: write piko forward tcp 5432 my-database\n"),
