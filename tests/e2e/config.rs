@@ -145,7 +145,7 @@ fn a_check_looks_at_files_ports_and_names() {
     assert_eq!(here.status.code(), Some(78), "{said}");
     for words in [
         ":2:3: proxy.bind_addr: cannot listen on 127.0.0.1:",
-        ":3:3: proxy.tls: certificate and key: ",
+        &format!(":3:3: proxy.tls: {}: certificate and key do not match", at("certs/node.pem")),
         ":8:5: upstream.tls.key: cannot read",
     ] {
         assert!(said.contains(&format!("error: config: {file}{words}")), "{words}: {said}");
