@@ -12,7 +12,8 @@ connect:
   timeout: 30s
   # More headers of the requests for connections, such as an API key that a plugin asks for: `x-api-key: KEY`.
   headers: []
-  # `auto`, `upgrade` or `websocket`.
+  # `auto` (WebSocket, else `upgrade`), `websocket` or `upgrade`. WebSocket pings keep idle connections open through
+  # load balancers; `upgrade` has no pings and less overhead.
   transport: auto
   # A proxy on the way: `http://user:password@host:3128`, `https://…`, or SOCKS 5: `socks5://…`, and `socks5h://…` for
   # one that looks up names. An `https` one has to be known to the system or to `tls.root_cas`. Empty: the one that
