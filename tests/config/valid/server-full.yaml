@@ -33,6 +33,7 @@ proxy:
     max_header_bytes: 65536
     underscore_headers: reject
   auth:
+    leeway: 7s
     hmac_secret_key: a-secret-key-of-at-least-32-bytes
     audience: my-audience
     issuer: my-issuer
@@ -55,6 +56,7 @@ proxy:
       root_cas: /piko/root.pem
       server_name: piko.internal
 upstream:
+  proxy_protocol: true
   bind_addr: 10.15.104.25:8001
   advertise_addr: 1.2.3.4:8001
   auth:
