@@ -114,7 +114,10 @@ enum Command {
 /// Runs what was typed. Exit codes: 0 done, 1 failed, 2 usage, 69 unreachable, 77 not
 /// permitted, 78 bad configuration.
 pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args: Vec<OsString> = args.into_iter().collect();
+    // Piko in Go accepts an explicit value for this switch.
+    let switch =
+        |arg: OsString| if arg == "--config.expand-env=true" { "--config.expand-env".into() } else { arg };
+    let args: Vec<OsString> = args.into_iter().map(switch).collect();
     // Its first reload may come while it still reads its words and its file.
     #[cfg(unix)]
     if args.get(1).is_some_and(|command| command == "server") {

@@ -146,7 +146,9 @@ fn with_flags<T: ConfigSpec>(command: Command) -> Command {
                 .help("YAML configuration file [env: PIKO_CONFIG_PATH]"),
         )
         .arg(
-            switch_arg("config.expand-env")
+            Arg::new("config.expand-env")
+                .long("config.expand-env")
+                .action(ArgAction::SetTrue)
                 .help("Expand ${VAR} and ${VAR:default} in the file [env: PIKO_CONFIG_EXPAND_ENV]"),
         );
     // The last of a repeated flag wins, so that a script can append to a base command.
