@@ -71,6 +71,8 @@ pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
     // What the plugin says is of interest where it breaks.
     crate::log::init(&LogConfig { level: "warn".into(), ..LogConfig::default() }, true);
     let wrong = |why: &dyn Display| BadConfig(format!("{}: {why}", path.display()));
+    // Applies the input limits. The typed parse below keeps line numbers in its errors.
+    piko_config::text::read_yaml(path)?;
     let text = piko_units::file::read_text(path).map_err(|e| wrong(&e))?;
     let file: Cases = serde_yaml::from_str(&text).map_err(|e| wrong(&e))?;
     let mut requests = Vec::new();
