@@ -12,7 +12,7 @@ use crate::piko;
 
 /// Where metrics are declared. A node shows those with labels only once they have a value.
 const DECLARED: [&str; 11] = [
-    include_str!("../../gateway/src/metrics.rs"),
+    include_str!("../../gateway/src/metrics/mod.rs"),
     include_str!("../../gateway/src/metrics/endpoints.rs"),
     include_str!("../../gateway/src/metrics/gossip.rs"),
     include_str!("../../gateway/src/metrics/ports.rs"),

@@ -287,7 +287,7 @@ mod tests {
     /// Those who read a code have to find it.
     #[test]
     fn every_code_has_an_entry_in_the_docs() {
-        let docs = include_str!("../../docs/errors.md");
+        let docs = include_str!("../../../docs/errors.md");
         let ours = Failure::ALL.iter().map(|failure| failure.reply().code);
         let agents = AgentFailure::ALL.iter().map(|failure| failure.row().code);
         for code in ours.chain(agents) {
