@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, header, response};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
-use piko_tunnel::send::{SendBodyError, Sender};
+use piko_tunnel::stream::send::{SendBodyError, Sender};
 use piko_wire::{framing, headers, ntlm};
 use tokio::time::timeout;
 

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header, request};
-use piko_tunnel::patience::{self, Patience};
+use piko_tunnel::stream::timeout;
+use piko_tunnel::stream::timeout::Patience;
 use piko_wire::framing::{self, BadFraming, Framing};
 use piko_wire::{headers, ntlm};
 
@@ -61,7 +62,7 @@ impl Ask {
     /// How long the service may take for its answer's head. The deadline of a gRPC call is the node's to keep: it
     /// then resets the stream. An answer of the agent's would blame the service for what its client chose.
     pub(crate) fn patience(&self, usual: Option<Duration>) -> Patience {
-        match patience::with(&self.fields, usual) {
+        match timeout::with(&self.fields, usual) {
             Patience::Call(_) => Patience::Endless,
             patience => patience,
         }

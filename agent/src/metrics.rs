@@ -15,7 +15,7 @@ use piko_telemetry::metrics::{
 };
 use piko_telemetry::process::ProcessMetrics;
 use piko_tunnel::Moved;
-use piko_tunnel::round_trip::RoundTrip;
+use piko_tunnel::liveness::rtt::RoundTrip;
 use piko_wire::NodeId;
 use prometheus::{
     GaugeVec, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,

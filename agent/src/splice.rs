@@ -10,8 +10,8 @@ use std::future::poll_fn;
 use std::io::{ErrorKind, Result};
 
 use bytes::BytesMut;
+use piko_tunnel::flow::read_size::ReadSize;
 use piko_tunnel::limits::LAST_FRAMES;
-use piko_tunnel::read_size::ReadSize;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use piko_tunnel::agent_session::AgentSession;
 use piko_tunnel::control::{ControlReceiver, ControlSender, Message};
 use piko_tunnel::io::BoxIo;
-use piko_tunnel::round_trip::RoundTrip;
+use piko_tunnel::liveness::rtt::RoundTrip;
+use piko_tunnel::session::agent::AgentSession;
 use piko_tunnel::{SessionError, Settings};
 use piko_wire::{NodeId, Protocol};
 use tokio::sync::{mpsc, watch};
@@ -264,7 +264,7 @@ fn health_news(services: &Services, before: &UnhealthyEndpoints, now: &Unhealthy
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use piko_test_support::within;
-    use piko_tunnel::node_session;
+    use piko_tunnel::session::node;
     use tokio_util::task::AbortOnDropHandle;
 
     use super::*;
@@ -295,7 +295,7 @@ mod tests {
                 tunnel.serve(Services::default(), None, leave).await
             }
         }));
-        let (_opener, driver, mut heard) = node_session::handshake(node, &settings).await.unwrap();
+        let (_opener, driver, mut heard) = node::handshake(node, &settings).await.unwrap();
         let _driver = AbortOnDropHandle::new(tokio::spawn(driver.run()));
         leave.cancel();
         for id in 0..LISTENERS {

@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 use bytes::{Bytes, BytesMut};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
-use piko_tunnel::body::RecvBody;
-use piko_tunnel::receive::ReceiveError;
+use piko_tunnel::stream::body::RecvBody;
+use piko_tunnel::stream::receive::ReceiveError;
 
 use crate::inspect::capture::TappedBody;
 

@@ -18,8 +18,8 @@ use piko_net::socket::{SILENCE, queue_little};
 use piko_tunnel::handshake::{
     AGENT_ID, AGENT_VERSION, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, TRACES, websocket_key,
 };
+use piko_tunnel::io::websocket;
 use piko_tunnel::io::{self, BoxIo};
-use piko_tunnel::websocket;
 use piko_wire::{NodeId, TENANT_ID};
 pub(crate) use purpose::{Bundle, Purpose};
 use tokio::io::AsyncWriteExt as _;

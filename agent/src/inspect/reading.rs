@@ -10,7 +10,7 @@ use h2::server::SendResponse;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use piko_tunnel::handshake::INSPECT_PATH;
-use piko_tunnel::send::send_answer;
+use piko_tunnel::stream::send::send_answer;
 use piko_wire::headers;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use http_body::Body as _;
-use piko_tunnel::progress::Progress;
+use piko_tunnel::stream::progress::Progress;
 use piko_units::Secret;
 use serde::Deserialize;
 use tokio::sync::Semaphore;

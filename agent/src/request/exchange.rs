@@ -12,9 +12,9 @@ use http::{Method, Response, StatusCode, Version, response};
 use hyper::body::Body as _;
 use piko_tunnel::FrameSize;
 use piko_tunnel::limits;
-use piko_tunnel::patience::Patience;
-use piko_tunnel::progress::Progress;
-use piko_tunnel::send::{SendBodyError, Sender};
+use piko_tunnel::stream::progress::Progress;
+use piko_tunnel::stream::send::{SendBodyError, Sender};
+use piko_tunnel::stream::timeout::Patience;
 use piko_wire::headers;
 use tracing::debug;
 

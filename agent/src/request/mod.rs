@@ -8,7 +8,7 @@ mod upgrade;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{HeaderMap, Request};
-use piko_tunnel::receive::Receiver;
+use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 
 use crate::ask::Ask;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::StatusCode;
-use piko_tunnel::body::RecvBody;
-use piko_tunnel::progress::Progress;
-use piko_tunnel::receive::Receiver;
+use piko_tunnel::stream::body::RecvBody;
+use piko_tunnel::stream::progress::Progress;
+use piko_tunnel::stream::receive::Receiver;
 use piko_wire::framing::Framing;
 use tracing::debug;
 

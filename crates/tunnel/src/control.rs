@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::SessionError;
-use crate::frame_size::FrameSize;
+use crate::flow::frame_size::FrameSize;
 use crate::limits::{CONTROL_WRITE_TIMEOUT, MAX_CONTROL_LINE};
-use crate::send::{SendError, Sender};
+use crate::stream::send::{SendError, Sender};
 
 /// The code of [`Message::Refused`] for an endpoint that the agent's token does not permit.
 pub const NOT_PERMITTED: &str = "endpoint_not_permitted";

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use piko_test_support::http2::{END_HEADERS, HEADERS, PING, PREFACE, RST_STREAM, SETTINGS, block, frame};
-use piko_tunnel::agent_session::AgentSession;
 use piko_tunnel::handshake::CONTROL_PATH;
+use piko_tunnel::session::agent::AgentSession;
 use piko_tunnel::{Settings, TunnelConfig, limits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, WriteHalf, duplex, split};
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Response};
 use piko_test_support::http2::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, block, frame};
-use piko_tunnel::agent_session::{AgentSession, Incoming};
 use piko_tunnel::handshake::CONTROL_PATH;
-use piko_tunnel::node_session;
-use piko_tunnel::send::Sender;
+use piko_tunnel::session::agent::{AgentSession, Incoming};
+use piko_tunnel::session::node;
+use piko_tunnel::stream::send::Sender;
 use piko_tunnel::{FrameSize, Settings, TunnelConfig, limits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::sync::mpsc;
@@ -98,7 +98,7 @@ async fn one_who_types_is_read_byte_by_byte_and_never_cut() {
         let (session, control) = AgentSession::handshake(far, &settings()).await.unwrap();
         (accepting(session), control)
     });
-    let (opener, driver, _control) = node_session::handshake(near, &settings()).await.unwrap();
+    let (opener, driver, _control) = node::handshake(near, &settings()).await.unwrap();
     tokio::spawn(driver.run());
     let (mut incoming, _agents_control) = agents.await.unwrap();
     let mut open = async || {

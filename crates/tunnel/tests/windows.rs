@@ -11,10 +11,11 @@ use futures_util::future::join_all;
 use h2::client::SendRequest;
 use h2::{Reason, SendStream};
 use http::{Request, Response};
-use piko_tunnel::agent_session::{AgentSession, Incoming};
-use piko_tunnel::node_session::{self, Opener};
-use piko_tunnel::receive::{ReceiveError, Receiver};
-use piko_tunnel::send::Sender;
+use piko_tunnel::session::agent::{AgentSession, Incoming};
+use piko_tunnel::session::node;
+use piko_tunnel::session::node::Opener;
+use piko_tunnel::stream::receive::{ReceiveError, Receiver};
+use piko_tunnel::stream::send::Sender;
 use piko_tunnel::{FrameSize, Settings, TunnelConfig, limits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::mpsc;
@@ -47,7 +48,7 @@ async fn tunnel(
             let _ = arrived.send(incoming).await;
         }
     });
-    let (opener, driver, control) = node_session::handshake(near, settings).await.unwrap();
+    let (opener, driver, control) = node::handshake(near, settings).await.unwrap();
     tokio::spawn(async move {
         let _control = control;
         driver.run().await
@@ -281,7 +282,7 @@ async fn a_stream_that_cannot_send_takes_no_room_that_others_need() {
             });
         }
     });
-    let (opener, driver, _control) = node_session::handshake(near, &settings()).await.unwrap();
+    let (opener, driver, _control) = node::handshake(near, &settings()).await.unwrap();
     tokio::spawn(driver.run());
     let (shut, upload) = open(&opener, false).await;
     let shut = (shut.await.unwrap(), tokio::spawn(send_all(opener.sender(upload), 4 * MIB)));
@@ -402,7 +403,7 @@ async fn carry(
 fn what_an_idle_tunnel_holds_does_not_grow() {
     // Besides these: 24 KiB of h2's own buffers, and its connection in a box.
     let most = [
-        (size_of::<node_session::Driver<DuplexStream>>(), 24),
+        (size_of::<node::Driver<DuplexStream>>(), 24),
         (size_of::<AgentSession<DuplexStream>>(), 64),
         (size_of::<Opener>(), 48),
     ];

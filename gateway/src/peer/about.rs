@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use http_body_util::Full;
 use piko_cluster::{Message, encoding};
 use piko_tunnel::handshake;
-use piko_tunnel::node_session::Opener;
+use piko_tunnel::session::node::Opener;
 
 use super::ask::{AskError, ask_over};
 use crate::cluster::{Link, RemoteNode, Table};

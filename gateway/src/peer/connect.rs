@@ -7,7 +7,8 @@ use std::time::Duration;
 use piko_net::socket::queue_little;
 use piko_tunnel::control::ControlStream;
 use piko_tunnel::io::BoxIo;
-use piko_tunnel::node_session::{self, Driver, Opener};
+use piko_tunnel::session::node;
+use piko_tunnel::session::node::{Driver, Opener};
 use piko_tunnel::{Moved, SessionError, Settings};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -60,7 +61,7 @@ impl Connector {
         queue_little(&stream);
         let io = self.door.dial(&node.peer_addr, stream).await?;
         let settings = Settings { moved: moved.clone(), ..self.settings.clone() };
-        let (opener, driver, control): (_, Driver<BoxIo>, _) = node_session::handshake(io, &settings).await?;
+        let (opener, driver, control): (_, Driver<BoxIo>, _) = node::handshake(io, &settings).await?;
         let mut connection = Connection { opener, driving: Box::pin(driver.run()), control };
         let is_it = tokio::select! {
             // The connection moves only while it is driven: the question alone would never leave.

@@ -13,10 +13,10 @@ use http::{HeaderMap, Method, Request, request};
 use piko_cluster::Hop;
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT, Traces};
 use piko_tunnel::FrameSize;
-use piko_tunnel::agent_session::Incoming;
-use piko_tunnel::blame;
-use piko_tunnel::node_session::Opener;
-use piko_tunnel::receive::Receiver;
+use piko_tunnel::session::agent::Incoming;
+use piko_tunnel::session::node::Opener;
+use piko_tunnel::stream::classify;
+use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey, headers};
 use smol_str::ToSmolStr as _;
 use tracing::debug;
@@ -67,7 +67,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router) {
             let (why, _) = router.why_none(&route, &tried);
             debug!(%endpoint, ?protocol, why = why.reply().words, "refused a peer's request");
             let full = why == Failure::TunnelOverloaded;
-            return respond.send_reset(if full { blame::full() } else { Reason::REFUSED_STREAM });
+            return respond.send_reset(if full { classify::full() } else { Reason::REFUSED_STREAM });
         };
         tried.push(there.way());
         let whole = body.as_ref().is_none_or(Receiver::is_end_stream);
@@ -82,7 +82,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router) {
             (Stop::Elsewhere, Some(spare)) if watch.may_go_here() => spare,
             // The service may have acted on it.
             (Stop::Reset(reason), Some(spare))
-                if reason == blame::broke() && repeatable && watch.may_go_here() =>
+                if reason == classify::broke() && repeatable && watch.may_go_here() =>
             {
                 spare
             }

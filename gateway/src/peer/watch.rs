@@ -8,9 +8,10 @@ use std::time::Duration;
 use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderValue, Response};
-use piko_tunnel::blame::{self, Blame};
-use piko_tunnel::doubt::ASK_AFTER;
-use piko_tunnel::node_session::Opener;
+use piko_tunnel::liveness::suspicion::ASK_AFTER;
+use piko_tunnel::session::node::Opener;
+use piko_tunnel::stream::classify;
+use piko_tunnel::stream::classify::Blame;
 use piko_wire::{RouteKey, headers};
 use tokio::time::timeout;
 
@@ -133,8 +134,8 @@ fn reason(error: &h2::Error) -> Reason {
     let by = |reason| error.is_reset() && error.reason() == Some(reason);
     match () {
         () if drained || by(Reason::REFUSED_STREAM) => Reason::REFUSED_STREAM,
-        () if by(blame::full()) => blame::full(),
-        () if by(blame::broke()) || !(error.is_remote() && error.is_reset()) => blame::broke(),
+        () if by(classify::full()) => classify::full(),
+        () if by(classify::broke()) || !(error.is_remote() && error.is_reset()) => classify::broke(),
         () => Reason::INTERNAL_ERROR,
     }
 }

@@ -3,7 +3,7 @@
 use futures_util::FutureExt as _;
 use http::{HeaderMap, Method, Response, StatusCode, Version, header};
 use piko_tunnel::boxed::boxed;
-use piko_tunnel::receive::Receiver;
+use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 use pingora_http::ResponseHeader;
 

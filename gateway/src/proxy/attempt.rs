@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use h2::client::ResponseFuture;
 use http::{HeaderValue, Response};
-use piko_tunnel::blame::{Blame, late};
 use piko_tunnel::boxed::boxed;
-use piko_tunnel::doubt::{ASK_AFTER, Waiting};
 use piko_tunnel::limits::MAX_INFORMATIONAL;
-use piko_tunnel::node_session::Opener;
-use piko_tunnel::patience::Patience;
-use piko_tunnel::progress::Progress;
-use piko_tunnel::receive::Receiver;
-use piko_tunnel::send::Sender;
+use piko_tunnel::liveness::suspicion::{ASK_AFTER, Waiting};
+use piko_tunnel::session::node::Opener;
+use piko_tunnel::stream::classify::{Blame, late};
+use piko_tunnel::stream::progress::Progress;
+use piko_tunnel::stream::receive::Receiver;
+use piko_tunnel::stream::send::Sender;
+use piko_tunnel::stream::timeout::Patience;
 use tokio::time::{sleep, timeout_at};
 
 use super::broken::AttemptError;

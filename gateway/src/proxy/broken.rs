@@ -2,8 +2,8 @@
 
 use h2::Reason;
 use http::Response;
-use piko_tunnel::blame::{broke, full};
-use piko_tunnel::receive::{ReceiveError, Receiver};
+use piko_tunnel::stream::classify::{broke, full};
+use piko_tunnel::stream::receive::{ReceiveError, Receiver};
 use pingora_error::{Error, ErrorType};
 
 use super::retry::FailurePoint;

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use h2::Reason;
 use http::HeaderMap;
-use piko_tunnel::receive::{ReceiveError, Receiver, StallWatch};
+use piko_tunnel::stream::receive::{ReceiveError, Receiver, StallWatch};
 use piko_wire::headers;
 
 /// A piece of fewer bytes is gathered with those that have come with it.
@@ -126,7 +126,8 @@ mod tests {
 
     use h2::SendStream;
     use http::{Request, Response};
-    use piko_tunnel::{Settings, TunnelConfig, node_session};
+    use piko_tunnel::session::node;
+    use piko_tunnel::{Settings, TunnelConfig};
     use tokio::sync::oneshot;
     use tokio::task::yield_now;
     use tokio_util::task::AbortOnDropHandle;
@@ -153,7 +154,7 @@ mod tests {
             ping_timeout: Duration::from_secs(10),
             ..Settings::from(&TunnelConfig::default())
         };
-        let (opener, driver, _control) = node_session::handshake(near, &settings).await.unwrap();
+        let (opener, driver, _control) = node::handshake(near, &settings).await.unwrap();
         let node = AbortOnDropHandle::new(tokio::spawn(async move { drop(driver.run().await) }));
         let request = Request::get("http://x/").body(()).unwrap();
         let (head, _) = opener.ready().await.unwrap().send_request(request, true).unwrap();

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::HeaderMap;
-use piko_tunnel::patience::{self, Patience};
+use piko_tunnel::stream::timeout;
+use piko_tunnel::stream::timeout::Patience;
 use piko_wire::EndpointKey;
 
 use crate::config::{Affinity, ProxyConfig};
@@ -47,7 +48,7 @@ impl PerEndpoint {
 
     /// How long a request to this endpoint waits for its answer.
     pub(super) fn patience(&self, endpoint: &EndpointKey, headers: &HeaderMap) -> Patience {
-        patience::with(headers, self.timeout(endpoint))
+        timeout::with(headers, self.timeout(endpoint))
     }
 
     /// The same for requests of the usual sort.

@@ -23,7 +23,7 @@ pub(super) enum FailurePoint {
     NotReached,
     /// The request tried an upstream that had been set aside, and it still does not work.
     TrialFailed,
-    /// The other end of the tunnel is silent, and so is the service: see `piko_tunnel::doubt`.
+    /// The other end of the tunnel is silent, and so is the service: see `piko_tunnel::liveness::suspicion`.
     Doubted,
     /// The tunnel broke before an answer. Whether the service has the request is not known.
     TunnelBroke,

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use http::StatusCode;
-use piko_tunnel::blame::Blame;
+use piko_tunnel::stream::classify::Blame;
 use tokio::time::Instant;
 
 /// Failures remembered. Where more of them fit into the window, it is as long as these take.

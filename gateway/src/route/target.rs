@@ -10,7 +10,7 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use piko_tunnel::Moved;
 use piko_tunnel::limits::MAX_REQUESTS;
-use piko_tunnel::node_session::Opener;
+use piko_tunnel::session::node::Opener;
 use piko_wire::NodeId;
 use serde::Serialize;
 
@@ -265,9 +265,10 @@ impl Drop for LaneGuard {
 mod tests {
     use std::num::NonZero;
 
-    use piko_tunnel::agent_session::AgentSession;
-    use piko_tunnel::node_session::Driver;
-    use piko_tunnel::{Settings, TunnelConfig, node_session};
+    use piko_tunnel::session::agent::AgentSession;
+    use piko_tunnel::session::node;
+    use piko_tunnel::session::node::Driver;
+    use piko_tunnel::{Settings, TunnelConfig};
     use tokio::io::DuplexStream;
 
     use super::*;
@@ -289,7 +290,7 @@ mod tests {
             while session.accept().await.is_some() {}
         };
         tokio::select! {
-            node = node_session::handshake(near, &settings) => {
+            node = node::handshake(near, &settings) => {
                 let (opener, driver, _control) = node.unwrap();
                 (opener, driver)
             }

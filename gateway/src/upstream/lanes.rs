@@ -10,9 +10,10 @@ use std::sync::{Arc, Weak};
 use hex::FromHex;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
+use piko_tunnel::Settings;
 use piko_tunnel::handshake::BUNDLE;
 use piko_tunnel::io::BoxIo;
-use piko_tunnel::{Settings, node_session};
+use piko_tunnel::session::node;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
@@ -129,7 +130,7 @@ impl Bundle {
         metrics: &Metrics,
         cut: &CancellationToken,
     ) {
-        let handshake = node_session::handshake(io, settings);
+        let handshake = node::handshake(io, settings);
         let (opener, driver, control) = match cut.run_until_cancelled(handshake).await {
             Some(Ok(parts)) => parts,
             Some(Err(error)) => return debug!(%error, "a lane's handshake failed"),

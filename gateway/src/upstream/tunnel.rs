@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use piko_tunnel::control::{ControlReceiver, ControlSender, Message, NOT_PERMITTED};
 use piko_tunnel::io::BoxIo;
-use piko_tunnel::{SessionError, limits, node_session};
+use piko_tunnel::session::node;
+use piko_tunnel::{SessionError, limits};
 use piko_wire::{EndpointId, EndpointKey, Protocol};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -37,7 +38,7 @@ const TOO_LATE: Duration = Duration::from_millis(500);
 
 /// Runs one tunnel from the handshake to its end.
 pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
-    let handshake = node_session::handshake(io, &shared.options.tunnel);
+    let handshake = node::handshake(io, &shared.options.tunnel);
     let (opener, driver, control) = tokio::select! {
         done = handshake => match done {
             Ok(parts) => parts,

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use piko_net::Conn;
-use piko_tunnel::read_size::ReadSize;
+use piko_tunnel::flow::read_size::ReadSize;
 use tokio::io::{AsyncRead as _, ReadBuf};
 
 /// Room on the stack: for heads of browsers with many cookies, and for a form of some kilobytes behind its head.

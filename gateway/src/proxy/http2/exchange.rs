@@ -7,7 +7,7 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, Response, StatusCode, Version, header};
 use parking_lot::Mutex;
-use piko_tunnel::pile::UnfinishedStream;
+use piko_tunnel::flow::recv_buffer::UnfinishedStream;
 use piko_wire::failure::Failure;
 use piko_wire::{headers, ntlm};
 use pingora_error::{Error, ErrorType, OrErr as _, Result};

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use h2::Reason;
 use piko_net::Conn;
 use piko_net::socket::queue_little;
-use piko_tunnel::joined::JoinedStream;
+use piko_tunnel::io::write_buffer::JoinedStream;
 use pingora_core::apps::HttpServerApp as _;
 use pingora_core::server::ShutdownWatch;
 use pingora_http::RequestHeader;

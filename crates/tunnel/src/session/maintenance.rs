@@ -11,13 +11,13 @@ use bytes::Bytes;
 use h2::{Ping, PingPong};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::doubt::{Contact, Doubt, Facts, Step};
+use crate::flow::bdp::Probe;
+use crate::flow::windows::Windows;
+use crate::io::write_buffer::JoinedStream;
 use crate::io::{Io, MeteredIo};
-use crate::joined::JoinedStream;
 use crate::limits::{GATHER_AFTER, GATHER_EVERY, START_WINDOW};
-use crate::probe::Probe;
-use crate::silence::Silence;
-use crate::windows::Windows;
+use crate::liveness::ping_timeout::Silence;
+use crate::liveness::suspicion::{Contact, Doubt, Facts, Step};
 use crate::{SessionError, Settings};
 
 /// How often streams are looked at while some hold bytes.

@@ -14,15 +14,15 @@ use h2::client::{Connection, SendRequest};
 use http::{Method, Request, StatusCode, Uri};
 use tokio::time::{Instant, timeout};
 
+use super::maintenance::Upkeep;
 use crate::control::ControlStream;
-use crate::doubt::{Contact, Waiting};
-use crate::gather::Gather;
 use crate::handshake::CONTROL_PATH;
+use crate::io::coalesce::Gather;
+use crate::io::write_buffer::JoinedStream;
 use crate::io::{Io, MeteredIo};
-use crate::joined::JoinedStream;
 use crate::limits::HANDSHAKE_TIMEOUT;
-use crate::send::Sender;
-use crate::upkeep::Upkeep;
+use crate::liveness::suspicion::{Contact, Waiting};
+use crate::stream::send::Sender;
 use crate::{SessionError, Settings, Windows};
 
 /// Opens streams on a tunnel. Cheap to clone; the tunnel lives as long as its [`Driver`] runs.
@@ -94,7 +94,7 @@ impl Opener {
         self.contact.wait()
     }
 
-    /// Has the other end been silent for too long while somebody waited? See [`crate::doubt`].
+    /// Has the other end been silent for too long while somebody waited? See [`crate::liveness::suspicion`].
     pub fn is_doubted(&self) -> bool {
         self.contact.is_doubted()
     }

@@ -12,10 +12,10 @@ use http_body::Body;
 use http_body_util::{BodyExt as _, Full};
 use tokio::time::sleep;
 
-use crate::frame_size::FrameSize;
+use crate::flow::frame_size::FrameSize;
 use crate::limits::LAST_FRAMES;
 
-/// Sends what follows a head. A [`Receiver`](crate::receive::Receiver) reads it at the other end.
+/// Sends what follows a head. A [`Receiver`](super::receive::Receiver) reads it at the other end.
 pub struct Sender {
     stream: SendStream<Bytes>,
     size: FrameSize,

@@ -27,10 +27,10 @@ use std::task::{Context, Poll, ready};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::ahead::ReadAhead;
-use crate::io::Io;
+use super::Io;
+use super::poll_budget::Turn;
+use super::read_ahead::ReadAhead;
 use crate::limits::MAX_OVERFLOW;
-use crate::turn::Turn;
 
 /// Bytes that are joined at most. A whole DATA frame of a large body is more: copying it would cost more than the
 /// write it saves.

@@ -7,8 +7,8 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
-use crate::progress::Progress;
-use crate::receive::{ReceiveError, Receiver, StallWatch};
+use super::progress::Progress;
+use super::receive::{ReceiveError, Receiver, StallWatch};
 
 /// What arrives on a stream, as a body.
 pub struct RecvBody {

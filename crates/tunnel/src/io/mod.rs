@@ -1,5 +1,11 @@
 //! The byte stream below a session: TCP, TLS, or WebSocket messages.
 
+pub(crate) mod coalesce;
+mod poll_budget;
+mod read_ahead;
+pub mod websocket;
+pub mod write_buffer;
+
 use std::any::Any;
 use std::io::{Cursor, IoSlice, Result};
 use std::pin::Pin;
@@ -9,8 +15,8 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
-use crate::doubt::Contact;
-use crate::windows::Windows;
+use crate::flow::windows::Windows;
+use crate::liveness::suspicion::Contact;
 
 /// Any byte stream a session can run on.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + Any {}

@@ -11,8 +11,8 @@ use h2::{Reason, SendStream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::receive::{ReceiveError, Receiver};
-use crate::send::{SendError, Sender};
+use super::receive::{ReceiveError, Receiver};
+use super::send::{SendError, Sender};
 
 /// An h2 stream read and written as bytes. Half-close is kept: shutting down the write side sends
 /// END_STREAM, and reading goes on. Dropping it unfinished resets the stream.

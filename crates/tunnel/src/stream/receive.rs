@@ -11,13 +11,13 @@ use bytes::Bytes;
 use h2::{Reason, RecvStream, StreamId};
 use http::HeaderMap;
 
-use crate::frame_size::FrameSize;
-use crate::pile::UnfinishedStream;
-use crate::windows::{Slot, Windows};
+use crate::flow::frame_size::FrameSize;
+use crate::flow::recv_buffer::UnfinishedStream;
+use crate::flow::windows::{Slot, Windows};
 
 /// The receiving half of a stream. Made by [`Windows::receive`]; a node asks its
-/// [`Opener`](crate::node_session::Opener) for the tunnel's `Windows`, an agent gets requests with
-/// the receiver in them ([`Incoming`](crate::agent_session::Incoming)).
+/// [`Opener`](crate::session::node::Opener) for the tunnel's `Windows`, an agent gets requests with
+/// the receiver in them ([`Incoming`](crate::session::agent::Incoming)).
 ///
 /// While it is held, the tunnel knows what the stream holds unread. One whose reader takes nothing
 /// for too long, or that holds most when the tunnel's budget is used up, is cut off: what it holds is

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::round_trip::RoundTrip;
+use super::rtt::RoundTrip;
 
 /// How long a request waits in silence before the other end is asked whether it lives. Services take that long, too:
 /// the answer costs two small frames.

@@ -20,12 +20,12 @@ use futures_util::task::AtomicWaker;
 use h2::{RecvStream, StreamId};
 use tokio::time::Instant;
 
-use crate::frame_size::FrameSize;
+use super::frame_size::FrameSize;
+use super::recv_buffer::UnfinishedStream;
 use crate::limits::{BYTES_PATIENCE, MOVES_WITHIN, STALLED_AFTER, STREAM_FLOOR};
-use crate::pile::UnfinishedStream;
 use crate::settings::{Moved, Settings};
 
-/// What one tunnel's streams hold. Shared by the tunnel's driver and all [`crate::receive::Receiver`]s.
+/// What one tunnel's streams hold. Shared by the tunnel's driver and all [`crate::stream::receive::Receiver`]s.
 #[derive(Debug)]
 pub struct Windows {
     start: Instant,

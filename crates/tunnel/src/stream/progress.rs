@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::patience::Patience;
+use super::timeout::Patience;
 
 /// When a byte of a message last moved. Its mover touches it; the task that waits for an answer reads it.
 #[derive(Debug)]

@@ -11,16 +11,16 @@ use http::{Method, Request, Response};
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout};
 
+use super::maintenance::Upkeep;
 use crate::control::ControlStream;
-use crate::doubt::Contact;
-use crate::gather::Gather;
 use crate::handshake::CONTROL_PATH;
+use crate::io::coalesce::Gather;
+use crate::io::write_buffer::JoinedStream;
 use crate::io::{Io, MeteredIo};
-use crate::joined::JoinedStream;
 use crate::limits::HANDSHAKE_TIMEOUT;
-use crate::receive::Receiver;
-use crate::round_trip::RoundTrip;
-use crate::upkeep::Upkeep;
+use crate::liveness::rtt::RoundTrip;
+use crate::liveness::suspicion::Contact;
+use crate::stream::receive::Receiver;
 use crate::{SessionError, Settings, Windows};
 
 /// One tunnel, as its h2 server. [`AgentSession::accept`] must be polled until it ends.

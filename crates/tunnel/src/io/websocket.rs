@@ -18,8 +18,8 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
 
+use super::Io;
 use crate::handshake::{WS_TCP_PROTOCOL, lists};
-use crate::io::Io;
 
 /// Largest message taken or made, bytes.
 const MAX_MESSAGE: usize = 1 << 20;

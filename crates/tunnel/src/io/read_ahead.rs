@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::ReadBuf;
 
-use crate::io::Io;
+use super::Io;
 
 /// One read brings so many bytes. Who has room for more reads into it: copying would cost more than it saves.
 const MOST: usize = 16 << 10;

@@ -1,0 +1,7 @@
+//! Flow control: window sizes, frame sizes and receive buffers.
+
+pub(crate) mod bdp;
+pub(crate) mod frame_size;
+pub mod read_size;
+pub mod recv_buffer;
+pub(crate) mod windows;

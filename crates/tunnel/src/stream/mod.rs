@@ -1,0 +1,9 @@
+//! One HTTP/2 stream of a tunnel: its two halves, timeouts and failure classes.
+
+pub mod body;
+pub mod byte_stream;
+pub mod classify;
+pub mod progress;
+pub mod receive;
+pub mod send;
+pub mod timeout;
