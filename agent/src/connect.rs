@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use piko_net::dial;
-use piko_net::files;
+use piko_net::fd_limit;
 use piko_net::loopback;
 use piko_net::socket::SILENCE;
 use piko_net::tls::LiveClientTls;
@@ -219,7 +219,7 @@ async fn dial(host: &str, port: u16, silence: Option<Duration>) -> Result<TcpStr
 /// Why a name was not found. A resolver that can open neither its files nor a socket says the same as of a wrong name.
 fn of_lookup() -> Failure {
     match std::net::UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0)) {
-        Err(e) if files::are_used_up(&e) => Failure::NoDescriptors,
+        Err(e) if fd_limit::are_used_up(&e) => Failure::NoDescriptors,
         _ => Failure::Dns,
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use parking_lot::Mutex;
-use piko_net::files;
+use piko_net::fd_limit;
 pub(crate) use piko_wire::failure::Failure;
 use piko_wire::framing::BadFraming;
 use piko_wire::headers;
@@ -44,7 +44,7 @@ impl From<BadFraming> for NoAnswer {
 /// Why there is no connection.
 pub(crate) fn of_connect(error: &io::Error) -> Failure {
     match error.kind() {
-        _ if files::are_used_up(error) => Failure::NoDescriptors,
+        _ if fd_limit::are_used_up(error) => Failure::NoDescriptors,
         io::ErrorKind::TimedOut => Failure::Timeout,
         io::ErrorKind::HostUnreachable
         | io::ErrorKind::NetworkUnreachable

@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_net::gate::Standing;
+use piko_net::limiter::Standing;
 use piko_net::socket::{SILENCE, ask_after};
 use piko_net::{AcceptedConnection, Counts, GateLimits, Port as NetPort, Refusals, Seat};
 use piko_tunnel::io::BoxIo;

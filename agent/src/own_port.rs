@@ -11,7 +11,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use piko_net::gate::Standing;
+use piko_net::limiter::Standing;
 use piko_net::{Conn, ConnLimits, Counts, GateLimits, Port, Refusals, Seat};
 use tokio::runtime::Handle;
 

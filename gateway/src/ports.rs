@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use piko_net::files::{self, Shares};
+use piko_net::fd_limit;
+use piko_net::fd_limit::Shares;
 use piko_net::{Counts, GateLimits, Port, Refusals};
 use tracing::{info, warn};
 
@@ -36,11 +37,11 @@ pub(crate) struct Ports {
 impl Ports {
     /// Raises the limit on descriptors and shares them out.
     pub(crate) fn new(config: &Config, counts: &PortCounts, tls: &NodeTls) -> Ports {
-        let allowed = files::raise();
+        let allowed = fd_limit::raise();
         let (proxy, upstream) = (config.proxy.connections, config.upstream.connections);
         let (admin, peer) = (config.admin.connections, config.cluster.peer.connections);
         let wanted = |config: ConnectionsConfig| config.max as usize;
-        let shares = files::share(
+        let shares = fd_limit::share(
             allowed,
             Shares {
                 proxy: wanted(proxy),
@@ -49,7 +50,7 @@ impl Ports {
                 peer: wanted(peer),
             },
         );
-        if files::is_low(allowed) {
+        if fd_limit::is_low(allowed) {
             warn!(
                 descriptors = allowed,
                 proxy = shares.proxy,

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use piko_agent::config::{AgentConfig, ForwardConfig};
 use piko_config::{self as settings, Flags};
 use piko_gateway::config::Config;
-use piko_net::files;
+use piko_net::fd_limit;
 use piko_telemetry::log::LogConfig;
 use piko_units::ConfigSpec;
 use tokio::runtime::Builder;
@@ -103,7 +103,7 @@ pub(super) fn load<T: ConfigSpec + 'static>(flags: &Flags<T>) -> anyhow::Result<
 pub(super) fn begin<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T) {
     log::init(log, on_terminal());
     memory::keep_private();
-    files::raise();
+    fd_limit::raise();
     // One environment may serve several commands.
     let mut known = [settings::variables::<Config>(), settings::variables::<AgentConfig>()].concat();
     known.extend(settings::variables::<ForwardConfig>());

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 
 use tokio::time::Instant;
 
-use crate::count::Reason;
+use crate::stats::Reason;
 
 /// The client's connection preface (RFC 9113, section 3.4), and how it is told from HTTP/1.
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -10,22 +10,22 @@
 #![forbid(unsafe_code)]
 
 pub mod conn;
-pub mod count;
 pub mod dial;
-pub mod files;
-pub mod gate;
+pub mod fd_limit;
 pub mod http2;
 #[cfg(feature = "https")]
 pub mod http_client;
+pub mod limiter;
 pub mod loopback;
 pub mod port;
 pub mod proxy_protocol;
 pub mod socket;
+pub mod stats;
 pub mod tls;
 
 pub use conn::{Conn, ConnLimits};
-pub use count::{Counts, Reason};
-pub use gate::{Gate, GateLimits, Place};
+pub use limiter::{Gate, GateLimits, Place};
 pub use port::{AcceptedConnection, Port, Refusals, Seat};
 pub use proxy_protocol::ProxyProtocol;
+pub use stats::{Counts, Reason};
 pub use tls::Io;

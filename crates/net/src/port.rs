@@ -15,8 +15,8 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::count::{Counts, Reason};
-use crate::gate::{Gate, GateLimits, Place};
+use crate::limiter::{Gate, GateLimits, Place};
+use crate::stats::{Counts, Reason};
 
 /// After the system refused a connection: out of descriptors or memory, which the next moment does not change.
 const FIRST_NAP: Duration = Duration::from_millis(50);
@@ -303,7 +303,7 @@ mod tests {
         let listener = StdListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
         let serve = |mut accepted: AcceptedConnection| async move {
-            accepted.place.set(crate::gate::Standing::Busy);
+            accepted.place.set(crate::limiter::Standing::Busy);
             let mut byte = [0];
             while accepted.stream.read(&mut byte).await.is_ok_and(|n| n > 0) {
                 accepted.stream.write_all(&byte).await.unwrap();

@@ -7,7 +7,7 @@
 use std::fs::read_to_string;
 use std::time::UNIX_EPOCH;
 
-use piko_net::files;
+use piko_net::fd_limit;
 use prometheus::{Counter, IntGauge, IntGaugeVec, Registry};
 use tokio::runtime::Handle;
 
@@ -57,9 +57,9 @@ impl ProcessMetrics {
         // A counter that is told to fall panics.
         self.cpu.inc_by((cpu - self.cpu.get()).max(0.0));
         self.memory.set(memory().map_or(0, value));
-        self.open.set(files::open().map_or(0, value));
+        self.open.set(fd_limit::open().map_or(0, value));
         // Without a limit, none is reached.
-        self.most.set(files::limit().map_or(i64::MAX, value));
+        self.most.set(fd_limit::limit().map_or(i64::MAX, value));
         let mut workers = 0;
         for (number, runtime) in runtimes.enumerate() {
             let (number, runtime) = (number.to_string(), runtime.metrics());

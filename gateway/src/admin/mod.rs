@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use piko_net::gate::Standing;
+use piko_net::limiter::Standing;
 use piko_net::{Conn, ConnLimits, Port, Reason, Seat};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_net::gate::Standing;
+use piko_net::limiter::Standing;
 use piko_net::socket::queue_little;
 use piko_net::tls::first_byte;
 use piko_net::{AcceptedConnection, Port, Reason};

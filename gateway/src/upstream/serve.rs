@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use piko_net::gate::{Standing, Watch};
+use piko_net::limiter::{Standing, Watch};
 use piko_net::socket::queue_little;
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Port};
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, TRACES, Upgrade};

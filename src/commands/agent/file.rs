@@ -14,7 +14,7 @@ use http::request::Parts;
 use http::{HeaderMap, Method, Response, StatusCode, header};
 use http_body_util::Either;
 use hyper::body::Frame;
-use piko_net::files;
+use piko_net::fd_limit;
 use tokio::io::{AsyncReadExt as _, Take};
 use tokio_util::io::poll_read_buf;
 use tracing::debug;
@@ -49,7 +49,7 @@ pub(super) fn respond(root: &Path, request: &Parts) -> Response<Body> {
             io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
                 (StatusCode::NOT_FOUND, "There is no such file here.\n")
             }
-            _ if files::are_used_up(&error) => {
+            _ if fd_limit::are_used_up(&error) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "Too many files are open.\n")
             }
             _ => (StatusCode::INTERNAL_SERVER_ERROR, "The file cannot be read.\n"),

@@ -1,6 +1,6 @@
 //! What both ends need of their machine: what the configuration names there, and descriptors.
 
-use piko_net::files;
+use piko_net::fd_limit;
 
 use super::report::Report;
 use crate::commands::world::World;
@@ -24,7 +24,7 @@ pub(super) fn examine(report: &mut Report, world: &World, live: bool) {
         report.good("config", "files, certificates and names are as it says".to_owned());
     }
     // The hard limit: a node raises the soft one to it.
-    match files::hard_limit() {
+    match fd_limit::hard_limit() {
         Some(most) if most < FEW => report.warn(
             "descriptors",
             format!("this process may have {most} open: each connection takes one"),

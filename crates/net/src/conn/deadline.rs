@@ -8,9 +8,9 @@ use tokio::io::AsyncWrite as _;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Conn;
-use crate::count::Reason;
-use crate::gate::Standing;
 use crate::http2::Code;
+use crate::limiter::Standing;
+use crate::stats::Reason;
 
 /// Told to a client in the middle of a head.
 const REQUEST_TIMEOUT: &[u8] =

@@ -20,11 +20,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsAcceptor;
 
-use crate::count::Reason;
-use crate::gate::{Place, Standing, Watch};
 use crate::http2::{self, Code, PREFACE};
+use crate::limiter::{Place, Standing, Watch};
 use crate::port::AcceptedConnection;
 use crate::socket::reset_if_cut;
+use crate::stats::Reason;
 use crate::tls::{self, Io};
 
 /// How long a connection waits for what. `None` is no limit.
@@ -322,8 +322,8 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::count::Counts;
-    use crate::gate::{Gate, GateLimits};
+    use crate::limiter::{Gate, GateLimits};
+    use crate::stats::Counts;
 
     const SHORT: Duration = Duration::from_millis(100);
 

@@ -5,7 +5,7 @@ use tracing::{info, warn};
 
 use super::client::{ClientTls, ClientTlsConfig};
 use super::files::TlsError;
-use super::renewal::Renewal;
+use super::reload::Renewal;
 
 /// How the files are read.
 type Load = fn(&ClientTlsConfig) -> Result<ClientTls, TlsError>;
@@ -74,7 +74,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::tls::renewal::rewrite;
+    use crate::tls::reload::rewrite;
 
     #[test]
     fn renewed_files_are_read_for_the_next_connection() {

@@ -3,14 +3,14 @@
 
 mod accept;
 mod client;
-mod clients;
+mod client_auth;
 mod files;
 mod hints;
 #[cfg(feature = "https")]
 mod https;
 mod live;
 mod pinned;
-mod renewal;
+mod reload;
 mod server;
 mod verifier;
 mod x509;

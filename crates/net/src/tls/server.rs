@@ -15,9 +15,9 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::clients::LiveClients;
+use super::client_auth::LiveClients;
 use super::files::{TlsError, certified_key, provider, refuse_unnamed};
-use super::renewal::Renewal;
+use super::reload::Renewal;
 
 /// How often the files are looked at.
 const WATCH: Duration = Duration::from_secs(10);
@@ -136,7 +136,7 @@ impl ResolvesServerCert for LiveCert {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
-    use crate::tls::renewal::rewrite;
+    use crate::tls::reload::rewrite;
 
     #[test]
     fn a_renewed_certificate_is_taken_and_a_bad_one_is_not() {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use piko_net::Conn;
-use piko_net::gate::Standing;
+use piko_net::limiter::Standing;
 use pingora_core::apps::HttpServerApp as _;
 use pingora_core::server::ShutdownWatch;
 use tokio::task::yield_now;

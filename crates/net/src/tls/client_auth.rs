@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use super::files::{TlsError, provider, trust_store};
 use super::hints::explain;
 use super::pinned::Pins;
-use super::renewal::Renewal;
+use super::reload::Renewal;
 
 /// Clients with a certificate of a root in a file.
 #[derive(Debug)]
@@ -132,7 +132,7 @@ impl ClientCertVerifier for LiveClients {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
-    use crate::tls::renewal::rewrite;
+    use crate::tls::reload::rewrite;
 
     #[test]
     fn renewed_roots_decide_who_may_connect() {

@@ -5,8 +5,8 @@
 //! silent clients keeps a good one out. A connection with a request under way, or one that has proven whose it
 //! is, is never cut for another.
 
-mod member;
-mod shares;
+mod entry;
+mod per_address;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -20,10 +20,10 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
-use crate::count::{Counts, Reason};
-use member::Member;
-pub use member::Standing;
-use shares::Shares;
+use crate::stats::{Counts, Reason};
+use entry::Member;
+pub use entry::Standing;
+use per_address::Shares;
 
 /// Locks of the tables, so that workers do not wait for each other.
 const SHARDS: usize = 16;
