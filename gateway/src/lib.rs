@@ -8,12 +8,12 @@
 //! threads of [`Workers`]. `node` puts the parts together and `shutdown` takes them apart again.
 
 mod admin;
-mod background;
 mod cluster;
 mod compat;
 pub mod config;
+mod downstream;
 mod error;
-mod heartbeat;
+mod ingress;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.
 pub mod node;
@@ -25,10 +25,12 @@ mod proxy;
 mod reload;
 mod route;
 mod shutdown;
+mod tasks;
 #[doc(hidden)] // Public in release f304093.
 pub mod tls;
 mod trust;
 mod upstream;
+mod watchdog;
 #[doc(hidden)] // Public in release f304093.
 pub mod workers;
 

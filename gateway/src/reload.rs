@@ -9,9 +9,9 @@ use futures_util::future::join_all;
 use piko_auth::{Guard, Jwks, KeyError};
 use tokio::time::timeout;
 
-use crate::background::Background;
 use crate::config::{Config, ProxyConfig};
 use crate::proxy::{Pages, PagesError, PreparedConfig};
+use crate::tasks::Background;
 use crate::upstream::Admission;
 
 /// How long the first keys of a key set that is new may take.

@@ -19,11 +19,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tracing::{error, info, warn};
 
 use crate::admin::Admin;
-use crate::background::Background;
 use crate::cluster::Cluster;
+use crate::ingress::Proxy;
 use crate::peer::PeerPort;
 use crate::phase::Life;
-use crate::proxy::Proxy;
+use crate::tasks::Background;
 use crate::upstream::UpstreamPort;
 
 /// How long the others get to hear that this node left.

@@ -13,7 +13,7 @@ use std::thread;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use crate::heartbeat::{Heartbeat, LATE};
+use crate::watchdog::{Heartbeat, LATE};
 
 thread_local! {
     static INDEX: Cell<Option<usize>> = const { Cell::new(None) };
@@ -98,7 +98,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::*;
-    use crate::heartbeat::Pulses;
+    use crate::watchdog::Pulses;
 
     /// What an HTTP/2 request with trailers once did to each core of a node in turn.
     #[tokio::test]

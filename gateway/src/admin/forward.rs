@@ -9,10 +9,11 @@ use hyper::body::Incoming;
 use piko_wire::NodeId;
 use tracing::debug;
 
-use super::answer::{Answer, error, status};
 use super::query::target;
+use super::response::{Answer, error, status};
 use super::state::State;
-use crate::peer::ask::{self, AskError};
+use crate::peer::query;
+use crate::peer::query::AskError;
 
 /// Asks a node: 404 for one that is not known, 502 when it cannot be reached, 504 when it is slow.
 pub(super) async fn to(node: &NodeId, state: &State, request: &Request<Incoming>) -> Answer {
@@ -20,7 +21,7 @@ pub(super) async fn to(node: &NodeId, state: &State, request: &Request<Incoming>
         return status(StatusCode::NOT_FOUND);
     }
     let target = target(request.uri().path(), request.uri().query());
-    match ask::ask(&state.links, node, request.method(), &target).await {
+    match query::ask(&state.links, node, request.method(), &target).await {
         Ok(told) => {
             let mut answer = Response::new(Full::new(told.body));
             *answer.status_mut() = told.status;

@@ -1,20 +1,20 @@
 //! The admin port: health, readiness, metrics, what this node knows, and a page of it, for people and probes.
 
-mod answer;
-mod cures;
-mod figures;
+mod command;
+mod commands;
 mod forward;
+mod hints;
 mod hosts;
-mod order;
-mod orders;
 mod overview;
 mod page;
 mod query;
 mod rates;
 mod requests;
+mod response;
 mod routes;
 mod scrape;
 mod state;
+mod stats;
 mod view;
 
 use std::io;
@@ -31,9 +31,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::tls::Acceptor;
+pub(crate) use command::channel;
+pub use command::{Order, ReloadReport, ReloadResult};
 pub(crate) use hosts::Hosts;
-pub(crate) use order::channel;
-pub use order::{Order, ReloadReport, ReloadResult};
 pub(crate) use rates::History;
 pub(crate) use routes::answer_peer;
 pub(crate) use state::State;

@@ -12,13 +12,14 @@ use serde::Serialize;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::cures;
-use super::figures::{self, Figures};
+use super::hints;
 use super::query::{Wanted, target};
 use super::rates::{Failures, Rate};
 use super::state::State;
+use super::stats;
+use super::stats::Figures;
 use crate::cluster::{NodeView, Status};
-use crate::peer::ask;
+use crate::peer::query;
 
 /// How long other nodes have: who looks is a person.
 const WITHIN: Duration = Duration::from_secs(2);
@@ -83,13 +84,13 @@ pub(super) async fn of(state: &State, query: Option<&str>) -> Overview {
 
 async fn figures_of(state: &State, node: &NodeView, query: Option<&str>) -> Option<Figures> {
     if node.identity.id == state.table.local_id() {
-        return Some(figures::now(state, query));
+        return Some(stats::now(state, query));
     }
     if node.status != Status::Active {
         return None;
     }
     let path = target("/status/figures", query);
-    let asked = ask::ask(&state.links, &node.identity.id, &Method::GET, &path);
+    let asked = query::ask(&state.links, &node.identity.id, &Method::GET, &path);
     let answer = timeout(WITHIN, asked).await.ok()?.ok()?;
     // An earlier version does not know the question.
     serde_json::from_slice(&answer.body).ok().filter(|_| answer.status.is_success())
@@ -187,7 +188,7 @@ fn put_together(
 }
 
 fn error_row(code: String, failures: Failures) -> ErrorRow {
-    let entry = cures::of(&code);
+    let entry = hints::of(&code);
     let (means, helps) = entry.map(|entry| (entry.means, entry.helps)).unzip();
     ErrorRow { code, failures, means, helps }
 }

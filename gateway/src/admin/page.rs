@@ -4,7 +4,7 @@
 use http::{HeaderValue, Method, StatusCode, header};
 use piko_telemetry::page;
 
-use super::answer::{Answer, status, with_type};
+use super::response::{Answer, status, with_type};
 
 const PAGE: &str = include_str!("page/index.html");
 const SCRIPT: &str = include_str!("page/ui.js");

@@ -5,10 +5,11 @@
 
 use http::{Method, StatusCode, header};
 
-use super::answer::{Answer, error, with_type};
 use super::query::target;
+use super::response::{Answer, error, with_type};
 use super::state::State;
-use crate::peer::ask::{self, AskError};
+use crate::peer::query;
+use crate::peer::query::AskError;
 
 /// A question for the agent of a tunnel.
 pub(super) struct Question {
@@ -29,7 +30,7 @@ pub(super) async fn answer(question: Question, state: &State) -> Answer {
     let Some(agent) = agent else {
         return error(StatusCode::NOT_FOUND, "no_such_tunnel", "this node has no such tunnel (any more)");
     };
-    match ask::ask_agent(&agent, &question.path).await {
+    match query::ask_agent(&agent, &question.path).await {
         Ok(told) => {
             let kind = told.headers.get(header::CONTENT_TYPE);
             let text = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));

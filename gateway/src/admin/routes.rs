@@ -6,10 +6,10 @@ use hyper::body::Incoming;
 use piko_auth::Denied;
 use piko_wire::{NodeId, Protocol};
 
-use super::answer::{Answer, error, json, status, with_type};
 use super::query::value;
+use super::response::{Answer, error, json, status, with_type};
 use super::state::State;
-use super::{figures, forward, orders, overview, page, requests, scrape, view};
+use super::{commands, forward, overview, page, requests, scrape, stats, view};
 use crate::proxy::Question;
 
 /// Requests that must get through to a port that is full.
@@ -41,10 +41,10 @@ pub(super) async fn answer(request: &Request<Incoming>, state: &State, probes_on
         // What can be no node's id is not known either.
         Err(_) => return status(StatusCode::NOT_FOUND),
     };
-    let order = orders::is_one(request.method(), request.uri().path());
+    let order = commands::is_one(request.method(), request.uri().path());
     let inspected = requests::question(request.method(), request.uri().path(), request.uri().query());
     if (order || inspected.is_some())
-        && let Some(refusal) = orders::refusal(state, away.is_some())
+        && let Some(refusal) = commands::refusal(state, away.is_some())
     {
         return refusal;
     }
@@ -52,7 +52,7 @@ pub(super) async fn answer(request: &Request<Incoming>, state: &State, probes_on
         return forward::to(&node, state, request).await;
     }
     if order {
-        return orders::answer(request, state).await;
+        return commands::answer(request, state).await;
     }
     if let Some(question) = inspected {
         return requests::answer(question, state).await;
@@ -65,11 +65,11 @@ pub(super) async fn answer(request: &Request<Incoming>, state: &State, probes_on
 
 /// Answers what another node asks: of this node alone, nothing is forwarded.
 pub(crate) async fn answer_peer(method: &Method, path: &str, query: Option<&str>, state: &State) -> Answer {
-    if orders::is_one(method, path) {
-        return orders::answer_peer(method, path, query, state).await;
+    if commands::is_one(method, path) {
+        return commands::answer_peer(method, path, query, state).await;
     }
     match requests::question(method, path, query) {
-        Some(_) if !state.proven => orders::open_links(),
+        Some(_) if !state.proven => commands::open_links(),
         Some(question) => requests::answer(question, state).await,
         None => here(method, path, query, state).await,
     }
@@ -86,7 +86,7 @@ async fn here(method: &Method, path: &str, query: Option<&str>, state: &State) -
     };
     match path {
         "/status/explain" => return explain(query, state),
-        "/status/figures" => return json(&figures::now(state, query)),
+        "/status/figures" => return json(&stats::now(state, query)),
         _ => {}
     }
     match local(path, state) {

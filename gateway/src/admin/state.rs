@@ -8,17 +8,17 @@ use piko_auth::Guard;
 use piko_net::tls::ServerTls;
 use tokio::sync::{Mutex, mpsc};
 
+use super::command::Order;
 use super::hosts::Hosts;
-use super::order::Order;
 use super::rates::History;
 use crate::cluster::Table;
-use crate::heartbeat::Pulses;
 use crate::metrics::Metrics;
 use crate::phase::Life;
 use crate::plugins::Plugins;
 use crate::proxy::Explainer;
 use crate::route::{Links, Registry};
 use crate::upstream::Tunnels;
+use crate::watchdog::Pulses;
 use crate::workers::Workers;
 
 /// What the admin port shows.

@@ -26,8 +26,8 @@ use piko_wire::{InvalidNode, NodeId};
 use rand::Rng as _;
 use tokio_util::sync::CancellationToken;
 
-use crate::heartbeat::Heartbeat;
 use crate::metrics::GossipMetrics;
+use crate::watchdog::Heartbeat;
 use gossip::Gossip;
 pub(crate) use options::{ClusterError, Options};
 use piko_cluster::Config;

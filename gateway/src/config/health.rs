@@ -4,7 +4,7 @@ use piko_units::{HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::route::health::Rules;
+use crate::route::outlier::Rules;
 
 /// Setting upstreams aside whose services fail.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -10,21 +10,22 @@ use piko_tunnel::Settings;
 use tokio::sync::watch;
 
 use crate::admin;
-use crate::background::Background;
 use crate::cluster::Table;
 use crate::config::Config;
-use crate::heartbeat::{Heartbeat, Pulses};
+use crate::ingress::{Proxy, ProxyParts};
 use crate::metrics::Metrics;
 use crate::peer::{self, Connector, Dialler, PeerParts, PeerPort};
 use crate::phase::Phase;
 use crate::plugins::Plugins;
-use crate::proxy::{Explainer, PreparedConfig, Proxy, ProxyParts, Rules};
+use crate::proxy::{Explainer, PreparedConfig, Rules};
 use crate::reload::Guards;
 use crate::route::target::Targets;
 use crate::route::{Links, Registry, Router};
+use crate::tasks::Background;
 use crate::tls::{Acceptor, NodeTls};
 use crate::trust::Door;
 use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort, replaced};
+use crate::watchdog::{Heartbeat, Pulses};
 use crate::workers::Workers;
 
 /// Where requests may go, and the router that chooses.
@@ -118,7 +119,7 @@ impl Shared {
                 let state = state.clone();
                 Box::pin(async move {
                     let query = query.as_deref();
-                    let internal = peer::about::answer(&method, &path, query, &state.table)
+                    let internal = peer::sync::answer(&method, &path, query, &state.table)
                         .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels));
                     match internal {
                         Some(about) => about,

@@ -13,8 +13,8 @@ use piko_tunnel::{Moved, SessionError, Settings};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::about;
-use super::ask::AskError;
+use super::query::AskError;
+use super::sync;
 use crate::cluster::RemoteNode;
 use crate::trust::{Door, HandshakeError};
 
@@ -66,7 +66,7 @@ impl Connector {
         let is_it = tokio::select! {
             // The connection moves only while it is driven: the question alone would never leave.
             ended = &mut connection.driving => return Err(ended.into()),
-            is_it = about::is_it(&connection.opener, node) => is_it?,
+            is_it = sync::is_it(&connection.opener, node) => is_it?,
         };
         if is_it { Ok(connection) } else { Err(LinkError::Another) }
     }

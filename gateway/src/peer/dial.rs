@@ -1,7 +1,7 @@
 //! A link to every active node: dialled when the node appears, redialled as long as it is there.
 //!
 //! A link counts once its far end has said that it is the process that was dialled, and while it answers. Then it is a
-//! sign of life, and brings the tables where packets do not ([`super::about`]).
+//! sign of life, and brings the tables where packets do not ([`super::sync`]).
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::connect::{Connection, Connector};
 use super::lanes::Lanes;
-use super::{about, ask};
+use super::{query, sync};
 use crate::cluster::{self, NEWS_AGAIN, NEWS_EVERY, RemoteNode, Table};
 use crate::route::target::{Kind, Target, Targets};
 use crate::route::{Entry, Links};
@@ -173,7 +173,7 @@ impl Dialler {
 async fn watch(node: &NodeId, target: &Target, entry: &Entry<'_>) -> Infallible {
     loop {
         sleep(ASK_EVERY).await;
-        let mut answer = std::pin::pin!(ask::is_there(target));
+        let mut answer = std::pin::pin!(query::is_there(target));
         if timeout(ANSWER, &mut answer).await.is_err() {
             warn!(node.id = %node, "peer link does not answer: going round it");
             entry.set_good(false);
@@ -200,7 +200,7 @@ async fn keep_informed(node: &RemoteNode, target: &Target, table: &Table) -> Inf
             }
             continue;
         };
-        let news = match about::news(target.open().await.1, far, have).await {
+        let news = match sync::news(target.open().await.1, far, have).await {
             Ok(news) => news,
             Err(error) => {
                 debug!(node.id = %node.id, %error, "failed to ask a peer for news");

@@ -27,8 +27,8 @@ use piko_tunnel::stream::send::{SendBodyError, Sender};
 use piko_wire::{grpc, headers};
 use tokio::time::timeout;
 
-use super::watch::{Head, Stop, Watch};
-use crate::route::health::{Fault, Verdict};
+use super::attempt::{Head, Stop, Watch};
+use crate::route::outlier::{Fault, Verdict};
 
 /// How long what a client said before it went may take to the service, which may read no more.
 const LAST_WORDS: Duration = Duration::from_secs(10);

@@ -21,8 +21,8 @@ use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey, headers};
 use smol_str::ToSmolStr as _;
 use tracing::debug;
 
+use super::attempt::{MAX_TRIES, Stop, Watch};
 use super::pump::{pump, wants_byte_stream};
-use super::watch::{MAX_TRIES, Stop, Watch};
 use crate::error::Failure;
 use crate::route::affinity::Key;
 use crate::route::target::Lane;

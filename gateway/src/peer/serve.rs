@@ -19,9 +19,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
-use super::ask::{self, Answers};
+use super::query;
+use super::query::Answers;
 use super::relay::{relay, traced};
-use super::spread::Spread;
+use super::worker_balance::Spread;
 use crate::route::Router;
 use crate::trust::Door;
 use crate::workers::Workers;
@@ -159,13 +160,13 @@ async fn link(accepted: AcceptedConnection, shared: Shared) {
             }
         };
         match incoming {
-            Some(Ok(incoming)) if ask::question(&incoming.request).is_some() => {
+            Some(Ok(incoming)) if query::question(&incoming.request).is_some() => {
                 let (answers, cut) = (shared.answers.clone(), shared.cut.clone());
                 // One more than may be is reset, as the incoming stream is dropped.
                 let Ok(place) = shared.questions.clone().try_acquire_owned() else { continue };
                 shared.tasks.spawn(async move {
                     tokio::select! {
-                        () = ask::answer(incoming, &answers) => {}
+                        () = query::answer(incoming, &answers) => {}
                         () = cut.cancelled() => {}
                     }
                     drop(place);

@@ -10,11 +10,14 @@ use pingora_http::RequestHeader;
 use pingora_proxy::Session;
 use smol_str::SmolStr;
 
+use super::context::Request;
+use super::filter::request_id;
+use super::filter::wasm;
+use super::filter::wasm::{Decision, RequestFacts};
 use super::gateway::Gateway;
-use super::incoming::{self, Incoming};
-use super::plugins::{self, Decision, RequestFacts};
-use super::request::Request;
-use super::{request_id, trace};
+use super::head::parse;
+use super::head::parse::Incoming;
+use super::trace;
 use crate::config::UnderscoreHeaders;
 use crate::error::Failure;
 use crate::route::RequestedName;
@@ -26,7 +29,7 @@ const MAX_FIELDS: usize = 500;
 
 impl Gateway {
     /// Parses the head and leaves in it what is for the service and the plugins.
-    pub(super) fn parse(&self, session: &mut Session, ctx: &mut Request) -> Result<(), Failure> {
+    pub(crate) fn parse(&self, session: &mut Session, ctx: &mut Request) -> Result<(), Failure> {
         let head = session.req_header_mut();
         settle_connection(head).map_err(|_| Failure::BadRequest)?;
         // This node answers it, see `Client::go_on`.
@@ -67,9 +70,9 @@ impl Gateway {
 
     /// Who asks, and as whose. The token that was used up here is gone then: it would open this port to any
     /// plugin or service that reads it.
-    pub(super) async fn admit(&self, session: &mut Session) -> Result<AdmittedRequest, Failure> {
+    pub(crate) async fn admit(&self, session: &mut Session) -> Result<AdmittedRequest, Failure> {
         let head = session.req_header_mut();
-        let authority = incoming::authority(head).ok().flatten();
+        let authority = parse::authority(head).ok().flatten();
         let domain = authority.and_then(|authority| self.domains.tenant(authority));
         let admitted = self.auth.admit(&head.headers, domain).await.map_err(Failure::Denied)?;
         if let Some(spent) = &admitted.spent {
@@ -79,14 +82,14 @@ impl Gateway {
     }
 
     /// Which endpoint, by the client's word and the plugins'. True when a plugin has answered.
-    pub(super) async fn find_endpoint(
+    pub(crate) async fn find_endpoint(
         &self,
         session: &mut Session,
         ctx: &mut Request,
         admitted: &AdmittedRequest,
     ) -> Result<bool> {
         let head = session.req_header();
-        let authority = incoming::authority(head).map_err(Failure::into_error)?;
+        let authority = parse::authority(head).map_err(Failure::into_error)?;
         let asked = ctx.incoming.asked(head, &self.domains);
         let found = asked.and_then(|asked| self.router.resolve(&admitted.tenant, &asked));
         let destination = match self.plugins.current() {
@@ -99,7 +102,7 @@ impl Gateway {
                     client: ctx.came.address(),
                     admitted,
                 };
-                let decision = boxed(|| plugins::on_request(chain, session, known)).await;
+                let decision = boxed(|| wasm::on_request(chain, session, known)).await;
                 trace::plugins(ctx);
                 let destination = match decision? {
                     Decision::Go(destination, taken) => {

@@ -6,17 +6,17 @@ use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
 use piko_wire::headers;
 
-use super::endpoint::Domains;
-use super::forwarded::Arrival;
-use super::http1;
-use super::incoming::{Incoming, Upgrade};
-use super::outgoing;
+use super::forward::headers::request as upstream_request;
+use super::head::forwarded::Arrival;
+use super::head::host::Domains;
+use super::head::parse::{Incoming, Upgrade};
 use crate::config::TrustedProxies;
+use crate::downstream::h1;
 use crate::route::RequestedName;
 
 /// The input is the head as it is on the wire. What is taken, httparse takes as well, and ends it at the same byte.
 pub(crate) fn client_head(input: &[u8]) {
-    let Some((mut head, len)) = http1::fuzz::head(input) else { return };
+    let Some((mut head, len)) = h1::fuzz::head(input) else { return };
     let empty_lines = input.chunks(2).take_while(|line| line == b"\r\n").count();
     let begin = 2 * empty_lines;
     let mut fields = [httparse::EMPTY_HEADER; 1024];
@@ -75,7 +75,7 @@ pub(crate) fn client_head(input: &[u8]) {
     let endpoint = EndpointKey { tenant: None, endpoint };
     let peer = Some(([192, 0, 2, 1], 1).into());
     let came = Arrival::settle(&mut head, peer, "http", &TrustedProxies::default());
-    let Ok(request) = outgoing::request(&head, &incoming, &endpoint, &came) else { return };
+    let Ok(request) = upstream_request(&head, &incoming, &endpoint, &came) else { return };
     let onward = request.headers();
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {
         assert!(!onward.contains_key(&name), "{name} goes on");
@@ -94,9 +94,9 @@ pub(crate) fn client_head(input: &[u8]) {
 
 /// The input is a chunked body, and what follows it. However the reads split it, it is read alike.
 pub(crate) fn client_body(input: &[u8]) {
-    let whole = http1::fuzz::body(input, input.len().max(1));
+    let whole = h1::fuzz::body(input, input.len().max(1));
     for step in [1, 2, 3, 7, 64] {
-        assert_eq!(http1::fuzz::body(input, step), whole, "read by {step}");
+        assert_eq!(h1::fuzz::body(input, step), whole, "read by {step}");
     }
     if let Some((data, rest)) = whole {
         assert!(data.len() + rest.len() + 5 <= input.len(), "made up bytes");

@@ -15,14 +15,14 @@ use pingora_proxy::Session;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::client::Client;
-use super::endpoint::Domains;
-use super::limits::Limits;
-use super::pages::Pages;
-use super::per_endpoint::PerEndpoint;
-use super::request::Request;
-use super::request_id;
+use super::context::Request;
+use super::filter::concurrency::Limits;
+use super::filter::request_id;
+use super::head::host::Domains;
+use super::local_reply::pages::Pages;
+use super::policy::PerEndpoint;
 use crate::config::{RequestIds, TrustedProxies, UnderscoreHeaders};
+use crate::downstream::client::Client;
 use crate::metrics::Metrics;
 use crate::phase::Phase;
 use crate::plugins::Plugins;
@@ -30,58 +30,58 @@ use crate::route::Router;
 
 /// How long one request may wait, beside what is counted for a connection.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Timeouts {
+pub(crate) struct Timeouts {
     /// For the next bytes of a request's body.
-    pub(super) request_body: Option<Duration>,
+    pub(crate) request_body: Option<Duration>,
     /// For the client to take bytes of the answer that wait for it.
-    pub(super) write: Option<Duration>,
+    pub(crate) write: Option<Duration>,
 }
 
 #[derive(Clone)]
 pub(crate) struct Gateway {
-    pub(super) router: Arc<Router>,
-    pub(super) metrics: Arc<Metrics>,
-    pub(super) auth: Arc<Guard>,
-    pub(super) plugins: Arc<Plugins>,
-    pub(super) domains: Domains,
-    pub(super) endpoints: PerEndpoint,
-    pub(super) limits: Arc<Limits>,
-    pub(super) trusted_proxies: TrustedProxies,
-    pub(super) access_log: AccessLog,
-    pub(super) traces: Traces,
+    pub(crate) router: Arc<Router>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) auth: Arc<Guard>,
+    pub(crate) plugins: Arc<Plugins>,
+    pub(crate) domains: Domains,
+    pub(crate) endpoints: PerEndpoint,
+    pub(crate) limits: Arc<Limits>,
+    pub(crate) trusted_proxies: TrustedProxies,
+    pub(crate) access_log: AccessLog,
+    pub(crate) traces: Traces,
     /// What browsers read of failures.
-    pub(super) pages: Arc<Pages>,
-    pub(super) phase: watch::Receiver<Phase>,
+    pub(crate) pages: Arc<Pages>,
+    pub(crate) phase: watch::Receiver<Phase>,
     /// WebSockets are to end: this node's grace is all but over.
-    pub(super) farewell: CancellationToken,
+    pub(crate) farewell: CancellationToken,
     /// All other requests are to end: the grace is over. Each worker has its own, since every request waits for it.
-    pub(super) over: CancellationToken,
-    pub(super) timeouts: Timeouts,
-    pub(super) max_header_bytes: usize,
-    pub(super) underscore_headers: UnderscoreHeaders,
-    pub(super) request_ids: RequestIds,
+    pub(crate) over: CancellationToken,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) max_header_bytes: usize,
+    pub(crate) underscore_headers: UnderscoreHeaders,
+    pub(crate) request_ids: RequestIds,
     /// Answers say where their time went.
-    pub(super) server_timing: bool,
+    pub(crate) server_timing: bool,
     /// HTTP/1 connections are kept between requests; the connection itself knows how long.
-    pub(super) keep: bool,
+    pub(crate) keep: bool,
 }
 
 impl Gateway {
     /// Are clients and agents to use other nodes?
-    pub(super) fn sends_away(&self) -> bool {
+    pub(crate) fn sends_away(&self) -> bool {
         self.phase.borrow().sends_away()
     }
 
     /// To be called before an answer begins. A node that is leaving keeps no connection: clients come back by way of
     /// another, and one that read `keep-alive` would lose its next request.
-    pub(super) fn end_if_leaving(&self, client: &Client<'_>) {
+    pub(crate) fn end_if_leaving(&self, client: &Client<'_>) {
         if self.sends_away() {
             client.keep(false);
         }
     }
 
     /// Answers a request that goes no further.
-    pub(super) async fn reply(
+    pub(crate) async fn reply(
         &self,
         session: &mut Session,
         ctx: &Request,

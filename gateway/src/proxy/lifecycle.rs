@@ -12,13 +12,15 @@ use pingora_http::ResponseHeader;
 use pingora_proxy::{FailToProxy, ProxyHttp, Session};
 use tracing::debug;
 
-use super::client::Client;
+use super::context::Request;
 use super::forward::forward;
-use super::forwarded::{self, Arrival};
 use super::gateway::Gateway;
-use super::request::Request;
-use super::session::HeadFailure;
-use super::{access, failed, login, trace};
+use super::head::forwarded;
+use super::head::forwarded::Arrival;
+use super::head::ntlm;
+use super::{access_log, local_reply, trace};
+use crate::downstream::client::Client;
+use crate::downstream::session::HeadFailure;
 use crate::error::Failure;
 
 /// How a node that leaves ends an HTTP/2 stream whose answer is not whole (RFC 9113, section 7): it gives the stream up,
@@ -76,7 +78,8 @@ impl ProxyHttp for Gateway {
         if failure.ends_connection() {
             let _ = Client::of(&session.downstream_session).map(|client| client.keep(false));
         }
-        let Ok((head, body)) = failed::reply(failure, ctx.gone, session.req_header(), &self.pages) else {
+        let Ok((head, body)) = local_reply::reply(failure, ctx.gone, session.req_header(), &self.pages)
+        else {
             return broken;
         };
         if self.reply(session, ctx, head, body).await.is_err() {
@@ -114,7 +117,7 @@ impl ProxyHttp for Gateway {
         {
             self.metrics.proxy.errors.with_label_values(&[code]).inc();
         }
-        access::log(&self.access_log, session, ctx, status, code, elapsed);
+        access_log::log(&self.access_log, session, ctx, status, code, elapsed);
         trace::finish(session, ctx, status, code);
         ctx.place = None;
         ctx.in_flight = None;
@@ -132,7 +135,7 @@ impl Gateway {
         let admitted = self.admit(session).await.map_err(Failure::into_error)?;
         let answered = self.find_endpoint(session, ctx, &admitted).await?;
         if !answered {
-            ctx.connection = login::seen(session.req_header());
+            ctx.connection = ntlm::seen(session.req_header());
             forward(self, session, ctx).await?;
         }
         Ok(())

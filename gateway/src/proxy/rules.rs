@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use super::endpoint::Domains;
-use super::limits::Limits;
-use super::per_endpoint::PerEndpoint;
+use super::filter::concurrency::Limits;
+use super::head::host::Domains;
+use super::policy::PerEndpoint;
 use crate::config::ProxyConfig;
 use crate::metrics::Metrics;
 
 /// The rules of one node, and the places taken by them.
 #[derive(Clone)]
 pub(crate) struct Rules {
-    pub(super) domains: Domains,
-    pub(super) endpoints: PerEndpoint,
-    pub(super) limits: Arc<Limits>,
+    pub(crate) domains: Domains,
+    pub(crate) endpoints: PerEndpoint,
+    pub(crate) limits: Arc<Limits>,
     /// Clients need a token, at least for some tenants.
-    pub(super) tokens: bool,
+    pub(crate) tokens: bool,
 }
 
 impl Rules {

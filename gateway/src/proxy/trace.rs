@@ -9,15 +9,15 @@ use pingora_error::Result;
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
+use super::context::Request;
 use super::gateway::Gateway;
-use super::request::Request;
-use super::{forwarded, incoming};
+use super::head::{forwarded, parse};
 use crate::route::{Kind, Target};
 
 impl Gateway {
     /// Begins the request's span, if it is traced. Whoever gets the head from here on reads in it that it is a part of
     /// that. To be called when what `Connection` names is gone, so that a client cannot nominate it away.
-    pub(super) fn trace(&self, session: &mut Session, ctx: &mut Request) -> Result<()> {
+    pub(crate) fn trace(&self, session: &mut Session, ctx: &mut Request) -> Result<()> {
         if !self.traces.is_on() {
             return Ok(());
         }
@@ -30,7 +30,7 @@ impl Gateway {
     }
 }
 
-pub(super) fn attempt(ctx: &Request, target: &Target) -> Option<Recording> {
+pub(crate) fn attempt(ctx: &Request, target: &Target) -> Option<Recording> {
     let mut attempt = ctx.trace.as_ref()?.ask("tunnel");
     let (kind, id) = match target.kind() {
         Kind::Agent { agent_id, .. } => ("agent", agent_id.as_str()),
@@ -43,21 +43,21 @@ pub(super) fn attempt(ctx: &Request, target: &Target) -> Option<Recording> {
 }
 
 /// The plugins have been asked.
-pub(super) fn plugins(ctx: &mut Request) {
+pub(crate) fn plugins(ctx: &mut Request) {
     if let Some(trace) = &mut ctx.trace {
         trace.event("plugins", ctx.started.elapsed(), Vec::new());
     }
 }
 
 /// Ends the request's span with what the access log would say. `status` 0: nothing was answered.
-pub(super) fn finish(session: &Session, ctx: &mut Request, status: u16, failure: Option<&'static str>) {
+pub(crate) fn finish(session: &Session, ctx: &mut Request, status: u16, failure: Option<&'static str>) {
     let Some(mut trace) = ctx.trace.take() else { return };
     let head = session.req_header();
     let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
     trace.set("http.request.method", Some(head.method.as_str()));
     trace.set("url.path", Some(head.uri.path()));
     trace.set("url.scheme", Some(forwarded::scheme(session)));
-    if let Ok(Some(authority)) = incoming::authority(head) {
+    if let Ok(Some(authority)) = parse::authority(head) {
         trace.set_address(["server.address", "server.port"], authority);
     }
     trace.set("user_agent.original", text(header::USER_AGENT));

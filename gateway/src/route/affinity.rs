@@ -54,7 +54,7 @@ impl Key {
 
 /// An owner of keys: it has points on a ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Seat {
+pub(crate) enum Seat {
     /// An agent, by its key.
     Agent(u32),
     /// A node whose agents are too many to be told.
@@ -63,12 +63,12 @@ pub(super) enum Seat {
 
 impl Seat {
     /// The seat of a node whose agents are too many to be told.
-    pub(super) fn node(id: &str, agents: u32) -> Seat {
+    pub(crate) fn node(id: &str, agents: u32) -> Seat {
         Seat::Node { key: agent_key(id), weight: agents.clamp(1, MAX_WEIGHT) }
     }
 
     /// The seats of the agents that a node has for an endpoint.
-    pub(super) fn of(id: &str, listed: &Listing) -> impl Iterator<Item = Seat> {
+    pub(crate) fn of(id: &str, listed: &Listing) -> impl Iterator<Item = Seat> {
         let crowd = listed.agents().next().is_none().then(|| Seat::node(id, listed.good()));
         listed.agents().map(Seat::Agent).chain(crowd)
     }
@@ -93,13 +93,13 @@ impl Seat {
 
 /// The rings of one node, by the seats on them: endpoints with the same agents share one.
 #[derive(Default)]
-pub(super) struct Rings {
+pub(crate) struct Rings {
     kept: RwLock<HashMap<Box<[Seat]>, Arc<Continuum>>>,
 }
 
 impl Rings {
     /// The seat that has the key. Returns `None` if there are no seats.
-    pub(super) fn owner(&self, mut seats: Vec<Seat>, key: Key) -> Option<Seat> {
+    pub(crate) fn owner(&self, mut seats: Vec<Seat>, key: Key) -> Option<Seat> {
         seats.sort_unstable();
         seats.dedup();
         if let [] | [_] = &seats[..] {

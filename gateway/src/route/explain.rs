@@ -7,12 +7,12 @@ use std::time::Duration;
 use piko_wire::{NodeId, RouteKey};
 use tokio::time::Instant;
 
-use super::health::Fault;
+use super::outlier::Fault;
 use super::pick::RemoteAgents;
-use super::stand::WayState;
+use super::state::WayState;
 use super::target::Kind;
 use super::upstream::Upstream;
-use super::{Router, weigh};
+use super::{Router, weight};
 use crate::cluster::RemoteRoute;
 
 #[derive(Debug)]
@@ -107,7 +107,7 @@ impl Router {
 fn way_here(upstream: &Upstream, here: &[u32]) -> Option<WayView> {
     let Kind::Agent { addr, agent_id, key, .. } = upstream.target.kind() else { return None };
     let stand = WayState::of(upstream);
-    let weight = if stand == WayState::Good { weigh::local(Some(*key), here) } else { 1 };
+    let weight = if stand == WayState::Good { weight::local(Some(*key), here) } else { 1 };
     let now = Instant::now();
     let out = upstream.out();
     let to = To::Here {

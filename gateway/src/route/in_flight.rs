@@ -7,7 +7,7 @@ use std::time::Duration;
 use piko_cluster::Load;
 use piko_wire::NodeId;
 
-use super::health::Verdict;
+use super::outlier::Verdict;
 use super::registry::Registry;
 use super::target::{Target, TargetId};
 use super::upstream::Upstream;

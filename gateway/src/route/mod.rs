@@ -1,21 +1,22 @@
 //! Finds an upstream for a request, at once or a moment later, or says why there is none.
 
 pub(crate) mod affinity;
-mod choose;
 pub(crate) mod explain;
-pub(crate) mod health;
 mod in_flight;
 pub(crate) mod lane;
 mod links;
+pub(crate) mod outlier;
+mod p2c;
 mod pick;
 mod recent;
 pub(crate) mod registry;
 mod resend;
 mod resolve;
-pub(crate) mod stand;
+pub(crate) mod retry;
+pub(crate) mod state;
 pub(crate) mod target;
 pub(crate) mod upstream;
-mod weigh;
+mod weight;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -29,10 +30,10 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster::{RemoteNode, Table};
 use crate::error::Failure;
 use affinity::{Key, Rings};
-use health::Rules;
 pub(crate) use in_flight::{FailedWay, InFlight};
 pub(crate) use links::Entry;
 pub(crate) use links::Links;
+use outlier::Rules;
 use recent::Recent;
 pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;

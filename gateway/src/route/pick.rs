@@ -7,12 +7,13 @@ use piko_wire::RouteKey;
 use tokio::time::Instant;
 
 use super::affinity::Seat;
-use super::choose::{self, Candidate, Choices, Place};
-use super::health::Standing;
+use super::outlier::Standing;
+use super::p2c;
+use super::p2c::{Candidate, Choices, Place};
 use super::registry::{self, Upstreams};
-use super::stand::WayState;
+use super::state::WayState;
 use super::upstream::{Mark, Upstream};
-use super::{Ask, FailedWay, InFlight, Resend, Router, Target, is_fresh, weigh};
+use super::{Ask, FailedWay, InFlight, Resend, Router, Target, is_fresh, weight};
 use crate::cluster::{RemoteNode, RemoteRoute};
 
 /// How long an upstream that is due waits for a request which may be repeated elsewhere. Then any request tries it.
@@ -83,7 +84,7 @@ impl Router {
         let here = choices.good.iter().filter(works);
         let here: Vec<_> = here.filter_map(|one| one.target.kind().agent_key()).collect();
         for one in &mut choices.good {
-            one.weight = weigh::local(one.target.kind().agent_key(), &here);
+            one.weight = weight::local(one.target.kind().agent_key(), &here);
         }
         for there in remote {
             let (list, Way { target, through, .. }, weight) = match self.away(there, remote, &here, ask.tried)
@@ -113,7 +114,7 @@ impl Router {
         tried: &[FailedWay],
     ) -> RemoteAgents {
         let Some(way) = self.way(&there.node, tried) else { return RemoteAgents::NoWay };
-        let good = weigh::remote(there, all, here);
+        let good = weight::remote(there, all, here);
         match good {
             0 if there.listed.good() > 0 => RemoteAgents::AlsoHere,
             1.. if way.good && !way.target.is_doubted() => RemoteAgents::Good(way, good),
@@ -152,9 +153,9 @@ impl Router {
     /// One of the good choices. Those that turn out not to be are among the others then.
     fn settle(&self, choices: &mut Choices<'_>, ask: Ask<'_>, own: Option<Seat>) -> Option<InFlight> {
         let Some(key) = ask.key else {
-            return choose::by_load(std::mem::take(&mut choices.good)).map(|chosen| self.enter(chosen));
+            return p2c::by_load(std::mem::take(&mut choices.good)).map(|chosen| self.enter(chosen));
         };
-        while let Some(chosen) = choose::by_key(&self.rings, key, own, &mut choices.good) {
+        while let Some(chosen) = p2c::by_key(&self.rings, key, own, &mut choices.good) {
             let Place::Due(upstream) = &chosen.place else { return Some(self.enter(chosen)) };
             match self.begin_trial(upstream, ask) {
                 Some(trial) => return Some(trial),
@@ -167,8 +168,8 @@ impl Router {
     /// One of the choices for want of good ones.
     fn settle_aside(&self, mut choices: Choices<'_>, ask: Ask<'_>, own: Option<Seat>) -> Option<InFlight> {
         let chosen = match ask.key {
-            Some(key) => choose::by_key(&self.rings, key, own, &mut choices.aside),
-            None => choose::by_load(choices.aside),
+            Some(key) => p2c::by_key(&self.rings, key, own, &mut choices.aside),
+            None => p2c::by_load(choices.aside),
         };
         chosen.map(|chosen| self.enter(chosen))
     }

@@ -231,11 +231,11 @@ impl Target {
     }
 
     /// One request more, until [`Target::leave`].
-    pub(super) fn enter(&self) {
+    pub(crate) fn enter(&self) {
         self.inflight.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn leave(&self) {
+    pub(crate) fn leave(&self) {
         self.inflight.fetch_sub(1, Relaxed);
     }
 }

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use piko_cluster::Load;
 use piko_wire::RouteKey;
 
-use super::health::{Health, Out};
+use super::outlier::{Health, Out};
 use super::target::Target;
 
 /// A tunnel, as one endpoint's upstream.

@@ -1,6 +1,5 @@
 //! The upstream port: agents ask for a tunnel here, register their listeners, and are kept until they go.
 
-mod away;
 mod changes;
 mod lanes;
 mod rebalance;
@@ -10,7 +9,8 @@ mod serve;
 mod shared;
 mod timer;
 mod tunnel;
+mod tunnels;
 
-pub(crate) use away::Tunnels;
 pub(crate) use serve::{UpstreamParts, UpstreamPort};
 pub(crate) use shared::{Admission, UpstreamOptions};
+pub(crate) use tunnels::Tunnels;

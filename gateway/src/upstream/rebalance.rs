@@ -7,7 +7,7 @@ use piko_cluster::Totals;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-use super::away::Tunnels;
+use super::tunnels::Tunnels;
 use crate::cluster::Table;
 use crate::config::RebalanceConfig;
 use crate::route::Registry;

@@ -16,9 +16,9 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::away::Tunnels;
 use super::lanes::BundleName;
-use crate::peer::ask::ask;
+use super::tunnels::Tunnels;
+use crate::peer::query::ask;
 use crate::route::Links;
 
 /// The peer request, followed by `?` and the bundle name. Nodes of earlier releases respond with 404.

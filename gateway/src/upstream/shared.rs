@@ -11,9 +11,9 @@ use piko_wire::{NodeId, TenantId};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::away::Tunnels;
 use super::lanes::BundleName;
 use super::replaced::Reporter;
+use super::tunnels::Tunnels;
 use crate::config::{Config, ProxyTenantConfig, PublicUrl, RebalanceConfig, TrustedProxies};
 use crate::metrics::Metrics;
 use crate::route::registry::Registry;

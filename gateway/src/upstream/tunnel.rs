@@ -14,11 +14,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
-use super::away::Entry;
 use super::changes::Changes;
 use super::reports::Reports;
 use super::shared::{Agent, Shared};
 use super::timer::sleep;
+use super::tunnels::Entry;
 use crate::config::Public;
 use crate::route::registry::Registration;
 use crate::route::target::{Kind, Target, agent_key};

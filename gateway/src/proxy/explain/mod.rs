@@ -12,13 +12,13 @@ use tokio::sync::watch;
 pub(crate) use view::Explanation;
 use view::{Refusal, Row};
 
+use super::head::host;
 use crate::cluster::{Status, Table};
 use crate::error::Failure;
 use crate::phase::Phase;
 use crate::plugins::Plugins;
-use crate::proxy::endpoint;
 use crate::proxy::rules::Rules;
-use crate::route::stand::WayState;
+use crate::route::state::WayState;
 use crate::route::{Destination, RequestedName, Router};
 
 /// The request that is asked about.
@@ -106,7 +106,7 @@ impl Explainer {
             };
             head.insert(headers::ENDPOINT, value);
         }
-        let asked = endpoint::find(&head, host, &rules.domains);
+        let asked = host::find(&head, host, &rules.domains);
         let rule = match &asked {
             Ok(RequestedName::Exact(id)) => {
                 format!("`x-piko-endpoint: {id}` names it, and wins over any host")

@@ -4,9 +4,9 @@ use piko_wire::{NodeId, Protocol};
 use serde::Serialize;
 
 use crate::error::Failure;
-use crate::proxy::limits::Usage;
+use crate::proxy::filter::concurrency::Usage;
 use crate::route::explain::{To, WayView};
-use crate::route::stand::WayState;
+use crate::route::state::WayState;
 
 /// `GET /status/explain`.
 #[derive(Debug, Serialize)]

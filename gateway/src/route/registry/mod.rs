@@ -16,8 +16,9 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::outlier;
+use super::outlier::{Fault, Rules, Standing, Verdict};
 use crate::cluster::{Listing, MAX_AGENTS, Table};
-use crate::route::health::{self, Fault, Rules, Standing, Verdict};
 use crate::route::target::Target;
 use crate::route::upstream::{Mark, Upstream};
 
@@ -150,7 +151,7 @@ impl Registry {
             all += u64::from(there.listed.upstreams);
             out += u64::from(there.listed.out);
         }
-        health::has_room(all, out)
+        outlier::has_room(all, out)
     }
 
     /// Lets a request try an upstream that is due. Returns `None` if another one does already.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use piko_wire::{EndpointKey, RouteKey};
 
 use super::Registry;
-use crate::route::health::Out;
+use crate::route::outlier::Out;
 use crate::route::target::{Kind, Target, TargetId};
 use crate::route::upstream::Mark;
 

@@ -1,0 +1,4 @@
+//! HTTP/2 client streams as exchanges.
+
+pub(crate) mod exchange;
+pub(crate) mod unread;

@@ -1,0 +1,76 @@
+//! Bodies of one connection that may wait to be read. Their small frames are joined now and then: h2 keeps each by itself,
+//! so that two megabytes of single bytes would take a hundred of memory.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::exchange::Http2;
+
+/// How often they are joined at most: some thousand frames come meanwhile.
+const EVERY: Duration = Duration::from_millis(1);
+
+/// See above.
+pub(crate) struct Unread {
+    bodies: Vec<Weak<Http2>>,
+    next: Instant,
+}
+
+impl Unread {
+    pub(crate) fn new() -> Unread {
+        Unread { bodies: Vec::new(), next: Instant::now() }
+    }
+
+    /// One more request, whose body is still to come.
+    pub(crate) fn add(&mut self, exchange: &Arc<Http2>) {
+        self.bodies.push(Arc::downgrade(exchange));
+    }
+
+    /// To be called each time the connection has been read.
+    pub(crate) fn gather(&mut self) {
+        if self.bodies.is_empty() || Instant::now() < self.next {
+            return;
+        }
+        self.bodies.retain(|body| body.upgrade().is_some_and(|body| body.gather()));
+        self.next = Instant::now() + EVERY;
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use std::future::poll_fn;
+    use std::task::Poll;
+
+    use piko_test_support::http2::{DATA, END_HEADERS, HEADERS, PREFACE, SETTINGS, frame, request};
+    use tokio::io::{AsyncWriteExt as _, duplex};
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::downstream::exchange::{Exchange as _, Piece};
+
+    /// h2 ends a connection on which a hundred wait, unless it is told to take more: each of them costs hundreds of bytes.
+    #[tokio::test(start_paused = true)]
+    async fn single_bytes_that_nobody_reads_are_joined() {
+        const ROUNDS: usize = 100;
+        const BYTES: usize = 50;
+        let (mut client, far) = duplex(1 << 16);
+        let post = frame(HEADERS, END_HEADERS, 1, &request("POST", &[]));
+        client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &post].concat()).await.unwrap();
+        let mut connection = h2::server::handshake(far).await.unwrap();
+        let (request, respond) = connection.accept().await.unwrap().unwrap();
+        let exchange = Arc::new(Http2::new(request.into_body(), respond));
+        let mut unread = Unread::new();
+        unread.add(&exchange);
+        for _ in 0..ROUNDS {
+            client.write_all(&frame(DATA, 0, 1, b"x").repeat(BYTES)).await.unwrap();
+            let accepted = poll_fn(|cx| Poll::Ready(connection.poll_accept(cx))).await;
+            assert!(accepted.is_pending(), "the connection has ended");
+            unread.gather();
+            advance(EVERY).await;
+        }
+        let piece = poll_fn(|cx| exchange.poll_read(cx)).await.unwrap();
+        assert!(matches!(piece, Piece::Data(data) if data == vec![b'x'; ROUNDS * BYTES]));
+    }
+}

@@ -1,0 +1,8 @@
+//! The client side of a request: HTTP/1 and HTTP/2 codecs behind one exchange interface.
+
+pub(crate) mod client;
+pub(crate) mod conn;
+pub(crate) mod exchange;
+pub(crate) mod h1;
+pub(crate) mod h2;
+pub(crate) mod session;

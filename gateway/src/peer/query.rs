@@ -1,0 +1,187 @@
+//! A question to another node about itself, over the link: what `?forward=` on the admin port asks, and what links
+//! ask for themselves, in `about`.
+//!
+//! The node that was asked first has checked who asks; over the link goes the question alone, no credential. The
+//! other node answers from its own knowledge and asks nobody: a question makes one hop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use h2::Reason;
+use http::{HeaderMap, Method, Request, Response, StatusCode};
+use http_body_util::Full;
+use piko_tunnel::handshake::INSPECT_PATH;
+use piko_tunnel::session::agent::Incoming;
+use piko_tunnel::stream::send::send_answer;
+use piko_wire::{NodeId, headers};
+use tokio::time::timeout;
+use tracing::debug;
+
+use crate::route::target::RequestHandle;
+use crate::route::{Links, Target};
+
+/// The whole answer of the other node.
+const WITHIN: Duration = Duration::from_secs(15);
+/// A node that has just come is linked within milliseconds.
+const LINK: Duration = Duration::from_secs(1);
+/// Largest answer passed on, bytes: metrics and status of a busy node are far below.
+const MAX_ANSWER: usize = 64 << 20;
+/// What a question's path begins with. Traffic has a listener's header, and a path of its own.
+const PREFIX: &str = "/piko/v1/node";
+
+/// Why a node gave no answer.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AskError {
+    /// There is no link to it, and none came within [`LINK`].
+    #[error("no link to that node")]
+    NoLink,
+    /// The link broke, or it would not.
+    #[error("the other end did not answer: {0}")]
+    Broke(String),
+    /// It takes no such question.
+    #[error("the other end takes no such question")]
+    Refused,
+    /// Nothing within the time, or not all of it.
+    #[error("no answer within {WITHIN:?}")]
+    Late,
+    /// An answer that cannot be meant.
+    #[error("an answer of more than {MAX_ANSWER} bytes")]
+    TooLarge,
+    /// An answer to something else.
+    #[error("an answer that is none")]
+    Malformed,
+}
+
+/// What this node says of itself to another one that asks: a method, a path, and what is behind its question mark.
+pub(crate) type Answers =
+    Arc<dyn Fn(Method, String, Option<String>) -> BoxFuture<'static, WholeAnswer> + Send + Sync>;
+type WholeAnswer = Response<Full<Bytes>>;
+
+/// A node's answer, held whole: at most [`MAX_ANSWER`] bytes.
+pub(crate) struct Answer {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
+}
+
+/// Asks a node for one of its admin port's routes.
+pub(crate) async fn ask(
+    links: &Links,
+    node: &NodeId,
+    method: &Method,
+    path: &str,
+) -> Result<Answer, AskError> {
+    let target = match timeout(LINK, linked(links, node)).await {
+        Ok(target) => target,
+        Err(_) => return Err(AskError::NoLink),
+    };
+    ask_over(target.open().await.1, method, path).await
+}
+
+/// Asks the node at the other end of a link.
+pub(crate) async fn ask_over(link: RequestHandle, method: &Method, path: &str) -> Result<Answer, AskError> {
+    exchange(link, method, &format!("{PREFIX}{path}")).await
+}
+
+/// Asks an agent for what its inspector keeps: `requests?status=5xx`.
+pub(crate) async fn ask_agent(agent: &Target, path: &str) -> Result<Answer, AskError> {
+    exchange(agent.open().await.1, &Method::GET, &format!("{INSPECT_PATH}{path}")).await
+}
+
+async fn exchange(sender: RequestHandle, method: &Method, path: &str) -> Result<Answer, AskError> {
+    let whole = async {
+        let mut sender = sender.map_err(broke)?;
+        let uri = format!("http://piko{path}");
+        let request = Request::builder().method(method).uri(uri).body(()).map_err(broke)?;
+        let (response, _) = sender.send_request(request, true).map_err(broke)?;
+        let answered = response.await.map_err(|e| match e.reason() {
+            Some(Reason::REFUSED_STREAM) => AskError::Refused,
+            _ => broke(e),
+        });
+        let (parts, mut rest) = answered?.into_parts();
+        let mut body = BytesMut::new();
+        while let Some(part) = rest.data().await {
+            let part = part.map_err(broke)?;
+            if body.len() + part.len() > MAX_ANSWER {
+                return Err(AskError::TooLarge);
+            }
+            body.extend_from_slice(&part);
+            rest.flow_control().release_capacity(part.len()).map_err(broke)?;
+        }
+        Ok(Answer { status: parts.status, headers: parts.headers, body: body.freeze() })
+    };
+    timeout(WITHIN, whole).await.map_err(|_| AskError::Late)?
+}
+
+/// Waits until the other end answers anything, even a refusal, or the link breaks.
+pub(crate) async fn is_there(target: &Target) {
+    let asked = async {
+        let mut sender = target.open().await.1.map_err(broke)?;
+        let request = Request::head(format!("http://piko{PREFIX}/health")).body(()).map_err(broke)?;
+        let (response, _) = sender.send_request(request, true).map_err(broke)?;
+        response.await.map(drop).map_err(broke)
+    };
+    if let Err(error) = asked.await {
+        debug!(%error, "a peer would not say how it is");
+    }
+}
+
+/// The link to a node, as soon as there is one.
+async fn linked(links: &Links, node: &NodeId) -> Arc<Target> {
+    let mut changes = links.subscribe();
+    loop {
+        if let Some((target, _)) = links.named(node) {
+            return target;
+        }
+        if changes.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+fn broke(error: impl std::fmt::Display) -> AskError {
+    AskError::Broke(error.to_string())
+}
+
+/// Is this stream of a peer's a question, and about what?
+pub(crate) fn question<B>(request: &Request<B>) -> Option<&str> {
+    if request.headers().contains_key(headers::LISTENER) {
+        return None;
+    }
+    request.uri().path().strip_prefix(PREFIX).filter(|path| path.starts_with('/'))
+}
+
+/// Answers a peer's question. A stream that is none is reset.
+pub(crate) async fn answer(incoming: Incoming, answers: &Answers) {
+    let Incoming { request, mut respond } = incoming;
+    let Some(path) = question(&request) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
+    let answer = answers(request.method().clone(), path.to_owned(), request.uri().query().map(str::to_owned));
+    // The node that asked does not wait longer either.
+    match timeout(WITHIN, async { send_answer(respond, answer.await).await }).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => debug!(%error, "failed to answer a peer's question"),
+        Err(_) => debug!("a peer does not read the answer to its question"),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn traffic_is_never_taken_for_a_question() {
+        let request = |path: &str, listener: Option<&str>| {
+            let builder = Request::builder().uri(format!("http://x{path}"));
+            let builder = listener.iter().fold(builder, |b, name| b.header(headers::LISTENER, *name));
+            builder.body(()).unwrap()
+        };
+        assert_eq!(question(&request("/piko/v1/node/ready", None)), Some("/ready"));
+        // A client's request carries its endpoint, whatever its path.
+        assert_eq!(question(&request("/piko/v1/node/ready", Some("my-endpoint"))), None);
+        assert_eq!(question(&request("/piko/v1/nodes", None)), None);
+        assert_eq!(question(&request("/ready", None)), None);
+    }
+}

@@ -1,0 +1,90 @@
+//! Which worker serves a link that arrives: the one with the fewest from the same address.
+//!
+//! A busy node dials a lane for each of its workers. If two of them land on one worker here, that worker does all their work
+//! while another is idle. Round robin does not prevent that, since other connections arrive between the lanes.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use piko_net::Seat;
+
+use crate::watchdog::LATE;
+use crate::workers::Workers;
+
+/// The connections of the peer port, by worker.
+pub(super) struct Spread {
+    workers: Arc<Workers>,
+    /// For each worker, the address of each of its connections. The port limits how many there are.
+    links: Mutex<Vec<Vec<IpAddr>>>,
+}
+
+impl Spread {
+    pub(super) fn new(workers: Arc<Workers>) -> Arc<Spread> {
+        let links = Mutex::new(vec![Vec::new(); workers.count()]);
+        Arc::new(Spread { workers, links })
+    }
+
+    /// A seat for a connection from that address. A worker whose heartbeat is late gets none, unless all are late.
+    pub(super) fn seat(self: &Arc<Self>, from: IpAddr) -> Seat {
+        let mut links = self.links.lock();
+        let load = |worker: usize| {
+            let same = links[worker].iter().filter(|other| **other == from).count();
+            (self.workers.hearts()[worker].late(LATE), same, links[worker].len())
+        };
+        let least = self.workers.all().enumerate().min_by_key(|(worker, _)| load(*worker));
+        let (worker, on) = least.expect("there is at least one worker");
+        links[worker].push(from);
+        Seat::new(on.clone(), Counted { spread: self.clone(), worker, from })
+    }
+}
+
+/// One of a worker's connections, until it is dropped.
+struct Counted {
+    spread: Arc<Spread>,
+    worker: usize,
+    from: IpAddr,
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let links = &mut self.spread.links.lock()[self.worker];
+        if let Some(at) = links.iter().position(|from| *from == self.from) {
+            links.swap_remove(at);
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::num::NonZero;
+
+    use super::*;
+
+    const A: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
+    const B: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
+
+    fn two_workers() -> Arc<Spread> {
+        Spread::new(Workers::start(NonZero::new(2).unwrap()).unwrap())
+    }
+
+    /// In a third of all starts, both lanes of a link were on one worker.
+    #[test]
+    fn a_nodes_lanes_get_a_worker_each_whoever_connects_between_them() {
+        let spread = two_workers();
+        let _seats = [A, B, A, B].map(|from| spread.seat(from));
+        assert_eq!(*spread.links.lock(), [[A, B], [B, A]]);
+    }
+
+    #[test]
+    fn a_lane_that_is_dialled_again_gets_the_worker_that_has_lost_it() {
+        let spread = two_workers();
+        let [_first, second, _third] = [A, A, B].map(|from| spread.seat(from));
+        drop(second);
+        assert_eq!(*spread.links.lock(), [vec![A, B], vec![]]);
+        let _again = spread.seat(A);
+        assert_eq!(*spread.links.lock(), [vec![A, B], vec![A]]);
+    }
+}

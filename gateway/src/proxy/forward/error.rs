@@ -1,0 +1,68 @@
+//! Why a try came to nothing, and what errors of streams mean.
+
+use h2::Reason;
+use http::Response;
+use piko_tunnel::stream::classify::{broke, full};
+use piko_tunnel::stream::receive::{ReceiveError, Receiver};
+use pingora_error::{Error, ErrorType};
+
+use crate::error::Failure;
+use crate::route::retry::FailurePoint;
+
+/// Why a try came to nothing.
+pub(crate) enum AttemptError {
+    /// The client is gone, or broke its request off.
+    Client(Box<Error>),
+    /// The upstream failed.
+    Upstream(FailurePoint, Failure),
+    /// The same, with an answer to pass on where no other upstream does better.
+    Declined(FailurePoint, Box<Response<Receiver>>),
+}
+
+impl AttemptError {
+    /// What an error of a stream to an upstream means.
+    pub(crate) fn stream(error: &h2::Error, answered: bool) -> AttemptError {
+        if answered {
+            return AttemptError::Upstream(FailurePoint::AnswerBegan, Failure::BrokeOff);
+        }
+        let reason = error.reason();
+        // Another node's words.
+        if error.is_remote() && error.is_reset() {
+            if reason == Some(full()) {
+                return AttemptError::Upstream(FailurePoint::Refused, Failure::TunnelOverloaded);
+            }
+            if reason == Some(broke()) {
+                return AttemptError::Upstream(FailurePoint::BrokeBeyond, Failure::Unreachable);
+            }
+        }
+        let refused = error.is_reset() && reason == Some(Reason::REFUSED_STREAM)
+            || error.is_go_away() && reason == Some(Reason::NO_ERROR);
+        let happened = match (error.is_remote() && refused, error.is_remote() && error.is_reset()) {
+            (true, _) => FailurePoint::Refused,
+            (false, true) => FailurePoint::Reset,
+            (false, false) => FailurePoint::TunnelBroke,
+        };
+        // An agent that fails says so with an answer. One that resets had begun to pass its service's on.
+        let failure = if happened == FailurePoint::Reset { Failure::BrokeOff } else { Failure::Unreachable };
+        AttemptError::Upstream(happened, failure)
+    }
+
+    /// What a failure to read an answer's body means.
+    pub(crate) fn body(error: ReceiveError) -> AttemptError {
+        match error {
+            ReceiveError::Stream(error) => AttemptError::stream(&error, true),
+            ReceiveError::Stalled => AttemptError::stalled(),
+        }
+    }
+
+    /// The client takes nothing of an answer, and the tunnel needed what waited for it.
+    pub(crate) fn stalled() -> AttemptError {
+        let why = "the client takes nothing of the answer, and its tunnel needs the room";
+        AttemptError::Client(Error::explain(ErrorType::WriteTimedout, why).into_down())
+    }
+
+    /// A failure that another upstream would not mend.
+    pub(crate) fn last(failure: Failure) -> AttemptError {
+        AttemptError::Upstream(FailurePoint::AnswerBegan, failure)
+    }
+}

@@ -1,0 +1,232 @@
+//! The request's body on its way from the client to an upstream.
+
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt as _;
+use h2::Reason;
+use http::HeaderMap;
+use piko_tunnel::stream::progress::Progress;
+use piko_tunnel::stream::send::Sender;
+use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIME};
+use piko_wire::headers;
+use tokio::task::yield_now;
+
+use super::error::AttemptError;
+use super::response_body::{FULL, SMALL};
+use crate::downstream::client::Client;
+use crate::downstream::exchange::Piece;
+use crate::error::Failure;
+use crate::route::MAX_HELD;
+
+/// A request's body: what was read of it, and what is still to come.
+pub(crate) struct Upload {
+    /// What was read so far, in order.
+    held: Vec<Bytes>,
+    held_bytes: usize,
+    /// More was read than is kept.
+    lost: bool,
+    /// All of it was read. Its trailers, if it had some.
+    ended: Option<Option<HeaderMap>>,
+}
+
+impl Upload {
+    /// `empty`: there is no body.
+    pub(crate) fn new(empty: bool) -> Upload {
+        Upload { held: Vec::new(), held_bytes: 0, lost: false, ended: empty.then_some(None) }
+    }
+
+    /// There is nothing to send after the request's head.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.held.is_empty() && matches!(self.ended, Some(None))
+    }
+
+    /// All that was read can be sent again.
+    pub(crate) fn is_held(&self) -> bool {
+        !self.lost
+    }
+
+    /// Reads the whole body of a request for an upgrade: nobody acts on half of one. It is held, so that it can be
+    /// sent to one upstream after another. Its trailers, if any, are dropped: the new protocol has none.
+    pub(crate) async fn read_whole(
+        &mut self,
+        client: &Client<'_>,
+        silence: Option<Duration>,
+    ) -> Result<Vec<Bytes>, AttemptError> {
+        const { assert!(MAX_UPGRADE_BODY <= MAX_HELD) };
+        let until = Instant::now() + UPGRADE_BODY_TIME;
+        while self.ended.is_none() {
+            let left = until.saturating_duration_since(Instant::now());
+            match client
+                .read(Some(silence.map_or(left, |silence| silence.min(left))))
+                .await
+                .map_err(AttemptError::Client)?
+            {
+                Piece::Data(data) => self.hold(&data),
+                Piece::Trailers(_) | Piece::End => self.ended = Some(None),
+            }
+            if self.held_bytes > MAX_UPGRADE_BODY {
+                return Err(AttemptError::last(Failure::UpgradeBodyTooLarge));
+            }
+        }
+        Ok(self.held.clone())
+    }
+
+    /// Sends the body, then watches for the client to go. Returns only when the client is gone or too
+    /// slow: an upstream that takes no more is for its answer to explain.
+    pub(crate) async fn send(
+        &mut self,
+        client: &Client<'_>,
+        stream: &mut Sender,
+        progress: &Progress,
+        silence: Option<Duration>,
+        sent_whole: bool,
+    ) -> AttemptError {
+        if !sent_whole && let Err(error) = self.copy(client, stream, progress, silence).await {
+            // A body that broke off must not look like one that ended.
+            stream.reset(Reason::CANCEL);
+            return error;
+        }
+        self.outlast(client).await
+    }
+
+    /// Passes an answer on that does not need the rest of the body, unless the client goes before its end.
+    pub(crate) async fn beside(
+        &mut self,
+        client: &Client<'_>,
+        passing: impl Future<Output = Result<(), AttemptError>>,
+    ) -> Result<(), AttemptError> {
+        tokio::select! {
+            biased;
+            passed = passing => passed,
+            gone = self.outlast(client) => Err(gone),
+        }
+    }
+
+    /// Reads and drops what is left of the body, then waits for the client to go.
+    async fn outlast(&mut self, client: &Client<'_>) -> AttemptError {
+        match self.discard(client).await {
+            Ok(()) => AttemptError::Client(client.gone().await),
+            Err(error) => error,
+        }
+    }
+
+    /// Moves the body to its end, or as far as the upstream takes it.
+    async fn copy(
+        &mut self,
+        client: &Client<'_>,
+        stream: &mut Sender,
+        progress: &Progress,
+        silence: Option<Duration>,
+    ) -> Result<(), AttemptError> {
+        for piece in self.held.clone() {
+            if stream.data(piece, false).await.is_err() {
+                return Ok(());
+            }
+        }
+        while self.ended.is_none() {
+            let piece = client.read(silence).await.map_err(AttemptError::Client)?;
+            let Some(data) = self.data(piece) else { break };
+            progress.touch();
+            let small = data.len() < SMALL;
+            let data = self.gather(client, data)?;
+            let joined = small && data.len() >= SMALL;
+            self.hold(&data);
+            let end = self.ended.is_none() && client.body_ended();
+            if end {
+                self.ended = Some(None);
+            }
+            if stream.data(data, end).await.is_err() {
+                return Ok(());
+            }
+            progress.touch();
+            if end {
+                return Ok(());
+            }
+            if joined {
+                // Of single bytes it took thousands of reads. There may be as many more: others on this thread go first.
+                yield_now().await;
+            }
+        }
+        progress.touch();
+        // An upstream that takes no more says why by its answer.
+        let _ = match self.ended.as_ref().and_then(Option::as_ref).filter(|fields| !fields.is_empty()) {
+            Some(trailers) => stream.trailers(trailers.clone()),
+            None => stream.finish(),
+        };
+        Ok(())
+    }
+
+    /// Makes one piece of small ones that have come together: h2 ends a whole tunnel on which very many wait for a
+    /// service that is slow. What ends the body is kept behind them.
+    fn gather(&mut self, client: &Client<'_>, first: Bytes) -> Result<Bytes, AttemptError> {
+        if first.len() >= SMALL || client.body_ended() {
+            return Ok(first);
+        }
+        let mut all = BytesMut::from(&*first);
+        while all.len() < FULL && self.ended.is_none() && !client.body_ended() {
+            let Some(piece) = tokio::task::unconstrained(client.read(None)).now_or_never() else { break };
+            if let Some(more) = self.data(piece.map_err(AttemptError::Client)?) {
+                all.extend_from_slice(&more);
+            }
+        }
+        Ok(all.freeze())
+    }
+
+    /// The data of a piece. `None`: it ended the body, and the end is kept, with trailers as they go on.
+    fn data(&mut self, piece: Piece) -> Option<Bytes> {
+        match piece {
+            Piece::Data(data) => return Some(data),
+            Piece::Trailers(mut trailers) => {
+                headers::strip_trailers(&mut trailers);
+                self.ended = Some(Some(trailers));
+            }
+            Piece::End => self.ended = Some(None),
+        }
+        None
+    }
+
+    fn hold(&mut self, data: &Bytes) {
+        self.held_bytes += data.len();
+        if self.lost || self.held_bytes > MAX_HELD {
+            self.lost = true;
+            self.held.clear();
+            return;
+        }
+        match self.held.last_mut().filter(|last| last.len() + data.len() <= SMALL) {
+            // By itself, each byte would cost dozens.
+            Some(last) => *last = [&**last, &**data].concat().into(),
+            None => self.held.push(data.clone()),
+        }
+    }
+
+    /// Reads on for an upstream that has had enough, since a client may read its answer only after it
+    /// has sent all.
+    async fn discard(&mut self, client: &Client<'_>) -> Result<(), AttemptError> {
+        while self.ended.is_none() {
+            let piece = client.read(None).await.map_err(AttemptError::Client)?;
+            if let Some(data) = self.data(piece) {
+                // Its answer may be that no service got the request: then another upstream gets all of it.
+                self.hold(&data);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One that trickled cost 33 bytes for each of its own.
+    #[test]
+    fn a_body_of_single_bytes_is_held_in_few_pieces() {
+        let mut upload = Upload::new(false);
+        let body: Vec<u8> = (0..MAX_HELD).map(|n| n as u8).collect();
+        for byte in body.chunks(1) {
+            upload.hold(&Bytes::copy_from_slice(byte));
+        }
+        assert!(upload.is_held() && upload.held.concat() == body);
+        assert!(upload.held.len() <= MAX_HELD / SMALL);
+    }
+}

@@ -1,0 +1,129 @@
+//! What requests are served by: made of the configuration, for each worker its own, and replaced whole when that is
+//! read again. A request ends with what it began with.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use piko_auth::Guard;
+use piko_net::ConnLimits;
+use piko_telemetry::access_log::{AccessLog, Side};
+use piko_telemetry::traces::Traces;
+use pingora_core::apps::HttpServerOptions;
+use pingora_core::server::configuration::ServerConf;
+use pingora_proxy::HttpProxy;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::gateway::{Gateway, Timeouts};
+use super::local_reply::pages::Pages;
+use super::rules::Rules;
+use crate::config::{ProxyConfig, TrustedProxies};
+use crate::metrics::Metrics;
+use crate::phase::Phase;
+use crate::plugins::Plugins;
+use crate::route::Router;
+
+/// What stays for as long as the port is open.
+pub(crate) struct Parts {
+    pub(crate) rules: Arc<ArcSwap<Rules>>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) plugins: Arc<Plugins>,
+    pub(crate) traces: Traces,
+    pub(crate) phase: watch::Receiver<Phase>,
+    pub(crate) farewell: CancellationToken,
+    pub(crate) over: CancellationToken,
+}
+
+/// A configuration, and what of it could have been wrong, made already.
+pub(crate) struct PreparedConfig {
+    pub(crate) config: ProxyConfig,
+    pub(crate) auth: Arc<Guard>,
+    pub(crate) pages: Pages,
+}
+
+/// What all workers serve by.
+pub(crate) struct ServingConfig {
+    config: ProxyConfig,
+    auth: Arc<Guard>,
+    pages: Arc<Pages>,
+    rules: Rules,
+}
+
+/// What one worker serves by.
+pub(crate) struct Serving {
+    pub(crate) proxy: Arc<HttpProxy<Gateway>>,
+    /// Bytes that the fields of a head may have.
+    pub(crate) max_header_bytes: usize,
+    /// Of connections that are accepted from now on.
+    pub(crate) connections: ConnLimits,
+    /// Who begins each connection by saying who its client is.
+    pub(crate) balancers: TrustedProxies,
+}
+
+impl ServingConfig {
+    pub(crate) fn new(fresh: PreparedConfig, rules: Rules) -> ServingConfig {
+        let PreparedConfig { config, auth, pages } = fresh;
+        ServingConfig { config, auth, pages: Arc::new(pages), rules }
+    }
+
+    /// The next one. Requests at work are counted on, unless the limits are others: those of before end uncounted.
+    pub(crate) fn reloaded(&self, fresh: PreparedConfig, parts: &Parts) -> ServingConfig {
+        let mut rules = Rules::new(&fresh.config, &parts.metrics);
+        if fresh.config.limits == self.config.limits && fresh.config.endpoints == self.config.endpoints {
+            rules.limits = self.rules.limits.clone();
+        }
+        parts.rules.store(Arc::new(rules.clone()));
+        ServingConfig::new(fresh, rules)
+    }
+
+    /// For one worker: no two threads count or wait at one place.
+    pub(crate) fn serving(&self, parts: &Parts) -> Serving {
+        let config = &self.config;
+        let http = &config.http;
+        let (head, idle, write) =
+            (http.read_header_timeout.limit(), http.idle_timeout.limit(), http.write_timeout.limit());
+        let max_header_bytes = http.header_limit();
+        let Rules { domains, endpoints, limits, .. } = self.rules.clone();
+        let gateway = Gateway {
+            limits,
+            router: parts.router.clone(),
+            metrics: parts.metrics.clone(),
+            auth: self.auth.clone(),
+            pages: self.pages.clone(),
+            plugins: parts.plugins.clone(),
+            domains,
+            endpoints,
+            // Checked with the rest of the configuration.
+            trusted_proxies: TrustedProxies::parse(&config.trusted_proxies).unwrap_or_default(),
+            access_log: AccessLog::new(&config.access_log, Side::Node),
+            traces: parts.traces.clone(),
+            phase: parts.phase.clone(),
+            farewell: parts.farewell.clone(),
+            over: parts.over.child_token(),
+            timeouts: Timeouts { request_body: http.read_timeout.limit(), write },
+            max_header_bytes,
+            underscore_headers: http.underscore_headers,
+            request_ids: config.request_id,
+            server_timing: config.server_timing,
+            keep: idle.is_some(),
+        };
+        let mut proxy = HttpProxy::new(gateway, Arc::new(ServerConf::default()));
+        // Else Pingora refuses CONNECT by itself: without a code, and unseen by log and metrics.
+        let mut options = HttpServerOptions::default();
+        options.allow_connect_method_proxying = true;
+        proxy.server_options = Some(options);
+        let connections = ConnLimits {
+            first_byte: None,
+            // The head's limit, if there is one, counts TLS.
+            tls: head.unwrap_or(piko_net::tls::HANDSHAKE_TIMEOUT),
+            head,
+            idle,
+            write,
+            http: true,
+        };
+        let balancers = if config.proxy_protocol { &config.trusted_proxies[..] } else { &[] };
+        let balancers = TrustedProxies::parse(balancers).unwrap_or_default();
+        Serving { proxy: Arc::new(proxy), max_header_bytes, connections, balancers }
+    }
+}

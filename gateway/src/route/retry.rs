@@ -1,0 +1,107 @@
+//! What may be tried again at another upstream: one table, tested as a table.
+//!
+//! A request is repeated only where that cannot do its work twice (RFC 9110, section 9.2.2), and
+//! only while its body is still held here.
+
+/// Most tries of one request, the first included. When a node is killed, its link, a detour to it and the last lanes of
+/// both may fail one after the other within a millisecond.
+pub(crate) const MAX_TRIES: usize = 6;
+
+/// After this many tries, a request that may have reached a service is not tried again: one that makes agents crash must
+/// not go through all of them.
+const MAX_REPEATS: usize = 3;
+
+/// How far an upstream got with a request before it failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailurePoint {
+    /// No stream could be opened: the upstream has seen nothing.
+    NothingSent,
+    /// The other end says that it did not start on the request (RFC 9113, section 8.7:
+    /// `REFUSED_STREAM`, or a GOAWAY that excludes the stream).
+    Refused,
+    /// The agent could not reach its service, which so has nothing of the request.
+    NotReached,
+    /// The request tried an upstream that had been set aside, and it still does not work.
+    TrialFailed,
+    /// The other end of the tunnel is silent, and so is the service: see `piko_tunnel::liveness::suspicion`.
+    Doubted,
+    /// The tunnel broke before an answer. Whether the service has the request is not known.
+    TunnelBroke,
+    /// The tunnel of another node's agent broke before an answer; that node is well.
+    BrokeBeyond,
+    /// The agent reset the stream before an answer: it had the request and gave up on it.
+    Reset,
+    /// The answer has begun, and the client may have read some of it.
+    AnswerBegan,
+}
+
+/// What decides about a repetition, besides what happened.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RetryFacts {
+    /// The method is idempotent (RFC 9110, section 9.2.2).
+    pub(crate) idempotent: bool,
+    /// Everything of the body that was read is still here.
+    pub(crate) body_held: bool,
+    /// How many ways were tried so far.
+    pub(crate) tries: usize,
+}
+
+/// May the request go to another upstream?
+pub(crate) fn may_retry(happened: FailurePoint, request: RetryFacts) -> bool {
+    let may = match happened {
+        FailurePoint::NothingSent | FailurePoint::Refused | FailurePoint::NotReached => {
+            request.tries < MAX_TRIES
+        }
+        FailurePoint::TunnelBroke
+        | FailurePoint::BrokeBeyond
+        | FailurePoint::Doubted
+        | FailurePoint::TrialFailed => request.idempotent && request.tries < MAX_REPEATS,
+        FailurePoint::Reset | FailurePoint::AnswerBegan => false,
+    };
+    may && request.body_held
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_cannot_be_done_twice_is_tried_again() {
+        //                              idempotent  other
+        let table = [
+            (FailurePoint::NothingSent, true, true),
+            (FailurePoint::Refused, true, true),
+            (FailurePoint::NotReached, true, true),
+            (FailurePoint::TrialFailed, true, false),
+            (FailurePoint::Doubted, true, false),
+            (FailurePoint::TunnelBroke, true, false),
+            (FailurePoint::BrokeBeyond, true, false),
+            (FailurePoint::Reset, false, false),
+            (FailurePoint::AnswerBegan, false, false),
+        ];
+        for (happened, idempotent, other) in table {
+            let request = |idempotent| RetryFacts { idempotent, body_held: true, tries: 1 };
+            assert_eq!(may_retry(happened, request(true)), idempotent, "{happened:?}, idempotent");
+            assert_eq!(may_retry(happened, request(false)), other, "{happened:?}, not idempotent");
+        }
+    }
+
+    #[test]
+    fn a_body_that_is_gone_or_the_last_try_ends_it() {
+        let known = [
+            (FailurePoint::NothingSent, MAX_TRIES),
+            (FailurePoint::Refused, MAX_TRIES),
+            (FailurePoint::NotReached, MAX_TRIES),
+            (FailurePoint::TunnelBroke, MAX_REPEATS),
+            (FailurePoint::BrokeBeyond, MAX_REPEATS),
+            (FailurePoint::Doubted, MAX_REPEATS),
+            (FailurePoint::TrialFailed, MAX_REPEATS),
+        ];
+        for (happened, most) in known {
+            let after = |tries| RetryFacts { idempotent: true, body_held: true, tries };
+            assert!(may_retry(happened, after(most - 1)), "{happened:?}");
+            assert!(!may_retry(happened, after(most)), "{happened:?}");
+            assert!(!may_retry(happened, RetryFacts { body_held: false, ..after(1) }), "{happened:?}");
+        }
+    }
+}
