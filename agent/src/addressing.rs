@@ -6,7 +6,7 @@ use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use piko_wire::failure::Failure;
 
-use crate::ask::Ask;
+use crate::ask::Criteria;
 
 /// Where WebDAV moves and copies to (RFC 4918, section 10.3).
 const DESTINATION: HeaderName = HeaderName::from_static("destination");
@@ -77,7 +77,7 @@ impl Addressing {
     ///
     /// # Errors
     /// If the path leads out of the part of the service that is served.
-    pub(crate) fn apply(&self, ask: &mut Ask) -> Result<Option<Box<WayBack>>, Failure> {
+    pub(crate) fn apply(&self, ask: &mut Criteria) -> Result<Option<Box<WayBack>>, Failure> {
         // To others, a field of that name is the service's own affair.
         if matches!(ask.method.as_str(), "COPY" | "MOVE")
             && let Some(named) = ask.fields.get(DESTINATION)
@@ -356,13 +356,13 @@ mod tests {
         Addressing { host, addr, prefix: prefix.into(), scheme: "http", map_back: true }
     }
 
-    fn ask(path: &str, fields: &[(&str, &str)]) -> Ask {
+    fn ask(path: &str, fields: &[(&str, &str)]) -> Criteria {
         let request = Request::builder().uri(format!("http://shop.example{path}"));
         let request = fields.iter().fold(request, |r, (name, value)| r.header(*name, *value));
-        Ask::parse(request.body(()).unwrap().into_parts().0, true).unwrap()
+        Criteria::parse(request.body(()).unwrap().into_parts().0, true).unwrap()
     }
 
-    fn written(addressing: &Addressing, mut asked: Ask) -> http::Request<()> {
+    fn written(addressing: &Addressing, mut asked: Criteria) -> http::Request<()> {
         addressing.apply(&mut asked).unwrap();
         asked.http1(&Authority::from_static("service:1"), ())
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header, request};
 use piko_tunnel::stream::timeout;
-use piko_tunnel::stream::timeout::Patience;
+use piko_tunnel::stream::timeout::ResponseTimeout;
 use piko_wire::framing::{self, BadFraming, Framing};
 use piko_wire::{headers, ntlm};
 
@@ -17,7 +17,7 @@ use crate::hints::Hints;
 
 /// A request, free of what belongs to the hop it came over.
 #[derive(Debug, Clone)]
-pub(crate) struct Ask {
+pub(crate) struct Criteria {
     pub(crate) method: Method,
     pub(crate) path: PathAndQuery,
     /// The name the client addressed, if it came as `:authority` and not as `Host`.
@@ -58,18 +58,18 @@ impl ClientId {
     }
 }
 
-impl Ask {
+impl Criteria {
     /// How long the service may take for its answer's head. The deadline of a gRPC call is the node's to keep: it
     /// then resets the stream. An answer of the agent's would blame the service for what its client chose.
-    pub(crate) fn patience(&self, usual: Option<Duration>) -> Patience {
+    pub(crate) fn patience(&self, usual: Option<Duration>) -> ResponseTimeout {
         match timeout::with(&self.fields, usual) {
-            Patience::Call(_) => Patience::Endless,
+            ResponseTimeout::Deadline(_) => ResponseTimeout::Unlimited,
             patience => patience,
         }
     }
 
     /// `ended`: the head ended its stream.
-    pub(crate) fn parse(parts: request::Parts, ended: bool) -> Result<Ask, BadFraming> {
+    pub(crate) fn parse(parts: request::Parts, ended: bool) -> Result<Criteria, BadFraming> {
         let request::Parts { method, uri, headers: mut fields, .. } = parts;
         let upgrade = fields.remove(headers::UPGRADE);
         let framing = match &upgrade {
@@ -87,7 +87,7 @@ impl Ask {
         // One that is nothing but a fragment is empty, reads as `/` and would be written as nothing.
         let path = uri.path_and_query.filter(|path| path.as_str() != "/");
         let path = path.unwrap_or(PathAndQuery::from_static("/"));
-        Ok(Ask {
+        Ok(Criteria {
             method,
             path,
             authority: uri.authority,
@@ -108,11 +108,11 @@ impl Ask {
         host: Option<Authority>,
         mut fields: HeaderMap,
         length: Option<u64>,
-    ) -> Ask {
+    ) -> Criteria {
         fields.remove(header::HOST);
         headers::strip(&mut fields);
         let connection_auth = ntlm::logs_in_connection(&fields);
-        Ask {
+        Criteria {
             method,
             path,
             authority: host,
@@ -231,7 +231,7 @@ mod tests {
         for (name, value) in fields {
             request = request.header(*name, *value);
         }
-        let ask = Ask::parse(request.body(()).unwrap().into_parts().0, ended)?;
+        let ask = Criteria::parse(request.body(()).unwrap().into_parts().0, ended)?;
         let request = ask.http1(&Authority::from_static("service:1"), ());
         let mut lines: Vec<_> = request
             .headers()
@@ -272,7 +272,7 @@ mod tests {
     fn a_request_without_an_authority_has_one_host() {
         let request =
             Request::builder().uri("/a").header("host", "me.example").header("host", "other.example");
-        let ask = Ask::parse(request.body(()).unwrap().into_parts().0, true).unwrap();
+        let ask = Criteria::parse(request.body(()).unwrap().into_parts().0, true).unwrap();
         let request = ask.http1(&Authority::from_static("service:1"), ());
         assert_eq!(request.headers().get_all("host").iter().count(), 1);
     }
@@ -282,7 +282,7 @@ mod tests {
     fn a_path_is_never_empty() {
         for target in ["/#x", "http://me.example#x", "http://me.example?a"] {
             let request = Request::builder().uri(target).body(()).unwrap();
-            let ask = Ask::parse(request.into_parts().0, true).unwrap();
+            let ask = Criteria::parse(request.into_parts().0, true).unwrap();
             let path = ask.http1(&Authority::from_static("service:1"), ()).uri().to_string();
             assert!(path.starts_with('/'), "{target}: {path:?}");
         }
@@ -311,7 +311,7 @@ mod tests {
     fn only_permitted_protocols_are_asked_for() {
         let asked = |protocols: &str, permitted: &[&str]| {
             let request = Request::builder().header("x-piko-upgrade", protocols).body(()).unwrap();
-            let mut ask = Ask::parse(request.into_parts().0, false).unwrap();
+            let mut ask = Criteria::parse(request.into_parts().0, false).unwrap();
             ask.permit_upgrades(&permitted.iter().map(ToString::to_string).collect::<Vec<_>>());
             ask.upgrade.map(|left| left.to_str().unwrap().to_owned())
         };
@@ -330,7 +330,7 @@ mod tests {
                 request = request.header("x-piko-upgrade", "websocket");
             }
             let parts = request.body(()).unwrap().into_parts().0;
-            Ask::parse(parts, length == "0").unwrap().repeatable()
+            Criteria::parse(parts, length == "0").unwrap().repeatable()
         };
         for method in ["GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"] {
             assert!(repeatable(method, "0", false), "{method}");

@@ -125,6 +125,6 @@ pub async fn service(listener: &Listener) -> Result<(), Trouble> {
     };
     connected.map_err(|failure| {
         let row = failure.row();
-        Trouble { code: row.code, words: row.words, cure: row.cure }
+        Trouble { code: row.code, words: row.message, cure: row.hint }
     })
 }

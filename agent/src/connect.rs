@@ -98,7 +98,7 @@ enum Way {
     Tcp {
         host: String,
         port: u16,
-        /// See [`piko_net::socket::ask_after`].
+        /// See [`piko_net::socket::set_keepalive`].
         silence: Option<Duration>,
     },
     Unix(PathBuf),
@@ -219,7 +219,7 @@ async fn dial(host: &str, port: u16, silence: Option<Duration>) -> Result<TcpStr
 /// Why a name was not found. A resolver that can open neither its files nor a socket says the same as of a wrong name.
 fn of_lookup() -> Failure {
     match std::net::UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0)) {
-        Err(e) if fd_limit::are_used_up(&e) => Failure::NoDescriptors,
+        Err(e) if fd_limit::is_exhausted(&e) => Failure::NoDescriptors,
         _ => Failure::Dns,
     }
 }

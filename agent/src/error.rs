@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use piko_net::port::may_come_free;
+use piko_net::port::is_transient;
 use piko_net::tls::TlsError;
 use piko_tunnel::SessionError;
 use piko_tunnel::control::NOT_PERMITTED;
@@ -89,7 +89,7 @@ impl AgentError {
             | AgentError::TokenFile(_)
             | AgentError::Tls(_)
             | AgentError::ServiceTls { .. } => true,
-            AgentError::Bind { source, .. } => !may_come_free(source),
+            AgentError::Bind { source, .. } => !is_transient(source),
             AgentError::Threads(_)
             | AgentError::Dial(_)
             | AgentError::Session(_)

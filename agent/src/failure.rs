@@ -44,7 +44,7 @@ impl From<BadFraming> for NoAnswer {
 /// Why there is no connection.
 pub(crate) fn of_connect(error: &io::Error) -> Failure {
     match error.kind() {
-        _ if fd_limit::are_used_up(error) => Failure::NoDescriptors,
+        _ if fd_limit::is_exhausted(error) => Failure::NoDescriptors,
         io::ErrorKind::TimedOut => Failure::Timeout,
         io::ErrorKind::HostUnreachable
         | io::ErrorKind::NetworkUnreachable
@@ -64,7 +64,7 @@ pub(crate) fn of_body(error: &io::Error) -> Failure {
         |error: &io::Error| matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData);
     match causes.filter_map(|error| error.downcast_ref()).any(wrong) {
         true => Failure::BadResponse,
-        false => Failure::BrokeOff,
+        false => Failure::Truncated,
     }
 }
 
@@ -106,14 +106,14 @@ impl Complaints {
     /// `addr`: the service, as it was configured.
     pub(crate) fn say(&self, failure: Failure, endpoint: &EndpointId, addr: &str) {
         let row = failure.row();
-        if row.cure.is_empty() {
+        if row.hint.is_empty() {
             // The client's fault: the access log has it.
             return;
         }
         if let Some(times) = self.due(failure, Instant::now()) {
             warn!(
                 %endpoint, service = %addr, code = row.code, times,
-                "{}: {}", row.words, row.cure
+                "{}: {}", row.message, row.hint
             );
         }
     }
@@ -144,12 +144,12 @@ pub(crate) fn reply(
 ) -> StatusCode {
     let row = why.row();
     if let Some(content_type) = grpc {
-        let answer = grpc::answer(content_type, grpc::Code::of(row.status), row.words, row.code);
+        let answer = grpc::error_response(content_type, grpc::Code::of(row.status), row.message, row.code);
         // A stream that is gone by now needs no answer.
         let _ = respond.send_response(answer, true);
         return row.status;
     }
-    let body = Bytes::from(failure::body(row.words, row.code, None, request_id));
+    let body = Bytes::from(failure::body(row.message, row.code, None, request_id));
     let mut response = Response::new(());
     *response.status_mut() = row.status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));

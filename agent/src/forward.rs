@@ -5,9 +5,9 @@ use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_net::limiter::Standing;
-use piko_net::socket::{SILENCE, ask_after};
-use piko_net::{AcceptedConnection, Counts, GateLimits, Port as NetPort, Refusals, Seat};
+use piko_net::limiter::ConnState;
+use piko_net::socket::{SILENCE, set_keepalive};
+use piko_net::{AcceptedConnection, Counts, LimiterConfig, Placement, Port as NetPort, Rejections};
 use piko_tunnel::io::BoxIo;
 use piko_wire::EndpointId;
 use tokio::runtime::Handle;
@@ -25,7 +25,7 @@ use crate::unframed::Unframed;
 
 /// Connections of one port at once: more are closed. It bounds what a program gone wild on this machine makes
 /// the agent and the node hold.
-const LIMITS: GateLimits = GateLimits { most: 10_000, address_share: 1.0, reserve: 0 };
+const LIMITS: LimiterConfig = LimiterConfig { max: 10_000, address_share: 1.0, reserve: 0 };
 /// How long what was cut may take to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -125,7 +125,7 @@ impl Forwarder {
 
 async fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     let listener = tokio::net::TcpListener::bind(addr).await?;
-    ask_after(&listener, SILENCE)?;
+    set_keepalive(&listener, SILENCE)?;
     listener.into_std()
 }
 
@@ -142,7 +142,7 @@ async fn listen_on_ipv6_loopback(ipv4: &TcpListener) -> Option<TcpListener> {
 }
 
 async fn accept(port: BoundPort, dialer: Arc<Dialer>, stop: CancellationToken) {
-    let open = NetPort::new(LIMITS, Arc::new(Counts::new("forward")), Refusals::default());
+    let open = NetPort::new(LIMITS, Arc::new(Counts::new("forward")), Rejections::default());
     let (endpoint, cut) = (port.endpoint.clone(), stop.clone());
     let serve = move |accepted| {
         let (dialer, endpoint, cut) = (dialer.clone(), endpoint.clone(), cut.clone());
@@ -152,7 +152,7 @@ async fn accept(port: BoundPort, dialer: Arc<Dialer>, stop: CancellationToken) {
     };
     let mut listeners = std::iter::once(port.listener).chain(port.ipv6);
     let started = listeners
-        .try_for_each(|listener| open.accept(listener, &Handle::current(), Seat::here, serve.clone()));
+        .try_for_each(|listener| open.accept(listener, &Handle::current(), Placement::here, serve.clone()));
     match started {
         Ok(()) => stop.cancelled().await,
         Err(e) => warn!(endpoint = %port.endpoint, error = %e, "cannot accept connections"),
@@ -162,10 +162,10 @@ async fn accept(port: BoundPort, dialer: Arc<Dialer>, stop: CancellationToken) {
 }
 
 async fn forward(accepted: AcceptedConnection, endpoint: &EndpointId, dialer: &Dialer) {
-    let AcceptedConnection { stream, from, place } = accepted;
+    let AcceptedConnection { stream, from, permit } = accepted;
     let near = Unframed::new(Box::new(stream));
     // A TCP connection may be silent for days: it is never cut as an idle one.
-    place.set(Standing::Busy);
+    permit.set(ConnState::Busy);
     debug!(endpoint = %endpoint, client.addr = %from, "connection opened");
     match dialer.dial(endpoint).await {
         Ok(far) => {

@@ -17,7 +17,7 @@ use piko_wire::framing::Framing;
 use piko_wire::headers;
 use tokio::io::{AsyncReadExt as _, DuplexStream};
 
-use crate::ask::Ask;
+use crate::ask::Criteria;
 use crate::config::{Protocol, parse_addr};
 
 /// Longest body a request of this has, bytes.
@@ -34,7 +34,7 @@ pub fn service_request(input: &[u8]) {
     };
     let body = Bytes::copy_from_slice(&body[..body.len().min(MAX_BODY)]);
     let Some((request, ended)) = request(head) else { return };
-    let Ok(ask) = Ask::parse(request.into_parts().0, ended) else { return };
+    let Ok(ask) = Criteria::parse(request.into_parts().0, ended) else { return };
     let (method, framing, upgrade) = (ask.method.clone(), ask.framing, ask.upgrade.is_some());
     // A body that is not as long as announced ends the connection; that is for the pool's tests.
     let body = match framing {

@@ -94,7 +94,7 @@ async fn ask(service: &Service, question: &Question) -> Result<(), String> {
         (_, Target::Tcp(place)) => connect::bytes(place, service.proxy_protocol, None)
             .await
             .map(drop)
-            .map_err(|failure| failure.row().words.to_owned()),
+            .map_err(|failure| failure.row().message.to_owned()),
     }
 }
 

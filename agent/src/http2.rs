@@ -17,7 +17,7 @@ use http_body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
 use piko_tunnel::FrameSize;
 use piko_tunnel::io::BoxIo;
-use piko_tunnel::io::write_buffer::JoinedStream;
+use piko_tunnel::io::write_buffer::BufferedIo;
 use piko_tunnel::limits::{MAX_FRAME, MAX_HEADER_LIST, MAX_REMEMBERED_RESETS, MAX_SEND_BUFFER};
 use piko_tunnel::stream::send::{SendBodyError, Sender};
 use tokio::sync::Mutex as Turn;
@@ -58,7 +58,7 @@ impl Slot {
 
     /// HTTP/2 on a new connection, which new requests take from now on. Those on the one before finish there.
     pub(crate) async fn start(&self, io: BoxIo) -> Result<SharedConnection, Failure> {
-        let io = JoinedStream::new(io);
+        let io = BufferedIo::new(io);
         let (sender, mut connection) = Builder::new()
             .enable_push(false)
             .initial_max_send_streams(FIRST_STREAMS)

@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::{Builder, Connection, Parts, SendRequest};
 use hyper_util::rt::TokioIo;
-use piko_tunnel::io::{BoxIo, again};
+use piko_tunnel::io::{BoxIo, rewind};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -212,7 +212,7 @@ impl Link {
         poll_fn(|cx| if self.drive(cx) { Poll::Pending } else { Poll::Ready(()) }).await;
         let Parts { io, read_buf, .. } = self.connection.into_parts();
         // The service may have spoken right behind its 101.
-        again(read_buf, Box::new(Unframed::new(io.into_inner().into_inner().into_inner())))
+        rewind(read_buf, Box::new(Unframed::new(io.into_inner().into_inner().into_inner())))
     }
 }
 
@@ -321,7 +321,7 @@ mod tests {
     async fn chunks_that_cannot_be_read_are_told_from_a_connection_that_closed() {
         for (answer, failure) in [
             (&b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\nok\n0\n\n"[..], Failure::BadResponse),
-            (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\no", Failure::BrokeOff),
+            (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\no", Failure::Truncated),
         ] {
             let (response, mut link) = refused(answer).await.ok().unwrap();
             let (body, _) = tokio::join!(response.into_body().collect(), link.finish());

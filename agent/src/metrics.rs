@@ -14,7 +14,7 @@ use piko_telemetry::metrics::{
     counter, counters, fractions, gauge, gauges, latencies, method_label, raise, status_label,
 };
 use piko_telemetry::process::ProcessMetrics;
-use piko_tunnel::Moved;
+use piko_tunnel::ByteCounters;
 use piko_tunnel::liveness::rtt::RoundTrip;
 use piko_wire::NodeId;
 use prometheus::{
@@ -40,7 +40,7 @@ pub(crate) struct Metrics {
     pub(crate) stalled: Arc<AtomicU64>,
     stalled_streams: IntCounter,
     /// Bytes on tunnels, counted there.
-    pub(crate) moved: Arc<Moved>,
+    pub(crate) moved: Arc<ByteCounters>,
     bytes: IntCounterVec,
     rtt: GaugeVec,
     /// Of each tunnel, with its node.

@@ -11,12 +11,12 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use piko_net::limiter::Standing;
-use piko_net::{Conn, ConnLimits, Counts, GateLimits, Port, Refusals, Seat};
+use piko_net::limiter::ConnState;
+use piko_net::{Conn, ConnLimits, Counts, LimiterConfig, Placement, Port, Rejections};
 use tokio::runtime::Handle;
 
 /// Connections at once: scrapers and open pages are few. A full port closes the one idle longest for a new one.
-const PLACES: GateLimits = GateLimits { most: 64, address_share: 1.0, reserve: 0 };
+const PLACES: LimiterConfig = LimiterConfig { max: 64, address_share: 1.0, reserve: 0 };
 /// Request heads come at once or not at all, and answers are read as fast.
 const LIMITS: ConnLimits = ConnLimits {
     first_byte: None,
@@ -49,17 +49,17 @@ where
     F: Fn(Request<Incoming>) -> A + Clone + Send + Sync + 'static,
     A: Future<Output = Response<Full<Bytes>>> + Send,
 {
-    let port = Port::new(PLACES, Arc::new(Counts::new(name)), Refusals::default());
-    port.accept(listener, &Handle::current(), Seat::here, move |accepted| {
+    let port = Port::new(PLACES, Arc::new(Counts::new(name)), Rejections::default());
+    port.accept(listener, &Handle::current(), Placement::here, move |accepted| {
         let answer = answer.clone();
         async move {
             let Some(conn) = Conn::open(accepted, None, LIMITS).await else { return };
             let watch = conn.watch();
             let (watch, answer) = (&watch, &answer);
             let service = service_fn(move |request| async move {
-                watch.set(Standing::Busy);
+                watch.set(ConnState::Busy);
                 let answered = answer(request).await;
-                watch.set(Standing::Idle);
+                watch.set(ConnState::Idle);
                 Ok::<_, Infallible>(answered)
             });
             let connection = hyper::server::conn::http1::Builder::new()

@@ -11,7 +11,7 @@ use std::io::{ErrorKind, Result};
 
 use bytes::BytesMut;
 use piko_tunnel::flow::read_size::ReadSize;
-use piko_tunnel::limits::LAST_FRAMES;
+use piko_tunnel::limits::FLUSH_DELAY;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -56,7 +56,7 @@ pub(crate) async fn splice(
     };
     if ended.is_err() {
         // What was copied last leaves before its stream is reset.
-        sleep(LAST_FRAMES).await;
+        sleep(FLUSH_DELAY).await;
     }
     ended
 }

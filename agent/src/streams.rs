@@ -104,6 +104,6 @@ fn refuse(
     failure: Failure,
 ) {
     let counted = service.metrics.begin(service.endpoint.as_str(), request.method());
-    let about = (grpc::asked(request.headers()), request.headers().get(headers::REQUEST_ID));
+    let about = (grpc::content_type(request.headers()), request.headers().get(headers::REQUEST_ID));
     counted.done(reply(&mut respond, request.method(), about, failure));
 }

@@ -5,7 +5,7 @@ use std::io::{IoSlice, Result};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use piko_net::socket::reset_if_cut;
+use piko_net::socket::set_reset_on_close;
 use piko_tunnel::io::{BoxIo, Io};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -14,12 +14,12 @@ use tokio_rustls::client::TlsStream;
 use crate::service_tls::ServiceTls;
 
 /// Such a connection. Closed before its write side was shut down, it is reset, as a stream of a tunnel is: see
-/// [`reset_if_cut`]. A unix socket knows no reset, and ends.
+/// [`set_reset_on_close`]. A unix socket knows no reset, and ends.
 pub(crate) struct Unframed(BoxIo);
 
 impl Unframed {
     pub(crate) fn new(io: BoxIo) -> Unframed {
-        tcp(&*io).into_iter().for_each(|tcp| reset_if_cut(tcp, true));
+        tcp(&*io).into_iter().for_each(|tcp| set_reset_on_close(tcp, true));
         Unframed(io)
     }
 }
@@ -67,7 +67,7 @@ impl AsyncWrite for Unframed {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        tcp(&*self.0).into_iter().for_each(|tcp| reset_if_cut(tcp, false));
+        tcp(&*self.0).into_iter().for_each(|tcp| set_reset_on_close(tcp, false));
         Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

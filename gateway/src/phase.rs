@@ -24,17 +24,17 @@ impl Phase {
     }
 
     /// Are clients to come back by way of another node?
-    pub(crate) fn sends_away(self) -> bool {
+    pub(crate) fn is_draining(self) -> bool {
         matches!(self, Phase::Drained | Phase::Leaving)
     }
 }
 
 /// The life of one node. Its parts watch it; only the steps below change it.
-pub(crate) struct Life(watch::Sender<Phase>);
+pub(crate) struct Lifecycle(watch::Sender<Phase>);
 
-impl Life {
-    pub(crate) fn new() -> Life {
-        Life(watch::Sender::new(Phase::Starting))
+impl Lifecycle {
+    pub(crate) fn new() -> Lifecycle {
+        Lifecycle(watch::Sender::new(Phase::Starting))
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<Phase> {
@@ -86,18 +86,21 @@ mod tests {
 
     #[test]
     fn only_a_node_that_serves_is_drained_and_none_that_leaves_comes_back() {
-        let (life, mut done) = (Life::new(), 0);
-        assert_eq!(life.drain(|| done += 1), Phase::Starting);
-        assert_eq!(life.resume(|| done += 1), Phase::Starting, "it has not joined yet");
-        life.joined();
-        assert_eq!((life.drain(|| done += 1), life.drain(|| done += 1)), (Phase::Drained, Phase::Drained));
-        life.joined();
-        assert_eq!(*life.watch().borrow(), Phase::Drained);
-        assert_eq!((life.resume(|| done += 1), done), (Phase::Serving, 2));
-        life.leave();
-        life.joined();
+        let (lifecycle, mut done) = (Lifecycle::new(), 0);
+        assert_eq!(lifecycle.drain(|| done += 1), Phase::Starting);
+        assert_eq!(lifecycle.resume(|| done += 1), Phase::Starting, "it has not joined yet");
+        lifecycle.joined();
         assert_eq!(
-            (life.drain(|| done += 1), life.resume(|| done += 1), done),
+            (lifecycle.drain(|| done += 1), lifecycle.drain(|| done += 1)),
+            (Phase::Drained, Phase::Drained)
+        );
+        lifecycle.joined();
+        assert_eq!(*lifecycle.watch().borrow(), Phase::Drained);
+        assert_eq!((lifecycle.resume(|| done += 1), done), (Phase::Serving, 2));
+        lifecycle.leave();
+        lifecycle.joined();
+        assert_eq!(
+            (lifecycle.drain(|| done += 1), lifecycle.resume(|| done += 1), done),
             (Phase::Leaving, Phase::Leaving, 2)
         );
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use piko_net::fd_limit;
 use piko_net::fd_limit::Shares;
-use piko_net::{Counts, GateLimits, Port, Refusals};
+use piko_net::{Counts, LimiterConfig, Port, Rejections};
 use tracing::{info, warn};
 
 use crate::config::{Config, ConnectionsConfig};
@@ -17,7 +17,7 @@ use crate::tls::NodeTls;
 const PROBES: usize = 16;
 
 /// For those who speak HTTP/1.1, as the node's other errors are written.
-const REFUSALS: Refusals = Refusals {
+const REFUSALS: Rejections = Rejections {
     full: b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nContent-Length: 63\r\n\
             x-piko-error: too_many_connections\r\nRetry-After: 1\r\nConnection: close\r\n\r\n\
             {\"error\":\"too many connections\",\"code\":\"too_many_connections\"}\n",
@@ -69,9 +69,9 @@ impl Ports {
             );
         }
         // Where a port speaks TLS, nobody is told anything before the handshake.
-        let port = |counts: &Arc<Counts>, config: ConnectionsConfig, most, reserve, tells| {
-            let limits = GateLimits { most, address_share: config.address_share, reserve };
-            Port::new(limits, counts.clone(), if tells { REFUSALS } else { Refusals::default() })
+        let port = |counts: &Arc<Counts>, config: ConnectionsConfig, max, reserve, tells| {
+            let limits = LimiterConfig { max, address_share: config.address_share, reserve };
+            Port::new(limits, counts.clone(), if tells { REFUSALS } else { Rejections::default() })
         };
         Ports {
             proxy: port(&counts.proxy, proxy, shares.proxy, 0, tls.proxy.is_none()),

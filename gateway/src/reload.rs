@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::config::{Config, ProxyConfig};
 use crate::proxy::{Pages, PagesError, PreparedConfig};
-use crate::tasks::Background;
+use crate::tasks::Tasks;
 use crate::upstream::Admission;
 
 /// How long the first keys of a key set that is new may take.
@@ -110,7 +110,7 @@ impl Guards {
     pub(crate) async fn keep_new_keys(
         &self,
         known: &[Arc<Jwks>],
-        background: &Background,
+        background: &Tasks,
     ) -> Result<(), KeyError> {
         let is_new = |keys: &Arc<Jwks>| !known.iter().any(|known| Arc::ptr_eq(known, keys));
         let new: Vec<_> = self.key_sets().into_iter().filter(is_new).collect();
@@ -189,7 +189,7 @@ mod tests {
         let mut config = Config::default();
         config.proxy.auth.jwks.endpoint = "file:///no/such/keys.json".into();
         let guards = Guards::new(&config, &[]).expect("a good configuration");
-        let kept = guards.keep_new_keys(&[], &Background::default()).await;
+        let kept = guards.keep_new_keys(&[], &Tasks::default()).await;
         assert!(kept.is_err_and(|e| e.to_string().contains("no keys come from /no/such/keys.json")));
     }
 }

@@ -22,8 +22,8 @@ use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::ingress::Proxy;
 use crate::peer::PeerPort;
-use crate::phase::Life;
-use crate::tasks::Background;
+use crate::phase::Lifecycle;
+use crate::tasks::Tasks;
 use crate::upstream::UpstreamPort;
 
 /// How long the others get to hear that this node left.
@@ -43,8 +43,8 @@ pub(crate) struct Parts {
     pub(crate) peer: PeerPort,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) admin: Admin,
-    pub(crate) life: Arc<Life>,
-    pub(crate) background: Background,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) background: Tasks,
 }
 
 /// Takes a node apart, and gives up on what does not end: a task on a worker that does not come round any more
@@ -58,9 +58,9 @@ pub(crate) async fn within(parts: Parts, delay: Duration, grace: Duration) {
 
 /// Takes a node apart, in order. `delay` and `grace` as in the configuration.
 async fn run(parts: Parts, delay: Duration, grace: Duration) {
-    let Parts { proxy, upstream, peer, cluster, admin, life, background, .. } = parts;
+    let Parts { proxy, upstream, peer, cluster, admin, lifecycle, background, .. } = parts;
     info!("shutting down: not ready any more");
-    life.leave();
+    lifecycle.leave();
     sleep(delay).await;
 
     let deadline = Instant::now() + grace;

@@ -8,12 +8,12 @@ use tokio_util::task::TaskTracker;
 
 /// Tasks that run as long as the node.
 #[derive(Default)]
-pub(crate) struct Background {
+pub(crate) struct Tasks {
     pub(crate) stop: CancellationToken,
     tasks: TaskTracker,
 }
 
-impl Background {
+impl Tasks {
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(task);
     }

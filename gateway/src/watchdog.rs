@@ -55,17 +55,17 @@ impl Heartbeat {
 }
 
 /// The pulses of a node's threads, watched by a task elsewhere.
-pub(crate) struct Pulses {
+pub(crate) struct Watchdog {
     hearts: Vec<Arc<Heartbeat>>,
     /// For each heart, since when it is called stuck.
     stuck: Mutex<Vec<Option<Instant>>>,
 }
 
-impl Pulses {
-    /// All well so far. They are looked at while the task of [`Pulses::watch`] runs.
-    pub(crate) fn new(hearts: Vec<Arc<Heartbeat>>) -> Arc<Pulses> {
+impl Watchdog {
+    /// All well so far. They are looked at while the task of [`Watchdog::watch`] runs.
+    pub(crate) fn new(hearts: Vec<Arc<Heartbeat>>) -> Arc<Watchdog> {
         let stuck = Mutex::new(vec![None; hearts.len()]);
-        Arc::new(Pulses { hearts, stuck })
+        Arc::new(Watchdog { hearts, stuck })
     }
 
     /// The names of those that do not come round.

@@ -98,15 +98,15 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::*;
-    use crate::watchdog::Pulses;
+    use crate::watchdog::Watchdog;
 
     /// What an HTTP/2 request with trailers once did to each core of a node in turn.
     #[tokio::test]
     async fn a_worker_that_spins_is_named_passed_over_and_not_waited_for() {
         let workers = Workers::start(NonZero::new(2).unwrap()).unwrap();
-        let pulses = Pulses::new(workers.hearts().to_vec());
-        let watching = tokio::spawn(pulses.clone().watch());
-        assert_eq!(pulses.stuck(), [""; 0]);
+        let watchdog = Watchdog::new(workers.hearts().to_vec());
+        let watching = tokio::spawn(watchdog.clone().watch());
+        assert_eq!(watchdog.stuck(), [""; 0]);
         let (release, started) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         let (spin, begun) = (release.clone(), started.clone());
         workers.next().spawn(async move {
@@ -116,8 +116,8 @@ mod tests {
             }
         });
         let soon = Instant::now() + Duration::from_secs(30);
-        while pulses.stuck() != ["worker 0"] {
-            assert!(Instant::now() < soon, "stuck: {:?}", pulses.stuck());
+        while watchdog.stuck() != ["worker 0"] {
+            assert!(Instant::now() < soon, "stuck: {:?}", watchdog.stuck());
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         assert!(started.load(Relaxed));
@@ -125,7 +125,7 @@ mod tests {
             assert_eq!(workers.next().id(), workers.handles[1].id());
         }
         release.store(true, Relaxed);
-        while !pulses.stuck().is_empty() {
+        while !watchdog.stuck().is_empty() {
             assert!(Instant::now() < soon, "it has come back");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

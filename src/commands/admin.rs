@@ -54,7 +54,7 @@ pub(crate) struct AdminArgs {
     /// Take any certificate: for tests only.
     #[arg(long = "tls.insecure-skip-verify", global = true)]
     insecure_skip_verify: bool,
-    /// Ask this node instead of the one that answers.
+    /// Criteria this node instead of the one that answers.
     #[arg(long, visible_alias = "node", global = true, value_name = "NODE")]
     forward: Option<String>,
 }

@@ -31,7 +31,7 @@ pub(super) struct InspectorArgs {
 /// An agent that a node knows.
 #[derive(clap::Args)]
 pub(super) struct FarArgs {
-    /// Ask a node for the requests of the agent that has this tunnel (`piko tunnels`), not an agent on this machine. The
+    /// Criteria a node for the requests of the agent that has this tunnel (`piko tunnels`), not an agent on this machine. The
     /// agent has to permit it: `inspect.nodes`.
     #[arg(long, global = true, value_name = "NUMBER")]
     tunnel: Option<u64>,

@@ -23,7 +23,7 @@ pub(crate) struct Args {
     /// Of `endpoints` and with --watch: table, if nothing is said [default: yaml].
     #[arg(long, short, global = true, value_name = "output")]
     output: Option<Output>,
-    /// Ask again every SECONDS (2), until Ctrl-C.
+    /// Criteria again every SECONDS (2), until Ctrl-C.
     #[arg(long, short, global = true, value_name = "SECONDS", num_args = 0..=1, require_equals = true,
           default_missing_value = "2", value_parser = value_parser!(u64).range(1..=3600))]
     watch: Option<u64>,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use piko_test_support::client::{Answer, get};
+use piko_test_support::client::{HttpResponse, get};
 use piko_test_support::eventually;
 use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::Service;
@@ -18,7 +18,7 @@ struct Clients {
 }
 
 impl Clients {
-    async fn ask(&self, node: &Node, client: usize) -> Answer {
+    async fn ask(&self, node: &Node, client: usize) -> HttpResponse {
         let (name, value) = &self.headers[client];
         let headers = [("x-piko-endpoint", self.endpoint), (*name, value.as_str())];
         get(node.proxy, "/", &headers).await.unwrap()
@@ -48,7 +48,7 @@ impl Clients {
     }
 }
 
-fn name(answer: &Answer) -> String {
+fn name(answer: &HttpResponse) -> String {
     let seen: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
     seen["name"].as_str().unwrap().to_owned()
 }

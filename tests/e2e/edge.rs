@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http::Request;
-use piko_test_support::client::{Answer, get, get_h2, raw, send, send_h2};
+use piko_test_support::client::{HttpResponse, get, get_h2, raw, send, send_h2};
 use piko_test_support::eventually;
 use piko_test_support::program::{Node, Program, agent, cluster};
 use piko_test_support::service::Service;
@@ -34,7 +34,7 @@ fn node_with(file: &str) -> (Node, tempfile::TempDir) {
     (Node::start(piko(), &[], &[&format!("--config.path={}", at.display())]), dir)
 }
 
-fn heard(answer: &Answer) -> serde_json::Value {
+fn heard(answer: &HttpResponse) -> serde_json::Value {
     serde_json::from_slice::<serde_json::Value>(&answer.body).unwrap()["headers"].clone()
 }
 
@@ -139,7 +139,7 @@ async fn an_endpoint_may_have_its_own_time() {
     assert_eq!(other.status, 504);
 }
 
-async fn call(node: &Node, endpoint: &str, timeout: Option<&str>) -> Answer {
+async fn call(node: &Node, endpoint: &str, timeout: Option<&str>) -> HttpResponse {
     let mut request = Request::post(format!("http://{endpoint}.example/hold"))
         .header("te", "trailers")
         .header("content-type", "application/grpc+proto");

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::Request;
-use piko_test_support::client::{self, Answer, get, get_h2, send};
+use piko_test_support::client::{self, HttpResponse, get, get_h2, send};
 use piko_test_support::program::{Node, agent, cluster, run};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, free_addr};
@@ -16,7 +16,7 @@ fn named(endpoint: &str) -> (&str, &str) {
     ("x-piko-endpoint", endpoint)
 }
 
-fn json(answer: &Answer) -> Value {
+fn json(answer: &HttpResponse) -> Value {
     serde_json::from_slice(&answer.body).unwrap()
 }
 

@@ -45,7 +45,7 @@ use Expectation::{Connection, Malformed, Served, Stream};
 /// What came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    Answer(u16),
+    HttpResponse(u16),
     Reset(u32),
     GoAway(u32),
     Closed,
@@ -55,9 +55,9 @@ enum Outcome {
 impl Expectation {
     fn meets(self, came: Outcome) -> bool {
         match (self, came) {
-            (Served, Outcome::Answer(status)) => status == 200,
+            (Served, Outcome::HttpResponse(status)) => status == 200,
             (Connection(_) | Stream(_) | Malformed, Outcome::Closed | Outcome::GoAway(PROTOCOL))
-            | (Malformed, Outcome::Answer(400) | Outcome::Reset(PROTOCOL)) => true,
+            | (Malformed, Outcome::HttpResponse(400) | Outcome::Reset(PROTOCOL)) => true,
             (Connection(code) | Stream(code), Outcome::GoAway(told)) => code == told,
             (Stream(code), Outcome::Reset(told)) => code == told,
             _ => false,
@@ -80,7 +80,7 @@ async fn outcome(addr: SocketAddr, want: Expectation, frames: &[u8]) -> Outcome 
                 RST_STREAM if frame.word(0) != 0 => return Outcome::Reset(frame.word(0)),
                 HEADERS => match status(&frame.payload) {
                     200 if !matches!(want, Served) => {}
-                    status => return Outcome::Answer(status),
+                    status => return Outcome::HttpResponse(status),
                 },
                 _ => {}
             }

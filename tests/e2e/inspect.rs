@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use piko_test_support::client::{Answer, get, send};
+use piko_test_support::client::{HttpResponse, get, send};
 use piko_test_support::program::{Node, Program, agent, run};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, within};
@@ -49,7 +49,13 @@ impl Scene {
     }
 
     /// A client's request through the tunnel.
-    async fn visit(&self, method: &str, path: &str, more: &[(&str, &str)], body: &'static [u8]) -> Answer {
+    async fn visit(
+        &self,
+        method: &str,
+        path: &str,
+        more: &[(&str, &str)],
+        body: &'static [u8],
+    ) -> HttpResponse {
         let headers = [&[NAMED], more].concat();
         send(self.node.proxy, method, path, &headers, Bytes::from_static(body)).await.unwrap()
     }
@@ -60,7 +66,7 @@ impl Scene {
         serde_json::from_slice(&answer.body).unwrap()
     }
 
-    async fn write(&self, method: &str, path: &str, body: Bytes) -> Answer {
+    async fn write(&self, method: &str, path: &str, body: Bytes) -> HttpResponse {
         let token = self.read("/api/token").await["token"].as_str().unwrap().to_owned();
         send(self.at, method, path, &[("x-piko-inspect-token", &token)], body).await.unwrap()
     }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
-use piko_test_support::client::{Answer, Error, get};
+use piko_test_support::client::{Error, HttpResponse, get};
 use piko_test_support::eventually;
 use tokio::task::JoinHandle;
 
@@ -57,7 +57,7 @@ impl Load {
     }
 }
 
-async fn ask(addr: SocketAddr) -> (SocketAddr, Result<Answer, Error>) {
+async fn ask(addr: SocketAddr) -> (SocketAddr, Result<HttpResponse, Error>) {
     (addr, get(addr, "/slow/5", &[("x-piko-endpoint", "my-endpoint")]).await)
 }
 
@@ -66,7 +66,7 @@ fn is_refused(error: &Error) -> bool {
     io.is_some_and(|io| io.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
-fn complaint(addr: SocketAddr, answer: Result<Answer, Error>) -> Option<String> {
+fn complaint(addr: SocketAddr, answer: Result<HttpResponse, Error>) -> Option<String> {
     match answer {
         Ok(answer) if answer.status == 200 => None,
         Ok(answer) => Some(format!("{addr}: {} {}", answer.status, answer.text())),

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 
 use bytes::Bytes;
-use piko_test_support::client::{Answer, Error, get, send};
+use piko_test_support::client::{Error, HttpResponse, get, send};
 use piko_test_support::nginx::Nginx;
 use piko_test_support::program::{Node, agent, run};
 use piko_test_support::service::Service;
@@ -60,7 +60,7 @@ impl Operator {
         cluster
     }
 
-    async fn get(&self, node: &Node, path: &str) -> Result<Answer, Error> {
+    async fn get(&self, node: &Node, path: &str) -> Result<HttpResponse, Error> {
         get(node.admin, path, &[("authorization", &self.bearer)]).await
     }
 

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use piko_test_support::client::{Answer, get, send};
+use piko_test_support::client::{HttpResponse, get, send};
 use piko_test_support::eventually;
 use piko_test_support::program::{Node, Program, agent, run};
 use piko_test_support::service::Service;
@@ -52,7 +52,7 @@ pub(crate) async fn setup(plugins: Value) -> Setup {
 }
 
 impl Setup {
-    pub(crate) async fn get(&self, path: &str, headers: &[(&str, &str)]) -> Answer {
+    pub(crate) async fn get(&self, path: &str, headers: &[(&str, &str)]) -> HttpResponse {
         get(self.node.proxy, path, headers).await.unwrap()
     }
 
@@ -62,7 +62,7 @@ impl Setup {
     }
 }
 
-fn seen(answer: &Answer) -> Value {
+fn seen(answer: &HttpResponse) -> Value {
     serde_json::from_slice(&answer.body).unwrap_or_else(|_| panic!("{}: {}", answer.status, answer.text()))
 }
 
@@ -165,7 +165,7 @@ async fn path_router_gives_requests_an_endpoint() {
     let s = setup(json!([{ "name": "routes", "path": component("path-router"), "config": config }])).await;
     // By address, so that Host names none.
     let host = async |host: &str, path: &str| s.get(path, &[("host", host)]).await;
-    let endpoint_of = async |answer: Answer| seen(&answer)["headers"]["x-piko-endpoint"].clone();
+    let endpoint_of = async |answer: HttpResponse| seen(&answer)["headers"]["x-piko-endpoint"].clone();
     assert_eq!(host("x.test:80", "/api/1").await.status, 200);
     assert_eq!(endpoint_of(host("x.test:80", "/api/1").await).await, Value::Null, "ours stays here");
     assert_eq!(host("127.0.0.1", "/gone").await.status, 200);

@@ -34,7 +34,7 @@ impl Path {
     }
 }
 
-fn seen(answer: &client::Answer) -> Value {
+fn seen(answer: &client::HttpResponse) -> Value {
     serde_json::from_slice(&answer.body).unwrap()
 }
 

@@ -42,7 +42,7 @@ fn socket_to(dir: &Path, to: SocketAddr) -> (PathBuf, JoinSet<()>) {
     (path, tasks)
 }
 
-fn seen(answer: &piko_test_support::client::Answer) -> Value {
+fn seen(answer: &piko_test_support::client::HttpResponse) -> Value {
     serde_json::from_slice(&answer.body).unwrap_or_else(|e| panic!("{e}: {}", answer.text()))
 }
 

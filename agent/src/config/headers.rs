@@ -24,7 +24,7 @@ impl ExtraHeaders {
     fn add(&mut self, name: &str, value: &str) -> Result<(), String> {
         let parsed: HeaderName =
             name.trim().parse().map_err(|_| format!("{:?} is no name of a header", name.trim()))?;
-        let of_connection = headers::ends_here(&parsed) && !parsed.as_str().starts_with("x-piko-");
+        let of_connection = headers::is_not_forwarded(&parsed) && !parsed.as_str().starts_with("x-piko-");
         if of_connection {
             return Err(format!("{parsed} is set for each connection: leave it out"));
         }

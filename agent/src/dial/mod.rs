@@ -14,7 +14,7 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
 pub(crate) use lost::LostTunnels;
 use piko_net::dial as tcp;
-use piko_net::socket::{SILENCE, queue_little};
+use piko_net::socket::{SILENCE, limit_unsent};
 use piko_tunnel::handshake::{
     AGENT_ID, AGENT_VERSION, BUNDLE, KNOWN_NODES, NODE_ID, NODE_VERSION, TRACES, websocket_key,
 };
@@ -159,7 +159,7 @@ async fn ask(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Resul
     if forwards && !websocket {
         io = Box::new(Unframed::new(io));
     }
-    let io = io::again(read, io);
+    let io = io::rewind(read, io);
     let io: BoxIo = match (websocket, forwards) {
         (false, _) => io,
         // A tunnel has HTTP/2 PINGs.
@@ -197,7 +197,7 @@ async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, Soc
                 let found = dns::lookup(host, port).await.map_err(failed)?;
                 let stream =
                     tcp::connect(purpose.in_order(found.into_iter()), Some(SILENCE)).await.map_err(failed)?;
-                queue_little(&stream);
+                limit_unsent(&stream);
                 let addr = stream.peer_addr().map_err(failed)?;
                 (Box::new(stream) as BoxIo, addr)
             }

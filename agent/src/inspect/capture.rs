@@ -14,7 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::exchange::{Exchange, RequestHead, ResponseHead, weight};
 use super::ring::Ring;
-use crate::ask::Ask;
+use crate::ask::Criteria;
 
 /// One request that is being kept, until it is over.
 pub(crate) struct RecordedRequest {
@@ -33,14 +33,14 @@ pub(crate) enum Way {
 
 impl RecordedRequest {
     /// What the client asks, before it is addressed to the service.
-    pub(crate) fn of(ring: &Arc<Ring>, endpoint: &str, ask: &Ask) -> Option<RecordedRequest> {
+    pub(crate) fn of(ring: &Arc<Ring>, endpoint: &str, ask: &Criteria) -> Option<RecordedRequest> {
         RecordedRequest::again(ring, endpoint, ask, None)
     }
 
     pub(super) fn again(
         ring: &Arc<Ring>,
         endpoint: &str,
-        ask: &Ask,
+        ask: &Criteria,
         replay_of: Option<u64>,
     ) -> Option<RecordedRequest> {
         let asked = RequestHead {

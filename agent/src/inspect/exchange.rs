@@ -167,7 +167,7 @@ impl Exchange {
         let switched = self.status() == Some(StatusCode::SWITCHING_PROTOCOLS);
         match (&self.asked.upgrade, self.answered.get()) {
             (Some(protocol), _) if switched => String::from_utf8_lossy(protocol.as_bytes()).to_lowercase(),
-            _ if grpc::asked(&self.asked.fields).is_some() => "grpc".to_owned(),
+            _ if grpc::content_type(&self.asked.fields).is_some() => "grpc".to_owned(),
             (_, Some(answered)) if headers::is_event_stream(&answered.fields) => "sse".to_owned(),
             _ => "http".to_owned(),
         }

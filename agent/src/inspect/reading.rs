@@ -10,7 +10,7 @@ use h2::server::SendResponse;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use piko_tunnel::handshake::INSPECT_PATH;
-use piko_tunnel::stream::send::send_answer;
+use piko_tunnel::stream::send::send_response;
 use piko_wire::headers;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
@@ -89,7 +89,7 @@ pub(crate) fn question<B>(request: &Request<B>) -> Option<(String, String)> {
 /// Answers a node's question.
 pub(crate) async fn tell((path, query): (String, String), ring: Arc<Ring>, respond: SendResponse<Bytes>) {
     let answer = answer(&ring, &path, &query, NODE_WAIT).await.unwrap_or_else(refusal);
-    match timeout(READ_TIME, send_answer(respond, answer)).await {
+    match timeout(READ_TIME, send_response(respond, answer)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => debug!(%error, "failed to answer a node's question"),
         Err(_) => debug!("a node does not read the answer to its question"),

@@ -23,7 +23,7 @@ use super::exchange::Exchange;
 use super::redact;
 use super::ring::Ring;
 use crate::answer::{self, UpTo};
-use crate::ask::Ask;
+use crate::ask::Criteria;
 use crate::connect;
 use crate::failure::{Failure, NoAnswer};
 use crate::pool::Pool;
@@ -91,7 +91,7 @@ impl Replays {
 }
 
 /// The request as it was, with what somebody changed.
-fn write(exchange: &Exchange, edit: Edit) -> Result<(Ask, Bytes), Refusal> {
+fn write(exchange: &Exchange, edit: Edit) -> Result<(Criteria, Bytes), Refusal> {
     let wrong = |what: &str| (StatusCode::BAD_REQUEST, format!("{what} makes no request"));
     let asked = &exchange.asked;
     if asked.upgrade.is_some() {
@@ -123,7 +123,8 @@ fn write(exchange: &Exchange, edit: Edit) -> Result<(Ask, Bytes), Refusal> {
     };
     // A body that is empty is said to be for methods that have one (RFC 9110, section 8.6).
     let has_one = !body.is_empty() || [Method::POST, Method::PUT, Method::PATCH].contains(&method);
-    let ask = Ask::made(method, path, asked.host.parse().ok(), fields, has_one.then_some(body.len() as u64));
+    let ask =
+        Criteria::made(method, path, asked.host.parse().ok(), fields, has_one.then_some(body.len() as u64));
     Ok((ask, body))
 }
 
@@ -146,7 +147,7 @@ async fn exchanged(
     service: &Service,
     pool: &Pool,
     seen: &RecordedRequest,
-    (mut ask, body): (Ask, Bytes),
+    (mut ask, body): (Criteria, Bytes),
 ) -> Result<(), NoAnswer> {
     seen.tap(Way::Up).take(&body);
     let way_back = service.addressing.apply(&mut ask)?;
@@ -156,7 +157,7 @@ async fn exchanged(
     let (response, mut carrier) = connect::timed(responded).await??;
     let (mut parts, body) = response.into_parts();
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
-        return Err(Failure::UnaskedUpgrade.into());
+        return Err(Failure::UnexpectedUpgrade.into());
     }
     let said = answer::settle(&method, &mut parts)?;
     if !said.reusable || answer::connection_login(&parts).is_some() {

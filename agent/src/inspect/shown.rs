@@ -46,8 +46,8 @@ pub(super) fn line(exchange: &Exchange, secrets: &Secrets) -> Value {
 pub(super) fn whole(exchange: &Exchange, secrets: &Secrets) -> Value {
     let mut whole = line(exchange, secrets);
     if let Some(failure) = exchange.failure.get().and_then(|code| Failure::of(code.as_bytes())) {
-        whole["means"] = failure.row().words.into();
-        whole["helps"] = failure.row().cure.into();
+        whole["means"] = failure.row().message.into();
+        whole["helps"] = failure.row().hint.into();
     }
     whole["request"] = message(exchange, &exchange.asked.fields, &exchange.up, secrets);
     if let Some(answered) = exchange.answered.get() {

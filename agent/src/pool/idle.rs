@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::{Pool, ServiceAnswer};
-use crate::ask::Ask;
+use crate::ask::Criteria;
 use crate::failure::NoAnswer;
 use crate::limits::SETTLE;
 use crate::link::Link;
@@ -16,7 +16,7 @@ use crate::upload::Body;
 
 impl Pool {
     /// Would a request be lost if its idle connection closed now, and may it?
-    pub(super) fn is_doubtful(&self, ask: &Ask) -> bool {
+    pub(super) fn is_doubtful(&self, ask: &Criteria) -> bool {
         !self.keeps_idle.load(Relaxed) && !ask.repeatable()
     }
 
@@ -24,7 +24,7 @@ impl Pool {
     pub(super) async fn on_doubtful_link(
         &self,
         mut link: Box<Link>,
-        ask: Box<Ask>,
+        ask: Box<Criteria>,
         body: Body,
     ) -> Result<ServiceAnswer, NoAnswer> {
         link.watch(SETTLE).await;

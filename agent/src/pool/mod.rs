@@ -32,7 +32,7 @@ use hyper::body::Incoming;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::io::BoxIo;
 
-use crate::ask::Ask;
+use crate::ask::Criteria;
 use crate::connect::{Connector, ServiceConnection};
 use crate::failure::{Failure, NoAnswer};
 use crate::hello::Hello;
@@ -87,7 +87,7 @@ impl Pool {
 
     /// Asks the service. What is rare, or dials, is boxed: a future is moved some times before it runs, and this one
     /// would have the size of the largest way.
-    pub(crate) async fn ask(&self, ask: Box<Ask>, body: Body) -> Result<ServiceAnswer, NoAnswer> {
+    pub(crate) async fn ask(&self, ask: Box<Criteria>, body: Body) -> Result<ServiceAnswer, NoAnswer> {
         let login = ask.connection_auth && !self.connector.prior_knowledge;
         if let Some(client) = &ask.client
             && let Some((hold, link)) = self.seats.take(client, login).await
@@ -110,7 +110,7 @@ impl Pool {
         }
     }
 
-    async fn on_no_link(&self, ask: Box<Ask>, body: Body) -> Result<ServiceAnswer, NoAnswer> {
+    async fn on_no_link(&self, ask: Box<Criteria>, body: Body) -> Result<ServiceAnswer, NoAnswer> {
         let ServiceConnection { io, http2 } = self.connector.connect().await?;
         if http2 {
             let connection = self.slot().start(io).await?;
@@ -122,7 +122,7 @@ impl Pool {
     async fn on_idle_link(
         &self,
         mut link: Box<Link>,
-        ask: Box<Ask>,
+        ask: Box<Criteria>,
         body: Body,
     ) -> Result<ServiceAnswer, NoAnswer> {
         let spare = ask.repeatable().then(|| ask.clone());
@@ -156,7 +156,7 @@ impl Pool {
         &self,
         hold: Hold<Link>,
         link: Option<Box<Link>>,
-        ask: Box<Ask>,
+        ask: Box<Criteria>,
         body: Body,
     ) -> Result<ServiceAnswer, NoAnswer> {
         let upgrade = ask.upgrade.is_some();
@@ -213,7 +213,7 @@ impl Pool {
     }
 
     /// A request without a body, to be sent a second time.
-    fn repeat(&self, spare: &Ask) -> Request<Body> {
+    fn repeat(&self, spare: &Criteria) -> Request<Body> {
         spare.clone().http1(&self.authority, Body::default())
     }
 

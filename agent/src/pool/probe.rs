@@ -10,7 +10,7 @@ use crate::upload::Body;
 impl Pool {
     /// Asks for a path on a connection of its own, and for no more than the status of the answer.
     pub(crate) async fn probe(&self, path: PathAndQuery, host: &str) -> Result<StatusCode, String> {
-        let words = |failure: Failure| failure.row().words.to_owned();
+        let words = |failure: Failure| failure.row().message.to_owned();
         let link = self.open(self.connector.connect_http1().await.map_err(words)?.io).await.map_err(words)?;
         let mut request = Request::new(Body::default());
         *request.uri_mut() = path.into();
@@ -37,6 +37,6 @@ impl Pool {
 
     /// Connects, TLS included, and asks nothing.
     pub(crate) async fn reach(&self) -> Result<(), String> {
-        self.connector.connect().await.map(drop).map_err(|failure| failure.row().words.to_owned())
+        self.connector.connect().await.map(drop).map_err(|failure| failure.row().message.to_owned())
     }
 }

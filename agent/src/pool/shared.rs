@@ -2,7 +2,7 @@
 
 use super::Pool;
 use super::carrier::{ServiceAnswer, multiplexed};
-use crate::ask::Ask;
+use crate::ask::Criteria;
 use crate::connect::ServiceConnection;
 use crate::failure::NoAnswer;
 use crate::http2::{self, SharedConnection};
@@ -19,7 +19,7 @@ impl Pool {
     pub(super) async fn multiplexed(
         &self,
         mut connection: SharedConnection,
-        mut ask: Box<Ask>,
+        mut ask: Box<Criteria>,
         mut body: Body,
     ) -> Result<ServiceAnswer, NoAnswer> {
         let mut tries = 0;

@@ -35,7 +35,7 @@ async fn idle_link(pool: &Pool) -> AbortOnDropHandle<()> {
 async fn what_must_not_be_sent_twice_meets_no_close() {
     let pool = pool();
     let post = async || {
-        let ask = Ask::made(Method::POST, "/".parse().unwrap(), None, HeaderMap::new(), None);
+        let ask = Criteria::made(Method::POST, "/".parse().unwrap(), None, HeaderMap::new(), None);
         let began = Instant::now();
         let Ok((_, carrier)) = pool.ask(Box::new(ask), Body::default()).await else { return None };
         answer::finish(carrier, &pool).await;

@@ -6,7 +6,7 @@ use std::io::{Error, ErrorKind, Result};
 
 use bytes::Bytes;
 use http::{HeaderValue, StatusCode};
-use piko_tunnel::io::{BoxIo, again};
+use piko_tunnel::io::{BoxIo, rewind};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
 /// All response heads of one handshake, in bytes.
@@ -41,7 +41,7 @@ pub(super) async fn handshake(
         while !read_line(&mut reader).await?.is_empty() {}
         if !interim {
             let reader = reader.into_inner();
-            return Ok(again(Bytes::copy_from_slice(reader.buffer()), reader.into_inner()));
+            return Ok(rewind(Bytes::copy_from_slice(reader.buffer()), reader.into_inner()));
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ::http::{HeaderValue, Uri};
 use piko_net::dial;
-use piko_net::socket::{SILENCE, queue_little};
+use piko_net::socket::{SILENCE, limit_unsent};
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::io::BoxIo;
 use rand::seq::SliceRandom as _;
@@ -128,7 +128,7 @@ impl Proxy {
         let port = self.address.port_u16().unwrap_or(usual);
         let found = dns::lookup(host, port).await.map_err(failed)?;
         let stream = dial::connect(found, Some(SILENCE)).await.map_err(failed)?;
-        queue_little(&stream);
+        limit_unsent(&stream);
         let addr = stream.peer_addr().map_err(failed)?;
         let Some(tls) = tls else { return Ok((Box::new(stream), addr)) };
         let server = ServerName::try_from(host.to_owned());

@@ -14,13 +14,13 @@ use piko_tunnel::FrameSize;
 use piko_tunnel::limits;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::{SendBodyError, Sender};
-use piko_tunnel::stream::timeout::Patience;
+use piko_tunnel::stream::timeout::ResponseTimeout;
 use piko_wire::headers;
 use tracing::debug;
 
 use crate::addressing::WayBack;
 use crate::answer::{self, AnnouncedBody, UpTo};
-use crate::ask::Ask;
+use crate::ask::Criteria;
 use crate::connect;
 use crate::failure::{Failure, NoAnswer, of_body};
 use crate::hints;
@@ -83,9 +83,9 @@ impl From<StatusCode> for AnswerSummary {
 /// node as they come.
 pub(super) async fn first_of(
     pool: &Pool,
-    (mut ask, body): (Box<Ask>, Body),
+    (mut ask, body): (Box<Criteria>, Body),
     respond: &mut SendResponse<Bytes>,
-    patience: Patience,
+    patience: ResponseTimeout,
     progress: &Progress,
 ) -> Result<ServiceAnswer, NoAnswer> {
     let (hints, mut arriving) = hints::channel();

@@ -11,7 +11,7 @@ use http::{HeaderMap, Request};
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 
-use crate::ask::Ask;
+use crate::ask::Criteria;
 use crate::failure::{Failure, NoAnswer, reply};
 use crate::inspect::capture::RecordedRequest;
 use crate::login;
@@ -35,11 +35,11 @@ pub(crate) async fn serve(
     let (mut parts, stream) = request.into_parts();
     let mut spans = Spans::begin(service, &mut parts, traced_by_nodes);
     let method = parts.method.clone();
-    let grpc = grpc::asked(&parts.headers).cloned();
+    let grpc = grpc::content_type(&parts.headers).cloned();
     let request_id = parts.headers.get(headers::REQUEST_ID).cloned();
     let stranger = service.login.as_ref().is_some_and(|login| !login.admits(&mut parts.headers));
     // Boxed: each future on its way to the service would have room for it, and copy it.
-    let ask = Ask::parse(parts, stream.is_end_stream()).map(Box::new).map_err(Failure::from);
+    let ask = Criteria::parse(parts, stream.is_end_stream()).map(Box::new).map_err(Failure::from);
     let seen = match (&service.inspect, &ask) {
         (Some(ring), Ok(ask)) => RecordedRequest::of(ring, service.endpoint.as_str(), ask),
         _ => None,

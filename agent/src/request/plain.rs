@@ -13,7 +13,7 @@ use tracing::debug;
 
 use super::exchange::{AnswerSummary, ByteCounts, RequestContext, first_of, pass_on};
 use crate::answer::{self, Login};
-use crate::ask::{Ask, ClientId};
+use crate::ask::{ClientId, Criteria};
 use crate::failure::{Failure, NoAnswer};
 use crate::inspect::capture::{Tap, TappedBody, Way};
 use crate::pool::Pool;
@@ -21,7 +21,7 @@ use crate::upload::Body;
 
 /// Asks the service, and passes its answer on.
 pub(super) async fn serve(
-    ask: Box<Ask>,
+    ask: Box<Criteria>,
     stream: Receiver,
     respond: &mut SendResponse<Bytes>,
     going: RequestContext<'_>,
@@ -37,7 +37,7 @@ pub(super) async fn serve(
     let (mut parts, body) = response.into_parts();
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         // Its connection is closed with it.
-        return Err(Failure::UnaskedUpgrade.into());
+        return Err(Failure::UnexpectedUpgrade.into());
     }
     match answer::connection_login(&parts) {
         // A balancer may give its connection to somebody else now, whose address may be the same: a login that came by

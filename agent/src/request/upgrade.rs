@@ -16,7 +16,7 @@ use tokio_util::io::InspectReader;
 
 use super::exchange::{AnswerSummary, ByteCounts, RequestContext, count, first_of, pass_on};
 use crate::answer;
-use crate::ask::Ask;
+use crate::ask::Criteria;
 use crate::failure::{Failure, NoAnswer};
 use crate::inspect::capture::{Tap, Way};
 use crate::limits::LINGER;
@@ -44,7 +44,7 @@ async fn body_before_upgrade(stream: &mut Receiver, framing: Framing) -> Result<
 /// connection never serves another request: it belongs to this one, whatever the service makes of it. Where the
 /// listener permits none of the protocols, the request goes on without, as RFC 9110 (section 7.8) has it.
 pub(super) async fn serve(
-    mut ask: Box<Ask>,
+    mut ask: Box<Criteria>,
     mut stream: Receiver,
     respond: &mut SendResponse<Bytes>,
     going: RequestContext<'_>,
@@ -75,7 +75,7 @@ pub(super) async fn serve(
     }
     let answered = Some(Instant::now());
     let (Some(asked), Carrier::Http1(link)) = (asked, carrier) else {
-        return Err(Failure::UnaskedUpgrade.into());
+        return Err(Failure::UnexpectedUpgrade.into());
     };
     // Services have names of their own for what they were asked for; whether it will do, the client sees.
     let protocol = parts.headers.remove(header::UPGRADE).unwrap_or_else(|| asked.clone());

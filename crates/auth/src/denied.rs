@@ -6,28 +6,28 @@ use http::StatusCode;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// Neither header has a token.
-    #[error("{}", self.words())]
+    #[error("{}", self.message())]
     Missing,
     /// `Authorization` of another kind than `Bearer`.
-    #[error("{}", self.words())]
+    #[error("{}", self.message())]
     Unsupported,
     /// Not a token, of another key, for another audience, or not yet valid.
-    #[error("{}", self.words())]
+    #[error("{}", self.message())]
     Invalid,
     /// A good token of the past.
-    #[error("{}", self.words())]
+    #[error("{}", self.message())]
     Expired,
     /// A tenant this port does not know, one the token is not good for, or none where each has keys of its own.
-    #[error("{}", self.words())]
+    #[error("{}", self.message())]
     UnknownTenant,
     /// The keys that tokens are checked with could not be fetched yet, or not for long.
-    #[error("{}", self.words())]
+    #[error("{}", self.message())]
     KeysUnavailable,
 }
 
 impl Denied {
     /// The JSON's `error`, for people. It does not say what is wrong with an invalid token.
-    pub const fn words(self) -> &'static str {
+    pub const fn message(self) -> &'static str {
         match self {
             Denied::Missing => "missing authorization",
             Denied::Unsupported => "unsupported auth type",

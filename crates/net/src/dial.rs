@@ -9,12 +9,12 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::socket::ask_after;
+use crate::socket::set_keepalive;
 
 /// How long an address is tried alone, before the next one is tried beside it (RFC 8305, section 5).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Connects to the first of the addresses that answers; they are tried in their order. `silence`: see [`ask_after`]; with
+/// Connects to the first of the addresses that answers; they are tried in their order. `silence`: see [`set_keepalive`]; with
 /// `None`, nobody asks.
 ///
 /// # Errors
@@ -27,7 +27,7 @@ pub async fn connect(
     // Nagle's algorithm would hold a small frame back until the one before it is acknowledged.
     stream.set_nodelay(true)?;
     if let Some(silence) = silence {
-        ask_after(&stream, silence)?;
+        set_keepalive(&stream, silence)?;
     }
     Ok(stream)
 }

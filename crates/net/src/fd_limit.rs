@@ -32,9 +32,9 @@ pub fn raise() -> usize {
 
 #[cfg(unix)]
 fn raise_limit() -> Option<u64> {
-    let most = hard_limit();
-    match setrlimit(Resource::Nofile, Rlimit { current: most, maximum: most }) {
-        Ok(()) => most,
+    let max = hard_limit();
+    match setrlimit(Resource::Nofile, Rlimit { current: max, maximum: max }) {
+        Ok(()) => max,
         Err(_) => limit(),
     }
 }
@@ -78,14 +78,14 @@ pub fn hard_limit() -> Option<u64> {
 
 /// Does this error say that none is left, for the process or on the whole machine?
 #[cfg(unix)]
-pub fn are_used_up(error: &std::io::Error) -> bool {
+pub fn is_exhausted(error: &std::io::Error) -> bool {
     use rustix::io::Errno;
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Does this error say that none is left, for the process or on the whole machine?
 #[cfg(not(unix))]
-pub fn are_used_up(_: &std::io::Error) -> bool {
+pub fn is_exhausted(_: &std::io::Error) -> bool {
     false
 }
 
@@ -100,7 +100,7 @@ pub fn share(allowed: usize, wanted: Shares) -> Shares {
     // A process with very few keeps half of them for itself.
     let free = allowed - OWN.min(allowed / 2);
     // A quarter for each of three ports at most, so that clients have the last.
-    let or = |wanted: usize, most: usize| if wanted == 0 { most } else { wanted.min(free / 4) };
+    let or = |wanted: usize, max: usize| if wanted == 0 { max } else { wanted.min(free / 4) };
     let admin = or(wanted.admin, (free / 8).min(256));
     let peer = or(wanted.peer, (free / 8).min(4096));
     let upstream = or(wanted.upstream, free / 4);

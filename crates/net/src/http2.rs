@@ -214,18 +214,18 @@ impl Frames {
 #[derive(Debug)]
 struct Budget {
     left: u32,
-    most: u32,
+    max: u32,
     per_second: u32,
     filled: Instant,
 }
 
 impl Budget {
-    fn new(most: u32, per_second: u32) -> Budget {
-        Budget { left: most, most, per_second, filled: Instant::now() }
+    fn new(max: u32, per_second: u32) -> Budget {
+        Budget { left: max, max, per_second, filled: Instant::now() }
     }
 
     fn give(&mut self, earned: u32) {
-        self.left = self.left.saturating_add(earned).min(self.most);
+        self.left = self.left.saturating_add(earned).min(self.max);
     }
 
     /// Takes one. The clock is read only when nothing is left.

@@ -1,6 +1,6 @@
 //! Connections below HTTP: what every TCP port of a node and an agent does before a protocol begins.
 //!
-//! A [`Port`] accepts connections and asks its [`Gate`] for a place for each: the gate knows how many the
+//! A [`Port`] accepts connections and asks its [`Limiter`] for a place for each: the gate knows how many the
 //! port may have, how many of one address, and which may be cut when it is full. What was accepted becomes a
 //! [`Conn`] after its first byte and its TLS handshake: a byte stream with deadlines for heads and writes,
 //! a lingering close, and a budget for HTTP/2 control frames ([`http2`]). [`files`] shares the process's
@@ -24,8 +24,8 @@ pub mod stats;
 pub mod tls;
 
 pub use conn::{Conn, ConnLimits};
-pub use limiter::{Gate, GateLimits, Place};
-pub use port::{AcceptedConnection, Port, Refusals, Seat};
+pub use limiter::{Limiter, LimiterConfig, Permit};
+pub use port::{AcceptedConnection, Placement, Port, Rejections};
 pub use proxy_protocol::ProxyProtocol;
 pub use stats::{Counts, Reason};
 pub use tls::Io;

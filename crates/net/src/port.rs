@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::limiter::{Gate, GateLimits, Place};
+use crate::limiter::{Limiter, LimiterConfig, Permit};
 use crate::stats::{Counts, Reason};
 
 /// After the system refused a connection: out of descriptors or memory, which the next moment does not change.
@@ -33,7 +33,7 @@ const REFUSAL_BYTES: u64 = 64 << 10;
 
 /// The answers to clients that get no place. On a port with TLS they get none: it would cost a handshake.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Refusals {
+pub struct Rejections {
     /// The answer when the port is full. Empty to close without a word.
     pub full: &'static [u8],
     /// The answer when the client's address has its share. Empty to close without a word.
@@ -44,42 +44,42 @@ pub struct Refusals {
 pub struct AcceptedConnection {
     /// The connection. Nothing was read from it.
     pub stream: TcpStream,
-    /// The other end: as the system has it, or the client that its balancer names ([`AcceptedConnection::from_balancer`]).
+    /// The other end: as the system has it, or the client that its balancer names ([`AcceptedConnection::read_proxy_header`]).
     pub from: SocketAddr,
     /// To be held as long as the connection.
-    pub place: Place,
+    pub permit: Permit,
 }
 
 /// Where a connection is served. Made from a runtime's handle where nothing else matters.
-pub struct Seat {
+pub struct Placement {
     on: Handle,
     /// Dropped when the connection has ended.
     held: Option<Box<dyn Send>>,
 }
 
-impl Seat {
+impl Placement {
     /// On that runtime; `held` is kept as long as the connection.
-    pub fn new(on: Handle, held: impl Send + 'static) -> Seat {
-        Seat { on, held: Some(Box::new(held)) }
+    pub fn new(on: Handle, held: impl Send + 'static) -> Placement {
+        Placement { on, held: Some(Box::new(held)) }
     }
 
     /// On the runtime that accepted the connection, wherever it comes from.
-    pub fn here(_from: IpAddr) -> Seat {
+    pub fn here(_from: IpAddr) -> Placement {
         Handle::current().into()
     }
 }
 
-impl From<Handle> for Seat {
-    fn from(on: Handle) -> Seat {
-        Seat { on, held: None }
+impl From<Handle> for Placement {
+    fn from(on: Handle) -> Placement {
+        Placement { on, held: None }
     }
 }
 
 /// A port: its accept loops and all connections that came from them.
 #[derive(Clone)]
 pub struct Port {
-    gate: Arc<Gate>,
-    refusals: Refusals,
+    limiter: Arc<Limiter>,
+    refusals: Rejections,
     refusing: Arc<AtomicUsize>,
     accepting: CancellationToken,
     tasks: TaskTracker,
@@ -87,9 +87,9 @@ pub struct Port {
 
 impl Port {
     /// A port that accepts nothing yet.
-    pub fn new(limits: GateLimits, counts: Arc<Counts>, refusals: Refusals) -> Port {
+    pub fn new(limits: LimiterConfig, counts: Arc<Counts>, refusals: Rejections) -> Port {
         Port {
-            gate: Gate::new(limits, counts),
+            limiter: Limiter::new(limits, counts),
             refusals,
             refusing: Arc::default(),
             accepting: CancellationToken::new(),
@@ -112,7 +112,7 @@ impl Port {
     where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
-        A: Into<Seat>,
+        A: Into<Placement>,
     {
         listener.set_nonblocking(true)?;
         let listener = {
@@ -128,12 +128,12 @@ impl Port {
 
     /// How many were accepted, and why others were refused or cut.
     pub fn counts(&self) -> &Arc<Counts> {
-        self.gate.counts()
+        self.limiter.counts()
     }
 
     /// Connections open now, over all accept loops of the port.
     pub fn open(&self) -> usize {
-        self.gate.open()
+        self.limiter.open()
     }
 
     /// The tasks of the port: what it waits for when it is closed.
@@ -149,7 +149,7 @@ impl Port {
 
     /// Cuts every connection, whatever it does. Returns how many. Each ends when its thread comes round next.
     pub fn cut(&self) -> usize {
-        self.gate.cut_all()
+        self.limiter.cut_all()
     }
 
     /// Closes the port and waits for its connections to end, until `deadline`. Then it cuts them. Returns how
@@ -166,7 +166,7 @@ impl Port {
         cut
     }
 
-    async fn run<S, F>(&self, listener: TcpListener, at: impl Fn(IpAddr) -> Seat, serve: Arc<S>)
+    async fn run<S, F>(&self, listener: TcpListener, at: impl Fn(IpAddr) -> Placement, serve: Arc<S>)
     where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
@@ -174,7 +174,7 @@ impl Port {
         let mut nap = FIRST_NAP;
         loop {
             let next = async {
-                self.gate.settle().await;
+                self.limiter.settle().await;
                 listener.accept().await
             };
             let accepted = tokio::select! {
@@ -189,9 +189,9 @@ impl Port {
                 // The client left before it was accepted.
                 Err(e) if is_clients(&e) => {}
                 Err(e) => {
-                    self.counts().note(Reason::AcceptFailed, &e);
+                    self.counts().record(Reason::AcceptFailed, &e);
                     // Most likely the process is out of descriptors: idle connections give theirs.
-                    self.gate.evict();
+                    self.limiter.evict();
                     tokio::select! {
                         () = tokio::time::sleep(nap) => {}
                         () = self.accepting.cancelled() => return,
@@ -203,7 +203,7 @@ impl Port {
     }
 
     /// Takes the clients that were connected before the port closed: closing the listener would reset them.
-    async fn finish<S, F>(&self, listener: &TcpListener, at: &impl Fn(IpAddr) -> Seat, serve: &Arc<S>)
+    async fn finish<S, F>(&self, listener: &TcpListener, at: &impl Fn(IpAddr) -> Placement, serve: &Arc<S>)
     where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
@@ -218,25 +218,30 @@ impl Port {
         }
     }
 
-    fn admit<S, F>(&self, stream: TcpStream, from: SocketAddr, at: &impl Fn(IpAddr) -> Seat, serve: &Arc<S>)
-    where
+    fn admit<S, F>(
+        &self,
+        stream: TcpStream,
+        from: SocketAddr,
+        at: &impl Fn(IpAddr) -> Placement,
+        serve: &Arc<S>,
+    ) where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         // On a socket for both families, Linux shows an IPv4 client as `::ffff:a.b.c.d`.
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-        let place = match self.gate.enter(from) {
-            Ok(place) => place,
+        let permit = match self.limiter.enter(from) {
+            Ok(permit) => permit,
             Err(reason) => return self.refuse(stream, from, reason),
         };
         // It fails only on a connection that is gone already.
         let _ = stream.set_nodelay(true);
-        let watch = place.watch();
-        let (serve, Seat { on: to, held }) = (serve.clone(), at(from.ip()));
+        let watch = permit.watch();
+        let (serve, Placement { on: to, held }) = (serve.clone(), at(from.ip()));
         let task = if to.id() == Handle::current().id() {
             self.tasks.spawn(async move {
                 let _held = held;
-                serve(AcceptedConnection { stream, from, place }).await;
+                serve(AcceptedConnection { stream, from, permit }).await;
             })
         } else {
             // Taken out of this thread's reactor: only the runtime that serves it may watch it.
@@ -245,8 +250,8 @@ impl Port {
             let moved = async move {
                 let _held = held;
                 match stream.and_then(TcpStream::from_std) {
-                    Ok(stream) => serve(AcceptedConnection { stream, from, place }).await,
-                    Err(e) => counts.note(Reason::AcceptFailed, &e),
+                    Ok(stream) => serve(AcceptedConnection { stream, from, permit }).await,
+                    Err(e) => counts.record(Reason::AcceptFailed, &e),
                 }
             };
             self.tasks.spawn_on(moved, &to)
@@ -257,7 +262,7 @@ impl Port {
     /// Says why there is no place, and lets the client read it: with bytes of its own unread, closing at once
     /// would take the answer back (RFC 9112, section 9.6).
     fn refuse(&self, mut stream: TcpStream, from: SocketAddr, reason: Reason) {
-        self.counts().note(reason, &from.ip());
+        self.counts().record(reason, &from.ip());
         let words = if reason == Reason::Full { self.refusals.full } else { self.refusals.share };
         if words.is_empty() || self.refusing.load(Relaxed) >= MOST_REFUSALS {
             return;
@@ -279,7 +284,7 @@ impl Port {
 
 /// A port could not be bound: may it be bound later? Who has it may let go, and an address that moves between two machines
 /// may come to this one.
-pub fn may_come_free(error: &std::io::Error) -> bool {
+pub fn is_transient(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{AddrInUse, AddrNotAvailable};
     matches!(error.kind(), AddrInUse | AddrNotAvailable)
 }
@@ -295,21 +300,21 @@ fn is_clients(e: &std::io::Error) -> bool {
 mod tests {
     use super::*;
 
-    const FULL: Refusals = Refusals { full: b"full", share: b"share" };
+    const FULL: Rejections = Rejections { full: b"full", share: b"share" };
 
-    fn port(most: usize) -> (Port, SocketAddr) {
-        let limits = GateLimits { most, address_share: 1.0, reserve: 0 };
+    fn port(max: usize) -> (Port, SocketAddr) {
+        let limits = LimiterConfig { max, address_share: 1.0, reserve: 0 };
         let port = Port::new(limits, Arc::new(Counts::new("test")), FULL);
         let listener = StdListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap();
         let serve = |mut accepted: AcceptedConnection| async move {
-            accepted.place.set(crate::limiter::Standing::Busy);
+            accepted.permit.set(crate::limiter::ConnState::Busy);
             let mut byte = [0];
             while accepted.stream.read(&mut byte).await.is_ok_and(|n| n > 0) {
                 accepted.stream.write_all(&byte).await.unwrap();
             }
         };
-        port.accept(listener, &Handle::current(), Seat::here, serve).unwrap();
+        port.accept(listener, &Handle::current(), Placement::here, serve).unwrap();
         (port, addr)
     }
 
@@ -322,7 +327,7 @@ mod tests {
     async fn a_client_without_a_place_reads_why() {
         let (port, addr) = port(1);
         let mut served = Vec::new();
-        // One more than allowed may get in: see `Gate::enter`.
+        // One more than allowed may get in: see `Limiter::enter`.
         for _ in 0..2 {
             let mut client = TcpStream::connect(addr).await.unwrap();
             assert!(echoed(&mut client).await);

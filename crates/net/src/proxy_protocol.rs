@@ -78,12 +78,12 @@ impl ProxyProtocol {
 impl AcceptedConnection {
     /// Reads the header that its balancer begins with, and has it come from the client that is named there. Returns `None`,
     /// counted, where there is none: what follows would be taken for the balancer's own.
-    pub async fn from_balancer(mut self) -> Option<AcceptedConnection> {
+    pub async fn read_proxy_header(mut self) -> Option<AcceptedConnection> {
         let header = timeout(PATIENCE, read(&mut self.stream)).await;
         match header.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
             Ok(client) => Some(AcceptedConnection { from: client.unwrap_or(self.from), ..self }),
             Err(e) => {
-                self.place.counts().note(Reason::NoProxyHeader, &format_args!("{}: {e}", self.from.ip()));
+                self.permit.counts().record(Reason::NoProxyHeader, &format_args!("{}: {e}", self.from.ip()));
                 None
             }
         }

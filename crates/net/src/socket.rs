@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 pub const SILENCE: Duration = Duration::from_secs(60);
 /// How often it asks then. After nine unanswered probes (Linux) the connection has ended.
 const PROBES: Duration = Duration::from_secs(15);
-/// Bytes that wait unsent after [`queue_little`]: what Linux sends in one go. With less, fast uploads measured slower.
+/// Bytes that wait unsent after [`limit_unsent`]: what Linux sends in one go. With less, fast uploads measured slower.
 const MAX_UNSENT: u32 = 64 << 10;
 
 /// Has the system ask after the other end of a connection that has been silent for so long. Of a listener, all that it
@@ -19,7 +19,7 @@ const MAX_UNSENT: u32 = 64 << 10;
 ///
 /// # Errors
 /// If the system does not let us.
-pub fn ask_after<'s, S>(socket: &'s S, silence: Duration) -> Result<()>
+pub fn set_keepalive<'s, S>(socket: &'s S, silence: Duration) -> Result<()>
 where
     SockRef<'s>: From<&'s S>,
 {
@@ -28,14 +28,14 @@ where
 
 /// Has the system reset a connection that is closed before its end was said, also when this process is killed: of bytes that
 /// nothing frames, the other end would take half for the whole. To be taken back before that end is said.
-pub fn reset_if_cut(socket: &TcpStream, reset: bool) {
+pub fn set_reset_on_close(socket: &TcpStream, reset: bool) {
     // One that cannot be reset is closed: that is all that is left.
     let _ = SockRef::from(socket).set_linger(reset.then_some(Duration::ZERO));
 }
 
 /// Limits the unsent bytes that Linux queues for a connection which streams share (`TCP_NOTSENT_LOWAT`). Otherwise it queues
 /// megabytes of one transfer, and on a slow line all other streams wait behind them. Does nothing on other systems.
-pub fn queue_little(socket: &TcpStream) {
+pub fn limit_unsent(socket: &TcpStream) {
     // Without it, the connection works all the same.
     #[cfg(target_os = "linux")]
     let _ = SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT);
@@ -57,7 +57,7 @@ mod tests {
         deaf.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let deaf = deaf.listen(1).unwrap();
         let stream = connect([deaf.local_addr().unwrap()], None).await.unwrap();
-        queue_little(&stream);
+        limit_unsent(&stream);
         let taken: usize = std::iter::from_fn(|| stream.try_write(&[0; 4 << 10]).ok()).sum();
         assert!((1..=2 * MAX_UNSENT as usize).contains(&taken), "{taken} bytes");
     }

@@ -154,7 +154,7 @@ impl Counts {
 
     /// Counts one, and logs it unless that reason was logged within the last minute. `detail` says what no
     /// reason can, for example the client's address or the system's error.
-    pub fn note(&self, reason: Reason, detail: &dyn std::fmt::Display) {
+    pub fn record(&self, reason: Reason, detail: &dyn std::fmt::Display) {
         if let Some(count) = self.count(reason) {
             warn!(port = self.port, reason = reason.as_str(), count, last = %detail, "connections cut or refused");
         }

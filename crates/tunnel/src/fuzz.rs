@@ -39,7 +39,7 @@ pub fn header_rules(input: &[u8]) {
     headers::strip(&mut again);
     headers::join_cookies(&mut again);
     assert_eq!(clean, again);
-    if let Some((names, connection)) = headers::settle_connection(&fields) {
+    if let Some((names, connection)) = headers::normalize_connection(&fields) {
         assert!(!names.contains(&header::HOST) && !names.contains(&header::AUTHORIZATION), "{names:?}");
         assert!(connection.is_none_or(|value| value == "upgrade"));
     }

@@ -33,4 +33,4 @@ pub use config::TunnelConfig;
 pub use error::SessionError;
 pub use flow::frame_size::FrameSize;
 pub use flow::windows::Windows;
-pub use settings::{Moved, Settings};
+pub use settings::{ByteCounters, Settings};

@@ -37,7 +37,7 @@ pub const STALLED_AFTER: Duration = Duration::from_secs(5);
 pub const MOVES_WITHIN: Duration = Duration::from_secs(1);
 /// Readers of byte streams (TCP, WebSocket) may pause this many times `tunnel.stall_timeout`, and clients this many times
 /// `proxy.http.write_timeout`: someone may sit before a pager, and no protocol above repeats what is lost.
-pub const BYTES_PATIENCE: u32 = 10;
+pub const BYTE_STREAM_TIMEOUT_FACTOR: u32 = 10;
 /// Overhead of small DATA frames that wait in h2, bytes, as h2 counts it (256 less the frame's own): beyond it h2
 /// ends the whole tunnel. Its default is half the connection's window, a GiB here. Some 260,000 single bytes reach it,
 /// 2.6 MB with their frame headers; [`GATHER_AFTER`] is far less, so no sender gets there.
@@ -76,7 +76,7 @@ pub const MAX_LANES: usize = 16;
 pub const BUSY: usize = 8;
 /// How long a stream whose body broke off lives on, so that what was sent before can leave: h2 drops data that waits
 /// when a stream is reset. A connection's task writes at its next turn.
-pub const LAST_FRAMES: Duration = Duration::from_millis(20);
+pub const FLUSH_DELAY: Duration = Duration::from_millis(20);
 /// Informational heads passed before the final one. Heads have no flow control, and each begins the wait for the
 /// next anew: a service that sends them without end would hold its request for ever. One or two are usual.
 pub const MAX_INFORMATIONAL: usize = 16;

@@ -25,17 +25,17 @@ pub struct Settings {
     /// Counts the streams that were cut off on all tunnels of these settings, because they held bytes that nobody read.
     pub stalled: Arc<AtomicU64>,
     /// Counts the bytes of all tunnels of these settings.
-    pub moved: Arc<Moved>,
+    pub moved: Arc<ByteCounters>,
 }
 
 /// Bytes that went over connections below tunnels: frames and all, before TLS.
 #[derive(Debug, Default)]
-pub struct Moved {
+pub struct ByteCounters {
     received: AtomicU64,
     sent: AtomicU64,
 }
 
-impl Moved {
+impl ByteCounters {
     /// How many came in and went out, as metrics call the directions.
     pub fn by_direction(&self) -> [(&'static str, u64); 2] {
         [("in", self.received.load(Relaxed)), ("out", self.sent.load(Relaxed))]
@@ -54,8 +54,8 @@ impl Moved {
     }
 
     /// Adds to `all` what came since the last time, which `told` remembers.
-    pub(crate) fn tell(&self, told: &Moved, all: &Moved) {
-        let each = |count: fn(&Moved) -> &AtomicU64| {
+    pub(crate) fn tell(&self, told: &ByteCounters, all: &ByteCounters) {
+        let each = |count: fn(&ByteCounters) -> &AtomicU64| {
             let now = count(self).load(Relaxed);
             count(all).fetch_add(now - count(told).swap(now, Relaxed), Relaxed);
         };

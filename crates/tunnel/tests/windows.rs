@@ -191,7 +191,7 @@ async fn a_stall_has_a_limit_but_silence_has_none() {
         receiver
     };
     let (mut stalled, mut bytes, mut events) = (ask(1000).await, ask(1000).await, ask(10).await);
-    bytes.be_patient();
+    bytes.extend_timeout();
     assert_eq!(events.data().await.unwrap().unwrap().len(), 10);
     let silent = timeout(Duration::from_secs(100), events.data()).await;
     assert!(silent.is_err(), "an idle event stream lives");

@@ -30,7 +30,7 @@ fn request() -> HeaderMap {
 fn headers(criterion: &mut Criterion) {
     criterion.bench_function("what Connection names", |bench| {
         let request = request();
-        bench.iter(|| headers::settle_connection(black_box(&request)));
+        bench.iter(|| headers::normalize_connection(black_box(&request)));
     });
     criterion.bench_function("what is not for the far end, taken out", |bench| {
         bench.iter_batched_ref(request, headers::strip, BatchSize::SmallInput);

@@ -43,13 +43,13 @@ pub enum Failure {
     /// The service closed the connection before its response head was whole.
     Closed,
     /// The service closed the connection in the middle of its response. No client reads this: its answer had begun.
-    BrokeOff,
+    Truncated,
     /// What the service sent is no response, or one whose body cannot be told from what follows.
     BadResponse,
     /// The service's response head is larger than a tunnel carries.
     ResponseHeaders,
     /// The service switched protocols without being asked to.
-    UnaskedUpgrade,
+    UnexpectedUpgrade,
     /// The service logs connections in, step by step, and the client's connection is not known by name.
     ConnectionAuth,
 }
@@ -62,9 +62,9 @@ pub struct Row {
     /// Stable code: `x-piko-error`, the JSON's `code`, the label of metrics.
     pub code: &'static str,
     /// For the client: the JSON's `error`.
-    pub words: &'static str,
+    pub message: &'static str,
     /// What to do about it, for the operator of the service. Empty where the client is at fault.
-    pub cure: &'static str,
+    pub hint: &'static str,
 }
 
 impl Failure {
@@ -88,10 +88,10 @@ impl Failure {
         Failure::SpeaksNoHttp2,
         Failure::Timeout,
         Failure::Closed,
-        Failure::BrokeOff,
+        Failure::Truncated,
         Failure::BadResponse,
         Failure::ResponseHeaders,
-        Failure::UnaskedUpgrade,
+        Failure::UnexpectedUpgrade,
         Failure::ConnectionAuth,
     ];
 
@@ -198,7 +198,7 @@ impl Failure {
                 "the service closed the connection before it answered",
                 "look at the service's log; is it the right port, and does it speak HTTP/1.1 without TLS there?",
             ),
-            Failure::BrokeOff => row(
+            Failure::Truncated => row(
                 bad_gateway,
                 "service_broke_off",
                 "the service closed the connection in the middle of its answer",
@@ -216,7 +216,7 @@ impl Failure {
                 "the service's response headers are too large",
                 "make the service send less than 128 KiB of headers",
             ),
-            Failure::UnaskedUpgrade => row(
+            Failure::UnexpectedUpgrade => row(
                 bad_gateway,
                 "service_unasked_upgrade",
                 "the service switched to a protocol it was not asked for",
@@ -234,15 +234,15 @@ impl Failure {
 
 /// What a program reads of a failure of node or agent. `gone`: for how long the endpoint has had no upstream. The words
 /// and the code need no escape; the id is the client's choice.
-pub fn body(words: &str, code: &str, gone: Option<Duration>, request_id: Option<&HeaderValue>) -> String {
+pub fn body(message: &str, code: &str, gone: Option<Duration>, request_id: Option<&HeaderValue>) -> String {
     let gone = gone.map(|gone| format!(",\"gone_s\":{}", gone.as_secs())).unwrap_or_default();
     let id = request_id.and_then(|id| id.to_str().ok());
     let id = id.map(|id| format!(",\"request_id\":{}", serde_json::Value::from(id))).unwrap_or_default();
-    format!("{{\"error\":\"{words}\",\"code\":\"{code}\"{gone}{id}}}\n")
+    format!("{{\"error\":\"{message}\",\"code\":\"{code}\"{gone}{id}}}\n")
 }
 
-const fn row(status: StatusCode, code: &'static str, words: &'static str, cure: &'static str) -> Row {
-    Row { status, code, words, cure }
+const fn row(status: StatusCode, code: &'static str, message: &'static str, hint: &'static str) -> Row {
+    Row { status, code, message, hint }
 }
 
 impl From<BadFraming> for Failure {
@@ -260,7 +260,7 @@ mod tests {
         for failure in Failure::ALL {
             let row = failure.row();
             assert_eq!(Failure::of(row.code.as_bytes()), Some(failure), "{}", row.code);
-            assert_eq!(row.code.starts_with("service_"), !row.cure.is_empty(), "{}", row.code);
+            assert_eq!(row.code.starts_with("service_"), !row.hint.is_empty(), "{}", row.code);
         }
         for bad in [BadFraming::Length, BadFraming::UpgradeWithBody, BadFraming::UpgradeBodyTooLarge] {
             assert_eq!(Failure::from(bad).row().code, bad.code());

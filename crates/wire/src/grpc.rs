@@ -62,7 +62,7 @@ impl Code {
 
 /// Is this gRPC? Then its content type, which is also the answer's: `application/grpc`, `application/grpc+proto`,
 /// `application/grpc-web`, …
-pub fn asked(headers: &HeaderMap) -> Option<&HeaderValue> {
+pub fn content_type(headers: &HeaderMap) -> Option<&HeaderValue> {
     const TYPE: &[u8] = b"application/grpc";
     let value = headers.get(header::CONTENT_TYPE)?;
     let (start, rest) = value.as_bytes().split_at_checked(TYPE.len())?;
@@ -73,13 +73,18 @@ pub fn asked(headers: &HeaderMap) -> Option<&HeaderValue> {
 /// Is it an answer that may go on for as long as its client is there, most of that time without a word? It is no work then.
 /// Nobody can tell a gRPC watch from other calls, but the answers of those end with their beginning.
 pub fn may_stay_open(answer: &HeaderMap) -> bool {
-    headers::is_event_stream(answer) || asked(answer).is_some()
+    headers::is_event_stream(answer) || content_type(answer).is_some()
 }
 
 /// The head of an answer that is a node's or an agent's own. No body follows it.
 ///
 /// `content_type` is the request's, as of [`asked`]; `error` the stable code that other clients read, too.
-pub fn answer(content_type: &HeaderValue, code: Code, words: &str, error: &'static str) -> Response<()> {
+pub fn error_response(
+    content_type: &HeaderValue,
+    code: Code,
+    words: &str,
+    error: &'static str,
+) -> Response<()> {
     let mut response = Response::new(());
     let fields = response.headers_mut();
     fields.insert(header::CONTENT_TYPE, content_type.clone());
@@ -139,10 +144,10 @@ mod tests {
     #[test]
     fn grpc_is_told_by_its_content_type() {
         for yes in ["application/grpc", "application/grpc+proto", "application/grpc-web; charset=x"] {
-            assert_eq!(asked(&with(header::CONTENT_TYPE, yes)).unwrap(), yes);
+            assert_eq!(content_type(&with(header::CONTENT_TYPE, yes)).unwrap(), yes);
         }
         for no in ["application/grpcish", "application/json", "application/gr", "text/plain"] {
-            assert_eq!(asked(&with(header::CONTENT_TYPE, no)), None, "{no}");
+            assert_eq!(content_type(&with(header::CONTENT_TYPE, no)), None, "{no}");
         }
     }
 
@@ -157,7 +162,7 @@ mod tests {
     #[test]
     fn an_answer_is_trailers_only() {
         let asked = HeaderValue::from_static("application/grpc+json");
-        let answer = answer(&asked, Code::Unavailable, "100 % gone: ü\n", "no_upstream");
+        let answer = error_response(&asked, Code::Unavailable, "100 % gone: ü\n", "no_upstream");
         assert_eq!(answer.status(), 200);
         let fields = answer.headers();
         assert_eq!(fields["content-type"], "application/grpc+json");

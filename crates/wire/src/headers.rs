@@ -31,7 +31,7 @@ pub const THROUGH: HeaderName = HeaderName::from_static("x-piko-through");
 /// Node to node: what the client is known again by, hashed. The node gives the stream to the agent that has the hash.
 pub const AFFINITY: HeaderName = HeaderName::from_static("x-piko-affinity");
 /// Node to node: the request has no other way left, so an upstream that is set aside is better than a refusal.
-pub const LAST_TRY: HeaderName = HeaderName::from_static("x-piko-last-try");
+pub const FINAL_ATTEMPT: HeaderName = HeaderName::from_static("x-piko-last-try");
 
 /// The protocol named in `Upgrade` for the bytes of a TCP connection. WebSocket does, too.
 pub const TCP_UPGRADE_TOKEN: &str = "piko-tcp";
@@ -69,7 +69,7 @@ pub static PRIVATE: [HeaderName; 13] = [
     TENANT_ID,
     THROUGH,
     AFFINITY,
-    LAST_TRY,
+    FINAL_ATTEMPT,
 ];
 
 /// Names that belong to one connection and have no constant in `http`.
@@ -77,7 +77,7 @@ pub const CONNECTION_ONLY: [&str; 3] = ["keep-alive", "proxy-connection", "http2
 
 /// Does a client's header end at this node? What belongs to one connection (RFC 9110, section 7.6.1), what
 /// is private to us, and what this node writes anew: `Host`, `TE` and the body's length.
-pub fn ends_here(name: &HeaderName) -> bool {
+pub fn is_not_forwarded(name: &HeaderName) -> bool {
     *name == header::HOST || is_of_hop(name)
 }
 
@@ -152,7 +152,7 @@ pub fn strip(headers: &mut HeaderMap) {
 /// Drops what `Connection` nominates and leaves it only what this hop acts on, so that a later strip cannot
 /// take what was set meanwhile: a client that nominates a header of ours or of a plugin's must not remove it.
 /// Says which headers are to be removed, and what `Connection` is to be then.
-pub fn settle_connection(headers: &HeaderMap) -> Option<(Vec<HeaderName>, Option<HeaderValue>)> {
+pub fn normalize_connection(headers: &HeaderMap) -> Option<(Vec<HeaderName>, Option<HeaderValue>)> {
     if !headers.contains_key(header::CONNECTION) {
         return None;
     }
@@ -280,7 +280,7 @@ mod tests {
         let mut fields = map(&[("x-a", "1")]);
         let quoted = HeaderName::from_lowercase(b"x-\"b").unwrap();
         fields.insert(quoted.clone(), HeaderValue::from_static("2"));
-        assert!(ends_here(&quoted));
+        assert!(is_not_forwarded(&quoted));
         strip(&mut fields);
         assert_eq!(fields, map(&[("x-a", "1")]));
     }
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn a_client_cannot_nominate_away_how_long_its_body_is() {
         let fields = map(&[("connection", "Content-Length, Transfer-Encoding, x-mine")]);
-        let (names, _) = settle_connection(&fields).unwrap();
+        let (names, _) = normalize_connection(&fields).unwrap();
         assert_eq!(names, ["x-mine"]);
     }
 
@@ -317,12 +317,12 @@ mod tests {
         ] {
             headers.insert(HeaderName::from_static(name), value.parse().unwrap());
         }
-        let (names, connection) = settle_connection(&headers).unwrap();
+        let (names, connection) = normalize_connection(&headers).unwrap();
         assert_eq!(names, ["close", "x-mine"]);
         assert_eq!(connection, None);
         let mut upgrade = headers.clone();
         upgrade.insert("connection", "X-Mine, keep-alive, Upgrade".parse().unwrap());
-        let (names, connection) = settle_connection(&upgrade).unwrap();
+        let (names, connection) = normalize_connection(&upgrade).unwrap();
         assert_eq!(names, ["x-mine", "keep-alive"]);
         assert_eq!(connection.unwrap(), "upgrade");
         strip(&mut headers);

@@ -103,7 +103,7 @@ impl EndpointKey {
 
 impl RouteKey {
     /// The same endpoint by the other protocol.
-    pub fn otherwise(&self) -> RouteKey {
+    pub fn other_protocol(&self) -> RouteKey {
         self.endpoint.by(match self.protocol {
             Protocol::Http => Protocol::Tcp,
             Protocol::Tcp => Protocol::Http,

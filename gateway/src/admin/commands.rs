@@ -66,7 +66,12 @@ pub(super) async fn answer<B>(request: &Request<B>, state: &State) -> Answer {
 }
 
 /// Carries out what another node passes on: it has checked who gave the order.
-pub(super) async fn answer_peer(method: &Method, path: &str, query: Option<&str>, state: &State) -> Answer {
+pub(super) async fn handle_peer_request(
+    method: &Method,
+    path: &str,
+    query: Option<&str>,
+    state: &State,
+) -> Answer {
     if state.proven { here(method, path, query, state).await } else { open_links() }
 }
 
@@ -81,7 +86,7 @@ async fn here(method: &Method, path: &str, query: Option<&str>, state: &State) -
 
 async fn reload(state: &State) -> Answer {
     // The program takes no orders while its node leaves: one would wait for ever.
-    let mut phase = state.life.watch();
+    let mut phase = state.lifecycle.watch();
     let done = async {
         let (reply, told) = oneshot::channel();
         state.orders.send(Order::Reload(reply)).await.ok()?;
@@ -111,7 +116,7 @@ async fn drain(state: &State) -> Answer {
         return no_other_node();
     }
     let mut begun = false;
-    let phase = state.life.drain(|| {
+    let phase = state.lifecycle.drain(|| {
         info!("drained by order: agents and clients are sent to other nodes");
         // There is no hurry: this node stays.
         state.tunnels.drain(Duration::ZERO);
@@ -135,7 +140,7 @@ fn no_other_node() -> Answer {
 /// asked.
 async fn another_serves(state: &State) -> bool {
     let is_ready = |node: Arc<RemoteNode>| async move {
-        let asked = query::ask(&state.links, &node.id, &Method::GET, "/ready");
+        let asked = query::query(&state.links, &node.id, &Method::GET, "/ready");
         matches!(timeout(WITHIN, asked).await, Ok(Ok(answer)) if answer.status.is_success())
     };
     let mut asked: FuturesUnordered<_> = state.table.active_remotes().into_iter().map(is_ready).collect();
@@ -148,7 +153,7 @@ async fn another_serves(state: &State) -> bool {
 }
 
 fn resume(state: &State) -> Answer {
-    let phase = state.life.resume(|| {
+    let phase = state.lifecycle.resume(|| {
         info!("no longer drained: ready again");
         state.tunnels.admit();
     });
@@ -171,7 +176,7 @@ fn kick(query: Option<&str>, state: &State) -> Answer {
         let words = "say which tunnel: ?id=NUMBER, as /status/upstream/tunnels has it";
         return error(StatusCode::BAD_REQUEST, "bad_query", words);
     };
-    if !state.tunnels.send_away(id) {
+    if !state.tunnels.drain_one(id) {
         return error(StatusCode::NOT_FOUND, "no_such_tunnel", "this node has no such tunnel (any more)");
     }
     info!(tunnel = %id, "an agent is sent away by order");

@@ -13,7 +13,7 @@ use super::query::target;
 use super::response::{Answer, error, status};
 use super::state::State;
 use crate::peer::query;
-use crate::peer::query::AskError;
+use crate::peer::query::QueryError;
 
 /// Asks a node: 404 for one that is not known, 502 when it cannot be reached, 504 when it is slow.
 pub(super) async fn to(node: &NodeId, state: &State, request: &Request<Incoming>) -> Answer {
@@ -21,7 +21,7 @@ pub(super) async fn to(node: &NodeId, state: &State, request: &Request<Incoming>
         return status(StatusCode::NOT_FOUND);
     }
     let target = target(request.uri().path(), request.uri().query());
-    match query::ask(&state.links, node, request.method(), &target).await {
+    match query::query(&state.links, node, request.method(), &target).await {
         Ok(told) => {
             let mut answer = Response::new(Full::new(told.body));
             *answer.status_mut() = told.status;
@@ -35,11 +35,11 @@ pub(super) async fn to(node: &NodeId, state: &State, request: &Request<Incoming>
         Err(e) => {
             debug!(node.id = %node, error = %e, "failed to forward a status request");
             let (status, code) = match &e {
-                AskError::NoLink => (StatusCode::BAD_GATEWAY, "no_link"),
-                AskError::Broke(_) | AskError::Refused | AskError::TooLarge | AskError::Malformed => {
+                QueryError::NoLink => (StatusCode::BAD_GATEWAY, "no_link"),
+                QueryError::Broke(_) | QueryError::Refused | QueryError::TooLarge | QueryError::Malformed => {
                     (StatusCode::BAD_GATEWAY, "node_unreachable")
                 }
-                AskError::Late => (StatusCode::GATEWAY_TIMEOUT, "node_timeout"),
+                QueryError::Late => (StatusCode::GATEWAY_TIMEOUT, "node_timeout"),
             };
             error(status, code, &e.to_string())
         }

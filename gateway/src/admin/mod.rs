@@ -24,8 +24,8 @@ use std::time::Duration;
 
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use piko_net::limiter::Standing;
-use piko_net::{Conn, ConnLimits, Port, Reason, Seat};
+use piko_net::limiter::ConnState;
+use piko_net::{Conn, ConnLimits, Placement, Port, Reason};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -35,7 +35,7 @@ pub(crate) use command::channel;
 pub use command::{Order, ReloadReport, ReloadResult};
 pub(crate) use hosts::Hosts;
 pub(crate) use rates::History;
-pub(crate) use routes::answer_peer;
+pub(crate) use routes::handle_peer_request;
 pub(crate) use state::State;
 
 /// Request heads come at once or not at all, and answers are read as fast.
@@ -71,7 +71,7 @@ impl Admin {
     ) -> io::Result<Admin> {
         let admin = Admin { port, stop: CancellationToken::new() };
         let stop = admin.stop.clone();
-        admin.port.accept(listener, &Handle::current(), Seat::here, move |accepted| {
+        admin.port.accept(listener, &Handle::current(), Placement::here, move |accepted| {
             let (tls, state, stop) = (tls.clone(), state.clone(), stop.clone());
             async move {
                 if let Some(conn) = tls.open(accepted, LIMITS).await {
@@ -90,17 +90,17 @@ impl Admin {
 }
 
 async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
-    let (probes_only, watch) = (conn.place().is_reserve(), conn.watch());
-    let counts = conn.place().counts().clone();
+    let (probes_only, watch) = (conn.permit().is_reserve(), conn.watch());
+    let counts = conn.permit().counts().clone();
     let service = service_fn(move |request| {
         let (state, watch) = (state.clone(), watch.clone());
         async move {
             // A read-only request stays evictable. Otherwise clients that queue for `/metrics` could hold every
             // connection, and probes would be refused.
-            watch.set(if request.method().is_safe() { Standing::Idle } else { Standing::Busy });
+            watch.set(if request.method().is_safe() { ConnState::Idle } else { ConnState::Busy });
             let answer = routes::answer(&request, &state, probes_only).await;
-            // From here on it may be cut for a newcomer, if it does not read: see `Gate`.
-            watch.set(Standing::Idle);
+            // From here on it may be cut for a newcomer, if it does not read: see `Limiter`.
+            watch.set(ConnState::Idle);
             Ok::<_, std::convert::Infallible>(answer)
         }
     });
@@ -114,7 +114,7 @@ async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
     tokio::select! {
         // A client that went away is no news.
         _ = &mut connection => return,
-        () = sleep(LIFETIME) => counts.note(Reason::Lifetime, &""),
+        () = sleep(LIFETIME) => counts.record(Reason::Lifetime, &""),
         () = stop.cancelled() => {}
     }
     connection.as_mut().graceful_shutdown();

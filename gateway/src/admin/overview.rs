@@ -90,7 +90,7 @@ async fn figures_of(state: &State, node: &NodeView, query: Option<&str>) -> Opti
         return None;
     }
     let path = target("/status/figures", query);
-    let asked = query::ask(&state.links, &node.identity.id, &Method::GET, &path);
+    let asked = query::query(&state.links, &node.identity.id, &Method::GET, &path);
     let answer = timeout(WITHIN, asked).await.ok()?.ok()?;
     // An earlier version does not know the question.
     serde_json::from_slice(&answer.body).ok().filter(|_| answer.status.is_success())

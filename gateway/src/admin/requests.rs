@@ -9,7 +9,7 @@ use super::query::target;
 use super::response::{Answer, error, with_type};
 use super::state::State;
 use crate::peer::query;
-use crate::peer::query::AskError;
+use crate::peer::query::QueryError;
 
 /// A question for the agent of a tunnel.
 pub(super) struct Question {
@@ -30,7 +30,7 @@ pub(super) async fn answer(question: Question, state: &State) -> Answer {
     let Some(agent) = agent else {
         return error(StatusCode::NOT_FOUND, "no_such_tunnel", "this node has no such tunnel (any more)");
     };
-    match query::ask_agent(&agent, &question.path).await {
+    match query::query_agent(&agent, &question.path).await {
         Ok(told) => {
             let kind = told.headers.get(header::CONTENT_TYPE);
             let text = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"text/plain"));
@@ -38,11 +38,11 @@ pub(super) async fn answer(question: Question, state: &State) -> Answer {
             let kind = if text { "text/plain; charset=utf-8" } else { "application/json; charset=utf-8" };
             with_type(told.status, kind, told.body)
         }
-        Err(AskError::Refused) => {
+        Err(QueryError::Refused) => {
             let words = "this agent shows its requests on its own machine only; `inspect.nodes: true` there permits it";
             error(StatusCode::FORBIDDEN, "not_shown", words)
         }
-        Err(e @ AskError::Late) => error(StatusCode::GATEWAY_TIMEOUT, "agent_timeout", &e.to_string()),
+        Err(e @ QueryError::Late) => error(StatusCode::GATEWAY_TIMEOUT, "agent_timeout", &e.to_string()),
         Err(e) => error(StatusCode::BAD_GATEWAY, "agent_unreachable", &e.to_string()),
     }
 }

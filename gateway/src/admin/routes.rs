@@ -64,9 +64,14 @@ pub(super) async fn answer(request: &Request<Incoming>, state: &State, probes_on
 }
 
 /// Answers what another node asks: of this node alone, nothing is forwarded.
-pub(crate) async fn answer_peer(method: &Method, path: &str, query: Option<&str>, state: &State) -> Answer {
+pub(crate) async fn handle_peer_request(
+    method: &Method,
+    path: &str,
+    query: Option<&str>,
+    state: &State,
+) -> Answer {
     if commands::is_one(method, path) {
-        return commands::answer_peer(method, path, query, state).await;
+        return commands::handle_peer_request(method, path, query, state).await;
     }
     match requests::question(method, path, query) {
         Some(_) if !state.proven => commands::open_links(),
@@ -103,9 +108,9 @@ async fn here(method: &Method, path: &str, query: Option<&str>, state: &State) -
 fn local(path: &str, state: &State) -> Option<Answer> {
     let named = |id: &str| if id == "local" { Some(state.table.local_id()) } else { id.parse().ok() };
     Some(match path {
-        "/health" | "/ready" if !state.pulses.stuck().is_empty() => stuck(&state.pulses.stuck()),
+        "/health" | "/ready" if !state.watchdog.stuck().is_empty() => stuck(&state.watchdog.stuck()),
         "/health" => status(StatusCode::OK),
-        "/ready" if state.life.now().is_ready() => status(StatusCode::OK),
+        "/ready" if state.lifecycle.now().is_ready() => status(StatusCode::OK),
         "/ready" => status(StatusCode::SERVICE_UNAVAILABLE),
         "/metrics" => metrics(state),
         "/status/node" => json(&view::now(state)),
@@ -189,7 +194,7 @@ fn wrong_host() -> Answer {
 }
 
 fn refuse(denied: Denied) -> Answer {
-    let mut answer = error(denied.status(), denied.code(), denied.words());
+    let mut answer = error(denied.status(), denied.code(), denied.message());
     let (name, value) = match denied {
         Denied::KeysUnavailable => (header::RETRY_AFTER, "1"),
         _ => (header::WWW_AUTHENTICATE, "Bearer"),

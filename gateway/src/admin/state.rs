@@ -13,12 +13,12 @@ use super::hosts::Hosts;
 use super::rates::History;
 use crate::cluster::Table;
 use crate::metrics::Metrics;
-use crate::phase::Life;
+use crate::phase::Lifecycle;
 use crate::plugins::Plugins;
 use crate::proxy::Explainer;
 use crate::route::{Links, Registry};
 use crate::upstream::Tunnels;
-use crate::watchdog::Pulses;
+use crate::watchdog::Watchdog;
 use crate::workers::Workers;
 
 /// What the admin port shows.
@@ -36,14 +36,14 @@ pub(crate) struct State {
     /// The plugins, for `/status/plugins`.
     pub plugins: Arc<Plugins>,
     /// What the node is there for by now: may balancers send traffic here?
-    pub(crate) life: Arc<Life>,
+    pub(crate) lifecycle: Arc<Lifecycle>,
     /// The tunnels of its agents, which operators may send away.
     pub(crate) tunnels: Arc<Tunnels>,
     /// Nodes prove to each other that they know the cluster's secret, on links that are encrypted: orders may go over
     /// them.
     pub(crate) proven: bool,
     /// Do the threads that carry it come round?
-    pub pulses: Arc<Pulses>,
+    pub watchdog: Arc<Watchdog>,
     /// Under which names the port is asked.
     pub(crate) hosts: Hosts,
     /// Checks the tokens of those who ask.

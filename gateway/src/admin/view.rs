@@ -31,7 +31,7 @@ pub(super) fn now(state: &State) -> Now {
     Now {
         id: state.table.local_id(),
         version: env!("CARGO_PKG_VERSION"),
-        phase: state.life.now(),
+        phase: state.lifecycle.now(),
         tunnels: state.tunnels.count(),
         requests: state.metrics.proxy.in_flight(),
     }

@@ -60,7 +60,7 @@ impl Port {
     async fn connect(&self, to: SocketAddr, purpose: u8) -> io::Result<BoxIo> {
         let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {CONNECT:?}"));
         let stream = timeout(CONNECT, TcpStream::connect(to)).await.map_err(|_| late())??;
-        let mut io = self.door.dial(&to.to_string(), stream).await.map_err(io::Error::other)?;
+        let mut io = self.link_auth.dial(&to.to_string(), stream).await.map_err(io::Error::other)?;
         let own = self.advertised.to_string();
         let mut hello = vec![purpose, u8::try_from(own.len()).map_err(io::Error::other)?];
         hello.extend_from_slice(own.as_bytes());
@@ -96,11 +96,11 @@ impl Port {
     }
 
     async fn greet(&self, stream: TcpStream, source: SocketAddr) {
-        let mut io = match self.door.accept(stream).await {
+        let mut io = match self.link_auth.accept(stream).await {
             Ok(io) => io,
             Err(e) => {
                 self.dropped("stranger");
-                if self.door.may_tell() {
+                if self.link_auth.may_tell() {
                     warn!(peer.addr = %source, error = %e, "refused a gossip connection");
                 }
                 return;

@@ -30,7 +30,7 @@ use super::transport::{self, Transport};
 use crate::metrics::GossipMetrics;
 
 type Void = VoidDelegate<SmolStr, SocketAddr>;
-type Delegate = CompositeDelegate<SmolStr, SocketAddr, Door, Void, Events, Former, Node, Void>;
+type Delegate = CompositeDelegate<SmolStr, SocketAddr, LinkAuth, Void, Events, Former, Node, Void>;
 
 const YEARS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
@@ -48,7 +48,7 @@ pub(super) struct Gossip {
 struct Node(Arc<Table>);
 
 /// Decides which nodes memberlist may take as members.
-struct Door {
+struct LinkAuth {
     own: SocketAddr,
     table: Arc<Table>,
 }
@@ -77,7 +77,7 @@ impl NodeDelegate for Node {
     }
 }
 
-impl AliveDelegate for Door {
+impl AliveDelegate for LinkAuth {
     type Id = SmolStr;
     type Address = SocketAddr;
     type Error = NotTaken;
@@ -174,7 +174,7 @@ impl Gossip {
         let port = opening.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         table.set_own_addr(port.advertised);
         let delegate = CompositeDelegate::<SmolStr, SocketAddr>::new()
-            .with_alive_delegate(Door { own: port.advertised, table: table.clone() })
+            .with_alive_delegate(LinkAuth { own: port.advertised, table: table.clone() })
             .with_node_delegate(Node(table.clone()))
             .with_merge_delegate(Former { own: port.advertised, events: members_tx.clone() })
             .with_event_delegate(Events(members_tx));
@@ -214,7 +214,7 @@ impl Gossip {
     /// Takes what a member has that is newer. Says whether it answered to the end.
     pub(super) async fn pull(&self, from: SocketAddr, epoch: u64, have: u64) -> bool {
         match self.port.pull(from, epoch, have).await {
-            Ok(answered) => answered,
+            Ok(response_head) => response_head,
             Err(error) => {
                 debug!(peer.addr = %from, %error, "failed to ask for what was missed");
                 false

@@ -30,7 +30,7 @@ use super::stream::Stream;
 use super::table::Table;
 use crate::metrics::GossipMetrics;
 use crate::tls::LinkTls;
-use crate::trust::{ClusterKey, Door, Purpose};
+use crate::trust::{ClusterKey, LinkAuth, Purpose};
 
 /// Connections at once that have proved themselves: each node's exchange and pull, several times over.
 const MAX_STREAMS: usize = 256;
@@ -54,7 +54,7 @@ pub(super) struct Port {
     udp: UdpSocket,
     sealer: RwLock<Sealer>,
     senders: Mutex<Senders>,
-    pub(super) door: Door,
+    pub(super) link_auth: LinkAuth,
     pub(super) proved: bool,
     pub(super) table: Arc<Table>,
     metrics: GossipMetrics,
@@ -90,7 +90,7 @@ impl Port {
             udp,
             sealer: RwLock::new(sealer),
             senders: Mutex::new(senders),
-            door: Door::new(Purpose::Gossip, o.key, LinkTls::default())?,
+            link_auth: LinkAuth::new(Purpose::Gossip, o.key, LinkTls::default())?,
             proved: o.key.is_some(),
             table,
             metrics: o.metrics,

@@ -47,7 +47,7 @@ impl AffinityConfig {
                 let wrong = |why: &str| Invalid::new(format!("{key}.header"), format!("{header:?} {why}"));
                 let name = HeaderName::try_from(header.as_str())
                     .map_err(|_| wrong("is no name of a header: letters, digits and dashes"))?;
-                if headers::ends_here(&name) {
+                if headers::is_not_forwarded(&name) {
                     return Err(wrong("belongs to one connection, or is a node's own"));
                 }
                 if header.contains('_') && !underscores {

@@ -4,7 +4,7 @@ use piko_units::{HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::route::outlier::Rules;
+use crate::route::outlier::OutlierConfig;
 
 /// Setting upstreams aside whose services fail.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -62,8 +62,8 @@ impl HealthConfig {
     }
 
     /// As routing takes it.
-    pub(crate) fn rules(&self) -> Rules {
-        Rules {
+    pub(crate) fn rules(&self) -> OutlierConfig {
+        OutlierConfig {
             consecutive: self.consecutive_failures,
             rate: self.failure_rate,
             least: self.min_requests.into(),

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use h2::Reason;
 use http::{HeaderMap, StatusCode, header};
-use piko_tunnel::limits::LAST_FRAMES;
+use piko_tunnel::limits::FLUSH_DELAY;
 use pingora_core::protocols::http::ServerSession;
 use pingora_core::protocols::http::date::get_cached_date;
 use pingora_error::{Error, ErrorType, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 use tokio::time::{sleep, timeout};
 
-use super::exchange::{self, Exchange, Piece};
+use super::exchange::{self, BodyChunk, Exchange};
 use crate::error::Failure;
 
 /// What is left of a request's body after its answer may be read and dropped, so that the connection
@@ -47,8 +47,8 @@ impl<'s> Client<'s> {
         self.head
     }
 
-    /// The next piece of the request's body. Cancel safe. After [`Piece::End`] it says so again.
-    pub(crate) async fn read(&self, limit: Option<Duration>) -> Result<Piece> {
+    /// The next piece of the request's body. Cancel safe. After [`BodyChunk::End`] it says so again.
+    pub(crate) async fn read(&self, limit: Option<Duration>) -> Result<BodyChunk> {
         let piece = poll_fn(|cx| self.exchange.poll_read(cx));
         within(limit, piece, (ErrorType::ReadTimedout, "the request's body is silent"))
             .await
@@ -56,9 +56,9 @@ impl<'s> Client<'s> {
     }
 
     /// Breaks an answer off that cannot be finished. What was sent of it reaches the client first.
-    pub(crate) async fn break_off(&self) {
-        if self.exchange.is_one_of_many() {
-            sleep(LAST_FRAMES).await;
+    pub(crate) async fn abort_response(&self) {
+        if self.exchange.is_multiplexed() {
+            sleep(FLUSH_DELAY).await;
         }
         self.exchange.abandon(Reason::INTERNAL_ERROR);
     }
@@ -82,7 +82,7 @@ impl<'s> Client<'s> {
     /// Tells a client that waits for it to send its body (RFC 9110, section 10.1.1). Somebody is known to
     /// take the body by then, so an early refusal saves the upload. A service's own 100 would come a round
     /// trip later, and curl waits for one second only.
-    pub(crate) async fn go_on(&self, keep: bool, limit: Option<Duration>) -> Result<()> {
+    pub(crate) async fn send_continue(&self, keep: bool, limit: Option<Duration>) -> Result<()> {
         self.keep(keep);
         self.queue_head(ResponseHeader::build_no_case(StatusCode::CONTINUE, Some(0))?, false)?;
         self.flush(limit).await
@@ -140,7 +140,7 @@ impl<'s> Client<'s> {
         if self.body_ended() || self.discard(MAX_DRAINED, DRAIN_TIME).await {
             return;
         }
-        if self.exchange.is_one_of_many() {
+        if self.exchange.is_multiplexed() {
             return;
         }
         self.keep(false);
@@ -154,8 +154,8 @@ impl<'s> Client<'s> {
             let mut dropped = 0;
             while dropped <= bytes {
                 match self.read(None).await {
-                    Ok(Piece::Data(data)) => dropped += data.len(),
-                    Ok(Piece::Trailers(_) | Piece::End) => return true,
+                    Ok(BodyChunk::Data(data)) => dropped += data.len(),
+                    Ok(BodyChunk::Trailers(_) | BodyChunk::End) => return true,
                     Err(_) => return false,
                 }
             }

@@ -15,7 +15,7 @@ use pingora_http::{RequestHeader, ResponseHeader};
 
 /// A piece of a request's body.
 #[derive(Debug)]
-pub(crate) enum Piece {
+pub(crate) enum BodyChunk {
     Data(Bytes),
     /// Trailers, which are also the end.
     Trailers(HeaderMap),
@@ -24,13 +24,13 @@ pub(crate) enum Piece {
 
 /// How far a request and its answer have come: for the access log and the metrics, and to answer only once.
 #[derive(Default)]
-pub(crate) struct Tally {
-    answered: OnceLock<ResponseHeader>,
+pub(crate) struct ExchangeStats {
+    response_head: OnceLock<ResponseHeader>,
     read: AtomicUsize,
     sent: AtomicUsize,
 }
 
-impl Tally {
+impl ExchangeStats {
     /// Bytes of the request's body were read.
     pub(crate) fn count_read(&self, bytes: usize) {
         self.read.fetch_add(bytes, Relaxed);
@@ -42,45 +42,45 @@ impl Tally {
     }
 
     /// Fails once the final head was sent: there is one answer to a request.
-    pub(crate) fn check_unanswered(&self) -> Result<()> {
-        match self.answered.get() {
+    pub(crate) fn check_no_response(&self) -> Result<()> {
+        match self.response_head.get() {
             None => Ok(()),
             Some(_) => Error::e_explain(ErrorType::InternalError, "an answer was begun twice"),
         }
     }
 
     /// The final head was sent.
-    pub(crate) fn set_answered(&self, head: ResponseHeader) {
-        // The first stays: `check_unanswered` comes before.
-        let _ = self.answered.set(head);
+    pub(crate) fn set_response_head(&self, head: ResponseHeader) {
+        // The first stays: `check_no_response` comes before.
+        let _ = self.response_head.set(head);
     }
 }
 
 /// Shared by the session that Pingora holds and the pump that moves the bytes.
 pub(crate) trait Exchange: Send + Sync + 'static {
     /// How far it has come.
-    fn tally(&self) -> &Tally;
+    fn stats(&self) -> &ExchangeStats;
 
     /// The final head, once it was sent.
-    fn answered(&self) -> Option<&ResponseHeader> {
-        self.tally().answered.get()
+    fn response_head(&self) -> Option<&ResponseHeader> {
+        self.stats().response_head.get()
     }
 
     /// Bytes of the request's body that were read.
     fn bytes_read(&self) -> usize {
-        self.tally().read.load(Relaxed)
+        self.stats().read.load(Relaxed)
     }
 
     /// Bytes of the answer's body that were handed on for sending.
     fn bytes_sent(&self) -> usize {
-        self.tally().sent.load(Relaxed)
+        self.stats().sent.load(Relaxed)
     }
 
     /// The request has nothing more to read.
     fn request_done(&self) -> bool;
 
-    /// The next piece of the request's body. After [`Piece::End`] it says so again.
-    fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<Piece>>;
+    /// The next piece of the request's body. After [`BodyChunk::End`] it says so again.
+    fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>>;
 
     /// Ready once the client is gone. To be asked when the whole request was read.
     fn poll_gone(&self, cx: &mut Context<'_>) -> Poll<Box<Error>>;
@@ -105,7 +105,7 @@ pub(crate) trait Exchange: Send + Sync + 'static {
     fn abandon(&self, why: Reason);
 
     /// Other requests share the connection: this one's unread rest is no hindrance to them.
-    fn is_one_of_many(&self) -> bool;
+    fn is_multiplexed(&self) -> bool;
 
     /// May the connection be kept after this request? The client may not want it, whatever is said here.
     fn keep(&self, keep: bool);

@@ -22,7 +22,7 @@ use pingora_error::{Error, ErrorType, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 use tokio::time::timeout;
 
-use super::exchange::{Exchange, Piece};
+use super::exchange::{BodyChunk, Exchange};
 use crate::error::Failure;
 
 /// One request of a client.
@@ -87,8 +87,8 @@ impl Session for ClientSession {
 
     async fn read_body_bytes(&mut self) -> Result<Option<Bytes>> {
         match poll_fn(|cx| self.exchange.poll_read(cx)).await? {
-            Piece::Data(data) => Ok(Some(data)),
-            Piece::Trailers(_) | Piece::End => Ok(None),
+            BodyChunk::Data(data) => Ok(Some(data)),
+            BodyChunk::Trailers(_) | BodyChunk::End => Ok(None),
         }
     }
 
@@ -173,7 +173,7 @@ impl Session for ClientSession {
     }
 
     fn response_written(&self) -> Option<&ResponseHeader> {
-        self.exchange.answered()
+        self.exchange.response_head()
     }
 
     async fn shutdown(&mut self, _code: u32, _why: &str) {

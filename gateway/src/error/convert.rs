@@ -9,7 +9,7 @@ impl Failure {
     /// As Pingora's error, to leave a filter with. Found again by [`Failure::of`].
     pub(crate) fn into_error(self) -> Box<Error> {
         let reply = self.reply();
-        Error::explain(ErrorType::CustomCode(reply.code, reply.status.as_u16()), reply.words)
+        Error::explain(ErrorType::CustomCode(reply.code, reply.status.as_u16()), reply.message)
     }
 
     /// Which failure an error of Pingora's stands for.

@@ -55,11 +55,11 @@ pub(crate) enum Failure {
     /// An agent listens, but could not be reached, or its tunnel broke before an answer.
     Unreachable,
     /// The service's answer had begun, and broke off.
-    BrokeOff,
+    Truncated,
     /// The service changed the protocol, and nobody had asked for that.
-    UnaskedUpgrade,
+    UnexpectedUpgrade,
     /// The service's answer is none that HTTP knows.
-    BadAnswer,
+    BadResponse,
     /// No response headers in time.
     Timeout,
     /// This node has as many requests at work as it may.
@@ -95,7 +95,7 @@ pub(crate) struct Reply {
     /// Stable code: `x-piko-error`, the JSON's `code`, the label of `piko_proxy_errors_total`.
     pub code: &'static str,
     /// For people: the JSON's `error`.
-    pub words: &'static str,
+    pub message: &'static str,
     /// The same to a client that speaks gRPC.
     pub grpc: grpc::Code,
 }
@@ -129,9 +129,9 @@ impl Failure {
         Failure::EndpointUnknown,
         Failure::NodeUnreachable,
         Failure::Unreachable,
-        Failure::BrokeOff,
-        Failure::UnaskedUpgrade,
-        Failure::BadAnswer,
+        Failure::Truncated,
+        Failure::UnexpectedUpgrade,
+        Failure::BadResponse,
         Failure::Timeout,
         Failure::Overloaded,
         Failure::EndpointOverloaded,
@@ -146,8 +146,8 @@ impl Failure {
 
     /// What the client reads of this failure, and what it is counted as.
     pub(crate) const fn reply(self) -> Reply {
-        let (status, code, words) = match self {
-            Failure::Denied(denied) => (denied.status(), denied.code(), denied.words()),
+        let (status, code, message) = match self {
+            Failure::Denied(denied) => (denied.status(), denied.code(), denied.message()),
             Failure::NotPermitted => {
                 (StatusCode::FORBIDDEN, "endpoint_not_permitted", "endpoint not permitted")
             }
@@ -212,13 +212,13 @@ impl Failure {
                 (StatusCode::BAD_GATEWAY, "node_unreachable", "the node with the upstream cannot be reached")
             }
             Failure::Unreachable => (StatusCode::BAD_GATEWAY, "upstream_unreachable", "upstream unreachable"),
-            Failure::BrokeOff => {
+            Failure::Truncated => {
                 (StatusCode::BAD_GATEWAY, "upstream_broke_off", "upstream broke its answer off")
             }
-            Failure::UnaskedUpgrade => {
+            Failure::UnexpectedUpgrade => {
                 (StatusCode::BAD_GATEWAY, "upstream_unasked_upgrade", "upstream changed the protocol unasked")
             }
-            Failure::BadAnswer => {
+            Failure::BadResponse => {
                 (StatusCode::BAD_GATEWAY, "upstream_bad_response", "upstream sent a malformed response")
             }
             Failure::Timeout => (StatusCode::GATEWAY_TIMEOUT, "upstream_timeout", "upstream timeout"),
@@ -244,7 +244,7 @@ impl Failure {
             Failure::ClientClosed => (CLIENT_CLOSED, "client_closed", "the client left"),
             Failure::ClientStalled => (CLIENT_CLOSED, "client_stalled", "the client does not read"),
         };
-        Reply { status, code, words, grpc: grpc::Code::of(status) }
+        Reply { status, code, message, grpc: grpc::Code::of(status) }
     }
 
     /// Is the client's connection no longer to be trusted? What it sends next may not be what it seems
@@ -266,7 +266,7 @@ impl Failure {
     }
 
     /// Is there nobody left to answer?
-    pub(crate) fn is_the_clients(self) -> bool {
+    pub(crate) fn is_client_error(self) -> bool {
         matches!(self, Failure::ClientClosed | Failure::ClientStalled)
     }
 }
@@ -274,7 +274,7 @@ impl Failure {
 impl Reply {
     /// The JSON body, newline included, as Piko's. `gone`: for how long the endpoint has had no upstream.
     pub(crate) fn body(&self, gone: Option<Duration>, request_id: Option<&HeaderValue>) -> String {
-        piko_wire::failure::body(self.words, self.code, gone, request_id)
+        piko_wire::failure::body(self.message, self.code, gone, request_id)
     }
 }
 

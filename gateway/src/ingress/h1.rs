@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use piko_net::Conn;
-use piko_net::limiter::Standing;
+use piko_net::limiter::ConnState;
 use pingora_core::apps::HttpServerApp as _;
 use pingora_core::server::ShutdownWatch;
 use tokio::task::yield_now;
@@ -18,13 +18,13 @@ use crate::downstream::h1::exchange::Http1;
 
 use crate::downstream::{conn, session};
 use crate::proxy::head::{ntlm, parse};
-use crate::proxy::snapshot::Serving;
+use crate::proxy::snapshot::Snapshot;
 
 /// Serves one client's connection to its end. The connection itself keeps the time of heads, of idleness and of
 /// clients that do not read. `serving`: what each request is served by. `idle_end`: ends it between two requests.
 pub(crate) async fn serve(
     conn: Conn,
-    serving: &ArcSwap<Serving>,
+    snapshot: &ArcSwap<Snapshot>,
     shutdown: &ShutdownWatch,
     idle_end: &CancellationToken,
 ) {
@@ -34,7 +34,7 @@ pub(crate) async fn serve(
     loop {
         // Nobody else holds it between two requests.
         let Some(next) = Arc::get_mut(&mut exchange) else { return };
-        let most = serving.load().max_header_bytes;
+        let most = snapshot.load().max_header_bytes;
         let mut leaving = false;
         let head = loop {
             tokio::select! {
@@ -48,7 +48,7 @@ pub(crate) async fn serve(
             }
         };
         let Some(head) = head else { break };
-        watch.set(Standing::Busy);
+        watch.set(ConnState::Busy);
         let (head, framing) = match head {
             Ok(mut head) => {
                 head.extensions_mut().insert(logins.clone());
@@ -59,14 +59,14 @@ pub(crate) async fn serve(
         };
         next.begin(&head, framing.ok());
         let session = session::new(head, framing.err(), exchange.clone(), digest.clone());
-        let proxy = serving.load().proxy.clone();
+        let proxy = snapshot.load().proxy.clone();
         proxy.process_new_http(session, shutdown).await;
         let Some(done) = Arc::get_mut(&mut exchange) else { return };
         if !done.finish() {
             break;
         }
         let begun = done.has_begun();
-        watch.set(if begun { Standing::Head } else { Standing::Idle });
+        watch.set(if begun { ConnState::Head } else { ConnState::Idle });
         if begun {
             // A client may have sent hundreds at once: others on this thread go first.
             yield_now().await;

@@ -14,8 +14,8 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use h2::Reason;
 use piko_net::Conn;
-use piko_net::socket::queue_little;
-use piko_tunnel::io::write_buffer::JoinedStream;
+use piko_net::socket::limit_unsent;
+use piko_tunnel::io::write_buffer::BufferedIo;
 use pingora_core::apps::HttpServerApp as _;
 use pingora_core::server::ShutdownWatch;
 use pingora_http::RequestHeader;
@@ -35,7 +35,7 @@ use crate::downstream::exchange::Exchange as _;
 use crate::downstream::session;
 use crate::phase::Phase;
 use crate::proxy::head::parse;
-use crate::proxy::snapshot::Serving;
+use crate::proxy::snapshot::Snapshot;
 
 /// Streams a client may have open at once (RFC 9113, section 6.5.2). Browsers use about 100.
 const MAX_STREAMS: u32 = 128;
@@ -66,14 +66,14 @@ const LAST_WORDS: Duration = Duration::from_secs(1);
 pub(crate) async fn serve(
     mut conn: Conn,
     tasks: TaskTracker,
-    serving: &ArcSwap<Serving>,
+    snapshot: &ArcSwap<Snapshot>,
     shutdown: &ShutdownWatch,
     phase: watch::Receiver<Phase>,
 ) {
-    queue_little(conn.io().tcp());
+    limit_unsent(conn.io().tcp());
     let digest = conn::digest(&conn);
     conn.watch_http2();
-    let io = JoinedStream::new(LingeringConnection::new(conn, tasks));
+    let io = BufferedIo::new(LingeringConnection::new(conn, tasks));
     let mut builder = h2::server::Builder::new();
     builder
         .max_concurrent_streams(MAX_STREAMS)
@@ -141,7 +141,7 @@ pub(crate) async fn serve(
             unread.add(&exchange);
         }
         let session = session::new(head, refused, exchange, digest.clone());
-        let (proxy, shutdown) = (serving.load().proxy.clone(), shutdown.clone());
+        let (proxy, shutdown) = (snapshot.load().proxy.clone(), shutdown.clone());
         requests.spawn(async move { proxy.process_new_http(session, &shutdown).await });
         if malformed > MAX_MALFORMED {
             connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
@@ -156,7 +156,7 @@ pub(crate) async fn serve(
 /// Waits until the client is to open no more streams: the port closes, or `phase` says that clients are to come back by way
 /// of another node.
 async fn end(mut shutdown: ShutdownWatch, phase: Option<watch::Receiver<Phase>>) {
-    let sent_away = async { phase?.wait_for(|phase| phase.sends_away()).await.ok().map(drop) };
+    let sent_away = async { phase?.wait_for(|phase| phase.is_draining()).await.ok().map(drop) };
     tokio::select! {
         _ = shutdown.changed() => {}
         Some(()) = sent_away => {}

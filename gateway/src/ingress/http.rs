@@ -20,7 +20,7 @@ use crate::metrics::Metrics;
 use crate::phase::Phase;
 use crate::plugins::Plugins;
 use crate::proxy::rules::Rules;
-use crate::proxy::snapshot::{Parts, PreparedConfig, Serving, ServingConfig};
+use crate::proxy::snapshot::{Parts, PreparedConfig, SharedSnapshot, Snapshot};
 use crate::route::Router;
 use crate::tls::Acceptor;
 use crate::workers::{self, Workers};
@@ -58,7 +58,7 @@ pub(crate) struct Proxy {
     over: CancellationToken,
     stop: watch::Sender<bool>,
     parts: Parts,
-    made: Mutex<ServingConfig>,
+    made: Mutex<SharedSnapshot>,
     /// One a worker.
     apps: Arc<[App]>,
 }
@@ -84,13 +84,13 @@ impl Proxy {
             farewell: farewell.clone(),
             over: over.clone(),
         };
-        let made = ServingConfig::new(fresh, Rules::clone(&parts.rules.load()));
+        let made = SharedSnapshot::new(fresh, Rules::clone(&parts.rules.load()));
         let (stop, stopping) = watch::channel(false);
         let idle_end = CancellationToken::new();
         // Each worker takes connections from the same socket, and keeps those it took, unless it has too many.
         let evenly = WorkerLoads::new(workers);
         let app = |_| App {
-            serving: ArcSwap::from_pointee(made.serving(&parts)),
+            snapshot: ArcSwap::from_pointee(made.snapshot(&parts)),
             // Of this worker: its connections wait for it in a list of their own.
             idle_end: idle_end.child_token(),
             tls: tls.clone(),
@@ -125,7 +125,7 @@ impl Proxy {
     pub(crate) fn reload(&self, fresh: PreparedConfig) {
         let mut made = self.made.lock();
         *made = made.reloaded(fresh, &self.parts);
-        self.apps.iter().for_each(|app| app.serving.store(Arc::new(made.serving(&self.parts))));
+        self.apps.iter().for_each(|app| app.snapshot.store(Arc::new(made.snapshot(&self.parts))));
     }
 
     /// Stops accepting, lets requests in flight finish until the deadline, then cuts the rest. Returns how many
@@ -156,7 +156,7 @@ impl Proxy {
 /// lifecycle.
 struct App {
     /// What this worker serves by.
-    serving: ArcSwap<Serving>,
+    snapshot: ArcSwap<Snapshot>,
     idle_end: CancellationToken,
     tls: Acceptor,
     stopping: ShutdownWatch,
@@ -167,11 +167,12 @@ struct App {
 impl App {
     async fn serve(&self, accepted: AcceptedConnection) {
         let (limits, is_balancer) = {
-            let serving = self.serving.load();
-            (serving.connections, serving.balancers.contains(accepted.from.ip()))
+            let snapshot = self.snapshot.load();
+            (snapshot.connections, snapshot.balancers.contains(accepted.from.ip()))
         };
         // Boxed, as below.
-        let accepted = if is_balancer { Box::pin(accepted.from_balancer()).await } else { Some(accepted) };
+        let accepted =
+            if is_balancer { Box::pin(accepted.read_proxy_header()).await } else { Some(accepted) };
         let Some(accepted) = accepted else { return };
         let Some(mut conn) = self.tls.open(accepted, limits).await else { return };
         let http2 = match conn::chose_http2(&conn) {
@@ -185,9 +186,9 @@ impl App {
         // Boxed: each has room for what the other does not need, and a silent client needs neither.
         if http2 {
             let tasks = self.port.tasks().clone();
-            Box::pin(h2::serve(conn, tasks, &self.serving, &self.stopping, self.phase.clone())).await;
+            Box::pin(h2::serve(conn, tasks, &self.snapshot, &self.stopping, self.phase.clone())).await;
         } else {
-            Box::pin(h1::serve(conn, &self.serving, &self.stopping, &self.idle_end)).await;
+            Box::pin(h1::serve(conn, &self.snapshot, &self.stopping, &self.idle_end)).await;
         }
     }
 }

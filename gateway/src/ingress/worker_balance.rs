@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use piko_net::Seat;
+use piko_net::Placement;
 use tokio::runtime::Handle;
 
 use crate::watchdog::{Heartbeat, LATE};
@@ -38,13 +38,13 @@ impl WorkerLoads {
     }
 
     /// A seat for a connection that the worker `here` accepted.
-    pub(crate) fn seat(self: &Arc<Self>, here: usize) -> Seat {
+    pub(crate) fn seat(self: &Arc<Self>, here: usize) -> Placement {
         // A worker whose heartbeat is late gets no new connections.
         let count = |one: &One| if one.heart.late(LATE) { usize::MAX } else { one.count.load(Relaxed) };
         let worker = choose(self.workers.iter().map(count), here);
         let One { on, count, .. } = &self.workers[worker];
         count.fetch_add(1, Relaxed);
-        Seat::new(on.clone(), WorkerPlace { evenly: self.clone(), worker })
+        Placement::new(on.clone(), WorkerPlace { evenly: self.clone(), worker })
     }
 }
 

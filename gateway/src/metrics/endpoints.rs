@@ -65,7 +65,7 @@ pub(crate) struct Totals {
 }
 
 /// A request to an endpoint, in flight until it is dropped.
-pub(crate) struct ToEndpoint {
+pub(crate) struct EndpointRequest {
     series: Arc<Series>,
     _in_flight: GaugeGuard,
 }
@@ -103,18 +103,18 @@ impl EndpointMetrics {
 
     /// A request to a listener that has upstreams. `listener` is the wildcard where it is one that takes the request:
     /// what is before its dot is the client's choice.
-    pub(crate) fn enter(&self, listener: &EndpointKey) -> ToEndpoint {
+    pub(crate) fn enter(&self, listener: &EndpointKey) -> EndpointRequest {
         let known = self.places.read().taken.get(listener).cloned();
         let series = known.unwrap_or_else(|| self.place(listener, Instant::now()));
         series.last.store(self.age(Instant::now()), Relaxed);
-        ToEndpoint { _in_flight: GaugeGuard::new(&series.in_flight), series }
+        EndpointRequest { _in_flight: GaugeGuard::new(&series.in_flight), series }
     }
 
     /// The same for a listener that has none: it is counted where it had one. Clients could take all places by names
     /// that nobody has.
-    pub(crate) fn enter_known(&self, listener: &EndpointKey) -> Option<ToEndpoint> {
+    pub(crate) fn enter_known(&self, listener: &EndpointKey) -> Option<EndpointRequest> {
         let series = self.places.read().taken.get(listener)?.clone();
-        Some(ToEndpoint { _in_flight: GaugeGuard::new(&series.in_flight), series })
+        Some(EndpointRequest { _in_flight: GaugeGuard::new(&series.in_flight), series })
     }
 
     /// What was counted so far, by endpoint.
@@ -205,7 +205,7 @@ impl Series {
     }
 }
 
-impl ToEndpoint {
+impl EndpointRequest {
     /// It is done. `status` 0: no answer; sizes in bytes, of bodies.
     pub(crate) fn done(self, status: u16, elapsed: Duration, bytes_in: usize, bytes_out: usize) {
         let class = usize::from(status / 100).min(CLASSES.len() - 1);

@@ -15,7 +15,7 @@ use prometheus::{Encoder as _, IntCounter, IntGauge, IntGaugeVec, Registry, Text
 use tokio::runtime::Handle;
 
 pub(crate) use counted::GaugeGuard;
-pub(crate) use endpoints::{EndpointMetrics, ToEndpoint, Totals};
+pub(crate) use endpoints::{EndpointMetrics, EndpointRequest, Totals};
 pub(crate) use gossip::GossipMetrics;
 pub(crate) use ports::PortCounts;
 pub(crate) use proxy::{ProxyMetrics, ShedReason};

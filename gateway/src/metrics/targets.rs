@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use piko_telemetry::metrics::{counter, counters, fractions, gauge, gauges, raise};
-use piko_tunnel::Moved;
+use piko_tunnel::ByteCounters;
 use prometheus::{GaugeVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
 /// Counted where tunnels and links are driven; set when somebody asks.
@@ -13,7 +13,7 @@ pub(crate) struct TargetMetrics {
     pub stalled: Arc<AtomicU64>,
     stalled_streams: IntCounter,
     /// The bytes of tunnels. Those of a link are its own.
-    pub moved: Arc<Moved>,
+    pub moved: Arc<ByteCounters>,
     tunnel_bytes: IntCounterVec,
     /// `piko_upstream_tunnel_streams`
     pub tunnel_streams: IntGauge,
@@ -91,7 +91,7 @@ impl TargetMetrics {
     }
 
     /// Shows the bytes of the link to a node, which was forgotten.
-    pub(crate) fn set_link_bytes(&self, node: &str, moved: &Moved) {
+    pub(crate) fn set_link_bytes(&self, node: &str, moved: &ByteCounters) {
         for (direction, bytes) in moved.by_direction() {
             raise(&self.link_bytes.with_label_values(&[node, direction]), bytes);
         }

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 
 use piko_auth::KeyError;
-use piko_net::port::may_come_free;
+use piko_net::port::is_transient;
 use piko_plugin_host::HostError;
 use piko_wire::InvalidNode;
 
@@ -65,7 +65,7 @@ impl StartError {
     /// True if another try with the same configuration cannot succeed.
     pub fn is_config(&self) -> bool {
         match self {
-            StartError::Bind { source, .. } => !may_come_free(source),
+            StartError::Bind { source, .. } => !is_transient(source),
             StartError::Opens(_)
             | StartError::Secret { .. }
             | StartError::Key(_)

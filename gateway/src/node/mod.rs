@@ -21,7 +21,7 @@ use crate::admin::{self, Admin};
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::metrics::Metrics;
-use crate::phase::Life;
+use crate::phase::Lifecycle;
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::ports::Ports;
 use crate::proxy::Rules;
@@ -29,7 +29,7 @@ use crate::reload::{self, Guards};
 use crate::route::Router;
 use crate::shutdown::{self, Parts};
 use crate::tls::{Acceptor, NodeTls};
-use crate::trust::{Door, Purpose};
+use crate::trust::{LinkAuth, Purpose};
 use crate::upstream::{Tunnels, UpstreamOptions};
 use crate::workers::Workers;
 
@@ -78,16 +78,16 @@ impl Node {
         directory.set(cluster.table());
 
         let routing = Routing::new(&config, cluster.table(), &metrics);
-        let door = Door::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?;
+        let link_auth = LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?;
         let stalled = metrics.targets.stalled.clone();
         let settings = Settings { stalled, ..Settings::from(&config.tunnel) };
         let rules = Arc::new(ArcSwap::from_pointee(Rules::new(&config.proxy, &metrics)));
-        let shared = Shared { routing, plugins, metrics, rules, door, settings, workers, traces };
+        let shared = Shared { routing, plugins, metrics, rules, link_auth, settings, workers, traces };
         let background = shared.upkeep(&tls, &guards);
 
-        let (life, tunnels) = (Arc::new(Life::new()), Arc::<Tunnels>::default());
+        let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
         let (give, orders) = admin::channel();
-        let pulses = shared.pulses(&background, cluster.heartbeat());
+        let watchdog = shared.watchdog(&background, cluster.heartbeat());
         let hosts = admin::Hosts::new(&config.admin.allowed_hosts, &config.admin.advertise_addr);
         let state = Arc::new(admin::State {
             table: cluster.table(),
@@ -96,10 +96,10 @@ impl Node {
             workers: shared.workers.clone(),
             certificates: tls.certificates(),
             plugins: shared.plugins.clone(),
-            life: life.clone(),
+            lifecycle: lifecycle.clone(),
             tunnels: tunnels.clone(),
             proven: key.is_some(),
-            pulses,
+            watchdog,
             hosts,
             auth: ArcSwap::new(guards.operators.clone()),
             orders: give,
@@ -107,7 +107,7 @@ impl Node {
             looks: admin::History::default(),
             turn: Mutex::default(),
             gossip_addr: cluster.gossip_addr(),
-            explainer: shared.explainer(life.watch()),
+            explainer: shared.explainer(lifecycle.watch()),
         });
 
         let ports = Ports::new(&config, &shared.metrics.ports, &tls);
@@ -131,7 +131,7 @@ impl Node {
             ports.proxy,
             fresh,
             Acceptor::http(tls.proxy.as_ref())?,
-            life.watch(),
+            lifecycle.watch(),
         )?;
 
         let node = Node {
@@ -144,7 +144,7 @@ impl Node {
             admin: state,
             orders: Mutex::new(orders),
             guards: Mutex::new(guards),
-            parts: Parts { proxy, upstream, peer, cluster: cluster.clone(), admin, life, background },
+            parts: Parts { proxy, upstream, peer, cluster: cluster.clone(), admin, lifecycle, background },
             cluster,
         };
         info!(
@@ -174,7 +174,7 @@ impl Node {
         let guards = self.guards.lock().await.clone();
         guards.clients.has_keys().await;
         guards.agents.has_keys().await;
-        self.parts.life.joined();
+        self.parts.lifecycle.joined();
     }
 
     /// The next order that the admin port was given.

@@ -14,18 +14,18 @@ use crate::cluster::Table;
 use crate::config::Config;
 use crate::ingress::{Proxy, ProxyParts};
 use crate::metrics::Metrics;
-use crate::peer::{self, Connector, Dialler, PeerParts, PeerPort};
+use crate::peer::{self, Connector, Dialer, PeerParts, PeerPort};
 use crate::phase::Phase;
 use crate::plugins::Plugins;
 use crate::proxy::{Explainer, PreparedConfig, Rules};
 use crate::reload::Guards;
 use crate::route::target::Targets;
 use crate::route::{Links, Registry, Router};
-use crate::tasks::Background;
+use crate::tasks::Tasks;
 use crate::tls::{Acceptor, NodeTls};
-use crate::trust::Door;
+use crate::trust::LinkAuth;
 use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort, replaced};
-use crate::watchdog::{Heartbeat, Pulses};
+use crate::watchdog::{Heartbeat, Watchdog};
 use crate::workers::Workers;
 
 /// Where requests may go, and the router that chooses.
@@ -56,7 +56,7 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<Metrics>,
     pub(super) rules: Arc<ArcSwap<Rules>>,
     /// Of connections between nodes.
-    pub(super) door: Door,
+    pub(super) link_auth: LinkAuth,
     pub(super) settings: Settings,
     pub(super) workers: Arc<Workers>,
     pub(super) traces: Traces,
@@ -64,17 +64,20 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Begins what runs as long as the node: links to other nodes, renewed keys, certificates and plugins.
-    pub(super) fn upkeep(&self, tls: &NodeTls, guards: &Guards) -> Background {
-        let background = Background::default();
+    pub(super) fn upkeep(&self, tls: &NodeTls, guards: &Guards) -> Tasks {
+        let background = Tasks::default();
         let stop = || background.stop.clone();
-        let dialler = Arc::new(Dialler {
+        let dialer = Arc::new(Dialer {
             links: self.routing.links.clone(),
             table: self.routing.table.clone(),
             targets: self.routing.targets.clone(),
-            connector: Arc::new(Connector { door: self.door.clone(), settings: self.settings.clone() }),
+            connector: Arc::new(Connector {
+                link_auth: self.link_auth.clone(),
+                settings: self.settings.clone(),
+            }),
             workers: self.workers.clone(),
         });
-        background.spawn(dialler.run(stop()));
+        background.spawn(dialer.run(stop()));
         background.spawn(self.routing.registry.clone().keep_time(stop()));
         background.spawn(self.plugins.clone().watch(stop()));
         for (_, certificate) in tls.certificates() {
@@ -85,13 +88,13 @@ impl Shared {
     }
 
     /// Watches whether the threads come round that carry traffic, and gossip's.
-    pub(super) fn pulses(&self, background: &Background, gossip: Arc<Heartbeat>) -> Arc<Pulses> {
-        let pulses = Pulses::new(self.workers.hearts().iter().cloned().chain([gossip]).collect());
-        let (watching, stop) = (pulses.clone().watch(), background.stop.clone());
+    pub(super) fn watchdog(&self, background: &Tasks, gossip: Arc<Heartbeat>) -> Arc<Watchdog> {
+        let watchdog = Watchdog::new(self.workers.hearts().iter().cloned().chain([gossip]).collect());
+        let (watching, stop) = (watchdog.clone().watch(), background.stop.clone());
         background.spawn(async move {
             stop.run_until_cancelled(watching).await;
         });
-        pulses
+        watchdog
     }
 
     /// Says what the proxy port would do with a request.
@@ -123,11 +126,11 @@ impl Shared {
                         .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels));
                     match internal {
                         Some(about) => about,
-                        None => admin::answer_peer(&method, &path, query, &state).await,
+                        None => admin::handle_peer_request(&method, &path, query, &state).await,
                     }
                 })
             }),
-            door: self.door.clone(),
+            link_auth: self.link_auth.clone(),
             settings: self.settings.clone(),
         };
         PeerPort::start(listener, port, parts, self.workers.clone())

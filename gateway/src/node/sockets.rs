@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use piko_net::socket::{SILENCE, ask_after};
+use piko_net::socket::{SILENCE, set_keepalive};
 use piko_units::BindAddr;
 
 use super::error::StartError;
@@ -68,7 +68,7 @@ fn bind(key: &'static str, addr: &BindAddr) -> Result<TcpListener, StartError> {
         // After a restart, old connections in TIME_WAIT would keep the port.
         socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
-        ask_after(&socket, SILENCE)?;
+        set_keepalive(&socket, SILENCE)?;
         socket.bind(&addr.into())?;
         socket.listen(4096)?;
         Ok(socket.into())

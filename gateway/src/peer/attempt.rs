@@ -8,15 +8,15 @@ use std::time::Duration;
 use h2::client::ResponseFuture;
 use h2::{Reason, RecvStream};
 use http::{HeaderMap, HeaderValue, Response};
-use piko_tunnel::liveness::suspicion::ASK_AFTER;
+use piko_tunnel::liveness::suspicion::PING_AFTER;
 use piko_tunnel::session::node::Opener;
 use piko_tunnel::stream::classify;
-use piko_tunnel::stream::classify::Blame;
+use piko_tunnel::stream::classify::FailureClass;
 use piko_wire::{RouteKey, headers};
 use tokio::time::timeout;
 
-use crate::route::outlier::{Fault, Verdict};
-use crate::route::{FailedWay, InFlight, Kind, Router};
+use crate::route::outlier::{Fault, Outcome};
+use crate::route::{Exclusion, InFlight, Kind, Router};
 
 /// Agents of this node that are asked before the stream is refused.
 pub(super) const MAX_TRIES: usize = 3;
@@ -25,7 +25,7 @@ pub(super) const MAX_TRIES: usize = 3;
 pub(super) enum Stop {
     Reset(Reason),
     /// The answer had begun. Its stream is reset as it is dropped, behind what was sent: see `Sender::body`.
-    BrokeOff,
+    Truncated,
     /// This agent's service has nothing of the request, or may get it twice: another one's is asked.
     Elsewhere,
 }
@@ -37,11 +37,11 @@ impl From<Reason> for Stop {
 }
 
 /// Judges the answer of one agent.
-pub(super) struct Watch<'a> {
+pub(super) struct RelayAttempt<'a> {
     pub(super) router: &'a Router,
     pub(super) route: &'a RouteKey,
-    pub(super) tried: &'a [FailedWay],
-    pub(super) there: InFlight,
+    pub(super) tried: &'a [Exclusion],
+    pub(super) in_flight: InFlight,
     /// All of the request is in its head.
     pub(super) whole: bool,
     /// And its service may do it twice.
@@ -50,20 +50,20 @@ pub(super) struct Watch<'a> {
     pub(super) hedge: Option<Duration>,
 }
 
-impl Watch<'_> {
+impl RelayAttempt<'_> {
     /// May another agent of this node have the request?
     pub(super) fn may_go_here(&self) -> bool {
-        self.whole && self.tried.len() < MAX_TRIES && self.router.others(self.route, self.tried).here
+        self.whole && self.tried.len() < MAX_TRIES && self.router.alternatives(self.route, self.tried).here
     }
 
     /// Or one of another node?
     pub(super) fn may_go_elsewhere(&self) -> bool {
-        self.may_go_here() || self.router.others(self.route, self.tried).away
+        self.may_go_here() || self.router.alternatives(self.route, self.tried).away
     }
 
     /// Tells the other node, for its access log, which agent answered. A node further on has told it already.
     pub(super) fn name_agent(&self, answer: &mut HeaderMap) {
-        let Kind::Agent { agent_id, .. } = self.there.target().kind() else { return };
+        let Kind::Agent { agent_id, .. } = self.in_flight.target().kind() else { return };
         answer.remove(headers::FORWARD);
         if let Ok(id) = HeaderValue::from_str(agent_id) {
             answer.insert(headers::FORWARD, id);
@@ -72,7 +72,7 @@ impl Watch<'_> {
 
     /// Ready when the agent's tunnel is doubted, if the request may go elsewhere then.
     async fn leave(&self, opener: &Opener) {
-        opener.doubted().await;
+        opener.suspected().await;
         if !self.repeatable || !self.may_go_elsewhere() {
             std::future::pending::<()>().await;
         }
@@ -83,7 +83,7 @@ impl Watch<'_> {
         let head = async {
             let mut head = std::pin::pin!(next_head(response));
             // No tunnel is doubted sooner than that, and most answers come sooner: nothing else is watched yet.
-            if let Ok(head) = timeout(ASK_AFTER, &mut head).await {
+            if let Ok(head) = timeout(PING_AFTER, &mut head).await {
                 return head.map_err(|e| reason(&e).into());
             }
             tokio::select! {
@@ -95,18 +95,18 @@ impl Watch<'_> {
         };
         let head = match self.hedge {
             Some(limit) => timeout(limit, head).await.map_err(|_| {
-                self.there.judge(Verdict::Bad(Fault::Timeout));
+                self.in_flight.record(Outcome::Bad(Fault::Timeout));
                 Stop::Elsewhere
             })?,
             None => head.await,
         };
         let head = head?;
         if let Head::Final(answer) = &head {
-            let blame = Blame::of_answer(answer.headers());
-            let verdict = Verdict::of(answer.status(), blame, &self.router.rules());
-            self.there.judge(verdict);
-            let unreached = blame == Some(Blame::NotReached) && self.may_go_here();
-            if unreached || self.hedge.is_some() && matches!(verdict, Verdict::Bad(_)) {
+            let blame = FailureClass::of_response(answer.headers());
+            let verdict = Outcome::of(answer.status(), blame, &self.router.rules());
+            self.in_flight.record(verdict);
+            let unreached = blame == Some(FailureClass::NotReached) && self.may_go_here();
+            if unreached || self.hedge.is_some() && matches!(verdict, Outcome::Bad(_)) {
                 return Err(Stop::Elsewhere);
             }
         }
@@ -134,8 +134,10 @@ fn reason(error: &h2::Error) -> Reason {
     let by = |reason| error.is_reset() && error.reason() == Some(reason);
     match () {
         () if drained || by(Reason::REFUSED_STREAM) => Reason::REFUSED_STREAM,
-        () if by(classify::full()) => classify::full(),
-        () if by(classify::broke()) || !(error.is_remote() && error.is_reset()) => classify::broke(),
+        () if by(classify::overload_reason()) => classify::overload_reason(),
+        () if by(classify::tunnel_lost_reason()) || !(error.is_remote() && error.is_reset()) => {
+            classify::tunnel_lost_reason()
+        }
         () => Reason::INTERNAL_ERROR,
     }
 }

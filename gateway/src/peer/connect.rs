@@ -4,19 +4,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_net::socket::queue_little;
+use piko_net::socket::limit_unsent;
 use piko_tunnel::control::ControlStream;
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::node;
 use piko_tunnel::session::node::{Driver, Opener};
-use piko_tunnel::{Moved, SessionError, Settings};
+use piko_tunnel::{ByteCounters, SessionError, Settings};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::query::AskError;
+use super::query::QueryError;
 use super::sync;
 use crate::cluster::RemoteNode;
-use crate::trust::{Door, HandshakeError};
+use crate::trust::{HandshakeError, LinkAuth};
 
 /// Connecting to a node in the same network takes milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,13 +32,13 @@ pub(super) enum LinkError {
     #[error(transparent)]
     Session(#[from] SessionError),
     #[error("ask which process it is: {0}")]
-    Ask(#[from] AskError),
+    Criteria(#[from] QueryError),
     #[error("another process lives at that address")]
     Another,
 }
 
 pub(crate) struct Connector {
-    pub(crate) door: Door,
+    pub(crate) link_auth: LinkAuth,
     pub(crate) settings: Settings,
 }
 
@@ -54,12 +54,12 @@ impl Connector {
     pub(super) async fn connect(
         &self,
         node: &RemoteNode,
-        moved: &Arc<Moved>,
+        moved: &Arc<ByteCounters>,
     ) -> Result<Connection, LinkError> {
         let connect = TcpStream::connect(&*node.peer_addr);
         let stream = timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| LinkError::ConnectTimeout)??;
-        queue_little(&stream);
-        let io = self.door.dial(&node.peer_addr, stream).await?;
+        limit_unsent(&stream);
+        let io = self.link_auth.dial(&node.peer_addr, stream).await?;
         let settings = Settings { moved: moved.clone(), ..self.settings.clone() };
         let (opener, driver, control): (_, Driver<BoxIo>, _) = node::handshake(io, &settings).await?;
         let mut connection = Connection { opener, driving: Box::pin(driver.run()), control };

@@ -44,7 +44,7 @@ const ALL_LOST: u32 = 4;
 const SOME_LOST: u32 = 5;
 
 /// Dials the other nodes, once it runs.
-pub(crate) struct Dialler {
+pub(crate) struct Dialer {
     pub(crate) links: Arc<Links>,
     pub(crate) table: Arc<Table>,
     pub(crate) targets: Arc<Targets>,
@@ -52,7 +52,7 @@ pub(crate) struct Dialler {
     pub(crate) workers: Arc<Workers>,
 }
 
-impl Dialler {
+impl Dialer {
     /// Keeps a link to each node that is active in the table, until stopped.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut changes = self.table.subscribe_changes();

@@ -15,5 +15,5 @@ pub(crate) mod sync;
 mod worker_balance;
 
 pub(crate) use connect::Connector;
-pub(crate) use dial::Dialler;
+pub(crate) use dial::Dialer;
 pub(crate) use serve::{PeerParts, PeerPort};

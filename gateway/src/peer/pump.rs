@@ -21,14 +21,14 @@ use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::liveness::suspicion::Waiting;
 use piko_tunnel::session::node::Opener;
 use piko_tunnel::stream::body::RecvBody;
-use piko_tunnel::stream::classify::late;
+use piko_tunnel::stream::classify::timeout_reason;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
 use piko_tunnel::stream::send::{SendBodyError, Sender};
 use piko_wire::{grpc, headers};
 use tokio::time::timeout;
 
-use super::attempt::{Head, Stop, Watch};
-use crate::route::outlier::{Fault, Verdict};
+use super::attempt::{Head, RelayAttempt, Stop};
+use crate::route::outlier::{Fault, Outcome};
 
 /// How long what a client said before it went may take to the service, which may read no more.
 const LAST_WORDS: Duration = Duration::from_secs(10);
@@ -46,14 +46,14 @@ pub(super) async fn pump(
     size: &FrameSize,
     mut sender: SendRequest<Bytes>,
     opener: &Opener,
-    watch: &Watch<'_>,
+    attempt: &RelayAttempt<'_>,
 ) -> Result<(), Stop> {
     let body = body.filter(|body| !body.is_end_stream());
     let connect = parts.method == Method::CONNECT;
     if let Some(body) = &body
         && wants_byte_stream(&parts)
     {
-        body.be_patient();
+        body.extend_timeout();
     }
     let waiting = opener.wait();
     let sent = sender.send_request(Request::from_parts(parts, ()), body.is_none());
@@ -64,7 +64,7 @@ pub(super) async fn pump(
             Some(body) => send_up(body, opener.sender(upload)).await,
         }
     };
-    let down = send_down((response, waiting), respond, size, opener, connect, watch);
+    let down = send_down((response, waiting), respond, size, opener, connect, attempt);
     tokio::pin!(up, down);
     tokio::select! {
         done = &mut down => match done? {
@@ -103,16 +103,16 @@ async fn send_down(
     size: &FrameSize,
     opener: &Opener,
     connect: bool,
-    watch: &Watch<'_>,
+    attempt: &RelayAttempt<'_>,
 ) -> Result<Remainder, Stop> {
     let mut informational = 0;
     let response = loop {
         let head = tokio::select! {
-            head = watch.head(&mut response, opener) => head?,
+            head = attempt.head(&mut response, opener) => head?,
             // The client hung up before there was an answer, or the other node has waited long enough.
             reset = poll_fn(|cx| respond.poll_reset(cx)) => {
-                if reset.is_ok_and(|reason| reason == late()) {
-                    watch.there.judge(Verdict::Bad(Fault::Timeout));
+                if reset.is_ok_and(|reason| reason == timeout_reason()) {
+                    attempt.in_flight.record(Outcome::Bad(Fault::Timeout));
                 }
                 return Err(Reason::CANCEL.into());
             }
@@ -130,7 +130,7 @@ async fn send_down(
     // The head is here: from now on the service may be silent, and that is no reason to doubt the tunnel.
     drop(waiting);
     let (mut parts, body) = response.into_parts();
-    watch.name_agent(&mut parts.headers);
+    attempt.name_agent(&mut parts.headers);
     let body = opener.windows().receive(body);
     let end = body.is_end_stream();
     let byte_stream = match connect {
@@ -139,10 +139,10 @@ async fn send_down(
     };
     let after = if byte_stream { Remainder::RestOfUpload } else { Remainder::Nothing };
     if byte_stream || grpc::may_stay_open(&parts.headers) {
-        watch.there.rest();
+        attempt.in_flight.release();
     }
     if byte_stream {
-        body.be_patient();
+        body.extend_timeout();
     }
     let stalled = body.stalled();
     headers::keep_unindexed(&mut parts.headers);
@@ -154,7 +154,7 @@ async fn send_down(
     tokio::select! {
         sent = Sender::new(download, size.clone()).body(RecvBody::new(body, None)) => match sent {
             Ok(()) => Ok(after),
-            Err(SendBodyError::Source(ReceiveError::Stream(_))) => Err(Stop::BrokeOff),
+            Err(SendBodyError::Source(ReceiveError::Stream(_))) => Err(Stop::Truncated),
             Err(SendBodyError::Source(e)) => Err(e.reset_reason().into()),
             Err(SendBodyError::Stream(_)) if byte_stream => Ok(Remainder::LastWords),
             Err(SendBodyError::Stream(_)) => Err(Reason::CANCEL.into()),

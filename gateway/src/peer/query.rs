@@ -14,7 +14,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use piko_tunnel::handshake::INSPECT_PATH;
 use piko_tunnel::session::agent::Incoming;
-use piko_tunnel::stream::send::send_answer;
+use piko_tunnel::stream::send::send_response;
 use piko_wire::{NodeId, headers};
 use tokio::time::timeout;
 use tracing::debug;
@@ -33,7 +33,7 @@ const PREFIX: &str = "/piko/v1/node";
 
 /// Why a node gave no answer.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AskError {
+pub(crate) enum QueryError {
     /// There is no link to it, and none came within [`LINK`].
     #[error("no link to that node")]
     NoLink,
@@ -55,64 +55,68 @@ pub(crate) enum AskError {
 }
 
 /// What this node says of itself to another one that asks: a method, a path, and what is behind its question mark.
-pub(crate) type Answers =
+pub(crate) type QueryHandler =
     Arc<dyn Fn(Method, String, Option<String>) -> BoxFuture<'static, WholeAnswer> + Send + Sync>;
 type WholeAnswer = Response<Full<Bytes>>;
 
 /// A node's answer, held whole: at most [`MAX_ANSWER`] bytes.
-pub(crate) struct Answer {
+pub(crate) struct QueryResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
 /// Asks a node for one of its admin port's routes.
-pub(crate) async fn ask(
+pub(crate) async fn query(
     links: &Links,
     node: &NodeId,
     method: &Method,
     path: &str,
-) -> Result<Answer, AskError> {
+) -> Result<QueryResponse, QueryError> {
     let target = match timeout(LINK, linked(links, node)).await {
         Ok(target) => target,
-        Err(_) => return Err(AskError::NoLink),
+        Err(_) => return Err(QueryError::NoLink),
     };
-    ask_over(target.open().await.1, method, path).await
+    query_over(target.open().await.1, method, path).await
 }
 
 /// Asks the node at the other end of a link.
-pub(crate) async fn ask_over(link: RequestHandle, method: &Method, path: &str) -> Result<Answer, AskError> {
+pub(crate) async fn query_over(
+    link: RequestHandle,
+    method: &Method,
+    path: &str,
+) -> Result<QueryResponse, QueryError> {
     exchange(link, method, &format!("{PREFIX}{path}")).await
 }
 
 /// Asks an agent for what its inspector keeps: `requests?status=5xx`.
-pub(crate) async fn ask_agent(agent: &Target, path: &str) -> Result<Answer, AskError> {
+pub(crate) async fn query_agent(agent: &Target, path: &str) -> Result<QueryResponse, QueryError> {
     exchange(agent.open().await.1, &Method::GET, &format!("{INSPECT_PATH}{path}")).await
 }
 
-async fn exchange(sender: RequestHandle, method: &Method, path: &str) -> Result<Answer, AskError> {
+async fn exchange(sender: RequestHandle, method: &Method, path: &str) -> Result<QueryResponse, QueryError> {
     let whole = async {
         let mut sender = sender.map_err(broke)?;
         let uri = format!("http://piko{path}");
         let request = Request::builder().method(method).uri(uri).body(()).map_err(broke)?;
         let (response, _) = sender.send_request(request, true).map_err(broke)?;
-        let answered = response.await.map_err(|e| match e.reason() {
-            Some(Reason::REFUSED_STREAM) => AskError::Refused,
+        let response_head = response.await.map_err(|e| match e.reason() {
+            Some(Reason::REFUSED_STREAM) => QueryError::Refused,
             _ => broke(e),
         });
-        let (parts, mut rest) = answered?.into_parts();
+        let (parts, mut rest) = response_head?.into_parts();
         let mut body = BytesMut::new();
         while let Some(part) = rest.data().await {
             let part = part.map_err(broke)?;
             if body.len() + part.len() > MAX_ANSWER {
-                return Err(AskError::TooLarge);
+                return Err(QueryError::TooLarge);
             }
             body.extend_from_slice(&part);
             rest.flow_control().release_capacity(part.len()).map_err(broke)?;
         }
-        Ok(Answer { status: parts.status, headers: parts.headers, body: body.freeze() })
+        Ok(QueryResponse { status: parts.status, headers: parts.headers, body: body.freeze() })
     };
-    timeout(WITHIN, whole).await.map_err(|_| AskError::Late)?
+    timeout(WITHIN, whole).await.map_err(|_| QueryError::Late)?
 }
 
 /// Waits until the other end answers anything, even a refusal, or the link breaks.
@@ -141,8 +145,8 @@ async fn linked(links: &Links, node: &NodeId) -> Arc<Target> {
     }
 }
 
-fn broke(error: impl std::fmt::Display) -> AskError {
-    AskError::Broke(error.to_string())
+fn broke(error: impl std::fmt::Display) -> QueryError {
+    QueryError::Broke(error.to_string())
 }
 
 /// Is this stream of a peer's a question, and about what?
@@ -154,12 +158,12 @@ pub(crate) fn question<B>(request: &Request<B>) -> Option<&str> {
 }
 
 /// Answers a peer's question. A stream that is none is reset.
-pub(crate) async fn answer(incoming: Incoming, answers: &Answers) {
+pub(crate) async fn answer(incoming: Incoming, answers: &QueryHandler) {
     let Incoming { request, mut respond } = incoming;
     let Some(path) = question(&request) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
     let answer = answers(request.method().clone(), path.to_owned(), request.uri().query().map(str::to_owned));
     // The node that asked does not wait longer either.
-    match timeout(WITHIN, async { send_answer(respond, answer.await).await }).await {
+    match timeout(WITHIN, async { send_response(respond, answer.await).await }).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => debug!(%error, "failed to answer a peer's question"),
         Err(_) => debug!("a peer does not read the answer to its question"),

@@ -21,12 +21,12 @@ use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey, headers};
 use smol_str::ToSmolStr as _;
 use tracing::debug;
 
-use super::attempt::{MAX_TRIES, Stop, Watch};
+use super::attempt::{MAX_TRIES, RelayAttempt, Stop};
 use super::pump::{pump, wants_byte_stream};
 use crate::error::Failure;
 use crate::route::affinity::Key;
 use crate::route::target::Lane;
-use crate::route::{Ask, FailedWay, InFlight, Resend, Router};
+use crate::route::{Criteria, Exclusion, InFlight, Resend, Router};
 
 /// Relays one stream. A stream that no agent here started on is refused, so that the other node
 /// may send it elsewhere whatever its method.
@@ -63,32 +63,37 @@ pub(super) async fn relay(incoming: Incoming, router: &Router) {
             // The client is gone, or the other node asks elsewhere.
             _ = poll_fn(|cx| respond.poll_reset(cx)) => return,
         };
-        let Some((there, opener, sender)) = opened else {
-            let (why, _) = router.why_none(&route, &tried);
-            debug!(%endpoint, ?protocol, why = why.reply().words, "refused a peer's request");
+        let Some((in_flight, opener, sender)) = opened else {
+            let (why, _) = router.no_upstream_reason(&route, &tried);
+            debug!(%endpoint, ?protocol, why = why.reply().message, "refused a peer's request");
             let full = why == Failure::TunnelOverloaded;
-            return respond.send_reset(if full { classify::full() } else { Reason::REFUSED_STREAM });
+            return respond.send_reset(if full {
+                classify::overload_reason()
+            } else {
+                Reason::REFUSED_STREAM
+            });
         };
-        tried.push(there.way());
+        tried.push(in_flight.exclusion());
         let whole = body.as_ref().is_none_or(Receiver::is_end_stream);
-        let mut watch = Watch { router, route: &route, tried: &tried, there, whole, repeatable, hedge: None };
-        watch.hedge = watch.there.trial().filter(|_| repeatable && watch.may_go_elsewhere());
-        let spare = watch.may_go_here().then(|| parts.clone());
-        let stop = match pump((parts, body.take()), &mut respond, &size, sender, &opener, &watch).await {
+        let mut attempt =
+            RelayAttempt { router, route: &route, tried: &tried, in_flight, whole, repeatable, hedge: None };
+        attempt.hedge = attempt.in_flight.probe().filter(|_| repeatable && attempt.may_go_elsewhere());
+        let spare = attempt.may_go_here().then(|| parts.clone());
+        let stop = match pump((parts, body.take()), &mut respond, &size, sender, &opener, &attempt).await {
             Ok(()) => return,
             Err(stop) => stop,
         };
         parts = match (stop, spare) {
-            (Stop::Elsewhere, Some(spare)) if watch.may_go_here() => spare,
+            (Stop::Elsewhere, Some(spare)) if attempt.may_go_here() => spare,
             // The service may have acted on it.
             (Stop::Reset(reason), Some(spare))
-                if reason == classify::broke() && repeatable && watch.may_go_here() =>
+                if reason == classify::tunnel_lost_reason() && repeatable && attempt.may_go_here() =>
             {
                 spare
             }
             (Stop::Elsewhere, _) => return respond.send_reset(Reason::REFUSED_STREAM),
             (Stop::Reset(reason), _) => return respond.send_reset(reason),
-            (Stop::BrokeOff, _) => return,
+            (Stop::Truncated, _) => return,
         };
     }
 }
@@ -123,15 +128,16 @@ async fn pass_on(
     respond: &mut SendResponse<Bytes>,
     size: &FrameSize,
 ) -> Result<(), Reason> {
-    let there = router.link(node).ok_or(Reason::REFUSED_STREAM)?;
-    let (Lane { opener, .. }, sender) = there.target().open().await;
+    let in_flight = router.link(node).ok_or(Reason::REFUSED_STREAM)?;
+    let (Lane { opener, .. }, sender) = in_flight.target().open().await;
     let sender = sender.map_err(|_| Reason::REFUSED_STREAM)?;
-    let watch = Watch { router, route, tried: &[], there, whole: false, repeatable: false, hedge: None };
-    match pump(request, respond, size, sender, &opener, &watch).await {
+    let attempt =
+        RelayAttempt { router, route, tried: &[], in_flight, whole: false, repeatable: false, hedge: None };
+    match pump(request, respond, size, sender, &opener, &attempt).await {
         Ok(()) => Ok(()),
         Err(Stop::Reset(reason)) => Err(reason),
         Err(Stop::Elsewhere) => Err(Reason::REFUSED_STREAM),
-        Err(Stop::BrokeOff) => Ok(()),
+        Err(Stop::Truncated) => Ok(()),
     }
 }
 
@@ -141,14 +147,14 @@ async fn open(
     repeatable: bool,
     key: Option<Key>,
     resend: Resend,
-    tried: &mut Vec<FailedWay>,
+    tried: &mut Vec<Exclusion>,
 ) -> Option<(InFlight, Opener, SendRequest<Bytes>)> {
     while tried.len() < MAX_TRIES {
-        let there = router.select_local(route, Ask { tried, repeatable, key }, resend).await?;
-        let (Lane { opener, .. }, sender) = there.target().open().await;
+        let in_flight = router.select_local(route, Criteria { tried, repeatable, key }, resend).await?;
+        let (Lane { opener, .. }, sender) = in_flight.target().open().await;
         match sender {
-            Ok(sender) => return Some((there, opener, sender)),
-            Err(_) => tried.push(there.way()),
+            Ok(sender) => return Some((in_flight, opener, sender)),
+            Err(_) => tried.push(in_flight.exclusion()),
         }
     }
     None

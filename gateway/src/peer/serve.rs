@@ -4,8 +4,8 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
-use piko_net::limiter::Standing;
-use piko_net::socket::queue_little;
+use piko_net::limiter::ConnState;
+use piko_net::socket::limit_unsent;
 use piko_net::tls::first_byte;
 use piko_net::{AcceptedConnection, Port, Reason};
 use piko_telemetry::traces::Traces;
@@ -20,11 +20,11 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use super::query;
-use super::query::Answers;
+use super::query::QueryHandler;
 use super::relay::{relay, traced};
 use super::worker_balance::Spread;
 use crate::route::Router;
-use crate::trust::Door;
+use crate::trust::LinkAuth;
 use crate::workers::Workers;
 
 /// Questions answered at once, of all peers together: each may hold an answer of some MiB.
@@ -37,7 +37,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A running peer port. Everything it started ends with [`PeerPort::stop`].
 pub(crate) struct PeerPort {
     port: Port,
-    /// Ask the other nodes to open no more streams.
+    /// Criteria the other nodes to open no more streams.
     leaving: CancellationToken,
     cut: CancellationToken,
     tasks: TaskTracker,
@@ -47,10 +47,10 @@ pub(crate) struct PeerPort {
 struct Shared {
     router: Arc<Router>,
     traces: Traces,
-    answers: Answers,
+    answers: QueryHandler,
     /// Questions about this node that are answered now.
     questions: Arc<Semaphore>,
-    door: Door,
+    link_auth: LinkAuth,
     settings: Settings,
     leaving: CancellationToken,
     cut: CancellationToken,
@@ -62,8 +62,8 @@ pub(crate) struct PeerParts {
     pub(crate) router: Arc<Router>,
     pub(crate) traces: Traces,
     /// Answers questions about this node.
-    pub(crate) answers: Answers,
-    pub(crate) door: Door,
+    pub(crate) answers: QueryHandler,
+    pub(crate) link_auth: LinkAuth,
     pub(crate) settings: Settings,
 }
 
@@ -75,7 +75,7 @@ impl PeerPort {
         parts: PeerParts,
         workers: Arc<Workers>,
     ) -> std::io::Result<PeerPort> {
-        let PeerParts { router, traces, answers, door, settings } = parts;
+        let PeerParts { router, traces, answers, link_auth, settings } = parts;
         let peer = PeerPort {
             port,
             leaving: CancellationToken::new(),
@@ -87,7 +87,7 @@ impl PeerPort {
             traces,
             answers,
             questions: Arc::new(Semaphore::new(MAX_QUESTIONS)),
-            door,
+            link_auth,
             settings,
             leaving: peer.leaving.clone(),
             cut: peer.cut.clone(),
@@ -126,23 +126,23 @@ impl PeerPort {
 
 /// One link of another node.
 async fn link(accepted: AcceptedConnection, shared: Shared) {
-    let AcceptedConnection { stream, from: addr, place } = accepted;
+    let AcceptedConnection { stream, from: addr, permit } = accepted;
     if let Err(e) = first_byte(&stream, FIRST_BYTE).await {
         if e.kind() == std::io::ErrorKind::TimedOut {
-            place.counts().note(Reason::NoFirstByte, &addr.ip());
+            permit.counts().record(Reason::NoFirstByte, &addr.ip());
         }
         return;
     }
-    queue_little(&stream);
-    let io = match shared.door.accept(stream).await {
+    limit_unsent(&stream);
+    let io = match shared.link_auth.accept(stream).await {
         Ok(io) => io,
         Err(e) => {
             let detail = format!("{addr}: refused a peer link: {e}");
-            return place.counts().note(Reason::Unproven, &detail);
+            return permit.counts().record(Reason::Unproven, &detail);
         }
     };
     // It has proved that it is a node: it is not cut for another any more.
-    place.set(Standing::Busy);
+    permit.set(ConnState::Busy);
     let (mut session, control) = match AgentSession::handshake(io, &shared.settings).await {
         Ok(parts) => parts,
         Err(e) => return debug!(peer.addr = %addr, error = %e, "peer link failed"),
@@ -163,13 +163,13 @@ async fn link(accepted: AcceptedConnection, shared: Shared) {
             Some(Ok(incoming)) if query::question(&incoming.request).is_some() => {
                 let (answers, cut) = (shared.answers.clone(), shared.cut.clone());
                 // One more than may be is reset, as the incoming stream is dropped.
-                let Ok(place) = shared.questions.clone().try_acquire_owned() else { continue };
+                let Ok(permit) = shared.questions.clone().try_acquire_owned() else { continue };
                 shared.tasks.spawn(async move {
                     tokio::select! {
                         () = query::answer(incoming, &answers) => {}
                         () = cut.cancelled() => {}
                     }
-                    drop(place);
+                    drop(permit);
                 });
             }
             Some(Ok(mut incoming)) => {

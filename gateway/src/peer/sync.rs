@@ -14,7 +14,7 @@ use piko_cluster::{Message, encoding};
 use piko_tunnel::handshake;
 use piko_tunnel::session::node::Opener;
 
-use super::query::{AskError, ask_over};
+use super::query::{QueryError, query_over};
 use crate::cluster::{Link, RemoteNode, Table};
 use crate::route::target::RequestHandle;
 
@@ -25,8 +25,8 @@ const NODE: HeaderName = handshake::NODE_ID;
 const EPOCH: HeaderName = HeaderName::from_static("x-piko-node-epoch");
 
 /// Is the process at the other end of a link the one that it was dialled for?
-pub(super) async fn is_it(opener: &Opener, node: &RemoteNode) -> Result<bool, AskError> {
-    let answer = ask_over(opener.ready().await, &Method::HEAD, NEWS).await?;
+pub(super) async fn is_it(opener: &Opener, node: &RemoteNode) -> Result<bool, QueryError> {
+    let answer = query_over(opener.ready().await, &Method::HEAD, NEWS).await?;
     Ok(is_of(&answer.headers, node))
 }
 
@@ -36,10 +36,10 @@ fn is_of(headers: &HeaderMap, node: &RemoteNode) -> bool {
 }
 
 /// Asks for the table messages that have not come in packets.
-pub(super) async fn news(link: RequestHandle, far: Link, have: u64) -> Result<Vec<Message>, AskError> {
+pub(super) async fn news(link: RequestHandle, far: Link, have: u64) -> Result<Vec<Message>, QueryError> {
     let question = format!("{NEWS}?epoch={}&have={have}", far.1);
-    let answer = ask_over(link, &Method::GET, &question).await?;
-    encoding::decode_all(&answer.body).ok_or(AskError::Malformed)
+    let answer = query_over(link, &Method::GET, &question).await?;
+    encoding::decode_all(&answer.body).ok_or(QueryError::Malformed)
 }
 
 /// The answer to such a question. Returns `None` for another one.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use piko_net::Seat;
+use piko_net::Placement;
 
 use crate::watchdog::LATE;
 use crate::workers::Workers;
@@ -26,7 +26,7 @@ impl Spread {
     }
 
     /// A seat for a connection from that address. A worker whose heartbeat is late gets none, unless all are late.
-    pub(super) fn seat(self: &Arc<Self>, from: IpAddr) -> Seat {
+    pub(super) fn seat(self: &Arc<Self>, from: IpAddr) -> Placement {
         let mut links = self.links.lock();
         let load = |worker: usize| {
             let same = links[worker].iter().filter(|other| **other == from).count();
@@ -35,7 +35,7 @@ impl Spread {
         let least = self.workers.all().enumerate().min_by_key(|(worker, _)| load(*worker));
         let (worker, on) = least.expect("there is at least one worker");
         links[worker].push(from);
-        Seat::new(on.clone(), Counted { spread: self.clone(), worker, from })
+        Placement::new(on.clone(), Counted { spread: self.clone(), worker, from })
     }
 }
 

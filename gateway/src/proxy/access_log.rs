@@ -24,7 +24,7 @@ pub(crate) fn log(
     elapsed: Duration,
 ) {
     let request = session.req_header();
-    let gone = ctx.failure.filter(|failure| status == 0 && failure.is_the_clients());
+    let gone = ctx.failure.filter(|failure| status == 0 && failure.is_client_error());
     let status = gone.map_or(status, |failure| failure.reply().status.as_u16());
     let request_id = request.headers.get(headers::REQUEST_ID);
     if !log.wants(status, failure.is_some(), request_id.map(|id| id.as_bytes())) {
@@ -45,7 +45,7 @@ pub(crate) fn log(
     let upstream = log.show(Field::Upstream, || upstream).flatten();
     let agent = log.show(Field::Agent, || ctx.agent.get().and_then(|id| id.to_str().ok())).flatten();
     let plugin = log.show(Field::Plugin, || ctx.plugin.as_deref()).flatten();
-    let client = log.show(Field::Client, || ctx.came.client()).flatten();
+    let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();
     let gone_s = log.show(Field::GoneS, || ctx.gone.map(|gone| gone.as_secs())).flatten();
     let tries = log.show(Field::Tries, || ctx.tries);

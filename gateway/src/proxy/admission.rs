@@ -16,7 +16,7 @@ use super::filter::wasm;
 use super::filter::wasm::{Decision, RequestFacts};
 use super::gateway::Gateway;
 use super::head::parse;
-use super::head::parse::Incoming;
+use super::head::parse::ParsedHead;
 use super::trace;
 use crate::config::UnderscoreHeaders;
 use crate::error::Failure;
@@ -31,8 +31,8 @@ impl Gateway {
     /// Parses the head and leaves in it what is for the service and the plugins.
     pub(crate) fn parse(&self, session: &mut Session, ctx: &mut Request) -> Result<(), Failure> {
         let head = session.req_header_mut();
-        settle_connection(head).map_err(|_| Failure::BadRequest)?;
-        // This node answers it, see `Client::go_on`.
+        normalize_connection(head).map_err(|_| Failure::BadRequest)?;
+        // This node answers it, see `Client::send_continue`.
         head.remove_header(&header::EXPECT);
         request_id::settle(head, self.request_ids).map_err(|_| Failure::BadRequest)?;
         self.trace(session, ctx).map_err(|_| Failure::BadRequest)?;
@@ -41,7 +41,7 @@ impl Gateway {
         let http2 = head.version == Version::HTTP_2;
         let bodiless = http2 && session.downstream_session.is_body_empty();
         let head = session.req_header();
-        ctx.incoming = Incoming::parse(head, bodiless)?;
+        ctx.incoming = ParsedHead::parse(head, bodiless)?;
         ctx.request_size = ctx.incoming.header_bytes + head.uri.path().len();
         if ctx.incoming.header_bytes > self.max_header_bytes || head.headers.len() > MAX_FIELDS {
             return Err(Failure::HeadersTooLarge);
@@ -99,7 +99,7 @@ impl Gateway {
                 let known = RequestFacts {
                     found,
                     authority: authority.clone(),
-                    client: ctx.came.address(),
+                    client: ctx.client_info.address(),
                     admitted,
                 };
                 let decision = boxed(|| wasm::on_request(chain, session, known)).await;
@@ -143,8 +143,8 @@ impl Gateway {
 }
 
 /// What `Connection` names goes before anybody sets a header of the same name.
-fn settle_connection(request: &mut RequestHeader) -> Result<()> {
-    let Some((names, connection)) = headers::settle_connection(&request.headers) else { return Ok(()) };
+fn normalize_connection(request: &mut RequestHeader) -> Result<()> {
+    let Some((names, connection)) = headers::normalize_connection(&request.headers) else { return Ok(()) };
     for name in names {
         request.remove_header(&name);
     }

@@ -10,19 +10,19 @@ use piko_wire::EndpointKey;
 use smol_str::SmolStr;
 
 use super::filter::affinity::KnownClient;
-use super::filter::concurrency::Place;
-use super::head::forwarded::Arrival;
+use super::filter::concurrency::Permit;
+use super::head::forwarded::ClientInfo;
 use super::head::ntlm;
-use super::head::parse::Incoming;
+use super::head::parse::ParsedHead;
 use crate::error::Failure;
-use crate::metrics::{GaugeGuard, ToEndpoint};
+use crate::metrics::{EndpointRequest, GaugeGuard};
 use crate::route::affinity::Key;
-use crate::route::{FailedWay, Target};
+use crate::route::{Exclusion, Target};
 
 pub(crate) struct Request {
     pub(crate) started: Instant,
-    pub(crate) incoming: Incoming,
-    pub(crate) came: Arrival,
+    pub(crate) incoming: ParsedHead,
+    pub(crate) client_info: ClientInfo,
     /// The client waits for a 100 before it sends its body (RFC 9110, section 10.1.1).
     pub(crate) expects: bool,
     /// Path and headers, bytes.
@@ -43,13 +43,13 @@ pub(crate) struct Request {
     /// What the client is known again by, where the endpoint asks for that.
     pub(crate) known: KnownClient,
     /// Ways that are not taken again.
-    pub(crate) tried: Vec<FailedWay>,
+    pub(crate) tried: Vec<Exclusion>,
     pub(crate) tries: usize,
     pub(crate) failure: Option<Failure>,
     /// For how long its endpoint has had no upstream, where it failed for that.
     pub(crate) gone: Option<Duration>,
     /// Counts the request for its endpoint, once that has an upstream.
-    pub(crate) to_endpoint: Option<ToEndpoint>,
+    pub(crate) to_endpoint: Option<EndpointRequest>,
     /// How long it waited for a place and for upstreams.
     pub(crate) queued: Duration,
     /// How long it was with upstreams that another try followed, where clients are told.
@@ -59,7 +59,7 @@ pub(crate) struct Request {
     /// Its span, where it is traced.
     pub(crate) trace: Option<Box<Recording>>,
     /// The places it holds at the limits on requests at work.
-    pub(crate) place: Option<Place>,
+    pub(crate) place: Option<Permit>,
     /// Counts the request for as long as it is served, also when its task is cut.
     pub(crate) in_flight: Option<GaugeGuard>,
 }
@@ -69,8 +69,8 @@ impl Request {
     pub(crate) fn new() -> Request {
         Request {
             started: Instant::now(),
-            incoming: Incoming::default(),
-            came: Arrival::default(),
+            incoming: ParsedHead::default(),
+            client_info: ClientInfo::default(),
             expects: false,
             request_size: 0,
             endpoint: None,

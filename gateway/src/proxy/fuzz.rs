@@ -7,9 +7,9 @@ use piko_wire::framing::Framing;
 use piko_wire::headers;
 
 use super::forward::headers::request as upstream_request;
-use super::head::forwarded::Arrival;
+use super::head::forwarded::ClientInfo;
 use super::head::host::Domains;
-use super::head::parse::{Incoming, Upgrade};
+use super::head::parse::{ParsedHead, Upgrade};
 use crate::config::TrustedProxies;
 use crate::downstream::h1;
 use crate::route::RequestedName;
@@ -34,7 +34,7 @@ pub(crate) fn client_head(input: &[u8]) {
         let named = parsed.headers.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
         named.map(|field| field.value.trim_ascii()).collect()
     };
-    let Ok(incoming) = Incoming::parse(&head, false) else { return };
+    let Ok(incoming) = ParsedHead::parse(&head, false) else { return };
     assert!(values("host").len() <= 1, "two hosts");
     let (lengths, codings) = (values("content-length"), values("transfer-encoding"));
     match incoming.body {
@@ -74,8 +74,8 @@ pub(crate) fn client_head(input: &[u8]) {
     };
     let endpoint = EndpointKey { tenant: None, endpoint };
     let peer = Some(([192, 0, 2, 1], 1).into());
-    let came = Arrival::settle(&mut head, peer, "http", &TrustedProxies::default());
-    let Ok(request) = upstream_request(&head, &incoming, &endpoint, &came) else { return };
+    let client_info = ClientInfo::settle(&mut head, peer, "http", &TrustedProxies::default());
+    let Ok(request) = upstream_request(&head, &incoming, &endpoint, &client_info) else { return };
     let onward = request.headers();
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {
         assert!(!onward.contains_key(&name), "{name} goes on");

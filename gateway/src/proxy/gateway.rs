@@ -68,14 +68,14 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     /// Are clients and agents to use other nodes?
-    pub(crate) fn sends_away(&self) -> bool {
-        self.phase.borrow().sends_away()
+    pub(crate) fn is_draining(&self) -> bool {
+        self.phase.borrow().is_draining()
     }
 
     /// To be called before an answer begins. A node that is leaving keeps no connection: clients come back by way of
     /// another, and one that read `keep-alive` would lose its next request.
     pub(crate) fn end_if_leaving(&self, client: &Client<'_>) {
-        if self.sends_away() {
+        if self.is_draining() {
             client.keep(false);
         }
     }

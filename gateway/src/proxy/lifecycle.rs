@@ -16,7 +16,7 @@ use super::context::Request;
 use super::forward::forward;
 use super::gateway::Gateway;
 use super::head::forwarded;
-use super::head::forwarded::Arrival;
+use super::head::forwarded::ClientInfo;
 use super::head::ntlm;
 use super::{access_log, local_reply, trace};
 use crate::downstream::client::Client;
@@ -44,9 +44,9 @@ impl ProxyHttp for Gateway {
     /// The whole request: what it asks for, whether it may, and its way to an upstream and back. Pingora's
     /// later phases belong to its own upstream paths, which are not used: see docs/request.md.
     async fn request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
-        let serving = boxed(|| self.serve(session, ctx));
-        debug_assert!(size_of_val(&*serving) <= MAX_SERVING, "{}", size_of_val(&*serving));
-        serving.await?;
+        let snapshot = boxed(|| self.serve(session, ctx));
+        debug_assert!(size_of_val(&*snapshot) <= MAX_SERVING, "{}", size_of_val(&*snapshot));
+        snapshot.await?;
         Ok(true)
     }
 
@@ -63,16 +63,16 @@ impl ProxyHttp for Gateway {
         ctx.failure = Some(failure);
         let reply = failure.reply();
         self.metrics.proxy.errors.with_label_values(&[reply.code]).inc();
-        if answered(session).is_some() {
+        if response_head(session).is_some() {
             // An answer that has begun can only be broken off.
             match (failure, Client::of(&session.downstream_session)) {
                 (Failure::Draining, Ok(client)) => client.abandon(LEAVING),
-                (_, Ok(client)) => client.break_off().await,
+                (_, Ok(client)) => client.abort_response().await,
                 (_, Err(_)) => session.downstream_session.shutdown().await,
             }
             return broken;
         }
-        if failure.is_the_clients() {
+        if failure.is_client_error() {
             return broken;
         }
         if failure.ends_connection() {
@@ -93,7 +93,7 @@ impl ProxyHttp for Gateway {
     }
 
     async fn logging(&self, session: &mut Session, _: Option<&Error>, ctx: &mut Self::CTX) {
-        let status = answered(session).map_or(0, |answer| answer.status.as_u16());
+        let status = response_head(session).map_or(0, |answer| answer.status.as_u16());
         let elapsed = ctx.started.elapsed();
         let request = session.req_header();
         self.metrics.proxy.observe(
@@ -129,12 +129,12 @@ impl Gateway {
     async fn serve(&self, session: &mut Session, ctx: &mut Request) -> Result<()> {
         ctx.in_flight = Some(self.metrics.proxy.enter());
         let (peer, scheme) = (forwarded::client(session), forwarded::scheme(session));
-        ctx.came = Arrival::settle(session.req_header_mut(), peer, scheme, &self.trusted_proxies);
+        ctx.client_info = ClientInfo::settle(session.req_header_mut(), peer, scheme, &self.trusted_proxies);
         self.prepare_connection(session, ctx)?;
         self.parse(session, ctx).map_err(Failure::into_error)?;
         let admitted = self.admit(session).await.map_err(Failure::into_error)?;
-        let answered = self.find_endpoint(session, ctx, &admitted).await?;
-        if !answered {
+        let response_head = self.find_endpoint(session, ctx, &admitted).await?;
+        if !response_head {
             ctx.connection = ntlm::seen(session.req_header());
             forward(self, session, ctx).await?;
         }
@@ -162,13 +162,13 @@ impl Gateway {
 }
 
 /// The final head that the client was sent.
-fn answered(session: &Session) -> Option<&ResponseHeader> {
+fn response_head(session: &Session) -> Option<&ResponseHeader> {
     let written = session.downstream_session.response_written();
     written.filter(|head| !head.status.is_informational() || head.status == StatusCode::SWITCHING_PROTOCOLS)
 }
 
 /// The code of an answer that an agent made, since its service gave none.
 fn answered_by_agent(session: &Session) -> Option<&'static str> {
-    let code = answered(session)?.headers.get(headers::ERROR)?;
+    let code = response_head(session)?.headers.get(headers::ERROR)?;
     AgentFailure::of(code.as_bytes()).map(|failure| failure.row().code)
 }

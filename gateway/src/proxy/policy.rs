@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use piko_tunnel::stream::timeout;
-use piko_tunnel::stream::timeout::Patience;
+use piko_tunnel::stream::timeout::ResponseTimeout;
 use piko_wire::EndpointKey;
 
 use crate::config::{Affinity, ProxyConfig};
@@ -47,7 +47,7 @@ impl PerEndpoint {
     }
 
     /// How long a request to this endpoint waits for its answer.
-    pub(crate) fn patience(&self, endpoint: &EndpointKey, headers: &HeaderMap) -> Patience {
+    pub(crate) fn patience(&self, endpoint: &EndpointKey, headers: &HeaderMap) -> ResponseTimeout {
         timeout::with(headers, self.timeout(endpoint))
     }
 
@@ -104,12 +104,12 @@ mod tests {
         };
         let settings = PerEndpoint::new(&config);
         let patience = |name: &str| settings.patience(&name.parse().unwrap(), &HeaderMap::new());
-        assert_eq!(patience("reports"), Patience::Quiet(Duration::from_secs(600)));
-        assert_eq!(patience("acme/watch"), Patience::Endless);
-        assert_eq!(patience("a.b.s3"), Patience::Quiet(Duration::from_secs(300)));
-        assert_eq!(patience("log.s3"), Patience::Quiet(Duration::from_secs(360)));
+        assert_eq!(patience("reports"), ResponseTimeout::Idle(Duration::from_secs(600)));
+        assert_eq!(patience("acme/watch"), ResponseTimeout::Unlimited);
+        assert_eq!(patience("a.b.s3"), ResponseTimeout::Idle(Duration::from_secs(300)));
+        assert_eq!(patience("log.s3"), ResponseTimeout::Idle(Duration::from_secs(360)));
         for usual in ["watch", "acme/reports", "plain", "other"] {
-            assert_eq!(patience(usual), Patience::Quiet(Duration::from_secs(60)), "{usual}");
+            assert_eq!(patience(usual), ResponseTimeout::Idle(Duration::from_secs(60)), "{usual}");
         }
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct PreparedConfig {
 }
 
 /// What all workers serve by.
-pub(crate) struct ServingConfig {
+pub(crate) struct SharedSnapshot {
     config: ProxyConfig,
     auth: Arc<Guard>,
     pages: Arc<Pages>,
@@ -51,7 +51,7 @@ pub(crate) struct ServingConfig {
 }
 
 /// What one worker serves by.
-pub(crate) struct Serving {
+pub(crate) struct Snapshot {
     pub(crate) proxy: Arc<HttpProxy<Gateway>>,
     /// Bytes that the fields of a head may have.
     pub(crate) max_header_bytes: usize,
@@ -61,24 +61,24 @@ pub(crate) struct Serving {
     pub(crate) balancers: TrustedProxies,
 }
 
-impl ServingConfig {
-    pub(crate) fn new(fresh: PreparedConfig, rules: Rules) -> ServingConfig {
+impl SharedSnapshot {
+    pub(crate) fn new(fresh: PreparedConfig, rules: Rules) -> SharedSnapshot {
         let PreparedConfig { config, auth, pages } = fresh;
-        ServingConfig { config, auth, pages: Arc::new(pages), rules }
+        SharedSnapshot { config, auth, pages: Arc::new(pages), rules }
     }
 
     /// The next one. Requests at work are counted on, unless the limits are others: those of before end uncounted.
-    pub(crate) fn reloaded(&self, fresh: PreparedConfig, parts: &Parts) -> ServingConfig {
+    pub(crate) fn reloaded(&self, fresh: PreparedConfig, parts: &Parts) -> SharedSnapshot {
         let mut rules = Rules::new(&fresh.config, &parts.metrics);
         if fresh.config.limits == self.config.limits && fresh.config.endpoints == self.config.endpoints {
             rules.limits = self.rules.limits.clone();
         }
         parts.rules.store(Arc::new(rules.clone()));
-        ServingConfig::new(fresh, rules)
+        SharedSnapshot::new(fresh, rules)
     }
 
     /// For one worker: no two threads count or wait at one place.
-    pub(crate) fn serving(&self, parts: &Parts) -> Serving {
+    pub(crate) fn snapshot(&self, parts: &Parts) -> Snapshot {
         let config = &self.config;
         let http = &config.http;
         let (head, idle, write) =
@@ -124,6 +124,6 @@ impl ServingConfig {
         };
         let balancers = if config.proxy_protocol { &config.trusted_proxies[..] } else { &[] };
         let balancers = TrustedProxies::parse(balancers).unwrap_or_default();
-        Serving { proxy: Arc::new(proxy), max_header_bytes, connections, balancers }
+        Snapshot { proxy: Arc::new(proxy), max_header_bytes, connections, balancers }
     }
 }

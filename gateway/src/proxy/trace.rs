@@ -61,7 +61,7 @@ pub(crate) fn finish(session: &Session, ctx: &mut Request, status: u16, failure:
         trace.set_address(["server.address", "server.port"], authority);
     }
     trace.set("user_agent.original", text(header::USER_AGENT));
-    if let Some(client) = ctx.came.client() {
+    if let Some(client) = ctx.client_info.client() {
         trace.set_address(["client.address", "client.port"], &client);
     }
     trace.set("network.protocol.version", Some(version(head.version)));

@@ -9,18 +9,18 @@ use tokio::time::Instant;
 
 use super::outlier::Fault;
 use super::pick::RemoteAgents;
-use super::state::WayState;
+use super::state::CandidateState;
 use super::target::Kind;
 use super::upstream::Upstream;
 use super::{Router, weight};
 use crate::cluster::RemoteRoute;
 
 #[derive(Debug)]
-pub(crate) struct WayView {
+pub(crate) struct CandidateView {
     /// Where it leads.
     pub to: To,
     /// What speaks for or against it.
-    pub stand: WayState,
+    pub state: CandidateState,
     /// The part of new requests that it gets, from 0 to 1.
     pub share: f64,
     /// Requests in flight on it.
@@ -56,21 +56,23 @@ pub(crate) enum To {
 
 impl Router {
     /// All ways, those of this node first.
-    pub(crate) fn ways(&self, route: &RouteKey) -> Vec<WayView> {
+    pub(crate) fn candidates(&self, route: &RouteKey) -> Vec<CandidateView> {
         let local = self.registry.lookup(route);
         let local = local.as_deref().unwrap_or_default();
         let remote = self.table.remote(route);
         let remote = remote.as_deref().unwrap_or_default();
-        let good = local.iter().filter(|upstream| WayState::of(upstream) == WayState::Good);
+        let good = local.iter().filter(|upstream| CandidateState::of(upstream) == CandidateState::Good);
         let here: Vec<_> = good.filter_map(|upstream| upstream.target.kind().agent_key()).collect();
         let mut ways: Vec<_> = local.iter().filter_map(|upstream| way_here(upstream, &here)).collect();
         ways.extend(remote.iter().map(|there| self.way_there(there, remote, &here)));
         // For want of good ones, those set aside share what comes.
-        let takes = |stand| match ways.iter().any(|way| way.stand == WayState::Good) {
-            true => stand == WayState::Good,
-            false => matches!(stand, WayState::Due | WayState::Aside | WayState::Doubted),
+        let takes = |state| match ways.iter().any(|way| way.state == CandidateState::Good) {
+            true => state == CandidateState::Good,
+            false => {
+                matches!(state, CandidateState::HalfOpen | CandidateState::Ejected | CandidateState::Suspect)
+            }
         };
-        let parts = ways.iter().map(|way| if takes(way.stand) { f64::from(way.weight) } else { 0.0 });
+        let parts = ways.iter().map(|way| if takes(way.state) { f64::from(way.weight) } else { 0.0 });
         let parts: Vec<_> = parts.collect();
         let all: f64 = parts.iter().sum();
         for (way, part) in ways.iter_mut().zip(parts) {
@@ -79,14 +81,14 @@ impl Router {
         ways
     }
 
-    fn way_there(&self, there: &RemoteRoute, all: &[RemoteRoute], here: &[u32]) -> WayView {
-        let (stand, way, weight) = match self.away(there, all, here, &[]) {
-            RemoteAgents::NoWay => (WayState::NoLink, None, 0),
-            RemoteAgents::AlsoHere => (WayState::AlsoHere, None, 0),
-            RemoteAgents::Good(way, weight) => (WayState::Good, Some(way), weight),
-            RemoteAgents::Aside(way, weight) => {
-                let silent = !way.good || way.target.is_doubted();
-                (if silent { WayState::Doubted } else { WayState::Aside }, Some(way), weight)
+    fn way_there(&self, there: &RemoteRoute, all: &[RemoteRoute], here: &[u32]) -> CandidateView {
+        let (state, way, weight) = match self.away(there, all, here, &[]) {
+            RemoteAgents::NoWay => (CandidateState::NoLink, None, 0),
+            RemoteAgents::AlsoHere => (CandidateState::AlsoHere, None, 0),
+            RemoteAgents::Good(way, weight) => (CandidateState::Good, Some(way), weight),
+            RemoteAgents::Ejected(way, weight) => {
+                let silent = !way.good || way.target.is_suspect();
+                (if silent { CandidateState::Suspect } else { CandidateState::Ejected }, Some(way), weight)
             }
         };
         let through = way.as_ref().and_then(|way| way.through.as_ref());
@@ -100,14 +102,14 @@ impl Router {
             }),
         };
         let inflight = way.map_or(0, |way| way.target.inflight());
-        WayView { to, stand, share: 0.0, inflight, weight }
+        CandidateView { to, state, share: 0.0, inflight, weight }
     }
 }
 
-fn way_here(upstream: &Upstream, here: &[u32]) -> Option<WayView> {
+fn way_here(upstream: &Upstream, here: &[u32]) -> Option<CandidateView> {
     let Kind::Agent { addr, agent_id, key, .. } = upstream.target.kind() else { return None };
-    let stand = WayState::of(upstream);
-    let weight = if stand == WayState::Good { weight::local(Some(*key), here) } else { 1 };
+    let state = CandidateState::of(upstream);
+    let weight = if state == CandidateState::Good { weight::local(Some(*key), here) } else { 1 };
     let now = Instant::now();
     let out = upstream.out();
     let to = To::Here {
@@ -116,5 +118,5 @@ fn way_here(upstream: &Upstream, here: &[u32]) -> Option<WayView> {
         down: upstream.is_down(),
         out: out.map(|out| (out.why, out.until.saturating_duration_since(now))),
     };
-    Some(WayView { to, stand, share: 0.0, inflight: upstream.target.inflight(), weight })
+    Some(CandidateView { to, state, share: 0.0, inflight: upstream.target.inflight(), weight })
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use piko_cluster::Load;
 use piko_wire::NodeId;
 
-use super::outlier::Verdict;
+use super::outlier::Outcome;
 use super::registry::Registry;
 use super::target::{Target, TargetId};
 use super::upstream::Upstream;
@@ -27,13 +27,13 @@ pub(crate) struct InFlight {
 /// A way that a request took and that came to nothing: an upstream, and for a detour the node beyond it. The node
 /// that could not pass the request on may still have upstreams itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct FailedWay {
+pub(crate) struct Exclusion {
     /// `None`: each of them.
     target: Option<TargetId>,
     through: Option<NodeId>,
 }
 
-impl FailedWay {
+impl Exclusion {
     /// Is this the way to the target, or through it to the node?
     pub(super) fn is(&self, target: TargetId, through: Option<&NodeId>) -> bool {
         self.target.is_none_or(|own| own == target) && self.through.as_ref() == through
@@ -41,9 +41,9 @@ impl FailedWay {
 
     /// What not to try again when the far end says that what is behind it broke. A node that has lost an agent may have
     /// others. A node that broke at the end of a detour is gone, most likely: other detours would fail, too.
-    pub(crate) fn beyond(self) -> Option<FailedWay> {
+    pub(crate) fn beyond(self) -> Option<Exclusion> {
         let through = self.through?;
-        Some(FailedWay { target: None, through: Some(through) })
+        Some(Exclusion { target: None, through: Some(through) })
     }
 }
 
@@ -51,10 +51,10 @@ struct Local {
     registry: Arc<Registry>,
     upstream: Arc<Upstream>,
     /// The request tries an upstream that was set aside, for so long.
-    trial: Option<Duration>,
+    probe: Option<Duration>,
     /// Good answers of the upstream when it was sent.
     sent: u64,
-    judged: AtomicBool,
+    recorded: AtomicBool,
 }
 
 impl InFlight {
@@ -69,12 +69,12 @@ impl InFlight {
     pub(super) fn here(
         registry: &Arc<Registry>,
         upstream: Arc<Upstream>,
-        trial: Option<Duration>,
+        probe: Option<Duration>,
     ) -> InFlight {
         let (target, load) = (upstream.target.clone(), upstream.load.clone());
-        let (registry, judged) = (registry.clone(), AtomicBool::new(false));
+        let (registry, recorded) = (registry.clone(), AtomicBool::new(false));
         let sent = upstream.served.load(Relaxed);
-        InFlight::enter(target, load, Some(Local { registry, upstream, trial, sent, judged }))
+        InFlight::enter(target, load, Some(Local { registry, upstream, probe, sent, recorded }))
     }
 
     fn enter(target: Arc<Target>, load: Load, local: Option<Local>) -> InFlight {
@@ -94,29 +94,29 @@ impl InFlight {
     }
 
     /// The way that the request takes.
-    pub(crate) fn way(&self) -> FailedWay {
-        FailedWay {
+    pub(crate) fn exclusion(&self) -> Exclusion {
+        Exclusion {
             target: Some(self.target.id()),
             through: self.through.as_ref().map(|node| node.id.clone()),
         }
     }
 
     /// The request tries an upstream that was set aside. It has so long to be answered, and may then go elsewhere.
-    pub(crate) fn trial(&self) -> Option<Duration> {
-        self.local.as_ref()?.trial
+    pub(crate) fn probe(&self) -> Option<Duration> {
+        self.local.as_ref()?.probe
     }
 
     /// Judges the service by what it did with the request. Only the first call counts.
-    pub(crate) fn judge(&self, verdict: Verdict) {
+    pub(crate) fn record(&self, verdict: Outcome) {
         if let Some(local) = &self.local
-            && !local.judged.swap(true, Relaxed)
+            && !local.recorded.swap(true, Relaxed)
         {
-            local.registry.judge(&local.upstream, verdict, local.sent, local.trial.is_some());
+            local.registry.record(&local.upstream, verdict, local.sent, local.probe.is_some());
         }
     }
 
     /// The stream stays open, but is no work any more: a WebSocket may be idle for days.
-    pub(crate) fn rest(&self) {
+    pub(crate) fn release(&self) {
         if self.working.swap(false, Relaxed) {
             self.load.fetch_sub(1, Relaxed);
         }
@@ -125,12 +125,12 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        self.rest();
+        self.release();
         self.target.leave();
-        if let Some(Local { registry, upstream, trial: Some(_), judged, .. }) = &self.local
-            && !judged.load(Relaxed)
+        if let Some(Local { registry, upstream, probe: Some(_), recorded, .. }) = &self.local
+            && !recorded.load(Relaxed)
         {
-            registry.trial_ended(upstream);
+            registry.probe_ended(upstream);
         }
     }
 }
@@ -145,21 +145,21 @@ mod tests {
     #[test]
     fn a_node_that_could_not_pass_a_request_on_may_still_be_asked_itself() {
         let (far, other): (NodeId, NodeId) = ("far".parse().unwrap(), "other".parse().unwrap());
-        let detour = FailedWay { target: Some(FIRST), through: Some(far.clone()) };
+        let detour = Exclusion { target: Some(FIRST), through: Some(far.clone()) };
         assert!(detour.is(FIRST, Some(&far)));
         assert!(!detour.is(FIRST, None), "its own upstreams were not asked");
         assert!(!detour.is(FIRST, Some(&other)) && !detour.is(TargetId::test(2), Some(&far)));
-        let straight = FailedWay { target: Some(FIRST), through: None };
+        let straight = Exclusion { target: Some(FIRST), through: None };
         assert!(straight.is(FIRST, None) && !straight.is(FIRST, Some(&far)));
     }
 
     #[test]
     fn a_node_that_broke_behind_a_detour_is_not_asked_by_another() {
         let far: NodeId = "far".parse().unwrap();
-        let broke = FailedWay { target: Some(FIRST), through: Some(far.clone()) }.beyond().unwrap();
+        let broke = Exclusion { target: Some(FIRST), through: Some(far.clone()) }.beyond().unwrap();
         assert!(broke.is(FIRST, Some(&far)) && broke.is(TargetId::test(2), Some(&far)));
         assert!(!broke.is(TargetId::test(2), None), "the way straight there may work again");
-        let straight = FailedWay { target: Some(FIRST), through: None };
+        let straight = Exclusion { target: Some(FIRST), through: None };
         assert_eq!(straight.beyond(), None, "it may have other agents");
     }
 }

@@ -15,7 +15,7 @@ struct Link {
     node: Arc<RemoteNode>,
     target: Arc<Target>,
     /// The other end owes an answer. Requests take another way, if there is one.
-    doubted: Arc<AtomicBool>,
+    suspected: Arc<AtomicBool>,
 }
 
 /// The live links, by process: its successor may have the same id.
@@ -33,10 +33,10 @@ impl Links {
 
     /// Offers a link to the router until the entry drops.
     pub(crate) fn enter(&self, node: Arc<RemoteNode>, target: Arc<Target>) -> Entry<'_> {
-        let doubted = Arc::<AtomicBool>::default();
-        let link = Link { node: node.clone(), target: target.clone(), doubted: doubted.clone() };
+        let suspected = Arc::<AtomicBool>::default();
+        let link = Link { node: node.clone(), target: target.clone(), suspected: suspected.clone() };
         self.live.write().insert(node.as_link(), link);
-        let entry = Entry { links: self, node, target, doubted };
+        let entry = Entry { links: self, node, target, suspected };
         entry.set_good(true);
         entry
     }
@@ -68,7 +68,7 @@ impl Links {
 
 impl Link {
     fn is_good(&self) -> bool {
-        !self.doubted.load(Relaxed)
+        !self.suspected.load(Relaxed)
     }
 }
 
@@ -77,13 +77,13 @@ pub(crate) struct Entry<'a> {
     links: &'a Links,
     node: Arc<RemoteNode>,
     target: Arc<Target>,
-    doubted: Arc<AtomicBool>,
+    suspected: Arc<AtomicBool>,
 }
 
 impl Entry<'_> {
     /// Is what is sent on it answered? Tells routing, and the cluster.
     pub(crate) fn set_good(&self, good: bool) {
-        self.doubted.store(!good, Relaxed);
+        self.suspected.store(!good, Relaxed);
         self.links.table.set_link(self.node.as_link(), good);
         self.links.changes.send_modify(|n| *n += 1);
     }

@@ -30,14 +30,14 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster::{RemoteNode, Table};
 use crate::error::Failure;
 use affinity::{Key, Rings};
-pub(crate) use in_flight::{FailedWay, InFlight};
+pub(crate) use in_flight::{Exclusion, InFlight};
 pub(crate) use links::Entry;
 pub(crate) use links::Links;
-use outlier::Rules;
+use outlier::OutlierConfig;
 use recent::Recent;
 pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;
-pub(crate) use resend::{MAX_HELD, Resend};
+pub(crate) use resend::{MAX_RETRY_BUFFER, Resend};
 use resolve::Liveness;
 pub(crate) use resolve::{Destination, RequestedName};
 pub(crate) use target::{Kind, Target};
@@ -56,9 +56,9 @@ pub(crate) struct Router {
 
 /// What routing has to know of a request, besides where it goes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Ask<'a> {
+pub(crate) struct Criteria<'a> {
     /// Ways that are not taken again.
-    pub tried: &'a [FailedWay],
+    pub tried: &'a [Exclusion],
     /// Its service may do it twice, and all of it is at hand: it may find out whether an upstream that was set
     /// aside works again, and go elsewhere if not.
     pub repeatable: bool,
@@ -67,7 +67,7 @@ pub(crate) struct Ask<'a> {
     pub key: Option<Key>,
 }
 
-impl Ask<'_> {
+impl Criteria<'_> {
     /// An upstream of this node, or a link, that takes requests and was not tried.
     fn is_fresh(&self, target: &Target) -> bool {
         is_fresh(self.tried, target, None)
@@ -76,7 +76,7 @@ impl Ask<'_> {
 
 /// Where else a request could go.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Others {
+pub(crate) struct Alternatives {
     /// To an agent of this node.
     pub here: bool,
     /// To an agent of another node, over a good link.
@@ -124,9 +124,9 @@ impl Router {
     /// An upstream of the endpoint that speaks the protocol and was not tried; the request counts as in flight there.
     /// Waits up to the grace where the endpoint had one a moment ago, so that an agent that reconnects loses no
     /// request; and where this node has just started and does not know yet what others have.
-    pub(crate) async fn select(&self, route: &RouteKey, ask: Ask<'_>) -> Option<InFlight> {
+    pub(crate) async fn select(&self, route: &RouteKey, criteria: Criteria<'_>) -> Option<InFlight> {
         let knows = self.knows.load(Relaxed);
-        self.soon(route, !knows, || self.pick(route, ask), || self.is_full(route, ask.tried)).await
+        self.soon(route, !knows, || self.pick(route, criteria), || self.is_full(route, criteria.tried)).await
     }
 
     /// What `pick` finds, now or within the grace; nothing any more once it is `in_vain`. `anyway`: it waits even if the
@@ -191,8 +191,12 @@ impl Router {
     /// Why [`Router::select`] found none. An endpoint that has listeners of the other protocol only is asked for
     /// what it does not have: it would get bytes past all that is done to requests, or requests as bytes. With
     /// [`Failure::NoUpstream`] comes for how long there has been none.
-    pub(crate) fn why_none(&self, route: &RouteKey, tried: &[FailedWay]) -> (Failure, Option<Duration>) {
-        let other = route.otherwise();
+    pub(crate) fn no_upstream_reason(
+        &self,
+        route: &RouteKey,
+        tried: &[Exclusion],
+    ) -> (Failure, Option<Duration>) {
+        let other = route.other_protocol();
         let has_other = || self.registry.lookup(&other).is_some() || self.table.remote(&other).is_some();
         let why = match route.protocol {
             _ if self.is_full(route, tried) => Failure::TunnelOverloaded,
@@ -212,7 +216,7 @@ impl Router {
 
     /// Are there upstreams that would take a request, had their tunnels, or the links to their nodes, not as many as they
     /// may have? Nobody waits for one to be free: the places before it ([`crate::config::LimitsConfig`]) have a queue.
-    fn is_full(&self, route: &RouteKey, tried: &[FailedWay]) -> bool {
+    fn is_full(&self, route: &RouteKey, tried: &[Exclusion]) -> bool {
         let full = |target: &Target| target.is_full() && is_untried(tried, target, None);
         let local = self.registry.lookup(route);
         let mut local = local.iter().flat_map(|all| all.iter());
@@ -234,23 +238,23 @@ impl Router {
     }
 
     /// When an upstream of this node is set aside, and for how long.
-    pub(crate) fn rules(&self) -> arc_swap::Guard<Arc<Rules>> {
+    pub(crate) fn rules(&self) -> arc_swap::Guard<Arc<OutlierConfig>> {
         self.registry.rules()
     }
 
     /// Other ones, from now on.
-    pub(crate) fn set_rules(&self, rules: Rules) {
+    pub(crate) fn set_rules(&self, rules: OutlierConfig) {
         self.registry.set_rules(rules);
     }
 
     /// Where there are upstreams that were not tried, and are not doubted.
-    pub(crate) fn others(&self, route: &RouteKey, tried: &[FailedWay]) -> Others {
-        let fresh = |target: &Target| is_fresh(tried, target, None) && !target.is_doubted();
+    pub(crate) fn alternatives(&self, route: &RouteKey, tried: &[Exclusion]) -> Alternatives {
+        let fresh = |target: &Target| is_fresh(tried, target, None) && !target.is_suspect();
         let local = self.registry.lookup(route);
         let mut local = local.iter().flat_map(|all| all.iter());
         let remote = self.table.remote(route);
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
-        Others {
+        Alternatives {
             here: local.any(|one| fresh(&one.target)),
             away: remote.any(|there| self.way(&there.node, tried).is_some_and(|way| way.good)),
         }
@@ -262,11 +266,11 @@ impl Router {
     pub(crate) async fn select_local(
         &self,
         route: &RouteKey,
-        ask: Ask<'_>,
+        criteria: Criteria<'_>,
         resend: Resend,
     ) -> Option<InFlight> {
-        let in_vain = || self.table.remote(route).is_some() || self.is_full(route, ask.tried);
-        self.soon(route, false, || self.pick_local(route, ask, resend), in_vain).await
+        let in_vain = || self.table.remote(route).is_some() || self.is_full(route, criteria.tried);
+        self.soon(route, false, || self.pick_local(route, criteria, resend), in_vain).await
     }
 
     /// The link to a node, for a stream that another node wants passed on to it.
@@ -278,12 +282,12 @@ impl Router {
 }
 
 /// Does the target take one more request, and was it not tried that way?
-fn is_fresh(tried: &[FailedWay], target: &Target, through: Option<&RemoteNode>) -> bool {
+fn is_fresh(tried: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
     !target.is_full() && is_untried(tried, target, through)
 }
 
 /// The same, be it full or not.
-fn is_untried(tried: &[FailedWay], target: &Target, through: Option<&RemoteNode>) -> bool {
+fn is_untried(tried: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
     target.accepts() && !tried.iter().any(|way| way.is(target.id(), through.map(|node| &node.id)))
 }
 

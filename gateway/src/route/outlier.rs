@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use http::StatusCode;
-use piko_tunnel::stream::classify::Blame;
+use piko_tunnel::stream::classify::FailureClass;
 use tokio::time::Instant;
 
 /// Failures remembered. Where more of them fit into the window, it is as long as these take.
@@ -21,7 +21,7 @@ const MAX_RECENT: usize = 128;
 
 /// When an upstream is set aside, and for how long.
 #[derive(Debug, Clone)]
-pub(crate) struct Rules {
+pub(crate) struct OutlierConfig {
     /// Failures one after the other. 0: however many.
     pub consecutive: u32,
     /// The share of requests that failed within the window. 0: however many.
@@ -53,7 +53,7 @@ pub(crate) enum Fault {
 
 /// The judgement of an answer on the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Outcome {
     /// It works: it answered, if only that the request was wrong.
     Good,
     /// It does not, and this is how that showed.
@@ -70,14 +70,14 @@ pub(crate) struct Health {
     recent: VecDeque<(Instant, u64)>,
     /// How often it was set aside without having been well for long in between.
     times: u32,
-    /// When it last came back. Well for longer than [`Rules::max`], it begins with the shortest time again.
+    /// When it last came back. Well for longer than [`OutlierConfig::max`], it begins with the shortest time again.
     back: Option<Instant>,
-    out: Option<Out>,
+    out: Option<Ejection>,
 }
 
 /// An upstream that is set aside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Out {
+pub(crate) struct Ejection {
     /// The fault of the last request or trial.
     pub why: Fault,
     /// When it was set aside first. Failed trials do not change it.
@@ -87,18 +87,18 @@ pub(crate) struct Out {
     /// How long this time lasts.
     pub lasts: Duration,
     /// A request tries it now.
-    pub on_trial: bool,
+    pub probing: bool,
 }
 
 /// Whether requests may go to an upstream, by what its service did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum HealthState {
     /// Any request may.
     In,
     /// Not while there is another.
-    Out,
+    Ejected,
     /// One may, to see whether it works again. It has been waiting for one for so long.
-    Due(Duration),
+    HalfOpen(Duration),
 }
 
 impl Fault {
@@ -116,22 +116,22 @@ impl Fault {
     }
 }
 
-impl Verdict {
+impl Outcome {
     /// Judges an answer. `blame` is its agent's, if that has answered instead of the service.
-    pub(crate) fn of(status: StatusCode, blame: Option<Blame>, rules: &Rules) -> Verdict {
+    pub(crate) fn of(status: StatusCode, blame: Option<FailureClass>, rules: &OutlierConfig) -> Outcome {
         match (blame, status) {
-            (Some(Blame::NotReached), _) => Verdict::Bad(Fault::Unreachable),
-            (Some(Blame::Late), _) => Verdict::Bad(Fault::Timeout),
-            (Some(Blame::Broken), _) => Verdict::Bad(Fault::Broken),
-            (Some(Blame::Nobody), _) => Verdict::Good,
+            (Some(FailureClass::NotReached), _) => Outcome::Bad(Fault::Unreachable),
+            (Some(FailureClass::Timeout), _) => Outcome::Bad(Fault::Timeout),
+            (Some(FailureClass::Broken), _) => Outcome::Bad(Fault::Broken),
+            (Some(FailureClass::Unrelated), _) => Outcome::Good,
             (
                 None,
                 StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT,
-            ) => Verdict::Bad(Fault::Status),
+            ) => Outcome::Bad(Fault::Status),
             // These say that the request is of a kind the service does not know: any client can have them.
-            (None, StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED) => Verdict::Good,
-            (None, status) if status.is_server_error() && rules.eject_on_5xx => Verdict::Bad(Fault::Status),
-            (None, _) => Verdict::Good,
+            (None, StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED) => Outcome::Good,
+            (None, status) if status.is_server_error() && rules.eject_on_5xx => Outcome::Bad(Fault::Status),
+            (None, _) => Outcome::Good,
         }
     }
 }
@@ -144,7 +144,7 @@ impl Health {
         fault: Fault,
         (sent, served): (u64, u64),
         now: Instant,
-        rules: &Rules,
+        rules: &OutlierConfig,
         may: impl FnOnce() -> bool,
     ) -> bool {
         if self.out.is_some() {
@@ -175,62 +175,62 @@ impl Health {
         true
     }
 
-    fn fails_too_often(&self, served: u64, rules: &Rules) -> bool {
+    fn fails_too_often(&self, served: u64, rules: &OutlierConfig) -> bool {
         let Some((_, before)) = self.recent.front() else { return false };
         let failed = self.recent.len() as u64;
         let all = failed + served.saturating_sub(*before);
         rules.rate > 0.0 && all >= rules.least && failed as f64 >= rules.rate * all as f64
     }
 
-    fn set_aside(&mut self, why: Fault, since: Instant, now: Instant, rules: &Rules) {
+    fn set_aside(&mut self, why: Fault, since: Instant, now: Instant, rules: &OutlierConfig) {
         // After 16 doublings `max` counts in any case, and the shift must not overflow.
         let doubled = rules.base.saturating_mul(1 << self.times.min(16));
         let lasts = doubled.min(rules.max);
         self.times = self.times.saturating_add(1);
         self.streak = 0;
         self.recent.clear();
-        self.out = Some(Out { why, since, until: now + lasts, lasts, on_trial: false });
+        self.out = Some(Ejection { why, since, until: now + lasts, lasts, probing: false });
     }
 
     /// Whether requests may go there now.
-    pub(crate) fn standing(&self, now: Instant) -> Standing {
+    pub(crate) fn standing(&self, now: Instant) -> HealthState {
         match self.out {
-            None => Standing::In,
-            Some(out) if out.on_trial || now < out.until => Standing::Out,
-            Some(out) => Standing::Due(now.duration_since(out.until)),
+            None => HealthState::In,
+            Some(out) if out.probing || now < out.until => HealthState::Ejected,
+            Some(out) => HealthState::HalfOpen(now.duration_since(out.until)),
         }
     }
 
     /// Why it is set aside, and until when.
-    pub(crate) fn out(&self) -> Option<Out> {
+    pub(crate) fn out(&self) -> Option<Ejection> {
         self.out
     }
 
     /// A request tries it, if it is due: for so long, at most. It ends with one of the three that follow.
-    pub(crate) fn begin_trial(&mut self, now: Instant) -> Option<Duration> {
-        let out = self.out.as_mut().filter(|out| !out.on_trial && now >= out.until)?;
-        out.on_trial = true;
+    pub(crate) fn begin_probe(&mut self, now: Instant) -> Option<Duration> {
+        let out = self.out.as_mut().filter(|out| !out.probing && now >= out.until)?;
+        out.probing = true;
         Some(out.lasts)
     }
 
     /// The service has answered the trial well: it is in again.
-    pub(crate) fn trial_passed(&mut self, now: Instant) {
+    pub(crate) fn probe_passed(&mut self, now: Instant) {
         if self.out.take().is_some() {
             self.back = Some(now);
         }
     }
 
     /// It still does not work: aside for twice as long.
-    pub(crate) fn trial_failed(&mut self, fault: Fault, now: Instant, rules: &Rules) {
+    pub(crate) fn probe_failed(&mut self, fault: Fault, now: Instant, rules: &OutlierConfig) {
         if let Some(out) = self.out {
             self.set_aside(fault, out.since, now, rules);
         }
     }
 
     /// The request ended before it could tell: the next one does.
-    pub(crate) fn trial_ended(&mut self) {
+    pub(crate) fn probe_ended(&mut self) {
         if let Some(out) = &mut self.out {
-            out.on_trial = false;
+            out.probing = false;
         }
     }
 }
@@ -250,8 +250,8 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn rules() -> Rules {
-        Rules {
+    fn rules() -> OutlierConfig {
+        OutlierConfig {
             consecutive: 5,
             rate: 0.5,
             least: 20,
@@ -277,7 +277,7 @@ mod tests {
         let mut health = Health::default();
         assert!(!health.failed(Fault::Timeout, (7, 8), now, &rules(), || true), "others were answered");
         assert!(health.failed(Fault::Timeout, (8, 8), now, &rules(), || true), "nobody was meanwhile");
-        let off = Rules { consecutive: 0, rate: 0.0, ..rules() };
+        let off = OutlierConfig { consecutive: 0, rate: 0.0, ..rules() };
         let mut health = Health::default();
         assert!((0..100).all(|_| !health.failed(Fault::Timeout, (0, 0), now, &off, || true)), "switched off");
     }
@@ -296,7 +296,7 @@ mod tests {
         let mut health = Health::default();
         assert!((0..500).all(|n| !health.failed(Fault::Status, (0, n * 2), now, &rules(), || true)));
         // What is older than the window does not count: 31 requests in 30 s are too few here.
-        let (mut health, many) = (Health::default(), Rules { least: 40, ..rules() });
+        let (mut health, many) = (Health::default(), OutlierConfig { least: 40, ..rules() });
         let out = |n| health.failed(Fault::Status, (0, u64::from(n)), now + SECOND * 2 * n, &many, || true);
         assert!(!(0..300).any(out));
     }
@@ -307,34 +307,38 @@ mod tests {
         let start = now;
         assert_eq!(fail(&mut health, Fault::Unreachable, now, 5), Some(5));
         for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
-            assert_eq!(health.standing(now), Standing::Out);
-            assert_eq!(health.begin_trial(now), None, "not before its time");
+            assert_eq!(health.standing(now), HealthState::Ejected);
+            assert_eq!(health.begin_probe(now), None, "not before its time");
             now += SECOND * expected;
-            assert_eq!(health.standing(now), Standing::Due(Duration::ZERO));
-            assert_eq!(health.begin_trial(now), Some(SECOND * expected));
+            assert_eq!(health.standing(now), HealthState::HalfOpen(Duration::ZERO));
+            assert_eq!(health.begin_probe(now), Some(SECOND * expected));
             assert_eq!(
-                (health.begin_trial(now), health.standing(now)),
-                (None, Standing::Out),
+                (health.begin_probe(now), health.standing(now)),
+                (None, HealthState::Ejected),
                 "one at a time"
             );
-            health.trial_failed(Fault::Timeout, now, &rules());
+            health.probe_failed(Fault::Timeout, now, &rules());
         }
         let out = health.out().map(|out| (out.why, out.since == start));
         assert_eq!(out, Some((Fault::Timeout, true)));
         now += SECOND * 60;
-        assert!(health.begin_trial(now).is_some());
-        health.trial_ended();
-        assert_eq!(health.standing(now), Standing::Due(Duration::ZERO), "it told nothing: the next one does");
-        assert!(health.begin_trial(now).is_some());
-        health.trial_passed(now);
-        assert_eq!(health.standing(now), Standing::In);
+        assert!(health.begin_probe(now).is_some());
+        health.probe_ended();
+        assert_eq!(
+            health.standing(now),
+            HealthState::HalfOpen(Duration::ZERO),
+            "it told nothing: the next one does"
+        );
+        assert!(health.begin_probe(now).is_some());
+        health.probe_passed(now);
+        assert_eq!(health.standing(now), HealthState::In);
         // Soon again: as long as before. After a good minute: the shortest time.
         let lasts = |health: &Health| health.out().map(|out| out.lasts);
         assert_eq!(fail(&mut health, Fault::Status, now + SECOND, 5), Some(5));
         assert_eq!(lasts(&health), Some(60 * SECOND));
         now += SECOND * 61;
-        assert!(health.begin_trial(now).is_some());
-        health.trial_passed(now);
+        assert!(health.begin_probe(now).is_some());
+        health.probe_passed(now);
         assert_eq!(fail(&mut health, Fault::Status, now + 61 * SECOND, 5), Some(5));
         assert_eq!(lasts(&health), Some(SECOND));
     }
@@ -354,26 +358,26 @@ mod tests {
     #[test]
     fn answers_are_judged_by_who_gave_them() {
         let plain = rules();
-        let strict = Rules { eject_on_5xx: true, ..rules() };
-        let judge = |status: u16, blame, rules| {
-            Verdict::of(StatusCode::from_u16(status).unwrap_or_default(), blame, rules)
+        let strict = OutlierConfig { eject_on_5xx: true, ..rules() };
+        let record = |status: u16, blame, rules| {
+            Outcome::of(StatusCode::from_u16(status).unwrap_or_default(), blame, rules)
         };
         for (status, verdict) in [
-            (200, Verdict::Good),
-            (404, Verdict::Good),
-            (500, Verdict::Good),
-            (502, Verdict::Bad(Fault::Status)),
-            (503, Verdict::Bad(Fault::Status)),
-            (504, Verdict::Bad(Fault::Status)),
+            (200, Outcome::Good),
+            (404, Outcome::Good),
+            (500, Outcome::Good),
+            (502, Outcome::Bad(Fault::Status)),
+            (503, Outcome::Bad(Fault::Status)),
+            (504, Outcome::Bad(Fault::Status)),
         ] {
-            assert_eq!(judge(status, None, &plain), verdict, "{status}");
+            assert_eq!(record(status, None, &plain), verdict, "{status}");
         }
-        assert_eq!(judge(500, None, &strict), Verdict::Bad(Fault::Status));
-        assert_eq!((judge(501, None, &strict), judge(505, None, &strict)), (Verdict::Good, Verdict::Good));
-        assert_eq!(judge(502, Some(Blame::NotReached), &plain), Verdict::Bad(Fault::Unreachable));
-        assert_eq!(judge(504, Some(Blame::Late), &plain), Verdict::Bad(Fault::Timeout));
-        assert_eq!(judge(502, Some(Blame::Broken), &plain), Verdict::Bad(Fault::Broken));
-        assert_eq!(judge(502, Some(Blame::Nobody), &plain), Verdict::Good);
+        assert_eq!(record(500, None, &strict), Outcome::Bad(Fault::Status));
+        assert_eq!((record(501, None, &strict), record(505, None, &strict)), (Outcome::Good, Outcome::Good));
+        assert_eq!(record(502, Some(FailureClass::NotReached), &plain), Outcome::Bad(Fault::Unreachable));
+        assert_eq!(record(504, Some(FailureClass::Timeout), &plain), Outcome::Bad(Fault::Timeout));
+        assert_eq!(record(502, Some(FailureClass::Broken), &plain), Outcome::Bad(Fault::Broken));
+        assert_eq!(record(502, Some(FailureClass::Unrelated), &plain), Outcome::Good);
     }
 
     /// Whatever happens in whatever order: aside never for longer than the rules say, never two trials at once,
@@ -383,7 +387,7 @@ mod tests {
         for seed in 0..500 {
             let mut rng = StdRng::seed_from_u64(seed);
             let (rules, mut now) = (rules(), Instant::now());
-            let (mut health, mut served, mut on_trial) = (Health::default(), 0, false);
+            let (mut health, mut served, mut probing) = (Health::default(), 0, false);
             for _ in 0..300 {
                 now += Duration::from_millis(rng.random_range(0..3000));
                 let fault = Fault::ALL[rng.random_range(0..Fault::ALL.len())];
@@ -395,32 +399,32 @@ mod tests {
                         health.failed(fault, (sent, served), now, &rules, || room);
                     }
                     3 => {
-                        let begun = health.begin_trial(now);
-                        assert!(begun.is_none() || !on_trial, "seed {seed}: a second trial");
-                        on_trial |= begun.is_some();
+                        let begun = health.begin_probe(now);
+                        assert!(begun.is_none() || !probing, "seed {seed}: a second trial");
+                        probing |= begun.is_some();
                     }
-                    4 if on_trial => {
-                        health.trial_failed(fault, now, &rules);
-                        on_trial = false;
+                    4 if probing => {
+                        health.probe_failed(fault, now, &rules);
+                        probing = false;
                     }
-                    5 if on_trial => {
-                        health.trial_ended();
-                        on_trial = false;
+                    5 if probing => {
+                        health.probe_ended();
+                        probing = false;
                     }
                     _ => {}
                 }
                 if let Some(out) = health.out() {
                     assert!(out.lasts >= rules.base && out.lasts <= rules.max, "seed {seed}: {out:?}");
-                    assert!(out.until <= now + rules.max && out.on_trial == on_trial, "seed {seed}: {out:?}");
+                    assert!(out.until <= now + rules.max && out.probing == probing, "seed {seed}: {out:?}");
                 }
                 assert!(health.recent.len() <= MAX_RECENT);
             }
             if health.out().is_some() {
                 now += rules.max;
-                assert!(on_trial || health.begin_trial(now).is_some(), "seed {seed}");
-                health.trial_passed(now);
+                assert!(probing || health.begin_probe(now).is_some(), "seed {seed}");
+                health.probe_passed(now);
             }
-            assert_eq!(health.standing(now), Standing::In, "seed {seed}");
+            assert_eq!(health.standing(now), HealthState::In, "seed {seed}");
         }
     }
 }

@@ -27,7 +27,7 @@ pub(super) enum Place<'a> {
     /// An agent of this node.
     Here(Arc<Upstream>),
     /// The same. It was set aside, and a request is to find out whether it works again.
-    Due(Arc<Upstream>),
+    HalfOpen(Arc<Upstream>),
     /// Another node, with these agents.
     Away(&'a RemoteRoute),
 }
@@ -45,7 +45,7 @@ impl Candidate<'_> {
     /// The agents that it leads to. `own`: the seat of this node, where its agents are too many to have one each.
     fn seats(&self, own: Option<Seat>) -> impl Iterator<Item = Seat> {
         let (here, away) = match &self.place {
-            Place::Here(_) | Place::Due(_) => (own.or_else(|| self.agent()), None),
+            Place::Here(_) | Place::HalfOpen(_) => (own.or_else(|| self.agent()), None),
             Place::Away(there) => (None, Some(Seat::of(there.node.id.as_str(), &there.listed))),
         };
         here.into_iter().chain(away.into_iter().flatten())
@@ -72,7 +72,7 @@ pub(super) fn by_key<'a>(
     own: Option<Seat>,
     candidates: &mut Vec<Candidate<'a>>,
 ) -> Option<Candidate<'a>> {
-    let is_here = |one: &Candidate| matches!(one.place, Place::Here(_) | Place::Due(_));
+    let is_here = |one: &Candidate| matches!(one.place, Place::Here(_) | Place::HalfOpen(_));
     let seats = candidates.iter().flat_map(|one| one.seats(own)).collect();
     let mut owner = rings.owner(seats, key)?;
     let among_own = own == Some(owner);

@@ -7,13 +7,13 @@ use piko_wire::RouteKey;
 use tokio::time::Instant;
 
 use super::affinity::Seat;
-use super::outlier::Standing;
+use super::outlier::HealthState;
 use super::p2c;
 use super::p2c::{Candidate, Choices, Place};
 use super::registry::{self, Upstreams};
-use super::state::WayState;
+use super::state::CandidateState;
 use super::upstream::{Mark, Upstream};
-use super::{Ask, FailedWay, InFlight, Resend, Router, Target, is_fresh, weight};
+use super::{Criteria, Exclusion, InFlight, Resend, Router, Target, is_fresh, weight};
 use crate::cluster::{RemoteNode, RemoteRoute};
 
 /// How long an upstream that is due waits for a request which may be repeated elsewhere. Then any request tries it.
@@ -38,32 +38,37 @@ pub(super) enum RemoteAgents {
     /// One of the good choices.
     Good(Way, u32),
     /// For want of good ones.
-    Aside(Way, u32),
+    Ejected(Way, u32),
 }
 
 impl Router {
     /// An upstream for a relayed request. `None` also if all here are set aside and the request can go to a node with a good one.
-    pub(super) fn pick_local(&self, route: &RouteKey, ask: Ask<'_>, resend: Resend) -> Option<InFlight> {
+    pub(super) fn pick_local(
+        &self,
+        route: &RouteKey,
+        criteria: Criteria<'_>,
+        resend: Resend,
+    ) -> Option<InFlight> {
         let mut choices = Choices::default();
         let local = self.registry.lookup(route)?;
-        if let Some(trial) = self.add_local(&mut choices, &local, ask) {
-            return Some(trial);
+        if let Some(probe) = self.add_local(&mut choices, &local, criteria) {
+            return Some(probe);
         }
-        if let Some(good) = self.settle(&mut choices, ask, None) {
+        if let Some(good) = self.settle(&mut choices, criteria, None) {
             return Some(good);
         }
         if resend != Resend::Possible
-            && let Some(trial) = self.try_any_due(&local, ask)
+            && let Some(probe) = self.try_any_due(&local, criteria)
         {
-            return Some(trial);
+            return Some(probe);
         }
         let remote = self.table.remote(route);
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
         let better_elsewhere = resend != Resend::Impossible && remote.any(|there| there.listed.good() > 0);
-        if better_elsewhere { None } else { self.settle_aside(choices, ask, None) }
+        if better_elsewhere { None } else { self.settle_aside(choices, criteria, None) }
     }
 
-    pub(super) fn pick(&self, route: &RouteKey, ask: Ask<'_>) -> Option<InFlight> {
+    pub(super) fn pick(&self, route: &RouteKey, criteria: Criteria<'_>) -> Option<InFlight> {
         let local = self.registry.lookup(route);
         let remote = self.table.remote(route);
         // The usual case, without a list of choices. A doubted tunnel is taken, too: there is no other.
@@ -71,13 +76,15 @@ impl Router {
             && let [only] = &local[..]
             && only.mark() == Mark::In
         {
-            return ask.is_fresh(&only.target).then(|| InFlight::here(&self.registry, only.clone(), None));
+            return criteria
+                .is_fresh(&only.target)
+                .then(|| InFlight::here(&self.registry, only.clone(), None));
         }
         let mut choices = Choices::default();
         if let Some(local) = &local
-            && let Some(trial) = self.add_local(&mut choices, local, ask)
+            && let Some(probe) = self.add_local(&mut choices, local, criteria)
         {
-            return Some(trial);
+            return Some(probe);
         }
         let remote = remote.as_deref().unwrap_or_default();
         let works = |one: &&Candidate| matches!(one.place, Place::Here(_));
@@ -87,12 +94,12 @@ impl Router {
             one.weight = weight::local(one.target.kind().agent_key(), &here);
         }
         for there in remote {
-            let (list, Way { target, through, .. }, weight) = match self.away(there, remote, &here, ask.tried)
-            {
-                RemoteAgents::NoWay | RemoteAgents::AlsoHere => continue,
-                RemoteAgents::Good(way, weight) => (&mut choices.good, way, weight),
-                RemoteAgents::Aside(way, weight) => (&mut choices.aside, way, weight),
-            };
+            let (list, Way { target, through, .. }, weight) =
+                match self.away(there, remote, &here, criteria.tried) {
+                    RemoteAgents::NoWay | RemoteAgents::AlsoHere => continue,
+                    RemoteAgents::Good(way, weight) => (&mut choices.good, way, weight),
+                    RemoteAgents::Ejected(way, weight) => (&mut choices.aside, way, weight),
+                };
             list.push(Candidate {
                 target,
                 weight,
@@ -101,8 +108,8 @@ impl Router {
                 through,
             });
         }
-        let own = ask.key.and(local.as_deref()).and_then(|local| self.own_seat(local));
-        self.settle(&mut choices, ask, own).or_else(|| self.settle_aside(choices, ask, own))
+        let own = criteria.key.and(local.as_deref()).and_then(|local| self.own_seat(local));
+        self.settle(&mut choices, criteria, own).or_else(|| self.settle_aside(choices, criteria, own))
     }
 
     /// How another node's agents stand with a request that may go to them.
@@ -111,37 +118,42 @@ impl Router {
         there: &RemoteRoute,
         all: &[RemoteRoute],
         here: &[u32],
-        tried: &[FailedWay],
+        tried: &[Exclusion],
     ) -> RemoteAgents {
         let Some(way) = self.way(&there.node, tried) else { return RemoteAgents::NoWay };
         let good = weight::remote(there, all, here);
         match good {
             0 if there.listed.good() > 0 => RemoteAgents::AlsoHere,
-            1.. if way.good && !way.target.is_doubted() => RemoteAgents::Good(way, good),
-            _ => RemoteAgents::Aside(way, there.listed.upstreams),
+            1.. if way.good && !way.target.is_suspect() => RemoteAgents::Good(way, good),
+            _ => RemoteAgents::Ejected(way, there.listed.upstreams),
         }
     }
 
     /// The upstreams of this node. One that was set aside and is due takes the request at once, if it may: a client
     /// that belongs to another agent stays there.
-    fn add_local(&self, choices: &mut Choices<'_>, local: &Upstreams, ask: Ask<'_>) -> Option<InFlight> {
+    fn add_local(
+        &self,
+        choices: &mut Choices<'_>,
+        local: &Upstreams,
+        criteria: Criteria<'_>,
+    ) -> Option<InFlight> {
         for upstream in local.iter() {
             let target = &upstream.target;
-            if !ask.is_fresh(target) {
+            if !criteria.is_fresh(target) {
                 continue;
             }
             let mut place = Place::Here(upstream.clone());
-            let list = match WayState::of(upstream) {
-                WayState::Good => &mut choices.good,
-                WayState::Due if ask.key.is_some() => {
-                    place = Place::Due(upstream.clone());
+            let list = match CandidateState::of(upstream) {
+                CandidateState::Good => &mut choices.good,
+                CandidateState::HalfOpen if criteria.key.is_some() => {
+                    place = Place::HalfOpen(upstream.clone());
                     &mut choices.good
                 }
-                WayState::Due => match self.begin_trial(upstream, ask) {
-                    Some(trial) => return Some(trial),
+                CandidateState::HalfOpen => match self.begin_probe(upstream, criteria) {
+                    Some(probe) => return Some(probe),
                     None => &mut choices.aside,
                 },
-                WayState::Leaving => continue,
+                CandidateState::Leaving => continue,
                 _ => &mut choices.aside,
             };
             let (target, load) = (target.clone(), upstream.load.clone());
@@ -151,14 +163,19 @@ impl Router {
     }
 
     /// One of the good choices. Those that turn out not to be are among the others then.
-    fn settle(&self, choices: &mut Choices<'_>, ask: Ask<'_>, own: Option<Seat>) -> Option<InFlight> {
-        let Some(key) = ask.key else {
+    fn settle(
+        &self,
+        choices: &mut Choices<'_>,
+        criteria: Criteria<'_>,
+        own: Option<Seat>,
+    ) -> Option<InFlight> {
+        let Some(key) = criteria.key else {
             return p2c::by_load(std::mem::take(&mut choices.good)).map(|chosen| self.enter(chosen));
         };
         while let Some(chosen) = p2c::by_key(&self.rings, key, own, &mut choices.good) {
-            let Place::Due(upstream) = &chosen.place else { return Some(self.enter(chosen)) };
-            match self.begin_trial(upstream, ask) {
-                Some(trial) => return Some(trial),
+            let Place::HalfOpen(upstream) = &chosen.place else { return Some(self.enter(chosen)) };
+            match self.begin_probe(upstream, criteria) {
+                Some(probe) => return Some(probe),
                 None => choices.aside.push(chosen),
             }
         }
@@ -166,8 +183,13 @@ impl Router {
     }
 
     /// One of the choices for want of good ones.
-    fn settle_aside(&self, mut choices: Choices<'_>, ask: Ask<'_>, own: Option<Seat>) -> Option<InFlight> {
-        let chosen = match ask.key {
+    fn settle_aside(
+        &self,
+        mut choices: Choices<'_>,
+        criteria: Criteria<'_>,
+        own: Option<Seat>,
+    ) -> Option<InFlight> {
+        let chosen = match criteria.key {
             Some(key) => p2c::by_key(&self.rings, key, own, &mut choices.aside),
             None => p2c::by_load(choices.aside),
         };
@@ -182,35 +204,38 @@ impl Router {
     }
 
     /// Has the request find out whether an upstream that was set aside works again, if it may and no other does.
-    fn begin_trial(&self, upstream: &Arc<Upstream>, ask: Ask<'_>) -> Option<InFlight> {
-        if !(ask.repeatable || is_overdue(upstream)) {
+    fn begin_probe(&self, upstream: &Arc<Upstream>, criteria: Criteria<'_>) -> Option<InFlight> {
+        if !(criteria.repeatable || is_overdue(upstream)) {
             return None;
         }
-        self.trial(upstream)
+        self.probe(upstream)
     }
 
     /// Has a request try an upstream that is due, whatever its method.
-    fn try_any_due(&self, local: &Upstreams, ask: Ask<'_>) -> Option<InFlight> {
-        let mut due =
-            local.iter().filter(|one| ask.is_fresh(&one.target) && WayState::of(one) == WayState::Due);
-        due.find_map(|one| self.trial(one))
+    fn try_any_due(&self, local: &Upstreams, criteria: Criteria<'_>) -> Option<InFlight> {
+        let mut due = local.iter().filter(|one| {
+            criteria.is_fresh(&one.target) && CandidateState::of(one) == CandidateState::HalfOpen
+        });
+        due.find_map(|one| self.probe(one))
     }
 
-    fn trial(&self, upstream: &Arc<Upstream>) -> Option<InFlight> {
-        let patience = self.registry.begin_trial(upstream)?;
+    fn probe(&self, upstream: &Arc<Upstream>) -> Option<InFlight> {
+        let patience = self.registry.begin_probe(upstream)?;
         Some(InFlight::here(&self.registry, upstream.clone(), Some(patience)))
     }
 
     fn enter(&self, chosen: Candidate<'_>) -> InFlight {
         match chosen.place {
-            Place::Here(upstream) | Place::Due(upstream) => InFlight::here(&self.registry, upstream, None),
+            Place::Here(upstream) | Place::HalfOpen(upstream) => {
+                InFlight::here(&self.registry, upstream, None)
+            }
             Place::Away(_) => InFlight::away(chosen.target, chosen.load, chosen.through),
         }
     }
 
     /// The way to another node: its link, while that is good; else the least busy of the good links to nodes that have
     /// a link to it; else its link, which may be better than nothing. None where all of that was tried.
-    pub(super) fn way(&self, node: &Arc<RemoteNode>, tried: &[FailedWay]) -> Option<Way> {
+    pub(super) fn way(&self, node: &Arc<RemoteNode>, tried: &[Exclusion]) -> Option<Way> {
         let fresh = |target: &Arc<Target>| is_fresh(tried, target, None);
         if let Some(target) = self.links.good(node) {
             return fresh(&target).then_some(Way { target, through: None, good: true });
@@ -228,5 +253,5 @@ impl Router {
 /// It has waited long enough for a request that could go elsewhere.
 fn is_overdue(upstream: &Upstream) -> bool {
     let standing = upstream.health.lock().standing(Instant::now());
-    matches!(standing, Standing::Due(since) if since >= TRIAL_PATIENCE)
+    matches!(standing, HealthState::HalfOpen(since) if since >= TRIAL_PATIENCE)
 }

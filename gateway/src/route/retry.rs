@@ -22,17 +22,17 @@ pub(crate) enum FailurePoint {
     /// The agent could not reach its service, which so has nothing of the request.
     NotReached,
     /// The request tried an upstream that had been set aside, and it still does not work.
-    TrialFailed,
+    ProbeFailed,
     /// The other end of the tunnel is silent, and so is the service: see `piko_tunnel::liveness::suspicion`.
-    Doubted,
+    Suspect,
     /// The tunnel broke before an answer. Whether the service has the request is not known.
-    TunnelBroke,
+    TunnelLost,
     /// The tunnel of another node's agent broke before an answer; that node is well.
-    BrokeBeyond,
+    RemoteTunnelLost,
     /// The agent reset the stream before an answer: it had the request and gave up on it.
     Reset,
     /// The answer has begun, and the client may have read some of it.
-    AnswerBegan,
+    ResponseStarted,
 }
 
 /// What decides about a repetition, besides what happened.
@@ -52,11 +52,11 @@ pub(crate) fn may_retry(happened: FailurePoint, request: RetryFacts) -> bool {
         FailurePoint::NothingSent | FailurePoint::Refused | FailurePoint::NotReached => {
             request.tries < MAX_TRIES
         }
-        FailurePoint::TunnelBroke
-        | FailurePoint::BrokeBeyond
-        | FailurePoint::Doubted
-        | FailurePoint::TrialFailed => request.idempotent && request.tries < MAX_REPEATS,
-        FailurePoint::Reset | FailurePoint::AnswerBegan => false,
+        FailurePoint::TunnelLost
+        | FailurePoint::RemoteTunnelLost
+        | FailurePoint::Suspect
+        | FailurePoint::ProbeFailed => request.idempotent && request.tries < MAX_REPEATS,
+        FailurePoint::Reset | FailurePoint::ResponseStarted => false,
     };
     may && request.body_held
 }
@@ -72,12 +72,12 @@ mod tests {
             (FailurePoint::NothingSent, true, true),
             (FailurePoint::Refused, true, true),
             (FailurePoint::NotReached, true, true),
-            (FailurePoint::TrialFailed, true, false),
-            (FailurePoint::Doubted, true, false),
-            (FailurePoint::TunnelBroke, true, false),
-            (FailurePoint::BrokeBeyond, true, false),
+            (FailurePoint::ProbeFailed, true, false),
+            (FailurePoint::Suspect, true, false),
+            (FailurePoint::TunnelLost, true, false),
+            (FailurePoint::RemoteTunnelLost, true, false),
             (FailurePoint::Reset, false, false),
-            (FailurePoint::AnswerBegan, false, false),
+            (FailurePoint::ResponseStarted, false, false),
         ];
         for (happened, idempotent, other) in table {
             let request = |idempotent| RetryFacts { idempotent, body_held: true, tries: 1 };
@@ -92,10 +92,10 @@ mod tests {
             (FailurePoint::NothingSent, MAX_TRIES),
             (FailurePoint::Refused, MAX_TRIES),
             (FailurePoint::NotReached, MAX_TRIES),
-            (FailurePoint::TunnelBroke, MAX_REPEATS),
-            (FailurePoint::BrokeBeyond, MAX_REPEATS),
-            (FailurePoint::Doubted, MAX_REPEATS),
-            (FailurePoint::TrialFailed, MAX_REPEATS),
+            (FailurePoint::TunnelLost, MAX_REPEATS),
+            (FailurePoint::RemoteTunnelLost, MAX_REPEATS),
+            (FailurePoint::Suspect, MAX_REPEATS),
+            (FailurePoint::ProbeFailed, MAX_REPEATS),
         ];
         for (happened, most) in known {
             let after = |tries| RetryFacts { idempotent: true, body_held: true, tries };

@@ -4,15 +4,15 @@ use super::upstream::{Mark, Upstream};
 
 /// How a way stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WayState {
+pub(crate) enum CandidateState {
     /// It takes its share of requests.
     Good,
     /// It was set aside, and a request is to find out whether it works again.
-    Due,
+    HalfOpen,
     /// It is set aside: for want of good ones only.
-    Aside,
+    Ejected,
     /// The other end of the tunnel or link owes an answer: for want of good ones only.
-    Doubted,
+    Suspect,
     /// The agent or node is leaving, and takes no new requests.
     Leaving,
     /// Another node's agents have tunnels to this one, too, and are reached without a hop.
@@ -21,28 +21,28 @@ pub(crate) enum WayState {
     NoLink,
 }
 
-impl WayState {
+impl CandidateState {
     /// Of an upstream of this node.
-    pub(crate) fn of(upstream: &Upstream) -> WayState {
+    pub(crate) fn of(upstream: &Upstream) -> CandidateState {
         match upstream.mark() {
-            _ if !upstream.target.accepts() => WayState::Leaving,
-            _ if upstream.target.is_doubted() => WayState::Doubted,
-            Mark::In => WayState::Good,
-            Mark::Due => WayState::Due,
-            Mark::Out => WayState::Aside,
+            _ if !upstream.target.accepts() => CandidateState::Leaving,
+            _ if upstream.target.is_suspect() => CandidateState::Suspect,
+            Mark::In => CandidateState::Good,
+            Mark::HalfOpen => CandidateState::HalfOpen,
+            Mark::Ejected => CandidateState::Ejected,
         }
     }
 
     /// Stable, for programs.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            WayState::Good => "good",
-            WayState::Due => "due",
-            WayState::Aside => "set_aside",
-            WayState::Doubted => "doubted",
-            WayState::Leaving => "leaving",
-            WayState::AlsoHere => "also_here",
-            WayState::NoLink => "no_link",
+            CandidateState::Good => "good",
+            CandidateState::HalfOpen => "due",
+            CandidateState::Ejected => "set_aside",
+            CandidateState::Suspect => "doubted",
+            CandidateState::Leaving => "leaving",
+            CandidateState::AlsoHere => "also_here",
+            CandidateState::NoLink => "no_link",
         }
     }
 }

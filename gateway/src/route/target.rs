@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use h2::client::SendRequest;
-use piko_tunnel::Moved;
+use piko_tunnel::ByteCounters;
 use piko_tunnel::limits::MAX_REQUESTS;
 use piko_tunnel::session::node::Opener;
 use piko_wire::NodeId;
@@ -209,10 +209,10 @@ impl Target {
     }
 
     /// Is it not certain that the other end is still there? By the lane that the calling worker would take.
-    pub(crate) fn is_doubted(&self) -> bool {
+    pub(crate) fn is_suspect(&self) -> bool {
         let lanes = self.lanes.load();
         let own = workers::current().and_then(|worker| lanes.get(worker)?.as_ref());
-        own.unwrap_or(&self.first).is_doubted()
+        own.unwrap_or(&self.first).is_suspect()
     }
 
     /// How long the other end took to answer the last PING. Returns `None` before the first one.
@@ -221,7 +221,7 @@ impl Target {
     }
 
     /// Bytes on it, whatever lane they took. A tunnel counts them together with all others.
-    pub(crate) fn moved(&self) -> &Arc<Moved> {
+    pub(crate) fn moved(&self) -> &Arc<ByteCounters> {
         self.first.windows().moved()
     }
 

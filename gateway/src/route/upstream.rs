@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use piko_cluster::Load;
 use piko_wire::RouteKey;
 
-use super::outlier::{Health, Out};
+use super::outlier::{Ejection, Health};
 use super::target::Target;
 
 /// A tunnel, as one endpoint's upstream.
@@ -34,9 +34,9 @@ pub(super) enum Mark {
     /// Requests go there as to any other.
     In,
     /// None does while there is another.
-    Out,
+    Ejected,
     /// One request may try it.
-    Due,
+    HalfOpen,
 }
 
 impl Upstream {
@@ -48,7 +48,7 @@ impl Upstream {
 
     /// The mark by requests and probe together.
     pub(super) fn mark(&self) -> Mark {
-        if self.is_down() { Mark::Out } else { self.by_requests() }
+        if self.is_down() { Mark::Ejected } else { self.by_requests() }
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -64,13 +64,13 @@ impl Upstream {
     pub(super) fn by_requests(&self) -> Mark {
         match self.mark.load(Relaxed) {
             0 => Mark::In,
-            1 => Mark::Out,
-            _ => Mark::Due,
+            1 => Mark::Ejected,
+            _ => Mark::HalfOpen,
         }
     }
 
     /// Why requests have set it aside, and until when. Allocates no `health` for one that is well.
-    pub(super) fn out(&self) -> Option<Out> {
+    pub(super) fn out(&self) -> Option<Ejection> {
         if self.by_requests() == Mark::In { None } else { self.health.lock().out() }
     }
 

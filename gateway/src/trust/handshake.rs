@@ -100,13 +100,13 @@ impl Secret {
     fn proof(
         &self,
         role: &[u8],
-        dialler: &[u8; NONCE],
+        dialer: &[u8; NONCE],
         acceptor: &[u8; NONCE],
         binding: Option<Binding>,
     ) -> Hmac<Sha256> {
         let mut mac = self.mac.clone();
         mac.update(role);
-        mac.update(dialler);
+        mac.update(dialer);
         mac.update(acceptor);
         mac.update(&binding.unwrap_or_default());
         mac
@@ -209,12 +209,12 @@ mod tests {
     async fn equal_secrets_meet_and_others_do_not() {
         let same = secret("a secret of the tests");
         for binding in [None, Some([7; 32])] {
-            let (dialler, acceptor) = meet(&same, &same, [binding; 2]).await;
-            assert!(dialler.is_ok() && acceptor.is_ok());
+            let (dialer, acceptor) = meet(&same, &same, [binding; 2]).await;
+            assert!(dialer.is_ok() && acceptor.is_ok());
         }
         for other in [secret("b secret of the tests"), Secret::new(Purpose::Peer, None)] {
-            let (dialler, acceptor) = meet(&same, &other, [None; 2]).await;
-            assert!(matches!(dialler, Err(HandshakeError::WrongSecret)), "{dialler:?}");
+            let (dialer, acceptor) = meet(&same, &other, [None; 2]).await;
+            assert!(matches!(dialer, Err(HandshakeError::WrongSecret)), "{dialer:?}");
             assert!(matches!(acceptor, Err(HandshakeError::WrongSecret)), "{acceptor:?}");
         }
     }
@@ -222,8 +222,8 @@ mod tests {
     #[tokio::test]
     async fn a_proof_is_good_for_its_own_connection_and_purpose_alone() {
         let same = secret("a secret of the tests");
-        let (dialler, acceptor) = meet(&same, &same, [Some([1; 32]), Some([2; 32])]).await;
-        assert!(matches!(dialler, Err(HandshakeError::WrongSecret)), "{dialler:?}");
+        let (dialer, acceptor) = meet(&same, &same, [Some([1; 32]), Some([2; 32])]).await;
+        assert!(matches!(dialer, Err(HandshakeError::WrongSecret)), "{dialer:?}");
         assert!(matches!(acceptor, Err(HandshakeError::WrongSecret)), "{acceptor:?}");
         let key = ClusterKey::derive("a secret of the tests").unwrap();
         let (_, acceptor) = meet(&Secret::new(Purpose::Gossip, Some(&key)), &same, [None; 2]).await;

@@ -28,7 +28,7 @@ const TELL: Duration = Duration::from_secs(1);
 
 /// One port's door, from both sides. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Door {
+pub(crate) struct LinkAuth {
     acceptor: Option<TlsAcceptor>,
     connector: Option<Connector>,
     secret: Secret,
@@ -36,19 +36,19 @@ pub(crate) struct Door {
     told: Arc<Mutex<Option<Instant>>>,
 }
 
-impl Door {
+impl LinkAuth {
     /// With what `tls` has from files; else with keys of this process and any of the other end's, where there is a
     /// cluster key, which is then what tells it from a stranger; else in clear.
     ///
     /// # Errors
     /// If TLS cannot be set up.
-    pub(crate) fn new(purpose: Purpose, key: Option<&ClusterKey>, tls: LinkTls) -> std::io::Result<Door> {
+    pub(crate) fn new(purpose: Purpose, key: Option<&ClusterKey>, tls: LinkTls) -> std::io::Result<LinkAuth> {
         let own = key.map(|_| Ephemeral::generate()).transpose().map_err(std::io::Error::other)?;
         let (client, server) = own.map(|own| (Connector::ephemeral(own.client), own.server)).unzip();
         let acceptor = tls.server.or(server).map(TlsAcceptor::from);
         let connector = tls.client.or(client);
         let secret = Secret::new(purpose, key);
-        Ok(Door { acceptor, connector, secret, waiting: Waiting::default(), told: Arc::default() })
+        Ok(LinkAuth { acceptor, connector, secret, waiting: Waiting::default(), told: Arc::default() })
     }
 
     /// Through the other end's door. `addr` as it was dialled.
@@ -148,21 +148,21 @@ mod tests {
     use crate::config::Config;
     use crate::tls::NodeTls;
 
-    fn door(secret: Option<&str>) -> Door {
+    fn link_auth(secret: Option<&str>) -> LinkAuth {
         let key = secret.map(|secret| ClusterKey::derive(secret).unwrap());
-        Door::new(Purpose::Peer, key.as_ref(), LinkTls::default()).unwrap()
+        LinkAuth::new(Purpose::Peer, key.as_ref(), LinkTls::default()).unwrap()
     }
 
     /// Listens, and says where and what becomes of the one who comes.
-    async fn listen(door: Door) -> (String, tokio::task::JoinHandle<Result<BoxIo, HandshakeError>>) {
+    async fn listen(link_auth: LinkAuth) -> (String, tokio::task::JoinHandle<Result<BoxIo, HandshakeError>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
-        (addr, tokio::spawn(async move { door.accept(listener.accept().await.unwrap().0).await }))
+        (addr, tokio::spawn(async move { link_auth.accept(listener.accept().await.unwrap().0).await }))
     }
 
     #[tokio::test]
     async fn with_a_secret_nothing_of_what_is_said_can_be_read_on_the_way() {
-        let (addr, far) = listen(door(Some("a secret of the tests"))).await;
+        let (addr, far) = listen(link_auth(Some("a secret of the tests"))).await;
         // On the way: passes everything on, and keeps it.
         let tap = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let on_the_way = tap.local_addr().unwrap().to_string();
@@ -181,7 +181,7 @@ mod tests {
             let _ = back.await;
             heard
         });
-        let near = door(Some("a secret of the tests"));
+        let near = link_auth(Some("a secret of the tests"));
         let mut io = near.dial(&on_the_way, TcpStream::connect(&on_the_way).await.unwrap()).await.unwrap();
         io.write_all(b"what nobody should read").await.unwrap();
         io.flush().await.unwrap();
@@ -197,7 +197,7 @@ mod tests {
     /// Somebody on the way ends TLS with keys of their own on both sides, and passes the proofs on.
     #[tokio::test]
     async fn somebody_in_the_middle_is_found_out_by_both_ends() {
-        let (addr, far) = listen(door(Some("a secret of the tests"))).await;
+        let (addr, far) = listen(link_auth(Some("a secret of the tests"))).await;
         let middle = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let on_the_way = middle.local_addr().unwrap().to_string();
         let between = tokio::spawn(async move {
@@ -208,7 +208,7 @@ mod tests {
             let (mut far, _) = Connector::ephemeral(client).connect_bound(&addr, far).await.unwrap();
             let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
         });
-        let near = door(Some("a secret of the tests"));
+        let near = link_auth(Some("a secret of the tests"));
         let dialled = near.dial(&on_the_way, TcpStream::connect(&on_the_way).await.unwrap()).await;
         assert!(matches!(dialled, Err(HandshakeError::WrongSecret)), "{:?}", dialled.err());
         let accepted = far.await.unwrap();
@@ -229,16 +229,16 @@ mod tests {
         // Nobody has a certificate of these clients.
         config.proxy.tls = ServerTlsConfig { client_cas: cert.clone(), cert: cert.clone(), key };
         let cluster_key = ClusterKey::derive("a secret of the tests").unwrap();
-        let door = |config: &Config| {
+        let link_auth = |config: &Config| {
             let tls = NodeTls::load(config).unwrap().between_nodes().unwrap();
-            Door::new(Purpose::Peer, Some(&cluster_key), tls).unwrap()
+            LinkAuth::new(Purpose::Peer, Some(&cluster_key), tls).unwrap()
         };
-        let by_secret = door(&config);
+        let by_secret = link_auth(&config);
         // As earlier versions do, whatever is set.
         config.proxy.tls.client_cas = None;
         config.cluster.peer.tls.client.root_cas = cert;
         config.cluster.peer.tls.client.server_name = "gw.example.com".to_owned();
-        let by_certificate = door(&config);
+        let by_certificate = link_auth(&config);
         for (near, far) in
             [(&by_secret, &by_secret), (&by_secret, &by_certificate), (&by_certificate, &by_secret)]
         {
@@ -251,8 +251,8 @@ mod tests {
     #[tokio::test]
     async fn a_stranger_without_the_secret_gets_nothing() {
         for other in [Some("b secret of the tests"), None] {
-            let (addr, far) = listen(door(Some("a secret of the tests"))).await;
-            let dialled = door(other).dial(&addr, TcpStream::connect(&addr).await.unwrap()).await;
+            let (addr, far) = listen(link_auth(Some("a secret of the tests"))).await;
+            let dialled = link_auth(other).dial(&addr, TcpStream::connect(&addr).await.unwrap()).await;
             let errors = [dialled.err(), far.await.unwrap().err()].map(Option::unwrap);
             assert!(errors.iter().all(|e| e.to_string().contains("secret")), "{other:?}: {errors:?}");
         }

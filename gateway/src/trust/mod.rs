@@ -8,5 +8,5 @@ pub(crate) mod secret;
 
 pub(crate) use handshake::HandshakeError;
 pub(crate) use handshake::Purpose;
-pub(crate) use link::Door;
+pub(crate) use link::LinkAuth;
 pub(crate) use secret::ClusterKey;

@@ -18,7 +18,7 @@ use tracing::debug;
 
 use super::lanes::BundleName;
 use super::tunnels::Tunnels;
-use crate::peer::query::ask;
+use crate::peer::query::query;
 use crate::route::Links;
 
 /// The peer request, followed by `?` and the bundle name. Nodes of earlier releases respond with 404.
@@ -58,7 +58,7 @@ impl Reporter {
             let (links, path) = (self.links.clone(), format!("{PATH}?{bundle}"));
             // Detached: the permit bounds these tasks, and `ask` has a timeout.
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-                if let Err(error) = ask(&links, &node, &Method::POST, &path).await {
+                if let Err(error) = query(&links, &node, &Method::POST, &path).await {
                     debug!(node.id = %node, %error, "failed to report a replaced tunnel");
                 }
                 drop(permit);

@@ -11,12 +11,12 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use piko_net::limiter::{Standing, Watch};
-use piko_net::socket::queue_little;
+use piko_net::limiter::{ConnState, StateHandle};
+use piko_net::socket::limit_unsent;
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Port};
 use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, TRACES, Upgrade};
 use piko_tunnel::io::websocket;
-use piko_tunnel::io::{BoxIo, again};
+use piko_tunnel::io::{BoxIo, rewind};
 use piko_tunnel::limits;
 use piko_wire::headers;
 use tokio::runtime::Handle;
@@ -142,10 +142,10 @@ impl UpstreamPort {
 /// Speaks HTTP/1.1 until the upgrade or the refusal.
 async fn greet(accepted: AcceptedConnection, shared: Arc<Shared>) {
     let is_balancer = shared.options.admission.load().balancers.contains(accepted.from.ip());
-    let accepted = if is_balancer { accepted.from_balancer().await } else { Some(accepted) };
+    let accepted = if is_balancer { accepted.read_proxy_header().await } else { Some(accepted) };
     let Some(accepted) = accepted else { return };
     let Some(conn) = shared.options.tls.clone().open(accepted, LIMITS).await else { return };
-    queue_little(conn.io().tcp());
+    limit_unsent(conn.io().tcp());
     let (addr, watch) = (conn.from(), conn.watch());
     let service = service_fn(move |request| {
         let (shared, watch) = (shared.clone(), watch.clone());
@@ -166,7 +166,7 @@ async fn greet(accepted: AcceptedConnection, shared: Arc<Shared>) {
 async fn answer(
     mut request: Request<Incoming>,
     addr: SocketAddr,
-    watch: Watch,
+    watch: StateHandle,
     shared: Arc<Shared>,
 ) -> Response<Full<Bytes>> {
     let kind = match handshake::requested(&request) {
@@ -184,7 +184,7 @@ async fn answer(
         Ok(admitted) => admitted,
         Err(denied) => {
             shared.metrics.upstream.handshake_refused(denied.code());
-            return refuse(denied.status(), denied.code(), denied.words());
+            return refuse(denied.status(), denied.code(), denied.message());
         }
     };
     shared.replaced.report(request.headers(), &shared.options.node_id, &shared.options.tunnels, &shared.cut);
@@ -201,7 +201,7 @@ async fn answer(
         }
     };
     // It was let in: it is not cut for another any more.
-    watch.set(Standing::Busy);
+    watch.set(ConnState::Busy);
     let said = |name| said(request.headers(), name);
     let id = said(AGENT_ID).unwrap_or_else(|| addr.to_string());
     let agent = Agent { addr, id, version: said(AGENT_VERSION), admitted, bundle: BundleName::random() };
@@ -231,7 +231,7 @@ async fn answer(
         }
     };
     debug_assert!(size_of_val(&tunnel) <= MAX_TUNNEL, "{} bytes", size_of_val(&tunnel));
-    watch.handed_to(tunnels.spawn(tunnel).abort_handle());
+    watch.set_task(tunnels.spawn(tunnel).abort_handle());
     response
 }
 
@@ -242,7 +242,7 @@ async fn raw(upgraded: Upgraded, kind: Upgrade) -> BoxIo {
             let mut conn = parts.io.into_inner();
             conn.drop_timers();
             // hyper may have read on behind the request. These bytes are the tunnel's first.
-            again(parts.read_buf, Box::new(conn))
+            rewind(parts.read_buf, Box::new(conn))
         }
         Err(upgraded) => Box::new(TokioIo::new(upgraded)),
     };

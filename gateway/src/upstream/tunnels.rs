@@ -62,7 +62,7 @@ impl Tunnels {
     }
 
     /// Tells one agent to go. Returns false if there is no such tunnel.
-    pub(crate) fn send_away(&self, id: TargetId) -> bool {
+    pub(crate) fn drain_one(&self, id: TargetId) -> bool {
         self.open.lock().get(&id).inspect(|tunnel| tunnel.leave.cancel()).is_some()
     }
 
@@ -113,9 +113,9 @@ mod tests {
         assert_eq!(tunnels.shed(5), 2);
         assert!(small.leave.is_cancelled() && !large.leave.is_cancelled());
         assert_eq!(tunnels.shed(5), 0, "nobody is told twice");
-        assert!(tunnels.send_away(TargetId::test(2)) && large.leave.is_cancelled());
+        assert!(tunnels.drain_one(TargetId::test(2)) && large.leave.is_cancelled());
         assert_eq!((tunnels.shed(100), tunnels.count()), (0, 2), "both are on their way");
         drop(large);
-        assert!(!tunnels.send_away(TargetId::test(2)));
+        assert!(!tunnels.drain_one(TargetId::test(2)));
     }
 }

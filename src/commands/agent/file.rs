@@ -49,7 +49,7 @@ pub(super) fn respond(root: &Path, request: &Parts) -> Response<Body> {
             io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
                 (StatusCode::NOT_FOUND, "There is no such file here.\n")
             }
-            _ if fd_limit::are_used_up(&error) => {
+            _ if fd_limit::is_exhausted(&error) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "Too many files are open.\n")
             }
             _ => (StatusCode::INTERNAL_SERVER_ERROR, "The file cannot be read.\n"),

@@ -84,12 +84,12 @@ pub(super) struct Case {
     /// What follows a switch of protocols, where there is one.
     pub(super) body: Body,
     pub(super) pace: Pace,
-    pub(super) answer: Answer,
+    pub(super) answer: HttpResponse,
 }
 
 /// What the service is asked to answer.
 #[derive(Debug, Clone)]
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     /// Before it has read the request's body.
     pub(super) early: bool,
     /// By a service that speaks HTTP/1.0.
@@ -199,7 +199,7 @@ fn target() -> impl Strategy<Value = String> {
     ]
 }
 
-fn answer() -> impl Strategy<Value = Answer> {
+fn answer() -> impl Strategy<Value = HttpResponse> {
     let status = select(&[200u16, 201, 202, 204, 206, 301, 302, 304, 400, 404, 413, 418, 422, 500, 503][..]);
     let framing = prop_oneof![2 => Just(Framing::Length), 2 => chunked(), 1 => Just(Framing::Close)];
     let names = "X-[A-Za-z0-9]{1,10}|Etag|Vary|Set-Cookie|Content-Type|Link|Server|Location|Date";
@@ -217,7 +217,7 @@ fn answer() -> impl Strategy<Value = Answer> {
                 framing => in_few_chunks(framing, body),
             };
             let hints = if old { Vec::new() } else { hints };
-            Answer { early, old, hints, status, fields, nominated, framing, body, pace }
+            HttpResponse { early, old, hints, status, fields, nominated, framing, body, pace }
         },
     )
 }

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::case::{Answer, Body, Fields, Framing, nominated};
+use super::case::{Body, Fields, Framing, HttpResponse, nominated};
 use super::recorder_h2;
 use super::wire::{Error, ReadMessage, Reader, framed, head, paced};
 
@@ -25,12 +25,12 @@ pub(super) struct Recorder {
 pub(super) struct Shared {
     heard: Mutex<Option<ReadMessage>>,
     /// The answer to requests that have `x-answer`. Cases come one after the other.
-    order: Mutex<Option<Answer>>,
+    order: Mutex<Option<HttpResponse>>,
 }
 
 impl Shared {
     /// The answer to a request, if it is the one that a case is about.
-    pub(super) fn ordered(&self, seen: &ReadMessage) -> Option<Answer> {
+    pub(super) fn ordered(&self, seen: &ReadMessage) -> Option<HttpResponse> {
         self.order.lock().clone().filter(|_| seen.field("x-answer").is_some())
     }
 
@@ -67,7 +67,7 @@ impl Recorder {
     }
 
     /// Forgets what was heard, and answers so from now on.
-    pub(super) fn order(&self, answer: &Answer) {
+    pub(super) fn order(&self, answer: &HttpResponse) {
         *self.shared.heard.lock() = None;
         *self.shared.order.lock() = Some(answer.clone());
     }
@@ -127,7 +127,7 @@ async fn serve(mut stream: TcpStream, shared: Arc<Shared>) -> Result<(), Error> 
 
 async fn send(
     write: &mut (impl tokio::io::AsyncWrite + Unpin),
-    answer: &Answer,
+    answer: &HttpResponse,
     seen: &ReadMessage,
 ) -> Result<(), Error> {
     let mut bytes = Vec::new();

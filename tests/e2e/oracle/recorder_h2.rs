@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::ask::{WINDOW, list, map};
-use super::case::{Answer, Framing, nominated};
+use super::case::{Framing, HttpResponse, nominated};
 use super::recorder::Shared;
 use super::wire::{self, Error, ReadMessage};
 
@@ -83,7 +83,7 @@ async fn read(request: Request<RecvStream>) -> Result<ReadMessage, Error> {
 }
 
 /// What is ordered, in frames: a chunk a frame, and trailers in their own.
-fn send(answer: &Answer, respond: &mut SendResponse<Bytes>, head: bool) -> Result<(), Error> {
+fn send(answer: &HttpResponse, respond: &mut SendResponse<Bytes>, head: bool) -> Result<(), Error> {
     for hint in &answer.hints {
         let mut response = Response::builder().status(103).body(())?;
         *response.headers_mut() = map(hint)?;

@@ -1,6 +1,6 @@
 //! Every method, in every version of HTTP, with every framing of its request and of its answer.
 
-use super::case::{Answer, Body, Case, Chunks, Framing, Manner, Version};
+use super::case::{Body, Case, Chunks, Framing, HttpResponse, Manner, Version};
 
 const METHODS: [&str; 10] =
     ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "PROPFIND", "BREW"];
@@ -55,7 +55,7 @@ pub(super) fn cases() -> Vec<Case> {
                         framing: framing.clone(),
                         body: Body(body.into()),
                         pace: Vec::new(),
-                        answer: Answer {
+                        answer: HttpResponse {
                             early: false,
                             old: false,
                             hints: Vec::new(),

@@ -18,7 +18,7 @@ const QUIET: Duration = Duration::from_secs(2);
 
 /// What came back.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct HttpResponse {
     /// The status.
     pub status: u16,
     /// The headers.
@@ -27,7 +27,7 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-impl Answer {
+impl HttpResponse {
     /// A header as text; empty if it is missing.
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
@@ -43,7 +43,7 @@ impl Answer {
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// `GET`
-pub async fn get(addr: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Result<Answer, Error> {
+pub async fn get(addr: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Result<HttpResponse, Error> {
     send(addr, "GET", path, headers, Bytes::new()).await
 }
 
@@ -54,7 +54,7 @@ pub async fn send(
     path: &str,
     headers: &[(&str, &str)],
     body: Bytes,
-) -> Result<Answer, Error> {
+) -> Result<HttpResponse, Error> {
     let exchange = async {
         let stream = TcpStream::connect(addr).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -69,7 +69,7 @@ pub async fn send(
             let response = sender.send_request(request.body(Full::new(body))?).await?;
             let (parts, body) = response.into_parts();
             let body = body.collect().await?.to_bytes();
-            Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body })
+            Ok(HttpResponse { status: parts.status.as_u16(), headers: parts.headers, body })
         };
         tokio::pin!(connection);
         tokio::pin!(exchange);
@@ -101,7 +101,7 @@ pub async fn raw(addr: SocketAddr, bytes: &[u8]) -> Result<String, Error> {
 }
 
 /// `GET` over HTTP/2 with prior knowledge, to the host in `url`.
-pub async fn get_h2(addr: SocketAddr, url: &str, headers: &[(&str, &str)]) -> Result<Answer, Error> {
+pub async fn get_h2(addr: SocketAddr, url: &str, headers: &[(&str, &str)]) -> Result<HttpResponse, Error> {
     let mut request = Request::get(url);
     for (name, value) in headers {
         request = request.header(*name, *value);
@@ -110,7 +110,11 @@ pub async fn get_h2(addr: SocketAddr, url: &str, headers: &[(&str, &str)]) -> Re
 }
 
 /// Any request over HTTP/2. Trailers are added to the headers.
-pub async fn send_h2(addr: SocketAddr, request: Request<()>, body: Option<Bytes>) -> Result<Answer, Error> {
+pub async fn send_h2(
+    addr: SocketAddr,
+    request: Request<()>,
+    body: Option<Bytes>,
+) -> Result<HttpResponse, Error> {
     let exchange = async {
         let stream = TcpStream::connect(addr).await?;
         let (sender, connection) = h2::client::handshake(stream).await?;
@@ -127,7 +131,7 @@ pub async fn send_h2(addr: SocketAddr, request: Request<()>, body: Option<Bytes>
             body.extend_from_slice(&data);
         }
         parts.headers.extend(stream.trailers().await?.unwrap_or_default());
-        Ok(Answer { status: parts.status.as_u16(), headers: parts.headers, body: body.into() })
+        Ok(HttpResponse { status: parts.status.as_u16(), headers: parts.headers, body: body.into() })
     };
     tokio::time::timeout(WITHIN, exchange).await?
 }

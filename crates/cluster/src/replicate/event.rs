@@ -35,7 +35,7 @@ pub enum Event {
 pub enum Action {
     /// Send a packet, which may be lost.
     Send(SocketAddr, Arc<Message>),
-    /// Ask a member, on a connection, for what is newer. When its answer was taken whole,
+    /// Criteria a member, on a connection, for what is newer. When its answer was taken whole,
     /// [`pulled`](super::Replicator::pulled) is to be called.
     Pull {
         /// The member's gossip address.

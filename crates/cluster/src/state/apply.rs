@@ -12,7 +12,7 @@ use crate::message::{Change, Identity, Message};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FollowUp {
     Nothing,
-    /// Ask the sender for what is missing.
+    /// Criteria the sender for what is missing.
     Pull,
 }
 

@@ -59,7 +59,7 @@ struct Contact {
 
 enum Delivery {
     Packet(Arc<Message>),
-    Ask { epoch: u64, have: u64, asker: u64, over_link: bool },
+    Criteria { epoch: u64, have: u64, asker: u64, over_link: bool },
     Frame { message: Message, asker: u64 },
     Answered { epoch: u64, asker: u64 },
 }
@@ -323,7 +323,12 @@ impl World {
             contact.news_due = now + NEWS_EVERY.as_millis() as u64;
             if let Some(have) = process.replicator.wants_news(far) {
                 let (asker, at) = (process.epoch(), now + self.rng.random_range(1..60));
-                self.queue(at, node, other, Delivery::Ask { epoch: far.1, have, asker, over_link: true });
+                self.queue(
+                    at,
+                    node,
+                    other,
+                    Delivery::Criteria { epoch: far.1, have, asker, over_link: true },
+                );
             }
         }
     }
@@ -342,7 +347,7 @@ impl World {
                 Action::Send(to, message) => self.packet(node, to, message),
                 Action::Pull { from, epoch, have } => {
                     let at = self.now + self.rng.random_range(1..60);
-                    let ask = Delivery::Ask { epoch, have, asker, over_link: false };
+                    let ask = Delivery::Criteria { epoch, have, asker, over_link: false };
                     self.queue(at, node, node_at(from), ask);
                 }
                 Action::Note(..) | Action::Twin(_) | Action::NewEpoch => {}
@@ -386,13 +391,13 @@ impl World {
                 let message = Arc::unwrap_or_clone(message);
                 let _ = process.replicator.handle_message(addr(from), message, time);
             }
-            Delivery::Ask { epoch, have, asker, over_link: true } if lives(epoch, process) => {
+            Delivery::Criteria { epoch, have, asker, over_link: true } if lives(epoch, process) => {
                 let news = process.replicator.news(epoch, have);
                 if !self.answer(from, to, epoch, asker, news) {
                     self.contacts[from][to].news_due = self.now + NEWS_AGAIN.as_millis() as u64;
                 }
             }
-            Delivery::Ask { epoch, have, asker, over_link: false }
+            Delivery::Criteria { epoch, have, asker, over_link: false }
                 if open && process.replicator.is_there(addr(from)) =>
             {
                 let answer = process.replicator.answer(epoch, have);
@@ -404,7 +409,7 @@ impl World {
             Delivery::Answered { epoch, asker } if lives(asker, process) => {
                 process.replicator.pulled(addr(from), epoch);
             }
-            Delivery::Ask { .. } | Delivery::Frame { .. } | Delivery::Answered { .. } => {}
+            Delivery::Criteria { .. } | Delivery::Frame { .. } | Delivery::Answered { .. } => {}
         }
     }
 

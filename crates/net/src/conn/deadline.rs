@@ -9,7 +9,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Conn;
 use crate::http2::Code;
-use crate::limiter::Standing;
+use crate::limiter::ConnState;
 use crate::stats::Reason;
 
 /// Told to a client in the middle of a head.
@@ -21,24 +21,24 @@ impl Conn {
     pub(super) fn read_deadline(&self) -> Option<(Instant, Reason)> {
         let head = |since| Some((since + self.limits.head?, Reason::SlowHead));
         let idle = |since| Some((since + self.limits.idle?, Reason::Idle));
-        let (standing, since) = self.place.standing();
-        match (&self.http2, standing) {
-            (_, Standing::Cut) => None,
+        let (state, since) = self.permit.state();
+        match (&self.http2, state) {
+            (_, ConnState::Cut) => None,
             (Some(http2), _) if http2.half_a_head().is_some() => head(http2.half_a_head()?),
             // The preface asks for nothing: up to the first request, the limit of a head holds.
             (Some(http2), _) if !http2.has_begun() => head(since),
-            (Some(_), Standing::Idle) => idle(since),
+            (Some(_), ConnState::Idle) => idle(since),
             (Some(_), _) => None,
-            (None, Standing::New | Standing::Head) => head(since),
-            (None, Standing::Idle) => idle(since),
+            (None, ConnState::New | ConnState::Head) => head(since),
+            (None, ConnState::Idle) => idle(since),
             // Bodies and answers have limits of their own, kept where they are moved.
-            (None, Standing::Busy) => None,
+            (None, ConnState::Busy) => None,
         }
     }
 
     /// The reader's deadline has passed.
     pub(super) fn end(&mut self, reason: Reason, cx: &mut Context<'_>) {
-        self.place.counts().note(reason, &self.from.ip());
+        self.permit.counts().record(reason, &self.from.ip());
         if self.http2.is_some() {
             return self.go_away(Code::NoError, reason.as_str(), cx);
         }
@@ -58,7 +58,7 @@ impl Conn {
         let Some(limit) = self.limits.write else { return Poll::Pending };
         let until = *self.stalled.get_or_insert_with(Instant::now) + limit;
         ready!(poll_until(&mut self.write_timer, until, cx));
-        self.place.counts().note(Reason::WriteStall, &self.from.ip());
+        self.permit.counts().record(Reason::WriteStall, &self.from.ip());
         Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the client reads nothing"))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A head has to come whole within a limit, counted from the connection or from the head's first byte; between
 //! two requests there is a limit of its own; bytes that wait to be written are not waited for without end. What
-//! the connection is doing is its [`Standing`], set by the code that sees requests begin and end. When a deadline
+//! the connection is doing is its [`ConnState`], set by the code that sees requests begin and end. When a deadline
 //! passes, the stream ends as if the client had left; a client in the middle of a head is told 408 first.
 
 mod deadline;
@@ -21,9 +21,9 @@ use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsAcceptor;
 
 use crate::http2::{self, Code, PREFACE};
-use crate::limiter::{Place, Standing, Watch};
+use crate::limiter::{ConnState, Permit, StateHandle};
 use crate::port::AcceptedConnection;
-use crate::socket::reset_if_cut;
+use crate::socket::set_reset_on_close;
 use crate::stats::Reason;
 use crate::tls::{self, Io};
 
@@ -49,7 +49,7 @@ pub struct ConnLimits {
 pub struct Conn {
     io: Io,
     from: SocketAddr,
-    place: Place,
+    permit: Permit,
     limits: ConnLimits,
     ahead: ReadAhead,
     http2: Option<Box<http2::Watch>>,
@@ -101,31 +101,31 @@ impl Conn {
         acceptor: Option<&TlsAcceptor>,
         limits: ConnLimits,
     ) -> Option<Conn> {
-        let AcceptedConnection { stream, from, place } = accepted;
+        let AcceptedConnection { stream, from, permit } = accepted;
         if let Some(within) = limits.first_byte
             && let Err(e) = tls::first_byte(&stream, within).await
         {
             if e.kind() == io::ErrorKind::TimedOut {
-                place.counts().note(Reason::NoFirstByte, &from.ip());
+                permit.counts().record(Reason::NoFirstByte, &from.ip());
             }
             return None;
         }
         match tls::accept(acceptor, stream, limits.tls).await {
-            Ok(io) => Some(Conn::new(io, from, place, limits)),
+            Ok(io) => Some(Conn::new(io, from, permit, limits)),
             Err(e) => {
                 let late = e.kind() == io::ErrorKind::TimedOut;
                 let reason = if late { Reason::TlsTimeout } else { Reason::TlsFailed };
-                place.counts().note(reason, &format_args!("{}: {e}", from.ip()));
+                permit.counts().record(reason, &format_args!("{}: {e}", from.ip()));
                 None
             }
         }
     }
 
-    fn new(io: Io, from: SocketAddr, place: Place, limits: ConnLimits) -> Conn {
+    fn new(io: Io, from: SocketAddr, permit: Permit, limits: ConnLimits) -> Conn {
         Conn {
             io,
             from,
-            place,
+            permit,
             limits,
             ahead: ReadAhead::default(),
             http2: None,
@@ -154,13 +154,13 @@ impl Conn {
     }
 
     /// Its place in the port.
-    pub fn place(&self) -> &Place {
-        &self.place
+    pub fn permit(&self) -> &Permit {
+        &self.permit
     }
 
     /// A hold on its standing, for the code that sees requests begin and end.
-    pub fn watch(&self) -> Watch {
-        self.place.watch()
+    pub fn watch(&self) -> StateHandle {
+        self.permit.watch()
     }
 
     /// Reads so much as shows whether the client speaks HTTP/2 with prior knowledge (RFC 9113, section 3.3).
@@ -195,20 +195,20 @@ impl Conn {
     }
 
     /// Whoever reads these bytes may pause for longer from now on: so many times the limit on bytes that wait to be written.
-    pub fn be_patient(&mut self, times: u32) {
+    pub fn extend_timeout(&mut self, times: u32) {
         self.limits.write = self.limits.write.map(|limit| limit.saturating_mul(times));
     }
 
-    /// Nothing frames what the client reads from now on: see [`reset_if_cut`].
+    /// Nothing frames what the client reads from now on: see [`set_reset_on_close`].
     pub fn leave_unframed(&mut self) {
         self.unframed = true;
-        reset_if_cut(self.io.tcp(), true);
+        set_reset_on_close(self.io.tcp(), true);
     }
 
     /// To be said before the end of what the client reads.
     fn note_end(&mut self) {
         if std::mem::take(&mut self.unframed) {
-            reset_if_cut(self.io.tcp(), false);
+            set_reset_on_close(self.io.tcp(), false);
         }
     }
 
@@ -233,7 +233,7 @@ impl Conn {
     /// connection that was cut for another, nor where it has closed already.
     pub fn wants_linger(&self) -> bool {
         let open = !self.client_closed && !matches!(self.linger, Linger::Over);
-        open && self.sent > 0 && self.place.standing().0 != Standing::Cut
+        open && self.sent > 0 && self.permit.state().0 != ConnState::Cut
     }
 
     /// Takes note of what was read; a flood ends the stream.
@@ -244,11 +244,11 @@ impl Conn {
                 let flood = http2.read(bytes).err();
                 self.note_idle();
                 if let Some(reason) = flood {
-                    self.place.counts().note(reason, &self.from.ip());
+                    self.permit.counts().record(reason, &self.from.ip());
                     self.go_away(Code::EnhanceYourCalm, reason.as_str(), cx);
                 }
             }
-            None if self.place.standing().0 == Standing::Idle => self.place.set(Standing::Head),
+            None if self.permit.state().0 == ConnState::Idle => self.permit.set(ConnState::Head),
             None => {}
         }
     }
@@ -284,13 +284,13 @@ impl Conn {
     /// Returns true if the connection has become idle just now.
     fn note_idle(&self) -> bool {
         let Some(http2) = self.http2.as_ref().filter(|http2| http2.has_begun()) else { return false };
-        let standing = if http2.is_idle() { Standing::Idle } else { Standing::Busy };
+        let state = if http2.is_idle() { ConnState::Idle } else { ConnState::Busy };
         // Only a change: `set` would begin the idle time anew.
-        let changed = self.place.standing().0 != standing;
+        let changed = self.permit.state().0 != state;
         if changed {
-            self.place.set(standing);
+            self.permit.set(state);
         }
-        changed && standing == Standing::Idle
+        changed && state == ConnState::Idle
     }
 
     /// Ends an HTTP/2 connection: says why where it can, and reads and writes no more.
@@ -322,7 +322,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::limiter::{Gate, GateLimits};
+    use crate::limiter::{Limiter, LimiterConfig};
     use crate::stats::Counts;
 
     const SHORT: Duration = Duration::from_millis(100);
@@ -343,13 +343,13 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, from) = listener.accept().await.unwrap();
-        let most = GateLimits { most: 9, address_share: 1.0, reserve: 0 };
-        let place = Gate::new(most, Arc::new(Counts::new("test"))).enter(from).unwrap();
-        (Conn::open(AcceptedConnection { stream, from, place }, None, limits).await.unwrap(), client)
+        let max = LimiterConfig { max: 9, address_share: 1.0, reserve: 0 };
+        let permit = Limiter::new(max, Arc::new(Counts::new("test"))).enter(from).unwrap();
+        (Conn::open(AcceptedConnection { stream, from, permit }, None, limits).await.unwrap(), client)
     }
 
     fn count(conn: &Conn, reason: Reason) -> u64 {
-        conn.place.counts().of(reason)
+        conn.permit.counts().of(reason)
     }
 
     #[tokio::test]
@@ -415,15 +415,15 @@ mod tests {
         let (mut conn, mut client) = pair(limits).await;
         client.write_all(b"GET").await.unwrap();
         assert_eq!(conn.read(&mut [0; 9]).await.unwrap(), 3);
-        conn.place().set(Standing::Busy);
+        conn.permit().set(ConnState::Busy);
         let during = tokio::time::timeout(2 * SHORT, conn.read(&mut [0; 9])).await;
         assert!(during.is_err(), "a body may take its time");
-        conn.place().set(Standing::Idle);
+        conn.permit().set(ConnState::Idle);
         let between = tokio::time::timeout(2 * SHORT, conn.read(&mut [0; 9])).await;
         assert!(between.is_err(), "the head's limit does not count before its first byte");
         client.write_all(b"G").await.unwrap();
         assert_eq!(conn.read(&mut [0; 9]).await.unwrap(), 1);
-        assert_eq!(conn.place().standing().0, Standing::Head);
+        assert_eq!(conn.permit().state().0, ConnState::Head);
         assert_eq!(conn.read(&mut [0; 9]).await.unwrap(), 0);
         assert_eq!((count(&conn, Reason::SlowHead), count(&conn, Reason::Idle)), (1, 0));
     }
@@ -440,7 +440,7 @@ mod tests {
     #[tokio::test]
     async fn a_patient_connection_waits_longer_for_its_reader() {
         let (mut conn, client) = pair(ConnLimits { write: Some(SHORT), ..limits() }).await;
-        conn.be_patient(100);
+        conn.extend_timeout(100);
         let writing = tokio::time::timeout(3 * SHORT, conn.write_all(&[0; 32 << 20])).await;
         assert!(writing.is_err(), "it waits");
         drop(client);

@@ -8,7 +8,7 @@ use tokio::task::AbortHandle;
 
 /// What a connection is doing, as far as its deadlines and its place are concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
+pub enum ConnState {
     /// Accepted; its first request is awaited.
     New,
     /// Between two requests. It may be cut when the port is full, after those that never had one.
@@ -24,8 +24,8 @@ pub enum Standing {
 /// A connection that has a place.
 pub(super) struct Member {
     pub(super) id: u64,
-    /// The [`Standing`] in the lowest three bits; above, since when: milliseconds after the gate's start.
-    standing: AtomicU64,
+    /// The [`ConnState`] in the lowest three bits; above, since when: milliseconds after the gate's start.
+    state: AtomicU64,
     /// What serves it, by which it is cut. A handle keeps the memory of its task, ended or not.
     task: Mutex<Option<AbortHandle>>,
 }
@@ -33,21 +33,21 @@ pub(super) struct Member {
 impl Member {
     /// A connection accepted at `now`, in milliseconds after the gate's start.
     pub(super) fn new(id: u64, now: u64) -> Member {
-        Member { id, standing: AtomicU64::new(pack(Standing::New, now)), task: Mutex::new(None) }
+        Member { id, state: AtomicU64::new(pack(ConnState::New, now)), task: Mutex::new(None) }
     }
 
     /// What it does, and since when.
-    pub(super) fn standing(&self) -> (Standing, u64) {
-        let packed = self.standing.load(Acquire);
+    pub(super) fn state(&self) -> (ConnState, u64) {
+        let packed = self.state.load(Acquire);
         (unpack(packed), packed >> 3)
     }
 
     /// Says what it does from now on. One that was cut stays cut.
-    pub(super) fn set(&self, standing: Standing, now: u64) {
-        let old = self.standing.load(Relaxed);
-        if unpack(old) != Standing::Cut {
+    pub(super) fn set(&self, state: ConnState, now: u64) {
+        let old = self.state.load(Relaxed);
+        if unpack(old) != ConnState::Cut {
             // A cut between these two lines stays: it fails the exchange.
-            let _ = self.standing.compare_exchange(old, pack(standing, now), Release, Relaxed);
+            let _ = self.state.compare_exchange(old, pack(state, now), Release, Relaxed);
         }
     }
 
@@ -58,7 +58,7 @@ impl Member {
 
     /// Says that it is cut. Returns whether it was so before.
     pub(super) fn mark_cut(&self, now: u64) -> bool {
-        unpack(self.standing.swap(pack(Standing::Cut, now), AcqRel)) == Standing::Cut
+        unpack(self.state.swap(pack(ConnState::Cut, now), AcqRel)) == ConnState::Cut
     }
 
     /// Ends its task, if that is known.
@@ -75,29 +75,29 @@ impl Member {
     }
 
     /// Another task that serves it from now on.
-    pub(super) fn handed_to(&self, task: AbortHandle) {
+    pub(super) fn set_task(&self, task: AbortHandle) {
         *self.task.lock() = Some(task.clone());
         self.abort_if_cut(&task);
     }
 
     /// A connection that was cut before its task was known has a task that nothing has aborted.
     fn abort_if_cut(&self, task: &AbortHandle) {
-        if self.standing().0 == Standing::Cut {
+        if self.state().0 == ConnState::Cut {
             task.abort();
         }
     }
 }
 
-fn pack(standing: Standing, now: u64) -> u64 {
-    now << 3 | standing as u64
+fn pack(state: ConnState, now: u64) -> u64 {
+    now << 3 | state as u64
 }
 
-fn unpack(packed: u64) -> Standing {
+fn unpack(packed: u64) -> ConnState {
     match packed & 7 {
-        0 => Standing::New,
-        1 => Standing::Idle,
-        2 => Standing::Head,
-        3 => Standing::Busy,
-        _ => Standing::Cut,
+        0 => ConnState::New,
+        1 => ConnState::Idle,
+        2 => ConnState::Head,
+        3 => ConnState::Busy,
+        _ => ConnState::Cut,
     }
 }

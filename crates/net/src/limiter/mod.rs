@@ -21,8 +21,8 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::stats::{Counts, Reason};
+pub use entry::ConnState;
 use entry::Member;
-pub use entry::Standing;
 use per_address::Shares;
 
 /// Locks of the tables, so that workers do not wait for each other.
@@ -37,19 +37,19 @@ const LONGEST_WAIT_FOR_CUT: Duration = Duration::from_millis(100);
 
 /// How many connections a port may have.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct GateLimits {
+pub struct LimiterConfig {
     /// Connections open at once, of all addresses together.
-    pub most: usize,
+    pub max: usize,
     /// Of those, one public address's share, from 0 to 1. Loopback and private addresses have no such limit:
     /// behind a balancer on the same network all clients come from one.
     pub address_share: f64,
-    /// Beyond `most`, for what must get through: see [`Place::is_reserve`].
+    /// Beyond `most`, for what must get through: see [`Permit::is_reserve`].
     pub reserve: usize,
 }
 
 /// The places of one port.
-pub struct Gate {
-    limits: GateLimits,
+pub struct Limiter {
+    limits: LimiterConfig,
     counts: Arc<Counts>,
     started: Instant,
     open: AtomicUsize,
@@ -65,19 +65,19 @@ pub struct Gate {
 }
 
 /// A connection's place, given back when dropped.
-pub struct Place {
-    gate: Arc<Gate>,
+pub struct Permit {
+    limiter: Arc<Limiter>,
     member: Arc<Member>,
     /// The address whose share it counts to. `None` for those without a limit.
     address: Option<IpAddr>,
     reserve: bool,
 }
 
-impl Gate {
+impl Limiter {
     /// A gate with all places free. What it lets in or cuts is counted in `counts`.
-    pub fn new(limits: GateLimits, counts: Arc<Counts>) -> Arc<Gate> {
-        Arc::new(Gate {
-            shares: Shares::new(limits.most, limits.address_share),
+    pub fn new(limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
+        Arc::new(Limiter {
+            shares: Shares::new(limits.max, limits.address_share),
             limits,
             counts,
             started: Instant::now(),
@@ -103,7 +103,7 @@ impl Gate {
     /// Waits until the connections that were cut for newcomers are gone, or few are left. Without it a quick
     /// flood is accepted faster than places come back: nothing is left to cut, and a good client in it is refused.
     pub(crate) async fn settle(&self) {
-        if self.open.load(Relaxed) < self.limits.most {
+        if self.open.load(Relaxed) < self.limits.max {
             return;
         }
         let few_are_leaving = async {
@@ -122,17 +122,17 @@ impl Gate {
     }
 
     /// A place for a client, or why there is none.
-    pub(crate) fn enter(self: &Arc<Gate>, from: SocketAddr) -> Result<Place, Reason> {
+    pub(crate) fn enter(self: &Arc<Limiter>, from: SocketAddr) -> Result<Permit, Reason> {
         let address = self.shares.take(from.ip()).map_err(|()| Reason::AddressShare)?;
         // Counted before it is compared: two that come at once must not both take the last place.
         let taken = self.open.fetch_add(1, Relaxed);
         let mut reserve = false;
-        if taken >= self.limits.most {
+        if taken >= self.limits.max {
             // What is cut gives its place back a moment later: until then the newcomer is one too many, and
             // so are a few after it.
-            let freed = self.evict() > 0 || taken < self.limits.most + self.freed_at_once();
+            let freed = self.evict() > 0 || taken < self.limits.max + self.freed_at_once();
             reserve = !freed;
-            if reserve && taken >= self.limits.most + self.limits.reserve {
+            if reserve && taken >= self.limits.max + self.limits.reserve {
                 self.open.fetch_sub(1, Relaxed);
                 self.shares.give_back(address);
                 return Err(Reason::Full);
@@ -142,7 +142,7 @@ impl Gate {
         let member = Arc::new(Member::new(id, self.now()));
         self.members[shard(id)].lock().insert(id, member.clone());
         self.counts.accept();
-        Ok(Place { gate: self.clone(), member, address, reserve })
+        Ok(Permit { limiter: self.clone(), member, address, reserve })
     }
 
     /// Cuts the connections that have been idle longest, those without a request so far first: a client that was
@@ -156,9 +156,9 @@ impl Gate {
         for members in &self.members {
             let members = members.lock();
             idle.extend(members.values().filter_map(|member| {
-                let (standing, since) = member.standing();
-                let cuttable = matches!(standing, Standing::New | Standing::Idle | Standing::Head);
-                let last = (standing == Standing::Idle, since);
+                let (state, since) = member.state();
+                let cuttable = matches!(state, ConnState::New | ConnState::Idle | ConnState::Head);
+                let last = (state == ConnState::Idle, since);
                 (cuttable && member.has_task()).then(|| (last, member.clone()))
             }));
         }
@@ -174,7 +174,7 @@ impl Gate {
         idle.truncate(wanted);
         for (_, member) in &idle {
             self.cut(member);
-            self.counts.note(Reason::Evicted, &"idle for longest when the port was full");
+            self.counts.record(Reason::Evicted, &"idle for longest when the port was full");
         }
         wanted
     }
@@ -198,7 +198,7 @@ impl Gate {
     }
 
     fn freed_at_once(&self) -> usize {
-        self.limits.most / FREED_AT_ONCE + 1
+        self.limits.max / FREED_AT_ONCE + 1
     }
 
     /// Milliseconds after its start.
@@ -207,7 +207,7 @@ impl Gate {
     }
 }
 
-impl Place {
+impl Permit {
     /// Is it one of the reserve, given out when the port was full and nobody idle? Only what must get
     /// through is to be served then.
     pub fn is_reserve(&self) -> bool {
@@ -216,52 +216,52 @@ impl Place {
 
     /// The port's counts, for what happens to the connection later.
     pub fn counts(&self) -> &Arc<Counts> {
-        self.gate.counts()
+        self.limiter.counts()
     }
 
     /// A second hold on the standing, for the code that sees requests begin and end.
-    pub fn watch(&self) -> Watch {
-        Watch { gate: self.gate.clone(), member: self.member.clone() }
+    pub fn watch(&self) -> StateHandle {
+        StateHandle { limiter: self.limiter.clone(), member: self.member.clone() }
     }
 
-    /// Says what the connection does from now on, like [`Watch::set`].
-    pub fn set(&self, standing: Standing) {
-        self.member.set(standing, self.gate.now());
+    /// Says what the connection does from now on, like [`StateHandle::set`].
+    pub fn set(&self, state: ConnState) {
+        self.member.set(state, self.limiter.now());
     }
 
     /// What the connection is doing, and since when.
-    pub fn standing(&self) -> (Standing, Instant) {
-        let (standing, since) = self.member.standing();
-        (standing, self.gate.started + Duration::from_millis(since))
+    pub fn state(&self) -> (ConnState, Instant) {
+        let (state, since) = self.member.state();
+        (state, self.limiter.started + Duration::from_millis(since))
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        let Place { gate, member, address, .. } = self;
-        gate.members[shard(member.id)].lock().remove(&member.id);
-        gate.shares.give_back(*address);
-        gate.open.fetch_sub(1, Relaxed);
+        let Permit { limiter, member, address, .. } = self;
+        limiter.members[shard(member.id)].lock().remove(&member.id);
+        limiter.shares.give_back(*address);
+        limiter.open.fetch_sub(1, Relaxed);
         // Marked, so that a cut at this very moment is not counted for ever.
-        if member.mark_cut(gate.now()) {
-            gate.leaving.fetch_sub(1, Release);
-            gate.left.notify_waiters();
+        if member.mark_cut(limiter.now()) {
+            limiter.leaving.fetch_sub(1, Release);
+            limiter.left.notify_waiters();
         }
-        gate.counts.leave();
+        limiter.counts.leave();
     }
 }
 
 /// A hold on a connection's standing.
 #[derive(Clone)]
-pub struct Watch {
-    gate: Arc<Gate>,
+pub struct StateHandle {
+    limiter: Arc<Limiter>,
     member: Arc<Member>,
 }
 
-impl Watch {
+impl StateHandle {
     /// Says what the connection does from now on. One that was cut stays cut.
-    pub fn set(&self, standing: Standing) {
-        self.member.set(standing, self.gate.now());
+    pub fn set(&self, state: ConnState) {
+        self.member.set(state, self.limiter.now());
     }
 
     /// Tells the gate of the task that a connection begins with, by which it can be cut.
@@ -270,8 +270,8 @@ impl Watch {
     }
 
     /// Tells the gate that another task serves the connection from now on, such as the tunnel behind an upgrade.
-    pub fn handed_to(&self, task: AbortHandle) {
-        self.member.handed_to(task);
+    pub fn set_task(&self, task: AbortHandle) {
+        self.member.set_task(task);
     }
 }
 
@@ -284,9 +284,9 @@ fn shard(id: u64) -> usize {
 mod tests {
     use super::*;
 
-    fn gate(most: usize, reserve: usize) -> Arc<Gate> {
-        let limits = GateLimits { most, address_share: 0.25, reserve };
-        Gate::new(limits, Arc::new(Counts::new("test")))
+    fn limiter(max: usize, reserve: usize) -> Arc<Limiter> {
+        let limits = LimiterConfig { max, address_share: 0.25, reserve };
+        Limiter::new(limits, Arc::new(Counts::new("test")))
     }
 
     fn from(address: &str) -> SocketAddr {
@@ -294,12 +294,12 @@ mod tests {
     }
 
     /// A place whose connection never ends by itself; its task drops the place when it is cut.
-    fn served(gate: &Arc<Gate>, standing: Standing) -> tokio::task::JoinHandle<()> {
-        let place = gate.enter(from("127.0.0.1")).unwrap();
-        place.set(standing);
-        let watch = place.watch();
+    fn served(limiter: &Arc<Limiter>, state: ConnState) -> tokio::task::JoinHandle<()> {
+        let permit = limiter.enter(from("127.0.0.1")).unwrap();
+        permit.set(state);
+        let watch = permit.watch();
         let task = tokio::spawn(async move {
-            let _place = place;
+            let _place = permit;
             std::future::pending::<()>().await;
         });
         watch.served_by(task.abort_handle());
@@ -313,40 +313,40 @@ mod tests {
 
     #[test]
     fn one_public_address_has_a_share_and_a_private_one_has_all() {
-        let gate = gate(40, 0);
-        let of_one: Vec<_> = (0..40).map_while(|_| gate.enter(from("198.51.100.7")).ok()).collect();
+        let limiter = limiter(40, 0);
+        let of_one: Vec<_> = (0..40).map_while(|_| limiter.enter(from("198.51.100.7")).ok()).collect();
         assert_eq!(of_one.len(), 10, "a quarter");
-        assert_eq!(gate.enter(from("::ffff:198.51.100.7")).err(), Some(Reason::AddressShare));
-        let other = gate.enter(from("198.51.100.8")).unwrap();
-        let private: Vec<_> = (0..40).map_while(|_| gate.enter(from("10.1.2.3")).ok()).collect();
+        assert_eq!(limiter.enter(from("::ffff:198.51.100.7")).err(), Some(Reason::AddressShare));
+        let other = limiter.enter(from("198.51.100.8")).unwrap();
+        let private: Vec<_> = (0..40).map_while(|_| limiter.enter(from("10.1.2.3")).ok()).collect();
         assert!(private.len() >= 29, "the rest of the port");
         drop((of_one, other, private));
-        assert_eq!(gate.open(), 0);
-        assert!(gate.shares.is_empty(), "nothing is kept of who left");
+        assert_eq!(limiter.open(), 0);
+        assert!(limiter.shares.is_empty(), "nothing is kept of who left");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_full_port_cuts_who_was_idle_longest_for_a_newcomer() {
-        let gate = gate(3, 0);
-        let busy = served(&gate, Standing::Busy);
+        let limiter = limiter(3, 0);
+        let busy = served(&limiter, ConnState::Busy);
         tokio::time::advance(Duration::from_secs(1)).await;
-        let oldest = served(&gate, Standing::New);
+        let oldest = served(&limiter, ConnState::New);
         tokio::time::advance(Duration::from_secs(1)).await;
-        let younger = served(&gate, Standing::Idle);
+        let younger = served(&limiter, ConnState::Idle);
         tokio::time::advance(Duration::from_secs(1)).await;
-        let newcomer = served(&gate, Standing::New);
+        let newcomer = served(&limiter, ConnState::New);
         assert!(was_cut(oldest).await);
         assert!(!busy.is_finished() && !younger.is_finished() && !newcomer.is_finished());
-        assert_eq!((gate.open(), gate.counts().of(Reason::Evicted)), (3, 1));
+        assert_eq!((limiter.open(), limiter.counts().of(Reason::Evicted)), (3, 1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn who_was_served_before_is_cut_after_who_said_nothing() {
-        let gate = gate(2, 0);
-        let served_before = served(&gate, Standing::Idle);
+        let limiter = limiter(2, 0);
+        let served_before = served(&limiter, ConnState::Idle);
         tokio::time::advance(Duration::from_secs(9)).await;
-        let silent = served(&gate, Standing::New);
-        let newcomer = served(&gate, Standing::New);
+        let silent = served(&limiter, ConnState::New);
+        let newcomer = served(&limiter, ConnState::New);
         assert!(was_cut(silent).await);
         assert!(!served_before.is_finished() && !newcomer.is_finished());
     }
@@ -355,20 +355,20 @@ mod tests {
     /// was refused for 100 ms.
     #[tokio::test]
     async fn a_quick_flood_waits_for_what_was_cut_and_is_never_refused() {
-        let gate = gate(64, 0);
+        let limiter = limiter(64, 0);
         let mut flood = Vec::new();
         for _ in 0..400 {
-            gate.settle().await;
-            flood.push(served(&gate, Standing::New));
-            assert!(gate.open() <= 64 + gate.freed_at_once(), "{} are open", gate.open());
+            limiter.settle().await;
+            flood.push(served(&limiter, ConnState::New));
+            assert!(limiter.open() <= 64 + limiter.freed_at_once(), "{} are open", limiter.open());
         }
-        assert_eq!(gate.counts().of(Reason::Full), 0);
+        assert_eq!(limiter.counts().of(Reason::Full), 0);
         flood.iter().for_each(tokio::task::JoinHandle::abort);
         for task in flood {
             let _ = task.await;
         }
         assert_eq!(
-            (gate.open(), gate.leaving.load(Relaxed)),
+            (limiter.open(), limiter.leaving.load(Relaxed)),
             (0, 0),
             "all are gone, and none is counted as going"
         );
@@ -376,37 +376,40 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn where_nobody_is_idle_only_the_reserve_is_left() {
-        let gate = gate(2, 3);
-        let _busy =
-            [served(&gate, Standing::Busy), served(&gate, Standing::Busy), served(&gate, Standing::Busy)];
-        let reserve: Vec<_> = (0..9).map_while(|_| gate.enter(from("127.0.0.1")).ok()).collect();
+        let limiter = limiter(2, 3);
+        let _busy = [
+            served(&limiter, ConnState::Busy),
+            served(&limiter, ConnState::Busy),
+            served(&limiter, ConnState::Busy),
+        ];
+        let reserve: Vec<_> = (0..9).map_while(|_| limiter.enter(from("127.0.0.1")).ok()).collect();
         assert_eq!(reserve.len(), 2);
-        assert!(reserve.iter().all(Place::is_reserve));
-        assert_eq!(gate.enter(from("127.0.0.1")).err(), Some(Reason::Full));
+        assert!(reserve.iter().all(Permit::is_reserve));
+        assert_eq!(limiter.enter(from("127.0.0.1")).err(), Some(Reason::Full));
     }
 
     #[tokio::test]
     async fn what_is_cut_before_its_task_is_known_is_aborted_then() {
-        let gate = gate(2, 0);
-        let place = gate.enter(from("127.0.0.1")).unwrap();
-        assert_eq!(gate.cut_all(), 1);
-        place.set(Standing::Busy);
-        for tell in [Watch::served_by, Watch::handed_to] {
+        let limiter = limiter(2, 0);
+        let permit = limiter.enter(from("127.0.0.1")).unwrap();
+        assert_eq!(limiter.cut_all(), 1);
+        permit.set(ConnState::Busy);
+        for tell in [StateHandle::served_by, StateHandle::set_task] {
             let task = tokio::spawn(std::future::pending::<()>());
-            tell(&place.watch(), task.abort_handle());
+            tell(&permit.watch(), task.abort_handle());
             assert!(task.await.unwrap_err().is_cancelled());
         }
     }
 
     #[tokio::test]
     async fn a_connection_is_cut_at_the_task_it_was_handed_to() {
-        let gate = gate(2, 0);
-        let place = gate.enter(from("127.0.0.1")).unwrap();
+        let limiter = limiter(2, 0);
+        let permit = limiter.enter(from("127.0.0.1")).unwrap();
         let [first, second] = [(); 2].map(|()| tokio::spawn(std::future::pending::<()>()));
         // The port may tell of the first task only after that has handed the connection on.
-        place.watch().handed_to(second.abort_handle());
-        place.watch().served_by(first.abort_handle());
-        gate.cut_all();
+        permit.watch().set_task(second.abort_handle());
+        permit.watch().served_by(first.abort_handle());
+        limiter.cut_all();
         assert!(second.await.unwrap_err().is_cancelled());
     }
 }

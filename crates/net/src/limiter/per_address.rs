@@ -11,7 +11,7 @@ const SHARDS: usize = 16;
 /// Connections, by the address that they are counted for.
 pub(super) struct Shares {
     /// How many one address may have. `None` where one may have all places.
-    most: Option<usize>,
+    max: Option<usize>,
     taken: [Mutex<HashMap<IpAddr, usize>>; SHARDS],
 }
 
@@ -19,8 +19,8 @@ impl Shares {
     /// For a port with so many places, of which one address may have that share, from 0 to 1.
     pub(super) fn new(places: usize, share: f64) -> Shares {
         // However small the port, an address gets one connection.
-        let most = ((places as f64 * share) as usize).max(1);
-        Shares { most: (share < 1.0).then_some(most), taken: Default::default() }
+        let max = ((places as f64 * share) as usize).max(1);
+        Shares { max: (share < 1.0).then_some(max), taken: Default::default() }
     }
 
     /// Counts one more connection of that address.
@@ -28,10 +28,10 @@ impl Shares {
     /// Returns what to [give back](Shares::give_back), which is nothing for an address without a limit, and `Err` if the
     /// address has its share already.
     pub(super) fn take(&self, address: IpAddr) -> Result<Option<IpAddr>, ()> {
-        let (Some(most), Some(address)) = (self.most, counted_for(address)) else { return Ok(None) };
+        let (Some(max), Some(address)) = (self.max, counted_for(address)) else { return Ok(None) };
         let mut taken = self.taken[shard(address)].lock();
         let count = taken.entry(address).or_default();
-        if *count >= most {
+        if *count >= max {
             return Err(());
         }
         *count += 1;

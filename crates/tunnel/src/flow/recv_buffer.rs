@@ -18,17 +18,17 @@ use crate::limits::{JOINED_PIECE, SMALL_FRAME};
 
 /// A stream that has not arrived whole, and what was taken out of h2 for its reader in advance.
 #[derive(Debug)]
-pub struct UnfinishedStream {
+pub struct RecvBuffer {
     stream: RecvStream,
     /// Bytes taken out of h2 whose window was not given back: those in `pile`, and those the reader has.
     out: usize,
     pile: Pile,
 }
 
-impl UnfinishedStream {
+impl RecvBuffer {
     /// `out`: bytes that were read from it already, and not released.
     pub fn new(stream: RecvStream, out: usize) -> Self {
-        UnfinishedStream { stream, out, pile: Pile::default() }
+        RecvBuffer { stream, out, pile: Pile::default() }
     }
 
     /// Bytes that arrived and whose window was not given back.
@@ -43,7 +43,7 @@ impl UnfinishedStream {
         let _ = self.stream.flow_control().release_capacity(bytes);
     }
 
-    /// The next piece. Its window is given back by [`UnfinishedStream::release`].
+    /// The next piece. Its window is given back by [`RecvBuffer::release`].
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
         if let Some(piece) = self.pile.pop() {
             return Poll::Ready(Some(Ok(piece)));

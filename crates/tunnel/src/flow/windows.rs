@@ -21,20 +21,20 @@ use h2::{RecvStream, StreamId};
 use tokio::time::Instant;
 
 use super::frame_size::FrameSize;
-use super::recv_buffer::UnfinishedStream;
-use crate::limits::{BYTES_PATIENCE, MOVES_WITHIN, STALLED_AFTER, STREAM_FLOOR};
-use crate::settings::{Moved, Settings};
+use super::recv_buffer::RecvBuffer;
+use crate::limits::{BYTE_STREAM_TIMEOUT_FACTOR, MOVES_WITHIN, STALLED_AFTER, STREAM_FLOOR};
+use crate::settings::{ByteCounters, Settings};
 
 /// What one tunnel's streams hold. Shared by the tunnel's driver and all [`crate::stream::receive::Receiver`]s.
 #[derive(Debug)]
 pub struct Windows {
     start: Instant,
     /// Bytes of the connection below, framing included.
-    moved: Moved,
+    moved: ByteCounters,
     /// What of them is among those of all tunnels of these settings. Threads that count in one place wait for each other, so
     /// a tunnel adds its own now and then.
-    told: Moved,
-    all_moved: Arc<Moved>,
+    told: ByteCounters,
+    all_moved: Arc<ByteCounters>,
     frame_size: FrameSize,
     /// Bytes of bodies that readers have taken, or that were thrown away.
     taken: AtomicU64,
@@ -49,11 +49,11 @@ pub struct Windows {
 #[derive(Debug)]
 pub(crate) struct Slot {
     /// `None` once it was cut off. Taking it out frees what it holds, whatever its reader is doing.
-    stream: Mutex<Option<UnfinishedStream>>,
+    stream: Mutex<Option<RecvBuffer>>,
     was_cut: AtomicBool,
     /// When a reader last took bytes, milliseconds after the tunnel's start.
     moved: AtomicU64,
-    /// How many times as patient as with a body: see [`BYTES_PATIENCE`].
+    /// How many times as patient as with a body: see [`BYTE_STREAM_TIMEOUT_FACTOR`].
     patience: AtomicU64,
     cut_waker: AtomicWaker,
 }
@@ -79,8 +79,8 @@ impl Windows {
     pub(crate) fn new(settings: &Settings) -> Arc<Self> {
         Arc::new(Windows {
             start: Instant::now(),
-            moved: Moved::default(),
-            told: Moved::default(),
+            moved: ByteCounters::default(),
+            told: ByteCounters::default(),
             all_moved: settings.moved.clone(),
             frame_size: FrameSize::measured(),
             taken: AtomicU64::new(0),
@@ -96,7 +96,7 @@ impl Windows {
     }
 
     /// Bytes of this tunnel and all others of its settings, as of each one's last PING.
-    pub fn moved(&self) -> &Arc<Moved> {
+    pub fn moved(&self) -> &Arc<ByteCounters> {
         &self.all_moved
     }
 
@@ -149,7 +149,7 @@ impl Windows {
     pub(crate) fn enter(&self, stream: RecvStream, first: usize) -> Arc<Slot> {
         let id = stream.stream_id();
         let slot = Arc::new(Slot {
-            stream: Mutex::new(Some(UnfinishedStream::new(stream, first))),
+            stream: Mutex::new(Some(RecvBuffer::new(stream, first))),
             was_cut: AtomicBool::new(false),
             moved: AtomicU64::new(self.now()),
             patience: AtomicU64::new(1),
@@ -240,7 +240,7 @@ impl HeldBytes {
 }
 
 impl Slot {
-    pub(crate) fn stream(&self) -> MutexGuard<'_, Option<UnfinishedStream>> {
+    pub(crate) fn stream(&self) -> MutexGuard<'_, Option<RecvBuffer>> {
         locked(&self.stream)
     }
 
@@ -250,8 +250,8 @@ impl Slot {
     }
 
     /// A byte stream's reader may pause much longer than a body's.
-    pub(crate) fn be_patient(&self) {
-        self.patience.store(BYTES_PATIENCE.into(), Relaxed);
+    pub(crate) fn extend_timeout(&self) {
+        self.patience.store(BYTE_STREAM_TIMEOUT_FACTOR.into(), Relaxed);
     }
 
     /// Ready once the stream was cut off.
@@ -265,7 +265,7 @@ impl Slot {
     }
 
     fn used(&self) -> usize {
-        self.stream().as_mut().map_or(0, UnfinishedStream::used)
+        self.stream().as_mut().map_or(0, RecvBuffer::used)
     }
 
     fn patience(&self, body: Duration) -> u64 {

@@ -27,7 +27,7 @@ impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Io for T {}
 pub type BoxIo = Box<dyn Io>;
 
 /// A stream of which some bytes were read already, and are to be read again.
-pub fn again(read: Bytes, io: BoxIo) -> BoxIo {
+pub fn rewind(read: Bytes, io: BoxIo) -> BoxIo {
     if read.is_empty() {
         return io;
     }

@@ -38,8 +38,8 @@ const MOST: usize = 16 << 10;
 /// Slices of one write: what is joined, and a frame's header and payload.
 const SLICES: usize = 4;
 
-/// A byte stream whose writes within a [`JoinedStream::turn`] are joined. Clones are the same stream.
-pub struct JoinedStream<I> {
+/// A byte stream whose writes within a [`BufferedIo::turn`] are joined. Clones are the same stream.
+pub struct BufferedIo<I> {
     // One task uses it at a time: the lock is never waited for.
     state: Arc<Mutex<State<I>>>,
 }
@@ -66,18 +66,18 @@ enum Phase {
     Writing,
 }
 
-impl<I> Clone for JoinedStream<I> {
+impl<I> Clone for BufferedIo<I> {
     fn clone(&self) -> Self {
-        JoinedStream { state: self.state.clone() }
+        BufferedIo { state: self.state.clone() }
     }
 }
 
-impl<I: Io> JoinedStream<I> {
+impl<I: Io> BufferedIo<I> {
     /// Puts a joining stream on top of `io`. Outside of a turn it writes through.
     pub fn new(io: I) -> Self {
         let (ahead, reading) = (ReadAhead::default(), Turn::default());
         let state = State { io, ahead, reading, out: Vec::new(), phase: Phase::Outside, failed: None };
-        JoinedStream { state: Arc::new(Mutex::new(state)) }
+        BufferedIo { state: Arc::new(Mutex::new(state)) }
     }
 
     /// One turn: polls the connection on this stream, then writes what that has left. What the stream does not take
@@ -198,13 +198,13 @@ impl<I: Io> State<I> {
     }
 }
 
-impl<I: Io> AsyncRead for JoinedStream<I> {
+impl<I: Io> AsyncRead for BufferedIo<I> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<Result<()>> {
         self.state.lock().poll_read(cx, out)
     }
 }
 
-impl<I: Io> AsyncWrite for JoinedStream<I> {
+impl<I: Io> AsyncWrite for BufferedIo<I> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize>> {
         self.state.lock().poll_write(cx, &[IoSlice::new(data)])
     }
@@ -284,26 +284,26 @@ mod tests {
         }
     }
 
-    fn joined(room: usize) -> JoinedStream<Wire> {
-        JoinedStream::new(Wire { writes: Vec::new(), room })
+    fn joined(room: usize) -> BufferedIo<Wire> {
+        BufferedIo::new(Wire { writes: Vec::new(), room })
     }
 
-    fn turn<T>(joined: &mut JoinedStream<Wire>, poll: impl FnOnce(&mut JoinedStream<Wire>) -> T) -> T {
+    fn turn<T>(joined: &mut BufferedIo<Wire>, poll: impl FnOnce(&mut BufferedIo<Wire>) -> T) -> T {
         let same = joined.clone();
         same.turn(&mut Context::from_waker(Waker::noop()), |_| poll(joined))
     }
 
-    fn write(joined: &mut JoinedStream<Wire>, head: &[u8], payload: &[u8]) -> Poll<Result<usize>> {
+    fn write(joined: &mut BufferedIo<Wire>, head: &[u8], payload: &[u8]) -> Poll<Result<usize>> {
         let mut cx = Context::from_waker(Waker::noop());
         Pin::new(joined).poll_write_vectored(&mut cx, &[IoSlice::new(head), IoSlice::new(payload)])
     }
 
-    fn flush(joined: &mut JoinedStream<Wire>) {
+    fn flush(joined: &mut BufferedIo<Wire>) {
         let mut cx = Context::from_waker(Waker::noop());
         assert!(Pin::new(joined).poll_flush(&mut cx).is_ready());
     }
 
-    fn writes(joined: &JoinedStream<Wire>) -> Vec<usize> {
+    fn writes(joined: &BufferedIo<Wire>) -> Vec<usize> {
         joined.state.lock().io.writes.iter().map(Vec::len).collect()
     }
 
@@ -356,7 +356,7 @@ mod tests {
         let (near, mut far) = tokio::io::duplex(64);
         far.write_all(b"last answer").await.unwrap();
         drop(far);
-        let mut joined = JoinedStream::new(near);
+        let mut joined = BufferedIo::new(near);
         joined.write_all(b"ping").await.unwrap();
         joined.flush().await.unwrap();
         let mut read = [0; 32];

@@ -19,7 +19,7 @@ use super::rtt::RoundTrip;
 
 /// How long a request waits in silence before the other end is asked whether it lives. Services take that long, too:
 /// the answer costs two small frames.
-pub const ASK_AFTER: Duration = Duration::from_secs(1);
+pub const PING_AFTER: Duration = Duration::from_secs(1);
 /// How long the answer may take: more than any round trip on Earth, by satellite too.
 const DOUBT_AFTER: Duration = Duration::from_secs(1);
 
@@ -34,7 +34,7 @@ pub(crate) struct Contact {
     is_full: AtomicBool,
     /// How often it had room again after that.
     drained: AtomicU64,
-    doubted: AtomicBool,
+    suspected: AtomicBool,
     /// Wakes those who wait for doubt.
     doubts: Notify,
     round_trip: RoundTrip,
@@ -52,7 +52,7 @@ impl Contact {
             asked: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
             drained: AtomicU64::new(0),
-            doubted: AtomicBool::new(false),
+            suspected: AtomicBool::new(false),
             doubts: Notify::new(),
             round_trip: RoundTrip::default(),
         })
@@ -78,8 +78,8 @@ impl Contact {
         self.drained.load(Relaxed)
     }
 
-    pub(crate) fn is_doubted(&self) -> bool {
-        self.doubted.load(Relaxed)
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.suspected.load(Relaxed)
     }
 
     pub(crate) fn round_trip(&self) -> &RoundTrip {
@@ -87,18 +87,18 @@ impl Contact {
     }
 
     /// Ready when the other end is doubted.
-    pub(crate) async fn doubted(&self) {
-        let mut doubted = std::pin::pin!(self.doubts.notified());
+    pub(crate) async fn suspected(&self) {
+        let mut suspected = std::pin::pin!(self.doubts.notified());
         // Registered before looking: doubt that comes in between would go unnoticed.
-        doubted.as_mut().enable();
-        if !self.is_doubted() {
-            doubted.await;
+        suspected.as_mut().enable();
+        if !self.is_suspect() {
+            suspected.await;
         }
     }
 
-    fn set(&self, doubted: bool) {
+    fn set(&self, suspected: bool) {
         // This runs at each turn of the tunnel: only a change wakes those who wait for doubt.
-        if self.doubted.swap(doubted, Relaxed) != doubted && doubted {
+        if self.suspected.swap(suspected, Relaxed) != suspected && suspected {
             self.doubts.notify_waiters();
         }
     }
@@ -125,13 +125,13 @@ pub(crate) struct Facts {
 pub(crate) enum Step {
     /// Nothing before that moment. With `None`, nothing until bytes or a request come.
     Rest(Option<Instant>),
-    /// Ask the other end whether it lives.
+    /// Criteria the other end whether it lives.
     Ping,
 }
 
 /// Decides when the other end of one tunnel is asked, and when it is doubted.
 #[derive(Debug)]
-pub(crate) struct Doubt {
+pub(crate) struct Suspicion {
     contact: Arc<Contact>,
     received: u64,
     heard: Instant,
@@ -144,10 +144,10 @@ pub(crate) struct Doubt {
     longest: Duration,
 }
 
-impl Doubt {
+impl Suspicion {
     /// `longest`: how often the other end is asked anyway.
-    pub(crate) fn new(contact: Arc<Contact>, longest: Duration, now: Instant) -> Doubt {
-        Doubt { contact, received: 0, heard: now, waiting: None, asked: 0, patience: ASK_AFTER, longest }
+    pub(crate) fn new(contact: Arc<Contact>, longest: Duration, now: Instant) -> Suspicion {
+        Suspicion { contact, received: 0, heard: now, waiting: None, asked: 0, patience: PING_AFTER, longest }
     }
 
     pub(crate) fn step(&mut self, seen: Facts) -> Step {
@@ -162,13 +162,13 @@ impl Doubt {
         }
         let asked = self.contact.asked.load(Relaxed);
         if asked != self.asked {
-            (self.asked, self.patience) = (asked, ASK_AFTER);
+            (self.asked, self.patience) = (asked, PING_AFTER);
         }
         // Silence counts only from where a request began to wait: before, the other end had nothing to say.
         let silent = self.heard.max(*self.waiting.get_or_insert(now));
         match pinged {
             None if now >= silent + self.patience => {
-                self.patience = (self.patience * 2).min(self.longest.max(ASK_AFTER));
+                self.patience = (self.patience * 2).min(self.longest.max(PING_AFTER));
                 Step::Ping
             }
             None => Step::Rest(Some(silent + self.patience)),
@@ -181,9 +181,9 @@ impl Doubt {
         }
     }
 
-    /// Has the other end spoken while it was doubted? Then [`Doubt::step`] has something to say.
+    /// Has the other end spoken while it was doubted? Then [`Suspicion::step`] has something to say.
     pub(crate) fn is_due(&self, received: u64) -> bool {
-        received != self.received && self.contact.is_doubted()
+        received != self.received && self.contact.is_suspect()
     }
 }
 
@@ -195,7 +195,7 @@ mod tests {
 
     /// A tunnel whose other end does as the test says, second by second.
     struct Scene {
-        doubt: Doubt,
+        doubt: Suspicion,
         contact: Arc<Contact>,
         start: Instant,
         seen: Facts,
@@ -205,7 +205,7 @@ mod tests {
     impl Scene {
         fn new() -> Scene {
             let (contact, start) = (Contact::new(), Instant::now());
-            let doubt = Doubt::new(contact.clone(), 10 * SECOND, start);
+            let doubt = Suspicion::new(contact.clone(), 10 * SECOND, start);
             let seen = Facts { received: 0, pinged: None, now: start };
             Scene { doubt, contact, start, seen, pings: Vec::new() }
         }
@@ -230,19 +230,19 @@ mod tests {
     fn a_silent_tunnel_is_doubted_two_seconds_after_somebody_waits() {
         let mut scene = Scene::new();
         scene.until(5000, true);
-        assert_eq!((scene.pings.len(), scene.contact.is_doubted()), (0, false), "nobody waits");
+        assert_eq!((scene.pings.len(), scene.contact.is_suspect()), (0, false), "nobody waits");
         let waiting = scene.contact.wait();
         scene.until(6900, false);
-        assert_eq!((&scene.pings[..], scene.contact.is_doubted()), (&[6000][..], false));
+        assert_eq!((&scene.pings[..], scene.contact.is_suspect()), (&[6000][..], false));
         scene.until(7200, false);
-        assert!(scene.contact.is_doubted());
+        assert!(scene.contact.is_suspect());
         drop(waiting);
         scene.until(9000, false);
-        assert!(scene.contact.is_doubted(), "it is until something comes");
+        assert!(scene.contact.is_suspect(), "it is until something comes");
         scene.seen.received += 1;
         assert!(scene.doubt.is_due(scene.seen.received));
         scene.until(9200, false);
-        assert!(!scene.contact.is_doubted());
+        assert!(!scene.contact.is_suspect());
     }
 
     #[test]
@@ -252,7 +252,7 @@ mod tests {
         scene.until(40_000, true);
         let gaps: Vec<_> = scene.pings.windows(2).map(|pair| (pair[1] - pair[0]).div_ceil(1000)).collect();
         assert!(gaps.starts_with(&[3, 5, 9, 11]), "{gaps:?}");
-        assert!(!scene.contact.is_doubted());
+        assert!(!scene.contact.is_suspect());
         let before = scene.pings.len();
         let _second = scene.contact.wait();
         scene.until(41_500, true);
@@ -266,8 +266,8 @@ mod tests {
         scene.until(5000, false);
         let _waiting = scene.contact.wait();
         scene.until(6000, false);
-        assert!(!scene.contact.is_doubted(), "whoever waits has waited for less than a second");
+        assert!(!scene.contact.is_suspect(), "whoever waits has waited for less than a second");
         scene.until(6200, false);
-        assert!(scene.contact.is_doubted() && scene.pings.is_empty());
+        assert!(scene.contact.is_suspect() && scene.pings.is_empty());
     }
 }

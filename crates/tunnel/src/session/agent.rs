@@ -15,7 +15,7 @@ use super::maintenance::Upkeep;
 use crate::control::ControlStream;
 use crate::handshake::CONTROL_PATH;
 use crate::io::coalesce::Gather;
-use crate::io::write_buffer::JoinedStream;
+use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::HANDSHAKE_TIMEOUT;
 use crate::liveness::rtt::RoundTrip;
@@ -25,8 +25,8 @@ use crate::{SessionError, Settings, Windows};
 
 /// One tunnel, as its h2 server. [`AgentSession::accept`] must be polled until it ends.
 pub struct AgentSession<I: Io> {
-    connection: Box<Connection<JoinedStream<MeteredIo<I>>, Bytes>>,
-    io: JoinedStream<MeteredIo<I>>,
+    connection: Box<Connection<BufferedIo<MeteredIo<I>>, Bytes>>,
+    io: BufferedIo<MeteredIo<I>>,
     upkeep: Box<Upkeep>,
     gather: Gather,
     windows: Arc<Windows>,
@@ -60,7 +60,7 @@ impl<I: Io> AgentSession<I> {
         let windows = Windows::new(settings);
         // Nobody waits at this end: requests come from the other.
         let contact = Contact::new();
-        let io = JoinedStream::new(MeteredIo { io, windows: windows.clone(), contact: contact.clone() });
+        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), contact: contact.clone() });
         let mut connection = Box::new(settings.server().handshake::<_, Bytes>(io.clone()).await?);
         let pings = connection.ping_pong().expect("nobody took them before");
         let round_trip = contact.round_trip().clone();

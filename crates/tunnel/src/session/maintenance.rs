@@ -13,11 +13,11 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::flow::bdp::Probe;
 use crate::flow::windows::Windows;
-use crate::io::write_buffer::JoinedStream;
+use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{GATHER_AFTER, GATHER_EVERY, START_WINDOW};
 use crate::liveness::ping_timeout::Silence;
-use crate::liveness::suspicion::{Contact, Doubt, Facts, Step};
+use crate::liveness::suspicion::{Contact, Facts, Step, Suspicion};
 use crate::{SessionError, Settings};
 
 /// How often streams are looked at while some hold bytes.
@@ -31,13 +31,13 @@ pub(crate) trait Connection {
     fn resize(&mut self, window: u32) -> bool;
 }
 
-impl<I: Io> Connection for h2::client::Connection<JoinedStream<MeteredIo<I>>, Bytes> {
+impl<I: Io> Connection for h2::client::Connection<BufferedIo<MeteredIo<I>>, Bytes> {
     fn resize(&mut self, window: u32) -> bool {
         self.set_initial_window_size(window).is_ok()
     }
 }
 
-impl<I: Io> Connection for h2::server::Connection<JoinedStream<MeteredIo<I>>, Bytes> {
+impl<I: Io> Connection for h2::server::Connection<BufferedIo<MeteredIo<I>>, Bytes> {
     fn resize(&mut self, window: u32) -> bool {
         self.set_initial_window_size(window).is_ok()
     }
@@ -53,7 +53,7 @@ pub(crate) struct Upkeep {
     sent: Option<OpenPing>,
     contact: Arc<Contact>,
     silence: Silence,
-    doubt: Doubt,
+    doubt: Suspicion,
     /// When doubt has something to say next.
     next_doubt: Option<Instant>,
     next_ping: Instant,
@@ -97,7 +97,7 @@ impl Upkeep {
             stall: settings.stall_timeout,
             sent: None,
             silence: Silence::new(settings.ping_timeout, now),
-            doubt: Doubt::new(contact.clone(), settings.ping_interval, now),
+            doubt: Suspicion::new(contact.clone(), settings.ping_interval, now),
             contact,
             next_doubt: None,
             next_ping,

@@ -18,7 +18,7 @@ use super::maintenance::Upkeep;
 use crate::control::ControlStream;
 use crate::handshake::CONTROL_PATH;
 use crate::io::coalesce::Gather;
-use crate::io::write_buffer::JoinedStream;
+use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::HANDSHAKE_TIMEOUT;
 use crate::liveness::suspicion::{Contact, Waiting};
@@ -36,8 +36,8 @@ pub struct Opener {
 /// Moves the bytes of a tunnel. Nothing happens on it unless this runs.
 pub struct Driver<I: Io> {
     /// Boxed, as is the upkeep: futures that a driver passes through keep its room in each.
-    connection: Box<Connection<JoinedStream<MeteredIo<I>>, Bytes>>,
-    io: JoinedStream<MeteredIo<I>>,
+    connection: Box<Connection<BufferedIo<MeteredIo<I>>, Bytes>>,
+    io: BufferedIo<MeteredIo<I>>,
     upkeep: Box<Upkeep>,
 }
 
@@ -49,7 +49,7 @@ pub async fn handshake<I: Io>(
     let whole = async {
         let windows = Windows::new(settings);
         let contact = Contact::new();
-        let io = JoinedStream::new(MeteredIo { io, windows: windows.clone(), contact: contact.clone() });
+        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), contact: contact.clone() });
         let (sender, connection) = settings.client().handshake::<_, Bytes>(io.clone()).await?;
         let mut connection = Box::new(connection);
         let control = tokio::select! {
@@ -95,13 +95,13 @@ impl Opener {
     }
 
     /// Has the other end been silent for too long while somebody waited? See [`crate::liveness::suspicion`].
-    pub fn is_doubted(&self) -> bool {
-        self.contact.is_doubted()
+    pub fn is_suspect(&self) -> bool {
+        self.contact.is_suspect()
     }
 
     /// Waits until the other end is doubted.
-    pub async fn doubted(&self) {
-        self.contact.doubted().await;
+    pub async fn suspected(&self) {
+        self.contact.suspected().await;
     }
 
     /// How long the answer to the last PING took. Returns `None` before the first one.

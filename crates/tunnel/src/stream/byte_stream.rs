@@ -27,7 +27,7 @@ pub struct TunnelStream {
 impl TunnelStream {
     /// Both halves of one stream. `unread`: what was read of it already and is to be read again.
     pub fn new(send: SendStream<Bytes>, recv: Receiver, unread: Bytes) -> Self {
-        recv.be_patient();
+        recv.extend_timeout();
         let send = Arc::new(Mutex::new(Sender::new(send, recv.frame_size().clone())));
         TunnelStream { send, recv, unread, finished: false }
     }

@@ -8,45 +8,45 @@ use piko_wire::failure::Failure;
 use piko_wire::headers::ERROR;
 
 /// An error code in no registry: a node that does not know it takes it for a reset like any other (RFC 9113, section 7).
-const LATE: u32 = 0x7069_6b6f;
+const TIMEOUT: u32 = 0x7069_6b6f;
 /// The next ones.
-const FULL: u32 = LATE + 1;
-const BROKE: u32 = LATE + 2;
+const OVERLOAD: u32 = TIMEOUT + 1;
+const TUNNEL_LOST: u32 = TIMEOUT + 2;
 
 /// How a node resets a stream to another node when its service is late. That node, where the agent is, then judges the
 /// service: it may have more patience itself, and could not tell this from a client that went away.
-pub fn late() -> Reason {
-    Reason::from(LATE)
+pub fn timeout_reason() -> Reason {
+    Reason::from(TIMEOUT)
 }
 
 /// How a node refuses a stream of another node when the tunnels of its agents have as many requests as they may: it was
 /// not begun, and its client may be told why.
-pub fn full() -> Reason {
-    Reason::from(FULL)
+pub fn overload_reason() -> Reason {
+    Reason::from(OVERLOAD)
 }
 
 /// How a node resets a stream of another node when the tunnel to its agent broke before the answer began: the service may
 /// have acted on the request, as where the tunnel to a node's own agent breaks.
-pub fn broke() -> Reason {
-    Reason::from(BROKE)
+pub fn tunnel_lost_reason() -> Reason {
+    Reason::from(TUNNEL_LOST)
 }
 
 /// How much is known of a service when its agent answers instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Blame {
+pub enum FailureClass {
     /// No service got anything of the request: another upstream may take it, whatever its method.
     NotReached,
     /// The service did not answer in time. It may have acted on the request.
-    Late,
+    Timeout,
     /// The service broke off, or what it said is no answer. It may have acted on the request.
     Broken,
     /// The service is not to blame.
-    Nobody,
+    Unrelated,
 }
 
-impl Blame {
+impl FailureClass {
     /// By the failure that an agent answers.
-    pub fn of(failure: Failure) -> Blame {
+    pub fn of(failure: Failure) -> FailureClass {
         match failure {
             Failure::Refused
             | Failure::NoRoute
@@ -54,30 +54,30 @@ impl Blame {
             | Failure::NoDescriptors
             | Failure::TlsUntrusted
             | Failure::Tls
-            | Failure::SpeaksNoTls => Blame::NotReached,
-            Failure::Timeout => Blame::Late,
+            | Failure::SpeaksNoTls => FailureClass::NotReached,
+            Failure::Timeout => FailureClass::Timeout,
             Failure::Closed
-            | Failure::BrokeOff
+            | Failure::Truncated
             | Failure::BadResponse
             | Failure::SpeaksTls
             | Failure::SpeaksHttp2
-            | Failure::SpeaksNoHttp2 => Blame::Broken,
+            | Failure::SpeaksNoHttp2 => FailureClass::Broken,
             Failure::Framing(_)
             | Failure::NotTcp
             | Failure::NotHttp
             | Failure::PathOutside
             | Failure::ResponseHeaders
-            | Failure::UnaskedUpgrade
-            | Failure::ConnectionAuth => Blame::Nobody,
+            | Failure::UnexpectedUpgrade
+            | Failure::ConnectionAuth => FailureClass::Unrelated,
         }
     }
 
     /// By the headers of an answer that came through a tunnel or a peer link. `None` where the service itself has
     /// answered: agents let none of its answers carry that header.
-    pub fn of_answer(headers: &HeaderMap) -> Option<Blame> {
+    pub fn of_response(headers: &HeaderMap) -> Option<FailureClass> {
         let code = headers.get(ERROR)?;
         // Codes of later versions blame nobody.
-        Some(Failure::of(code.as_bytes()).map_or(Blame::Nobody, Blame::of))
+        Some(Failure::of(code.as_bytes()).map_or(FailureClass::Unrelated, FailureClass::of))
     }
 }
 
@@ -90,13 +90,13 @@ mod tests {
     #[test]
     fn an_answer_blames_as_its_code_does() {
         let answer = |code: &'static str| {
-            Blame::of_answer(&HeaderMap::from_iter([(ERROR, HeaderValue::from_static(code))]))
+            FailureClass::of_response(&HeaderMap::from_iter([(ERROR, HeaderValue::from_static(code))]))
         };
-        assert_eq!(answer("service_refused"), Some(Blame::NotReached));
-        assert_eq!(answer("service_timeout"), Some(Blame::Late));
-        assert_eq!(answer("service_closed"), Some(Blame::Broken));
-        assert_eq!(answer("bad_request"), Some(Blame::Nobody));
-        assert_eq!(answer("of_a_later_version"), Some(Blame::Nobody));
-        assert_eq!(Blame::of_answer(&HeaderMap::new()), None);
+        assert_eq!(answer("service_refused"), Some(FailureClass::NotReached));
+        assert_eq!(answer("service_timeout"), Some(FailureClass::Timeout));
+        assert_eq!(answer("service_closed"), Some(FailureClass::Broken));
+        assert_eq!(answer("bad_request"), Some(FailureClass::Unrelated));
+        assert_eq!(answer("of_a_later_version"), Some(FailureClass::Unrelated));
+        assert_eq!(FailureClass::of_response(&HeaderMap::new()), None);
     }
 }

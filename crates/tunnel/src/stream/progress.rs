@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::timeout::Patience;
+use super::timeout::ResponseTimeout;
 
 /// When a byte of a message last moved. Its mover touches it; the task that waits for an answer reads it.
 #[derive(Debug)]
@@ -55,20 +55,20 @@ impl Progress {
     }
 
     /// Waits for `work` as long as `patience` lets it, and returns `None` when that is over.
-    pub async fn with<T>(&self, patience: Patience, work: impl Future<Output = T>) -> Option<T> {
+    pub async fn with<T>(&self, patience: ResponseTimeout, work: impl Future<Output = T>) -> Option<T> {
         match patience {
-            Patience::Endless => Some(work.await),
-            Patience::Quiet(limit) => self.within(Some(limit), work).await,
-            Patience::Call(limit) => timeout_at(self.start + limit, work).await.ok(),
+            ResponseTimeout::Unlimited => Some(work.await),
+            ResponseTimeout::Idle(limit) => self.within(Some(limit), work).await,
+            ResponseTimeout::Deadline(limit) => timeout_at(self.start + limit, work).await.ok(),
         }
     }
 
     /// The first moment at which one of these waits could be over, and no later than so long after the start.
-    pub fn first_end(&self, limits: [Patience; 2], latest: Duration) -> Instant {
+    pub fn first_end(&self, limits: [ResponseTimeout; 2], latest: Duration) -> Instant {
         let ends = limits.into_iter().filter_map(|patience| match patience {
-            Patience::Endless => None,
-            Patience::Quiet(limit) => Some(self.deadline(limit)),
-            Patience::Call(limit) => Some(self.start + limit),
+            ResponseTimeout::Unlimited => None,
+            ResponseTimeout::Idle(limit) => Some(self.deadline(limit)),
+            ResponseTimeout::Deadline(limit) => Some(self.start + limit),
         });
         ends.fold(self.start + latest, Instant::min)
     }
@@ -110,8 +110,8 @@ mod tests {
                 progress.touch();
             }
         };
-        assert_eq!(progress.with(Patience::Call(second), moving).await, None::<()>);
-        assert_eq!(progress.with(Patience::Endless, sleep(second * 1000)).await, Some(()));
+        assert_eq!(progress.with(ResponseTimeout::Deadline(second), moving).await, None::<()>);
+        assert_eq!(progress.with(ResponseTimeout::Unlimited, sleep(second * 1000)).await, Some(()));
     }
 
     #[tokio::test(start_paused = true)]
@@ -120,8 +120,11 @@ mod tests {
         sleep(second).await;
         progress.touch();
         let first = |one, other| progress.first_end([one, other], second * 9).duration_since(progress.start);
-        assert_eq!(first(Patience::Endless, Patience::Endless), second * 9);
-        assert_eq!(first(Patience::Quiet(second * 4), Patience::Call(second * 6)), second * 5);
-        assert_eq!(first(Patience::Endless, Patience::Call(second * 3)), second * 3);
+        assert_eq!(first(ResponseTimeout::Unlimited, ResponseTimeout::Unlimited), second * 9);
+        assert_eq!(
+            first(ResponseTimeout::Idle(second * 4), ResponseTimeout::Deadline(second * 6)),
+            second * 5
+        );
+        assert_eq!(first(ResponseTimeout::Unlimited, ResponseTimeout::Deadline(second * 3)), second * 3);
     }
 }

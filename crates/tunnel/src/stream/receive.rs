@@ -12,7 +12,7 @@ use h2::{Reason, RecvStream, StreamId};
 use http::HeaderMap;
 
 use crate::flow::frame_size::FrameSize;
-use crate::flow::recv_buffer::UnfinishedStream;
+use crate::flow::recv_buffer::RecvBuffer;
 use crate::flow::windows::{Slot, Windows};
 
 /// The receiving half of a stream. Made by [`Windows::receive`]; a node asks its
@@ -175,9 +175,7 @@ impl Receiver {
         self.first.is_none()
             && match &self.source {
                 Source::Whole(stream) => stream.is_end_stream(),
-                Source::Growing(_, slot) => {
-                    slot.stream().as_ref().is_some_and(UnfinishedStream::is_end_stream)
-                }
+                Source::Growing(_, slot) => slot.stream().as_ref().is_some_and(RecvBuffer::is_end_stream),
             }
     }
 
@@ -187,10 +185,10 @@ impl Receiver {
     }
 
     /// From now on it is a byte stream (TCP, WebSocket): its reader may pause for
-    /// [`BYTES_PATIENCE`](crate::limits::BYTES_PATIENCE) times as long.
-    pub fn be_patient(&self) {
+    /// [`BYTE_STREAM_TIMEOUT_FACTOR`](crate::limits::BYTES_PATIENCE) times as long.
+    pub fn extend_timeout(&self) {
         if let Source::Growing(_, slot) = &self.source {
-            slot.be_patient();
+            slot.extend_timeout();
         }
     }
 

@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Full};
 use tokio::time::sleep;
 
 use crate::flow::frame_size::FrameSize;
-use crate::limits::LAST_FRAMES;
+use crate::limits::FLUSH_DELAY;
 
 /// Sends what follows a head. A [`Receiver`](super::receive::Receiver) reads it at the other end.
 pub struct Sender {
@@ -64,7 +64,7 @@ impl Sender {
                 Some(Ok(frame)) => frame,
                 Some(Err(e)) => {
                     // Of data, h2 sends nothing more once the stream is dropped.
-                    sleep(LAST_FRAMES).await;
+                    sleep(FLUSH_DELAY).await;
                     return Err(SendBodyError::Source(e));
                 }
                 None => {
@@ -149,7 +149,7 @@ impl Sender {
 }
 
 /// Sends an answer that is there whole.
-pub async fn send_answer(
+pub async fn send_response(
     mut respond: SendResponse<Bytes>,
     answer: Response<Full<Bytes>>,
 ) -> Result<(), SendBodyError<Infallible>> {

@@ -12,24 +12,24 @@ const MAX_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
 /// How long an answer's head may take.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Patience {
+pub enum ResponseTimeout {
     /// As long as the client waits: events, and calls of gRPC without a deadline, come when they come.
-    Endless,
+    Unlimited,
     /// So long after the last byte of the request that moved.
-    Quiet(Duration),
+    Idle(Duration),
     /// So long after the request's head, however its body moves: the call's own deadline.
-    Call(Duration),
+    Deadline(Duration),
 }
 
 /// The patience with a request. `usual` is the configured one; `None` there is no limit.
-pub fn with(headers: &HeaderMap, usual: Option<Duration>) -> Patience {
-    if grpc::asked(headers).is_some() {
+pub fn with(headers: &HeaderMap, usual: Option<Duration>) -> ResponseTimeout {
+    if grpc::content_type(headers).is_some() {
         let deadline = grpc::deadline(headers).filter(|deadline| *deadline <= MAX_DEADLINE);
-        return deadline.map_or(Patience::Endless, Patience::Call);
+        return deadline.map_or(ResponseTimeout::Unlimited, ResponseTimeout::Deadline);
     }
     let mut accepted = headers.get_all(header::ACCEPT).into_iter();
     let events = accepted.any(|value| headers::has_token(value, "text/event-stream"));
-    usual.filter(|_| !events).map_or(Patience::Endless, Patience::Quiet)
+    usual.filter(|_| !events).map_or(ResponseTimeout::Unlimited, ResponseTimeout::Idle)
 }
 
 #[cfg(test)]
@@ -49,14 +49,17 @@ mod tests {
             with(&fields.iter().map(field).collect(), Some(usual))
         };
         let grpc = ("content-type", "application/grpc+proto");
-        assert_eq!(patience(&[]), Patience::Quiet(usual));
-        assert_eq!(patience(&[("accept", "text/html, */*")]), Patience::Quiet(usual));
-        assert_eq!(patience(&[("accept", "text/event-stream")]), Patience::Endless);
-        assert_eq!(patience(&[("accept", "text/html, text/event-stream;q=0.9")]), Patience::Endless);
-        assert_eq!(patience(&[grpc]), Patience::Endless);
-        assert_eq!(patience(&[grpc, ("grpc-timeout", "5S")]), Patience::Call(Duration::from_secs(5)));
-        assert_eq!(patience(&[grpc, ("grpc-timeout", "99999999H")]), Patience::Endless);
-        assert_eq!(patience(&[("grpc-timeout", "5S")]), Patience::Quiet(usual), "not a call");
-        assert_eq!(with(&HeaderMap::new(), None), Patience::Endless);
+        assert_eq!(patience(&[]), ResponseTimeout::Idle(usual));
+        assert_eq!(patience(&[("accept", "text/html, */*")]), ResponseTimeout::Idle(usual));
+        assert_eq!(patience(&[("accept", "text/event-stream")]), ResponseTimeout::Unlimited);
+        assert_eq!(patience(&[("accept", "text/html, text/event-stream;q=0.9")]), ResponseTimeout::Unlimited);
+        assert_eq!(patience(&[grpc]), ResponseTimeout::Unlimited);
+        assert_eq!(
+            patience(&[grpc, ("grpc-timeout", "5S")]),
+            ResponseTimeout::Deadline(Duration::from_secs(5))
+        );
+        assert_eq!(patience(&[grpc, ("grpc-timeout", "99999999H")]), ResponseTimeout::Unlimited);
+        assert_eq!(patience(&[("grpc-timeout", "5S")]), ResponseTimeout::Idle(usual), "not a call");
+        assert_eq!(with(&HeaderMap::new(), None), ResponseTimeout::Unlimited);
     }
 }

@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 
 use super::lines::{self, FieldError, Lines, Malformed};
-use crate::downstream::exchange::Piece;
+use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
 use piko_wire::framing::Framing;
 
@@ -73,10 +73,10 @@ impl Body {
     }
 
     /// Takes the next piece out of what was read. Returns `None` if it has not come yet.
-    pub(crate) fn take(&mut self, read: &mut BytesMut) -> Result<Option<Piece>, Failure> {
+    pub(crate) fn take(&mut self, read: &mut BytesMut) -> Result<Option<BodyChunk>, Failure> {
         match self {
-            Body::Done => Ok(Some(Piece::End)),
-            Body::Raw => Ok((!read.is_empty()).then(|| Piece::Data(read.split().freeze()))),
+            Body::Done => Ok(Some(BodyChunk::End)),
+            Body::Raw => Ok((!read.is_empty()).then(|| BodyChunk::Data(read.split().freeze()))),
             Body::Length(left) => {
                 let data = data(left, read);
                 if *left == 0 {
@@ -91,7 +91,7 @@ impl Body {
                 if at_end {
                     let _ = read.split_to(LAST.len());
                 }
-                if at_end || matches!(piece, Some(Piece::End | Piece::Trailers(_))) {
+                if at_end || matches!(piece, Some(BodyChunk::End | BodyChunk::Trailers(_))) {
                     *self = Body::Done;
                 }
                 Ok(piece)
@@ -104,17 +104,17 @@ impl Body {
 const LAST: &[u8] = b"\r\n0\r\n\r\n";
 
 /// Takes up to `left` bytes out of what was read.
-fn data(left: &mut u64, read: &mut BytesMut) -> Option<Piece> {
+fn data(left: &mut u64, read: &mut BytesMut) -> Option<BodyChunk> {
     if read.is_empty() {
         return None;
     }
     let here = usize::try_from(*left).unwrap_or(usize::MAX).min(read.len());
     *left -= here as u64;
-    Some(Piece::Data(read.split_to(here).freeze()))
+    Some(BodyChunk::Data(read.split_to(here).freeze()))
 }
 
 impl Chunked {
-    fn take(&mut self, read: &mut BytesMut) -> Result<Option<Piece>, Failure> {
+    fn take(&mut self, read: &mut BytesMut) -> Result<Option<BodyChunk>, Failure> {
         // Each turn takes bytes, or ends.
         loop {
             match &mut self.next {
@@ -175,7 +175,7 @@ impl Chunked {
     }
 }
 
-fn trailers(lines: &mut Lines, read: &mut BytesMut) -> Result<Option<Piece>, Failure> {
+fn trailers(lines: &mut Lines, read: &mut BytesMut) -> Result<Option<BodyChunk>, Failure> {
     let end = lines.end(read).map_err(|Malformed| Failure::BadRequest)?;
     if end.unwrap_or(read.len()) > MAX_TRAILERS {
         return Err(Failure::HeadersTooLarge);
@@ -183,10 +183,10 @@ fn trailers(lines: &mut Lines, read: &mut BytesMut) -> Result<Option<Piece>, Fai
     let Some(end) = end else { return Ok(None) };
     let section = read.split_to(end).freeze();
     if lines.count == 0 {
-        return Ok(Some(Piece::End));
+        return Ok(Some(BodyChunk::End));
     }
     match lines::fields(&section, lines.count) {
-        Ok(fields) => Ok(Some(Piece::Trailers(fields))),
+        Ok(fields) => Ok(Some(BodyChunk::Trailers(fields))),
         Err(FieldError::Malformed) => Err(Failure::BadRequest),
         Err(FieldError::TooMany) => Err(Failure::HeadersTooLarge),
     }
@@ -212,16 +212,16 @@ mod tests {
         let mut pieces = bytes.chunks(step);
         while !read.done {
             match body.take(&mut buffer)? {
-                Some(Piece::Data(data)) => {
+                Some(BodyChunk::Data(data)) => {
                     assert!(!data.is_empty());
                     read.data.extend_from_slice(&data);
                     read.done = body.is_done();
                 }
-                Some(Piece::Trailers(fields)) => {
+                Some(BodyChunk::Trailers(fields)) => {
                     read.trailers = format!("{fields:?}");
                     read.done = true;
                 }
-                Some(Piece::End) => read.done = true,
+                Some(BodyChunk::End) => read.done = true,
                 None => match pieces.next() {
                     Some(piece) => buffer.extend_from_slice(piece),
                     None => break,

@@ -9,7 +9,7 @@ use h2::Reason;
 use http::{HeaderMap, StatusCode, Version, header};
 use parking_lot::Mutex;
 use piko_net::Conn;
-use piko_tunnel::limits::BYTES_PATIENCE;
+use piko_tunnel::limits::BYTE_STREAM_TIMEOUT_FACTOR;
 use piko_wire::headers;
 use pingora_error::{Error, ErrorType, OrErr as _, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
@@ -20,7 +20,7 @@ use super::half_close::{HalfClosedWatch, gone};
 use super::head::{Reader, RefusedHead};
 use super::read_buffer::{FIRST, Wire};
 use super::response::{Answer, AnswerForm};
-use crate::downstream::exchange::{Exchange, Piece, Tally};
+use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats};
 use piko_wire::framing::Framing;
 
 /// What is read of requests that come before their turn, bytes. Beyond it they wait in the socket.
@@ -29,7 +29,7 @@ const MAX_AHEAD: usize = 64 << 10;
 /// A connection, with the request that is being served on it.
 pub(crate) struct Http1 {
     state: Mutex<State>,
-    tally: Tally,
+    stats: ExchangeStats,
 }
 
 struct State {
@@ -59,7 +59,7 @@ impl Http1 {
             keep: true,
             half_closed: None,
         };
-        Http1 { state: Mutex::new(state), tally: Tally::default() }
+        Http1 { state: Mutex::new(state), stats: ExchangeStats::default() }
     }
 
     /// The next request's head. Returns `None` if the client has gone, or has had its time. `most`: bytes its fields
@@ -96,7 +96,7 @@ impl Http1 {
     /// Ends a request. True if the connection can have another: it is wanted, and where this one and its answer
     /// ended is beyond doubt.
     pub(crate) fn finish(&mut self) -> bool {
-        self.tally = Tally::default();
+        self.stats = ExchangeStats::default();
         let state = self.state.get_mut();
         let answer = std::mem::take(&mut state.answer);
         state.half_closed = None;
@@ -130,7 +130,7 @@ fn keeps(head: &RequestHeader) -> bool {
 }
 
 impl State {
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<Piece>> {
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
         // Each turn reads bytes.
         loop {
             match self.body.take(&mut self.wire.read) {
@@ -151,7 +151,7 @@ impl State {
             self.keep = false;
             if matches!(self.body, Body::Raw) {
                 self.body = Body::Done;
-                return Poll::Ready(Ok(Piece::End));
+                return Poll::Ready(Ok(BodyChunk::End));
             }
             return Poll::Ready(Error::e_explain(ErrorType::ConnectionClosed, "a client's body broke off"));
         }
@@ -180,18 +180,18 @@ impl State {
 }
 
 impl Exchange for Http1 {
-    fn tally(&self) -> &Tally {
-        &self.tally
+    fn stats(&self) -> &ExchangeStats {
+        &self.stats
     }
 
     fn request_done(&self) -> bool {
         self.state.lock().body.is_done()
     }
 
-    fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<Piece>> {
+    fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
         let piece = ready!(self.state.lock().poll_piece(cx));
-        if let Ok(Piece::Data(data)) = &piece {
-            self.tally.count_read(data.len());
+        if let Ok(BodyChunk::Data(data)) = &piece {
+            self.stats.count_read(data.len());
         }
         Poll::Ready(piece)
     }
@@ -201,13 +201,13 @@ impl Exchange for Http1 {
     }
 
     fn send_head(&self, mut head: ResponseHeader, end: bool) -> Result<()> {
-        self.tally.check_unanswered()?;
+        self.stats.check_no_response()?;
         let state = &mut *self.state.lock();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
             state.answer.interim(&head);
             state.body = Body::Raw;
             state.keep = false;
-            state.wire.conn.be_patient(BYTES_PATIENCE);
+            state.wire.conn.extend_timeout(BYTE_STREAM_TIMEOUT_FACTOR);
             state.wire.conn.leave_unframed();
         } else if head.status.is_informational() {
             state.answer.interim(&head);
@@ -217,12 +217,12 @@ impl Exchange for Http1 {
             state.keep = *begun.as_ref().unwrap_or(&false);
             begun?;
         }
-        self.tally.set_answered(head);
+        self.stats.set_response_head(head);
         Ok(())
     }
 
     fn queue(&self, data: Bytes, end: bool) -> Result<()> {
-        self.tally.count_sent(data.len());
+        self.stats.count_sent(data.len());
         let state = &mut *self.state.lock();
         state.answer.piece(data, end).inspect_err(|_| state.keep = false)
     }
@@ -258,7 +258,7 @@ impl Exchange for Http1 {
         }
     }
 
-    fn is_one_of_many(&self) -> bool {
+    fn is_multiplexed(&self) -> bool {
         false
     }
 

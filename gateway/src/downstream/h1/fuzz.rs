@@ -5,7 +5,7 @@ use pingora_http::RequestHeader;
 
 use super::body::Body;
 use super::head::Reader;
-use crate::downstream::exchange::Piece;
+use crate::downstream::exchange::BodyChunk;
 use piko_wire::framing::Framing;
 
 /// Far above what a fuzzer makes.
@@ -24,8 +24,8 @@ pub(crate) fn body(input: &[u8], step: usize) -> Option<(Vec<u8>, Vec<u8>)> {
     let mut pieces = input.chunks(step);
     while !body.is_done() {
         match body.take(&mut read).ok()? {
-            Some(Piece::Data(piece)) => data.extend_from_slice(&piece),
-            Some(Piece::Trailers(_) | Piece::End) => {}
+            Some(BodyChunk::Data(piece)) => data.extend_from_slice(&piece),
+            Some(BodyChunk::Trailers(_) | BodyChunk::End) => {}
             None => read.extend_from_slice(pieces.next()?),
         }
     }

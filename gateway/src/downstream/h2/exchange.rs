@@ -7,22 +7,22 @@ use h2::server::SendResponse;
 use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, Response, StatusCode, Version, header};
 use parking_lot::Mutex;
-use piko_tunnel::flow::recv_buffer::UnfinishedStream;
+use piko_tunnel::flow::recv_buffer::RecvBuffer;
 use piko_wire::failure::Failure;
 use piko_wire::{headers, ntlm};
 use pingora_error::{Error, ErrorType, OrErr as _, Result};
 use pingora_http::ResponseHeader;
 
-use crate::downstream::exchange::{Exchange, Piece, Tally};
+use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats};
 
 /// One stream: a request of the client's, and its answer.
 pub(crate) struct Http2 {
     streams: Mutex<Streams>,
-    tally: Tally,
+    stats: ExchangeStats,
 }
 
 struct Streams {
-    request: UnfinishedStream,
+    request: RecvBuffer,
     /// All data was read; trailers may follow.
     data_done: bool,
     request_done: bool,
@@ -40,7 +40,7 @@ struct Streams {
 impl Http2 {
     pub(crate) fn new(request: RecvStream, respond: SendResponse<Bytes>) -> Http2 {
         let streams = Streams {
-            request: UnfinishedStream::new(request, 0),
+            request: RecvBuffer::new(request, 0),
             data_done: false,
             request_done: false,
             respond,
@@ -50,7 +50,7 @@ impl Http2 {
             ended: false,
             sent_away: false,
         };
-        Http2 { streams: Mutex::new(streams), tally: Tally::default() }
+        Http2 { streams: Mutex::new(streams), stats: ExchangeStats::default() }
     }
 
     /// Joins what waits of the request's body. Returns true if more of it may come.
@@ -76,8 +76,8 @@ fn taken_back(what: &'static str, error: h2::Error) -> Box<Error> {
 }
 
 impl Exchange for Http2 {
-    fn tally(&self) -> &Tally {
-        &self.tally
+    fn stats(&self) -> &ExchangeStats {
+        &self.stats
     }
 
     fn request_done(&self) -> bool {
@@ -86,26 +86,26 @@ impl Exchange for Http2 {
     }
 
     /// The window of a piece is given back as it is handed on, so that a reader that is slow slows the client.
-    fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<Piece>> {
+    fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
         let streams = &mut *self.streams.lock();
         if !streams.data_done {
             match ready!(streams.request.poll_data(cx)) {
                 Some(data) => {
                     let data = data.or_err(ErrorType::ReadError, "reading a client's body")?;
                     streams.request.release(data.len());
-                    self.tally.count_read(data.len());
-                    return Poll::Ready(Ok(Piece::Data(data)));
+                    self.stats.count_read(data.len());
+                    return Poll::Ready(Ok(BodyChunk::Data(data)));
                 }
                 None => streams.data_done = true,
             }
         }
         if streams.request_done {
-            return Poll::Ready(Ok(Piece::End));
+            return Poll::Ready(Ok(BodyChunk::End));
         }
         let trailers = ready!(streams.request.poll_trailers(cx));
         streams.request_done = true;
         let trailers = trailers.or_err(ErrorType::ReadError, "reading a client's trailers")?;
-        Poll::Ready(Ok(trailers.map_or(Piece::End, Piece::Trailers)))
+        Poll::Ready(Ok(trailers.map_or(BodyChunk::End, BodyChunk::Trailers)))
     }
 
     /// Ready once the client has reset the stream, or its connection is gone.
@@ -125,7 +125,7 @@ impl Exchange for Http2 {
 
     fn send_head(&self, mut head: ResponseHeader, end: bool) -> Result<()> {
         let streams = &mut *self.streams.lock();
-        self.tally.check_unanswered()?;
+        self.stats.check_no_response()?;
         for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {
             head.remove_header(&name);
         }
@@ -135,7 +135,7 @@ impl Exchange for Http2 {
         if needs_http1(&head) {
             streams.respond.send_reset(Reason::HTTP_1_1_REQUIRED);
             (streams.ended, streams.sent_away) = (true, true);
-            self.tally.set_answered(head);
+            self.stats.set_response_head(head);
             return Ok(());
         }
         let mut parts = head.as_owned_parts();
@@ -149,7 +149,7 @@ impl Exchange for Http2 {
         let answer = streams.respond.send_response(response, end);
         streams.answer = Some(answer.map_err(|error| taken_back("sending an answer's head", error))?);
         streams.ended = end;
-        self.tally.set_answered(head);
+        self.stats.set_response_head(head);
         Ok(())
     }
 
@@ -183,7 +183,7 @@ impl Exchange for Http2 {
             if piece.is_empty() {
                 continue;
             }
-            self.tally.count_sent(piece.len());
+            self.stats.count_sent(piece.len());
             let last = streams.ends && streams.waiting.is_empty();
             answer.send_data(piece, last).or_err(ErrorType::WriteError, "sending an answer")?;
             streams.ended = last;
@@ -215,7 +215,7 @@ impl Exchange for Http2 {
         }
     }
 
-    fn is_one_of_many(&self) -> bool {
+    fn is_multiplexed(&self) -> bool {
         true
     }
 

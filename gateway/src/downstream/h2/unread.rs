@@ -48,7 +48,7 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-    use crate::downstream::exchange::{Exchange as _, Piece};
+    use crate::downstream::exchange::{BodyChunk, Exchange as _};
 
     /// h2 ends a connection on which a hundred wait, unless it is told to take more: each of them costs hundreds of bytes.
     #[tokio::test(start_paused = true)]
@@ -71,6 +71,6 @@ mod tests {
             advance(EVERY).await;
         }
         let piece = poll_fn(|cx| exchange.poll_read(cx)).await.unwrap();
-        assert!(matches!(piece, Piece::Data(data) if data == vec![b'x'; ROUNDS * BYTES]));
+        assert!(matches!(piece, BodyChunk::Data(data) if data == vec![b'x'; ROUNDS * BYTES]));
     }
 }

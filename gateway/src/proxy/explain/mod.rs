@@ -18,7 +18,7 @@ use crate::error::Failure;
 use crate::phase::Phase;
 use crate::plugins::Plugins;
 use crate::proxy::rules::Rules;
-use crate::route::state::WayState;
+use crate::route::state::CandidateState;
 use crate::route::{Destination, RequestedName, Router};
 
 /// The request that is asked about.
@@ -147,14 +147,14 @@ impl Explainer {
                 "a limit is reached: requests wait for a place (proxy.limits.queue_timeout), or get 503";
             explained.notes.push(words.to_owned());
         }
-        let ways = self.router.ways(&route);
-        explained.served = ways
-            .iter()
-            .any(|way| !matches!(way.stand, WayState::Leaving | WayState::NoLink | WayState::AlsoHere));
+        let ways = self.router.candidates(&route);
+        explained.served = ways.iter().any(|way| {
+            !matches!(way.state, CandidateState::Leaving | CandidateState::NoLink | CandidateState::AlsoHere)
+        });
         explained.ways = ways.into_iter().map(|way| Row::of(way, &explained.node)).collect();
         explained.ways.extend(self.out_of_reach(&route));
         if !explained.served {
-            let (failure, gone) = self.router.why_none(&route, &[]);
+            let (failure, gone) = self.router.no_upstream_reason(&route, &[]);
             explained.error = Some(Refusal::of(failure, gone.map(|gone| gone.as_secs())));
         }
         explained.notes.extend(self.namesakes(&listener));

@@ -5,8 +5,8 @@ use serde::Serialize;
 
 use crate::error::Failure;
 use crate::proxy::filter::concurrency::Usage;
-use crate::route::explain::{To, WayView};
-use crate::route::state::WayState;
+use crate::route::explain::{CandidateView, To};
+use crate::route::state::CandidateState;
 
 /// `GET /status/explain`.
 #[derive(Debug, Serialize)]
@@ -67,31 +67,31 @@ pub(super) struct Row {
 impl Refusal {
     pub(super) fn of(failure: Failure, gone_s: Option<u64>) -> Refusal {
         let reply = failure.reply();
-        Refusal { code: reply.code, status: reply.status.as_u16(), words: reply.words, gone_s }
+        Refusal { code: reply.code, status: reply.status.as_u16(), words: reply.message, gone_s }
     }
 }
 
 impl Row {
-    pub(super) fn of(way: WayView, local: &NodeId) -> Row {
-        let (state, share, inflight) = (way.stand.as_str(), round(way.share), way.inflight);
+    pub(super) fn of(way: CandidateView, local: &NodeId) -> Row {
+        let (state, share, inflight) = (way.state.as_str(), round(way.share), way.inflight);
         match way.to {
             To::Here { agent, addr, down, out } => {
                 let out = out.filter(|_| !down);
-                let why = match way.stand {
-                    WayState::Good => "an agent of this node".to_owned(),
-                    WayState::Aside if down => {
+                let why = match way.state {
+                    CandidateState::Good => "an agent of this node".to_owned(),
+                    CandidateState::Ejected if down => {
                         "its own health probe says that the service does not work".to_owned()
                     }
-                    WayState::Aside | WayState::Due => {
+                    CandidateState::Ejected | CandidateState::HalfOpen => {
                         let fault = out.map_or("fails", |(fault, _)| fault.as_str());
-                        let next = if way.stand == WayState::Due {
+                        let next = if way.state == CandidateState::HalfOpen {
                             ": the next request that may be repeated tries it"
                         } else {
                             ""
                         };
                         format!("set aside for what its service did ({fault}){next}")
                     }
-                    WayState::Doubted => {
+                    CandidateState::Suspect => {
                         "the agent has not answered on its tunnel for a second or more".to_owned()
                     }
                     _ => "the agent is leaving".to_owned(),
@@ -112,13 +112,15 @@ impl Row {
             }
             To::Node { id, upstreams, aside, through } => {
                 let by = through.map(|via| format!(" by way of node {via}")).unwrap_or_default();
-                let why = match way.stand {
-                    WayState::Good => format!("agents of another node{by}; {aside} of them set aside there"),
-                    WayState::AlsoHere => {
+                let why = match way.state {
+                    CandidateState::Good => {
+                        format!("agents of another node{by}; {aside} of them set aside there")
+                    }
+                    CandidateState::AlsoHere => {
                         "its agents have tunnels to this node, too: no hop is needed".to_owned()
                     }
-                    WayState::NoLink => "no link to that node, nor one by way of another".to_owned(),
-                    WayState::Doubted => "the link to that node does not answer".to_owned(),
+                    CandidateState::NoLink => "no link to that node, nor one by way of another".to_owned(),
+                    CandidateState::Suspect => "the link to that node does not answer".to_owned(),
                     _ => format!("that node has set {aside} of them aside{by}"),
                 };
                 Row {

@@ -3,7 +3,7 @@
 use http::{HeaderMap, HeaderValue, header};
 
 use crate::config::Affinity;
-use crate::proxy::head::forwarded::Arrival;
+use crate::proxy::head::forwarded::ClientInfo;
 use crate::route::affinity::Key;
 
 /// A client, as far as it is known.
@@ -16,17 +16,19 @@ pub(crate) struct KnownClient {
 }
 
 /// Looks at a request, as it came.
-pub(crate) fn recognise(affinity: &Affinity, fields: &HeaderMap, came: &Arrival) -> KnownClient {
+pub(crate) fn recognise(affinity: &Affinity, fields: &HeaderMap, client_info: &ClientInfo) -> KnownClient {
     let by = |key: Option<Key>| KnownClient { key, cookie: None };
     match affinity {
         Affinity::Header(name) => by(fields.get(name).map(|value| Key::of(value.as_bytes()))),
-        Affinity::ClientIp => by(came.address().map(|address| Key::of(address.to_string().as_bytes()))),
+        Affinity::ClientIp => {
+            by(client_info.address().map(|address| Key::of(address.to_string().as_bytes())))
+        }
         Affinity::Cookie(name) => match cookie(fields, name) {
             Some(value) => by(Some(Key::of(value))),
             None => {
                 // Random, and so says nothing of agents. The client's requests have its key from this one on.
                 let value = format!("{:032x}", rand::random::<u128>());
-                let cookie = set_cookie(name, &value, came.is_secure(fields));
+                let cookie = set_cookie(name, &value, client_info.is_secure(fields));
                 KnownClient { key: Some(Key::of(value.as_bytes())), cookie }
             }
         },
@@ -60,7 +62,8 @@ mod tests {
     #[test]
     fn a_cookie_is_read_wherever_it_is_and_given_where_it_is_not() {
         let by_cookie = Affinity::Cookie("at".into());
-        let see = |lines: &[&'static str]| recognise(&by_cookie, &with("cookie", lines), &Arrival::default());
+        let see =
+            |lines: &[&'static str]| recognise(&by_cookie, &with("cookie", lines), &ClientInfo::default());
         for lines in
             [&["at=x"][..], &["a=1; at=x ;b=2"], &["cat=y; at=x"], &["a=1", "at=x; at=y"], &["at=; at=x"]]
         {
@@ -81,10 +84,10 @@ mod tests {
     #[test]
     fn a_header_that_is_missing_says_nothing() {
         let by_header = Affinity::Header(header::HeaderName::from_static("x-user"));
-        let see = |fields: HeaderMap| recognise(&by_header, &fields, &Arrival::default()).key;
+        let see = |fields: HeaderMap| recognise(&by_header, &fields, &ClientInfo::default()).key;
         assert_eq!(see(with("x-user", &["alice", "bob"])), Some(Key::of(b"alice")));
         assert_eq!(see(HeaderMap::new()), None);
-        assert_eq!(recognise(&Affinity::ClientIp, &HeaderMap::new(), &Arrival::default()).key, None);
+        assert_eq!(recognise(&Affinity::ClientIp, &HeaderMap::new(), &ClientInfo::default()).key, None);
     }
 
     #[test]

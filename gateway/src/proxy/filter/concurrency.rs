@@ -73,7 +73,7 @@ enum Full {
 }
 
 /// The places of one request, until it is dropped.
-pub(crate) struct Place {
+pub(crate) struct Permit {
     at: [Option<Arc<Limit>>; 2],
     held: AtomicBool,
 }
@@ -87,8 +87,8 @@ impl Limits {
 
     /// A place at the listener's limit, then one at the node's. In this order, requests that wait for a slow service
     /// hold none of the node's places, which requests for other services need.
-    pub(crate) async fn enter(&self, listener: &EndpointKey) -> Result<Place, Failure> {
-        let mut place = Place { at: [None, None], held: AtomicBool::new(true) };
+    pub(crate) async fn enter(&self, listener: &EndpointKey) -> Result<Permit, Failure> {
+        let mut place = Permit { at: [None, None], held: AtomicBool::new(true) };
         if let Some(limit) = self.of(listener) {
             if let Err(full) = limit.enter(self.queue).await {
                 self.metrics.proxy.shed(full.at_endpoint());
@@ -202,18 +202,18 @@ impl Full {
     }
 }
 
-impl Place {
+impl Permit {
     /// The stream stays open, but is no work any more: an idle WebSocket would hold its place for days.
-    pub(crate) fn rest(&self) {
+    pub(crate) fn release(&self) {
         if self.held.swap(false, Relaxed) {
             self.at.iter().flatten().for_each(|limit| limit.leave());
         }
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        self.rest();
+        self.release();
     }
 }
 
@@ -268,7 +268,7 @@ mod tests {
         let place = limits.enter(&key("a")).await.unwrap();
         assert_eq!(limits.enter(&key("b")).await.err(), Some(Failure::Overloaded));
         // What waited in vain has left nothing behind.
-        place.rest();
+        place.release();
         limits.enter(&key("b")).now_or_never().unwrap().unwrap();
         drop(place);
         let one = limits.enter(&key("b")).await.unwrap();

@@ -10,23 +10,23 @@ use h2::client::ResponseFuture;
 use http::{HeaderValue, Response};
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
-use piko_tunnel::liveness::suspicion::{ASK_AFTER, Waiting};
+use piko_tunnel::liveness::suspicion::{PING_AFTER, Waiting};
 use piko_tunnel::session::node::Opener;
-use piko_tunnel::stream::classify::{Blame, late};
+use piko_tunnel::stream::classify::{FailureClass, timeout_reason};
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::send::Sender;
-use piko_tunnel::stream::timeout::Patience;
+use piko_tunnel::stream::timeout::ResponseTimeout;
 use tokio::time::{sleep, timeout_at};
 
 use super::error::AttemptError;
-use super::request_body::Upload;
+use super::request_body::RequestBody;
 use crate::downstream::client::Client;
 use crate::error::Failure;
 use crate::proxy::context::Request;
 use crate::proxy::gateway::Gateway;
 use crate::route::InFlight;
-use crate::route::outlier::{Fault, Verdict};
+use crate::route::outlier::{Fault, Outcome};
 use crate::route::retry::FailurePoint;
 
 /// One try: what it needs to know.
@@ -35,7 +35,7 @@ pub(crate) struct Attempt<'a, 's> {
     pub(crate) client: &'a Client<'s>,
     pub(crate) ctx: &'a Request,
     /// With the answer's head.
-    pub(crate) patience: Patience,
+    pub(crate) patience: ResponseTimeout,
     /// Of the tunnel that is tried.
     pub(crate) opener: Opener,
     pub(crate) in_flight: InFlight,
@@ -56,7 +56,7 @@ impl Attempt<'_, '_> {
         &self,
         response: (ResponseFuture, Waiting),
         mut stream: Sender,
-        upload: &mut Upload,
+        upload: &mut RequestBody,
         sent_whole: bool,
     ) -> Result<(), AttemptError> {
         let progress = Progress::default();
@@ -66,12 +66,12 @@ impl Attempt<'_, '_> {
             let down = pin!(self.answer(response, &progress));
             tokio::select! {
                 biased;
-                answered = down => answered,
+                response_head = down => response_head,
                 broken = up => Err(broken),
             }
         };
         if matches!(done, Err(AttemptError::Upstream(_, Failure::Timeout))) && self.may_blame() {
-            stream.reset(late());
+            stream.reset(timeout_reason());
         }
         done
     }
@@ -79,7 +79,7 @@ impl Attempt<'_, '_> {
     /// Does a late answer say something about the service? A call's own deadline does not: clients with short ones
     /// could have it set aside for all.
     fn may_blame(&self) -> bool {
-        !matches!(self.patience, Patience::Call(_))
+        !matches!(self.patience, ResponseTimeout::Deadline(_))
     }
 
     /// The answer, from its head to its end.
@@ -107,13 +107,13 @@ impl Attempt<'_, '_> {
             });
             match self.patiently(next, progress).await? {
                 Ok(Ok(answer)) => {
-                    return self.judge(answer.map(|body| self.opener.windows().receive(body)));
+                    return self.record(answer.map(|body| self.opener.windows().receive(body)));
                 }
                 Ok(Err(interim)) => self.interim(interim)?,
                 Err(error) => return Err(AttemptError::stream(&error, false)),
             }
         }
-        Err(AttemptError::last(Failure::BadAnswer))
+        Err(AttemptError::last(Failure::BadResponse))
     }
 
     /// What comes next on the stream, unless that is late, or the other end of the tunnel is doubted and the request
@@ -125,8 +125,8 @@ impl Attempt<'_, '_> {
     ) -> Result<T, AttemptError> {
         let mut next = pin!(next);
         // Most answers come before any limit is near, and before there can be doubt: one timer is enough for them.
-        let limits = [self.patience, self.hedge.map_or(Patience::Endless, Patience::Quiet)];
-        if let Ok(done) = timeout_at(progress.first_end(limits, ASK_AFTER), &mut next).await {
+        let limits = [self.patience, self.hedge.map_or(ResponseTimeout::Unlimited, ResponseTimeout::Idle)];
+        if let Ok(done) = timeout_at(progress.first_end(limits, PING_AFTER), &mut next).await {
             return Ok(done);
         }
         boxed(|| self.wait_long(next, progress)).await
@@ -149,7 +149,7 @@ impl Attempt<'_, '_> {
         tokio::select! {
             biased;
             done = next => done.ok_or_else(|| self.late()),
-            () = self.leave() => Err(AttemptError::Upstream(FailurePoint::Doubted, Failure::Unreachable)),
+            () = self.leave() => Err(AttemptError::Upstream(FailurePoint::Suspect, Failure::Unreachable)),
             never = self.rest_in_time() => match never {},
         }
     }
@@ -158,9 +158,9 @@ impl Attempt<'_, '_> {
     /// open for days before the first word of its answer, and some thousand of them would keep everybody else out.
     async fn rest_in_time(&self) -> Infallible {
         let usual = self.ctx.endpoint.as_ref().and_then(|endpoint| self.gateway.endpoints.timeout(endpoint));
-        if let Some(usual) = usual.filter(|_| !matches!(self.patience, Patience::Quiet(_))) {
+        if let Some(usual) = usual.filter(|_| !matches!(self.patience, ResponseTimeout::Idle(_))) {
             sleep(usual).await;
-            self.rest();
+            self.release();
         }
         std::future::pending().await
     }
@@ -169,9 +169,9 @@ impl Attempt<'_, '_> {
     /// even if nothing of it has left this machine: h2 cannot take back a head that it has queued, so an end that comes
     /// back would still read it.
     async fn leave(&self) {
-        self.opener.doubted().await;
+        self.opener.suspected().await;
         let route = self.ctx.listener.as_ref().map(|listener| listener.by(self.ctx.incoming.protocol()));
-        let others = route.map(|route| self.gateway.router.others(&route, &self.ctx.tried));
+        let others = route.map(|route| self.gateway.router.alternatives(&route, &self.ctx.tried));
         if !self.repeatable || others.is_none_or(|others| !others.here && !others.away) {
             std::future::pending().await
         }
@@ -180,24 +180,24 @@ impl Attempt<'_, '_> {
     /// No answer in time.
     fn late(&self) -> AttemptError {
         if self.may_blame() {
-            self.in_flight.judge(Verdict::Bad(Fault::Timeout));
+            self.in_flight.record(Outcome::Bad(Fault::Timeout));
         }
         let happened =
-            if self.hedge.is_some() { FailurePoint::TrialFailed } else { FailurePoint::AnswerBegan };
+            if self.hedge.is_some() { FailurePoint::ProbeFailed } else { FailurePoint::ResponseStarted };
         AttemptError::Upstream(happened, Failure::Timeout)
     }
 
     /// What the answer says about its service; and whether another upstream is to be asked.
-    fn judge(&self, answer: Response<Receiver>) -> Result<Response<Receiver>, AttemptError> {
-        let blame = Blame::of_answer(answer.headers());
-        let verdict = Verdict::of(answer.status(), blame, &self.gateway.router.rules());
-        self.in_flight.judge(verdict);
+    fn record(&self, answer: Response<Receiver>) -> Result<Response<Receiver>, AttemptError> {
+        let blame = FailureClass::of_response(answer.headers());
+        let verdict = Outcome::of(answer.status(), blame, &self.gateway.router.rules());
+        self.in_flight.record(verdict);
         match (blame, verdict) {
-            (Some(Blame::NotReached), _) => {
+            (Some(FailureClass::NotReached), _) => {
                 Err(AttemptError::Declined(FailurePoint::NotReached, answer.into()))
             }
-            (_, Verdict::Bad(_)) if self.hedge.is_some() => {
-                Err(AttemptError::Declined(FailurePoint::TrialFailed, answer.into()))
+            (_, Outcome::Bad(_)) if self.hedge.is_some() => {
+                Err(AttemptError::Declined(FailurePoint::ProbeFailed, answer.into()))
             }
             _ => Ok(answer),
         }

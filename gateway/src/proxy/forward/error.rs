@@ -2,7 +2,7 @@
 
 use h2::Reason;
 use http::Response;
-use piko_tunnel::stream::classify::{broke, full};
+use piko_tunnel::stream::classify::{overload_reason, tunnel_lost_reason};
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
 use pingora_error::{Error, ErrorType};
 
@@ -21,18 +21,18 @@ pub(crate) enum AttemptError {
 
 impl AttemptError {
     /// What an error of a stream to an upstream means.
-    pub(crate) fn stream(error: &h2::Error, answered: bool) -> AttemptError {
-        if answered {
-            return AttemptError::Upstream(FailurePoint::AnswerBegan, Failure::BrokeOff);
+    pub(crate) fn stream(error: &h2::Error, response_head: bool) -> AttemptError {
+        if response_head {
+            return AttemptError::Upstream(FailurePoint::ResponseStarted, Failure::Truncated);
         }
         let reason = error.reason();
         // Another node's words.
         if error.is_remote() && error.is_reset() {
-            if reason == Some(full()) {
+            if reason == Some(overload_reason()) {
                 return AttemptError::Upstream(FailurePoint::Refused, Failure::TunnelOverloaded);
             }
-            if reason == Some(broke()) {
-                return AttemptError::Upstream(FailurePoint::BrokeBeyond, Failure::Unreachable);
+            if reason == Some(tunnel_lost_reason()) {
+                return AttemptError::Upstream(FailurePoint::RemoteTunnelLost, Failure::Unreachable);
             }
         }
         let refused = error.is_reset() && reason == Some(Reason::REFUSED_STREAM)
@@ -40,10 +40,10 @@ impl AttemptError {
         let happened = match (error.is_remote() && refused, error.is_remote() && error.is_reset()) {
             (true, _) => FailurePoint::Refused,
             (false, true) => FailurePoint::Reset,
-            (false, false) => FailurePoint::TunnelBroke,
+            (false, false) => FailurePoint::TunnelLost,
         };
         // An agent that fails says so with an answer. One that resets had begun to pass its service's on.
-        let failure = if happened == FailurePoint::Reset { Failure::BrokeOff } else { Failure::Unreachable };
+        let failure = if happened == FailurePoint::Reset { Failure::Truncated } else { Failure::Unreachable };
         AttemptError::Upstream(happened, failure)
     }
 
@@ -63,6 +63,6 @@ impl AttemptError {
 
     /// A failure that another upstream would not mend.
     pub(crate) fn last(failure: Failure) -> AttemptError {
-        AttemptError::Upstream(FailurePoint::AnswerBegan, failure)
+        AttemptError::Upstream(FailurePoint::ResponseStarted, failure)
     }
 }

@@ -8,19 +8,19 @@ use piko_wire::{EndpointId, EndpointKey, headers};
 use pingora_http::RequestHeader;
 
 use crate::error::Failure;
-use crate::proxy::head::forwarded::Arrival;
-use crate::proxy::head::parse::{Carrier, Framing, Incoming, Upgrade};
+use crate::proxy::head::forwarded::ClientInfo;
+use crate::proxy::head::parse::{Carrier, Framing, ParsedHead, Upgrade};
 
 /// The request as it goes over the tunnel (RFC 9113, section 8.3), in one pass over the client's.
 pub(crate) fn request(
     head: &RequestHeader,
-    incoming: &Incoming,
+    incoming: &ParsedHead,
     listener: &EndpointKey,
-    came: &Arrival,
+    client_info: &ClientInfo,
 ) -> Result<Request<()>, Failure> {
     let mut fields = HeaderMap::with_capacity(head.headers.len() + 8);
     for (name, value) in &head.headers {
-        if headers::ends_here(name) {
+        if headers::is_not_forwarded(name) {
             continue;
         }
         fields.append(name.clone(), value.clone());
@@ -33,7 +33,7 @@ pub(crate) fn request(
     if let (Framing::Length(length), None) = (incoming.body, &incoming.upgrade) {
         fields.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
-    came.state(&mut fields, head);
+    client_info.state(&mut fields, head);
     for (name, value) in listener.headers() {
         let value = HeaderValue::from_str(value).map_err(|_| Failure::InvalidEndpoint)?;
         fields.insert(name, value);
@@ -41,7 +41,7 @@ pub(crate) fn request(
     let mut request = Request::new(());
     match &incoming.upgrade {
         Some(Upgrade::Tcp(_, carrier)) => {
-            came.name_client(&mut fields);
+            client_info.name_client(&mut fields);
             if *carrier == Carrier::Messages {
                 fields.insert(headers::UPGRADE, HeaderValue::from_static("websocket"));
             }
@@ -92,10 +92,10 @@ fn connect_target(endpoint: &EndpointId) -> Result<Uri, Failure> {
 /// A status that HTTP does not have, or a change of protocol that nobody asked for.
 pub(crate) fn answer(mut head: response::Parts) -> Result<response::Parts, Failure> {
     if head.status == StatusCode::SWITCHING_PROTOCOLS {
-        return Err(Failure::UnaskedUpgrade);
+        return Err(Failure::UnexpectedUpgrade);
     }
     if head.status.is_informational() || head.status.as_u16() > 599 {
-        return Err(Failure::BadAnswer);
+        return Err(Failure::BadResponse);
     }
     strip_private(&mut head.headers);
     if head.status == StatusCode::NO_CONTENT {

@@ -28,10 +28,10 @@ use crate::error::Failure;
 use crate::metrics::ShedReason;
 use crate::route::retry::{FailurePoint, MAX_TRIES, RetryFacts, may_retry};
 use crate::route::target::{Lane, RequestHandle};
-use crate::route::{Ask, FailedWay, InFlight, Kind};
+use crate::route::{Criteria, Exclusion, InFlight, Kind};
 use attempt::Attempt;
 use error::AttemptError;
-use request_body::Upload;
+use request_body::RequestBody;
 
 /// Sends the request to an upstream and its answer to the client; to another upstream where that is safe.
 pub(crate) async fn forward(gateway: &Gateway, session: &mut Session, ctx: &mut Request) -> Result<()> {
@@ -40,9 +40,9 @@ pub(crate) async fn forward(gateway: &Gateway, session: &mut Session, ctx: &mut 
     let endpoint = ctx.endpoint.as_ref().ok_or_else(|| Failure::Internal.into_error())?;
     let patience = gateway.endpoints.patience(endpoint, &client.head().headers);
     if let Some(affinity) = gateway.endpoints.affinity(endpoint) {
-        ctx.known = recognise(affinity, &client.head().headers, &ctx.came);
+        ctx.known = recognise(affinity, &client.head().headers, &ctx.client_info);
     }
-    let mut upload = Upload::new(matches!(ctx.incoming.body, Framing::Absent | Framing::Length(0)));
+    let mut upload = RequestBody::new(matches!(ctx.incoming.body, Framing::Absent | Framing::Length(0)));
     let listener = ctx.listener.as_ref().ok_or_else(|| Failure::Internal.into_error())?;
     let route = listener.by(ctx.incoming.protocol());
     let asked = Instant::now();
@@ -66,14 +66,14 @@ pub(crate) async fn forward(gateway: &Gateway, session: &mut Session, ctx: &mut 
             Err(why) => return Err(refuse(gateway, why)),
         };
         if std::mem::take(&mut ctx.expects) {
-            Box::pin(client.go_on(gateway.keep, gateway.timeouts.write)).await?;
+            Box::pin(client.send_continue(gateway.keep, gateway.timeouts.write)).await?;
         }
         let (Lane { opener, first }, sender) = in_flight.target().open().await;
         let another = || {
-            let others = gateway.router.others(&route, &ctx.tried);
+            let others = gateway.router.alternatives(&route, &ctx.tried);
             others.here || others.away
         };
-        let hedge = in_flight.trial().filter(|_| repeatable && another());
+        let hedge = in_flight.probe().filter(|_| repeatable && another());
         // Not asked at the first try: every request would pay for it.
         let last = ctx.tries > 1 && (ctx.tries >= MAX_TRIES || !another());
         let mut span = trace::attempt(ctx, in_flight.target());
@@ -93,7 +93,7 @@ pub(crate) async fn forward(gateway: &Gateway, session: &mut Session, ctx: &mut 
             since,
         };
         let request =
-            |upload: &Upload| RetryFacts { idempotent, body_held: upload.is_held(), tries: ctx.tries };
+            |upload: &RequestBody| RetryFacts { idempotent, body_held: upload.is_held(), tries: ctx.tries };
         let ran = {
             // Pinned here: the wait for both would move it, and have room for it twice.
             let work = std::pin::pin!(async {
@@ -129,11 +129,11 @@ pub(crate) async fn forward(gateway: &Gateway, session: &mut Session, ctx: &mut 
         match happened {
             _ if in_doubt(ctx) => {}
             // The upstream may have lost no more than this lane: it is one to try still.
-            FailurePoint::TunnelBroke if !first => drop(ctx.tried.pop()),
+            FailurePoint::TunnelLost if !first => drop(ctx.tried.pop()),
             // So is the other node, which may have lost no more than that agent.
-            FailurePoint::BrokeBeyond => {
+            FailurePoint::RemoteTunnelLost => {
                 let way = ctx.tried.pop();
-                ctx.tried.extend(way.and_then(FailedWay::beyond));
+                ctx.tried.extend(way.and_then(Exclusion::beyond));
             }
             _ => {}
         }
@@ -158,7 +158,7 @@ fn refuse(gateway: &Gateway, failure: Failure) -> Box<Error> {
 
 /// Is the upstream that was tried last doubted?
 fn in_doubt(ctx: &Request) -> bool {
-    ctx.target.as_ref().is_some_and(|target| target.is_doubted())
+    ctx.target.as_ref().is_some_and(|target| target.is_suspect())
 }
 
 /// An upstream that was not tried yet.
@@ -170,15 +170,15 @@ async fn upstream(
     waits: Instant,
 ) -> Result<InFlight, Failure> {
     let first = ctx.tries == 0;
-    let ask = Ask { tried: &ctx.tried, repeatable, key: ctx.key() };
+    let ask = Criteria { tried: &ctx.tried, repeatable, key: ctx.key() };
     let selected = gateway.router.select(route, ask).await;
     ctx.queued += waits.elapsed();
     let Some(in_flight) = selected else {
-        let (why, gone) = gateway.router.why_none(route, &ctx.tried);
+        let (why, gone) = gateway.router.no_upstream_reason(route, &ctx.tried);
         ctx.gone = gone;
         // The agents have moved: another node has them.
         let moved = matches!(why, Failure::NoUpstream | Failure::NodeUnreachable);
-        return Err(if moved && gateway.sends_away() { Failure::Draining } else { why });
+        return Err(if moved && gateway.is_draining() { Failure::Draining } else { why });
     };
     let target = in_flight.target();
     if let (None, Some(listener)) = (&ctx.to_endpoint, &ctx.listener) {
@@ -195,18 +195,24 @@ async fn upstream(
         gateway.metrics.proxy.detours.inc();
     }
     ctx.tries += 1;
-    ctx.tried.push(in_flight.way());
+    ctx.tried.push(in_flight.exclusion());
     ctx.target = Some(target.clone());
     Ok(in_flight)
 }
 
 impl Attempt<'_, '_> {
     /// Sends the head, and then all else. `last`: no other try can follow.
-    async fn run(&self, sender: RequestHandle, upload: &mut Upload, last: bool) -> Result<(), AttemptError> {
+    async fn run(
+        &self,
+        sender: RequestHandle,
+        upload: &mut RequestBody,
+        last: bool,
+    ) -> Result<(), AttemptError> {
         let nothing_sent = |_| AttemptError::Upstream(FailurePoint::NothingSent, Failure::Unreachable);
         let mut sender = sender.map_err(nothing_sent)?;
         let listener = self.ctx.listener.as_ref().ok_or(AttemptError::last(Failure::Internal))?;
-        let request = headers::request(self.client.head(), &self.ctx.incoming, listener, &self.ctx.came);
+        let request =
+            headers::request(self.client.head(), &self.ctx.incoming, listener, &self.ctx.client_info);
         let mut request = request.map_err(AttemptError::last)?;
         if let Some(name) = self.ctx.login() {
             request.headers_mut().insert(names::CLIENT, name.clone());
@@ -215,7 +221,7 @@ impl Attempt<'_, '_> {
             request.headers_mut().insert(names::AFFINITY, key.write());
         }
         if last && matches!(self.in_flight.target().kind(), Kind::Node { .. }) {
-            request.headers_mut().insert(names::LAST_TRY, HeaderValue::from_static("1"));
+            request.headers_mut().insert(names::FINAL_ATTEMPT, HeaderValue::from_static("1"));
         }
         if let Some(node) = self.in_flight.through() {
             let node = HeaderValue::from_str(node).map_err(|_| AttemptError::last(Failure::Internal))?;

@@ -15,12 +15,12 @@ use tokio::task::yield_now;
 use super::error::AttemptError;
 use super::response_body::{FULL, SMALL};
 use crate::downstream::client::Client;
-use crate::downstream::exchange::Piece;
+use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
-use crate::route::MAX_HELD;
+use crate::route::MAX_RETRY_BUFFER;
 
 /// A request's body: what was read of it, and what is still to come.
-pub(crate) struct Upload {
+pub(crate) struct RequestBody {
     /// What was read so far, in order.
     held: Vec<Bytes>,
     held_bytes: usize,
@@ -30,10 +30,10 @@ pub(crate) struct Upload {
     ended: Option<Option<HeaderMap>>,
 }
 
-impl Upload {
+impl RequestBody {
     /// `empty`: there is no body.
-    pub(crate) fn new(empty: bool) -> Upload {
-        Upload { held: Vec::new(), held_bytes: 0, lost: false, ended: empty.then_some(None) }
+    pub(crate) fn new(empty: bool) -> RequestBody {
+        RequestBody { held: Vec::new(), held_bytes: 0, lost: false, ended: empty.then_some(None) }
     }
 
     /// There is nothing to send after the request's head.
@@ -53,7 +53,7 @@ impl Upload {
         client: &Client<'_>,
         silence: Option<Duration>,
     ) -> Result<Vec<Bytes>, AttemptError> {
-        const { assert!(MAX_UPGRADE_BODY <= MAX_HELD) };
+        const { assert!(MAX_UPGRADE_BODY <= MAX_RETRY_BUFFER) };
         let until = Instant::now() + UPGRADE_BODY_TIME;
         while self.ended.is_none() {
             let left = until.saturating_duration_since(Instant::now());
@@ -62,8 +62,8 @@ impl Upload {
                 .await
                 .map_err(AttemptError::Client)?
             {
-                Piece::Data(data) => self.hold(&data),
-                Piece::Trailers(_) | Piece::End => self.ended = Some(None),
+                BodyChunk::Data(data) => self.hold(&data),
+                BodyChunk::Trailers(_) | BodyChunk::End => self.ended = Some(None),
             }
             if self.held_bytes > MAX_UPGRADE_BODY {
                 return Err(AttemptError::last(Failure::UpgradeBodyTooLarge));
@@ -174,21 +174,21 @@ impl Upload {
     }
 
     /// The data of a piece. `None`: it ended the body, and the end is kept, with trailers as they go on.
-    fn data(&mut self, piece: Piece) -> Option<Bytes> {
+    fn data(&mut self, piece: BodyChunk) -> Option<Bytes> {
         match piece {
-            Piece::Data(data) => return Some(data),
-            Piece::Trailers(mut trailers) => {
+            BodyChunk::Data(data) => return Some(data),
+            BodyChunk::Trailers(mut trailers) => {
                 headers::strip_trailers(&mut trailers);
                 self.ended = Some(Some(trailers));
             }
-            Piece::End => self.ended = Some(None),
+            BodyChunk::End => self.ended = Some(None),
         }
         None
     }
 
     fn hold(&mut self, data: &Bytes) {
         self.held_bytes += data.len();
-        if self.lost || self.held_bytes > MAX_HELD {
+        if self.lost || self.held_bytes > MAX_RETRY_BUFFER {
             self.lost = true;
             self.held.clear();
             return;
@@ -221,12 +221,12 @@ mod tests {
     /// One that trickled cost 33 bytes for each of its own.
     #[test]
     fn a_body_of_single_bytes_is_held_in_few_pieces() {
-        let mut upload = Upload::new(false);
-        let body: Vec<u8> = (0..MAX_HELD).map(|n| n as u8).collect();
+        let mut upload = RequestBody::new(false);
+        let body: Vec<u8> = (0..MAX_RETRY_BUFFER).map(|n| n as u8).collect();
         for byte in body.chunks(1) {
             upload.hold(&Bytes::copy_from_slice(byte));
         }
         assert!(upload.is_held() && upload.held.concat() == body);
-        assert!(upload.held.len() <= MAX_HELD / SMALL);
+        assert!(upload.held.len() <= MAX_RETRY_BUFFER / SMALL);
     }
 }

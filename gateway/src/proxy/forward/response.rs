@@ -9,10 +9,10 @@ use pingora_http::ResponseHeader;
 
 use super::attempt::Attempt;
 use super::error::AttemptError;
-use super::response_body::{Download, Next};
+use super::response_body::{Next, ResponseBody};
 use crate::error::Failure;
 use crate::proxy::context::Request;
-use crate::proxy::filter::concurrency::Place;
+use crate::proxy::filter::concurrency::Permit;
 use crate::proxy::filter::server_timing;
 use crate::proxy::filter::server_timing::Times;
 use crate::proxy::filter::{request_id, wasm};
@@ -27,11 +27,11 @@ impl Attempt<'_, '_> {
         parts: http::response::Parts,
         body: Receiver,
     ) -> Result<(), AttemptError> {
-        let mut body = Download::new(body);
+        let mut body = ResponseBody::new(body);
         let mut ended = body.is_ended();
         let stalled = body.stalled();
         if grpc::may_stay_open(&parts.headers) {
-            self.rest();
+            self.release();
         }
         self.note_agent(&parts.headers);
         let mut parts = super::headers::answer(parts).map_err(AttemptError::last)?;
@@ -112,9 +112,9 @@ impl Attempt<'_, '_> {
     }
 
     /// What is open from here on does not count among the requests at work.
-    pub(crate) fn rest(&self) {
-        self.in_flight.rest();
-        self.ctx.place.iter().for_each(Place::rest);
+    pub(crate) fn release(&self) {
+        self.in_flight.release();
+        self.ctx.place.iter().for_each(Permit::release);
     }
 
     /// The answer begins: the client reads its request's id with it, and where the time went.

@@ -14,7 +14,7 @@ pub(crate) const FULL: usize = 16 << 10;
 
 /// A body that arrives on a stream. The window of a piece is given back when the next is asked for, so
 /// that a client that reads slowly slows the service, and nothing in between fills up.
-pub(crate) struct Download {
+pub(crate) struct ResponseBody {
     body: Receiver,
     /// What ended the body, while the pieces before it are handed on.
     broken: Option<ReceiveError>,
@@ -28,14 +28,14 @@ pub(crate) enum Next {
     End(Option<HeaderMap>),
 }
 
-impl Download {
-    pub(crate) fn new(stream: Receiver) -> Download {
-        Download { body: stream, broken: None }
+impl ResponseBody {
+    pub(crate) fn new(stream: Receiver) -> ResponseBody {
+        ResponseBody { body: stream, broken: None }
     }
 
-    /// Says that this is a byte stream, whose reader may pause for longer: see [`Receiver::be_patient`].
-    pub(crate) fn be_patient(&self) {
-        self.body.be_patient();
+    /// Says that this is a byte stream, whose reader may pause for longer: see [`Receiver::extend_timeout`].
+    pub(crate) fn extend_timeout(&self) {
+        self.body.extend_timeout();
     }
 
     /// Tells when the tunnel cuts this body off, because the client takes nothing of it.
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     /// An answer on its way over a tunnel in memory: its body's two ends, and what moves the tunnel.
-    async fn answer() -> (SendStream<Bytes>, Download, [AbortOnDropHandle<()>; 2]) {
+    async fn answer() -> (SendStream<Bytes>, ResponseBody, [AbortOnDropHandle<()>; 2]) {
         let (near, far) = tokio::io::duplex(1 << 20);
         let (hand_over, body) = oneshot::channel();
         let agent = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -159,7 +159,7 @@ mod tests {
         let request = Request::get("http://x/").body(()).unwrap();
         let (head, _) = opener.ready().await.unwrap().send_request(request, true).unwrap();
         let body = body.await.unwrap();
-        let download = Download::new(opener.windows().receive(head.await.unwrap().into_body()));
+        let download = ResponseBody::new(opener.windows().receive(head.await.unwrap().into_body()));
         (body, download, [agent, node])
     }
 

@@ -7,7 +7,7 @@ use h2::Reason;
 use h2::client::ResponseFuture;
 use http::{HeaderValue, Response, StatusCode, header};
 use piko_tunnel::handshake;
-use piko_tunnel::limits::LAST_FRAMES;
+use piko_tunnel::limits::FLUSH_DELAY;
 use piko_tunnel::liveness::suspicion::Waiting;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
@@ -19,10 +19,10 @@ use tokio::time::sleep;
 
 use super::attempt::Attempt;
 use super::error::AttemptError;
-use super::response_body::{Download, Next};
+use super::response_body::{Next, ResponseBody};
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
-use crate::downstream::exchange::Piece;
+use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
 use crate::proxy::head::parse::{Carrier, Upgrade};
 use crate::route::retry::FailurePoint;
@@ -59,12 +59,12 @@ pub(crate) async fn run(
         gone = sending => return Err(AttemptError::Client(gone)),
     };
     let Some((protocol, accept)) = taken(attempt, upgrade, &answer) else {
-        return Err(AttemptError::Declined(FailurePoint::AnswerBegan, answer.into()));
+        return Err(AttemptError::Declined(FailurePoint::ResponseStarted, answer.into()));
     };
     let (parts, body) = answer.into_parts();
     if unsent > 0 {
         // The client's bytes would be taken for the rest of the request's body.
-        return Err(AttemptError::last(Failure::BadAnswer));
+        return Err(AttemptError::last(Failure::BadResponse));
     }
     attempt.note_agent(&parts.headers);
     let mut parts = super::headers::switching(parts, protocol, accept);
@@ -77,11 +77,11 @@ pub(crate) async fn run(
         return Err(AttemptError::last(Failure::Plugin));
     }
     // How long it stays open says nothing about how much its service has to do.
-    attempt.rest();
+    attempt.release();
     let client = attempt.client;
     client.queue_head(head, false).map_err(AttemptError::Client)?;
     client.flush(attempt.gateway.timeouts.write).await.map_err(AttemptError::Client)?;
-    splice(attempt, upgrade, stream, Download::new(body)).await
+    splice(attempt, upgrade, stream, ResponseBody::new(body)).await
 }
 
 /// The protocol that was switched to, and the answer to a WebSocket's key where this node gives it.
@@ -110,22 +110,22 @@ async fn splice(
     attempt: &Attempt<'_, '_>,
     upgrade: &Upgrade,
     mut stream: Sender,
-    mut body: Download,
+    mut body: ResponseBody,
 ) -> Result<(), AttemptError> {
-    body.be_patient();
+    body.extend_timeout();
     let client = attempt.client;
     let moved = Progress::default();
     let up = async {
         loop {
             match client.read(None).await.map_err(AttemptError::Client)? {
-                Piece::Data(data) => {
+                BodyChunk::Data(data) => {
                     moved.touch();
                     if stream.data(data, false).await.is_err() {
                         // The service may have said why: its side ends as it did.
                         return Ok(());
                     }
                 }
-                Piece::Trailers(_) | Piece::End => {
+                BodyChunk::Trailers(_) | BodyChunk::End => {
                     // It fails only on a stream that has ended already.
                     let _ = stream.finish();
                     return Ok(());
@@ -200,7 +200,7 @@ async fn splice(
     };
     if !matches!(ended, Some(Ok(()))) {
         // What was passed on last leaves before the stream is reset.
-        sleep(LAST_FRAMES).await;
+        sleep(FLUSH_DELAY).await;
     }
     // How an upgraded connection ends is no failure: both sides have seen it. Cut off by this node, it must not look whole.
     ended.unwrap_or_else(|| {

@@ -27,7 +27,7 @@ const MAX_HOPS: usize = 64;
 
 /// How the client came here.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Arrival {
+pub(crate) struct ClientInfo {
     /// The other end of the connection.
     peer: Option<SocketAddr>,
     /// It is a proxy whose word is taken.
@@ -38,24 +38,24 @@ pub(crate) struct Arrival {
     scheme: &'static str,
 }
 
-impl Arrival {
+impl ClientInfo {
     /// Finds out who sent a request, and takes from its head what only a trusted proxy may say.
     pub(crate) fn settle(
         head: &mut RequestHeader,
         peer: Option<SocketAddr>,
         scheme: &'static str,
         trusted: &TrustedProxies,
-    ) -> Arrival {
+    ) -> ClientInfo {
         let from = peer.map(|peer| peer.ip());
         if from.is_some_and(|from| trusted.contains(from)) {
             let client = from.map(|from| first_untrusted(&head.headers, from, trusted));
-            return Arrival { peer, trusted: true, client, scheme };
+            return ClientInfo { peer, trusted: true, client, scheme };
         }
         if head.headers.keys().any(states_the_way) {
             let names: Vec<_> = head.headers.keys().filter(|name| states_the_way(name)).cloned().collect();
             names.iter().for_each(|name| drop(head.remove_header(name)));
         }
-        Arrival { peer, trusted: false, client: from, scheme }
+        ClientInfo { peer, trusted: false, client: from, scheme }
     }
 
     /// For logs: with the port, where the client is the other end of the connection.
@@ -210,11 +210,12 @@ mod tests {
         for (name, value) in said {
             head.append_header(name.to_string(), *value).unwrap();
         }
-        let came = Arrival::settle(&mut head, Some(peer.parse().unwrap()), "http", &networks(trusted));
+        let client_info =
+            ClientInfo::settle(&mut head, Some(peer.parse().unwrap()), "http", &networks(trusted));
         let mut fields = head.headers.clone();
         fields.remove("host");
-        came.state(&mut fields, &head);
-        (fields, came.client().unwrap())
+        client_info.state(&mut fields, &head);
+        (fields, client_info.client().unwrap())
     }
 
     const LIES: [(&str, &str); 9] = [
@@ -283,8 +284,8 @@ mod tests {
             let mut head = RequestHeader::build("GET", b"/", None).unwrap();
             proto.map(|proto| head.append_header(PROTO, proto).unwrap());
             let peer = Some("10.0.0.9:5000".parse().unwrap());
-            let came = Arrival::settle(&mut head, peer, "http", &networks(trusted));
-            came.is_secure(&head.headers)
+            let client_info = ClientInfo::settle(&mut head, peer, "http", &networks(trusted));
+            client_info.is_secure(&head.headers)
         };
         assert!(secure(&["10.0.0.0/8"], Some("HTTPS")));
         assert!(!secure(&["10.0.0.0/8"], Some("http")) && !secure(&["10.0.0.0/8"], None));
@@ -299,9 +300,9 @@ mod tests {
             head.append_header(FOR, said).unwrap();
             head.append_header(REAL_IP, "6.6.6.6").unwrap();
             let trusted = networks(&["10.0.0.0/8"]);
-            let came = Arrival::settle(&mut head, Some(peer.parse().unwrap()), "http", &trusted);
+            let client_info = ClientInfo::settle(&mut head, Some(peer.parse().unwrap()), "http", &trusted);
             let mut fields = head.headers.clone();
-            came.name_client(&mut fields);
+            client_info.name_client(&mut fields);
             fields[REAL_IP].to_str().unwrap().to_owned()
         };
         assert_eq!(named("198.51.100.7:5000", "6.6.6.6"), "198.51.100.7:5000");

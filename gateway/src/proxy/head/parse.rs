@@ -16,7 +16,7 @@ use crate::route::RequestedName;
 
 /// What a request asks for, apart from its path and the headers that go through.
 #[derive(Debug, Default)]
-pub(crate) struct Incoming {
+pub(crate) struct ParsedHead {
     /// How long the body is.
     pub(crate) body: Framing,
     /// What the client wants to go on with after the answer's head.
@@ -43,12 +43,12 @@ pub(crate) enum Carrier {
     Messages,
 }
 
-impl Incoming {
+impl ParsedHead {
     /// Parses a head whose `Connection` is settled. `bodiless`: an HTTP/2 stream that ended with it.
     ///
     /// # Errors
     /// A head that means more than one thing, or that asks for an upgrade which cannot be.
-    pub(crate) fn parse(head: &RequestHeader, bodiless: bool) -> Result<Incoming, Failure> {
+    pub(crate) fn parse(head: &RequestHeader, bodiless: bool) -> Result<ParsedHead, Failure> {
         well_formed(head)?;
         let protocols = protocols(head);
         let body = if head.version == Version::HTTP_2 {
@@ -57,7 +57,7 @@ impl Incoming {
             framing(head, protocols.as_ref())?
         };
         let upgrade = upgrade(head, protocols)?;
-        Ok(Incoming { body, upgrade, header_bytes: headers::list_size(&head.headers) })
+        Ok(ParsedHead { body, upgrade, header_bytes: headers::list_size(&head.headers) })
     }
 
     /// The kind of listener that it needs.
@@ -207,8 +207,8 @@ mod tests {
         head
     }
 
-    fn parse(method: &str, fields: &[(&str, &str)]) -> Result<Incoming, Failure> {
-        Incoming::parse(&head(Version::HTTP_11, method, "/", fields), false)
+    fn parse(method: &str, fields: &[(&str, &str)]) -> Result<ParsedHead, Failure> {
+        ParsedHead::parse(&head(Version::HTTP_11, method, "/", fields), false)
     }
 
     fn body(fields: &[(&str, &str)]) -> Result<Framing, Failure> {
@@ -232,7 +232,7 @@ mod tests {
         let twice = [("transfer-encoding", "chunked"), ("transfer-encoding", "chunked")];
         assert_eq!(body(&twice), Err(Failure::BadRequest));
         let old = head(Version::HTTP_10, "POST", "/", &[("transfer-encoding", "chunked")]);
-        assert_eq!(Incoming::parse(&old, false).unwrap_err(), Failure::BadRequest);
+        assert_eq!(ParsedHead::parse(&old, false).unwrap_err(), Failure::BadRequest);
     }
 
     fn service(protocols: &'static str) -> Option<Upgrade> {
@@ -314,7 +314,7 @@ mod tests {
     fn a_tcp_path_needs_an_upgrade_that_can_carry_it() {
         let get = |fields: &[(&str, &str)]| {
             let head = head(Version::HTTP_11, "GET", "/_piko/v1/tcp/db", fields);
-            Incoming::parse(&head, false).map(|incoming| incoming.upgrade)
+            ParsedHead::parse(&head, false).map(|incoming| incoming.upgrade)
         };
         let db = || "db".parse().unwrap();
         let bytes = [("connection", "upgrade"), ("upgrade", "piko-tcp")];

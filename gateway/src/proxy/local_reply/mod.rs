@@ -22,8 +22,8 @@ pub(super) fn reply(
     pages: &Pages,
 ) -> Result<(ResponseHeader, Bytes)> {
     let reply = failure.reply();
-    if let Some(content_type) = grpc::asked(&request.headers) {
-        let answer = grpc::answer(content_type, reply.grpc, reply.words, reply.code);
+    if let Some(content_type) = grpc::content_type(&request.headers) {
+        let answer = grpc::error_response(content_type, reply.grpc, reply.message, reply.code);
         let mut head = ResponseHeader::from(answer.into_parts().0);
         if request.version != Version::HTTP_2 {
             // gRPC-Web, over HTTP/1.1.

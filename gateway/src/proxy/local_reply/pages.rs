@@ -82,10 +82,10 @@ impl Pages {
     pub(crate) fn load(dir: Option<&Path>) -> Result<Pages, PagesError> {
         let nodes = Failure::ALL.iter().map(|failure| failure.reply());
         let nodes: Vec<_> =
-            nodes.map(|row| Row { status: row.status, code: row.code, words: row.words }).collect();
+            nodes.map(|row| Row { status: row.status, code: row.code, words: row.message }).collect();
         let agents = AgentFailure::ALL.iter().map(|failure| failure.row());
         let agents: Vec<_> =
-            agents.map(|row| Row { status: row.status, code: row.code, words: row.words }).collect();
+            agents.map(|row| Row { status: row.status, code: row.code, words: row.message }).collect();
         let known = |name: &str| {
             name == "error"
                 || nodes.iter().chain(&agents).any(|row| row.code == name || row.status.as_str() == name)
@@ -177,7 +177,7 @@ fn read(dir: &Path, known: &dyn Fn(&str) -> bool) -> Result<HashMap<String, Stri
 /// an image asks. gRPC has statuses of its own.
 fn wants_page(request: &HeaderMap) -> bool {
     let named = request.get_all(header::ACCEPT).iter().any(accepts_html);
-    named && grpc::asked(request).is_none()
+    named && grpc::content_type(request).is_none()
 }
 
 fn accepts_html(accept: &HeaderValue) -> bool {
@@ -239,13 +239,13 @@ mod tests {
         for failure in Failure::ALL {
             let reply = failure.reply();
             let (head, text) = page(&pages, reply.code);
-            assert!(text.contains(reply.words) && text.contains(reply.code), "{text}");
+            assert!(text.contains(reply.message) && text.contains(reply.code), "{text}");
             assert!(!text.contains("{{"), "{text}");
             assert!(
                 text.contains("<code>a-1&#60;b&#62;</code>"),
                 "what a person quotes who asks why: {text}"
             );
-            assert!(!reply.words.contains(['<', '&', '"']), "{}", reply.words);
+            assert!(!reply.message.contains(['<', '&', '"']), "{}", reply.message);
             assert_eq!(head.headers[header::CONTENT_LENGTH], text.len().to_string());
             assert!(head.headers.contains_key(header::CONTENT_SECURITY_POLICY));
         }
@@ -255,8 +255,8 @@ mod tests {
             answer.insert_header(headers::ERROR, row.code).unwrap();
             let body = &pages.of_agent(&answer, &accept("text/html")).unwrap().body;
             let text = std::str::from_utf8(body).unwrap();
-            assert!(text.contains(row.words) && text.contains(row.code), "{text}");
-            assert!(!row.words.contains(['<', '&', '"']), "{}", row.words);
+            assert!(text.contains(row.message) && text.contains(row.code), "{text}");
+            assert!(!row.message.contains(['<', '&', '"']), "{}", row.message);
         }
     }
 
@@ -272,7 +272,7 @@ mod tests {
         assert_eq!(page(&pages, "no_upstream").1, "by code no_upstream");
         assert_eq!(page(&pages, "endpoint_unknown").1, "by status 502");
         let (head, text) = page(&pages, "draining");
-        assert_eq!(text, format!("all {}", Failure::Draining.reply().words));
+        assert_eq!(text, format!("all {}", Failure::Draining.reply().message));
         let policy = head.headers.get(header::CONTENT_SECURITY_POLICY);
         assert_eq!(policy, None, "what a page of the operator's loads is the operator's to say");
     }

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::outlier;
-use super::outlier::{Fault, Rules, Standing, Verdict};
+use super::outlier::{Fault, HealthState, Outcome, OutlierConfig};
 use crate::cluster::{Listing, MAX_AGENTS, Table};
 use crate::route::target::Target;
 use crate::route::upstream::{Mark, Upstream};
@@ -35,7 +35,7 @@ pub(crate) struct Registry {
     of_tenants: Mutex<HashMap<TenantId, usize>>,
     table: Arc<Table>,
     changes: watch::Sender<u64>,
-    rules: ArcSwap<Rules>,
+    rules: ArcSwap<OutlierConfig>,
     /// Held while one is set aside: two that fail at once do not both take the last place.
     deciding: Mutex<()>,
     /// Those set aside, for [`Registry::keep_time`], which `more` wakes.
@@ -53,7 +53,7 @@ pub(crate) struct Registration {
 impl Registry {
     /// An empty registry which tells `table`, and so the cluster, of each change. `ejections` counts those set aside,
     /// by why.
-    pub(crate) fn new(table: Arc<Table>, rules: Rules, ejections: IntCounterVec) -> Arc<Self> {
+    pub(crate) fn new(table: Arc<Table>, rules: OutlierConfig, ejections: IntCounterVec) -> Arc<Self> {
         Arc::new(Registry {
             endpoints: RwLock::default(),
             of_tenants: Mutex::default(),
@@ -96,30 +96,30 @@ impl Registry {
     }
 
     /// When an upstream is set aside, and for how long.
-    pub(crate) fn rules(&self) -> Guard<Arc<Rules>> {
+    pub(crate) fn rules(&self) -> Guard<Arc<OutlierConfig>> {
         self.rules.load()
     }
 
     /// Sets upstreams aside by these from now on.
-    pub(crate) fn set_rules(&self, rules: Rules) {
+    pub(crate) fn set_rules(&self, rules: OutlierConfig) {
         self.rules.store(Arc::new(rules));
     }
 
     /// Notes what a service did with a request. `sent`: how many it had answered well when that was sent. `trial`:
     /// the request was to find out whether it works again.
-    pub(super) fn judge(&self, upstream: &Arc<Upstream>, verdict: Verdict, sent: u64, trial: bool) {
+    pub(super) fn record(&self, upstream: &Arc<Upstream>, verdict: Outcome, sent: u64, probe: bool) {
         let now = Instant::now();
-        match (verdict, trial) {
-            (Verdict::Good, false) => drop(upstream.served.fetch_add(1, Relaxed)),
-            (Verdict::Bad(fault), false) => self.failed(upstream, fault, sent, now),
-            (Verdict::Good, true) => {
+        match (verdict, probe) {
+            (Outcome::Good, false) => drop(upstream.served.fetch_add(1, Relaxed)),
+            (Outcome::Bad(fault), false) => self.failed(upstream, fault, sent, now),
+            (Outcome::Good, true) => {
                 upstream.served.fetch_add(1, Relaxed);
-                upstream.health.lock().trial_passed(now);
+                upstream.health.lock().probe_passed(now);
                 self.set(upstream, Mark::In);
                 let (endpoint, agent) = (&upstream.route, upstream.target.kind().name());
                 info!(%endpoint, agent, "upstream works again");
             }
-            (Verdict::Bad(fault), true) => upstream.health.lock().trial_failed(fault, now, &self.rules()),
+            (Outcome::Bad(fault), true) => upstream.health.lock().probe_failed(fault, now, &self.rules()),
         }
     }
 
@@ -130,7 +130,7 @@ impl Registry {
         if !upstream.health.lock().failed(fault, (sent, served), now, &self.rules(), may) {
             return;
         }
-        upstream.set_mark(Mark::Out);
+        upstream.set_mark(Mark::Ejected);
         // Marked by now, so that the next decision counts it.
         drop(deciding);
         self.aside.lock().push(Arc::downgrade(upstream));
@@ -155,16 +155,16 @@ impl Registry {
     }
 
     /// Lets a request try an upstream that is due. Returns `None` if another one does already.
-    pub(super) fn begin_trial(&self, upstream: &Arc<Upstream>) -> Option<Duration> {
-        let patience = upstream.health.lock().begin_trial(Instant::now())?;
-        self.set(upstream, Mark::Out);
+    pub(super) fn begin_probe(&self, upstream: &Arc<Upstream>) -> Option<Duration> {
+        let patience = upstream.health.lock().begin_probe(Instant::now())?;
+        self.set(upstream, Mark::Ejected);
         Some(patience)
     }
 
     /// Ends a trial that has told nothing: the upstream is due for another.
-    pub(super) fn trial_ended(&self, upstream: &Arc<Upstream>) {
-        upstream.health.lock().trial_ended();
-        self.set(upstream, Mark::Due);
+    pub(super) fn probe_ended(&self, upstream: &Arc<Upstream>) {
+        upstream.health.lock().probe_ended();
+        self.set(upstream, Mark::HalfOpen);
     }
 
     fn set(&self, upstream: &Upstream, mark: Mark) {
@@ -195,9 +195,9 @@ impl Registry {
             });
             let now = Instant::now();
             for upstream in all {
-                let due = matches!(upstream.health.lock().standing(now), Standing::Due(_));
-                if due && upstream.by_requests() == Mark::Out {
-                    self.set(&upstream, Mark::Due);
+                let due = matches!(upstream.health.lock().standing(now), HealthState::HalfOpen(_));
+                if due && upstream.by_requests() == Mark::Ejected {
+                    self.set(&upstream, Mark::HalfOpen);
                 }
             }
         }
@@ -240,8 +240,8 @@ impl Registry {
 /// The part of an endpoint's upstreams that other nodes are told.
 pub(super) fn listed(all: &[Arc<Upstream>]) -> Listing {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-    let out = all.iter().filter(|one| one.mark() == Mark::Out).count();
-    let agents = agents(all.iter().filter(|one| one.mark() != Mark::Out));
+    let out = all.iter().filter(|one| one.mark() == Mark::Ejected).count();
+    let agents = agents(all.iter().filter(|one| one.mark() != Mark::Ejected));
     Listing { upstreams: count(all.len()), out: count(out), agents }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use piko_wire::{EndpointKey, RouteKey};
 
 use super::Registry;
-use crate::route::outlier::Out;
+use crate::route::outlier::Ejection;
 use crate::route::target::{Kind, Target, TargetId};
 use crate::route::upstream::Mark;
 
@@ -41,7 +41,7 @@ pub(crate) struct UpstreamView {
     /// How long the agent took to answer the tunnel's last PING.
     pub round_trip: Option<Duration>,
     /// Why it is set aside, if it is.
-    pub out: Option<Out>,
+    pub out: Option<Ejection>,
     /// Its agent's probe says that the service does not work.
     pub down: bool,
 }
