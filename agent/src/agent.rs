@@ -11,18 +11,18 @@ use piko_tunnel::Settings;
 use piko_wire::NodeId;
 use tracing::{info, warn};
 
-use crate::cluster::Cluster;
+use crate::client::connect::InProcess;
 use crate::config::{AgentConfig, InspectConfig, Listener, ServerConfig};
-use crate::connect::InProcess;
+use crate::dial::cluster::Cluster;
 use crate::error::AgentError;
 use crate::inspect::api;
 use crate::inspect::ring::Ring;
 use crate::metrics::Metrics;
-use crate::public::Public;
+use crate::public_url::Public;
 use crate::service::{self, Services};
-use crate::streams::Streams;
 use crate::threads::Place;
-use crate::tunnel::{DialResult, Tunnel};
+use crate::tunnel::accept::Streams;
+use crate::tunnel::session::{DialResult, Tunnel};
 
 /// What an agent tells the program that runs it.
 #[derive(Debug, Clone)]

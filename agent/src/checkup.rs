@@ -10,13 +10,13 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::cluster::Cluster;
+use crate::client::connect::{self, Connector};
+use crate::client::error::Failure;
 use crate::config::{ConnectConfig, HttpScheme, Listener, ServiceAddr, Transport};
-use crate::connect::{self, Connector};
+use crate::dial::cluster::Cluster;
+use crate::dial::proxy_env;
 use crate::dial::{NodeConnection, Purpose};
 use crate::error::AgentError;
-use crate::failure::Failure;
-use crate::way_out;
 
 /// A node that took the agent.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ pub struct Trouble {
 /// A proxy that is configured and is none.
 pub fn proxy(connect: &ConnectConfig) -> Result<Option<String>, AgentError> {
     let url = connect.parsed_url().map_err(AgentError::Config)?;
-    Ok(way_out::proxy(connect, &url)?.map(|proxy| proxy.name()))
+    Ok(proxy_env::proxy(connect, &url)?.map(|proxy| proxy.name()))
 }
 
 /// Asks a node for a tunnel, by one transport, and hangs up. Nothing is registered.

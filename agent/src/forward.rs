@@ -16,12 +16,12 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::cluster::Cluster;
 use crate::config::{ConnectConfig, ForwardConfig};
-use crate::dial::{DialError, Purpose};
-use crate::error::AgentError;
-use crate::splice::splice;
-use crate::unframed::Unframed;
+use crate::dial::Purpose;
+use crate::dial::cluster::Cluster;
+use crate::error::{AgentError, DialError};
+use crate::io::abort::Unframed;
+use crate::io::copy::splice;
 
 /// Connections of one port at once: more are closed. It bounds what a program gone wild on this machine makes
 /// the agent and the node hold.

@@ -17,7 +17,7 @@ use piko_wire::framing::Framing;
 use piko_wire::headers;
 use tokio::io::{AsyncReadExt as _, DuplexStream};
 
-use crate::ask::Criteria;
+use crate::client::request::Criteria;
 use crate::config::{Protocol, parse_addr};
 
 /// Longest body a request of this has, bytes.

@@ -16,65 +16,33 @@
 //! # }
 //! ```
 
-mod addressing;
-mod advice;
 mod agent;
-mod alive;
-mod answer;
-mod ask;
 pub mod checkup;
-mod cluster;
+mod client;
 pub mod config;
-mod connect;
 mod dial;
-mod dns;
 mod error;
-mod failure;
 mod forward;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod health;
-mod heard_out;
-mod hello;
-mod hints;
-mod http2;
 mod inspect;
-mod lanes;
+mod io;
 mod limits;
-mod link;
-mod login;
+mod local_server;
 mod metrics;
-mod own_port;
-mod pace;
-mod plan;
-mod pool;
-mod prompt;
-mod proxy;
-mod public;
-mod request;
-mod reread;
+mod public_url;
 mod run;
-mod seats;
+mod serve;
 mod service;
-mod service_tls;
-mod shelf;
-mod splice;
-mod streams;
-mod tcp;
+mod supervisor;
 #[cfg(test)]
 mod tests;
 mod threads;
-mod trace;
 mod tunnel;
-mod tunnels;
-mod unframed;
-mod upload;
-mod way_out;
 
-pub use advice::advice;
 pub use agent::{Agent, Event};
-pub use dial::DialError;
-pub use error::AgentError;
+pub use error::hint::advice;
+pub use error::{AgentError, DialError};
 pub use forward::{Dialer, Forwarder};
 pub use piko_wire::NodeId;
-pub use public::Public;
+pub use public_url::Public;

@@ -21,7 +21,7 @@ use prometheus::{
     GaugeVec, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
 };
 
-use crate::own_port::{self, OwnPort};
+use crate::local_server::{self, OwnPort};
 use crate::threads::Threads;
 
 /// All of an agent's metrics, on a registry of their own.
@@ -178,7 +178,7 @@ pub(crate) fn serve(
     metrics: Arc<Metrics>,
     threads: Arc<Threads>,
 ) -> std::io::Result<OwnPort> {
-    own_port::serve(listener, "metrics", move |request| {
+    local_server::serve(listener, "metrics", move |request| {
         let answered = answer(&request, &metrics, &threads);
         async move { answered }
     })

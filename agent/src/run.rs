@@ -14,13 +14,13 @@ use tracing::{info, warn};
 
 use crate::agent::{Agent, Event, say_failed};
 use crate::error::AgentError;
-use crate::health::{self, UnhealthyEndpoints};
 use crate::inspect::api;
-use crate::own_port::OwnPort;
+use crate::local_server::OwnPort;
+use crate::serve::health::{self, UnhealthyEndpoints};
 use crate::service::Target;
 use crate::threads::{Place, Threads};
-use crate::tunnel::{DialResult, Tunnel};
-use crate::{metrics, tunnels};
+use crate::tunnel::session::{DialResult, Tunnel};
+use crate::{metrics, supervisor};
 
 /// No new attempt at the first connection starts with less than this left of `connect.timeout`.
 const MIN_ATTEMPT: Duration = Duration::from_millis(200);
@@ -40,7 +40,7 @@ impl Agent {
             () = shutdown.cancelled() => return Ok(()),
         };
         let (serving, leaves) =
-            tunnels::keep(&self, threads, first, unhealthy.subscribe(), &tell, shutdown).await;
+            supervisor::keep(&self, threads, first, unhealthy.subscribe(), &tell, shutdown).await;
         self.leave(serving, leaves.into_values()).await;
         Ok(())
     }

@@ -10,17 +10,17 @@ use piko_telemetry::access_log::{AccessLog, Side};
 use piko_telemetry::traces::Traces;
 use piko_wire::EndpointId;
 
-use crate::addressing::Addressing;
+use crate::client::connect::{Connector, InProcess};
+use crate::client::error::Complaints;
+use crate::client::pool::Pool;
 use crate::config::{
     Health, HttpAddr, HttpClientConfig, HttpScheme, Listener, Place, ProxyProtocol, ServiceAddr,
 };
-use crate::connect::{Connector, InProcess};
 use crate::error::AgentError;
-use crate::failure::Complaints;
 use crate::inspect::ring::Ring;
-use crate::login::Login;
 use crate::metrics::Metrics;
-use crate::pool::Pool;
+use crate::serve::basic_auth::Login;
+use crate::serve::rewrite::Addressing;
 
 /// Where one listener's streams go.
 pub(crate) struct Service {

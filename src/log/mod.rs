@@ -67,7 +67,7 @@ fn filter(config: &LogConfig, terminal: bool) -> EnvFilter {
     );
     // A person reads that on the screen of `piko agent`, in words.
     if terminal && level == "info" {
-        filter.push_str(",piko_agent::agent=off,piko_agent::run=off,piko_agent::tunnels=off");
+        filter.push_str(",piko_agent::agent=off,piko_agent::run=off,piko_agent::supervisor=off");
     }
     for subsystem in config.targets() {
         filter.push_str(&format!(",{subsystem}=debug"));

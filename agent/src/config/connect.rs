@@ -9,7 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::headers::ExtraHeaders;
 use super::url::{ServerUrl, shown};
-use crate::proxy;
+
+/// The kinds of proxy that there are, by the scheme of their URL.
+pub(crate) const PROXY_SCHEMES: [&str; 4] = ["http", "https", "socks5", "socks5h"];
+/// The same for people.
+pub(crate) const PROXY_URL_FORMS: &str = "http://host:3128 (or https://, socks5://, socks5h://)";
 
 /// Each costs every node and the agent memory and a few bytes a minute, and two are enough for the loss of one.
 const MAX_TUNNELS: usize = 8;
@@ -120,10 +124,10 @@ impl ConnectConfig {
             return Ok(None);
         }
         // Not repeated in the message: it may hold a password.
-        let words = format!("invalid proxy url; write it like {}", proxy::SHAPES);
+        let words = format!("invalid proxy url; write it like {}", PROXY_URL_FORMS);
         let wrong = || Invalid::new("connect.proxy_url", words.clone());
         let url: ServerUrl = self.proxy_url.expose().parse().map_err(|_| wrong())?;
-        if proxy::SCHEMES.contains(&url.scheme()) { Ok(Some(url)) } else { Err(wrong()) }
+        if PROXY_SCHEMES.contains(&url.scheme()) { Ok(Some(url)) } else { Err(wrong()) }
     }
 
     pub(super) fn validate(&self) -> Result<(), Invalid> {

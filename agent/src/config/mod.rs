@@ -10,6 +10,7 @@ mod listener;
 mod resolve;
 mod url;
 
+pub use piko_net::ProxyProtocol;
 use piko_telemetry::access_log::{AccessLogConfig, Side};
 use piko_telemetry::log::LogConfig;
 use piko_telemetry::traces::TracesConfig;
@@ -20,12 +21,12 @@ use serde::{Deserialize, Serialize};
 
 pub use address::{HttpAddr, HttpScheme, InvalidAddr, Place, Protocol, ServiceAddr, parse_addr};
 pub use connect::{ConnectConfig, Transport};
+pub(crate) use connect::{PROXY_SCHEMES, PROXY_URL_FORMS};
 pub use forward::{ForwardConfig, ForwardConnectConfig, Port, PortConfig};
 pub use headers::ExtraHeaders;
 pub use health::{Health, HealthConfig, HttpHealthConfig, Question, TcpHealthConfig};
 pub use inspect::InspectConfig;
 pub use listener::{HostHeader, HttpClientConfig, Listener, ListenerConfig};
-pub use piko_net::ProxyProtocol;
 pub use url::ServerUrl;
 pub(crate) use url::is_loopback;
 

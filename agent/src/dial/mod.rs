@@ -1,18 +1,18 @@
 //! The agent's half of the handshake: from a URL to the bytes of a tunnel.
 
-mod error;
+pub(crate) mod cluster;
 mod lost;
+pub(crate) mod proxy;
+pub(crate) mod proxy_env;
 mod purpose;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-pub use error::DialError;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
-pub(crate) use lost::LostTunnels;
 use piko_net::dial as tcp;
 use piko_net::socket::{SILENCE, limit_unsent};
 use piko_tunnel::handshake::{
@@ -21,15 +21,17 @@ use piko_tunnel::handshake::{
 use piko_tunnel::io::websocket;
 use piko_tunnel::io::{self, BoxIo};
 use piko_wire::{NodeId, TENANT_ID};
-pub(crate) use purpose::{Bundle, Purpose};
 use tokio::io::AsyncWriteExt as _;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, pki_types::ServerName};
 
 use crate::config::{ServerUrl, Transport};
-use crate::dns;
-use crate::proxy::Proxy;
-use crate::unframed::Unframed;
+use crate::error::dial::{DialError, refused};
+use crate::io::abort::Unframed;
+use crate::io::dns;
+pub(crate) use lost::LostTunnels;
+use proxy::Proxy;
+pub(crate) use purpose::{Bundle, Purpose};
 
 /// How much of a refusal's body is read, bytes: it is a sentence.
 const MAX_REFUSAL: usize = 8 << 10;
@@ -141,7 +143,7 @@ async fn ask(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Resul
                 // It broke within the refusal's body: the status alone still says why.
                 _ = &mut failure => Bytes::new(),
             };
-            return Err(error::refused(parts.status, &parts.headers, &body, forwards));
+            return Err(refused(parts.status, &parts.headers, &body, forwards));
         }
         let upgraded = tokio::select! {
             upgraded = hyper::upgrade::on(&mut response) => upgraded,

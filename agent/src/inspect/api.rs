@@ -31,7 +31,8 @@ use super::reading::{self, Answer, json, typed};
 use super::replay::{Edit, Replays};
 use super::ring::Ring;
 use super::{guard, shown};
-use crate::own_port::{self, OwnPort};
+use crate::local_server;
+use crate::local_server::OwnPort;
 use crate::service::Services;
 use crate::threads::Threads;
 
@@ -85,7 +86,7 @@ pub(crate) fn serve(
 ) -> std::io::Result<OwnPort> {
     let token = format!("{:032x}", rand::random::<u128>());
     let desk = Arc::new(Desk { ring, services, threads, replays: Replays::new(), token });
-    own_port::serve(listener, "inspect", move |request| {
+    local_server::serve(listener, "inspect", move |request| {
         let desk = desk.clone();
         async move { desk.answer(request).await }
     })

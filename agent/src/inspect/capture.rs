@@ -14,7 +14,8 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::exchange::{Exchange, RequestHead, ResponseHead, weight};
 use super::ring::Ring;
-use crate::ask::Criteria;
+use crate::client::body::BodyTap;
+use crate::client::request::Criteria;
 
 /// One request that is being kept, until it is over.
 pub(crate) struct RecordedRequest {
@@ -176,6 +177,16 @@ impl Tap {
         if let (Some(trailers), Way::Down) = (frame.trailers_ref(), self.way) {
             self.trailers(trailers);
         }
+    }
+}
+
+impl BodyTap for Tap {
+    fn on_data(&self, data: &[u8]) {
+        self.take(data);
+    }
+
+    fn on_frame(&self, frame: &Frame<Bytes>) {
+        self.frame(frame);
     }
 }
 

@@ -22,11 +22,12 @@ use super::capture::{RecordedRequest, Way};
 use super::exchange::Exchange;
 use super::redact;
 use super::ring::Ring;
-use crate::answer::{self, UpTo};
-use crate::ask::Criteria;
-use crate::connect;
-use crate::failure::{Failure, NoAnswer};
-use crate::pool::Pool;
+use crate::client::connect;
+use crate::client::error::{Failure, NoAnswer};
+use crate::client::pool::Pool;
+use crate::client::request::Criteria;
+use crate::client::response;
+use crate::client::response::UpTo;
 use crate::service::{Service, Target};
 use crate::threads::Place;
 
@@ -159,8 +160,8 @@ async fn exchanged(
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         return Err(Failure::UnexpectedUpgrade.into());
     }
-    let said = answer::settle(&method, &mut parts)?;
-    if !said.reusable || answer::connection_login(&parts).is_some() {
+    let said = response::settle(&method, &mut parts)?;
+    if !said.reusable || response::connection_login(&parts).is_some() {
         carrier.close_after();
     }
     if let Some(way_back) = way_back {
@@ -168,12 +169,12 @@ async fn exchanged(
     }
     seen.answered(parts.status, &parts.headers);
     if method == Method::HEAD || said.ends_at == Some(0) || body.is_end_stream() {
-        answer::finish(carrier, pool).await;
+        response::finish(carrier, pool).await;
         return Ok(());
     }
     let passed = AtomicU64::new(0);
     let body = UpTo::new(body, said.ends_at, Some(seen.tap(Way::Down)), &passed);
-    answer::read(body, carrier, pool).await.map_err(|_| Failure::Closed.into())
+    response::read(body, carrier, pool).await.map_err(|_| Failure::Closed.into())
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The agent between a scripted h2 client in the node's place and a service that records what it reads.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod client_gone;
 mod framing;
-mod gone;
 mod hints;
 mod http2;
 mod pool;
@@ -27,7 +27,7 @@ use tokio::time::timeout;
 use crate::config::AgentConfig;
 use crate::metrics::Metrics;
 use crate::service::{self, Services, Target};
-use crate::streams::{self, Streams};
+use crate::tunnel::accept::{self, Streams};
 
 /// A tunnel to an agent with the endpoints given, in this process.
 struct Tunnel {
@@ -81,7 +81,7 @@ impl Tunnel {
         tasks.spawn(async move {
             let (mut agent, _control) = AgentSession::handshake(far, &settings).await.unwrap();
             while let Some(Ok(incoming)) = agent.accept().await {
-                streams::spawn(incoming, &services, &serving);
+                accept::spawn(incoming, &services, &serving);
             }
         });
         let (node, connection) = h2::client::handshake(near).await.unwrap();

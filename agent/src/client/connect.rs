@@ -1,0 +1,296 @@
+//! A new connection to a service: by TCP or a unix socket, and TLS where its address says `https`.
+
+use std::cell::Cell;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use piko_net::dial;
+use piko_net::fd_limit;
+use piko_net::loopback;
+use piko_net::socket::SILENCE;
+use piko_net::tls::LiveClientTls;
+use piko_tunnel::io::BoxIo;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncWriteExt as _, DuplexStream, duplex};
+use tokio::net::TcpStream;
+#[cfg(unix)]
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tracing::debug;
+
+use super::error::{Failure, of_connect, of_tls};
+use crate::config::{HttpAddr, HttpClientConfig, HttpScheme, Place, ProxyProtocol};
+use crate::io::dns;
+use crate::io::tls::ServiceTls;
+use crate::limits::CONNECT_TIMEOUT;
+
+/// HTTP/2 and HTTP/1.1 as TLS names them (RFC 7301).
+const H2: &[u8] = b"h2";
+const HTTP1: &[u8] = b"http/1.1";
+/// Bytes buffered in each direction of an in-process connection.
+const IN_PROCESS_BUFFER: usize = 128 << 10;
+
+/// The accept queue of an HTTP/1.1 server in the same process.
+pub(crate) type InProcess = mpsc::Sender<DuplexStream>;
+
+tokio::task_local! {
+    /// The connection attempts of the request that a task serves.
+    static ATTEMPTS: Attempts;
+}
+
+#[derive(Default)]
+struct Attempts {
+    /// Their total duration.
+    waited: Cell<Option<Duration>>,
+    /// The last one has not got past its DNS lookup.
+    resolving: Cell<bool>,
+}
+
+/// Serves a request, so that [`waited`] and [`timed_out`] know its connection attempts.
+pub(crate) fn timed<T>(serving: impl Future<Output = T>) -> impl Future<Output = T> {
+    ATTEMPTS.scope(Attempts::default(), serving)
+}
+
+/// How long the request that the calling task serves has waited for new connections to its service, those that failed
+/// included. Returns `None` if it needed none.
+pub(crate) fn waited() -> Option<Duration> {
+    ATTEMPTS.try_with(|attempts| attempts.waited.get()).ok().flatten()
+}
+
+/// The failure for a request whose timeout has elapsed: the service is not at fault if its name was still being resolved.
+pub(crate) fn timed_out() -> Failure {
+    match ATTEMPTS.try_with(|attempts| attempts.resolving.get()) {
+        Ok(true) => Failure::Dns,
+        _ => Failure::Timeout,
+    }
+}
+
+/// Connecting, until it is dropped: a request that is given up meanwhile has waited, too.
+struct Connecting(Instant);
+
+impl Drop for Connecting {
+    fn drop(&mut self) {
+        let more = self.0.elapsed();
+        // Probes belong to no request.
+        let _ = ATTEMPTS
+            .try_with(|Attempts { waited, .. }| waited.set(Some(waited.get().unwrap_or_default() + more)));
+    }
+}
+
+/// Knows the way to one service.
+pub(crate) struct Connector {
+    way: Way,
+    tls: Option<Tls>,
+    /// It speaks HTTP/2 from the first byte.
+    pub(crate) prior_knowledge: bool,
+    /// It speaks HTTP/2, and has asked for HTTP/1.1 all the same.
+    http1_required: AtomicBool,
+}
+
+enum Way {
+    Tcp {
+        host: String,
+        port: u16,
+        /// See [`piko_net::socket::set_keepalive`].
+        silence: Option<Duration>,
+    },
+    Unix(PathBuf),
+    InProcess(InProcess),
+}
+
+struct Tls {
+    name: ServerName<'static>,
+    live: LiveClientTls,
+}
+
+/// A connection, and what is spoken on it.
+pub(crate) struct ServiceConnection {
+    pub(crate) io: BoxIo,
+    pub(crate) http2: bool,
+}
+
+impl Connector {
+    /// `tls`: for an `https` service. Fails if its host is no name a certificate can have.
+    pub(crate) fn new(
+        addr: &HttpAddr,
+        tls: Option<LiveClientTls>,
+        client: &HttpClientConfig,
+    ) -> Option<Connector> {
+        let way = match &addr.place {
+            Place::Unix(path) => Way::Unix(path.clone()),
+            Place::Tcp { host, port } => {
+                Way::Tcp { host: host.clone(), port: *port, silence: client.keep_alive_timeout.limit() }
+            }
+        };
+        let tls = match (tls, &addr.place) {
+            (Some(tls), Place::Tcp { host, .. }) => Some(Tls::new(tls, host)?),
+            (Some(_), Place::Unix(_)) => return None,
+            (None, _) => None,
+        };
+        let prior_knowledge = addr.scheme == HttpScheme::H2c;
+        Some(Connector { way, tls, prior_knowledge, http1_required: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn in_process(server: InProcess) -> Connector {
+        let way = Way::InProcess(server);
+        Connector { way, tls: None, prior_knowledge: false, http1_required: AtomicBool::new(false) }
+    }
+
+    /// Connects, within a limit, to speak what the service chooses.
+    pub(crate) async fn connect(&self) -> Result<ServiceConnection, Failure> {
+        self.connect_in_time(self.http1_required.load(Relaxed)).await
+    }
+
+    /// Speaks HTTP/1.1 alone from now on.
+    pub(crate) fn require_http1(&self) {
+        self.http1_required.store(true, Relaxed);
+    }
+
+    /// Connects, within a limit, to speak HTTP/1.1, which alone has upgrades.
+    pub(crate) async fn connect_http1(&self) -> Result<ServiceConnection, Failure> {
+        self.connect_in_time(true).await
+    }
+
+    async fn connect_in_time(&self, http1: bool) -> Result<ServiceConnection, Failure> {
+        let _connecting = Connecting(Instant::now());
+        let connected = timeout(CONNECT_TIMEOUT, self.connect_now(http1)).await;
+        connected.unwrap_or(Err(Failure::Timeout))
+    }
+
+    /// A connection and its host's name, where the service's address says that it speaks no TLS.
+    pub(crate) async fn without_tls(&self) -> Option<(TcpStream, String)> {
+        let (Way::Tcp { host, port, silence }, None) = (&self.way, &self.tls) else { return None };
+        Some((dial(host, *port, *silence).await.ok()?, host.clone()))
+    }
+
+    async fn connect_now(&self, http1: bool) -> Result<ServiceConnection, Failure> {
+        let stream: TcpStream = match &self.way {
+            Way::Tcp { host, port, silence } => dial(host, *port, *silence).await?,
+            Way::Unix(path) => {
+                let io = unix(path).await.map_err(|e| {
+                    debug!(service = %path.display(), error = %e, "no connection");
+                    of_connect(&e)
+                })?;
+                return Ok(ServiceConnection { io, http2: false });
+            }
+            Way::InProcess(server) => {
+                let (near, far) = duplex(IN_PROCESS_BUFFER);
+                server.send(far).await.map_err(|_| Failure::Refused)?;
+                return Ok(ServiceConnection { io: Box::new(near), http2: false });
+            }
+        };
+        let Some(tls) = &self.tls else {
+            return Ok(ServiceConnection { io: Box::new(stream), http2: self.prior_knowledge && !http1 });
+        };
+        // The service chooses one of those offered. HTTP/2 has no upgrades.
+        let connector = tls.offering(if http1 { &[HTTP1] } else { &[H2, HTTP1] });
+        let stream = connector.connect(tls.name.clone(), stream).await.map_err(|e| {
+            debug!(error = %e, "TLS handshake with the service failed");
+            of_tls(&e)
+        })?;
+        let http2 = stream.get_ref().1.alpn_protocol() == Some(H2);
+        Ok(ServiceConnection { io: Box::new(ServiceTls(stream)), http2 })
+    }
+}
+
+async fn dial(host: &str, port: u16, silence: Option<Duration>) -> Result<TcpStream, Failure> {
+    let failed = |failure: fn(&io::Error) -> Failure| {
+        move |error: io::Error| {
+            debug!(host, port, %error, "no connection");
+            failure(&error)
+        }
+    };
+    let resolving = |now| ATTEMPTS.try_with(|attempts| attempts.resolving.set(now)).unwrap_or_default();
+    resolving(true);
+    let found = dns::lookup(host, port).await.map_err(failed(|_| of_lookup()))?;
+    resolving(false);
+    let stream = dial::connect(found, silence).await.map_err(failed(of_connect))?;
+    loopback::send_unpaced(&stream);
+    Ok(stream)
+}
+
+/// Why a name was not found. A resolver that can open neither its files nor a socket says the same as of a wrong name.
+fn of_lookup() -> Failure {
+    match std::net::UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0)) {
+        Err(e) if fd_limit::is_exhausted(&e) => Failure::NoDescriptors,
+        _ => Failure::Dns,
+    }
+}
+
+#[cfg(unix)]
+async fn unix(path: &Path) -> io::Result<BoxIo> {
+    Ok(Box::new(UnixStream::connect(path).await?))
+}
+
+/// Windows has none that tokio knows; the configuration's check says so before.
+#[cfg(not(unix))]
+async fn unix(_: &Path) -> io::Result<BoxIo> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// A connection to a service of bytes, which is told who its client is, if it wants to know. `None`: the agent itself.
+pub(crate) async fn bytes(
+    place: &Place,
+    told_by: Option<ProxyProtocol>,
+    client: Option<SocketAddr>,
+) -> Result<BoxIo, Failure> {
+    let _connecting = Connecting(Instant::now());
+    let mut io: BoxIo = match place {
+        Place::Unix(path) => unix(path).await.map_err(|e| of_connect(&e))?,
+        Place::Tcp { host, port } => Box::new(dial(host, *port, Some(SILENCE)).await?),
+    };
+    if let Some(version) = told_by {
+        let port = match place {
+            Place::Tcp { port, .. } => *port,
+            Place::Unix(_) => 0,
+        };
+        io.write_all(&version.header(client, port)).await.map_err(|e| of_connect(&e))?;
+    }
+    Ok(io)
+}
+
+impl Tls {
+    fn new(live: LiveClientTls, host: &str) -> Option<Tls> {
+        let name = match live.current().server_name {
+            Some(name) => name,
+            None => ServerName::try_from(host.to_owned()).ok()?,
+        };
+        Some(Tls { name, live })
+    }
+
+    fn offering(&self, protocols: &[&[u8]]) -> TlsConnector {
+        let mut config = (*self.live.current().config).clone();
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+        TlsConnector::from(Arc::new(config))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_during_the_lookup_is_a_dns_failure() {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+        runtime.unwrap().block_on(timed(async {
+            // The lookup cannot finish while the only blocking thread is busy. The resolver parses this name itself.
+            let (release, busy) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || busy.recv());
+            timeout(Duration::from_millis(1), dial("127.1", 1, None)).await.unwrap_err();
+            assert_eq!(timed_out(), Failure::Dns);
+            drop(release);
+            let service = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            dial("127.0.0.1", service.local_addr().unwrap().port(), None).await.unwrap();
+            assert_eq!(timed_out(), Failure::Timeout);
+        }));
+    }
+}

@@ -1,0 +1,139 @@
+//! Why a node could not be dialled, and whether another try may help.
+
+use std::time::Duration;
+
+use http::{HeaderMap, StatusCode};
+use piko_wire::headers;
+use rustls::AlertDescription;
+
+use super::hint::{is_certificate, of_certificate, of_connect, of_http, of_https, of_refusal};
+
+/// Why there is no tunnel.
+#[derive(Debug, thiserror::Error)]
+pub enum DialError {
+    /// The URL cannot be dialled.
+    #[error("connect.url {0}: expected http://host:port or https://host:port")]
+    Url(String),
+    /// No connection: the name has no address, nothing listens there, TLS broke off, or the proxy refused.
+    #[error("connect to {0}: {1}{cure}", cure = of_connect(.1))]
+    Connect(String, #[source] std::io::Error),
+    /// Connecting, or the answer, took longer than its limit.
+    #[error("connect to {0}: no answer within {1:?}")]
+    Late(String, Duration),
+    /// The server's certificate, or ours, was not accepted. Trying again will not help.
+    #[error("connect to {0}: certificate not accepted: {1}{cure}", cure = of_certificate(.1))]
+    Certificate(String, #[source] std::io::Error),
+    /// What came back is no HTTP, or the connection ended before the answer was whole.
+    #[error("connect to {0}: {1}{cure}", cure = if .0.starts_with("https:") { of_https(.1) } else { of_http(.1) })]
+    Http(String, #[source] hyper::Error),
+    /// The node answered something else than 101.
+    #[error("{}: {message}{cure}", status.as_u16(), cure = of_refusal(*status, message, *by_node, *forwards))]
+    Refused {
+        /// The status that came instead of 101.
+        status: StatusCode,
+        /// `error` of the JSON body, or a body of one line, or the status's usual phrase if there is neither.
+        message: String,
+        /// Did a node of ours say so, not something before it?
+        by_node: bool,
+        /// Was it asked for a connection to an endpoint, not for a tunnel?
+        forwards: bool,
+    },
+}
+
+impl DialError {
+    /// Classifies a failed TLS handshake.
+    pub(crate) fn tls(name: String, error: std::io::Error) -> DialError {
+        // A server sends these while it is overloaded, is shutting down, or has no certificate for the name yet.
+        let transient = matches!(
+            error.get_ref().and_then(|inner| inner.downcast_ref()),
+            Some(rustls::Error::AlertReceived(
+                AlertDescription::InternalError
+                    | AlertDescription::UnrecognisedName
+                    | AlertDescription::UserCanceled
+                    | AlertDescription::CloseNotify
+            ))
+        );
+        match is_certificate(&error) && !transient {
+            true => DialError::Certificate(name, error),
+            false => DialError::Connect(name, error),
+        }
+    }
+
+    /// May another try with the same configuration succeed?
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            DialError::Connect(..) | DialError::Late(..) | DialError::Http(..) => true,
+            DialError::Url(_) | DialError::Certificate(..) => false,
+            DialError::Refused { status, .. } => {
+                matches!(status.as_u16(), 408 | 425 | 429 | 500 | 502..=599)
+            }
+        }
+    }
+
+    /// Whether an intermediary may have refused this kind of upgrade, so that the other transport is worth a try.
+    pub(crate) fn suggests_other_transport(&self) -> bool {
+        match self {
+            // A node responds 426 when something on the way dropped `Upgrade`.
+            DialError::Refused { status, by_node: true, .. } => *status == StatusCode::UPGRADE_REQUIRED,
+            // A load balancer may respond with anything; these statuses are about the node behind it.
+            DialError::Refused { status, .. } => !matches!(status.as_u16(), 408 | 429 | 500 | 502..=504),
+            _ => false,
+        }
+    }
+}
+
+/// What a node, or something before it, answered instead of 101.
+pub(crate) fn refused(status: StatusCode, headers: &HeaderMap, body: &[u8], forwards: bool) -> DialError {
+    let words = serde_json::from_slice::<serde_json::Value>(body).ok();
+    let words = words.and_then(|json| json.get("error")?.as_str().map(str::to_owned));
+    let plain = || std::str::from_utf8(body).ok().filter(|text| is_one_line(text)).map(str::to_owned);
+    let message = words.or_else(plain);
+    let message = message.unwrap_or_else(|| status.canonical_reason().unwrap_or("refused").to_lowercase());
+    DialError::Refused { status, message, by_node: headers.contains_key(headers::ERROR), forwards }
+}
+
+/// Is it a sentence, as ports that are not for agents answer? A page of a balancer's is none.
+fn is_one_line(text: &str) -> bool {
+    (1..=80).contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b' '..=b'~') && byte != b'<')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_says_what_the_body_says() {
+        let says =
+            |body: &str| match refused(StatusCode::NOT_FOUND, &HeaderMap::new(), body.as_bytes(), false) {
+                DialError::Refused { message, .. } => message,
+                _ => unreachable!("it is a refusal"),
+            };
+        assert_eq!(says(r#"{"error": "no such tenant"}"#), "no such tenant");
+        assert_eq!(says("404 page not found"), "404 page not found");
+        for page in ["<html>404</html>", "two\nlines", "\x1b[2J", &"x".repeat(81), ""] {
+            assert_eq!(says(page), "not found", "{page:?}");
+        }
+    }
+
+    #[test]
+    fn transient_statuses_are_retried() {
+        let retried = |status| {
+            let status = StatusCode::from_u16(status).expect("a valid status");
+            refused(status, &HeaderMap::new(), b"", false).is_retryable()
+        };
+        assert!([408, 425, 429, 500, 502, 503, 504, 507, 520, 521, 524, 530, 599].into_iter().all(retried));
+        assert!(![200, 301, 400, 401, 403, 404, 426, 501].into_iter().any(retried));
+    }
+
+    #[test]
+    fn transient_tls_alerts_are_retried() {
+        let retried = |alert| {
+            DialError::tls("node".into(), std::io::Error::other(rustls::Error::AlertReceived(alert)))
+                .is_retryable()
+        };
+        assert!(retried(AlertDescription::InternalError) && retried(AlertDescription::UnrecognisedName));
+        assert!(
+            !retried(AlertDescription::BadCertificate) && !retried(AlertDescription::CertificateRequired)
+        );
+    }
+}

@@ -1,0 +1,9 @@
+//! Stream adapters, bidirectional copy and DNS lookups.
+
+pub(crate) mod abort;
+pub(crate) mod copy;
+pub(crate) mod deferred_write_error;
+pub(crate) mod dns;
+pub(crate) mod quickack;
+pub(crate) mod rewind;
+pub(crate) mod tls;

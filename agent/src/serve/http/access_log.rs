@@ -1,0 +1,83 @@
+//! The access log: one line a request that is to have one, with the fields and headers asked for.
+
+use std::time::Instant;
+
+use http::{HeaderValue, Method, Request, header};
+use piko_telemetry::access_line;
+use piko_telemetry::access_log::{Field, ms};
+use piko_telemetry::traces::Context;
+
+use super::exchange::AnswerSummary;
+use crate::client::connect;
+use crate::client::error::Failure;
+use crate::service::Service;
+
+/// What the line of one request needs, kept aside before the request goes on.
+pub(super) struct Line {
+    started: Instant,
+    path: Option<String>,
+    host: Option<HeaderValue>,
+    user_agent: Option<HeaderValue>,
+    request_headers: Option<String>,
+    trace_id: Option<String>,
+}
+
+impl Line {
+    /// Returns `None` where the log is off.
+    pub(super) fn begin<B>(service: &Service, request: &Request<B>) -> Option<Line> {
+        let (log, headers) = (&service.access_log, request.headers());
+        if log.config.disable {
+            return None;
+        }
+        Some(Line {
+            started: Instant::now(),
+            path: log.show(Field::Path, || request.uri().path().to_owned()),
+            host: log.show(Field::Host, || headers.get(header::HOST).cloned()).flatten(),
+            user_agent: log.show(Field::UserAgent, || headers.get(header::USER_AGENT).cloned()).flatten(),
+            request_headers: log.config.request_headers.show(headers),
+            trace_id: log.show(Field::TraceId, || Context::trace_id(headers).map(str::to_owned)).flatten(),
+        })
+    }
+
+    /// Writes it, if this request has one.
+    pub(super) fn write(
+        self,
+        service: &Service,
+        (method, request_id): (&Method, Option<&HeaderValue>),
+        answer: AnswerSummary,
+        failed: Option<Failure>,
+    ) {
+        let (log, status) = (&service.access_log, answer.status.as_u16());
+        if !log.wants(status, failed.is_some(), request_id.map(|id| id.as_bytes())) {
+            return;
+        }
+        let moved = answer.moved;
+        access_line!(
+            log.config.level.as_str(),
+            target: "piko::access",
+            endpoint = log.show(Field::Endpoint, || service.endpoint.as_str()),
+            method = log.show(Field::Method, || method.as_str()),
+            host = text(self.host.as_ref()),
+            path = self.path,
+            request_id = log.show(Field::RequestId, || text(request_id)).flatten(),
+            status = log.show(Field::Status, || status),
+            trace_id = self.trace_id,
+            error = log.show(Field::Error, || failed.map(|failure| failure.row().code)).flatten(),
+            bytes_in = moved.and_then(|moved| log.show(Field::BytesIn, || moved.up)),
+            bytes_out = moved.and_then(|moved| log.show(Field::BytesOut, || moved.down)),
+            duration_ms = log.show(Field::DurationMs, || ms(self.started.elapsed())),
+            connect_ms = log.show(Field::ConnectMs, || connect::waited().map(ms)).flatten(),
+            first_byte_ms =
+                answer.answered.and_then(|at| log.show(Field::FirstByteMs, || ms(at - self.started))),
+            user_agent = text(self.user_agent.as_ref()),
+            request_headers = self.request_headers,
+            response_headers = answer.response_headers,
+            "request"
+        );
+    }
+}
+
+/// The text of a header, if it is some.
+fn text(value: Option<&HeaderValue>) -> Option<&str> {
+    value.and_then(|value| value.to_str().ok())
+}

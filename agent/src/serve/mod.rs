@@ -1,0 +1,7 @@
+//! Handlers for the streams of a tunnel (HTTP and TCP), listener policies, and active health checks.
+
+pub(crate) mod basic_auth;
+pub(crate) mod health;
+pub(crate) mod http;
+pub(crate) mod rewrite;
+pub(crate) mod tcp;

@@ -1,0 +1,545 @@
+//! Request and response rewriting for a service that has another host name than its clients use, or lives below a path.
+
+use std::net::IpAddr;
+
+use http::uri::{Authority, PathAndQuery};
+use http::{HeaderMap, HeaderName, HeaderValue, header};
+use piko_wire::failure::Failure;
+
+use crate::client::request::Criteria;
+
+/// Where WebDAV moves and copies to (RFC 4918, section 10.3).
+const DESTINATION: HeaderName = HeaderName::from_static("destination");
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+/// Less common ways in which load balancers state the public origin. Rack, for one, prefers them to the usual ones.
+const FORWARDED_ALIASES: [&str; 4] =
+    ["x-forwarded-scheme", "x-forwarded-ssl", "x-forwarded-protocol", "x-forwarded-server"];
+/// The public origin, for a service whose `Host` is rewritten.
+const ORIGINAL_HOST: HeaderName = HeaderName::from_static("x-original-host");
+const ORIGINAL_PROTO: HeaderName = HeaderName::from_static("x-original-proto");
+
+/// How requests are rewritten for a listener's service: host and path.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Addressing {
+    /// The service's name in `Host`, where it differs from the client's.
+    pub(crate) host: Option<Authority>,
+    /// The address that the agent connects to.
+    pub(crate) addr: Option<Authority>,
+    /// The path it is below: empty, or as `/a/b`.
+    pub(crate) prefix: String,
+    /// `http` or `https`: how addresses in its answers begin.
+    pub(crate) scheme: &'static str,
+    /// Addresses in its answers are mapped back.
+    pub(crate) map_back: bool,
+}
+
+/// Maps the addresses in an answer back to the client's.
+#[derive(Debug)]
+pub(crate) struct WayBack {
+    client: Origin,
+    /// What the service was sent in `Host`.
+    service: Origin,
+    addr: Option<Authority>,
+    prefix: String,
+}
+
+/// A scheme and an authority.
+#[derive(Debug, Clone)]
+struct Origin {
+    scheme: &'static str,
+    authority: String,
+}
+
+impl Origin {
+    /// The origin in the client's address bar. `addressed`: the request's `Host`.
+    fn public(fields: &HeaderMap, addressed: &str) -> Origin {
+        let first = |name| Some(fields.get(name)?.to_str().ok()?.split(',').next()?.trim());
+        let https = first(FORWARDED_PROTO).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
+        // A trusted load balancer may have replaced `Host`. If it has not, `Host` is more likely to have the port.
+        let forwarded = first(FORWARDED_HOST).filter(|forwarded| {
+            !split_port(forwarded).0.eq_ignore_ascii_case(split_port(addressed).0)
+                && !forwarded.contains('@')
+                && forwarded.parse::<Authority>().is_ok()
+        });
+        Origin {
+            scheme: if https { "https" } else { "http" },
+            authority: forwarded.unwrap_or(addressed).to_owned(),
+        }
+    }
+}
+
+impl Addressing {
+    /// Rewrites a request for the service. If `Host` changes, so does every header from which a service derives its own
+    /// origin, and so do `Origin` and `Referer` if they name the public one. Those of other sites stay as they are, so the
+    /// service's CSRF check works as it would without a tunnel.
+    ///
+    /// # Errors
+    /// If the path leads out of the part of the service that is served.
+    pub(crate) fn apply(&self, ask: &mut Criteria) -> Result<Option<Box<WayBack>>, Failure> {
+        // To others, a field of that name is the service's own affair.
+        if matches!(ask.method.as_str(), "COPY" | "MOVE")
+            && let Some(named) = ask.fields.get(DESTINATION)
+        {
+            let path = self.destination(named, ask.addressed().unwrap_or_default())?;
+            path.map(|path| ask.fields.insert(DESTINATION, path));
+        }
+        if self.host.is_none() && self.prefix.is_empty() && !self.map_back {
+            return Ok(None);
+        }
+        let addressed = ask.addressed().unwrap_or_default().to_owned();
+        let client = Origin::public(&ask.fields, &addressed);
+        if let Some(path) = below(&self.prefix, &ask.path)? {
+            ask.path = path;
+        }
+        let mut service = Origin { scheme: self.scheme, authority: addressed };
+        if let Some(host) = &self.host {
+            service.authority = host.to_string();
+            follow(&mut ask.fields, &header::ORIGIN, &client, &service, "");
+            follow(&mut ask.fields, &header::REFERER, &client, &service, &self.prefix);
+            rewrite_forwarded(&mut ask.fields, &client, &service);
+            ask.readdress(host.clone());
+        }
+        // Boxed: it is rare, and a request's future would have room for it at each step.
+        Ok(self.map_back.then(|| {
+            Box::new(WayBack { client, service, addr: self.addr.clone(), prefix: self.prefix.clone() })
+        }))
+    }
+
+    /// Where a WebDAV client moves or copies to. On the host that it knows, that becomes a path: services refuse an
+    /// `https://` one where they are asked by HTTP. Returns `None` if it stays as it is.
+    fn destination(&self, named: &HeaderValue, client: &str) -> Result<Option<HeaderValue>, Failure> {
+        let own = |url: &str| {
+            let Some((scheme, rest)) = url.split_once("://").filter(|_| !url.starts_with('/')) else {
+                return PathAndQuery::try_from(url).ok();
+            };
+            let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            let path = if path.is_empty() { "/" } else { path };
+            same_host(authority, client, scheme).then(|| PathAndQuery::try_from(path).ok())?
+        };
+        match named.to_str().ok().and_then(own) {
+            Some(path) => {
+                let path = below(&self.prefix, &path)?.unwrap_or(path);
+                Ok(HeaderValue::from_str(path.as_str()).ok())
+            }
+            None if self.prefix.is_empty() => Ok(None),
+            // It may be the service's own name for itself.
+            None => Err(Failure::PathOutside),
+        }
+    }
+}
+
+/// A path below the prefix. Returns `None` if it stays as it is.
+fn below(prefix: &str, path: &PathAndQuery) -> Result<Option<PathAndQuery>, Failure> {
+    // `*` is the whole server (RFC 9110, section 7.1), and below nothing.
+    if prefix.is_empty() || path.as_str() == "*" {
+        return Ok(None);
+    }
+    if leads_up(path.path()) {
+        return Err(Failure::PathOutside);
+    }
+    PathAndQuery::try_from(format!("{prefix}{path}")).map(Some).map_err(|_| Failure::PathOutside)
+}
+
+/// Does a path have a `..` in it, in a spelling that some service takes for one?
+fn leads_up(path: &str) -> bool {
+    let plain = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
+    // Tomcat and others take parameters for no part of a segment.
+    plain.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
+}
+
+/// Writes the service's origin where a field has the client's.
+fn follow(fields: &mut HeaderMap, name: &HeaderName, client: &Origin, service: &Origin, prefix: &str) {
+    let Some(value) = fields.get(name).and_then(|value| value.to_str().ok()) else { return };
+    let Some((scheme, rest)) = value.split_once("://") else { return };
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    // An `http` page is another site to an `https` one. The reverse is a load balancer that does not state the scheme.
+    let own_scheme = scheme.eq_ignore_ascii_case(client.scheme) || scheme.eq_ignore_ascii_case("https");
+    if !own_scheme || !same_host(authority, &client.authority, scheme) {
+        return;
+    }
+    if let Ok(value) =
+        HeaderValue::try_from(format!("{}://{}{prefix}{path}", service.scheme, service.authority))
+    {
+        fields.insert(name, value);
+    }
+}
+
+/// Makes the forwarding headers that a request has name the service's origin. Those about the client's address stay.
+fn rewrite_forwarded(fields: &mut HeaderMap, client: &Origin, service: &Origin) {
+    let mut set = |name: HeaderName, value: &str, always: bool| {
+        if (fields.remove(&name).is_some() || always)
+            && let Ok(value) = HeaderValue::from_str(value)
+        {
+            fields.insert(name, value);
+        }
+    };
+    let port = split_port(&service.authority).1.unwrap_or(default_port(service.scheme));
+    set(FORWARDED_HOST, &service.authority, false);
+    set(FORWARDED_PROTO, service.scheme, false);
+    set(FORWARDED_PORT, &port.to_string(), false);
+    set(ORIGINAL_HOST, &client.authority, true);
+    set(ORIGINAL_PROTO, client.scheme, true);
+    for name in FORWARDED_ALIASES {
+        fields.remove(name);
+    }
+    replace(fields, &header::FORWARDED, |value| {
+        // RFC 7239, section 4. No valid host or scheme has a separator inside its quotes.
+        let pairs = value.split_inclusive([',', ';']).map(|pair| {
+            let name = pair.split('=').next().unwrap_or_default();
+            let separator = &pair[pair.trim_end_matches([',', ';']).len()..];
+            match name.trim().to_ascii_lowercase().as_str() {
+                "host" => format!("{name}=\"{}\"{separator}", service.authority),
+                "proto" => format!("{name}={}{separator}", service.scheme),
+                _ => pair.to_owned(),
+            }
+        });
+        Some(pairs.collect())
+    });
+}
+
+/// Replaces each value of a header for which `map` returns one.
+fn replace(fields: &mut HeaderMap, name: &HeaderName, map: impl Fn(&str) -> Option<String>) {
+    let header::Entry::Occupied(mut values) = fields.entry(name) else { return };
+    for value in values.iter_mut() {
+        if let Some(Ok(mapped)) =
+            str::from_utf8(value.as_bytes()).ok().and_then(&map).map(HeaderValue::try_from)
+        {
+            *value = mapped;
+        }
+    }
+}
+
+/// The host of an authority, and its port if it has one.
+fn split_port(authority: &str) -> (&str, Option<u16>) {
+    let split = authority.rsplit_once(':').and_then(|(host, port)| Some((host, Some(port.parse().ok()?))));
+    split.unwrap_or((authority, None))
+}
+
+fn default_port(scheme: &str) -> u16 {
+    if scheme.eq_ignore_ascii_case("https") { 443 } else { 80 }
+}
+
+/// Whether a host is one that servers name themselves by: `localhost`, or a loopback or wildcard address.
+fn is_local(host: &str) -> bool {
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+}
+
+/// Do two authorities name one host and port? Without regard to case, and to a port that goes without saying.
+fn same_host(one: &str, other: &str, scheme: &str) -> bool {
+    let port = if scheme.eq_ignore_ascii_case("https") { ":443" } else { ":80" };
+    let bare = |authority: &str| authority.strip_suffix(port).unwrap_or(authority).to_ascii_lowercase();
+    bare(one) == bare(other)
+}
+
+impl WayBack {
+    /// Maps the addresses in an answer's head back. What names other hosts stays as it is.
+    pub(crate) fn map(&self, fields: &mut HeaderMap) {
+        for name in [header::LOCATION, header::CONTENT_LOCATION] {
+            replace(fields, &name, |value| self.url(value));
+        }
+        replace(fields, &header::REFRESH, |value| {
+            let at = value.to_ascii_lowercase().find("url=")? + "url=".len();
+            let (before, url) = value.split_at(at);
+            let bare = url.trim_matches(['\'', '"', ' ']);
+            Some(format!("{before}{}", url.replacen(bare, &self.url(bare)?, 1)))
+        });
+        replace(fields, &header::LINK, |value| {
+            let links = value.split_inclusive('<').map(|part| {
+                let mapped =
+                    part.split_once('>').and_then(|(url, rest)| Some(format!("{}>{rest}", self.url(url)?)));
+                mapped.unwrap_or_else(|| part.to_owned())
+            });
+            Some(links.collect())
+        });
+        replace(fields, &header::ACCESS_CONTROL_ALLOW_ORIGIN, |value| {
+            value.contains("://").then(|| self.url(value))?
+        });
+        replace(fields, &header::SET_COOKIE, |value| Some(self.cookie(value)));
+    }
+
+    /// The hosts by which the service may name itself, other than [`is_local`] ones.
+    fn own_hosts(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(split_port(&self.service.authority).0).chain(self.addr.as_ref().map(Authority::host))
+    }
+
+    /// Whether an authority is the service's: what it was sent in `Host`, or any of its hosts with the port it listens on.
+    fn is_own(&self, authority: &str, scheme: &str) -> bool {
+        let (host, port) = split_port(authority);
+        let own_port =
+            self.addr.as_ref().map(|addr| addr.port_u16().unwrap_or(default_port(self.service.scheme)));
+        let own_host = || is_local(host) || self.own_hosts().any(|own| own.eq_ignore_ascii_case(host));
+        same_host(authority, &self.service.authority, scheme)
+            || own_port == Some(port.unwrap_or(default_port(scheme))) && own_host()
+    }
+
+    /// A URL, or a path from the root. Returns `None` if it is another host's, or needs no mapping.
+    fn url(&self, url: &str) -> Option<String> {
+        let (scheme, rest) = match url.split_once("//") {
+            Some(("", rest)) => ("", rest),
+            Some((scheme, rest)) if is_scheme(scheme) => (scheme, rest),
+            _ => return url.starts_with('/').then(|| self.path(url))?,
+        };
+        let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+        let named = if scheme.is_empty() { self.service.scheme } else { scheme.trim_end_matches(':') };
+        let https = named.eq_ignore_ascii_case("https");
+        if !(https || named.eq_ignore_ascii_case("http")) || !self.is_own(authority, named) {
+            return None;
+        }
+        let path = if path.is_empty() { String::new() } else { self.path(path)? };
+        let scheme = match scheme {
+            "" => String::new(),
+            // A redirect from HTTP to HTTPS would loop if its scheme were mapped back.
+            _ if https && self.service.scheme != "https" => "https:".to_owned(),
+            _ => format!("{}:", self.client.scheme),
+        };
+        Some(format!("{scheme}//{}{path}", self.client.authority))
+    }
+
+    /// A path without the prefix. Returns `None` if it is not below it.
+    fn path(&self, path: &str) -> Option<String> {
+        let rest = path.strip_prefix(self.prefix.as_str())?;
+        match rest.chars().next() {
+            None | Some('?' | '#') => Some(format!("/{rest}")),
+            Some('/') => Some(rest.to_owned()),
+            Some(_) => None,
+        }
+    }
+
+    /// A cookie for the service's host, or for hosts above it, becomes one of the client's host alone; its path loses
+    /// the prefix.
+    fn cookie(&self, cookie: &str) -> String {
+        let is_own = |domain: &str| is_local(domain) || self.own_hosts().any(|host| is_within(host, domain));
+        let mut mapped: Vec<String> = Vec::new();
+        for part in cookie.split(';') {
+            let (name, value) = part.split_once('=').unwrap_or((part, ""));
+            let (name, value) = (name.trim(), value.trim());
+            // The first part is the cookie's name and value, whatever it looks like; attributes follow.
+            let first = mapped.is_empty();
+            if !first && name.eq_ignore_ascii_case("domain") && is_own(value) {
+                continue;
+            }
+            match self.path(value).filter(|_| !first && name.eq_ignore_ascii_case("path")) {
+                Some(path) if !self.prefix.is_empty() => mapped.push(format!(" {name}={path}")),
+                _ => mapped.push(part.to_owned()),
+            }
+        }
+        mapped.join(";")
+    }
+}
+
+/// `http:` and its like (RFC 3986, section 3.1).
+fn is_scheme(text: &str) -> bool {
+    let name = text.strip_suffix(':').filter(|name| !name.is_empty());
+    name.is_some_and(|name| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte)))
+}
+
+/// Is a host the domain, or below it?
+fn is_within(host: &str, domain: &str) -> bool {
+    let (host, domain) = (host.to_ascii_lowercase(), domain.trim_start_matches('.').to_ascii_lowercase());
+    !domain.is_empty()
+        && host.strip_suffix(&domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use http::Request;
+
+    use super::*;
+
+    fn addressing(host: Option<&'static str>, prefix: &str) -> Addressing {
+        let host = host.map(Authority::from_static);
+        let addr = Some(Authority::from_static("web:8888"));
+        Addressing { host, addr, prefix: prefix.into(), scheme: "http", map_back: true }
+    }
+
+    fn ask(path: &str, fields: &[(&str, &str)]) -> Criteria {
+        let request = Request::builder().uri(format!("http://shop.example{path}"));
+        let request = fields.iter().fold(request, |r, (name, value)| r.header(*name, *value));
+        Criteria::parse(request.body(()).unwrap().into_parts().0, true).unwrap()
+    }
+
+    fn written(addressing: &Addressing, mut asked: Criteria) -> http::Request<()> {
+        addressing.apply(&mut asked).unwrap();
+        asked.http1(&Authority::from_static("service:1"), ())
+    }
+
+    #[test]
+    fn a_service_is_asked_under_its_name_and_below_its_path() {
+        let asked = written(&addressing(Some("localhost:8888"), "/lab"), ask("/a?b=/../c", &[]));
+        assert_eq!(
+            (asked.uri().to_string().as_str(), asked.headers()["host"].to_str().unwrap()),
+            ("/lab/a?b=/../c", "localhost:8888")
+        );
+        let asked = written(&addressing(None, ""), ask("/../a", &[]));
+        assert_eq!(
+            (asked.uri().to_string().as_str(), asked.headers()["host"].to_str().unwrap()),
+            ("/../a", "shop.example")
+        );
+        for path in
+            ["/../a", "/a/..", "/%2E%2e/a", "/.%2e/", "/a/..%2fb", "/..;x=1/a", "/a\\..\\b", "/%5c../b"]
+        {
+            let mut asked = ask("/", &[]);
+            asked.path = path.parse().unwrap();
+            let refused = addressing(None, "/lab").apply(&mut asked).unwrap_err();
+            assert_eq!(refused, Failure::PathOutside, "{path}");
+        }
+        let asked = written(&addressing(None, "/lab"), ask("?a=b", &[]));
+        assert_eq!(
+            asked.uri().to_string(),
+            "/lab/?a=b",
+            "also where an earlier node passes it without its slash"
+        );
+        for path in ["/a..b", "/...", "/a?x=../..", "/.well-known/x"] {
+            assert!(addressing(None, "/lab").apply(&mut ask(path, &[])).is_ok(), "{path}");
+        }
+    }
+
+    /// NGINX and Apache refused each rename by `https`, and a copy could leave the part that is served.
+    #[test]
+    fn a_webdav_client_moves_to_a_path_of_what_is_served() {
+        let sent = |method: &str, prefix: &str, to: &str| {
+            let mut asked = ask("/a", &[("destination", to)]);
+            asked.method = method.parse().unwrap();
+            addressing(None, prefix).apply(&mut asked)?;
+            Ok(asked.fields["destination"].to_str().unwrap().to_owned())
+        };
+        let moved = |prefix: &str, to: &str| sent("MOVE", prefix, to);
+        for to in ["https://shop.example/b%20c", "http://SHOP.example:80/b%20c", "/b%20c"] {
+            assert_eq!(moved("", to).as_deref(), Ok("/b%20c"), "{to}");
+            assert_eq!(moved("/lab", to).as_deref(), Ok("/lab/b%20c"), "{to}");
+        }
+        let elsewhere = "http://localhost:8080/b";
+        assert_eq!(moved("", elsewhere).as_deref(), Ok(elsewhere), "the service refuses it");
+        for outside in [elsewhere, "http://shop.example/../b", "/..%2fb", "b", ""] {
+            assert_eq!(moved("/lab", outside), Err(Failure::PathOutside), "{outside}");
+            assert_eq!(sent("GET", "/lab", outside).as_deref(), Ok(outside), "it is no WebDAV");
+        }
+    }
+
+    /// The service's protection against requests from other sites still works.
+    #[test]
+    fn the_clients_own_origin_follows_the_host_and_no_other() {
+        for (name, value, expected) in [
+            ("origin", "https://shop.example", "http://localhost:8888"),
+            ("origin", "https://SHOP.example:443", "http://localhost:8888"),
+            ("origin", "https://evil.example", "https://evil.example"),
+            ("origin", "https://shop.example.evil", "https://shop.example.evil"),
+            ("origin", "https://shop.example:444", "https://shop.example:444"),
+            ("origin", "http://shop.example", "http://shop.example"),
+            ("origin", "null", "null"),
+            ("referer", "https://shop.example/a?b", "http://localhost:8888/a?b"),
+            ("referer", "https://evil.example/shop.example", "https://evil.example/shop.example"),
+        ] {
+            let fields = [(name, value), ("x-forwarded-proto", "https")];
+            let asked = written(&addressing(Some("localhost:8888"), ""), ask("/", &fields));
+            assert_eq!(asked.headers()[name], expected, "{name}: {value}");
+            let kept = written(&addressing(None, "/lab"), ask("/", &fields));
+            assert_eq!(kept.headers()[name], value);
+        }
+    }
+
+    #[test]
+    fn addresses_in_an_answer_are_mapped_back() {
+        let mut asked = ask("/", &[("x-forwarded-proto", "https")]);
+        let way = addressing(Some("localhost:8888"), "/lab").apply(&mut asked).unwrap().unwrap();
+        for (name, value, expected) in [
+            ("location", "http://localhost:8888/lab/tree?a#b", "https://shop.example/tree?a#b"),
+            ("location", "http://LOCALHOST:8888", "https://shop.example"),
+            ("location", "//localhost:8888/lab/tree", "//shop.example/tree"),
+            ("location", "/lab/tree", "/tree"),
+            ("location", "/lab", "/"),
+            ("location", "/lab?a", "/?a"),
+            ("location", "/label", "/label"),
+            ("location", "tree", "tree"),
+            ("location", "?next=http://localhost:8888/lab/", "?next=http://localhost:8888/lab/"),
+            ("location", "https://other.example/lab/x", "https://other.example/lab/x"),
+            ("location", "http://localhost:8889/lab/x", "http://localhost:8889/lab/x"),
+            ("content-location", "/lab/x", "/x"),
+            ("refresh", "5; URL=http://localhost:8888/lab/x", "5; URL=https://shop.example/x"),
+            ("refresh", "0;url='/lab/x'", "0;url='/x'"),
+            ("refresh", "5", "5"),
+            ("location", "http://localhost:8888/lab/\u{fc}", "https://shop.example/\u{fc}"),
+            ("link", "</lab/a>; rel=next, <//b.example/lab>", "</a>; rel=next, <//b.example/lab>"),
+            ("access-control-allow-origin", "http://localhost:8888", "https://shop.example"),
+            ("access-control-allow-origin", "*", "*"),
+            ("set-cookie", "domain=1; Domain=localhost; Path=/lab/; HttpOnly", "domain=1; Path=/; HttpOnly"),
+            ("set-cookie", "a=1; domain=.other.example; path=/x", "a=1; domain=.other.example; path=/x"),
+        ] {
+            let mut fields = HeaderMap::new();
+            fields.append("set-cookie", HeaderValue::from_static("b=2"));
+            fields.append(HeaderName::from_static(name), value.parse().unwrap());
+            way.map(&mut fields);
+            assert_eq!(fields.get_all(name).into_iter().next_back().unwrap(), expected, "{name}: {value}");
+            assert_eq!(fields["set-cookie"], "b=2");
+        }
+        let none = Addressing { map_back: false, ..addressing(Some("localhost:8888"), "/lab") };
+        assert!(none.apply(&mut ask("/", &[])).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_cookie_of_a_domain_above_the_service_becomes_the_clients_hosts() {
+        assert!(is_within("app.corp.example", "corp.example") && is_within("app.example", ".app.example"));
+        assert!(!is_within("app.example", "pp.example") && !is_within("app.example", ""));
+    }
+
+    #[test]
+    fn every_header_that_states_the_origin_agrees_with_the_host() {
+        let sent = [
+            ("origin", "https://public.example", "http://localhost:8888"),
+            ("referer", "https://public.example/a", "http://localhost:8888/lab/a"),
+            ("x-forwarded-host", "public.example, shop.example", "localhost:8888"),
+            ("x-forwarded-proto", "HTTPS, http", "http"),
+            ("x-forwarded-port", "443", "8888"),
+            ("x-forwarded-ssl", "on", ""),
+            ("x-forwarded-scheme", "https", ""),
+            ("x-forwarded-for", "192.0.2.1", "192.0.2.1"),
+            (
+                "forwarded",
+                "for=\"[::1]\";Host=public.example;proto=https, host=\"shop.example:80\"",
+                "for=\"[::1]\";Host=\"localhost:8888\";proto=http, host=\"localhost:8888\"",
+            ),
+            ("x-original-host", "forged.example", "public.example"),
+            ("x-original-proto", "forged", "https"),
+        ];
+        let fields = sent.map(|(name, value, _)| (name, value));
+        let rewritten = written(&addressing(Some("localhost:8888"), "/lab"), ask("/", &fields));
+        let kept = written(&addressing(None, "/lab"), ask("/", &fields));
+        for (name, value, expected) in sent {
+            assert_eq!(
+                rewritten.headers().get(name).map_or("", |value| value.to_str().unwrap()),
+                expected,
+                "{name}"
+            );
+            assert_eq!(kept.headers()[name], value);
+        }
+    }
+
+    #[test]
+    fn every_spelling_of_the_services_address_is_mapped_back() {
+        for host in [None, Some("app.test")] {
+            let way = addressing(host, "").apply(&mut ask("/", &[])).unwrap().unwrap();
+            let sent = host.unwrap_or("shop.example");
+            for own in ["web", "LOCALHOST", "127.0.0.1", "[::1]", "0.0.0.0", "[::]", sent] {
+                assert_eq!(
+                    way.url(&format!("http://{own}:8888/a")).unwrap(),
+                    "http://shop.example/a",
+                    "{own}"
+                );
+                assert_eq!(way.url(&format!("http://{own}:8889/a")), None, "{own}");
+            }
+            assert_eq!(way.url(&format!("https://{sent}/a")).unwrap(), "https://shop.example/a");
+            for other in
+                ["http://other:8888/", "http://localhost/", "ftp://web:8888/", "http://web:8888@other/"]
+            {
+                assert_eq!(way.url(other), None, "{other}");
+            }
+            for domain in ["web", "localhost", "127.0.0.1", sent] {
+                assert_eq!(way.cookie(&format!("a=1; Domain={domain}; Secure")), "a=1; Secure");
+            }
+        }
+    }
+}

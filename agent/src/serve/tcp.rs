@@ -1,0 +1,114 @@
+//! One TCP connection from the node, to the service.
+
+use std::future::poll_fn;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
+
+use bytes::Bytes;
+use h2::server::SendResponse;
+use http::header::SEC_WEBSOCKET_PROTOCOL;
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use piko_telemetry::access_line;
+use piko_telemetry::access_log::{Field, ms};
+use piko_telemetry::traces::Context;
+use piko_tunnel::handshake::{WS_TCP_PROTOCOL, lists};
+use piko_tunnel::io::BoxIo;
+use piko_tunnel::io::websocket;
+use piko_tunnel::stream::byte_stream::TunnelStream;
+use piko_tunnel::stream::receive::Receiver;
+use piko_wire::headers;
+use tokio_util::io::{InspectReader, InspectWriter};
+use tracing::debug;
+
+use super::http::{CLIENT_GONE, count};
+use crate::client::connect;
+use crate::client::error::reply;
+use crate::config::Place;
+use crate::io::abort::Unframed;
+use crate::io::copy::splice;
+use crate::limits::CONNECT_TIMEOUT;
+use crate::service::Service;
+
+/// Connects, and copies both ways: see [`splice`].
+pub(crate) async fn serve(
+    request: Request<Receiver>,
+    mut respond: SendResponse<Bytes>,
+    service: &Service,
+    place: &Place,
+) {
+    let started = Instant::now();
+    let counted = service.metrics.begin(service.endpoint.as_str(), request.method());
+    let limit = service.timeout.unwrap_or(CONNECT_TIMEOUT);
+    let client = client(request.headers());
+    let connected = tokio::select! {
+        connected = tokio::time::timeout(limit, connect::bytes(place, service.proxy_protocol, client)) => connected,
+        _ = poll_fn(|cx| respond.poll_reset(cx)) => return counted.done(CLIENT_GONE),
+    };
+    let far = match connected.unwrap_or_else(|_| Err(connect::timed_out())) {
+        Ok(stream) => stream,
+        Err(failure) => {
+            service.complaints.say(failure, &service.endpoint, &service.addr);
+            counted.done(reply(
+                &mut respond,
+                request.method(),
+                (None, request.headers().get(headers::REQUEST_ID)),
+                failure,
+            ));
+            return;
+        }
+    };
+    let log = &service.access_log;
+    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
+    let request_id = log.show(Field::RequestId, || header(headers::REQUEST_ID)).flatten();
+    let trace_id =
+        log.show(Field::TraceId, || Context::trace_id(request.headers()).map(str::to_owned)).flatten();
+    if !log.config.disable {
+        access_line!(
+            log.config.level.as_str(), endpoint = %service.endpoint, request_id, trace_id, "connection opened"
+        );
+    }
+    let (up, down) = (AtomicU64::new(0), AtomicU64::new(0));
+    let far = InspectReader::new(Unframed::new(far), |data| count(&down, data));
+    let far = InspectWriter::new(far, |data| count(&up, data));
+    let in_messages = request.headers().contains_key(headers::UPGRADE);
+    let (head, body) = request.into_parts();
+    if let Ok(send) = respond.send_response(opened(&head.headers), false) {
+        let near = TunnelStream::new(send, body, Bytes::new());
+        let gone = near.reset();
+        let near: BoxIo = match in_messages {
+            // The client asked by WebSocket, so its bytes travel in messages.
+            true => Box::new(websocket::server(near).await.agreed(&head.headers)),
+            false => Box::new(near),
+        };
+        // How a connection ends is no news: both sides have seen it.
+        let ended = splice(near, far, gone, false).await;
+        debug!(endpoint = %service.endpoint, ?ended, "connection ended");
+    }
+    counted.done(StatusCode::OK);
+    if !log.config.disable {
+        access_line!(
+            log.config.level.as_str(), endpoint = %service.endpoint, request_id, trace_id,
+            bytes_in = log.show(Field::BytesIn, || up.load(Relaxed)),
+            bytes_out = log.show(Field::BytesOut, || down.load(Relaxed)),
+            duration_ms = log.show(Field::DurationMs, || ms(started.elapsed())),
+            connect_ms = log.show(Field::ConnectMs, || connect::waited().map(ms)).flatten(),
+            "connection closed"
+        );
+    }
+}
+
+/// The answer that opens the connection. One in messages agrees to half-close, where the client asked for it.
+fn opened(asked: &HeaderMap) -> Response<()> {
+    let mut answer = Response::new(());
+    if lists(asked, SEC_WEBSOCKET_PROTOCOL, WS_TCP_PROTOCOL) {
+        answer.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WS_TCP_PROTOCOL));
+    }
+    answer
+}
+
+/// The client, as the node names it: with its port, unless it came by a proxy.
+fn client(headers: &HeaderMap) -> Option<SocketAddr> {
+    let named = headers.get(headers::REAL_IP)?.to_str().ok()?;
+    named.parse().or_else(|_| named.parse().map(|ip: IpAddr| SocketAddr::new(ip, 0))).ok()
+}

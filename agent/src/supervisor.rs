@@ -1,0 +1,181 @@
+//! Keeps an agent's tunnels open, as the plan says, until it is told to leave.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use piko_tunnel::SessionError;
+use piko_wire::NodeId;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{self, JoinSet};
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use crate::agent::{Agent, Event, say_failed};
+use crate::dial::Bundle;
+use crate::error::AgentError;
+use crate::serve::health::UnhealthyEndpoints;
+use crate::threads::{Place, Threads};
+use crate::tunnel::lanes::Lanes;
+use crate::tunnel::plan::{Next, Plan};
+use crate::tunnel::session::{DialResult, Owner, Tunnel};
+
+/// Requests of nodes to leave them that wait to be read: at most one for each tunnel.
+const MAX_DRAINS: usize = 16;
+
+/// Tunnels, and what keeps their lanes.
+type Serving = JoinSet<SessionError>;
+/// By the plan's number of a tunnel: cancelled, it takes no more streams, finishes those it has, and ends.
+type Leaves = HashMap<u64, CancellationToken>;
+
+/// Keeps as many tunnels as the agent wants, the first of which is open, until `shutdown`. Returns what is to be left
+/// then.
+pub(crate) async fn keep(
+    agent: &Agent,
+    threads: Arc<Threads>,
+    (first, place): (Tunnel, Place),
+    unhealthy: watch::Receiver<UnhealthyEndpoints>,
+    tell: &impl Fn(Event),
+    shutdown: CancellationToken,
+) -> (Serving, Leaves) {
+    let (drains, drained) = mpsc::channel(MAX_DRAINS);
+    let mut running = RunningAgent {
+        agent,
+        threads,
+        plan: Plan::new(agent.tunnels, Instant::now()),
+        serving: JoinSet::new(),
+        ids: HashMap::new(),
+        leaves: HashMap::new(),
+        drains,
+        unhealthy,
+        tell,
+    };
+    running.opened(first, place);
+    running.until(shutdown, drained).await;
+    (running.serving, running.leaves)
+}
+
+/// An agent with its tunnels.
+struct RunningAgent<'a, T> {
+    agent: &'a Agent,
+    threads: Arc<Threads>,
+    plan: Plan,
+    serving: Serving,
+    /// The number that the plan knows a tunnel's task by, its node and its bundle.
+    ids: HashMap<task::Id, (u64, NodeId, Option<Bundle>)>,
+    leaves: Leaves,
+    /// The numbers of tunnels whose nodes have asked the agent to leave.
+    drains: mpsc::Sender<u64>,
+    /// Endpoints whose services do not work.
+    unhealthy: watch::Receiver<UnhealthyEndpoints>,
+    tell: &'a T,
+}
+
+impl<T: Fn(Event)> RunningAgent<'_, T> {
+    /// Does what the plan says until `shutdown`.
+    async fn until(&mut self, shutdown: CancellationToken, mut drained: mpsc::Receiver<u64>) {
+        let agent = self.agent;
+        let mut dial = None;
+        loop {
+            let until = match self.plan.next(Instant::now()) {
+                Next::Dial => {
+                    dial = Some(Box::pin(agent.open(self.threads.first(), self.plan.nodes(Instant::now()))));
+                    continue;
+                }
+                Next::Leave(id) => {
+                    if let Some(leave) = self.leaves.remove(&id) {
+                        leave.cancel();
+                    }
+                    continue;
+                }
+                Next::SayFewer => {
+                    let (open, wanted) = (self.plan.open(), agent.tunnels);
+                    info!(open, wanted, "no other node was found: fewer tunnels than wanted; looking on");
+                    continue;
+                }
+                Next::Wait(until) => until,
+            };
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                Some(ended) = self.serving.join_next_with_id() => self.ended(ended),
+                Some(id) = drained.recv() => self.plan.drain(id, Instant::now()),
+                opened = async { dial.as_mut().expect("asked for only while there is one").await },
+                    if dial.is_some() =>
+                {
+                    dial = None;
+                    self.dialled(opened);
+                }
+                () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => {}
+            }
+        }
+    }
+
+    fn dialled(&mut self, opened: Result<(DialResult, Place), AgentError>) {
+        match opened {
+            Ok((DialResult::Tunnel(tunnel), place)) => self.opened(*tunnel, place),
+            Ok((DialResult::Known, _)) => drop(self.plan.missed(Instant::now())),
+            Err(e) => {
+                let (tries, pause) = self.plan.missed(Instant::now());
+                say_failed(&e, tries, pause, self.tell);
+            }
+        }
+    }
+
+    /// Serves a tunnel whose listeners are registered.
+    fn opened(&mut self, tunnel: Tunnel, place: Place) {
+        let agent = self.agent;
+        let (node_id, public) = (tunnel.node_id.clone(), tunnel.public.clone());
+        // One that is known by now is dropped.
+        let Some(id) = self.plan.opened(&node_id, Instant::now()) else { return };
+        info!(node.id = %node_id, listeners = agent.listeners.len(), "connected");
+        agent.metrics.opened(id, &node_id, tunnel.round_trip());
+        let leave = CancellationToken::new();
+        self.leaves.insert(id, leave.clone());
+        if let Some(bundle) = tunnel.bundle.clone() {
+            let lanes = Lanes {
+                cluster: agent.cluster.clone(),
+                settings: agent.settings.clone(),
+                services: agent.services.clone(),
+                streams: agent.streams.clone(),
+                threads: self.threads.clone(),
+                leave: leave.clone(),
+            };
+            self.serving.spawn(lanes.keep(bundle));
+        }
+        let owner = Owner { id, drains: self.drains.clone(), unhealthy: self.unhealthy.clone() };
+        let bundle = tunnel.bundle.clone();
+        let serving = tunnel.serve(agent.services.clone(), Some(owner), leave);
+        self.ids.insert(place.spawn(&mut self.serving, serving).id(), (id, node_id.clone(), bundle));
+        self.count();
+        (self.tell)(Event::Connected { node_id, public });
+    }
+
+    fn ended(&mut self, ended: Result<(task::Id, SessionError), task::JoinError>) {
+        let (task, reason) = match ended {
+            Ok((task, reason)) => (task, reason.to_string()),
+            Err(e) => (e.id(), e.to_string()),
+        };
+        // The task that keeps lanes is no tunnel, and has no number.
+        let Some((id, node_id, bundle)) = self.ids.remove(&task) else { return };
+        let alone = self.plan.ended(id, Instant::now());
+        self.agent.metrics.closed(id);
+        if let Some(leave) = self.leaves.remove(&id) {
+            // Its lanes are of no use without it.
+            leave.cancel();
+            if let Some(bundle) = &bundle {
+                self.agent.cluster.lost.add(&node_id, bundle);
+            }
+            warn!(node.id = %node_id, reason, "disconnected");
+        }
+        self.count();
+        if alone {
+            (self.tell)(Event::Disconnected { reason });
+        }
+    }
+
+    fn count(&self) {
+        let open = self.ids.len() as i64;
+        self.agent.metrics.tunnels.set(open);
+        self.agent.metrics.connected.set(open.min(1));
+    }
+}
