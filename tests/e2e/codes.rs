@@ -1,5 +1,5 @@
-//! Each code of docs/errors.md at both ends: what the client reads, and what the operator's access log and metrics say;
-//! for what went wrong at a service, the agent's log as well.
+//! Error codes end to end: the client's response, the node's access log and metrics, and for service errors the agent's
+//! log.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::piko;
 
-/// Codes that are made elsewhere, as each takes a setting of its own.
+/// Codes that need a special setup, and the tests that cover them.
 const ELSEWHERE: &[(&str, &[&str])] = &[
     (
         "auth.rs, tenants.rs",
@@ -30,7 +30,7 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
     ("cluster.rs, broken.rs", &["node_unreachable", "upstream_unreachable", "upstream_broke_off"]),
     ("proxy.rs, pump.rs", &["upgrade_body_too_large", "client_stalled", "upstream_timeout"]),
     (
-        "reach.rs: no access log has them, as there is no request",
+        "reach.rs: not in the access log, because there is no request",
         &["too_many_connections", "too_many_connections_of_address"],
     ),
     ("admin.rs: of the admin port", &["unknown_host", "no_link", "node_timeout", "stuck"]),
@@ -39,10 +39,13 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
         &["open_links", "no_other_node", "no_such_tunnel", "starting", "not_forwarded", "bad_query"],
     ),
     ("reload.rs: of the admin port", &["open_port", "configuration_refused"]),
-    ("nowhere: faults of ours", &["internal", "upstream_bad_response", "upstream_unasked_upgrade"]),
+    (
+        "not tested: only a bug causes them",
+        &["internal", "upstream_bad_response", "upstream_unasked_upgrade"],
+    ),
 ];
 
-/// What a client sends, and what has to come of it.
+/// A raw request and the error it must produce.
 struct Case {
     code: &'static str,
     status: u16,
@@ -50,7 +53,7 @@ struct Case {
 }
 
 /// A request with these header lines.
-fn ask(code: &'static str, status: u16, line: &str, headers: &[&str]) -> Case {
+fn case(code: &'static str, status: u16, line: &str, headers: &[&str]) -> Case {
     let mut request = format!("{line}\r\n");
     for header in headers {
         request += &format!("{header}\r\n");
@@ -58,14 +61,14 @@ fn ask(code: &'static str, status: u16, line: &str, headers: &[&str]) -> Case {
     Case { code, status, request: request + "connection: close\r\n\r\n" }
 }
 
-/// A request to an endpoint, which answers with the code of its name.
-fn to(code: &'static str, status: u16) -> Case {
+/// A request to the endpoint that is named after the code it produces.
+fn endpoint_case(code: &'static str, status: u16) -> Case {
     let endpoint = format!("x-piko-endpoint: {}", code.replace('_', "-"));
-    ask(code, status, "GET / HTTP/1.1", &["host: x.example", &endpoint])
+    case(code, status, "GET / HTTP/1.1", &["host: x.example", &endpoint])
 }
 
-/// A service that reads something, answers these bytes and hangs up.
-async fn scripted(answer: &'static [u8]) -> SocketAddr {
+/// Starts a service that reads once, writes these bytes and closes the connection.
+async fn scripted(response: &'static [u8]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -73,7 +76,7 @@ async fn scripted(answer: &'static [u8]) -> SocketAddr {
             tokio::spawn(async move {
                 let mut head = [0; 4096];
                 let _ = stream.read(&mut head).await;
-                let _ = stream.write_all(answer).await;
+                let _ = stream.write_all(response).await;
             });
         }
     });
@@ -86,9 +89,9 @@ fn failed(log: &str, code: &str) -> Vec<Value> {
     lines.filter(|line| line["message"] == "request" && line["error"] == code).collect()
 }
 
-/// The node's log and metrics say the code.
+/// Asserts that the node's access log and metrics report the code.
 async fn operator_sees(node: &Node, code: &str, status: u16) {
-    let line = eventually(&format!("the access log says {code}"), || async {
+    let line = eventually(&format!("the access log shows {code}"), || async {
         failed(&node.program.log(), code).pop()
     })
     .await;
@@ -99,19 +102,22 @@ async fn operator_sees(node: &Node, code: &str, status: u16) {
 
 async fn seen_at_both_ends(node: &Node, agent: Option<&Program>, case: &Case) {
     let Case { code, status, request } = case;
-    let answer = raw(node.proxy, request.as_bytes()).await.unwrap();
-    assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{code}: {answer}");
-    assert!(answer.contains(&format!("x-piko-error: {code}\r\n")), "{code}: {answer}");
-    assert!(answer.contains(&format!("\"code\":\"{code}\"")), "{code}: {answer}");
+    let response = raw(node.proxy, request.as_bytes()).await.unwrap();
+    assert!(response.starts_with(&format!("HTTP/1.1 {status} ")), "{code}: {response}");
+    assert!(response.contains(&format!("x-piko-error: {code}\r\n")), "{code}: {response}");
+    assert!(response.contains(&format!("\"code\":\"{code}\"")), "{code}: {response}");
     operator_sees(node, code, *status).await;
     let Some(agent) = agent else { return };
-    eventually(&format!("the agent's access log says {code}"), || async {
+    eventually(&format!("the agent's access log shows {code}"), || async {
         failed(&agent.log(), code).pop().filter(|line| line["status"] == *status)
     })
     .await;
     if code.starts_with("service_") {
-        let cure = format!("\"code\":\"{code}\"");
-        assert!(agent.log().lines().any(|line| line.contains("\"WARN\"") && line.contains(&cure)), "{code}");
+        let code_field = format!("\"code\":\"{code}\"");
+        assert!(
+            agent.log().lines().any(|line| line.contains("\"WARN\"") && line.contains(&code_field)),
+            "{code}"
+        );
     }
 }
 
@@ -158,40 +164,40 @@ async fn each_code_is_seen_at_both_ends() {
     let one = "x-piko-endpoint: one";
     let large = format!("x-large: {}", "x".repeat(130 << 10));
     let long = format!("GET /{} HTTP/1.1", "x".repeat(100 << 10));
-    let of_node = [
-        ask("missing_endpoint", 400, "GET / HTTP/1.1", &["host: 127.0.0.1"]),
-        ask("invalid_endpoint", 400, "GET / HTTP/1.1", &[host, "x-piko-endpoint: a b"]),
-        ask("invalid_host", 400, "GET / HTTP/1.1", &["host: a b"]),
-        ask("bad_request", 400, "GET / HTTP/1.1", &[host, one, "content-length: two"]),
-        ask("uri_too_long", 414, &long, &[host, one]),
-        ask("headers_too_large", 431, "GET / HTTP/1.1", &[host, one, &large]),
-        ask("connect_not_supported", 501, "CONNECT x.example:443 HTTP/1.1", &[host]),
-        ask("unsupported_http_version", 505, "GET / HTTP/1.7", &[host, one]),
-        ask("underscore_header", 400, "GET / HTTP/1.1", &[host, one, "x_tenant: a"]),
-        ask(
+    let node_cases = [
+        case("missing_endpoint", 400, "GET / HTTP/1.1", &["host: 127.0.0.1"]),
+        case("invalid_endpoint", 400, "GET / HTTP/1.1", &[host, "x-piko-endpoint: a b"]),
+        case("invalid_host", 400, "GET / HTTP/1.1", &["host: a b"]),
+        case("bad_request", 400, "GET / HTTP/1.1", &[host, one, "content-length: two"]),
+        case("uri_too_long", 414, &long, &[host, one]),
+        case("headers_too_large", 431, "GET / HTTP/1.1", &[host, one, &large]),
+        case("connect_not_supported", 501, "CONNECT x.example:443 HTTP/1.1", &[host]),
+        case("unsupported_http_version", 505, "GET / HTTP/1.7", &[host, one]),
+        case("underscore_header", 400, "GET / HTTP/1.1", &[host, one, "x_tenant: a"]),
+        case(
             "unsupported_transfer_coding",
             501,
             "POST / HTTP/1.1",
             &[host, one, "transfer-encoding: gzip, chunked"],
         ),
-        ask("request_timeout", 408, "POST / HTTP/1.1", &[host, one, "content-length: 10"]),
-        ask("endpoint_not_http", 400, "GET / HTTP/1.1", &[host, "x-piko-endpoint: bytes"]),
-        to("endpoint_unknown", 502),
+        case("request_timeout", 408, "POST / HTTP/1.1", &[host, one, "content-length: 10"]),
+        case("endpoint_not_http", 400, "GET / HTTP/1.1", &[host, "x-piko-endpoint: bytes"]),
+        endpoint_case("endpoint_unknown", 502),
     ];
-    let of_agent = [
-        to("service_refused", 502),
-        to("service_dns", 502),
-        to("service_speaks_no_tls", 502),
-        to("service_speaks_tls", 502),
-        to("service_speaks_http2", 502),
-        to("service_speaks_no_http2", 502),
-        to("service_tls_failed", 502),
-        to("service_closed", 502),
-        to("service_bad_response", 502),
-        to("service_unasked_upgrade", 502),
-        ask("service_timeout", 504, "GET /hold HTTP/1.1", &[host, one]),
-        ask("service_headers_too_large", 502, "GET /huge-headers HTTP/1.1", &[host, one]),
-        ask(
+    let agent_cases = [
+        endpoint_case("service_refused", 502),
+        endpoint_case("service_dns", 502),
+        endpoint_case("service_speaks_no_tls", 502),
+        endpoint_case("service_speaks_tls", 502),
+        endpoint_case("service_speaks_http2", 502),
+        endpoint_case("service_speaks_no_http2", 502),
+        endpoint_case("service_tls_failed", 502),
+        endpoint_case("service_closed", 502),
+        endpoint_case("service_bad_response", 502),
+        endpoint_case("service_unasked_upgrade", 502),
+        case("service_timeout", 504, "GET /hold HTTP/1.1", &[host, one]),
+        case("service_headers_too_large", 502, "GET /huge-headers HTTP/1.1", &[host, one]),
+        case(
             "path_outside_service",
             400,
             "GET /../x HTTP/1.1",
@@ -217,16 +223,16 @@ async fn each_code_is_seen_at_both_ends() {
         let request = format!("{line}\r\n{host}\r\n{one}\r\n{headers}\r\n\r\n");
         Case { code, status, request: if code == "upgrade_with_body" { request + "abc" } else { request } }
     });
-    for case in of_node.iter().chain(&upgrades) {
+    for case in node_cases.iter().chain(&upgrades) {
         seen_at_both_ends(&node, None, case).await;
     }
-    for case in &of_agent {
+    for case in &agent_cases {
         seen_at_both_ends(&node, Some(&agents), case).await;
     }
 
-    // The client that leaves reads nothing.
+    // A client that disconnects gets no response.
     let mut client = TcpStream::connect(node.proxy).await.unwrap();
-    // Event streams have no time limit.
+    // Event streams have no timeout.
     let head = "GET /hold HTTP/1.1\r\nhost: x\r\nx-piko-endpoint: one\r\naccept: text/event-stream\r\n\r\n";
     client.write_all(head.as_bytes()).await.unwrap();
     eventually("the request is in flight", || async {
@@ -235,45 +241,44 @@ async fn each_code_is_seen_at_both_ends() {
     .await;
     drop(client);
     operator_sees(&node, "client_closed", 499).await;
-    // An answer that breaks off has its status by then: the client sees that it is cut, and the agent says by whom.
-    let cut = raw(node.proxy, to("service_broke_off", 200).request.as_bytes()).await.unwrap();
-    assert!(cut.starts_with("HTTP/1.1 200 "), "{cut}");
+    // A truncated response keeps its status, and the agent's log attributes it to the service.
+    let truncated =
+        raw(node.proxy, endpoint_case("service_broke_off", 200).request.as_bytes()).await.unwrap();
+    assert!(truncated.starts_with("HTTP/1.1 200 "), "{truncated}");
     operator_sees(&node, "upstream_broke_off", 200).await;
-    eventually("the agent says that it was the service", || async {
-        let said =
+    eventually("the agent logs the service error", || async {
+        let logged =
             agents.log().lines().any(|line| line.contains("\"WARN\"") && line.contains("service_broke_off"));
-        failed(&agents.log(), "service_broke_off").pop().filter(|_| said)
+        failed(&agents.log(), "service_broke_off").pop().filter(|_| logged)
     })
     .await;
-    // An agent that leaves.
+    // The endpoint's only agent disconnects.
     drop(tcp);
-    let gone = ask("no_upstream", 502, "GET / HTTP/1.1", &[host, "x-piko-endpoint: bytes"]);
+    let gone = case("no_upstream", 502, "GET / HTTP/1.1", &[host, "x-piko-endpoint: bytes"]);
     eventually("the agent is gone", || async {
-        let answer = raw(node.proxy, gone.request.as_bytes()).await.ok()?;
-        answer.contains("x-piko-error: no_upstream\r\n").then_some(())
+        let response = raw(node.proxy, gone.request.as_bytes()).await.ok()?;
+        response.contains("x-piko-error: no_upstream\r\n").then_some(())
     })
     .await;
     seen_at_both_ends(&node, None, &gone).await;
 
-    // Tokens need a node that asks for them.
-    let asks = Node::start(piko(), &[], &["--proxy.auth.hmac-secret-key=0123456789abcdef0123456789abcdef"]);
-    asks.ready().await;
+    // Token errors need a node with authentication.
+    let with_auth =
+        Node::start(piko(), &[], &["--proxy.auth.hmac-secret-key=0123456789abcdef0123456789abcdef"]);
+    with_auth.ready().await;
     let tokens = [
-        ask("missing_authorization", 401, "GET / HTTP/1.1", &[host, one]),
-        ask("unsupported_auth_type", 401, "GET / HTTP/1.1", &[host, one, "authorization: Basic YTpi"]),
-        ask("invalid_token", 401, "GET / HTTP/1.1", &[host, one, "authorization: Bearer a.b.c"]),
+        case("missing_authorization", 401, "GET / HTTP/1.1", &[host, one]),
+        case("unsupported_auth_type", 401, "GET / HTTP/1.1", &[host, one, "authorization: Basic YTpi"]),
+        case("invalid_token", 401, "GET / HTTP/1.1", &[host, one, "authorization: Bearer a.b.c"]),
     ];
     for case in &tokens {
-        seen_at_both_ends(&asks, None, case).await;
+        seen_at_both_ends(&with_auth, None, case).await;
     }
 
-    let made = of_node.iter().chain(&of_agent).chain(&upgrades).chain(&tokens).map(|case| case.code);
-    let made = made.chain(["client_closed", "no_upstream", "service_broke_off"]);
+    let covered = node_cases.iter().chain(&agent_cases).chain(&upgrades).chain(&tokens).map(|case| case.code);
+    let covered = covered.chain(["client_closed", "no_upstream", "service_broke_off"]);
     let known: BTreeSet<_> =
-        made.chain(ELSEWHERE.iter().flat_map(|(_, codes)| codes.iter().copied())).collect();
-    let docs = include_str!("../../docs/errors.md");
-    let headings = docs.lines().filter_map(|line| line.strip_prefix("### "));
-    let written: BTreeSet<_> =
-        headings.flat_map(|heading| heading.split(", ")).map(|code| code.trim_matches('`')).collect();
-    assert_eq!(known, written, "each code of docs/errors.md has its case, and no other");
+        covered.chain(ELSEWHERE.iter().flat_map(|(_, codes)| codes.iter().copied())).collect();
+    let documented: BTreeSet<_> = piko_wire::failure::catalog::entries().map(|entry| entry.code).collect();
+    assert_eq!(known, documented, "the tested codes must match the error catalog");
 }

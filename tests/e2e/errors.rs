@@ -72,7 +72,7 @@ async fn a_browser_reads_a_page_with_the_code_of_node_and_agent() {
         })
         .await;
         let words = [
-            ("nobody", "endpoint_unknown", "nobody has listened on this endpoint"),
+            ("nobody", "endpoint_unknown", "no agent has registered this endpoint"),
             ("down", "service_refused", "nothing listens at the service"),
         ];
         for (endpoint, code, words) in words {

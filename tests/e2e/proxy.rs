@@ -82,7 +82,7 @@ async fn an_endpoint_without_upstream_is_a_502() {
     node.ready().await;
     let answer = get(node.proxy, "/", &[("x-piko-endpoint", "nobody")]).await.unwrap();
     assert_eq!((answer.status, answer.header("x-piko-error")), (502, "endpoint_unknown"));
-    let words = "no available upstreams: nobody has listened on this endpoint";
+    let words = "no available upstreams: no agent has registered this endpoint";
     let id = answer.header("x-request-id");
     assert_eq!(seen(&answer), json!({ "error": words, "code": "endpoint_unknown", "request_id": id }));
 }

@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(shown["tunnels"], json!([{ "id": 1, "inflight": 2, "node": "a" }]));
         assert_eq!((overview.more_tunnels, &shown["plugins"][0]["node"]), (2, &json!("a")));
         assert_eq!(shown["errors"][0]["code"], "service_refused");
-        assert!(shown["errors"][0]["helps"].as_str().unwrap().contains("is the service running?"));
+        assert!(shown["errors"][0]["helps"].as_str().unwrap().contains("service is running"));
         assert_eq!(shown["errors"][1]["helps"], Value::Null);
     }
 

@@ -1,4 +1,4 @@
-//! Failures as Pingora's errors, which its phases return, and what else becomes a failure.
+//! Conversions between [`Failure`] and other error types.
 
 use piko_wire::framing::BadFraming;
 use pingora_error::{Error, ErrorSource, ErrorType};
@@ -6,13 +6,13 @@ use pingora_error::{Error, ErrorSource, ErrorType};
 use super::Failure;
 
 impl Failure {
-    /// As Pingora's error, to leave a filter with. Found again by [`Failure::of`].
+    /// Converts to a Pingora error, to return from a filter. [`Failure::of`] is the inverse.
     pub(crate) fn into_error(self) -> Box<Error> {
         let reply = self.reply();
         Error::explain(ErrorType::CustomCode(reply.code, reply.status.as_u16()), reply.message)
     }
 
-    /// Which failure an error of Pingora's stands for.
+    /// Classifies a Pingora error.
     pub(crate) fn of(error: &Error) -> Failure {
         if let ErrorType::CustomCode(code, _) = error.etype() {
             let known = Failure::ALL.into_iter().find(|failure| failure.reply().code == *code);
@@ -53,15 +53,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_failure_is_found_again_by_its_code() {
+    fn failures_round_trip_through_pingora_errors() {
         for failure in Failure::ALL {
             assert_eq!(Failure::of(&failure.into_error()), failure);
         }
     }
 
-    /// A client that leaves was counted as one that sent nonsense.
     #[test]
-    fn clients_that_leave_are_no_bad_requests() {
+    fn client_disconnects_are_not_bad_requests() {
         let down = |kind| Failure::of(&Error::new(kind).into_down());
         for kind in [ErrorType::ReadError, ErrorType::WriteError, ErrorType::ConnectionClosed] {
             assert_eq!(down(kind), Failure::ClientClosed);

@@ -1,4 +1,6 @@
-//! The one table from what went wrong to what the client reads, what is logged and what is counted.
+//! Errors that a node returns itself, with the status, code and message of each.
+//!
+//! Every code also needs an entry in [`piko_wire::failure::catalog`].
 
 mod convert;
 
@@ -9,99 +11,98 @@ use piko_wire::grpc;
 
 use piko_auth::Denied;
 
-/// Why a node answers a request itself.
+/// The reason why a node failed a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// The token is missing, not good or cannot be checked.
+    /// The token is missing, invalid or cannot be verified.
     Denied(Denied),
-    /// The token is not good for this endpoint.
+    /// The token does not permit this endpoint.
     NotPermitted,
     /// Neither `x-piko-endpoint` nor `Host` names an endpoint.
     MissingEndpoint,
-    /// The name is no endpoint.
+    /// The endpoint name is invalid.
     InvalidEndpoint,
-    /// HTTP/1.1 without `Host`, or one that cannot be an authority.
+    /// `Host` is missing from an HTTP/1.1 request, or is not a valid authority.
     InvalidHost,
-    /// Bytes that cannot be passed on.
+    /// The request is malformed.
     BadRequest,
-    /// Its target is longer than one can be.
+    /// The request target is too long.
     TargetTooLong,
-    /// CONNECT, which asks for a connection to any host.
+    /// The method is CONNECT; a node is not a forward proxy.
     Connect,
-    /// A version of HTTP other than 1.0 and 1.1 on a connection that speaks these.
+    /// An HTTP/1 request has a version other than 1.0 or 1.1.
     Version,
-    /// A header's name has an underscore, and this node refuses those.
+    /// A header name contains an underscore, and the node is configured to reject those.
     UnderscoreHeader,
-    /// A WebSocket or a TCP connection was asked for by a request with a body.
+    /// A request for a WebSocket or a TCP connection has a body.
     UpgradeWithBody,
-    /// Another upgrade was asked for with a larger body than is held for it.
+    /// The body of any other upgrade request exceeds the buffer limit.
     UpgradeBodyTooLarge,
     /// A transfer coding other than `chunked`.
     TransferCoding,
-    /// A TCP connection was asked for without an upgrade that could carry it.
+    /// A request for a TCP connection has no suitable upgrade.
     UpgradeRequired,
-    /// Header block over the limit.
+    /// The request headers exceed the limit.
     HeadersTooLarge,
-    /// A TCP connection to an endpoint whose listeners take requests only.
+    /// A TCP connection to an HTTP-only endpoint.
     NotTcp,
-    /// A request to an endpoint whose listeners take TCP connections only.
+    /// An HTTP request to a TCP-only endpoint.
     NotHttp,
-    /// No agent listens on the endpoint any more.
+    /// The endpoint no longer has an upstream.
     NoUpstream,
-    /// No agent has ever listened on the endpoint, as far as this node knows.
+    /// This node has never seen an upstream for the endpoint.
     EndpointUnknown,
-    /// Another node has agents that listen, and no way leads to it.
+    /// Another node has upstreams for the endpoint, but is unreachable.
     NodeUnreachable,
-    /// An agent listens, but could not be reached, or its tunnel broke before an answer.
+    /// The upstream could not be reached, or its tunnel failed before the response.
     Unreachable,
-    /// The service's answer had begun, and broke off.
+    /// The response was truncated.
     Truncated,
-    /// The service changed the protocol, and nobody had asked for that.
+    /// The upstream switched protocols without an upgrade request.
     UnexpectedUpgrade,
-    /// The service's answer is none that HTTP knows.
+    /// The response is malformed.
     BadResponse,
-    /// No response headers in time.
+    /// Waiting for the response headers timed out.
     Timeout,
-    /// This node has as many requests at work as it may.
+    /// The node is at its limit of requests in flight.
     Overloaded,
-    /// The listener has as many requests at work as it may.
+    /// The endpoint is at its limit of requests in flight.
     EndpointOverloaded,
-    /// All tunnels that the request could take have as many requests in flight as they may.
+    /// Every candidate tunnel is at its limit of requests in flight.
     TunnelOverloaded,
-    /// This node is leaving: the endpoint's agents have left it, or the request has outlasted the grace.
+    /// The node is draining: the endpoint's agents have left it, or the request outlasted the grace period.
     Draining,
-    /// A plugin failed, and may not be left out.
+    /// A fail-closed plugin failed.
     Plugin,
-    /// Something that cannot happen did: a bug of ours.
+    /// A bug in the node.
     Internal,
-    /// The client sends nothing more of its request's body.
+    /// The client stopped sending the request body.
     RequestTimeout,
-    /// The client left before its answer was whole. Nobody reads this one: it is for the log and the metrics.
+    /// The client disconnected before the response was complete. For logs and metrics only.
     ClientClosed,
-    /// The client takes nothing of its answer, and was cut off. For the log and the metrics, too.
+    /// The client stopped reading the response and was disconnected. For logs and metrics only.
     ClientStalled,
 }
 
-/// In the access log, as NGINX has it: the client left before there was an answer.
+/// NGINX's access log status for a client that disconnected before the response.
 const CLIENT_CLOSED: StatusCode = match StatusCode::from_u16(499) {
     Ok(status) => status,
     Err(_) => StatusCode::BAD_REQUEST,
 };
 
-/// A row of the table.
+/// The response for a [`Failure`].
 pub(crate) struct Reply {
-    /// The HTTP status of the answer.
     pub status: StatusCode,
-    /// Stable code: `x-piko-error`, the JSON's `code`, the label of `piko_proxy_errors_total`.
+    /// The stable code: `x-piko-error`, `code` in the JSON body, and the label of `piko_proxy_errors_total`.
     pub code: &'static str,
-    /// For people: the JSON's `error`.
+    /// The human-readable message: `error` in the JSON body.
     pub message: &'static str,
-    /// The same to a client that speaks gRPC.
+    /// The equivalent status for gRPC clients.
     pub grpc: grpc::Code,
 }
 
 impl Failure {
-    /// Every failure, for the metrics.
+    /// All failures.
     pub(crate) const ALL: [Failure; 39] = [
         Failure::Denied(Denied::Missing),
         Failure::Denied(Denied::Unsupported),
@@ -144,14 +145,14 @@ impl Failure {
         Failure::ClientStalled,
     ];
 
-    /// What the client reads of this failure, and what it is counted as.
+    /// The status, code and message of this failure.
     pub(crate) const fn reply(self) -> Reply {
         let (status, code, message) = match self {
             Failure::Denied(denied) => (denied.status(), denied.code(), denied.message()),
             Failure::NotPermitted => {
                 (StatusCode::FORBIDDEN, "endpoint_not_permitted", "endpoint not permitted")
             }
-            // Piko's own words, which its clients may compare.
+            // The same message as in Piko in Go; clients may match on it.
             Failure::MissingEndpoint => (StatusCode::BAD_REQUEST, "missing_endpoint", "missing endpoint id"),
             Failure::InvalidEndpoint => (StatusCode::BAD_REQUEST, "invalid_endpoint", "invalid endpoint id"),
             Failure::InvalidHost => (StatusCode::BAD_REQUEST, "invalid_host", "missing or invalid host"),
@@ -159,14 +160,14 @@ impl Failure {
             Failure::TargetTooLong => {
                 (StatusCode::URI_TOO_LONG, "uri_too_long", "request target is too long")
             }
-            // 501, not 405: no resource here knows it (RFC 9110, section 9.1).
+            // 501, not 405: no resource supports the method (RFC 9110, section 9.1).
             Failure::Connect => {
                 (StatusCode::NOT_IMPLEMENTED, "connect_not_supported", "CONNECT is not supported")
             }
             Failure::Version => (
                 StatusCode::HTTP_VERSION_NOT_SUPPORTED,
                 "unsupported_http_version",
-                "this connection speaks HTTP/1.0 and HTTP/1.1",
+                "unsupported HTTP version; use HTTP/1.0 or HTTP/1.1",
             ),
             Failure::UnderscoreHeader => {
                 (StatusCode::BAD_REQUEST, "underscore_header", "header names with an underscore are refused")
@@ -202,53 +203,55 @@ impl Failure {
                 (StatusCode::BAD_REQUEST, "endpoint_not_http", "endpoint serves TCP connections, not HTTP")
             }
             Failure::NoUpstream => (StatusCode::BAD_GATEWAY, "no_upstream", "no available upstreams"),
-            // Piko's words first: it has only these.
+            // Starts with the message that Piko in Go returns in this case.
             Failure::EndpointUnknown => (
                 StatusCode::BAD_GATEWAY,
                 "endpoint_unknown",
-                "no available upstreams: nobody has listened on this endpoint",
+                "no available upstreams: no agent has registered this endpoint",
             ),
             Failure::NodeUnreachable => {
                 (StatusCode::BAD_GATEWAY, "node_unreachable", "the node with the upstream cannot be reached")
             }
             Failure::Unreachable => (StatusCode::BAD_GATEWAY, "upstream_unreachable", "upstream unreachable"),
             Failure::Truncated => {
-                (StatusCode::BAD_GATEWAY, "upstream_broke_off", "upstream broke its answer off")
+                (StatusCode::BAD_GATEWAY, "upstream_broke_off", "upstream response was truncated")
             }
-            Failure::UnexpectedUpgrade => {
-                (StatusCode::BAD_GATEWAY, "upstream_unasked_upgrade", "upstream changed the protocol unasked")
-            }
+            Failure::UnexpectedUpgrade => (
+                StatusCode::BAD_GATEWAY,
+                "upstream_unasked_upgrade",
+                "upstream switched protocols without an upgrade request",
+            ),
             Failure::BadResponse => {
                 (StatusCode::BAD_GATEWAY, "upstream_bad_response", "upstream sent a malformed response")
             }
             Failure::Timeout => (StatusCode::GATEWAY_TIMEOUT, "upstream_timeout", "upstream timeout"),
             Failure::Overloaded => {
-                (StatusCode::SERVICE_UNAVAILABLE, "overloaded", "this node has too many requests at work")
+                (StatusCode::SERVICE_UNAVAILABLE, "overloaded", "this node has too many requests in flight")
             }
             Failure::EndpointOverloaded => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "endpoint_overloaded",
-                "this endpoint has too many requests at work",
+                "this endpoint has too many requests in flight",
             ),
             Failure::TunnelOverloaded => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "tunnel_overloaded",
                 "the endpoint's tunnels have too many requests in flight",
             ),
-            Failure::Draining => (StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is leaving"),
+            Failure::Draining => (StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is draining"),
             Failure::Plugin => (StatusCode::SERVICE_UNAVAILABLE, "plugin_failed", "a plugin failed"),
             Failure::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal", "internal error"),
             Failure::RequestTimeout => {
-                (StatusCode::REQUEST_TIMEOUT, "request_timeout", "the request's body stopped coming")
+                (StatusCode::REQUEST_TIMEOUT, "request_timeout", "timed out reading the request body")
             }
-            Failure::ClientClosed => (CLIENT_CLOSED, "client_closed", "the client left"),
-            Failure::ClientStalled => (CLIENT_CLOSED, "client_stalled", "the client does not read"),
+            Failure::ClientClosed => (CLIENT_CLOSED, "client_closed", "the client closed the connection"),
+            Failure::ClientStalled => (CLIENT_CLOSED, "client_stalled", "the client stopped reading"),
         };
         Reply { status, code, message, grpc: grpc::Code::of(status) }
     }
 
-    /// Is the client's connection no longer to be trusted? What it sends next may not be what it seems
-    /// after a head that is not understood.
+    /// Whether the client's connection must be closed. After a request that was not fully understood, the start of the
+    /// next one is unknown.
     pub(crate) fn ends_connection(self) -> bool {
         matches!(
             self,
@@ -265,14 +268,14 @@ impl Failure {
         )
     }
 
-    /// Is there nobody left to answer?
+    /// Whether the client is gone, so that no response can be sent.
     pub(crate) fn is_client_error(self) -> bool {
         matches!(self, Failure::ClientClosed | Failure::ClientStalled)
     }
 }
 
 impl Reply {
-    /// The JSON body, newline included, as Piko's. `gone`: for how long the endpoint has had no upstream.
+    /// The JSON body, with a trailing newline as in Piko in Go. `gone` is how long the endpoint has had no upstream.
     pub(crate) fn body(&self, gone: Option<Duration>, request_id: Option<&HeaderValue>) -> String {
         piko_wire::failure::body(self.message, self.code, gone, request_id)
     }
@@ -280,20 +283,17 @@ impl Reply {
 
 #[cfg(test)]
 mod tests {
-    use piko_wire::failure::Failure as AgentFailure;
+    use piko_wire::failure::{Failure as AgentFailure, catalog};
 
     use super::*;
 
-    /// Those who read a code have to find it.
     #[test]
-    fn every_code_has_an_entry_in_the_docs() {
-        let docs = include_str!("../../../docs/errors.md");
-        let ours = Failure::ALL.iter().map(|failure| failure.reply().code);
-        let agents = AgentFailure::ALL.iter().map(|failure| failure.row().code);
-        for code in ours.chain(agents) {
-            let entry =
-                docs.lines().any(|line| line.starts_with("### ") && line.contains(&format!("`{code}`")));
-            assert!(entry, "docs/errors.md has no entry for {code}");
+    fn every_code_is_in_the_catalog_with_its_status() {
+        let node = Failure::ALL.map(Failure::reply).map(|reply| (reply.code, reply.status));
+        let agent = AgentFailure::ALL.map(AgentFailure::row).map(|row| (row.code, row.status));
+        for (code, status) in node.into_iter().chain(agent) {
+            let entry = catalog::find(code).unwrap_or_else(|| panic!("{code} is not in the catalog"));
+            assert!(entry.statuses.first().is_none_or(|first| status == *first), "{code}: {status}");
         }
     }
 }

@@ -1,5 +1,7 @@
-//! Why an agent answers instead of its service: every code, its status, its words for the client and its cure for
-//! those who read a log. The agent answers by this table, and the node counts and logs by it.
+//! Errors that an agent returns in place of a service's response. The agent responds from this table, and the node
+//! uses it for logs and metrics. The [`catalog`] documents these codes and the node's.
+
+pub mod catalog;
 
 use std::time::Duration;
 
@@ -7,68 +9,68 @@ use http::{HeaderValue, StatusCode};
 
 use crate::framing::BadFraming;
 
-/// Why a request got no answer of its service. `docs/errors.md` has an entry for each.
+/// The reason why a request got no response from its service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Failure {
     /// The request's framing is ambiguous, or an upgrade has a body.
     Framing(BadFraming),
-    /// CONNECT, for a listener that serves HTTP.
+    /// CONNECT to an HTTP listener.
     NotTcp,
-    /// HTTP, for a listener that serves bytes.
+    /// An HTTP request to a TCP listener.
     NotHttp,
-    /// The path leads out of the part of the service that the listener serves.
+    /// The path escapes the listener's base path.
     PathOutside,
-    /// Nobody listens where the service should be.
+    /// The connection to the service was refused.
     Refused,
-    /// There is no way to the service's address.
+    /// There is no route to the service.
     NoRoute,
-    /// The service's name has no address.
+    /// The service's host name does not resolve.
     Dns,
-    /// The agent has as many files and connections open as it may, and none is left for the service.
+    /// The agent reached its file descriptor limit.
     NoDescriptors,
-    /// The service's certificate was not accepted.
+    /// The service's certificate was rejected.
     TlsUntrusted,
-    /// TLS with the service failed otherwise.
+    /// The TLS handshake failed for another reason.
     Tls,
-    /// The service does not speak TLS.
+    /// The service does not support TLS.
     SpeaksNoTls,
-    /// The service speaks TLS only.
+    /// The service requires TLS.
     SpeaksTls,
-    /// The service speaks HTTP/2 only, and was asked by HTTP/1.1.
+    /// The service requires HTTP/2, but the request used HTTP/1.1.
     SpeaksHttp2,
-    /// The service does not speak HTTP/2, by which it was asked.
+    /// The request used HTTP/2, which the service does not support.
     SpeaksNoHttp2,
-    /// No connection, or no response head, in time.
+    /// Connecting, or waiting for the response headers, timed out.
     Timeout,
-    /// The service closed the connection before its response head was whole.
+    /// The service closed the connection before the end of the response headers.
     Closed,
-    /// The service closed the connection in the middle of its response. No client reads this: its answer had begun.
+    /// The service closed the connection mid-response. Clients never see this code: the response has already started.
     Truncated,
-    /// What the service sent is no response, or one whose body cannot be told from what follows.
+    /// The response is malformed, or its framing is ambiguous.
     BadResponse,
-    /// The service's response head is larger than a tunnel carries.
+    /// The response headers exceed the tunnel's limit.
     ResponseHeaders,
-    /// The service switched protocols without being asked to.
+    /// The service switched protocols without an upgrade request.
     UnexpectedUpgrade,
-    /// The service logs connections in, step by step, and the client's connection is not known by name.
+    /// The service uses connection-based authentication, and the client's connection cannot be identified.
     ConnectionAuth,
 }
 
-/// A row of the table.
+/// The response and the log hint for a [`Failure`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
-    /// The status of the answer.
+    /// The response status.
     pub status: StatusCode,
-    /// Stable code: `x-piko-error`, the JSON's `code`, the label of metrics.
+    /// The stable code: `x-piko-error`, `code` in the JSON body, and the metric label.
     pub code: &'static str,
-    /// For the client: the JSON's `error`.
+    /// The message for the client: `error` in the JSON body.
     pub message: &'static str,
-    /// What to do about it, for the operator of the service. Empty where the client is at fault.
+    /// A one-line remedy for the agent's log and inspector. Empty if the client is at fault.
     pub hint: &'static str,
 }
 
 impl Failure {
-    /// Every failure, for metrics and tests that go over all rows.
+    /// All failures.
     pub const ALL: [Failure; 23] = [
         Failure::Framing(BadFraming::Length),
         Failure::Framing(BadFraming::UpgradeWithBody),
@@ -95,12 +97,12 @@ impl Failure {
         Failure::ConnectionAuth,
     ];
 
-    /// The failure of a code.
+    /// Looks up a failure by its code.
     pub fn of(code: &[u8]) -> Option<Failure> {
         Failure::ALL.into_iter().find(|failure| failure.row().code.as_bytes() == code)
     }
 
-    /// What the client, the log and the metrics say of this failure.
+    /// The status, code, message and hint of this failure.
     pub const fn row(self) -> Row {
         let (bad_request, bad_gateway) = (StatusCode::BAD_REQUEST, StatusCode::BAD_GATEWAY);
         match self {
@@ -124,7 +126,7 @@ impl Failure {
                 row(bad_request, "endpoint_not_http", "endpoint serves TCP connections, not HTTP", "")
             }
             Failure::PathOutside => {
-                row(bad_request, "path_outside_service", "the path leads out of the service", "")
+                row(bad_request, "path_outside_service", "the path escapes the service's base path", "")
             }
             Failure::Refused => row(
                 bad_gateway,
@@ -136,79 +138,79 @@ impl Failure {
                 bad_gateway,
                 "service_no_route",
                 "there is no route to the service",
-                "look at the listener's addr, the network between agent and service, and firewalls",
+                "check the listener's addr, the network between agent and service, and firewalls",
             ),
             Failure::Dns => row(
                 bad_gateway,
                 "service_dns",
-                "the service's name has no address",
-                "correct the name in the listener's addr, or the resolver of the agent's machine",
+                "the service's host name does not resolve",
+                "correct the name in the listener's addr, or the resolver on the agent's host",
             ),
             Failure::NoDescriptors => row(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "service_no_descriptors",
-                "the agent has no descriptor left for a connection to the service",
+                "the agent has no file descriptor left to connect to the service",
                 "raise the agent's limit: LimitNOFILE= in its unit, `ulimit -n`, or the container's",
             ),
             Failure::TlsUntrusted => row(
                 bad_gateway,
                 "service_tls_untrusted",
                 "the service's certificate is not trusted",
-                "set the listener's tls.root_cas to who signed it, tls.server_name if it is for another name",
+                "set the listener's tls.root_cas to its issuer, or tls.server_name if it is for another name",
             ),
             Failure::Tls => row(
                 bad_gateway,
                 "service_tls_failed",
                 "TLS with the service failed",
-                "look at the service's log; does it speak TLS, and does it ask for a certificate (tls.cert)?",
+                "check the service's log, that it speaks TLS, and whether it requires a client certificate (tls.cert)",
             ),
             Failure::SpeaksNoTls => row(
                 bad_gateway,
                 "service_speaks_no_tls",
                 "the service does not speak TLS",
-                "write the listener's addr with http:// instead of https://",
+                "use http:// instead of https:// in the listener's addr",
             ),
             Failure::SpeaksTls => row(
                 bad_gateway,
                 "service_speaks_tls",
                 "the service speaks TLS only",
-                "write the listener's addr with https:// instead of http://",
+                "use https:// instead of http:// in the listener's addr",
             ),
             Failure::SpeaksHttp2 => row(
                 bad_gateway,
                 "service_speaks_http2",
                 "the service speaks HTTP/2 only",
-                "write the listener's addr with h2c:// instead of http://",
+                "use h2c:// instead of http:// in the listener's addr",
             ),
             Failure::SpeaksNoHttp2 => row(
                 bad_gateway,
                 "service_speaks_no_http2",
                 "the service does not speak HTTP/2",
-                "write the listener's addr with http:// instead of h2c://",
+                "use http:// instead of h2c:// in the listener's addr",
             ),
             Failure::Timeout => row(
                 StatusCode::GATEWAY_TIMEOUT,
                 "service_timeout",
-                "the service did not answer in time",
-                "is the service overloaded or waiting? A longer wait is the listener's timeout",
+                "the service did not respond in time",
+                "check whether the service is overloaded or blocked, or raise the listener's timeout",
             ),
             Failure::Closed => row(
                 bad_gateway,
                 "service_closed",
-                "the service closed the connection before it answered",
-                "look at the service's log; is it the right port, and does it speak HTTP/1.1 without TLS there?",
+                "the service closed the connection before responding",
+                "check the service's log, and that the port serves HTTP/1.1 without TLS",
             ),
             Failure::Truncated => row(
                 bad_gateway,
                 "service_broke_off",
-                "the service closed the connection in the middle of its answer",
-                "look at the service's log: a crash, a worker that was recycled, a time limit of its own?",
+                "the service closed the connection in the middle of its response",
+                "check the service's log for a crash, a recycled worker or a timeout",
             ),
             Failure::BadResponse => row(
                 bad_gateway,
                 "service_bad_response",
-                "the service's answer is not valid HTTP",
-                "is it the right port? The agent's log at debug says what is wrong",
+                "the service's response is not valid HTTP",
+                "check the port; the agent logs the reason at debug level",
             ),
             Failure::ResponseHeaders => row(
                 bad_gateway,
@@ -219,21 +221,21 @@ impl Failure {
             Failure::UnexpectedUpgrade => row(
                 bad_gateway,
                 "service_unasked_upgrade",
-                "the service switched to a protocol it was not asked for",
-                "correct the service: it answered 101 to a request without Upgrade",
+                "the service switched protocols without an upgrade request",
+                "fix the service: it responded with 101 to a request without Upgrade",
             ),
             Failure::ConnectionAuth => row(
                 StatusCode::NOT_IMPLEMENTED,
                 "service_connection_auth",
-                "the service logs connections in (NTLM), which needs HTTP/1.1 from client to node",
-                "let clients use HTTP/1.1, and no balancer end their connections, or offer Basic or tokens",
+                "the service uses connection-based authentication (NTLM), which needs HTTP/1.1 from client to node",
+                "use HTTP/1.1 with no load balancer that terminates connections, or offer Basic or token authentication",
             ),
         }
     }
 }
 
-/// What a program reads of a failure of node or agent. `gone`: for how long the endpoint has had no upstream. The words
-/// and the code need no escape; the id is the client's choice.
+/// The JSON body of an error response from a node or an agent. `gone` is how long the endpoint has had no upstream.
+/// `message` and `code` must not need escaping. The request ID comes from the client and is escaped.
 pub fn body(message: &str, code: &str, gone: Option<Duration>, request_id: Option<&HeaderValue>) -> String {
     let gone = gone.map(|gone| format!(",\"gone_s\":{}", gone.as_secs())).unwrap_or_default();
     let id = request_id.and_then(|id| id.to_str().ok());
@@ -256,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_is_of_one_failure() {
+    fn codes_are_unique() {
         for failure in Failure::ALL {
             let row = failure.row();
             assert_eq!(Failure::of(row.code.as_bytes()), Some(failure), "{}", row.code);

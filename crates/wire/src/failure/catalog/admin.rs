@@ -1,0 +1,93 @@
+//! Errors of the admin port.
+
+use super::{Entry, Owner};
+
+pub(super) const ENTRIES: &[Entry] = &[
+    Entry {
+        code: "stuck",
+        statuses: &[503],
+        owner: Owner::Cluster,
+        meaning: "Returned by `/ready` and `/health` when a thread has stalled.",
+        hint: "Restart the node, and report a bug with its log.",
+    },
+    Entry {
+        code: "unknown_host",
+        statuses: &[421],
+        owner: Owner::Cluster,
+        meaning: "The request's host is not an allowed name of the admin port.",
+        hint: "Add the name to `admin.allowed_hosts`.",
+    },
+    Entry {
+        code: "open_port",
+        statuses: &[403],
+        owner: Owner::Cluster,
+        meaning: "The admin port has no authentication, so it rejects admin commands (`POST`).",
+        hint: "Set `admin.auth`. To reload without it, send SIGHUP.",
+    },
+    Entry {
+        code: "open_links",
+        statuses: &[403],
+        owner: Owner::Cluster,
+        meaning: "An admin command is for another node, but the cluster has no secret, so anyone could pose as a \
+            node and send commands.",
+        hint: "Set `cluster.secret`, or send the command to that node's admin port.",
+    },
+    Entry {
+        code: "no_other_node",
+        statuses: &[409],
+        owner: Owner::Cluster,
+        meaning: "Returned to `piko drain` when no other node can take over the agents and clients. Drained nodes do \
+            not count.",
+        hint: "Check `piko top` or `piko status cluster nodes`. Stop the last node instead of draining it.",
+    },
+    Entry {
+        code: "starting",
+        statuses: &[409],
+        owner: Owner::Nobody,
+        meaning: "Returned to `piko drain` when the node has not joined its cluster yet, or has no keys to verify \
+            tokens with.",
+        hint: "Retry.",
+    },
+    Entry {
+        code: "no_such_tunnel",
+        statuses: &[404],
+        owner: Owner::Cluster,
+        meaning: "Returned to `piko tunnels kick` when the node no longer has a tunnel with that ID.",
+        hint: "List the current tunnels with `piko tunnels`.",
+    },
+    Entry {
+        code: "not_forwarded",
+        statuses: &[400],
+        owner: Owner::Client,
+        meaning: "The request cannot be forwarded to another node. A reload is an example.",
+        hint: "Send it to that node's admin port. The response has the details.",
+    },
+    Entry {
+        code: "bad_query",
+        statuses: &[400],
+        owner: Owner::Client,
+        meaning: "The query is incomplete.",
+        hint: "The response names what is missing.",
+    },
+    Entry {
+        code: "configuration_refused",
+        statuses: &[422],
+        owner: Owner::Cluster,
+        meaning: "Returned to `piko reload` when the configuration is invalid. Nothing was changed.",
+        hint: "Run `piko config check`.",
+    },
+    Entry {
+        code: "no_link",
+        statuses: &[502],
+        owner: Owner::Cluster,
+        meaning: "With `--forward`: the link to the target node is down.",
+        hint: "Check that port 8004 is open between the nodes.",
+    },
+    Entry {
+        code: "node_timeout",
+        statuses: &[504],
+        owner: Owner::Cluster,
+        meaning: "With `--forward`: the target node did not respond in time.",
+        hint: "Check that port 8004 is open between the nodes.",
+    },
+];
