@@ -1,17 +1,14 @@
-//! What table replication sends and receives.
+//! Gossip metrics.
 
 use piko_telemetry::metrics::{counter, counters};
 use prometheus::{IntCounter, IntCounterVec, Registry};
 
-/// The gossip port: what table replication sends and receives. memberlist's own probes and exchanges are
-/// not in it.
+/// Table replication traffic on the gossip port. Excludes memberlist's own probes and state exchanges.
 #[derive(Clone)]
 pub(crate) struct GossipMetrics {
-    /// From other nodes.
     pub inbound: GossipDirection,
-    /// To other nodes.
     pub outbound: GossipDirection,
-    /// `piko_gossip_dropped_total{reason}`: what came and was not taken.
+    /// `piko_gossip_dropped_total{reason}`
     pub dropped: IntCounterVec,
 }
 
@@ -27,12 +24,56 @@ pub(crate) struct GossipDirection {
 impl GossipMetrics {
     pub(super) fn new(r: &Registry) -> GossipMetrics {
         GossipMetrics {
-            inbound: GossipDirection::new(r, "inbound"),
-            outbound: GossipDirection::new(r, "outbound"),
+            inbound: GossipDirection {
+                connections: counter(
+                    r,
+                    "piko_gossip_connections_inbound_total",
+                    "Table replication connections accepted",
+                ),
+                stream_bytes: counter(
+                    r,
+                    "piko_gossip_stream_bytes_inbound_total",
+                    "Message bytes received over connections",
+                ),
+                packet_bytes: counter(
+                    r,
+                    "piko_gossip_packet_bytes_inbound_total",
+                    "Message bytes received in packets",
+                ),
+                delta_entries: counter(
+                    r,
+                    "piko_gossip_delta_entries_inbound_total",
+                    "Endpoint changes received",
+                ),
+            },
+            outbound: GossipDirection {
+                connections: counter(
+                    r,
+                    "piko_gossip_connections_outbound_total",
+                    "Table replication connections opened",
+                ),
+                stream_bytes: counter(
+                    r,
+                    "piko_gossip_stream_bytes_outbound_total",
+                    "Message bytes sent over connections",
+                ),
+                packet_bytes: counter(
+                    r,
+                    "piko_gossip_packet_bytes_outbound_total",
+                    "Message bytes sent in packets",
+                ),
+                delta_entries: counter(
+                    r,
+                    "piko_gossip_delta_entries_outbound_total",
+                    "Endpoint changes sent",
+                ),
+            },
             dropped: counters(
                 r,
                 "piko_gossip_dropped_total",
-                "Gossip that came and was not taken",
+                "Gossip messages dropped: `unproved` or `stranger` (missing or wrong secret), `replayed` or `old` \
+                 (seen before), `no_member` (unknown sender), `over_cap` (above `cluster.max_endpoints_per_node`), \
+                 `crowded` (too many at once)",
                 &["reason"],
             ),
         }
@@ -40,17 +81,6 @@ impl GossipMetrics {
 }
 
 impl GossipDirection {
-    fn new(r: &Registry, direction: &str) -> Self {
-        let counter =
-            |what: &str, help: &str| counter(r, &format!("piko_gossip_{what}_{direction}_total"), help);
-        GossipDirection {
-            connections: counter("connections", "Connections of table replication"),
-            stream_bytes: counter("stream_bytes", "Bytes of messages on connections"),
-            packet_bytes: counter("packet_bytes", "Bytes of messages in packets"),
-            delta_entries: counter("delta_entries", "Changes of endpoints"),
-        }
-    }
-
     pub(crate) fn count(&self, in_packet: bool, bytes: usize, entries: usize) {
         if in_packet {
             self.packet_bytes.inc_by(bytes as u64);

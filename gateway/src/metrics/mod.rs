@@ -1,8 +1,9 @@
-//! Every metric a node exports, declared once: name, help, labels, buckets. Built on a registry of its
-//! own, so that ten nodes fit in one test process.
+//! The node's metrics. Each node has its own registry, so that several can run in one process.
+//!
+//! `make docs` generates `docs/reference/metrics.md` from the declarations, so names and help must be string literals.
 
-mod counted;
 mod endpoints;
+mod gauge_guard;
 mod gossip;
 mod ports;
 mod proxy;
@@ -14,8 +15,8 @@ use piko_telemetry::process::ProcessMetrics;
 use prometheus::{Encoder as _, IntCounter, IntGauge, IntGaugeVec, Registry, TextEncoder};
 use tokio::runtime::Handle;
 
-pub(crate) use counted::GaugeGuard;
 pub(crate) use endpoints::{EndpointMetrics, EndpointRequest, Totals};
+pub(crate) use gauge_guard::GaugeGuard;
 pub(crate) use gossip::GossipMetrics;
 pub(crate) use ports::PortCounts;
 pub(crate) use proxy::{ProxyMetrics, ShedReason};
@@ -26,22 +27,20 @@ use upstream::UpstreamMetrics;
 pub(crate) struct Metrics {
     registry: Registry,
     pub proxy: ProxyMetrics,
-    /// The same by endpoint.
     pub endpoints: EndpointMetrics,
     pub upstream: UpstreamMetrics,
     /// Tunnels and links.
     pub targets: TargetMetrics,
     pub gossip: GossipMetrics,
-    /// The connections of all ports.
+    /// Connections, by port.
     pub ports: PortCounts,
-    /// Set when they are asked for.
     pub gauges: Gauges,
-    /// `piko_log_lines_lost_total`: of the process, read when somebody asks.
+    /// `piko_log_lines_lost_total`: process-wide, updated on each scrape.
     log_lost: IntCounter,
     process: ProcessMetrics,
 }
 
-/// Values that are read off the node when they are asked for.
+/// Gauges that are computed from the node's state on each scrape.
 pub(crate) struct Gauges {
     /// `piko_upstreams_connected_upstreams`
     pub upstreams: IntGauge,
@@ -58,35 +57,39 @@ pub(crate) struct Gauges {
 }
 
 impl Metrics {
-    /// All metrics, at zero; those by endpoint for so many of them.
+    /// Declares all metrics. At most `max_endpoints` endpoints get their own series.
     pub(crate) fn new(max_endpoints: usize) -> Self {
         let registry = Registry::new();
         let r = &registry;
         let (proxy, upstream, gossip) =
             (ProxyMetrics::new(r), UpstreamMetrics::new(r), GossipMetrics::new(r));
         let gauge_values = Gauges {
-            upstreams: gauge(r, "piko_upstreams_connected_upstreams", "Upstreams connected to this node"),
+            upstreams: gauge(
+                r,
+                "piko_upstreams_connected_upstreams",
+                "Upstreams (agent listeners) connected to this node",
+            ),
             aside: gauge(
                 r,
                 "piko_upstreams_set_aside",
-                "Upstreams of this node that are set aside for what their services did",
+                "Upstreams on this node that are currently ejected because their service is failing",
             ),
             endpoints: gauge(
                 r,
                 "piko_upstreams_registered_endpoints",
                 "Endpoints with an upstream on this node",
             ),
-            nodes: gauges(r, "piko_cluster_nodes", "Known nodes, this one included", &["status"]),
+            nodes: gauges(r, "piko_cluster_nodes", "Known nodes by status, including this one", &["status"]),
             entries: gauges(
                 r,
                 "piko_gossip_entries",
-                "Entries known of a node: its addresses and its endpoints",
+                "Gossip entries known for a node: its addresses and its endpoints",
                 &["node_id", "deleted", "internal"],
             ),
             certificates: gauges(
                 r,
                 "piko_tls_certificate_expiry_timestamp_seconds",
-                "When the first certificate of a port's chain is no longer good",
+                "Earliest expiry time in a port's certificate chain, as a Unix timestamp",
                 &["port"],
             ),
         };
@@ -99,7 +102,7 @@ impl Metrics {
         let log_lost = counter(
             r,
             "piko_log_lines_lost_total",
-            "Log lines lost, as stderr took them too slowly or not at all",
+            "Log lines dropped because stderr was too slow or not writable",
         );
         Metrics {
             registry,
@@ -115,12 +118,12 @@ impl Metrics {
         }
     }
 
-    /// Where plugins register theirs.
+    /// The registry, for the plugin host's metrics.
     pub(crate) fn registry(&self) -> Registry {
         self.registry.clone()
     }
 
-    /// The Prometheus text format, version 0.0.4. `workers`: the runtimes that carry traffic.
+    /// Renders the Prometheus text format, version 0.0.4. `workers` are the runtimes that carry traffic.
     pub(crate) fn render<'w>(
         &self,
         workers: impl Iterator<Item = &'w Handle>,

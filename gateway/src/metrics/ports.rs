@@ -1,4 +1,4 @@
-//! The connections of each TCP port.
+//! Connection metrics, by TCP port.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use piko_net::{Counts, Reason};
 use piko_telemetry::metrics::{counters, gauges, raise};
 use prometheus::{IntCounterVec, IntGaugeVec, Registry};
 
-/// The connections of each TCP port. Counted where they are accepted; read when somebody asks.
+/// Connection counts of each TCP port. The accept loops update them, and each scrape copies them to the metrics.
 pub(crate) struct PortCounts {
     pub proxy: Arc<Counts>,
     pub upstream: Arc<Counts>,
@@ -14,7 +14,7 @@ pub(crate) struct PortCounts {
     pub peer: Arc<Counts>,
     open: IntGaugeVec,
     accepted: IntCounterVec,
-    ended: IntCounterVec,
+    closed: IntCounterVec,
 }
 
 impl PortCounts {
@@ -25,12 +25,12 @@ impl PortCounts {
             upstream: counts("upstream"),
             admin: counts("admin"),
             peer: counts("peer"),
-            open: gauges(r, "piko_port_connections", "Connections open", &["port"]),
-            accepted: counters(r, "piko_port_accepted_total", "Connections that got a place", &["port"]),
-            ended: counters(
+            open: gauges(r, "piko_port_connections", "Open connections", &["port"]),
+            accepted: counters(r, "piko_port_accepted_total", "Connections accepted", &["port"]),
+            closed: counters(
                 r,
                 "piko_port_cut_total",
-                "Connections refused, or ended by the node, by why",
+                "Connections rejected or closed by the node",
                 &["port", "reason"],
             ),
         }
@@ -42,7 +42,7 @@ impl PortCounts {
             self.open.with_label_values(&[port]).set(counts.open() as i64);
             raise(&self.accepted.with_label_values(&[port]), counts.accepted());
             for reason in Reason::ALL {
-                raise(&self.ended.with_label_values(&[port, reason.as_str()]), counts.of(reason));
+                raise(&self.closed.with_label_values(&[port, reason.as_str()]), counts.of(reason));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Requests: how many, how long, how large, and what became of those that failed.
+//! Request metrics of the proxy port.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use prometheus::core::Collector as _;
 use prometheus::proto::Metric;
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Registry};
 
-use super::counted::GaugeGuard;
+use super::gauge_guard::GaugeGuard;
 
 pub(crate) struct ProxyMetrics {
     /// `piko_proxy_requests_in_flight`
@@ -20,7 +20,7 @@ pub(crate) struct ProxyMetrics {
     response_size: Histogram,
     /// `piko_proxy_retries_total`
     pub retries: IntCounter,
-    /// `piko_proxy_errors_total{code}`: requests that failed, by why, here or at an agent.
+    /// `piko_proxy_errors_total{code}`: includes errors that agents report.
     pub errors: IntCounterVec,
     /// `piko_proxy_shed_total{limit, reason}`
     shed: IntCounterVec,
@@ -38,42 +38,51 @@ const SIZES: &[f64] = &[256.0, 1024.0, 4096.0, 16384.0, 65536.0, 262144.0, 10485
 impl ProxyMetrics {
     pub(super) fn new(r: &Registry) -> ProxyMetrics {
         ProxyMetrics {
-            requests_in_flight: gauge(r, "piko_proxy_requests_in_flight", "Requests being served"),
-            requests: counters(r, "piko_proxy_requests_total", "Requests served", &["status", "method"]),
+            requests_in_flight: gauge(r, "piko_proxy_requests_in_flight", "Requests in flight"),
+            requests: counters(
+                r,
+                "piko_proxy_requests_total",
+                "Completed requests. `status` is 0 if the client disconnected before the response; a nonstandard status counts as its class, such as `5xx`",
+                &["status", "method"],
+            ),
             latency: latencies(
                 r,
                 "piko_proxy_request_latency_seconds",
-                "Time from request to end of response",
+                "Time from the request to the end of the response; for a WebSocket, its whole lifetime",
                 &["status", "method"],
             ),
-            request_size: add(r, sizes("piko_proxy_request_size_bytes", "Path and headers of requests")),
-            response_size: add(r, sizes("piko_proxy_response_size_bytes", "Bodies of responses")),
+            request_size: add(
+                r,
+                sizes("piko_proxy_request_size_bytes", "Size of the request path and headers"),
+            ),
+            response_size: add(r, sizes("piko_proxy_response_size_bytes", "Size of the response body")),
             retries: counter(
                 r,
                 "piko_proxy_retries_total",
-                "Requests sent to another upstream after a failure",
+                "Retries on another upstream after a failed attempt",
             ),
-            errors: counters(r, "piko_proxy_errors_total", "Requests that failed, by why", &["code"]),
+            errors: counters(r, "piko_proxy_errors_total", "Failed requests, by error code", &["code"]),
             shed: counters(
                 r,
                 "piko_proxy_shed_total",
-                "Requests refused as too many were at work, by the limit and by why they got no place",
+                "Requests rejected by a concurrency limit: `node` or `endpoint` (reason `queue_full` or \
+                 `queue_timeout`), or `tunnel` (reason `full`)",
                 &["limit", "reason"],
             ),
             upstream_requests: counter(
                 r,
                 "piko_upstreams_upstream_requests_total",
-                "Requests sent to an agent of this node",
+                "Requests sent to an agent connected to this node",
             ),
             detours: counter(
                 r,
                 "piko_upstreams_detours_total",
-                "Requests sent to another node by way of a third, as the link to it is down",
+                "Requests relayed through a third node because the direct link was down",
             ),
             remote_requests: counters(
                 r,
                 "piko_upstreams_remote_requests_total",
-                "Requests sent to another node",
+                "Requests forwarded to another node",
                 &["node_id"],
             ),
         }
@@ -84,12 +93,12 @@ impl ProxyMetrics {
         GaugeGuard::new(&self.requests_in_flight)
     }
 
-    /// Counts one request that got no place.
+    /// Counts a request that a concurrency limit rejected.
     pub(crate) fn shed(&self, shed: ShedReason) {
         self.shed.with_label_values(&shed.labels()).inc();
     }
 
-    /// How many requests have failed so far, by code.
+    /// The number of failed requests so far, by error code.
     pub(crate) fn failures(&self) -> BTreeMap<String, u64> {
         let families = self.errors.collect();
         let all = families.iter().flat_map(|family| family.get_metric());
@@ -104,7 +113,7 @@ impl ProxyMetrics {
         self.requests_in_flight.get()
     }
 
-    /// Counts one finished request. Sizes in bytes; status 0 where the client left without one.
+    /// Records a completed request. Sizes are in bytes. `status` is 0 if the client disconnected before the response.
     pub(crate) fn observe(
         &self,
         method: &Method,
@@ -122,18 +131,18 @@ impl ProxyMetrics {
     }
 }
 
-/// Why a request got no place, and at which limit.
+/// The limit that rejected a request, and the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ShedReason {
-    /// As many waited at the node's limit as may.
+    /// The node's queue was full.
     NodeQueueFull,
-    /// None became free there in time.
+    /// The request timed out in the node's queue.
     NodeQueueTimeout,
-    /// As many waited at the listener's limit as may.
+    /// The endpoint's queue was full.
     EndpointQueueFull,
-    /// None became free there in time.
+    /// The request timed out in the endpoint's queue.
     EndpointQueueTimeout,
-    /// The tunnels of all upstreams have as many requests as they may.
+    /// The tunnels of all upstreams were at their limit.
     TunnelsFull,
 }
 

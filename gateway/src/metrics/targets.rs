@@ -1,4 +1,4 @@
-//! Every metric of what carries requests: the tunnels of agents, all together, and the link to each other node.
+//! Transport metrics: agent tunnels in aggregate, and the link to each peer node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -7,12 +7,12 @@ use piko_telemetry::metrics::{counter, counters, fractions, gauge, gauges, raise
 use piko_tunnel::ByteCounters;
 use prometheus::{GaugeVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry};
 
-/// Counted where tunnels and links are driven; set when somebody asks.
+/// Tunnel and link tasks update the shared counters, and each scrape copies them to the metrics.
 pub(crate) struct TargetMetrics {
-    /// Streams cut off, on tunnels and links.
+    /// Stalled streams that were reset, on tunnels and links.
     pub stalled: Arc<AtomicU64>,
     stalled_streams: IntCounter,
-    /// The bytes of tunnels. Those of a link are its own.
+    /// Bytes on all tunnels. Each link has its own counters.
     pub moved: Arc<ByteCounters>,
     tunnel_bytes: IntCounterVec,
     /// `piko_upstream_tunnel_streams`
@@ -35,54 +35,56 @@ impl TargetMetrics {
             stalled_streams: counter(
                 r,
                 "piko_upstream_stalled_streams_total",
-                "Streams of tunnels and links cut off, as they held bytes that nobody read",
+                "Tunnel and link streams reset because their data went unread for `tunnel.stall_timeout`",
             ),
             moved: Arc::default(),
             tunnel_bytes: counters(
                 r,
                 "piko_upstream_tunnel_bytes_total",
-                "Bytes on tunnels, in from agents and out to them, frames included",
+                "Bytes received from (`in`) and sent to (`out`) agents, including framing; updated with each PING",
                 &["direction"],
             ),
             tunnel_streams: gauge(
                 r,
                 "piko_upstream_tunnel_streams",
-                "Requests and connections that are open on tunnels",
+                "Open streams (requests and TCP connections) on tunnels",
             ),
             tunnel_rtt: fractions(
                 r,
                 "piko_upstream_tunnel_rtt_seconds",
-                "How long agents took to answer the last PING, by share of the tunnels",
+                "Round-trip time of the last PING, including queueing: the median, 99th percentile and maximum \
+                 over all tunnels",
                 &["share"],
             ),
             links: gauges(
                 r,
                 "piko_cluster_links",
-                "The link to each active node: 1 while it is up and answers, else 0",
+                "1 if the link to an active node is up and responsive, otherwise 0",
                 &["node_id"],
             ),
             link_bytes: counters(
                 r,
                 "piko_cluster_link_bytes_total",
-                "Bytes on the link to a node, in from there and out to it, frames included",
+                "Bytes received (`in`) and sent (`out`) on the link to a node, including framing; updated with \
+                 each PING",
                 &["node_id", "direction"],
             ),
             link_streams: gauges(
                 r,
                 "piko_cluster_link_streams",
-                "Requests and connections that are open on the link to a node",
+                "Open streams (requests and TCP connections) on the link to a node",
                 &["node_id"],
             ),
             link_rtt: fractions(
                 r,
                 "piko_cluster_link_rtt_seconds",
-                "How long the other node took to answer the last PING on the link to it",
+                "Round-trip time of the last PING on the link to a node",
                 &["node_id"],
             ),
         }
     }
 
-    /// Shows no link any more: nodes come and go.
+    /// Removes all link series, so that departed nodes disappear.
     pub(crate) fn forget_links(&self) {
         self.links.reset();
         self.link_bytes.reset();
@@ -90,7 +92,7 @@ impl TargetMetrics {
         self.link_rtt.reset();
     }
 
-    /// Shows the bytes of the link to a node, which was forgotten.
+    /// Sets the byte counters of a link. Call it after [`Self::forget_links`].
     pub(crate) fn set_link_bytes(&self, node: &str, moved: &ByteCounters) {
         for (direction, bytes) in moved.by_direction() {
             raise(&self.link_bytes.with_label_values(&[node, direction]), bytes);

@@ -1,9 +1,9 @@
-//! Agents of this node: their tunnels, handshakes, and those set aside.
+//! Metrics of the agents connected to this node: tunnels, handshakes and ejections.
 
 use piko_telemetry::metrics::{counters, gauge};
 use prometheus::{IntCounterVec, IntGauge, Registry};
 
-use super::counted::GaugeGuard;
+use super::gauge_guard::GaugeGuard;
 
 pub(crate) struct UpstreamMetrics {
     tunnels: IntGauge,
@@ -16,34 +16,34 @@ pub(crate) struct UpstreamMetrics {
 impl UpstreamMetrics {
     pub(super) fn new(r: &Registry) -> UpstreamMetrics {
         UpstreamMetrics {
-            tunnels: gauge(r, "piko_upstream_tunnels", "Agents connected to this node"),
-            lanes: gauge(r, "piko_upstream_lanes", "Lanes of busy agents, beyond their first tunnels"),
+            tunnels: gauge(r, "piko_upstream_tunnels", "Agent tunnels connected to this node"),
+            lanes: gauge(r, "piko_upstream_lanes", "Additional connections (lanes) opened by busy agents"),
             handshakes: counters(
                 r,
                 "piko_upstream_handshakes_total",
-                "Agents that asked for a tunnel, by what became of it",
+                "Tunnel handshakes; `result` is `accepted` or an error code",
                 &["result"],
             ),
             ejections: counters(
                 r,
                 "piko_upstreams_ejections_total",
-                "Upstreams set aside for what their services did, by why",
+                "Upstreams ejected because their service was failing",
                 &["reason"],
             ),
         }
     }
 
-    /// A tunnel was set up.
+    /// Counts an accepted handshake.
     pub(crate) fn handshake_accepted(&self) {
         self.handshakes.with_label_values(&["accepted"]).inc();
     }
 
-    /// None was; `code` says why.
+    /// Counts a rejected handshake by its error code.
     pub(crate) fn handshake_refused(&self, code: &'static str) {
         self.handshakes.with_label_values(&[code]).inc();
     }
 
-    /// Counts one more lane of a tunnel until the guard drops.
+    /// Counts an additional lane until the guard drops.
     pub(crate) fn lane_opened(&self) -> GaugeGuard {
         GaugeGuard::new(&self.lanes)
     }

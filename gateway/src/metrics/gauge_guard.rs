@@ -1,8 +1,8 @@
-//! What is counted for as long as it is there.
+//! RAII guard for gauges.
 
 use prometheus::IntGauge;
 
-/// One of what a gauge counts, for as long as it lives.
+/// Increments a gauge, and decrements it on drop.
 pub(crate) struct GaugeGuard(IntGauge);
 
 impl GaugeGuard {
