@@ -1,4 +1,4 @@
-//! The first bytes of a connection: TLS where the port speaks it, within a limit of its own.
+//! The start of an accepted connection: waiting for the first byte, and the TLS handshake with its timeout.
 
 use std::io;
 use std::pin::Pin;
@@ -11,53 +11,52 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// A TLS handshake is two round trips and a signature.
+/// Time limit for a TLS handshake, which needs only two round trips and a signature.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// First byte of a TLS connection: a handshake record (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: u8 = 22;
 
-/// The byte stream below HTTP: a socket, with TLS on it or without.
+/// A TCP stream, with or without TLS.
 #[derive(Debug)]
 pub enum Io {
-    /// No TLS: what the socket carries is HTTP.
+    /// Plaintext.
     Plain(TcpStream),
-    /// Boxed: its kilobyte would be in every future that holds a connection, TLS or not.
+    /// Boxed, or its kilobyte of state would be part of every future that holds a connection, even a plaintext one.
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-/// Waits for the first byte, which stays unread.
+/// Peeks at the first byte, waiting for it up to `within`.
 ///
 /// # Errors
-/// [`io::ErrorKind::TimedOut`] where none came in time, [`io::ErrorKind::UnexpectedEof`] where the client
-/// left.
+/// [`io::ErrorKind::TimedOut`] on timeout, [`io::ErrorKind::UnexpectedEof`] if the client closed the connection.
 pub async fn first_byte(stream: &TcpStream, within: Duration) -> io::Result<u8> {
     let mut first = [0];
     match timeout(within, stream.peek(&mut first)).await {
         Ok(Ok(0)) => Err(io::ErrorKind::UnexpectedEof.into()),
         Ok(Ok(_)) => Ok(first[0]),
         Ok(Err(e)) => Err(e),
-        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "no first byte in time")),
+        Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the first byte")),
     }
 }
 
-/// Speaks TLS where there is an acceptor, within `limit`.
+/// Performs the TLS handshake within `limit`, if there is an acceptor.
 ///
 /// # Errors
-/// [`io::ErrorKind::TimedOut`] where it took longer. A client that speaks plain HTTP has been told.
+/// [`io::ErrorKind::TimedOut`] on timeout, or the handshake error. A plaintext client gets a 400 response first.
 pub async fn accept(acceptor: Option<&TlsAcceptor>, stream: TcpStream, limit: Duration) -> io::Result<Io> {
     let Some(acceptor) = acceptor else { return Ok(Io::Plain(stream)) };
-    let late = || io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake took too long");
-    // Boxed: it is larger than all that a connection is afterwards.
-    timeout(limit, Box::pin(shake(acceptor, stream))).await.map_err(|_| late())?
+    let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
+    // Boxed: the handshake future is larger than the state of an established connection.
+    timeout(limit, Box::pin(handshake(acceptor, stream))).await.map_err(|_| timed_out())?
 }
 
-async fn shake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<Io> {
+async fn handshake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<Io> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE {
-        // Said as Go does, since people paste http:// where https:// is meant.
-        let words = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
+        // The same response as Go's net/http, for users who type http:// instead of https://.
+        let response = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
                      Client sent an HTTP request to an HTTPS server.\n";
-        stream.write_all(words.as_bytes()).await?;
+        stream.write_all(response.as_bytes()).await?;
         stream.shutdown().await?;
         return Err(io::Error::new(io::ErrorKind::InvalidData, "no TLS"));
     }
@@ -65,7 +64,7 @@ async fn shake(acceptor: &TlsAcceptor, mut stream: TcpStream) -> io::Result<Io> 
 }
 
 impl Io {
-    /// The socket, below TLS if there is any.
+    /// The underlying socket.
     pub fn tcp(&self) -> &TcpStream {
         match self {
             Io::Plain(stream) => stream,

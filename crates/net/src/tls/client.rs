@@ -1,4 +1,4 @@
-//! TLS to a server.
+//! Client-side TLS.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,65 +12,65 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::files::{TlsError, certified_key, provider, refuse_unnamed};
+use super::files::{TlsError, certified_key, provider, reject_empty_paths};
 use super::verifier::{SkipVerify, TrustedRoots};
 
-/// TLS to a server.
+/// TLS for outbound connections.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClientTlsConfig {
     /// PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
     pub root_cas: Option<PathBuf>,
-    /// PEM file of our own certificate, for servers that ask for one.
+    /// PEM file with a client certificate, for servers that require one.
     pub cert: Option<PathBuf>,
-    /// PEM file of its key.
+    /// PEM file with the client certificate's private key.
     pub key: Option<PathBuf>,
-    /// The name the server's certificate has to be for. Empty: the host that is connected to.
+    /// The name that the server's certificate must match. If empty, the host being connected to.
     pub server_name: String,
-    /// Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+    /// Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
     pub insecure_skip_verify: bool,
 }
 
 impl ClientTlsConfig {
-    /// Checks what can be checked without opening a file. `key`: where this stands in the file.
+    /// Validates the settings without opening any file. `key` is the path of this section in the configuration.
     pub fn validate(&self, key: &str) -> Result<(), Invalid> {
-        refuse_unnamed(key, [("root_cas", &self.root_cas), ("cert", &self.cert), ("key", &self.key)])?;
+        reject_empty_paths(key, [("root_cas", &self.root_cas), ("cert", &self.cert), ("key", &self.key)])?;
         if self.cert.is_some() != self.key.is_some() {
             return Err(Invalid::new(key, "cert and key go together"));
         }
         if !self.server_name.is_empty() && ServerName::try_from(self.server_name.as_str()).is_err() {
-            let message = format!("{:?} is no host name", self.server_name);
+            let message = format!("{:?} is not a valid host name", self.server_name);
             return Err(Invalid::new(format!("{key}.server_name"), message));
         }
         if self.insecure_skip_verify && self.root_cas.is_some() {
-            let message = "root_cas and insecure_skip_verify contradict each other; give one of them";
+            let message = "root_cas and insecure_skip_verify contradict each other; set only one";
             return Err(Invalid::new(format!("{key}.insecure_skip_verify"), message));
         }
         Ok(())
     }
 
-    /// What is read of it.
+    /// The files that this configuration refers to.
     pub(super) fn files(&self) -> impl Iterator<Item = &PathBuf> {
         self.root_cas.iter().chain(&self.cert).chain(&self.key)
     }
 }
 
-/// TLS to servers, ready to use. Cheap to clone.
+/// A loaded client TLS configuration. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ClientTls {
-    /// For a connector.
+    /// The rustls configuration.
     pub config: Arc<ClientConfig>,
-    /// The name to ask for instead of the host's.
+    /// The server name to use instead of the host.
     pub server_name: Option<ServerName<'static>>,
 }
 
 impl ClientTls {
-    /// Reads the files.
+    /// Loads the files.
     ///
     /// # Errors
-    /// If one is missing, is no PEM, or certificate and key do not fit.
+    /// If a file is missing or is not PEM, or the key does not match the certificate.
     pub fn load(config: &ClientTlsConfig) -> Result<ClientTls, TlsError> {
-        // `validate` has refused an invalid name.
+        // `validate` has already rejected an invalid name.
         let server_name = ServerName::try_from(config.server_name.clone()).ok();
         let builder =
             builder(config, || TrustedRoots::load(config.root_cas.as_deref(), server_name.clone()))?;
@@ -83,20 +83,21 @@ impl ClientTls {
         Ok(ClientTls { config: Arc::new(client), server_name })
     }
 
-    /// For a proxy on the way: it has to be known to the system or to `root_cas`, and gets no certificate of ours.
+    /// Loads the configuration for an outbound proxy. It trusts the system roots and `root_cas`, and sends no client
+    /// certificate.
     ///
     /// # Errors
-    /// If a file is missing or is no PEM.
+    /// If a file is missing or is not PEM.
     pub(super) fn for_proxy(config: &ClientTlsConfig) -> Result<ClientTls, TlsError> {
         let roots = || Ok(TrustedRoots::load(config.root_cas.as_deref(), None)?.with_system_roots());
         let builder = builder(config, roots)?;
         Ok(ClientTls { config: Arc::new(builder.with_no_client_auth()), server_name: None })
     }
 
-    /// Trusts nobody: for a client which speaks only plain HTTP but is built for both. Reads nothing.
+    /// A configuration without roots, for a client that needs one but only uses plain HTTP. Reads no files.
     ///
     /// # Errors
-    /// None that can happen: the protocol versions are the library's own.
+    /// Never in practice: the protocol versions are rustls's defaults.
     pub fn untrusting() -> Result<ClientTls, TlsError> {
         let builder =
             ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;

@@ -1,4 +1,4 @@
-//! Who may connect to a port that asks for certificates. Renewed roots are taken without a restart.
+//! Client certificate verification. Renewed CA certificates are picked up without a restart.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -14,18 +14,18 @@ use tracing::{info, warn};
 use super::files::{TlsError, provider, trust_store};
 use super::hints::explain;
 use super::pinned::Pins;
-use super::reload::Renewal;
+use super::reload::FileWatcher;
 
-/// Clients with a certificate of a root in a file.
+/// Accepts client certificates that chain to, or are pinned in, a CA file.
 #[derive(Debug)]
-pub(super) struct LiveClients {
+pub(super) struct LiveClientVerifier {
     path: PathBuf,
-    renewal: Mutex<Renewal>,
+    watcher: Mutex<FileWatcher>,
     first: Version,
 }
 
-/// The file as it was read once. All versions are kept, since a handshake borrows the roots' names from them: some
-/// kilobytes, a few times a year.
+/// One loaded version of the file. Old versions are never freed, because handshakes borrow the root names from them.
+/// That costs a few kilobytes, a few times a year.
 #[derive(Debug)]
 struct Version {
     verifier: Arc<dyn ClientCertVerifier>,
@@ -42,23 +42,25 @@ impl Version {
     }
 }
 
-impl LiveClients {
-    pub(super) fn load(path: PathBuf) -> Result<LiveClients, TlsError> {
-        let renewal = Mutex::new(Renewal::begin([&path]));
-        Ok(LiveClients { first: Version::read(&path)?, path, renewal })
+impl LiveClientVerifier {
+    pub(super) fn load(path: PathBuf) -> Result<LiveClientVerifier, TlsError> {
+        let watcher = Mutex::new(FileWatcher::new([&path]));
+        Ok(LiveClientVerifier { first: Version::read(&path)?, path, watcher })
     }
 
-    /// Takes the file as it is now, if it has changed. What is wrong with it is logged, and the old roots stay.
-    pub(super) fn renew(&self) {
+    /// Reloads the file if it changed. An invalid file is logged and ignored.
+    pub(super) fn reload(&self) {
         let path = self.path.display();
-        match self.renewal.lock().renew(|| Version::read(&self.path)) {
+        match self.watcher.lock().reload_if_changed(|| Version::read(&self.path)) {
             None => {}
             Some(Ok(version)) => {
-                // Only the one task that watches the files adds a version.
+                // Cannot fail: only the watcher task appends versions.
                 let _ = self.newest().next.set(Box::new(version));
-                info!(%path, "roots of clients renewed");
+                info!(%path, "client CA certificates renewed");
             }
-            Some(Err(error)) => warn!(%path, %error, "renewed roots of clients refused, the old ones stay"),
+            Some(Err(error)) => {
+                warn!(%path, %error, "renewed client CA certificates are invalid; keeping the previous ones")
+            }
         }
     }
 
@@ -71,7 +73,7 @@ impl LiveClients {
     }
 }
 
-impl ClientCertVerifier for LiveClients {
+impl ClientCertVerifier for LiveClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.newest().verifier.root_hint_subjects()
     }
@@ -135,22 +137,22 @@ mod tests {
     use crate::tls::reload::rewrite;
 
     #[test]
-    fn renewed_roots_decide_who_may_connect() {
+    fn clients_are_verified_with_renewed_roots() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cas");
         let pair = || rcgen::generate_simple_self_signed(["client".to_owned()]).unwrap();
         let (first, second) = (pair(), pair());
         std::fs::write(&path, first.cert.pem()).unwrap();
-        let clients = LiveClients::load(path.clone()).unwrap();
-        let takes = |pair: &rcgen::CertifiedKey<rcgen::KeyPair>| {
+        let clients = LiveClientVerifier::load(path.clone()).unwrap();
+        let accepts = |pair: &rcgen::CertifiedKey<rcgen::KeyPair>| {
             clients.verify_client_cert(pair.cert.der(), &[], UnixTime::now()).is_ok()
         };
-        assert!(takes(&first) && !takes(&second));
+        assert!(accepts(&first) && !accepts(&second));
         rewrite(&path, &second.cert.pem());
-        clients.renew();
-        assert!(!takes(&first) && takes(&second));
-        rewrite(&path, "half a fi");
-        clients.renew();
-        assert!(takes(&second), "what cannot be read changes nothing");
+        clients.reload();
+        assert!(!accepts(&first) && accepts(&second));
+        rewrite(&path, "truncated");
+        clients.reload();
+        assert!(accepts(&second), "an invalid file is ignored");
     }
 }

@@ -1,4 +1,4 @@
-//! Certificates and keys from PEM files, and why there is no TLS without them.
+//! Loading of certificates and keys from PEM files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,31 +15,29 @@ use super::x509::Fields;
 
 const MALFORMED_PEM: &str = "malformed PEM; is the file complete, with its line breaks and its END line?";
 
-/// Refuses a file without a name. A variable that nobody has set leaves one, and TLS or the question for a certificate
-/// would be off without a word.
-pub(super) fn refuse_unnamed(section: &str, files: [(&str, &Option<PathBuf>); 3]) -> Result<(), Invalid> {
-    let unnamed =
-        files.iter().find(|(_, file)| file.as_ref().is_some_and(|file| file.as_os_str().is_empty()));
-    match unnamed {
+/// Rejects empty paths. An unset variable expands to one, which would silently disable TLS or client authentication.
+pub(super) fn reject_empty_paths(section: &str, files: [(&str, &Option<PathBuf>); 3]) -> Result<(), Invalid> {
+    let empty = files.iter().find(|(_, file)| file.as_ref().is_some_and(|file| file.as_os_str().is_empty()));
+    match empty {
         Some((key, _)) => {
-            Err(Invalid::new(format!("{section}.{key}"), "is empty; name a file, or leave it out"))
+            Err(Invalid::new(format!("{section}.{key}"), "is empty; set a path or remove the key"))
         }
         None => Ok(()),
     }
 }
 
-/// Why TLS cannot be set up.
+/// An error in setting up TLS.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file is missing or is no PEM.
+    /// A file is missing or invalid.
     #[error("{}: {message}", path.display())]
     File {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// The reason.
         message: String,
     },
-    /// Certificate and key do not fit.
+    /// rustls rejected the certificate or the key.
     #[error("certificate and key: {0}")]
     Pair(#[from] rustls::Error),
 }
@@ -50,7 +48,7 @@ impl TlsError {
     }
 }
 
-/// The one that does the arithmetic: ring.
+/// The cryptography provider: ring.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

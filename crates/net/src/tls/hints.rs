@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rustls::{CertificateError, Error, OtherError};
 
-/// A verification failure in words.
+/// A verification failure with a readable message.
 #[derive(thiserror::Error)]
 #[error("{0}")]
 struct Rejected(String);

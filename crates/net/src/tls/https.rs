@@ -1,4 +1,4 @@
-//! Our TLS below hyper's client, for programs that ask HTTP servers.
+//! TLS connectors for hyper's HTTP client.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -12,13 +12,13 @@ use tower_service::Service;
 use super::client::ClientTls;
 use super::live::LiveClientTls;
 
-/// What hyper's client connects with.
+/// A connector for `http` and `https` URLs.
 pub type Connector = HttpsConnector<HttpConnector>;
 
 impl ClientTls {
-    /// For hyper's client: speaks TLS where a URL says `https`.
+    /// Builds a connector that uses TLS for `https` URLs.
     ///
-    /// Over TLS it offers HTTP/2 only if told to: a WebSocket cannot be upgraded to there.
+    /// It offers HTTP/2 only if `http2` is set, because WebSocket upgrades need HTTP/1.1.
     pub fn connector(self, mut tcp: HttpConnector, http2: bool) -> Connector {
         tcp.enforce_http(false);
         let builder = HttpsConnectorBuilder::new().with_tls_config((*self.config).clone()).https_or_http();
@@ -33,7 +33,7 @@ impl ClientTls {
     }
 }
 
-/// What a client connects with that runs for long: each connection by the files as they are then.
+/// A connector for long-lived clients. Each connection uses the current certificate files.
 #[derive(Debug, Clone)]
 pub struct LiveConnector {
     tls: Arc<LiveClientTls>,
@@ -41,7 +41,7 @@ pub struct LiveConnector {
 }
 
 impl LiveConnector {
-    /// `http2` as for [`ClientTls::connector`].
+    /// See [`ClientTls::connector`] for `http2`.
     pub fn new(tls: LiveClientTls, http2: bool) -> LiveConnector {
         LiveConnector { tls: Arc::new(tls), http2 }
     }
@@ -52,7 +52,7 @@ impl Service<Uri> for LiveConnector {
     type Error = <Connector as Service<Uri>>::Error;
     type Future = <Connector as Service<Uri>>::Future;
 
-    /// As hyper's own for TCP, it always is.
+    /// Always ready, like hyper's TCP connector.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         Poll::Ready(Ok(()))
     }
@@ -73,7 +73,7 @@ mod tests {
     use crate::tls::{ClientTlsConfig, provider};
 
     #[tokio::test]
-    async fn a_long_lived_client_connects_by_renewed_roots() {
+    async fn a_long_lived_client_uses_renewed_roots() {
         let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(pair.signing_key.serialize_der()));
         let server = rustls::ServerConfig::builder_with_provider(provider());
@@ -85,8 +85,8 @@ mod tests {
 
         let dir = tempfile::tempdir().unwrap();
         let roots = dir.path().join("roots");
-        let stranger = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        std::fs::write(&roots, stranger.cert.pem()).unwrap();
+        let untrusted = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        std::fs::write(&roots, untrusted.cert.pem()).unwrap();
         let config = ClientTlsConfig { root_cas: Some(roots.clone()), ..ClientTlsConfig::default() };
         let mut connector = LiveConnector::new(LiveClientTls::load(&config).unwrap(), false);
         let mut connects = async || {

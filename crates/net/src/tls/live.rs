@@ -1,69 +1,69 @@
-//! TLS to servers by files that are renewed while we run: short-lived certificates, and roots.
+//! Client-side TLS that picks up renewed certificates and roots at run time.
 
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
 use super::client::{ClientTls, ClientTlsConfig};
 use super::files::TlsError;
-use super::reload::Renewal;
+use super::reload::FileWatcher;
 
-/// How the files are read.
 type Load = fn(&ClientTlsConfig) -> Result<ClientTls, TlsError>;
 
-/// TLS to servers, as its files are now.
+/// A [`ClientTls`] that is reloaded when its files change.
 #[derive(Debug)]
 pub struct LiveClientTls {
     config: ClientTlsConfig,
     load: Load,
-    /// The files, and what was in them.
-    read: Mutex<(Renewal, ClientTls)>,
+    /// The change detector, and the last valid configuration.
+    read: Mutex<(FileWatcher, ClientTls)>,
 }
 
 impl LiveClientTls {
-    /// Reads the files for the first time.
+    /// Loads the files.
     ///
     /// # Errors
     /// As [`ClientTls::load`].
     pub fn load(config: &ClientTlsConfig) -> Result<LiveClientTls, TlsError> {
-        LiveClientTls::load_by(ClientTls::load, config)
+        LiveClientTls::load_with(ClientTls::load, config)
     }
 
-    /// For a proxy on the way: it has to be known to the system or to `root_cas`, and gets no certificate of ours.
+    /// Loads the configuration for an outbound proxy. It trusts the system roots and `root_cas`, and sends no client
+    /// certificate.
     ///
     /// # Errors
-    /// If a file is missing or is no PEM.
+    /// If a file is missing or is not PEM.
     pub fn for_proxy(config: &ClientTlsConfig) -> Result<LiveClientTls, TlsError> {
-        LiveClientTls::load_by(ClientTls::for_proxy, config)
+        LiveClientTls::load_with(ClientTls::for_proxy, config)
     }
 
-    fn load_by(load: Load, config: &ClientTlsConfig) -> Result<LiveClientTls, TlsError> {
-        let renewal = Renewal::begin(config.files());
-        let read = Mutex::new((renewal, load(config)?));
+    fn load_with(load: Load, config: &ClientTlsConfig) -> Result<LiveClientTls, TlsError> {
+        let watcher = FileWatcher::new(config.files());
+        let read = Mutex::new((watcher, load(config)?));
         Ok(LiveClientTls { config: config.clone(), load, read })
     }
 
-    /// As the files are now, for one connection. What is wrong with renewed ones is logged, and the old ones stay.
+    /// The configuration for a new connection, reloaded if the files changed. Invalid files are logged and ignored.
     pub fn current(&self) -> ClientTls {
-        let (renewal, tls) = &mut *self.read.lock();
-        match renewal.renew(|| (self.load)(&self.config)) {
+        let (watcher, tls) = &mut *self.read.lock();
+        match watcher.reload_if_changed(|| (self.load)(&self.config)) {
             None => {}
             Some(Ok(renewed)) => {
                 *tls = renewed;
-                info!("certificates for connections to servers renewed");
+                info!("client TLS certificates renewed");
             }
-            Some(Err(error)) => warn!(%error, "renewed certificates refused, the old ones stay"),
+            Some(Err(error)) => warn!(%error, "renewed certificates are invalid; keeping the previous ones"),
         }
         tls.clone()
     }
 }
 
-/// For one that has no files: it stays as it is.
+/// Wraps a fixed configuration, which is never reloaded.
 impl From<ClientTls> for LiveClientTls {
     fn from(tls: ClientTls) -> LiveClientTls {
         LiveClientTls {
             config: ClientTlsConfig::default(),
             load: ClientTls::load,
-            read: Mutex::new((Renewal::default(), tls)),
+            read: Mutex::new((FileWatcher::default(), tls)),
         }
     }
 }
@@ -101,13 +101,13 @@ mod tests {
         let second = tls.current().config;
         assert!(!Arc::ptr_eq(&first, &second));
         write("half a fi", "le");
-        assert!(Arc::ptr_eq(&second, &tls.current().config), "what cannot be read changes nothing");
+        assert!(Arc::ptr_eq(&second, &tls.current().config), "invalid files are ignored");
         renew();
         assert!(!Arc::ptr_eq(&second, &tls.current().config));
     }
 
     #[test]
-    fn a_proxy_is_known_by_renewed_roots() {
+    fn a_proxy_is_verified_with_renewed_roots() {
         let dir = tempfile::tempdir().unwrap();
         let roots = dir.path().join("roots");
         let renew = || {
@@ -119,7 +119,7 @@ mod tests {
         let tls = LiveClientTls::for_proxy(&config).unwrap();
         let first = tls.current().config;
         std::fs::remove_file(&roots).unwrap();
-        assert!(Arc::ptr_eq(&first, &tls.current().config), "what cannot be read changes nothing");
+        assert!(Arc::ptr_eq(&first, &tls.current().config), "a missing file is ignored");
         renew();
         assert!(!Arc::ptr_eq(&first, &tls.current().config));
     }

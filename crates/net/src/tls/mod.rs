@@ -1,7 +1,9 @@
-//! TLS from files, by rustls with ring: to servers ([`ClientTls`]) and on ports of our own ([`ServerTls`]), where
-//! [`accept`] begins each connection.
+//! TLS with rustls and ring, configured from PEM files: [`ClientTls`] for outbound connections, and [`ServerTls`] with
+//! [`accept`] for listening ports.
 
 mod accept;
+mod cert_files;
+mod cert_store;
 mod client;
 mod client_auth;
 mod files;

@@ -1,4 +1,4 @@
-//! Files that are renewed while we run: when they are read again, and what is said of those that cannot be read.
+//! Change detection for certificate files.
 
 use std::path::PathBuf;
 
@@ -6,29 +6,29 @@ use piko_units::file::Fingerprint;
 
 use super::files::TlsError;
 
-/// Files, and how they were when they were read. Empty for what comes from no file: that stays as it is.
+/// A set of files and their fingerprints at the last successful load. An empty set never changes.
 #[derive(Debug, Default)]
-pub(super) struct Renewal {
+pub(super) struct FileWatcher {
     files: Vec<PathBuf>,
     fingerprints: Vec<Fingerprint>,
-    /// What is wrong with those that are there now, once it was told.
-    refused: Option<String>,
+    /// The error last reported for the current files.
+    reported_error: Option<String>,
 }
 
-impl Renewal {
-    /// Looks at files that are to be read right after this: one that is written meanwhile is read once more.
-    pub(super) fn begin<'p>(files: impl IntoIterator<Item = &'p PathBuf>) -> Renewal {
+impl FileWatcher {
+    /// Fingerprints the files. Call it before reading them, so that a concurrent write triggers a reload.
+    pub(super) fn new<'p>(files: impl IntoIterator<Item = &'p PathBuf>) -> FileWatcher {
         let files: Vec<_> = files.into_iter().cloned().collect();
-        Renewal {
+        FileWatcher {
             fingerprints: files.iter().map(|path| Fingerprint::of(path)).collect(),
             files,
-            refused: None,
+            reported_error: None,
         }
     }
 
-    /// Reads the files again if one has changed since they were read. Those that cannot be read are tried each time, as
-    /// they may be put right without a write (`chmod`). What is wrong with them is returned once.
-    pub(super) fn renew<T>(
+    /// Calls `read` if a file has changed. A failed read is retried on every call, because a fix such as `chmod` does
+    /// not change the content, but the same error is returned only once.
+    pub(super) fn reload_if_changed<T>(
         &mut self,
         read: impl FnOnce() -> Result<T, TlsError>,
     ) -> Option<Result<T, TlsError>> {
@@ -36,17 +36,17 @@ impl Renewal {
         let current: Vec<_> = files.map(|(fingerprint, path)| fingerprint.refresh(path)).collect();
         if current == self.fingerprints {
             self.fingerprints = current;
-            self.refused = None;
+            self.reported_error = None;
             return None;
         }
-        let done = read();
-        let wrong = done.as_ref().err().map(ToString::to_string);
-        let told = wrong.is_some() && wrong == self.refused;
-        if wrong.is_none() {
+        let result = read();
+        let error = result.as_ref().err().map(ToString::to_string);
+        let already_reported = error.is_some() && error == self.reported_error;
+        if error.is_none() {
             self.fingerprints = current;
         }
-        self.refused = wrong;
-        (!told).then_some(done)
+        self.reported_error = error;
+        (!already_reported).then_some(result)
     }
 }
 
@@ -65,23 +65,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_could_not_be_read_are_tried_again_and_told_of_once() {
+    fn failed_reads_are_retried_and_reported_once() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         rewrite(&path, "one");
-        let mut renewal = Renewal::begin([&path]);
-        // Written while it was being read for the first time.
+        let mut watcher = FileWatcher::new([&path]);
+        // Simulates a write during the initial load.
         rewrite(&path, "two");
         let text = || std::fs::read_to_string(&path).map_err(|e| TlsError::file(&path, e));
-        assert_eq!(renewal.renew(text).unwrap().unwrap(), "two");
-        assert!(renewal.renew(text).is_none(), "nothing has changed");
+        assert_eq!(watcher.reload_if_changed(text).unwrap().unwrap(), "two");
+        assert!(watcher.reload_if_changed(text).is_none(), "nothing has changed");
         rewrite(&path, "three");
-        let no =
-            |why: &'static str| move || Err::<String, _>(TlsError::file(std::path::Path::new("file"), why));
-        assert!(renewal.renew(no("not yours")).unwrap().is_err());
-        assert!(renewal.renew(no("not yours")).is_none(), "that is known");
-        assert!(renewal.renew(no("no PEM")).unwrap().is_err());
-        assert_eq!(renewal.renew(text).unwrap().unwrap(), "three", "put right without a write");
-        assert!(renewal.renew(text).is_none());
+        let fail = |reason: &'static str| {
+            move || Err::<String, _>(TlsError::file(std::path::Path::new("file"), reason))
+        };
+        assert!(watcher.reload_if_changed(fail("permission denied")).unwrap().is_err());
+        assert!(watcher.reload_if_changed(fail("permission denied")).is_none(), "already reported");
+        assert!(watcher.reload_if_changed(fail("no PEM")).unwrap().is_err());
+        assert_eq!(watcher.reload_if_changed(text).unwrap().unwrap(), "three", "fixed without a write");
+        assert!(watcher.reload_if_changed(text).is_none());
     }
 }
