@@ -1,5 +1,5 @@
-//! Log lines leave for stderr on a thread of their own. Whoever reads them may stall (a full pipe, a slow disk): that
-//! costs lines, which are counted, and no request waits for it.
+//! Non-blocking log writer. A dedicated thread writes to stderr. If stderr stalls (a full pipe, a slow disk), lines are
+//! dropped and counted, so requests never wait.
 
 use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -8,151 +8,148 @@ use std::time::{Duration, Instant};
 use piko_telemetry::log::count_lost;
 use tracing::warn;
 
-/// Lines that wait for the thread, bytes. Some 10,000 lines of an access log: a second of stalled writing on a busy node.
-const ROOM: usize = 4 << 20;
-/// What an empty buffer keeps of its memory.
-const KEPT: usize = 256 << 10;
-/// Writes in one second that follow each other at once. So a quiet process that is killed has lost no line.
-const AT_ONCE: u32 = 100;
-/// How long the thread rests after each further one, while the next lines gather. A line that woke it and had a write of
-/// its own cost a busy node more than making that line.
-const REST: Duration = Duration::from_millis(10);
-/// How long the end of the process waits for its last lines.
-const AT_END: Duration = Duration::from_secs(1);
+/// Buffer limit in bytes: about 10,000 access log lines, or one second on a busy node.
+const MAX_BUFFERED: usize = 4 << 20;
+/// Capacity that an empty buffer retains.
+const RETAINED_CAPACITY: usize = 256 << 10;
+/// Writes per second that happen without delay, so that a quiet process loses no lines if it is killed.
+const UNBATCHED_WRITES: u32 = 100;
+/// Pause after each further write, to batch lines. On a busy node, a wakeup and a write per line cost more than
+/// formatting the line.
+const BATCH_DELAY: Duration = Duration::from_millis(10);
+/// Time limit for flushing at exit.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Of this process: it has one stderr.
-static LINES: OnceLock<Arc<Lines>> = OnceLock::new();
+/// Process-wide, like stderr.
+static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 
-/// Lines on their way.
-struct Lines {
-    waiting: Mutex<Waiting>,
-    /// There is something to write.
-    more: Condvar,
-    /// All was written.
+/// The queue between the logging threads and the writer thread.
+struct Queue {
+    state: Mutex<State>,
+    /// Signaled when there is something to write.
+    ready: Condvar,
+    /// Signaled after each write.
     done: Condvar,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct State {
     text: Vec<u8>,
-    /// Lines that found no room, or could not be written, since it was said last.
+    /// Lines dropped or not written since the last report.
     lost: u64,
-    /// The thread writes what it took.
+    /// The writer thread is writing a batch.
     writing: bool,
-    /// The thread has found no lines, and comes again only when it is woken.
+    /// The writer thread is waiting for a notification.
     asleep: bool,
 }
 
-/// The way of one line.
-pub(super) struct Line(Arc<Lines>);
+/// A writer for one log line.
+pub(super) struct LineWriter(Arc<Queue>);
 
-/// Waits for the last lines when it is dropped, for a second at most.
+/// Flushes the log on drop, waiting at most one second.
 pub(crate) struct Flush;
 
-/// The way of a line; starts the thread with the first one.
-pub(super) fn start() -> Line {
-    let lines = LINES.get_or_init(|| {
-        let lines = Arc::new(Lines::new());
-        let theirs = lines.clone();
-        let mut pace = Pace { since: Instant::now(), writes: 0 };
-        let rest = move || std::thread::sleep(pace.rest(Instant::now()));
-        let write = move || theirs.write_all_to(&mut io::stderr(), rest);
-        // Where the system gives no thread, lines fill their room and are lost: no reason to end the process.
+/// Returns a writer for one line. The first call starts the writer thread.
+pub(super) fn start() -> LineWriter {
+    let lines = QUEUE.get_or_init(|| {
+        let lines = Arc::new(Queue::new());
+        let shared = lines.clone();
+        let mut rate = WriteRate { since: Instant::now(), writes: 0 };
+        let pause = move || std::thread::sleep(rate.pause(Instant::now()));
+        let write = move || shared.write_all_to(&mut io::stderr(), pause);
+        // Without the thread, the buffer fills up and lines are dropped. That is no reason to exit.
         let _ = std::thread::Builder::new().name("log".into()).spawn(write);
         lines
     });
-    Line(lines.clone())
+    LineWriter(lines.clone())
 }
 
-impl Lines {
-    fn new() -> Lines {
-        Lines { waiting: Mutex::default(), more: Condvar::new(), done: Condvar::new() }
+impl Queue {
+    fn new() -> Queue {
+        Queue { state: Mutex::default(), ready: Condvar::new(), done: Condvar::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a line, or counts it as lost.
-    fn put(&self, line: &[u8]) {
-        let mut waiting = self.lock();
-        if waiting.text.len() + line.len() > ROOM {
-            waiting.lost += 1;
-            drop(waiting);
+    /// Queues a line, or counts it as lost if the buffer is full.
+    fn push(&self, line: &[u8]) {
+        let mut state = self.lock();
+        if state.text.len() + line.len() > MAX_BUFFERED {
+            state.lost += 1;
+            drop(state);
             return count_lost(1);
         }
-        let asleep = std::mem::take(&mut waiting.asleep);
-        waiting.text.extend_from_slice(line);
-        drop(waiting);
+        let asleep = std::mem::take(&mut state.asleep);
+        state.text.extend_from_slice(line);
+        drop(state);
         if asleep {
-            self.more.notify_one();
+            self.ready.notify_one();
         }
     }
 
-    /// Writes lines for as long as the process lives, and calls `rest` after each write.
-    fn write_all_to(&self, to: &mut impl Write, mut rest: impl FnMut()) {
+    /// Writes batches forever, calling `pause` after each.
+    fn write_all_to(&self, to: &mut impl Write, mut pause: impl FnMut()) {
         let mut text = Vec::new();
         loop {
             let lost = self.take(&mut text);
             let unwritten = write(to, &text);
             count_lost(unwritten);
             text.clear();
-            text.shrink_to(KEPT);
-            let mut waiting = self.lock();
-            waiting.writing = false;
+            text.shrink_to(RETAINED_CAPACITY);
+            let mut state = self.lock();
+            state.writing = false;
             if unwritten > 0 {
-                // A line that says so now would be lost as well.
-                waiting.lost += lost + unwritten;
+                // Defer the warning: it would be lost too.
+                state.lost += lost + unwritten;
             }
-            drop(waiting);
+            drop(state);
             self.done.notify_all();
             if lost > 0 && unwritten == 0 {
-                warn!(
-                    lines = lost,
-                    "log lines were lost: stderr takes them more slowly than they come, or its disk was full"
-                );
+                warn!(lines = lost, "log lines were lost: stderr is too slow, or its disk was full");
             }
-            rest();
+            pause();
         }
     }
 
-    /// Waits for lines and moves them into `text`; how many were lost before.
+    /// Waits for lines and moves them into `text`. Returns the number of lines lost since the last call.
     fn take(&self, text: &mut Vec<u8>) -> u64 {
-        let mut waiting = self.lock();
-        while waiting.text.is_empty() {
-            waiting.asleep = true;
-            waiting = self.more.wait(waiting).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.lock();
+        while state.text.is_empty() {
+            state.asleep = true;
+            state = self.ready.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
-        std::mem::swap(&mut waiting.text, text);
-        waiting.writing = true;
-        std::mem::take(&mut waiting.lost)
+        std::mem::swap(&mut state.text, text);
+        state.writing = true;
+        std::mem::take(&mut state.lost)
     }
 
-    /// Waits until all is written, or for `limit`.
+    /// Waits until everything is written, for at most `limit`.
     fn flush(&self, limit: Duration) {
-        let open = |waiting: &mut Waiting| waiting.writing || !waiting.text.is_empty();
-        let _ = self.done.wait_timeout_while(self.lock(), limit, open);
+        let pending = |state: &mut State| state.writing || !state.text.is_empty();
+        let _ = self.done.wait_timeout_while(self.lock(), limit, pending);
     }
 }
 
-/// The writes of the current second.
-struct Pace {
+/// The number of writes in the current second.
+struct WriteRate {
     since: Instant,
     writes: u32,
 }
 
-impl Pace {
-    /// Counts a write, and returns how long to rest after it.
-    fn rest(&mut self, now: Instant) -> Duration {
+impl WriteRate {
+    /// Counts a write, and returns how long to pause after it.
+    fn pause(&mut self, now: Instant) -> Duration {
         if now - self.since >= Duration::from_secs(1) {
-            *self = Pace { since: now, writes: 0 };
+            *self = WriteRate { since: now, writes: 0 };
         }
         self.writes += 1;
-        if self.writes > AT_ONCE { REST } else { Duration::ZERO }
+        if self.writes > UNBATCHED_WRITES { BATCH_DELAY } else { Duration::ZERO }
     }
 }
 
-/// Writes what can be written, and returns how many lines could not.
+/// Writes as much as possible, and returns the number of lines that were not written.
 fn write(to: &mut impl Write, mut text: &[u8]) -> u64 {
     while !text.is_empty() {
         match to.write(text) {
@@ -164,9 +161,9 @@ fn write(to: &mut impl Write, mut text: &[u8]) -> u64 {
     0
 }
 
-impl Write for Line {
+impl Write for LineWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.put(line);
+        self.0.push(line);
         Ok(line.len())
     }
 
@@ -177,8 +174,8 @@ impl Write for Line {
 
 impl Drop for Flush {
     fn drop(&mut self) {
-        if let Some(lines) = LINES.get() {
-            lines.flush(AT_END);
+        if let Some(lines) = QUEUE.get() {
+            lines.flush(FLUSH_TIMEOUT);
         }
     }
 }
@@ -190,7 +187,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes nothing before it is told to; says what it took.
+    /// Blocks each write until it is released, then reports the bytes.
     struct StalledWriter(mpsc::Receiver<()>, mpsc::Sender<Vec<u8>>);
 
     impl Write for StalledWriter {
@@ -206,34 +203,34 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_stalls_costs_lines_and_no_time() {
-        let lines = Arc::new(Lines::new());
-        let theirs = lines.clone();
-        let (go, gate) = mpsc::channel();
-        let (told, took) = mpsc::channel();
-        // It ends with the process.
-        std::thread::spawn(move || theirs.write_all_to(&mut StalledWriter(gate, told), || ()));
-        let line = vec![b'x'; ROOM / 4];
+    fn a_stalled_reader_drops_lines_without_blocking() {
+        let lines = Arc::new(Queue::new());
+        let shared = lines.clone();
+        let (release, blocked) = mpsc::channel();
+        let (sender, written_batches) = mpsc::channel();
+        // The thread ends with the process.
+        std::thread::spawn(move || shared.write_all_to(&mut StalledWriter(blocked, sender), || ()));
+        let line = vec![b'x'; MAX_BUFFERED / 4];
         let before = piko_telemetry::log::lost();
-        // Nobody reads: what the thread holds and what fits is kept, the rest is lost.
+        // While the writer is stalled, only its current batch and one full buffer are kept.
         for _ in 0..20 {
-            lines.put(&line);
+            lines.push(&line);
         }
         let lost = piko_telemetry::log::lost() - before;
         assert!((12..=16).contains(&lost), "{lost} of 20 lines were lost");
         lines.flush(Duration::from_millis(1));
-        drop(go);
-        let bytes = |_| took.recv().unwrap().len();
+        drop(release);
+        let bytes = |_| written_batches.recv().unwrap().len();
         let mut written = 0;
         while written < (20 - lost as usize) * line.len() {
             written += bytes(());
         }
         lines.flush(Duration::from_secs(30));
-        lines.put(b"last");
-        assert_eq!(took.recv().unwrap(), b"last", "after a stall it goes on");
+        lines.push(b"last");
+        assert_eq!(written_batches.recv().unwrap(), b"last", "writing resumes after a stall");
     }
 
-    /// A full disk takes some bytes, and then none until there is room again.
+    /// A full disk accepts a partial write and then fails.
     #[test]
     fn lines_that_cannot_be_written_are_counted() {
         struct Full(usize);
@@ -254,28 +251,28 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_come_during_a_rest_share_one_write() {
-        let lines = Arc::new(Lines::new());
-        let theirs = lines.clone();
-        let (told, took) = mpsc::channel();
-        let mut never_stalled = StalledWriter(mpsc::channel().1, told);
-        let (rests, rest) = mpsc::sync_channel(0);
-        // Each rest lasts until the test ends it.
-        std::thread::spawn(move || theirs.write_all_to(&mut never_stalled, || rests.send(()).unwrap_or(())));
-        lines.put(b"one");
-        assert_eq!(took.recv().unwrap(), b"one", "the first line waits for no other");
-        lines.put(b"two");
-        lines.put(b"three");
-        rest.recv_timeout(Duration::from_secs(30)).expect("the thread rests");
-        assert_eq!(took.recv().unwrap(), b"twothree");
+    fn lines_queued_during_a_pause_share_one_write() {
+        let lines = Arc::new(Queue::new());
+        let shared = lines.clone();
+        let (sender, written_batches) = mpsc::channel();
+        let mut never_stalled = StalledWriter(mpsc::channel().1, sender);
+        let (pauses, pause) = mpsc::sync_channel(0);
+        // Each pause lasts until the test ends it.
+        std::thread::spawn(move || shared.write_all_to(&mut never_stalled, || pauses.send(()).unwrap_or(())));
+        lines.push(b"one");
+        assert_eq!(written_batches.recv().unwrap(), b"one", "the first line is written immediately");
+        lines.push(b"two");
+        lines.push(b"three");
+        pause.recv_timeout(Duration::from_secs(30)).expect("the thread pauses");
+        assert_eq!(written_batches.recv().unwrap(), b"twothree");
     }
 
     #[test]
-    fn only_a_busy_log_rests() {
+    fn only_a_busy_log_is_batched() {
         let now = Instant::now();
-        let mut pace = Pace { since: now, writes: 0 };
-        assert!((0..AT_ONCE).all(|_| pace.rest(now).is_zero()));
-        assert_eq!(pace.rest(now), REST);
-        assert_eq!(pace.rest(now + Duration::from_secs(1)), Duration::ZERO);
+        let mut rate = WriteRate { since: now, writes: 0 };
+        assert!((0..UNBATCHED_WRITES).all(|_| rate.pause(now).is_zero()));
+        assert_eq!(rate.pause(now), BATCH_DELAY);
+        assert_eq!(rate.pause(now + Duration::from_secs(1)), Duration::ZERO);
     }
 }

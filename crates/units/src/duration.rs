@@ -1,4 +1,4 @@
-//! Durations as people write them.
+//! Durations in Go's syntax.
 
 use std::fmt;
 use std::str::FromStr;
@@ -6,27 +6,28 @@ use std::time::Duration;
 
 use crate::spec::InvalidValue;
 
-/// A duration as Go writes it: `500ms`, `30s`, `1m30s`, `1.5h`; also days of 24 hours, `7d`. A bare `0` is none.
+/// A duration in Go's syntax: `500ms`, `30s`, `1m30s`, `1.5h`. Also accepts 24-hour days (`7d`). Only `0` needs no
+/// unit.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct HumanDuration(Duration);
 
 impl HumanDuration {
-    /// That many seconds.
+    /// A duration of `n` seconds.
     pub const fn secs(n: u64) -> Self {
         HumanDuration(Duration::from_secs(n))
     }
 
-    /// That many milliseconds.
+    /// A duration of `n` milliseconds.
     pub const fn millis(n: u64) -> Self {
         HumanDuration(Duration::from_millis(n))
     }
 
-    /// As std's; zero too.
+    /// The value, which may be zero.
     pub const fn get(self) -> Duration {
         self.0
     }
 
-    /// `None` where zero means "off".
+    /// The value as a limit: `None` if it is zero, which means "disabled".
     pub fn limit(self) -> Option<Duration> {
         (!self.0.is_zero()).then_some(self.0)
     }
@@ -42,14 +43,14 @@ impl FromStr for HumanDuration {
     type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let wrong = || InvalidValue::new(text, "duration", "500ms, 30s, 1m30s or 2h");
+        let invalid = || InvalidValue::new(text, "duration", "500ms, 30s, 1m30s or 2h");
         if text == "0" {
             return Ok(HumanDuration::default());
         }
         let mut rest = text;
         let mut seconds = 0.0;
         while !rest.is_empty() {
-            let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(wrong)?;
+            let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(invalid)?;
             let (number, after) = rest.split_at(digits);
             let unit_end = after.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(after.len());
             let (unit, after) = after.split_at(unit_end);
@@ -61,15 +62,15 @@ impl FromStr for HumanDuration {
                 "m" => 60.0,
                 "h" => 3600.0,
                 "d" => 86_400.0,
-                _ => return Err(wrong()),
+                _ => return Err(invalid()),
             };
-            seconds += number.parse::<f64>().map_err(|_| wrong())? * scale;
+            seconds += number.parse::<f64>().map_err(|_| invalid())? * scale;
             rest = after;
         }
         if text.is_empty() {
-            return Err(wrong());
+            return Err(invalid());
         }
-        Duration::try_from_secs_f64(seconds).map(HumanDuration).map_err(|_| wrong())
+        Duration::try_from_secs_f64(seconds).map(HumanDuration).map_err(|_| invalid())
     }
 }
 
@@ -108,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_and_written_as_go_does() {
+    fn durations_parse_and_format_as_in_go() {
         for (text, millis) in [
             ("500ms", 500),
             ("30s", 30_000),
@@ -120,8 +121,8 @@ mod tests {
         ] {
             assert_eq!(text.parse::<HumanDuration>().unwrap().get(), Duration::from_millis(millis), "{text}");
         }
-        for wrong in ["", "30", "1w", "s", "-1s", "1..2s"] {
-            assert!(wrong.parse::<HumanDuration>().unwrap_err().to_string().contains("30s"), "{wrong}");
+        for invalid in ["", "30", "1w", "s", "-1s", "1..2s"] {
+            assert!(invalid.parse::<HumanDuration>().unwrap_err().to_string().contains("30s"), "{invalid}");
         }
         assert_eq!(HumanDuration::secs(90).to_string(), "1m30s");
         assert_eq!(HumanDuration::millis(100).to_string(), "100ms");

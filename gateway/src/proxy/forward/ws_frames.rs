@@ -1,61 +1,61 @@
-//! Where one WebSocket frame ends and the next begins (RFC 6455, section 5.2), in bytes that only pass.
+//! Frame boundary tracking for a proxied WebSocket stream (RFC 6455, section 5.2), without buffering.
 //!
-//! A node that leaves says so with a close frame of its own, and that can stand between two frames only: in the middle
-//! of one, the client would take it for part of the message.
+//! A node that shuts down sends its own close frame. It can do so only between frames, or the client would read it as
+//! payload.
 
 use bytes::Bytes;
 
-/// A close frame from a server, 1001: going away. Browsers take it for a reason to come back, not for a fault.
+/// A server's close frame with status 1001 (going away). Browsers treat it as a reason to reconnect, not as an error.
 pub(crate) const GOING_AWAY: Bytes = Bytes::from_static(&[0x88, 0x02, 0x03, 0xe9]);
 
-/// How much of the present frame is still to come.
+/// The parser's position in the current frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Frames {
-    /// None of it was here yet.
+    /// Between frames.
     #[default]
-    Border,
-    /// Its first byte was here: the byte with its length comes next.
+    Boundary,
+    /// After the first byte; the length byte is next.
     Length,
-    /// So many bytes of an extended length and of the mask; the length so far, and the mask's bytes after it.
-    Head { length_left: u8, length: u64, mask: u8 },
-    /// So many bytes of its payload, or of the mask before it.
-    Rest(u64),
-    /// It said close: nothing comes after it (section 5.5.1).
+    /// In an extended length: its remaining bytes, its value so far, and the size of the masking key that follows.
+    ExtendedLength { length_left: u8, length: u64, mask: u8 },
+    /// In the masking key or the payload, with this many bytes remaining.
+    Payload(u64),
+    /// A close frame has started; no frame may follow it (section 5.5.1).
     Closed,
 }
 
 impl Frames {
-    /// Takes note of bytes that pass.
+    /// Advances over forwarded bytes.
     pub(crate) fn pass(&mut self, mut data: &[u8]) {
         while let Some((&byte, rest)) = data.split_first() {
             *self = match *self {
                 Frames::Closed => return,
-                Frames::Border if byte & 0x0f == 8 => Frames::Closed,
-                Frames::Border => Frames::Length,
+                Frames::Boundary if byte & 0x0f == 8 => Frames::Closed,
+                Frames::Boundary => Frames::Length,
                 Frames::Length => {
                     let mask = if byte & 0x80 == 0 { 0 } else { 4 };
                     match byte & 0x7f {
-                        126 => Frames::Head { length_left: 2, length: 0, mask },
-                        127 => Frames::Head { length_left: 8, length: 0, mask },
+                        126 => Frames::ExtendedLength { length_left: 2, length: 0, mask },
+                        127 => Frames::ExtendedLength { length_left: 8, length: 0, mask },
                         short => Frames::payload(u64::from(short), mask),
                     }
                 }
-                Frames::Head { length_left, length, mask } => {
+                Frames::ExtendedLength { length_left, length, mask } => {
                     let length = length << 8 | u64::from(byte);
                     match length_left {
                         1 => Frames::payload(length, mask),
-                        left => Frames::Head { length_left: left - 1, length, mask },
+                        left => Frames::ExtendedLength { length_left: left - 1, length, mask },
                     }
                 }
-                Frames::Rest(left) => {
-                    let here = data.len() as u64;
-                    if left > here {
-                        *self = Frames::Rest(left - here);
+                Frames::Payload(left) => {
+                    let available = data.len() as u64;
+                    if left > available {
+                        *self = Frames::Payload(left - available);
                         return;
                     }
-                    // As much as there is here, so it fits.
+                    // `left` is at most `data.len()`, so the cast is lossless.
                     data = data.get(left as usize..).unwrap_or_default();
-                    *self = Frames::Border;
+                    *self = Frames::Boundary;
                     continue;
                 }
             };
@@ -63,20 +63,20 @@ impl Frames {
         }
     }
 
-    /// May a frame of our own come now?
+    /// Whether a frame can be inserted here.
     pub(crate) fn is_border(self) -> bool {
-        self == Frames::Border
+        self == Frames::Boundary
     }
 
-    /// Was the last frame here? However the stream ends then, it is whole.
+    /// Whether a close frame was seen. After that, the stream is complete however it ends.
     pub(crate) fn is_closed(self) -> bool {
         self == Frames::Closed
     }
 
     fn payload(length: u64, mask: u8) -> Frames {
         match length.saturating_add(u64::from(mask)) {
-            0 => Frames::Border,
-            rest => Frames::Rest(rest),
+            0 => Frames::Boundary,
+            rest => Frames::Payload(rest),
         }
     }
 }
@@ -104,29 +104,29 @@ mod tests {
     }
 
     #[test]
-    fn borders_are_found_however_the_bytes_are_cut() {
+    fn boundaries_are_found_for_any_chunk_size() {
         let frames: Vec<_> = [(0x81, 5), (0x01, 0), (0x00, 125), (0x89, 126), (0x82, 70_000), (0x80, 300)]
             .into_iter()
             .flat_map(|(first, length)| [frame(first, length, false), frame(first, length, true)])
             .collect();
-        let mut borders = vec![0];
+        let mut boundaries = vec![0];
         for frame in &frames {
-            borders.push(borders[borders.len() - 1] + frame.len());
+            boundaries.push(boundaries[boundaries.len() - 1] + frame.len());
         }
         let all = frames.concat();
         for step in [1, 2, 3, 7, 64, 4096, all.len()] {
             let (mut frames, mut at) = (Frames::default(), 0);
-            for piece in all.chunks(step) {
-                assert_eq!(frames.is_border(), borders.contains(&at), "at {at} by {step}");
-                frames.pass(piece);
-                at += piece.len();
+            for chunk in all.chunks(step) {
+                assert_eq!(frames.is_border(), boundaries.contains(&at), "at {at} by {step}");
+                frames.pass(chunk);
+                at += chunk.len();
             }
-            assert!(frames.is_border(), "after all of it, by {step}");
+            assert!(frames.is_border(), "at the end, by {step}");
         }
     }
 
     #[test]
-    fn nothing_comes_after_a_close_frame_and_ours_is_one() {
+    fn going_away_is_a_close_frame_and_ends_the_stream() {
         let mut frames = Frames::default();
         frames.pass(&GOING_AWAY);
         assert!(!frames.is_border() && frames.is_closed());
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_cannot_be_are_no_reason_to_panic() {
+    fn an_oversized_length_does_not_panic() {
         let mut frames = Frames::default();
         frames.pass(&[0x82, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1, 2, 3, 4, 5]);
         assert!(!frames.is_border());
