@@ -1,12 +1,12 @@
-.PHONY: piko demo plugins test test-parts test-plugins test-programs test-compat simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
 
-# The program, optimised: bin/piko. Its debug information, for backtraces and perf, is beside it: bin/piko.debug
+# Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
 	tools/setup build
 	cargo build --release --bin piko
 	tools/split target/release/piko bin/piko
 
-# A whole cluster on this machine, until Ctrl-C.
+# Runs a local cluster until Ctrl-C.
 demo:
 	tools/setup build
 	cargo run --profile demo --bin piko -- demo
@@ -16,15 +16,20 @@ plugins:
 	tools/setup build
 	tools/plugins
 
-# Unit tests, the program end to end, and what of `make programs` is quick and needs nothing of PyPI or npm.
-# Most tests wait for most of their time: so many at once take half as long, on two cores.
+# Regenerates docs/reference/{cli,configuration,errors,metrics}.md and config/*.yaml. `make test` fails if they are stale.
+docs:
+	tools/setup build
+	UPDATE_DOCS=1 cargo test --workspace --test reference
+
+# Runs unit and end-to-end tests, and the quick subset of `make programs` that needs no PyPI or npm packages. Tests
+# mostly wait, so three threads per core halve the run time on two cores.
 test: export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(getconf _NPROCESSORS_ONLN))))
 test:
 	tools/setup test programs-few
 	cargo test --workspace --test e2e
 	$(MAKE) --jobs=2 test-parts test-programs test-compat
 
-# All but `e2e`, the program end to end, which takes the whole machine.
+# Everything except `e2e`, which needs the whole machine.
 test-parts:
 	+cargo test --workspace --lib --bins --test '*[!2]?'
 	+cargo test --workspace --doc
@@ -39,21 +44,22 @@ test-plugins:
 test-programs:
 	PIKO=target/debug/piko tests/programs/run aria2 git redis-server registry rsync ssh
 
-# Fails if anything that a release offered is gone: tests/compat/README.md.
+# Fails if anything that a release offered was removed. See tests/compat/README.md.
 test-compat:
 	python3 tests/compat target/debug/piko
 
-# Earlier releases, built from history, in a cluster with the current build. Several minutes the first time.
+# Runs earlier releases, built from Git history, in one cluster with the current build. Takes minutes the first time.
 versions:
 	tools/setup build
 	tests/versions
 
-# Does it compile for Windows and macOS?
+# Checks that the code compiles for Windows and macOS.
 cross:
 	tools/setup cross
 	tools/cross
 
-# The pages of inspector and cluster in Chromium, looked at by axe-core (npm), too. SHOTS names a folder that keeps the pictures.
+# Tests the inspector and cluster web pages in Chromium, with axe-core (npm). Set SHOTS to a directory to keep
+# screenshots.
 pages: AXE := target/axe/package/axe.js
 pages:
 	tools/setup pages
@@ -61,12 +67,12 @@ pages:
 	test -f $(AXE) || { mkdir -p target/axe && cd target/axe && npm pack --silent axe-core@4.14.1 && tar xzf axe-core-4.14.1.tgz; }
 	AXE=$(AXE) tests/pages/run
 
-# The cluster's tables and links in CLUSTER_SEEDS (10000) worlds of faults.
+# Simulates cluster replication and links under faults, for CLUSTER_SEEDS (10000) seeds.
 simulation:
 	tools/setup build
 	CLUSTER_SEEDS=$${CLUSTER_SEEDS:-10000} cargo test --release -p piko-cluster --test simulation
 
-# Feeds every parser with damaged input, FUZZ_SECONDS (60) each.
+# Fuzzes every parser for FUZZ_SECONDS (60) each.
 fuzz:
 	tools/setup build
 	tools/fuzz
@@ -92,48 +98,50 @@ bench-quick: piko
 	tools/setup bench
 	python3 tools/bench --only curve,bodies,plugins,memory --rounds 10 --write
 
-# piko:latest, in the local container engine.
+# Builds piko:latest in the local container engine.
 image:
 	tools/image
 
-# The image and docs/demo, run. Says so where no engine is.
+# Runs the image and docs/demo. Reports it if there is no container engine.
 image-test:
 	tests/image/run
 
-# Everything that is published, in dist/: docs/packaging.md.
+# Builds all release artifacts into dist/. See docs/contributing/packaging.md.
 dist:
 	tools/dist
 
-# A million mixed requests on kept connections, none of which may be lost. Some minutes.
+# Sends a million mixed requests over persistent connections; none may be lost. Takes a few minutes.
 million: piko
 	tools/setup bench
 	python3 tools/bench/million.py
 
-# The Debian package in dist/, installed, started, upgraded and removed in a container.
+# Installs, starts, upgrades and removes the Debian package from dist/ in a container.
 package-test:
 	tests/package/run
 
-# deploy/alerts: syntax, tests, runbooks. deploy/dashboards: does every panel have data?
+# Checks the syntax, tests and runbooks of deploy/alerts, and that every panel in deploy/dashboards has data.
 alerts:
 	tools/alerts
 	cargo build --bin piko
 	tests/dashboards/run
 
-# The Helm chart and the Kustomize base: rendered, against schemas, equal.
+# Renders the Helm chart and the Kustomize base, validates them against schemas and checks that they match.
 chart:
 	tools/chart
 
-# git, redis, gRPC and others, direct and through nodes and balancers; writes docs/compatibility.md. Some ten minutes.
+# Runs git, redis, gRPC and other programs directly and through nodes and load balancers; writes docs/compatibility.md.
+# About ten minutes.
 programs: piko
 	tools/setup programs
 	tests/programs/run --write
 
-# Faults of a running cluster, beside NGINX and HAProxy; writes docs/reliability.md. Some ten minutes; needs root.
+# Injects faults into a running cluster, next to NGINX and HAProxy; writes docs/reliability.md. About ten minutes; needs
+# root.
 chaos: piko
 	tools/setup test
 	python3 tests/faults $(if $(ONLY),--only $(ONLY),--write)
 
-# Mixed traffic for SOAK_SECONDS (1800): is anything lost, does anything grow? Needs root.
+# Runs mixed traffic for SOAK_SECONDS (1800) and checks for lost requests and leaks. Needs root.
 soak: piko
 	tools/setup test
 	python3 tests/faults/soak.py

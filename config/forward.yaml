@@ -22,13 +22,13 @@ connect:
   tls:
     # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
     root_cas: null
-    # PEM file of our own certificate, for servers that ask for one.
+    # PEM file with a client certificate, for servers that require one.
     cert: null
-    # PEM file of its key.
+    # PEM file with the client certificate's private key.
     key: null
-    # The name the server's certificate has to be for. Empty: the host that is connected to.
+    # The name that the server's certificate must match. If empty, the host being connected to.
     server_name: ""
-    # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+    # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
     insecure_skip_verify: false
 
 log:

@@ -141,24 +141,25 @@ proxy:
       tls:
         # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
         root_cas: null
-        # PEM file of our own certificate, for servers that ask for one.
+        # PEM file with a client certificate, for servers that require one.
         cert: null
-        # PEM file of its key.
+        # PEM file with the client certificate's private key.
         key: null
-        # The name the server's certificate has to be for. Empty: the host that is connected to.
+        # The name that the server's certificate must match. If empty, the host being connected to.
         server_name: ""
-        # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+        # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
         insecure_skip_verify: false
   # Tenants whose endpoints clients reach by a domain, or with keys of their own:
   # `acme: {domains: [acme.example.com], auth: {…}}`. With `auth`, requests to that tenant need its tokens and no
   # others. In the file only.
   tenants: {}
   tls:
-    # PEM file of the port's certificate and those that lead to its root. Read again when it changes.
+    # PEM file with the port's certificate, followed by its intermediates. Reloaded when it changes.
     cert: null
-    # PEM file of its key.
+    # PEM file with the certificate's private key.
     key: null
-    # PEM file of roots: only clients with a certificate of one of them may connect. Read again when it changes.
+    # PEM file with CA certificates. If set, clients must present a certificate issued by one of them. Reloaded when
+    # it changes.
     client_cas: null
 
 upstream:
@@ -203,20 +204,21 @@ upstream:
       tls:
         # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
         root_cas: null
-        # PEM file of our own certificate, for servers that ask for one.
+        # PEM file with a client certificate, for servers that require one.
         cert: null
-        # PEM file of its key.
+        # PEM file with the client certificate's private key.
         key: null
-        # The name the server's certificate has to be for. Empty: the host that is connected to.
+        # The name that the server's certificate must match. If empty, the host being connected to.
         server_name: ""
-        # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+        # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
         insecure_skip_verify: false
   tls:
-    # PEM file of the port's certificate and those that lead to its root. Read again when it changes.
+    # PEM file with the port's certificate, followed by its intermediates. Reloaded when it changes.
     cert: null
-    # PEM file of its key.
+    # PEM file with the certificate's private key.
     key: null
-    # PEM file of roots: only clients with a certificate of one of them may connect. Read again when it changes.
+    # PEM file with CA certificates. If set, clients must present a certificate issued by one of them. Reloaded when
+    # it changes.
     client_cas: null
   # Expect a PROXY protocol header (v1 or v2) on connections from `proxy.trusted_proxies`, as `proxy.proxy_protocol`
   # does. Needed when the load balancer sends it on every port.
@@ -282,20 +284,21 @@ admin:
       tls:
         # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
         root_cas: null
-        # PEM file of our own certificate, for servers that ask for one.
+        # PEM file with a client certificate, for servers that require one.
         cert: null
-        # PEM file of its key.
+        # PEM file with the client certificate's private key.
         key: null
-        # The name the server's certificate has to be for. Empty: the host that is connected to.
+        # The name that the server's certificate must match. If empty, the host being connected to.
         server_name: ""
-        # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+        # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
         insecure_skip_verify: false
   tls:
-    # PEM file of the port's certificate and those that lead to its root. Read again when it changes.
+    # PEM file with the port's certificate, followed by its intermediates. Reloaded when it changes.
     cert: null
-    # PEM file of its key.
+    # PEM file with the certificate's private key.
     key: null
-    # PEM file of roots: only clients with a certificate of one of them may connect. Read again when it changes.
+    # PEM file with CA certificates. If set, clients must present a certificate issued by one of them. Reloaded when
+    # it changes.
     client_cas: null
   connections:
     # Connections at once. A full port closes the one that has been idle longest for a new one. 0: the port's
@@ -361,13 +364,13 @@ cluster:
       client:
         # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
         root_cas: null
-        # PEM file of our own certificate, for servers that ask for one.
+        # PEM file with a client certificate, for servers that require one.
         cert: null
-        # PEM file of its key.
+        # PEM file with the client certificate's private key.
         key: null
-        # The name the server's certificate has to be for. Empty: the host that is connected to.
+        # The name that the server's certificate must match. If empty, the host being connected to.
         server_name: ""
-        # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+        # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
         insecure_skip_verify: false
     connections:
       # Connections at once. A full port closes the one that has been idle longest for a new one. 0: the port's
@@ -438,13 +441,13 @@ traces:
   tls:
     # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
     root_cas: null
-    # PEM file of our own certificate, for servers that ask for one.
+    # PEM file with a client certificate, for servers that require one.
     cert: null
-    # PEM file of its key.
+    # PEM file with the client certificate's private key.
     key: null
-    # The name the server's certificate has to be for. Empty: the host that is connected to.
+    # The name that the server's certificate must match. If empty, the host being connected to.
     server_name: ""
-    # Take any certificate. Whoever is on the way can then read and change everything: for tests only.
+    # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
     insecure_skip_verify: false
 
 log:
