@@ -10,10 +10,10 @@ use piko_wire::EndpointKey;
 use smol_str::SmolStr;
 
 use super::filter::affinity::KnownClient;
-use super::filter::concurrency::Permit;
 use super::head::forwarded::ClientInfo;
 use super::head::ntlm;
 use super::head::parse::ParsedHead;
+use super::limiter::Permit;
 use crate::error::Failure;
 use crate::metrics::{EndpointRequest, GaugeGuard};
 use crate::route::affinity::Key;

@@ -16,11 +16,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::context::Request;
-use super::filter::concurrency::Limits;
+use super::endpoint_map::PerEndpoint;
 use super::filter::request_id;
 use super::head::host::Domains;
+use super::limiter::Limits;
 use super::local_reply::pages::Pages;
-use super::policy::PerEndpoint;
 use crate::config::{RequestIds, TrustedProxies, UnderscoreHeaders};
 use crate::downstream::client::Client;
 use crate::metrics::Metrics;

@@ -3,6 +3,7 @@
 mod access_log;
 mod admission;
 mod context;
+mod endpoint_map;
 mod explain;
 mod filter;
 mod forward;
@@ -11,8 +12,8 @@ pub(crate) mod fuzz;
 mod gateway;
 pub(crate) mod head;
 mod lifecycle;
+pub(crate) mod limiter;
 mod local_reply;
-mod policy;
 pub(crate) mod rules;
 pub(crate) mod snapshot;
 mod trace;

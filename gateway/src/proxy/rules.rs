@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::filter::concurrency::Limits;
+use super::endpoint_map::PerEndpoint;
 use super::head::host::Domains;
-use super::policy::PerEndpoint;
+use super::limiter::Limits;
 use crate::config::ProxyConfig;
 use crate::metrics::Metrics;
 

@@ -4,7 +4,7 @@ use piko_wire::{NodeId, Protocol};
 use serde::Serialize;
 
 use crate::error::Failure;
-use crate::proxy::filter::concurrency::Usage;
+use crate::proxy::limiter::Usage;
 use crate::route::explain::{CandidateView, To};
 use crate::route::state::CandidateState;
 

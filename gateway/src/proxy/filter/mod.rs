@@ -1,7 +1,6 @@
 //! Request and response filters.
 
 pub(crate) mod affinity;
-pub(crate) mod concurrency;
 pub(crate) mod request_id;
 pub(crate) mod server_timing;
 pub(crate) mod wasm;

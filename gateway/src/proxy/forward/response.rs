@@ -12,10 +12,10 @@ use super::error::AttemptError;
 use super::response_body::{Next, ResponseBody};
 use crate::error::Failure;
 use crate::proxy::context::Request;
-use crate::proxy::filter::concurrency::Permit;
 use crate::proxy::filter::server_timing;
 use crate::proxy::filter::server_timing::Times;
 use crate::proxy::filter::{request_id, wasm};
+use crate::proxy::limiter::Permit;
 use crate::proxy::local_reply::pages::Page;
 use crate::route::Kind;
 

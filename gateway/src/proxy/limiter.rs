@@ -13,10 +13,10 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
+use super::endpoint_map::PerEndpoint;
 use crate::config::LimitsConfig;
 use crate::error::Failure;
 use crate::metrics::{Metrics, ShedReason};
-use crate::proxy::policy::PerEndpoint;
 
 /// Limits of listeners that are kept for the next request, whatever is in flight: clients choose the names.
 const KEPT: usize = 1_024;
