@@ -28,6 +28,7 @@ mod shutdown;
 mod tasks;
 #[doc(hidden)] // Public in release f304093.
 pub mod tls;
+mod transport;
 mod trust;
 mod upstream;
 mod watchdog;

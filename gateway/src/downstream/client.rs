@@ -12,7 +12,7 @@ use piko_tunnel::limits::FLUSH_DELAY;
 use pingora_core::protocols::http::ServerSession;
 use pingora_core::protocols::http::date::get_cached_date;
 use pingora_error::{Error, ErrorType, Result};
-use pingora_http::{RequestHeader, ResponseHeader};
+use pingora_http::ResponseHeader;
 use tokio::time::{sleep, timeout};
 
 use super::exchange::{self, BodyChunk, Exchange};
@@ -28,23 +28,16 @@ const MAX_LINGERED: usize = 16 << 20;
 /// How long that may take. NGINX has 5 s between two reads.
 const LINGER_TIME: Duration = Duration::from_secs(5);
 
-/// One request's client. Borrowed from its session for as long as the request is served.
-pub(crate) struct Client<'s> {
+/// The client side of one request. Unlike the session it can be shared, so both directions run concurrently.
+pub(crate) struct Client {
     exchange: Arc<dyn Exchange>,
-    head: &'s RequestHeader,
 }
 
-impl<'s> Client<'s> {
-    /// The client of a session that our own accept loops made.
-    pub(crate) fn of(session: &'s ServerSession) -> Result<Client<'s>> {
-        let head = session.req_header();
-        let exchange = exchange::of(head).ok_or_else(|| Failure::Internal.into_error())?;
-        Ok(Client { exchange, head })
-    }
-
-    /// The request's head, as it came.
-    pub(crate) fn head(&self) -> &'s RequestHeader {
-        self.head
+impl Client {
+    /// The client of a session that [`super::session`] created.
+    pub(crate) fn of(session: &ServerSession) -> Result<Client> {
+        let exchange = exchange::of(session.req_header()).ok_or_else(|| Failure::Internal.into_error())?;
+        Ok(Client { exchange })
     }
 
     /// The next piece of the request's body. Cancel safe. After [`BodyChunk::End`] it says so again.
@@ -63,9 +56,10 @@ impl<'s> Client<'s> {
         self.exchange.abandon(Reason::INTERNAL_ERROR);
     }
 
-    /// Breaks the answer off at once; `why` is the code of an HTTP/2 stream's reset.
-    pub(crate) fn abandon(&self, why: Reason) {
-        self.exchange.abandon(why);
+    /// Aborts the response at once. For HTTP/2 the code is `CANCEL`: `REFUSED_STREAM` would claim that the request was not
+    /// processed, and `NO_ERROR` that the response is complete (RFC 9113, sections 7 and 8.1).
+    pub(crate) fn cancel(&self) {
+        self.exchange.abandon(Reason::CANCEL);
     }
 
     /// The last piece that was read ended the body, and nothing follows it.
@@ -136,7 +130,7 @@ impl<'s> Client<'s> {
     /// closed in stages (RFC 9112, section 9.6), since a reset would take unread bytes away from it. An HTTP/2
     /// stream with more is reset as its session is dropped (RFC 9113, section 8.1); with a small rest it is not,
     /// since h2 counts what comes for too many streams that it has reset as an attack.
-    pub(crate) async fn settle(&self) {
+    pub(crate) async fn drain_body(&self) {
         if self.body_ended() || self.discard(MAX_DRAINED, DRAIN_TIME).await {
             return;
         }

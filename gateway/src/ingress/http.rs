@@ -18,7 +18,6 @@ use super::{h1, h2};
 use crate::downstream::conn;
 use crate::metrics::Metrics;
 use crate::phase::Phase;
-use crate::plugins::Plugins;
 use crate::proxy::rules::Rules;
 use crate::proxy::snapshot::{Parts, PreparedConfig, SharedSnapshot, Snapshot};
 use crate::route::Router;
@@ -28,7 +27,6 @@ use crate::workers::{self, Workers};
 /// The parts of a node that the proxy port works with.
 pub(crate) struct ProxyParts {
     pub(crate) tls: Acceptor,
-    pub(crate) plugins: Arc<Plugins>,
     pub(crate) router: Arc<Router>,
     /// What decides where a request goes, shared with those who explain it.
     pub(crate) rules: Arc<ArcSwap<Rules>>,
@@ -53,9 +51,9 @@ pub(crate) struct Proxy {
     /// Ends connections that have no request.
     idle_end: CancellationToken,
     /// Ends WebSockets, as well as that can be done.
-    farewell: CancellationToken,
+    close_websockets: CancellationToken,
     /// Ends all other requests.
-    over: CancellationToken,
+    abort_requests: CancellationToken,
     stop: watch::Sender<bool>,
     parts: Parts,
     made: Mutex<SharedSnapshot>,
@@ -72,17 +70,16 @@ impl Proxy {
         parts: ProxyParts,
         workers: &Workers,
     ) -> std::io::Result<Proxy> {
-        let ProxyParts { tls, plugins, router, rules, metrics, traces, phase } = parts;
-        let (farewell, over) = (CancellationToken::new(), CancellationToken::new());
+        let ProxyParts { tls, router, rules, metrics, traces, phase } = parts;
+        let (close_websockets, abort_requests) = (CancellationToken::new(), CancellationToken::new());
         let parts = Parts {
             rules,
             router,
             metrics,
-            plugins,
             traces,
             phase,
-            farewell: farewell.clone(),
-            over: over.clone(),
+            close_websockets: close_websockets.clone(),
+            abort_requests: abort_requests.clone(),
         };
         let made = SharedSnapshot::new(fresh, Rules::clone(&parts.rules.load()));
         let (stop, stopping) = watch::channel(false);
@@ -117,7 +114,7 @@ impl Proxy {
             )?;
         }
         let made = Mutex::new(made);
-        Ok(Proxy { port, idle_end, farewell, over, stop, parts, made, apps })
+        Ok(Proxy { port, idle_end, close_websockets, abort_requests, stop, parts, made, apps })
     }
 
     /// Serves by another configuration from the next request on, also on connections that are open. Those keep the
@@ -139,15 +136,15 @@ impl Proxy {
         if timeout_at(quiet, self.port.tasks().wait()).await.is_err() {
             self.idle_end.cancel();
         }
-        let farewell = Instant::now() + deadline.saturating_duration_since(Instant::now() + FAREWELL);
-        if timeout_at(farewell, self.port.tasks().wait()).await.is_err() {
-            self.farewell.cancel();
+        let close_websockets = Instant::now() + deadline.saturating_duration_since(Instant::now() + FAREWELL);
+        if timeout_at(close_websockets, self.port.tasks().wait()).await.is_err() {
+            self.close_websockets.cancel();
         }
         if timeout_at(deadline, self.port.tasks().wait()).await.is_ok() {
             return 0;
         }
         let cut = self.port.tasks().len();
-        self.over.cancel();
+        self.abort_requests.cancel();
         self.port.drain(Instant::now() + LAST_WORD).await.max(cut)
     }
 }

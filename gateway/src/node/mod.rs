@@ -81,7 +81,8 @@ impl Node {
         let link_auth = LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?;
         let stalled = metrics.targets.stalled.clone();
         let settings = Settings { stalled, ..Settings::from(&config.tunnel) };
-        let rules = Arc::new(ArcSwap::from_pointee(Rules::new(&config.proxy, &metrics)));
+        let rules = Rules::new(&config.proxy, &metrics, plugins.clone(), routing.router.clone());
+        let rules = Arc::new(ArcSwap::from_pointee(rules));
         let shared = Shared { routing, plugins, metrics, rules, link_auth, settings, workers, traces };
         let background = shared.upkeep(&tls, &guards);
 

@@ -102,7 +102,6 @@ impl Shared {
         Explainer {
             rules: self.rules.clone(),
             router: self.routing.router.clone(),
-            plugins: self.plugins.clone(),
             table: self.routing.table.clone(),
             phase,
         }
@@ -162,7 +161,6 @@ impl Shared {
     ) -> std::io::Result<Proxy> {
         let parts = ProxyParts {
             tls,
-            plugins: self.plugins.clone(),
             router: self.routing.router.clone(),
             rules: self.rules.clone(),
             metrics: self.metrics.clone(),

@@ -1,32 +1,29 @@
-//! Judges the answer of an agent, and says whether another one is asked.
+//! One attempt of a relayed stream at a local agent: the wait for its response head, and the outcome.
 
-use std::future::{Future as _, poll_fn};
-use std::pin::Pin;
-use std::task::Poll;
 use std::time::Duration;
 
-use h2::client::ResponseFuture;
-use h2::{Reason, RecvStream};
-use http::{HeaderMap, HeaderValue, Response};
+use h2::Reason;
+use http::{HeaderMap, HeaderValue};
 use piko_tunnel::liveness::suspicion::PING_AFTER;
-use piko_tunnel::session::node::Opener;
-use piko_tunnel::stream::classify;
-use piko_tunnel::stream::classify::FailureClass;
+use piko_tunnel::stream::classify::{FailureClass, overload_reason, tunnel_lost_reason};
 use piko_wire::{RouteKey, headers};
 use tokio::time::timeout;
 
+use crate::route::dispatch::Attempts;
 use crate::route::outlier::{Fault, Outcome};
-use crate::route::{Exclusion, InFlight, Kind, Router};
+use crate::route::{InFlight, Kind, Router};
+use crate::transport::{PendingResponse, ResponseHead, StreamError, StreamErrorKind, Transport};
 
-/// Agents of this node that are asked before the stream is refused.
-pub(super) const MAX_TRIES: usize = 3;
+/// Most attempts at local agents before the stream is refused.
+pub(super) const MAX_ATTEMPTS: usize = 3;
 
-/// Why a stream is not, or not wholly, passed on.
+/// Why a stream was not relayed to its end.
 pub(super) enum Stop {
+    /// The other node's stream is reset with this code, from which it decides whether to retry.
     Reset(Reason),
-    /// The answer had begun. Its stream is reset as it is dropped, behind what was sent: see `Sender::body`.
+    /// The response had started. Dropping the stream resets it after the data that was sent: see `Sender::body`.
     Truncated,
-    /// This agent's service has nothing of the request, or may get it twice: another one's is asked.
+    /// The service did not get the request, or may get it twice, so another upstream should have it.
     Elsewhere,
 }
 
@@ -36,108 +33,91 @@ impl From<Reason> for Stop {
     }
 }
 
-/// Judges the answer of one agent.
+impl From<StreamError> for Stop {
+    fn from(error: StreamError) -> Stop {
+        Stop::Reset(match error.kind() {
+            StreamErrorKind::Refused => Reason::REFUSED_STREAM,
+            StreamErrorKind::Overloaded => overload_reason(),
+            StreamErrorKind::TunnelLost | StreamErrorKind::RemoteTunnelLost => tunnel_lost_reason(),
+            StreamErrorKind::Reset => Reason::INTERNAL_ERROR,
+        })
+    }
+}
+
 pub(super) struct RelayAttempt<'a> {
     pub(super) router: &'a Router,
     pub(super) route: &'a RouteKey,
-    pub(super) tried: &'a [Exclusion],
-    pub(super) in_flight: InFlight,
-    /// All of the request is in its head.
-    pub(super) whole: bool,
-    /// And its service may do it twice.
+    pub(super) attempts: &'a Attempts,
+    pub(super) upstream: InFlight,
+    pub(super) transport: Transport,
+    /// The request has no body, so this node can replay it.
+    pub(super) bodiless: bool,
+    /// It is also idempotent.
     pub(super) repeatable: bool,
-    /// The agent was set aside, and so long it may take to show that its service works.
-    pub(super) hedge: Option<Duration>,
+    /// Set for a half-open probe of an ejected agent.
+    pub(super) probe_timeout: Option<Duration>,
 }
 
 impl RelayAttempt<'_> {
-    /// May another agent of this node have the request?
-    pub(super) fn may_go_here(&self) -> bool {
-        self.whole && self.tried.len() < MAX_TRIES && self.router.alternatives(self.route, self.tried).here
+    /// Whether another agent of this node could take the request.
+    pub(super) fn can_retry_locally(&self) -> bool {
+        self.bodiless
+            && self.attempts.count < MAX_ATTEMPTS
+            && self.router.alternatives(self.route, &self.attempts.excluded).here
     }
 
-    /// Or one of another node?
-    pub(super) fn may_go_elsewhere(&self) -> bool {
-        self.may_go_here() || self.router.alternatives(self.route, self.tried).away
+    /// Whether any other agent could, here or on another node.
+    pub(super) fn has_alternative(&self) -> bool {
+        self.can_retry_locally() || self.router.alternatives(self.route, &self.attempts.excluded).away
     }
 
-    /// Tells the other node, for its access log, which agent answered. A node further on has told it already.
-    pub(super) fn name_agent(&self, answer: &mut HeaderMap) {
-        let Kind::Agent { agent_id, .. } = self.in_flight.target().kind() else { return };
-        answer.remove(headers::FORWARD);
+    /// Names the responding agent for the other node's access log. On a detour, the last node has done that.
+    pub(super) fn name_agent(&self, response: &mut HeaderMap) {
+        let Kind::Agent { agent_id, .. } = self.upstream.target().kind() else { return };
+        response.remove(headers::FORWARD);
         if let Ok(id) = HeaderValue::from_str(agent_id) {
-            answer.insert(headers::FORWARD, id);
+            response.insert(headers::FORWARD, id);
         }
     }
 
-    /// Ready when the agent's tunnel is doubted, if the request may go elsewhere then.
-    async fn leave(&self, opener: &Opener) {
-        opener.suspected().await;
-        if !self.repeatable || !self.may_go_elsewhere() {
-            std::future::pending::<()>().await;
-        }
-    }
-
-    /// The answer's head, or what is to happen instead of passing it on.
-    pub(super) async fn head(&self, response: &mut ResponseFuture, opener: &Opener) -> Result<Head, Stop> {
+    /// The next response head, unless the request should move to another upstream.
+    pub(super) async fn next_head(&self, response: &mut PendingResponse) -> Result<ResponseHead, Stop> {
         let head = async {
-            let mut head = std::pin::pin!(next_head(response));
-            // No tunnel is doubted sooner than that, and most answers come sooner: nothing else is watched yet.
+            let mut head = std::pin::pin!(self.transport.next_head(response));
+            // A tunnel cannot become suspect sooner, and most responses arrive before then.
             if let Ok(head) = timeout(PING_AFTER, &mut head).await {
-                return head.map_err(|e| reason(&e).into());
+                return Ok(head?);
             }
             tokio::select! {
-                // An answer that has come counts, doubt or not.
                 biased;
-                head = head => head.map_err(|e| reason(&e).into()),
-                () = self.leave(opener) => Err(Stop::Elsewhere),
+                head = head => Ok(head?),
+                () = self.fail_over() => Err(Stop::Elsewhere),
             }
         };
-        let head = match self.hedge {
+        let head = match self.probe_timeout {
             Some(limit) => timeout(limit, head).await.map_err(|_| {
-                self.in_flight.record(Outcome::Bad(Fault::Timeout));
+                self.upstream.record(Outcome::Bad(Fault::Timeout));
                 Stop::Elsewhere
-            })?,
-            None => head.await,
+            })??,
+            None => head.await?,
         };
-        let head = head?;
-        if let Head::Final(answer) = &head {
-            let blame = FailureClass::of_response(answer.headers());
-            let verdict = Outcome::of(answer.status(), blame, &self.router.rules());
-            self.in_flight.record(verdict);
-            let unreached = blame == Some(FailureClass::NotReached) && self.may_go_here();
-            if unreached || self.hedge.is_some() && matches!(verdict, Outcome::Bad(_)) {
+        if let ResponseHead::Final(response) = &head {
+            let class = FailureClass::of_response(response.headers());
+            let outcome = Outcome::of(response.status(), class, &self.router.rules());
+            self.upstream.record(outcome);
+            let not_reached = class == Some(FailureClass::NotReached) && self.can_retry_locally();
+            if not_reached || self.probe_timeout.is_some() && matches!(outcome, Outcome::Bad(_)) {
                 return Err(Stop::Elsewhere);
             }
         }
         Ok(head)
     }
-}
 
-pub(super) enum Head {
-    Informational(Response<()>),
-    Final(Response<RecvStream>),
-}
-
-async fn next_head(response: &mut ResponseFuture) -> Result<Head, h2::Error> {
-    poll_fn(|cx| match response.poll_informational(cx) {
-        Poll::Ready(Some(head)) => Poll::Ready(head.map(Head::Informational)),
-        // There is none, or there will be none any more.
-        Poll::Ready(None) | Poll::Pending => Pin::new(&mut *response).poll(cx).map_ok(Head::Final),
-    })
-    .await
-}
-
-/// The reason to pass on of a stream that broke before its answer: the other node decides by it whether to retry.
-fn reason(error: &h2::Error) -> Reason {
-    let drained = error.is_go_away() && error.is_remote() && error.reason() == Some(Reason::NO_ERROR);
-    let by = |reason| error.is_reset() && error.reason() == Some(reason);
-    match () {
-        () if drained || by(Reason::REFUSED_STREAM) => Reason::REFUSED_STREAM,
-        () if by(classify::overload_reason()) => classify::overload_reason(),
-        () if by(classify::tunnel_lost_reason()) || !(error.is_remote() && error.is_reset()) => {
-            classify::tunnel_lost_reason()
+    /// Completes when the tunnel becomes suspect and the request can move.
+    async fn fail_over(&self) {
+        self.transport.suspected().await;
+        if !self.repeatable || !self.has_alternative() {
+            std::future::pending::<()>().await;
         }
-        () => Reason::INTERNAL_ERROR,
     }
 }

@@ -32,7 +32,7 @@ pub(super) enum LinkError {
     #[error(transparent)]
     Session(#[from] SessionError),
     #[error("ask which process it is: {0}")]
-    Criteria(#[from] QueryError),
+    Query(#[from] QueryError),
     #[error("another process lives at that address")]
     Another,
 }

@@ -200,7 +200,7 @@ async fn keep_informed(node: &RemoteNode, target: &Target, table: &Table) -> Inf
             }
             continue;
         };
-        let news = match sync::news(target.open().await.1, far, have).await {
+        let news = match sync::news(target, far, have).await {
             Ok(news) => news,
             Err(error) => {
                 debug!(node.id = %node.id, %error, "failed to ask a peer for news");

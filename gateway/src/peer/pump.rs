@@ -13,13 +13,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::Reason;
-use h2::client::{ResponseFuture, SendRequest};
 use h2::server::SendResponse;
 use http::{Method, Request, Response, request};
 use piko_tunnel::FrameSize;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
-use piko_tunnel::liveness::suspicion::Waiting;
-use piko_tunnel::session::node::Opener;
 use piko_tunnel::stream::body::RecvBody;
 use piko_tunnel::stream::classify::timeout_reason;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
@@ -27,8 +24,9 @@ use piko_tunnel::stream::send::{SendBodyError, Sender};
 use piko_wire::{grpc, headers};
 use tokio::time::timeout;
 
-use super::attempt::{Head, RelayAttempt, Stop};
+use super::attempt::{RelayAttempt, Stop};
 use crate::route::outlier::{Fault, Outcome};
+use crate::transport::{PendingResponse, RequestSender, ResponseHead};
 
 /// How long what a client said before it went may take to the service, which may read no more.
 const LAST_WORDS: Duration = Duration::from_secs(10);
@@ -44,8 +42,7 @@ pub(super) async fn pump(
     (parts, body): (request::Parts, Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
     size: &FrameSize,
-    mut sender: SendRequest<Bytes>,
-    opener: &Opener,
+    sender: RequestSender,
     attempt: &RelayAttempt<'_>,
 ) -> Result<(), Stop> {
     let body = body.filter(|body| !body.is_end_stream());
@@ -55,16 +52,15 @@ pub(super) async fn pump(
     {
         body.extend_timeout();
     }
-    let waiting = opener.wait();
-    let sent = sender.send_request(Request::from_parts(parts, ()), body.is_none());
+    let sent = attempt.transport.send_request(sender, Request::from_parts(parts, ()), body.is_none());
     let (response, upload) = sent.map_err(|_| Reason::REFUSED_STREAM)?;
     let up = async {
         match body {
             None => Ok(()),
-            Some(body) => send_up(body, opener.sender(upload)).await,
+            Some(body) => send_up(body, upload).await,
         }
     };
-    let down = send_down((response, waiting), respond, size, opener, connect, attempt);
+    let down = send_down(response, respond, size, connect, attempt);
     tokio::pin!(up, down);
     tokio::select! {
         done = &mut down => match done? {
@@ -98,40 +94,38 @@ async fn send_up(body: Receiver, upload: Sender) -> Result<(), Reason> {
 
 /// The answer: informational heads as they come, then the final one, the body and its trailers.
 async fn send_down(
-    (mut response, waiting): (ResponseFuture, Waiting),
+    mut pending: PendingResponse,
     respond: &mut SendResponse<Bytes>,
     size: &FrameSize,
-    opener: &Opener,
     connect: bool,
     attempt: &RelayAttempt<'_>,
 ) -> Result<Remainder, Stop> {
     let mut informational = 0;
     let response = loop {
         let head = tokio::select! {
-            head = attempt.head(&mut response, opener) => head?,
+            head = attempt.next_head(&mut pending) => head?,
             // The client hung up before there was an answer, or the other node has waited long enough.
             reset = poll_fn(|cx| respond.poll_reset(cx)) => {
                 if reset.is_ok_and(|reason| reason == timeout_reason()) {
-                    attempt.in_flight.record(Outcome::Bad(Fault::Timeout));
+                    attempt.upstream.record(Outcome::Bad(Fault::Timeout));
                 }
                 return Err(Reason::CANCEL.into());
             }
         };
         match head {
             // More are dropped, and the wait goes on.
-            Head::Informational(_) if informational == MAX_INFORMATIONAL => {}
-            Head::Informational(head) => {
+            ResponseHead::Informational(_) if informational == MAX_INFORMATIONAL => {}
+            ResponseHead::Informational(head) => {
                 informational += 1;
                 respond.send_informational(head).map_err(|_| Reason::INTERNAL_ERROR)?;
             }
-            Head::Final(response) => break response,
+            ResponseHead::Final(response) => break response,
         }
     };
     // The head is here: from now on the service may be silent, and that is no reason to doubt the tunnel.
-    drop(waiting);
+    drop(pending);
     let (mut parts, body) = response.into_parts();
     attempt.name_agent(&mut parts.headers);
-    let body = opener.windows().receive(body);
     let end = body.is_end_stream();
     let byte_stream = match connect {
         true => parts.status.is_success(),
@@ -139,7 +133,7 @@ async fn send_down(
     };
     let after = if byte_stream { Remainder::RestOfUpload } else { Remainder::Nothing };
     if byte_stream || grpc::may_stay_open(&parts.headers) {
-        attempt.in_flight.release();
+        attempt.upstream.release();
     }
     if byte_stream {
         body.extend_timeout();

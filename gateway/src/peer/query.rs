@@ -14,13 +14,14 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use piko_tunnel::handshake::INSPECT_PATH;
 use piko_tunnel::session::agent::Incoming;
+use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::send::send_response;
 use piko_wire::{NodeId, headers};
 use tokio::time::timeout;
 use tracing::debug;
 
-use crate::route::target::RequestHandle;
 use crate::route::{Links, Target};
+use crate::transport::{RequestSender, ResponseHead, StreamError, StreamErrorKind, Transport};
 
 /// The whole answer of the other node.
 const WITHIN: Duration = Duration::from_secs(15);
@@ -77,58 +78,80 @@ pub(crate) async fn query(
         Ok(target) => target,
         Err(_) => return Err(QueryError::NoLink),
     };
-    query_over(target.open().await.1, method, path).await
+    query_over(&target, method, path).await
 }
 
 /// Asks the node at the other end of a link.
 pub(crate) async fn query_over(
-    link: RequestHandle,
+    link: &Target,
     method: &Method,
     path: &str,
 ) -> Result<QueryResponse, QueryError> {
-    exchange(link, method, &format!("{PREFIX}{path}")).await
+    let (lane, sender) = link.open().await;
+    exchange(&lane.transport, sender, method, &format!("{PREFIX}{path}")).await
 }
 
-/// Asks an agent for what its inspector keeps: `requests?status=5xx`.
+/// Queries a node over a connection that is not a link yet.
+pub(super) async fn query_connection(
+    transport: &Transport,
+    method: &Method,
+    path: &str,
+) -> Result<QueryResponse, QueryError> {
+    exchange(transport, transport.ready().await, method, &format!("{PREFIX}{path}")).await
+}
+
+/// Queries an agent's inspector, for example with `requests?status=5xx`.
 pub(crate) async fn query_agent(agent: &Target, path: &str) -> Result<QueryResponse, QueryError> {
-    exchange(agent.open().await.1, &Method::GET, &format!("{INSPECT_PATH}{path}")).await
+    let (lane, sender) = agent.open().await;
+    exchange(&lane.transport, sender, &Method::GET, &format!("{INSPECT_PATH}{path}")).await
 }
 
-async fn exchange(sender: RequestHandle, method: &Method, path: &str) -> Result<QueryResponse, QueryError> {
+async fn exchange(
+    transport: &Transport,
+    sender: Result<RequestSender, StreamError>,
+    method: &Method,
+    path: &str,
+) -> Result<QueryResponse, QueryError> {
     let whole = async {
-        let mut sender = sender.map_err(broke)?;
-        let uri = format!("http://piko{path}");
-        let request = Request::builder().method(method).uri(uri).body(()).map_err(broke)?;
-        let (response, _) = sender.send_request(request, true).map_err(broke)?;
-        let response_head = response.await.map_err(|e| match e.reason() {
-            Some(Reason::REFUSED_STREAM) => QueryError::Refused,
-            _ => broke(e),
-        });
-        let (parts, mut rest) = response_head?.into_parts();
+        let (head, mut rest) = send(transport, sender, method, path).await?.into_parts();
         let mut body = BytesMut::new();
-        while let Some(part) = rest.data().await {
-            let part = part.map_err(broke)?;
-            if body.len() + part.len() > MAX_ANSWER {
+        while let Some(chunk) = rest.data().await {
+            let chunk = chunk.map_err(broke)?;
+            if body.len() + chunk.len() > MAX_ANSWER {
                 return Err(QueryError::TooLarge);
             }
-            body.extend_from_slice(&part);
-            rest.flow_control().release_capacity(part.len()).map_err(broke)?;
+            body.extend_from_slice(&chunk);
         }
-        Ok(QueryResponse { status: parts.status, headers: parts.headers, body: body.freeze() })
+        Ok(QueryResponse { status: head.status, headers: head.headers, body: body.freeze() })
     };
     timeout(WITHIN, whole).await.map_err(|_| QueryError::Late)?
 }
 
-/// Waits until the other end answers anything, even a refusal, or the link breaks.
+/// Sends a bodiless request and waits for the final response head.
+async fn send(
+    transport: &Transport,
+    sender: Result<RequestSender, StreamError>,
+    method: &Method,
+    path: &str,
+) -> Result<Response<Receiver>, QueryError> {
+    let request =
+        Request::builder().method(method).uri(format!("http://piko{path}")).body(()).map_err(broke)?;
+    let mut response = transport.send_query(sender.map_err(broke)?, request).map_err(broke)?;
+    loop {
+        match transport.next_head(&mut response).await {
+            Ok(ResponseHead::Final(response)) => return Ok(response),
+            Ok(ResponseHead::Informational(_)) => {}
+            Err(error) if error.kind() == StreamErrorKind::Refused => return Err(QueryError::Refused),
+            Err(error) => return Err(broke(error)),
+        }
+    }
+}
+
+/// Waits until the other end sends any response, even a refusal, or the link fails.
 pub(crate) async fn is_there(target: &Target) {
-    let asked = async {
-        let mut sender = target.open().await.1.map_err(broke)?;
-        let request = Request::head(format!("http://piko{PREFIX}/health")).body(()).map_err(broke)?;
-        let (response, _) = sender.send_request(request, true).map_err(broke)?;
-        response.await.map(drop).map_err(broke)
-    };
-    if let Err(error) = asked.await {
-        debug!(%error, "a peer would not say how it is");
+    let (lane, sender) = target.open().await;
+    if let Err(error) = send(&lane.transport, sender, &Method::HEAD, &format!("{PREFIX}/health")).await {
+        debug!(%error, "peer health query failed");
     }
 }
 

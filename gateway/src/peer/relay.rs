@@ -1,100 +1,159 @@
-//! One stream of another node: which agent of this one gets it, or which third node. `pump.rs` moves it.
+//! Relay of another node's stream to a local agent, or to a third node on a detour. [`super::pump`] moves the bytes.
 //!
-//! A request without a body goes to another agent if no service got it, or if the tunnel broke before the answer and it may
-//! be repeated.
+//! A bodiless request is retried at another local agent if no service got it, or if it is idempotent and the tunnel was lost
+//! before the response. A stream that no agent started on is refused, so the other node may retry it whatever its method.
 
 use std::future::poll_fn;
 
 use bytes::Bytes;
 use h2::Reason;
-use h2::client::SendRequest;
 use h2::server::SendResponse;
 use http::{HeaderMap, Method, Request, request};
 use piko_cluster::Hop;
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT, Traces};
 use piko_tunnel::FrameSize;
 use piko_tunnel::session::agent::Incoming;
-use piko_tunnel::session::node::Opener;
-use piko_tunnel::stream::classify;
+use piko_tunnel::stream::classify::{overload_reason, tunnel_lost_reason};
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey, headers};
 use smol_str::ToSmolStr as _;
 use tracing::debug;
 
-use super::attempt::{MAX_TRIES, RelayAttempt, Stop};
+use super::attempt::{MAX_ATTEMPTS, RelayAttempt, Stop};
 use super::pump::{pump, wants_byte_stream};
 use crate::error::Failure;
 use crate::route::affinity::Key;
-use crate::route::target::Lane;
-use crate::route::{Criteria, Exclusion, InFlight, Resend, Router};
+use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
+use crate::route::retry::{FailurePoint, RetryFacts};
+use crate::route::{Criteria, InFlight, Resend, Router};
+use crate::transport::{RequestSender, StreamError, Transport};
 
-/// Relays one stream. A stream that no agent here started on is refused, so that the other node
-/// may send it elsewhere whatever its method.
+/// A relayed stream in the retry loop.
+struct Relay<'a> {
+    router: &'a Router,
+    route: &'a RouteKey,
+    respond: &'a mut SendResponse<Bytes>,
+    frame_size: &'a FrameSize,
+    /// `None` once the request cannot be replayed.
+    head: Option<request::Parts>,
+    body: Option<Receiver>,
+    repeatable: bool,
+    key: Option<Key>,
+    resend: Resend,
+    attempts: Attempts,
+}
+
 pub(super) async fn relay(incoming: Incoming, router: &Router) {
     let Incoming { request, mut respond } = incoming;
-    // As at the proxy port: bytes come by CONNECT and go to listeners of bytes alone.
     let protocol = if request.method() == Method::CONNECT { Protocol::Tcp } else { Protocol::Http };
-    let Some(endpoint) = EndpointKey::of_stream(request.headers()) else {
-        respond.send_reset(Reason::PROTOCOL_ERROR);
-        return;
+    let (mut head, body) = request.into_parts();
+    let (Some(endpoint), Some(hop)) = (EndpointKey::of_stream(&head.headers), hop(&mut head.headers)) else {
+        return respond.send_reset(Reason::PROTOCOL_ERROR);
     };
-    let route = endpoint.by(protocol);
-    let (mut parts, body) = request.into_parts();
-    let size = body.frame_size().clone();
-    headers::keep_unindexed(&mut parts.headers);
-    let Some(hop) = hop(&mut parts.headers) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
+    let (route, frame_size) = (&endpoint.by(protocol), &body.frame_size().clone());
     if let Some((node, Hop::Last)) = hop.next() {
-        if let Err(reason) = pass_on(router, &node, &route, (parts, Some(body)), &mut respond, &size).await {
-            debug!(%endpoint, node.id = %node, ?reason, "did not pass a peer's request on");
+        if let Err(reason) = detour(router, &node, route, (head, Some(body)), &mut respond, frame_size).await
+        {
+            debug!(%endpoint, node.id = %node, ?reason, "failed to forward a peer's request");
             respond.send_reset(reason);
         }
         return;
     }
-    // It is for the choice here, and no agent's business. Nodes of earlier versions name a login alone.
-    let key = parts.headers.remove(headers::AFFINITY).and_then(|key| Key::read(&key));
-    let key = key.or_else(|| parts.headers.get(headers::CLIENT).map(|name| Key::of(name.as_bytes())));
-    let repeatable = parts.method.is_idempotent() && body.is_end_stream();
-    let bodyless = body.is_end_stream() || wants_byte_stream(&parts);
-    let resend = Resend::take(&mut parts.headers, bodyless);
-    let (mut body, mut tried) = (Some(body), Vec::new());
-    loop {
-        let opened = tokio::select! {
-            opened = open(router, &route, repeatable, key, resend, &mut tried) => opened,
-            // The client is gone, or the other node asks elsewhere.
-            _ = poll_fn(|cx| respond.poll_reset(cx)) => return,
+    // The agent has no use for the affinity key. Nodes of earlier releases send only the NTLM connection.
+    let key = head.headers.remove(headers::AFFINITY).and_then(|key| Key::read(&key));
+    let key = key.or_else(|| head.headers.get(headers::CLIENT).map(|name| Key::of(name.as_bytes())));
+    let bodiless = body.is_end_stream() || wants_byte_stream(&head);
+    let mut relay = Relay {
+        router,
+        route,
+        respond: &mut respond,
+        frame_size,
+        repeatable: head.method.is_idempotent() && body.is_end_stream(),
+        key,
+        resend: Resend::take(&mut head.headers, bodiless),
+        head: Some(head),
+        body: Some(body),
+        attempts: Attempts::default(),
+    };
+    if let Err(Some(reason)) = dispatch(&mut relay).await {
+        relay.respond.send_reset(reason);
+    }
+}
+
+impl Dispatch for Relay<'_> {
+    /// The code to reset the stream with, or `None` if it has already ended.
+    type Error = Option<Reason>;
+
+    const MAX_ATTEMPTS: usize = MAX_ATTEMPTS;
+
+    fn attempts(&mut self) -> &mut Attempts {
+        &mut self.attempts
+    }
+
+    fn retry_facts(&self) -> RetryFacts {
+        RetryFacts {
+            idempotent: self.repeatable,
+            replayable: self.head.is_some(),
+            attempts: self.attempts.count,
+        }
+    }
+
+    async fn select(&mut self) -> Result<InFlight, Option<Reason>> {
+        let criteria =
+            Criteria { tried: &self.attempts.excluded, repeatable: self.repeatable, key: self.key };
+        let selected = tokio::select! {
+            selected = self.router.select_local(self.route, criteria, self.resend) => selected,
+            // The client disconnected, or the other node retries elsewhere.
+            _ = poll_fn(|cx| self.respond.poll_reset(cx)) => return Err(None),
         };
-        let Some((in_flight, opener, sender)) = opened else {
-            let (why, _) = router.no_upstream_reason(&route, &tried);
-            debug!(%endpoint, ?protocol, why = why.reply().message, "refused a peer's request");
-            let full = why == Failure::TunnelOverloaded;
-            return respond.send_reset(if full {
-                classify::overload_reason()
-            } else {
-                Reason::REFUSED_STREAM
-            });
+        selected.ok_or_else(|| Some(self.refusal()))
+    }
+
+    async fn attempt(
+        &mut self,
+        upstream: InFlight,
+        transport: Transport,
+        sender: Result<RequestSender, StreamError>,
+    ) -> Result<(), Failed<Option<Reason>>> {
+        let Some((sender, head)) = sender.ok().and_then(|sender| Some((sender, self.head.take()?))) else {
+            return Err(Failed { point: FailurePoint::NothingSent, error: Some(self.refusal()) });
         };
-        tried.push(in_flight.exclusion());
-        let whole = body.as_ref().is_none_or(Receiver::is_end_stream);
-        let mut attempt =
-            RelayAttempt { router, route: &route, tried: &tried, in_flight, whole, repeatable, hedge: None };
-        attempt.hedge = attempt.in_flight.probe().filter(|_| repeatable && attempt.may_go_elsewhere());
-        let spare = attempt.may_go_here().then(|| parts.clone());
-        let stop = match pump((parts, body.take()), &mut respond, &size, sender, &opener, &attempt).await {
-            Ok(()) => return,
-            Err(stop) => stop,
+        let Relay { router, route, repeatable, .. } = *self;
+        let (attempts, bodiless) = (&self.attempts, self.body.as_ref().is_none_or(Receiver::is_end_stream));
+        let mut attempt = RelayAttempt {
+            router,
+            route,
+            attempts,
+            upstream,
+            transport,
+            bodiless,
+            repeatable,
+            probe_timeout: None,
         };
-        parts = match (stop, spare) {
-            (Stop::Elsewhere, Some(spare)) if attempt.may_go_here() => spare,
-            // The service may have acted on it.
-            (Stop::Reset(reason), Some(spare))
-                if reason == classify::tunnel_lost_reason() && repeatable && attempt.may_go_here() =>
-            {
-                spare
-            }
-            (Stop::Elsewhere, _) => return respond.send_reset(Reason::REFUSED_STREAM),
-            (Stop::Reset(reason), _) => return respond.send_reset(reason),
-            (Stop::Truncated, _) => return,
+        attempt.probe_timeout = attempt.upstream.probe().filter(|_| repeatable && attempt.has_alternative());
+        let copy = attempt.can_retry_locally().then(|| head.clone());
+        let Err(stop) = pump((head, self.body.take()), self.respond, self.frame_size, sender, &attempt).await
+        else {
+            return Ok(());
         };
+        self.head = copy.filter(|_| attempt.can_retry_locally());
+        let (point, error) = match stop {
+            Stop::Elsewhere => (FailurePoint::NotReached, Some(Reason::REFUSED_STREAM)),
+            Stop::Reset(reason) if reason == tunnel_lost_reason() => (FailurePoint::TunnelLost, Some(reason)),
+            Stop::Reset(reason) => (FailurePoint::Reset, Some(reason)),
+            Stop::Truncated => (FailurePoint::ResponseStarted, None),
+        };
+        Err(Failed { point, error })
+    }
+}
+
+impl Relay<'_> {
+    /// The reset code for a stream that no local agent can take.
+    fn refusal(&self) -> Reason {
+        let (failure, _) = self.router.no_upstream_reason(self.route, &self.attempts.excluded);
+        let RouteKey { endpoint, protocol } = self.route;
+        debug!(%endpoint, ?protocol, why = failure.reply().message, "refused a peer's request");
+        if failure == Failure::TunnelOverloaded { overload_reason() } else { Reason::REFUSED_STREAM }
     }
 }
 
@@ -119,43 +178,32 @@ fn hop(headers: &mut HeaderMap) -> Option<Hop> {
     }
 }
 
-/// Passes a stream on to another node, over this one's own link and no other way.
-async fn pass_on(
+/// Forwards a stream to `node` over this node's direct link, without retries.
+async fn detour(
     router: &Router,
     node: &NodeId,
     route: &RouteKey,
     request: (request::Parts, Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
-    size: &FrameSize,
+    frame_size: &FrameSize,
 ) -> Result<(), Reason> {
-    let in_flight = router.link(node).ok_or(Reason::REFUSED_STREAM)?;
-    let (Lane { opener, .. }, sender) = in_flight.target().open().await;
+    let upstream = router.link(node).ok_or(Reason::REFUSED_STREAM)?;
+    let (lane, sender) = upstream.target().open().await;
     let sender = sender.map_err(|_| Reason::REFUSED_STREAM)?;
-    let attempt =
-        RelayAttempt { router, route, tried: &[], in_flight, whole: false, repeatable: false, hedge: None };
-    match pump(request, respond, size, sender, &opener, &attempt).await {
-        Ok(()) => Ok(()),
+    let (attempts, transport) = (&Attempts::default(), lane.transport);
+    let attempt = RelayAttempt {
+        router,
+        route,
+        attempts,
+        upstream,
+        transport,
+        bodiless: false,
+        repeatable: false,
+        probe_timeout: None,
+    };
+    match pump(request, respond, frame_size, sender, &attempt).await {
+        Ok(()) | Err(Stop::Truncated) => Ok(()),
         Err(Stop::Reset(reason)) => Err(reason),
         Err(Stop::Elsewhere) => Err(Reason::REFUSED_STREAM),
-        Err(Stop::Truncated) => Ok(()),
     }
-}
-
-async fn open(
-    router: &Router,
-    route: &RouteKey,
-    repeatable: bool,
-    key: Option<Key>,
-    resend: Resend,
-    tried: &mut Vec<Exclusion>,
-) -> Option<(InFlight, Opener, SendRequest<Bytes>)> {
-    while tried.len() < MAX_TRIES {
-        let in_flight = router.select_local(route, Criteria { tried, repeatable, key }, resend).await?;
-        let (Lane { opener, .. }, sender) = in_flight.target().open().await;
-        match sender {
-            Ok(sender) => return Some((in_flight, opener, sender)),
-            Err(_) => tried.push(in_flight.exclusion()),
-        }
-    }
-    None
 }

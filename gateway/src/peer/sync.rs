@@ -14,9 +14,9 @@ use piko_cluster::{Message, encoding};
 use piko_tunnel::handshake;
 use piko_tunnel::session::node::Opener;
 
-use super::query::{QueryError, query_over};
+use super::query::{QueryError, query_connection, query_over};
 use crate::cluster::{Link, RemoteNode, Table};
-use crate::route::target::RequestHandle;
+use crate::route::Target;
 
 const NEWS: &str = "/news";
 /// The id of the node that answers.
@@ -26,7 +26,7 @@ const EPOCH: HeaderName = HeaderName::from_static("x-piko-node-epoch");
 
 /// Is the process at the other end of a link the one that it was dialled for?
 pub(super) async fn is_it(opener: &Opener, node: &RemoteNode) -> Result<bool, QueryError> {
-    let answer = query_over(opener.ready().await, &Method::HEAD, NEWS).await?;
+    let answer = query_connection(&opener.clone().into(), &Method::HEAD, NEWS).await?;
     Ok(is_of(&answer.headers, node))
 }
 
@@ -36,7 +36,7 @@ fn is_of(headers: &HeaderMap, node: &RemoteNode) -> bool {
 }
 
 /// Asks for the table messages that have not come in packets.
-pub(super) async fn news(link: RequestHandle, far: Link, have: u64) -> Result<Vec<Message>, QueryError> {
+pub(super) async fn news(link: &Target, far: Link, have: u64) -> Result<Vec<Message>, QueryError> {
     let question = format!("{NEWS}?epoch={}&have={have}", far.1);
     let answer = query_over(link, &Method::GET, &question).await?;
     encoding::decode_all(&answer.body).ok_or(QueryError::Malformed)

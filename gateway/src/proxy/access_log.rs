@@ -9,8 +9,8 @@ use piko_telemetry::traces::Context;
 use piko_wire::headers;
 use pingora_proxy::Session;
 
-use super::context::Request;
-use super::head::{forwarded, parse};
+use super::context::RequestContext;
+use super::head::forwarded;
 use crate::route::Kind;
 
 /// Writes the line of one request. `status` 0: no response was sent; where the client left before one, the line says
@@ -18,7 +18,7 @@ use crate::route::Kind;
 pub(crate) fn log(
     log: &AccessLog,
     session: &Session,
-    ctx: &Request,
+    ctx: &RequestContext,
     status: u16,
     failure: Option<&str>,
     elapsed: Duration,
@@ -34,26 +34,27 @@ pub(crate) fn log(
     let request_id = log.show(Field::RequestId, || request_id.and_then(|id| id.to_str().ok())).flatten();
     let trace_id = log.show(Field::TraceId, || Context::trace_id(&request.headers)).flatten();
     let method = log.show(Field::Method, || request.method.as_str());
-    let host = log.show(Field::Host, || parse::authority(request).ok().flatten()).flatten();
+    let host = log.show(Field::Host, || ctx.logged_host(request)).flatten();
     let path = log.show(Field::Path, || request.uri.path());
     let status = log.show(Field::Status, || status);
     let endpoint = ctx.endpoint.as_ref().filter(|_| log.show(Field::Endpoint, || ()).is_some());
-    let upstream = ctx.target.as_ref().map(|target| match target.kind() {
+    let upstream = ctx.attempts.last.as_ref().map(|target| match target.kind() {
         Kind::Agent { agent_id, .. } => agent_id.as_str(),
         Kind::Node { id } => id.as_str(),
     });
     let upstream = log.show(Field::Upstream, || upstream).flatten();
-    let agent = log.show(Field::Agent, || ctx.agent.get().and_then(|id| id.to_str().ok())).flatten();
+    let agent =
+        log.show(Field::Agent, || ctx.remote_agent.as_ref().and_then(|id| id.to_str().ok())).flatten();
     let plugin = log.show(Field::Plugin, || ctx.plugin.as_deref()).flatten();
     let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();
     let gone_s = log.show(Field::GoneS, || ctx.gone.map(|gone| gone.as_secs())).flatten();
-    let tries = log.show(Field::Tries, || ctx.tries);
+    let tries = log.show(Field::Tries, || ctx.attempts.count);
     let bytes_in = log.show(Field::BytesIn, || session.body_bytes_read());
     let bytes_out = log.show(Field::BytesOut, || session.body_bytes_sent());
     let duration_ms = log.show(Field::DurationMs, || ms(elapsed));
     let queue_ms = log.show(Field::QueueMs, || ms(ctx.queued));
-    let first_byte_ms = log.show(Field::FirstByteMs, || ctx.first_byte.get().copied().map(ms)).flatten();
+    let first_byte_ms = log.show(Field::FirstByteMs, || ctx.first_byte.map(ms)).flatten();
     let scheme = log.show(Field::Scheme, || forwarded::scheme(session));
     let protocol = log.show(Field::Protocol, || protocol(request.version));
     let user_agent = log.show(Field::UserAgent, || text(header::USER_AGENT)).flatten();

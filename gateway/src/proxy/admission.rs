@@ -1,158 +1,136 @@
-//! Before a request goes on: its head is parsed, its client admitted, its endpoint found.
+//! Admission steps that apply to every request: head validation, authentication, endpoint resolution and authorization.
 
 use http::{HeaderName, Version, header};
-use piko_auth::AdmittedRequest;
-use piko_plugin_host::ResponseChain;
-use piko_tunnel::boxed::boxed;
-use piko_wire::{EndpointKey, headers};
+use piko_wire::{RouteKey, headers};
 use pingora_error::Result;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
-use smol_str::SmolStr;
 
-use super::context::Request;
-use super::filter::request_id;
-use super::filter::wasm;
-use super::filter::wasm::{Decision, RequestFacts};
+use super::context::RequestContext;
 use super::gateway::Gateway;
-use super::head::parse;
 use super::head::parse::ParsedHead;
-use super::trace;
 use crate::config::UnderscoreHeaders;
+use crate::downstream::client::Client;
+use crate::downstream::session::HeadFailure;
 use crate::error::Failure;
-use crate::route::RequestedName;
 
-/// Header fields of one request. A field of two letters costs 300 bytes for as long as the request is at work, and one byte
-/// of the client's by HTTP/2: thousands in each would fill a node's memory. Browsers send some 200, nearly all of them
-/// cookies.
-const MAX_FIELDS: usize = 500;
+/// Most headers in one request. Each costs about 300 bytes of memory but as little as one byte of HPACK, so thousands per
+/// request could exhaust the node. Browsers send up to about 200, nearly all of them cookies.
+const MAX_HEADERS: usize = 500;
 
-impl Gateway {
-    /// Parses the head and leaves in it what is for the service and the plugins.
-    pub(crate) fn parse(&self, session: &mut Session, ctx: &mut Request) -> Result<(), Failure> {
-        let head = session.req_header_mut();
-        normalize_connection(head).map_err(|_| Failure::BadRequest)?;
-        // This node answers it, see `Client::send_continue`.
-        head.remove_header(&header::EXPECT);
-        request_id::settle(head, self.request_ids).map_err(|_| Failure::BadRequest)?;
-        self.trace(session, ctx).map_err(|_| Failure::BadRequest)?;
-        let head = session.req_header_mut();
-        self.settle_underscores(head)?;
-        let http2 = head.version == Version::HTTP_2;
-        let bodiless = http2 && session.downstream_session.is_body_empty();
-        let head = session.req_header();
-        ctx.incoming = ParsedHead::parse(head, bodiless)?;
-        ctx.request_size = ctx.incoming.header_bytes + head.uri.path().len();
-        if ctx.incoming.header_bytes > self.max_header_bytes || head.headers.len() > MAX_FIELDS {
-            return Err(Failure::HeadersTooLarge);
-        }
-        Ok(())
+/// Decides whether the connection is kept alive, and fails a request whose head the codec refused.
+pub(super) fn prepare_connection(
+    gateway: &Gateway,
+    session: &Session,
+    ctx: &mut RequestContext,
+) -> Result<()> {
+    let head = session.req_header();
+    if let Some(HeadFailure(failure)) = head.extensions.get() {
+        return Err(failure.into_error());
     }
+    // HTTP/1.0 has no 100 status, so its `Expect` is ignored.
+    ctx.expects_continue = head.version >= Version::HTTP_11
+        && head.headers.get(header::EXPECT).is_some_and(|value| headers::has_token(value, "100-continue"));
+    // Until the 100 is sent, it is unknown whether the client will send its body after a response.
+    Client::of(&session.downstream_session)?.keep(gateway.keep_alive && !ctx.expects_continue);
+    Ok(())
+}
 
-    /// CGI, WSGI and PHP know `X_Tenant` and `X-Tenant` by one name: a client could speak as a plugin or as
-    /// this node by the former.
-    fn settle_underscores(&self, head: &mut RequestHeader) -> Result<(), Failure> {
-        let underscored = |name: &&HeaderName| name.as_str().contains('_');
-        if self.underscore_headers == UnderscoreHeaders::Pass
-            || !head.headers.keys().any(|name| underscored(&name))
-        {
-            return Ok(());
-        }
-        if self.underscore_headers == UnderscoreHeaders::Reject {
-            return Err(Failure::UnderscoreHeader);
-        }
-        let names: Vec<HeaderName> = head.headers.keys().filter(underscored).cloned().collect();
-        for name in names {
-            head.remove_header(&name);
-        }
-        Ok(())
+/// Removes the headers that `Connection` nominates, and `Expect`, which this node handles.
+pub(super) fn strip_connection_options(head: &mut RequestHeader) -> Result<()> {
+    head.remove_header(&header::EXPECT);
+    let Some((names, connection)) = headers::normalize_connection(&head.headers) else { return Ok(()) };
+    for name in names {
+        head.remove_header(&name);
     }
-
-    /// Who asks, and as whose. The token that was used up here is gone then: it would open this port to any
-    /// plugin or service that reads it.
-    pub(crate) async fn admit(&self, session: &mut Session) -> Result<AdmittedRequest, Failure> {
-        let head = session.req_header_mut();
-        let authority = parse::authority(head).ok().flatten();
-        let domain = authority.and_then(|authority| self.domains.tenant(authority));
-        let admitted = self.auth.admit(&head.headers, domain).await.map_err(Failure::Denied)?;
-        if let Some(spent) = &admitted.spent {
-            head.remove_header(spent);
+    match connection {
+        Some(value) => {
+            head.insert_header(header::CONNECTION, value).map_err(|_| Failure::BadRequest.into_error())?
         }
-        Ok(admitted)
+        None => drop(head.remove_header(&header::CONNECTION)),
     }
+    Ok(())
+}
 
-    /// Which endpoint, by the client's word and the plugins'. True when a plugin has answered.
-    pub(crate) async fn find_endpoint(
-        &self,
-        session: &mut Session,
-        ctx: &mut Request,
-        admitted: &AdmittedRequest,
-    ) -> Result<bool> {
-        let head = session.req_header();
-        let authority = parse::authority(head).map_err(Failure::into_error)?;
-        let asked = ctx.incoming.asked(head, &self.domains);
-        let found = asked.and_then(|asked| self.router.resolve(&admitted.tenant, &asked));
-        let destination = match self.plugins.current() {
-            None => found.map_err(Failure::into_error)?,
-            Some(chain) => {
-                let authority: SmolStr = authority.unwrap_or_default().into();
-                let known = RequestFacts {
-                    found,
-                    authority: authority.clone(),
-                    client: ctx.client_info.address(),
-                    admitted,
-                };
-                let decision = boxed(|| wasm::on_request(chain, session, known)).await;
-                trace::plugins(ctx);
-                let destination = match decision? {
-                    Decision::Go(destination, taken) => {
-                        ctx.taken = Some(taken).filter(ResponseChain::wants_response);
-                        destination
-                    }
-                    Decision::Elsewhere(EndpointKey { tenant, endpoint }, taken) => {
-                        ctx.taken = Some(taken).filter(ResponseChain::wants_response);
-                        let resolved = self.router.resolve(&tenant, &RequestedName::Exact(endpoint));
-                        resolved.map_err(Failure::into_error)?
-                    }
-                    Decision::Failed(by) => {
-                        ctx.plugin = by.last().map(SmolStr::from);
-                        return Err(Failure::Plugin.into_error());
-                    }
-                    Decision::Answer(endpoint, head, body, by) => {
-                        ctx.endpoint = endpoint;
-                        ctx.plugin = by.last().map(SmolStr::from);
-                        Box::pin(self.reply(session, ctx, *head, body)).await?;
-                        return Ok(true);
-                    }
-                };
-                // After the last plugin: one may have named another part of a wildcard than the client's host does.
-                if !destination.fits_host(&authority) {
-                    return Err(Failure::NotPermitted.into_error());
-                }
-                destination
-            }
-        };
-        // After the last plugin: what is permitted and what is routed are one value.
-        if !destination.all_permitted(|endpoint| admitted.permits(endpoint)) {
-            return Err(Failure::NotPermitted.into_error());
+/// Parses the head into the context and applies the size limits.
+pub(super) fn parse_head(
+    gateway: &Gateway,
+    session: &mut Session,
+    ctx: &mut RequestContext,
+) -> Result<(), Failure> {
+    filter_underscores(session.req_header_mut(), gateway.underscore_headers)?;
+    let bodiless =
+        session.req_header().version == Version::HTTP_2 && session.downstream_session.is_body_empty();
+    let head = session.req_header();
+    ctx.head = ParsedHead::parse(head, bodiless)?;
+    ctx.request_size = ctx.head.header_bytes + head.uri.path().len();
+    if ctx.head.header_bytes > gateway.max_header_bytes || head.headers.len() > MAX_HEADERS {
+        return Err(Failure::HeadersTooLarge);
+    }
+    Ok(())
+}
+
+/// CGI, WSGI and PHP map `X_Tenant` and `X-Tenant` to one name, so a client could spoof a header that a plugin or this
+/// node sets.
+fn filter_underscores(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result<(), Failure> {
+    let underscored = |name: &&HeaderName| name.as_str().contains('_');
+    if policy == UnderscoreHeaders::Pass || !head.headers.keys().any(|name| underscored(&name)) {
+        return Ok(());
+    }
+    if policy == UnderscoreHeaders::Reject {
+        return Err(Failure::UnderscoreHeader);
+    }
+    let names: Vec<HeaderName> = head.headers.keys().filter(underscored).cloned().collect();
+    for name in names {
+        head.remove_header(&name);
+    }
+    Ok(())
+}
+
+/// Verifies the token and removes it, since a plugin or service could otherwise reuse it on this port.
+pub(super) async fn authenticate(
+    gateway: &Gateway,
+    session: &mut Session,
+    ctx: &mut RequestContext,
+) -> Result<(), Failure> {
+    let head = session.req_header_mut();
+    let tenant = ctx.head.host().and_then(|host| gateway.domains.tenant(host));
+    let identity = gateway.auth.admit(&head.headers, tenant).await.map_err(Failure::Denied)?;
+    if let Some(name) = &identity.spent {
+        head.remove_header(name);
+    }
+    ctx.identity = Some(identity);
+    Ok(())
+}
+
+/// Resolves the requested endpoint and selects its policy. A request without one may still get it from a plugin.
+pub(super) fn resolve_endpoint(
+    gateway: &Gateway,
+    session: &Session,
+    ctx: &mut RequestContext,
+) -> Result<(), Failure> {
+    let tenant = &ctx.identity.as_ref().ok_or(Failure::Internal)?.tenant;
+    let name = ctx.head.requested_name(session.req_header(), &gateway.domains);
+    match name.and_then(|name| gateway.router.resolve(tenant, &name)) {
+        Ok(destination) => {
+            ctx.policy = gateway.policies.id(&destination.endpoint);
+            ctx.destination = Some(destination);
+            Ok(())
         }
-        ctx.listener = Some(destination.listener());
-        ctx.endpoint = Some(destination.endpoint);
-        Ok(false)
+        Err(Failure::MissingEndpoint) => Ok(()),
+        Err(failure) => Err(failure),
     }
 }
 
-/// What `Connection` names goes before anybody sets a header of the same name.
-fn normalize_connection(request: &mut RequestHeader) -> Result<()> {
-    let Some((names, connection)) = headers::normalize_connection(&request.headers) else { return Ok(()) };
-    for name in names {
-        request.remove_header(&name);
+/// Checks the token against the final destination, which fixes the route and the policy.
+pub(super) fn authorize(gateway: &Gateway, ctx: &mut RequestContext) -> Result<(), Failure> {
+    let identity = ctx.identity.take().ok_or(Failure::Internal)?;
+    let destination = ctx.destination.take().ok_or(Failure::MissingEndpoint)?;
+    if !destination.all_permitted(|endpoint| identity.permits(endpoint)) {
+        return Err(Failure::NotPermitted);
     }
-    match connection {
-        Some(value) => request.insert_header(header::CONNECTION, value),
-        None => {
-            request.remove_header(&header::CONNECTION);
-            Ok(())
-        }
-    }
+    ctx.policy = gateway.policies.id(&destination.endpoint);
+    ctx.route = Some(RouteKey { endpoint: destination.listener(), protocol: ctx.head.protocol() });
+    ctx.endpoint = Some(destination.endpoint);
+    Ok(())
 }

@@ -1,107 +1,127 @@
-//! What is known of one request, from its head to its line in the access log.
+//! Per-request state, from the request head to the access log line.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::HeaderValue;
-use piko_plugin_host::ResponseChain;
+use http::{Extensions, HeaderValue};
+use piko_auth::AdmittedRequest;
 use piko_telemetry::traces::Recording;
-use piko_wire::EndpointKey;
+use piko_wire::{EndpointKey, RouteKey};
+use pingora_http::RequestHeader;
 use smol_str::SmolStr;
 
-use super::filter::affinity::KnownClient;
 use super::head::forwarded::ClientInfo;
 use super::head::ntlm;
-use super::head::parse::ParsedHead;
+use super::head::parse::{self, ParsedHead};
 use super::limiter::Permit;
 use crate::error::Failure;
 use crate::metrics::{EndpointRequest, GaugeGuard};
 use crate::route::affinity::Key;
-use crate::route::{Exclusion, Target};
+use crate::route::dispatch::Attempts;
+use crate::route::{Destination, InFlight};
 
-pub(crate) struct Request {
-    pub(crate) started: Instant,
-    pub(crate) incoming: ParsedHead,
-    pub(crate) client_info: ClientInfo,
+/// The index of an endpoint's policy in the configuration snapshot that serves the request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct PolicyId(pub(super) usize);
+
+/// Pingora's `CTX`. Fields are grouped by the phase that sets them.
+pub(crate) struct RequestContext {
+    pub(super) started: Instant,
+    /// Counts the request as in flight, even if its task is aborted.
+    pub(super) in_flight: Option<GaugeGuard>,
+    pub(super) client_info: ClientInfo,
+    pub(super) head: ParsedHead,
     /// The client waits for a 100 before it sends its body (RFC 9110, section 10.1.1).
-    pub(crate) expects: bool,
-    /// Path and headers, bytes.
-    pub(crate) request_size: usize,
-    /// The endpoint it asks for.
-    pub(crate) endpoint: Option<EndpointKey>,
-    /// The same, or the wildcard that takes it.
-    pub(crate) listener: Option<EndpointKey>,
-    /// The plugins that want its response.
-    pub(crate) taken: Option<ResponseChain>,
-    /// The plugin that answered it, or failed.
-    pub(crate) plugin: Option<SmolStr>,
-    pub(crate) target: Option<Arc<Target>>,
-    /// The id of the agent that answered, where that is another node's.
-    pub(crate) agent: OnceLock<HeaderValue>,
-    /// The client's connection, if it is one of HTTP/1.
-    pub(crate) connection: Option<Arc<ntlm::Connection>>,
-    /// What the client is known again by, where the endpoint asks for that.
-    pub(crate) known: KnownClient,
-    /// Ways that are not taken again.
-    pub(crate) tried: Vec<Exclusion>,
-    pub(crate) tries: usize,
-    pub(crate) failure: Option<Failure>,
-    /// For how long its endpoint has had no upstream, where it failed for that.
-    pub(crate) gone: Option<Duration>,
-    /// Counts the request for its endpoint, once that has an upstream.
-    pub(crate) to_endpoint: Option<EndpointRequest>,
-    /// How long it waited for a place and for upstreams.
-    pub(crate) queued: Duration,
-    /// How long it was with upstreams that another try followed, where clients are told.
-    pub(crate) given_up: Duration,
-    /// When its answer began, counted from its start.
-    pub(crate) first_byte: OnceLock<Duration>,
-    /// Its span, where it is traced.
-    pub(crate) trace: Option<Box<Recording>>,
-    /// The places it holds at the limits on requests at work.
-    pub(crate) place: Option<Permit>,
-    /// Counts the request for as long as it is served, also when its task is cut.
-    pub(crate) in_flight: Option<GaugeGuard>,
+    pub(super) expects_continue: bool,
+    /// Path and headers, in bytes.
+    pub(super) request_size: usize,
+    pub(super) trace: Option<Box<Recording>>,
+
+    /// The verified token. Present only during `request_filter`.
+    pub(super) identity: Option<AdmittedRequest>,
+    /// The destination so far, which a filter may replace. Present only during `request_filter`.
+    pub(super) destination: Option<Destination>,
+    pub(super) policy: PolicyId,
+    /// State that a filter carries from the request to the response, by type.
+    pub(super) extensions: Extensions,
+    /// The plugin that responded or failed.
+    pub(super) plugin: Option<SmolStr>,
+    pub(super) endpoint: Option<EndpointKey>,
+    /// The listener that serves the endpoint, which may be a wildcard.
+    pub(super) route: Option<RouteKey>,
+
+    /// The client's HTTP/1 connection.
+    pub(super) connection: Option<Arc<ntlm::Connection>>,
+    pub(super) affinity_key: Option<Key>,
+    pub(super) permit: Option<Permit>,
+
+    /// The request is idempotent and has no body, so it may leave an upstream that could already have it.
+    pub(super) repeatable: bool,
+    /// The result of `upstream_peer`, until the attempt takes it.
+    pub(super) upstream: Option<InFlight>,
+    pub(super) attempts: Attempts,
+    pub(super) attempt_started: Option<Instant>,
+    pub(super) endpoint_metrics: Option<EndpointRequest>,
+    /// Time spent waiting for a permit and for upstreams.
+    pub(super) queued: Duration,
+    /// Time spent in attempts that were retried.
+    pub(super) retried: Duration,
+
+    /// Time from the start of the request to the response head.
+    pub(super) first_byte: Option<Duration>,
+    /// The ID of the agent that responded, if it is connected to another node.
+    pub(super) remote_agent: Option<HeaderValue>,
+    pub(super) failure: Option<Failure>,
+    /// For [`Failure::NoUpstream`]: the time since the endpoint lost its last upstream.
+    pub(super) gone: Option<Duration>,
 }
 
-impl Request {
-    /// One that has just begun.
-    pub(crate) fn new() -> Request {
-        Request {
+impl RequestContext {
+    pub(super) fn new() -> RequestContext {
+        RequestContext {
             started: Instant::now(),
-            incoming: ParsedHead::default(),
+            in_flight: None,
             client_info: ClientInfo::default(),
-            expects: false,
+            head: ParsedHead::default(),
+            expects_continue: false,
             request_size: 0,
-            endpoint: None,
-            listener: None,
-            taken: None,
+            trace: None,
+            identity: None,
+            destination: None,
+            policy: PolicyId::default(),
+            extensions: Extensions::new(),
             plugin: None,
-            target: None,
-            agent: OnceLock::new(),
+            endpoint: None,
+            route: None,
             connection: None,
-            known: KnownClient::default(),
-            tried: Vec::new(),
-            tries: 0,
+            affinity_key: None,
+            permit: None,
+            repeatable: false,
+            upstream: None,
+            attempts: Attempts::default(),
+            attempt_started: None,
+            endpoint_metrics: None,
+            queued: Duration::ZERO,
+            retried: Duration::ZERO,
+            first_byte: None,
+            remote_agent: None,
             failure: None,
             gone: None,
-            to_endpoint: None,
-            queued: Duration::ZERO,
-            given_up: Duration::ZERO,
-            first_byte: OnceLock::new(),
-            trace: None,
-            place: None,
-            in_flight: None,
         }
     }
 
-    /// The name of the client's connection, where a login of that has begun.
-    pub(crate) fn login(&self) -> Option<&HeaderValue> {
+    /// The ID of the client's connection, once it has started NTLM or Negotiate authentication.
+    pub(super) fn ntlm_connection(&self) -> Option<&HeaderValue> {
         self.connection.as_ref()?.name()
     }
 
-    /// What decides to which agent all requests of the client go: a login is known to one service alone.
-    pub(crate) fn key(&self) -> Option<Key> {
-        self.login().map(|name| Key::of(name.as_bytes())).or(self.known.key)
+    /// The consistent-hash key. NTLM takes precedence, because only one service knows the login.
+    pub(super) fn hash_key(&self) -> Option<Key> {
+        self.ntlm_connection().map(|id| Key::of(id.as_bytes())).or(self.affinity_key)
+    }
+
+    /// The host for logs and traces, which also show that of an invalid request.
+    pub(super) fn logged_host<'a>(&'a self, head: &'a RequestHeader) -> Option<&'a str> {
+        self.head.host().or_else(|| parse::authority(head).ok().flatten())
     }
 }

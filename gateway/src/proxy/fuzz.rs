@@ -6,7 +6,7 @@ use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
 use piko_wire::headers;
 
-use super::forward::headers::request as upstream_request;
+use super::forward::headers::upstream_request;
 use super::head::forwarded::ClientInfo;
 use super::head::host::Domains;
 use super::head::parse::{ParsedHead, Upgrade};
@@ -62,7 +62,7 @@ pub(crate) fn client_head(input: &[u8]) {
         let empty = matches!(incoming.body, Framing::Absent | Framing::Length(0));
         assert!(empty || !bytes && !websocket, "only other protocols begin with a body");
     }
-    let Ok(asked) = incoming.asked(&head, &Domains::default()) else { return };
+    let Ok(asked) = incoming.requested_name(&head, &Domains::default()) else { return };
     let endpoint = match asked {
         RequestedName::Exact(endpoint) => endpoint,
         RequestedName::Under(name) | RequestedName::Host(name) => {
@@ -75,8 +75,9 @@ pub(crate) fn client_head(input: &[u8]) {
     let endpoint = EndpointKey { tenant: None, endpoint };
     let peer = Some(([192, 0, 2, 1], 1).into());
     let client_info = ClientInfo::settle(&mut head, peer, "http", &TrustedProxies::default());
-    let Ok(request) = upstream_request(&head, &incoming, &endpoint, &client_info) else { return };
-    let onward = request.headers();
+    let Ok(mut request) = upstream_request(&head, &incoming, &endpoint) else { return };
+    client_info.state(&mut request.headers, incoming.host(), None);
+    let onward = &request.headers;
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {
         assert!(!onward.contains_key(&name), "{name} goes on");
     }

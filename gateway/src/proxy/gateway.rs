@@ -1,107 +1,98 @@
-//! The proxy port's logic: what it holds, and how it answers by itself.
+//! The state behind one worker's [`pingora_proxy::ProxyHttp`] implementation, and its local replies.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::Method;
 use piko_auth::Guard;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
-use piko_wire::headers;
 use pingora_error::Result;
-use pingora_http::ResponseHeader;
 use pingora_proxy::Session;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::context::Request;
-use super::endpoint_map::PerEndpoint;
-use super::filter::request_id;
+use super::context::RequestContext;
 use super::head::host::Domains;
-use super::limiter::Limits;
+use super::local_reply::LocalReply;
 use super::local_reply::pages::Pages;
-use crate::config::{RequestIds, TrustedProxies, UnderscoreHeaders};
+use super::policy::{EndpointPolicy, Policies};
+use crate::config::{TrustedProxies, UnderscoreHeaders};
 use crate::downstream::client::Client;
 use crate::metrics::Metrics;
 use crate::phase::Phase;
-use crate::plugins::Plugins;
 use crate::route::Router;
 
-/// How long one request may wait, beside what is counted for a connection.
+/// Per-request timeouts on the client side.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Timeouts {
-    /// For the next bytes of a request's body.
-    pub(crate) request_body: Option<Duration>,
-    /// For the client to take bytes of the answer that wait for it.
-    pub(crate) write: Option<Duration>,
+pub(super) struct Timeouts {
+    /// Between two reads of the request body.
+    pub(super) request_body: Option<Duration>,
+    /// For the client to accept pending response bytes.
+    pub(super) write: Option<Duration>,
 }
 
+/// Immutable: a reload builds a new one, and requests in flight keep the old.
 #[derive(Clone)]
 pub(crate) struct Gateway {
-    pub(crate) router: Arc<Router>,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) auth: Arc<Guard>,
-    pub(crate) plugins: Arc<Plugins>,
-    pub(crate) domains: Domains,
-    pub(crate) endpoints: PerEndpoint,
-    pub(crate) limits: Arc<Limits>,
-    pub(crate) trusted_proxies: TrustedProxies,
-    pub(crate) access_log: AccessLog,
-    pub(crate) traces: Traces,
-    /// What browsers read of failures.
-    pub(crate) pages: Arc<Pages>,
-    pub(crate) phase: watch::Receiver<Phase>,
-    /// WebSockets are to end: this node's grace is all but over.
-    pub(crate) farewell: CancellationToken,
-    /// All other requests are to end: the grace is over. Each worker has its own, since every request waits for it.
-    pub(crate) over: CancellationToken,
-    pub(crate) timeouts: Timeouts,
-    pub(crate) max_header_bytes: usize,
-    pub(crate) underscore_headers: UnderscoreHeaders,
-    pub(crate) request_ids: RequestIds,
-    /// Answers say where their time went.
-    pub(crate) server_timing: bool,
-    /// HTTP/1 connections are kept between requests; the connection itself knows how long.
-    pub(crate) keep: bool,
+    pub(super) router: Arc<Router>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) auth: Arc<Guard>,
+    pub(super) domains: Domains,
+    pub(super) policies: Arc<Policies>,
+    pub(super) trusted_proxies: TrustedProxies,
+    pub(super) access_log: AccessLog,
+    pub(super) traces: Traces,
+    pub(super) pages: Arc<Pages>,
+    pub(super) phase: watch::Receiver<Phase>,
+    /// Cancelled shortly before the grace period ends, to close WebSockets cleanly.
+    pub(super) close_websockets: CancellationToken,
+    /// Cancelled when the grace period ends. One per worker, since every request waits on it.
+    pub(super) abort_requests: CancellationToken,
+    pub(super) timeouts: Timeouts,
+    pub(super) max_header_bytes: usize,
+    pub(super) underscore_headers: UnderscoreHeaders,
+    /// HTTP/1 connections may be reused.
+    pub(super) keep_alive: bool,
 }
 
 impl Gateway {
-    /// Are clients and agents to use other nodes?
-    pub(crate) fn is_draining(&self) -> bool {
+    /// The policy of the request's endpoint, or the default policy while that is unknown.
+    pub(super) fn policy(&self, ctx: &RequestContext) -> &EndpointPolicy {
+        self.policies.get(ctx.policy)
+    }
+
+    pub(super) fn is_draining(&self) -> bool {
         self.phase.borrow().is_draining()
     }
 
-    /// To be called before an answer begins. A node that is leaving keeps no connection: clients come back by way of
-    /// another, and one that read `keep-alive` would lose its next request.
-    pub(crate) fn end_if_leaving(&self, client: &Client<'_>) {
+    /// Call before a response starts. A client that read `keep-alive` from a draining node would lose its next request.
+    pub(super) fn close_if_draining(&self, client: &Client) {
         if self.is_draining() {
             client.keep(false);
         }
     }
 
-    /// Answers a request that goes no further.
-    pub(crate) async fn reply(
+    /// Sends a response that this node generated.
+    pub(super) async fn reply(
         &self,
         session: &mut Session,
-        ctx: &Request,
-        mut head: ResponseHeader,
-        body: Bytes,
+        ctx: &RequestContext,
+        reply: LocalReply,
     ) -> Result<()> {
-        if let Some(id) = request_id::told(&head.headers, session.req_header(), self.request_ids) {
-            head.insert_header(headers::REQUEST_ID, id)?;
-        }
-        // To a HEAD there is no body (RFC 9110, section 9.3.2), and HTTP/2 clients insist on it.
+        let LocalReply { mut head, body } = reply;
+        self.policy(ctx).local_reply_filter(session, &mut head)?;
+        // A response to HEAD has no body (RFC 9110, section 9.3.2), and HTTP/2 clients enforce that.
         let empty = body.is_empty() || session.req_header().method == Method::HEAD;
         let client = Client::of(&session.downstream_session)?;
-        self.end_if_leaving(&client);
+        self.close_if_draining(&client);
         client.queue_head(head, empty)?;
         if !empty {
             client.queue(body, true)?;
         }
         client.flush(self.timeouts.write).await?;
-        if !ctx.expects {
-            client.settle().await;
+        if !ctx.expects_continue {
+            client.drain_body().await;
         }
         Ok(())
     }

@@ -13,8 +13,8 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::endpoint_map::PerEndpoint;
-use crate::config::LimitsConfig;
+use super::endpoint_map::EndpointMap;
+use crate::config::ProxyConfig;
 use crate::error::Failure;
 use crate::metrics::{Metrics, ShedReason};
 
@@ -22,12 +22,13 @@ use crate::metrics::{Metrics, ShedReason};
 const KEPT: usize = 1_024;
 
 /// The limits of one node.
-pub(crate) struct Limits {
+pub(crate) struct Limiter {
     node: Option<Arc<Limit>>,
     per_endpoint: u32,
     /// Of the listeners that have requests in flight, and of some that had.
     listeners: RwLock<HashMap<EndpointKey, Arc<Limit>>>,
-    own: PerEndpoint,
+    /// `proxy.endpoints.NAME.in_flight`.
+    overrides: EndpointMap<Option<u32>>,
     queue: Queue,
     metrics: Arc<Metrics>,
 }
@@ -78,26 +79,27 @@ pub(crate) struct Permit {
     held: AtomicBool,
 }
 
-impl Limits {
-    pub(crate) fn new(config: LimitsConfig, own: PerEndpoint, metrics: Arc<Metrics>) -> Limits {
+impl Limiter {
+    pub(crate) fn new(config: &ProxyConfig, metrics: Arc<Metrics>) -> Limiter {
+        let (overrides, config) = (EndpointMap::new(config, |endpoint| endpoint.in_flight), config.limits);
         let queue = Queue { length: config.queue as usize, time: config.queue_timeout.into() };
         let (per_endpoint, listeners) = (config.per_endpoint, RwLock::default());
-        Limits { node: Limit::new(config.in_flight), per_endpoint, listeners, own, queue, metrics }
+        Limiter { node: Limit::new(config.in_flight), per_endpoint, listeners, overrides, queue, metrics }
     }
 
     /// A place at the listener's limit, then one at the node's. In this order, requests that wait for a slow service
     /// hold none of the node's places, which requests for other services need.
-    pub(crate) async fn enter(&self, listener: &EndpointKey) -> Result<Permit, Failure> {
+    pub(crate) async fn acquire(&self, listener: &EndpointKey) -> Result<Permit, Failure> {
         let mut place = Permit { at: [None, None], held: AtomicBool::new(true) };
         if let Some(limit) = self.of(listener) {
-            if let Err(full) = limit.enter(self.queue).await {
+            if let Err(full) = limit.acquire(self.queue).await {
                 self.metrics.proxy.shed(full.at_endpoint());
                 return Err(Failure::EndpointOverloaded);
             }
             place.at[0] = Some(limit);
         }
         if let Some(limit) = &self.node {
-            if let Err(full) = limit.enter(self.queue).await {
+            if let Err(full) = limit.acquire(self.queue).await {
                 self.metrics.proxy.shed(full.at_node());
                 return Err(Failure::Overloaded);
             }
@@ -108,12 +110,16 @@ impl Limits {
 
     /// The limits that a request for the listener meets, and how much of them is taken. Nothing is remembered of a name
     /// that is asked about.
-    pub(crate) fn taken(&self, listener: &EndpointKey) -> Vec<Usage> {
-        let most = self.own.in_flight(listener).unwrap_or(self.per_endpoint) as usize;
+    pub(crate) fn usage(&self, listener: &EndpointKey) -> Vec<Usage> {
+        let most = self.max_in_flight(listener) as usize;
         let idle = Usage { at: "endpoint", most, at_work: 0, waiting: 0 };
-        let known = self.listeners.read().get(listener).map(|limit| limit.taken("endpoint"));
+        let known = self.listeners.read().get(listener).map(|limit| limit.usage("endpoint"));
         let own = known.or_else(|| (most > 0).then_some(idle));
-        own.into_iter().chain(self.node.as_ref().map(|limit| limit.taken("node"))).collect()
+        own.into_iter().chain(self.node.as_ref().map(|limit| limit.usage("node"))).collect()
+    }
+
+    fn max_in_flight(&self, listener: &EndpointKey) -> u32 {
+        self.overrides.get(listener).copied().flatten().unwrap_or(self.per_endpoint)
     }
 
     /// The listener's limit. Returns `None` if it has none.
@@ -121,7 +127,7 @@ impl Limits {
         if let Some(limit) = self.listeners.read().get(listener) {
             return Some(limit.clone());
         }
-        let limit = Limit::new(self.own.in_flight(listener).unwrap_or(self.per_endpoint))?;
+        let limit = Limit::new(self.max_in_flight(listener))?;
         let mut listeners = self.listeners.write();
         if listeners.len() >= KEPT && listeners.len() == listeners.capacity() {
             // Before the map would grow: those that nobody holds are as good as new ones.
@@ -139,7 +145,7 @@ impl Limit {
     }
 
     /// Takes a place, to be given back by [`Limit::leave`].
-    async fn enter(&self, queue: Queue) -> Result<(), Full> {
+    async fn acquire(&self, queue: Queue) -> Result<(), Full> {
         // While others wait there is none: each that becomes free is given to the first of them.
         if let Ok(place) = self.places.try_acquire() {
             place.forget();
@@ -159,7 +165,7 @@ impl Limit {
         }
     }
 
-    fn taken(&self, at: &'static str) -> Usage {
+    fn usage(&self, at: &'static str) -> Usage {
         let at_work = self.most.saturating_sub(self.places.available_permits());
         Usage { at, most: self.most, at_work, waiting: self.waiting.load(Relaxed) }
     }
@@ -224,13 +230,15 @@ mod tests {
     use piko_units::HumanDuration;
 
     use super::*;
-    use crate::config::{EndpointConfig, ProxyConfig};
+    use crate::config::{EndpointConfig, LimitsConfig};
 
-    fn limits(config: LimitsConfig) -> Limits {
+    fn limits(config: LimitsConfig) -> Limiter {
         let own = |in_flight| EndpointConfig { in_flight: Some(in_flight), ..EndpointConfig::default() };
         let endpoints = [("one", own(1)), ("any", own(0))].map(|(name, own)| (name.to_owned(), own)).into();
-        let own = PerEndpoint::new(&ProxyConfig { endpoints, ..ProxyConfig::default() });
-        Limits::new(config, own, Arc::new(Metrics::new(0)))
+        Limiter::new(
+            &ProxyConfig { endpoints, limits: config, ..ProxyConfig::default() },
+            Arc::new(Metrics::new(0)),
+        )
     }
 
     /// Nobody waits to the end of the queue's time in a test that is right.
@@ -247,49 +255,49 @@ mod tests {
     async fn those_that_wait_get_places_in_order_and_the_next_is_refused_at_once() {
         let limits = limits(config(0, 2, 2));
         let (a, b) = (key("a"), key("b"));
-        let first = limits.enter(&a).await.unwrap();
-        let _second = limits.enter(&a).await.unwrap();
-        let (mut third, mut fourth) = (Box::pin(limits.enter(&a)), Box::pin(limits.enter(&a)));
+        let first = limits.acquire(&a).await.unwrap();
+        let _second = limits.acquire(&a).await.unwrap();
+        let (mut third, mut fourth) = (Box::pin(limits.acquire(&a)), Box::pin(limits.acquire(&a)));
         assert!(third.as_mut().now_or_never().is_none() && fourth.as_mut().now_or_never().is_none());
-        assert_eq!(limits.enter(&a).await.err(), Some(Failure::EndpointOverloaded));
-        limits.enter(&b).await.unwrap();
+        assert_eq!(limits.acquire(&a).await.err(), Some(Failure::EndpointOverloaded));
+        limits.acquire(&b).await.unwrap();
         drop(first);
         assert!(fourth.as_mut().now_or_never().is_none(), "the one before it is first");
         let third = third.now_or_never().unwrap().unwrap();
-        assert!(limits.enter(&a).now_or_never().is_none(), "there is room in the queue, and no place");
+        assert!(limits.acquire(&a).now_or_never().is_none(), "there is room in the queue, and no place");
         drop(fourth);
         drop(third);
-        limits.enter(&a).now_or_never().unwrap().unwrap();
+        limits.acquire(&a).now_or_never().unwrap().unwrap();
     }
 
     #[tokio::test]
     async fn a_place_that_comes_too_late_is_none() {
         let limits = limits(LimitsConfig { queue_timeout: HumanDuration::millis(5), ..config(1, 0, 8) });
-        let place = limits.enter(&key("a")).await.unwrap();
-        assert_eq!(limits.enter(&key("b")).await.err(), Some(Failure::Overloaded));
+        let place = limits.acquire(&key("a")).await.unwrap();
+        assert_eq!(limits.acquire(&key("b")).await.err(), Some(Failure::Overloaded));
         // What waited in vain has left nothing behind.
         place.release();
-        limits.enter(&key("b")).now_or_never().unwrap().unwrap();
+        limits.acquire(&key("b")).now_or_never().unwrap().unwrap();
         drop(place);
-        let one = limits.enter(&key("b")).await.unwrap();
+        let one = limits.acquire(&key("b")).await.unwrap();
         assert_eq!(
-            limits.enter(&key("b")).await.err(),
+            limits.acquire(&key("b")).await.err(),
             Some(Failure::Overloaded),
             "a place is given back once"
         );
-        let taken = limits.taken(&key("b"));
-        assert!(taken.len() == 1 && taken[0].at == "node" && taken[0].at_work == 1 && taken[0].is_full());
+        let usage = limits.usage(&key("b"));
+        assert!(usage.len() == 1 && usage[0].at == "node" && usage[0].at_work == 1 && usage[0].is_full());
         drop(one);
     }
 
     #[tokio::test]
     async fn an_endpoint_may_have_its_own_limit() {
         let limits = limits(config(0, 2, 0));
-        let _one = limits.enter(&key("one")).await.unwrap();
-        assert_eq!(limits.enter(&key("one")).await.err(), Some(Failure::EndpointOverloaded));
+        let _one = limits.acquire(&key("one")).await.unwrap();
+        assert_eq!(limits.acquire(&key("one")).await.err(), Some(Failure::EndpointOverloaded));
         let mut places = Vec::new();
         for _ in 0..10 {
-            places.push(limits.enter(&key("any")).await.unwrap());
+            places.push(limits.acquire(&key("any")).await.unwrap());
         }
     }
 
@@ -297,23 +305,23 @@ mod tests {
     #[tokio::test]
     async fn a_full_node_costs_the_endpoint_no_place() {
         let limits = limits(config(1, 1, 0));
-        let place = limits.enter(&key("a")).await.unwrap();
-        assert_eq!(limits.enter(&key("b")).await.err(), Some(Failure::Overloaded));
+        let place = limits.acquire(&key("a")).await.unwrap();
+        assert_eq!(limits.acquire(&key("b")).await.err(), Some(Failure::Overloaded));
         drop(place);
-        limits.enter(&key("b")).await.unwrap();
+        limits.acquire(&key("b")).await.unwrap();
     }
 
     /// Clients choose what they ask for.
     #[tokio::test]
     async fn names_that_were_asked_for_once_do_not_pile_up() {
         let limits = limits(config(0, 2, 0));
-        let held = limits.enter(&key("held")).await.unwrap();
-        let _other = limits.enter(&key("held")).await.unwrap();
+        let held = limits.acquire(&key("held")).await.unwrap();
+        let _other = limits.acquire(&key("held")).await.unwrap();
         for n in 0..20 * KEPT {
-            limits.enter(&key(&format!("name-{n}"))).await.unwrap();
+            limits.acquire(&key(&format!("name-{n}"))).await.unwrap();
         }
         assert!(limits.listeners.read().len() <= 4 * KEPT);
-        assert_eq!(limits.enter(&key("held")).await.err(), Some(Failure::EndpointOverloaded));
+        assert_eq!(limits.acquire(&key("held")).await.err(), Some(Failure::EndpointOverloaded));
         drop(held);
     }
 }

@@ -1,4 +1,9 @@
-//! The path of a request on the node that its client reached, phase by phase.
+//! The request path on the node that the client reached. Start at [`lifecycle`].
+//!
+//! - [`head`] parses the request head, and [`admission`] authenticates and authorizes it.
+//! - [`policy`] lists the [`filter`]s of an endpoint.
+//! - [`forward`] exchanges the request and response with an upstream.
+//! - [`local_reply`] builds this node's own responses.
 
 mod access_log;
 mod admission;
@@ -14,6 +19,7 @@ pub(crate) mod head;
 mod lifecycle;
 pub(crate) mod limiter;
 mod local_reply;
+mod policy;
 pub(crate) mod rules;
 pub(crate) mod snapshot;
 mod trace;

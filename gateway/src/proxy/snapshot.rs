@@ -20,7 +20,6 @@ use super::rules::Rules;
 use crate::config::{ProxyConfig, TrustedProxies};
 use crate::metrics::Metrics;
 use crate::phase::Phase;
-use crate::plugins::Plugins;
 use crate::route::Router;
 
 /// What stays for as long as the port is open.
@@ -28,11 +27,10 @@ pub(crate) struct Parts {
     pub(crate) rules: Arc<ArcSwap<Rules>>,
     pub(crate) router: Arc<Router>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) plugins: Arc<Plugins>,
     pub(crate) traces: Traces,
     pub(crate) phase: watch::Receiver<Phase>,
-    pub(crate) farewell: CancellationToken,
-    pub(crate) over: CancellationToken,
+    pub(crate) close_websockets: CancellationToken,
+    pub(crate) abort_requests: CancellationToken,
 }
 
 /// A configuration, and what of it could have been wrong, made already.
@@ -69,10 +67,7 @@ impl SharedSnapshot {
 
     /// The next one. Requests at work are counted on, unless the limits are others: those of before end uncounted.
     pub(crate) fn reloaded(&self, fresh: PreparedConfig, parts: &Parts) -> SharedSnapshot {
-        let mut rules = Rules::new(&fresh.config, &parts.metrics);
-        if fresh.config.limits == self.config.limits && fresh.config.endpoints == self.config.endpoints {
-            rules.limits = self.rules.limits.clone();
-        }
+        let rules = self.rules.reload(&self.config, &fresh.config, &parts.metrics);
         parts.rules.store(Arc::new(rules.clone()));
         SharedSnapshot::new(fresh, rules)
     }
@@ -84,29 +79,25 @@ impl SharedSnapshot {
         let (head, idle, write) =
             (http.read_header_timeout.limit(), http.idle_timeout.limit(), http.write_timeout.limit());
         let max_header_bytes = http.header_limit();
-        let Rules { domains, endpoints, limits, .. } = self.rules.clone();
+        let Rules { domains, policies, .. } = self.rules.clone();
         let gateway = Gateway {
-            limits,
             router: parts.router.clone(),
             metrics: parts.metrics.clone(),
             auth: self.auth.clone(),
             pages: self.pages.clone(),
-            plugins: parts.plugins.clone(),
             domains,
-            endpoints,
+            policies,
             // Checked with the rest of the configuration.
             trusted_proxies: TrustedProxies::parse(&config.trusted_proxies).unwrap_or_default(),
             access_log: AccessLog::new(&config.access_log, Side::Node),
             traces: parts.traces.clone(),
             phase: parts.phase.clone(),
-            farewell: parts.farewell.clone(),
-            over: parts.over.child_token(),
+            close_websockets: parts.close_websockets.clone(),
+            abort_requests: parts.abort_requests.child_token(),
             timeouts: Timeouts { request_body: http.read_timeout.limit(), write },
             max_header_bytes,
             underscore_headers: http.underscore_headers,
-            request_ids: config.request_id,
-            server_timing: config.server_timing,
-            keep: idle.is_some(),
+            keep_alive: idle.is_some(),
         };
         let mut proxy = HttpProxy::new(gateway, Arc::new(ServerConf::default()));
         // Else Pingora refuses CONNECT by itself: without a code, and unseen by log and metrics.

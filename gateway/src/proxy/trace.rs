@@ -3,34 +3,29 @@
 use std::time::Duration;
 
 use http::{StatusCode, Version, header};
-use piko_telemetry::traces::{Context, Recording, TRACEPARENT};
+use piko_telemetry::traces::{Context, Recording, TRACEPARENT, Traces};
 use piko_wire::EndpointKey;
 use pingora_error::Result;
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
-use super::context::Request;
-use super::gateway::Gateway;
-use super::head::{forwarded, parse};
+use super::context::RequestContext;
+use super::head::forwarded;
 use crate::route::{Kind, Target};
 
-impl Gateway {
-    /// Begins the request's span, if it is traced. Whoever gets the head from here on reads in it that it is a part of
-    /// that. To be called when what `Connection` names is gone, so that a client cannot nominate it away.
-    pub(crate) fn trace(&self, session: &mut Session, ctx: &mut Request) -> Result<()> {
-        if !self.traces.is_on() {
-            return Ok(());
-        }
-        let head = session.req_header_mut();
-        let begun = self.traces.begin(Context::of(&head.headers), || head.method.as_str().into());
-        let Some(recording) = begun else { return Ok(()) };
-        let inserted = head.insert_header(TRACEPARENT, recording.traceparent());
-        ctx.trace = Some(Box::new(recording));
-        inserted
+/// Starts the request's span if it is sampled, and sets `traceparent` for every later hop.
+pub(crate) fn start(traces: &Traces, session: &mut Session, ctx: &mut RequestContext) -> Result<()> {
+    if !traces.is_on() {
+        return Ok(());
     }
+    let head = session.req_header_mut();
+    let Some(span) = traces.begin(Context::of(&head.headers), || head.method.as_str().into()) else {
+        return Ok(());
+    };
+    head.insert_header(TRACEPARENT, ctx.trace.insert(Box::new(span)).traceparent())
 }
 
-pub(crate) fn attempt(ctx: &Request, target: &Target) -> Option<Recording> {
+pub(crate) fn attempt(ctx: &RequestContext, target: &Target) -> Option<Recording> {
     let mut attempt = ctx.trace.as_ref()?.ask("tunnel");
     let (kind, id) = match target.kind() {
         Kind::Agent { agent_id, .. } => ("agent", agent_id.as_str()),
@@ -38,26 +33,31 @@ pub(crate) fn attempt(ctx: &Request, target: &Target) -> Option<Recording> {
     };
     attempt.set("piko.upstream.kind", Some(kind));
     attempt.set("piko.upstream.id", Some(id));
-    attempt.set("http.request.resend_count", (ctx.tries > 1).then(|| ctx.tries - 1));
+    attempt.set("http.request.resend_count", (ctx.attempts.count > 1).then(|| ctx.attempts.count - 1));
     Some(attempt)
 }
 
 /// The plugins have been asked.
-pub(crate) fn plugins(ctx: &mut Request) {
+pub(crate) fn plugins(ctx: &mut RequestContext) {
     if let Some(trace) = &mut ctx.trace {
         trace.event("plugins", ctx.started.elapsed(), Vec::new());
     }
 }
 
 /// Ends the request's span with what the access log would say. `status` 0: nothing was answered.
-pub(crate) fn finish(session: &Session, ctx: &mut Request, status: u16, failure: Option<&'static str>) {
+pub(crate) fn finish(
+    session: &Session,
+    ctx: &mut RequestContext,
+    status: u16,
+    failure: Option<&'static str>,
+) {
     let Some(mut trace) = ctx.trace.take() else { return };
     let head = session.req_header();
     let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
     trace.set("http.request.method", Some(head.method.as_str()));
     trace.set("url.path", Some(head.uri.path()));
     trace.set("url.scheme", Some(forwarded::scheme(session)));
-    if let Ok(Some(authority)) = parse::authority(head) {
+    if let Some(authority) = ctx.logged_host(head) {
         trace.set_address(["server.address", "server.port"], authority);
     }
     trace.set("user_agent.original", text(header::USER_AGENT));
@@ -74,8 +74,8 @@ pub(crate) fn finish(session: &Session, ctx: &mut Request, status: u16, failure:
         let attributes = vec![("piko.queued_us", piko_telemetry::traces::Value::Number(waited))];
         trace.event("upstream chosen", ctx.queued, attributes);
     }
-    if let Some(first_byte) = ctx.first_byte.get() {
-        trace.event("answer began", *first_byte, Vec::new());
+    if let Some(first_byte) = ctx.first_byte {
+        trace.event("answer began", first_byte, Vec::new());
     }
     // OpenTelemetry: what a client did wrong is no failure of the server's.
     if let Some(code) =

@@ -1,6 +1,7 @@
 //! Finds an upstream for a request, at once or a moment later, or says why there is none.
 
 pub(crate) mod affinity;
+pub(crate) mod dispatch;
 pub(crate) mod explain;
 mod in_flight;
 pub(crate) mod lane;

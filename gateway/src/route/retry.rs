@@ -5,7 +5,7 @@
 
 /// Most tries of one request, the first included. When a node is killed, its link, a detour to it and the last lanes of
 /// both may fail one after the other within a millisecond.
-pub(crate) const MAX_TRIES: usize = 6;
+pub(crate) const MAX_ATTEMPTS: usize = 6;
 
 /// After this many tries, a request that may have reached a service is not tried again: one that makes agents crash must
 /// not go through all of them.
@@ -41,24 +41,24 @@ pub(crate) struct RetryFacts {
     /// The method is idempotent (RFC 9110, section 9.2.2).
     pub(crate) idempotent: bool,
     /// Everything of the body that was read is still here.
-    pub(crate) body_held: bool,
+    pub(crate) replayable: bool,
     /// How many ways were tried so far.
-    pub(crate) tries: usize,
+    pub(crate) attempts: usize,
 }
 
 /// May the request go to another upstream?
-pub(crate) fn may_retry(happened: FailurePoint, request: RetryFacts) -> bool {
-    let may = match happened {
+pub(crate) fn may_retry(point: FailurePoint, request: RetryFacts) -> bool {
+    let may = match point {
         FailurePoint::NothingSent | FailurePoint::Refused | FailurePoint::NotReached => {
-            request.tries < MAX_TRIES
+            request.attempts < MAX_ATTEMPTS
         }
         FailurePoint::TunnelLost
         | FailurePoint::RemoteTunnelLost
         | FailurePoint::Suspect
-        | FailurePoint::ProbeFailed => request.idempotent && request.tries < MAX_REPEATS,
+        | FailurePoint::ProbeFailed => request.idempotent && request.attempts < MAX_REPEATS,
         FailurePoint::Reset | FailurePoint::ResponseStarted => false,
     };
-    may && request.body_held
+    may && request.replayable
 }
 
 #[cfg(test)]
@@ -79,29 +79,29 @@ mod tests {
             (FailurePoint::Reset, false, false),
             (FailurePoint::ResponseStarted, false, false),
         ];
-        for (happened, idempotent, other) in table {
-            let request = |idempotent| RetryFacts { idempotent, body_held: true, tries: 1 };
-            assert_eq!(may_retry(happened, request(true)), idempotent, "{happened:?}, idempotent");
-            assert_eq!(may_retry(happened, request(false)), other, "{happened:?}, not idempotent");
+        for (point, idempotent, other) in table {
+            let request = |idempotent| RetryFacts { idempotent, replayable: true, attempts: 1 };
+            assert_eq!(may_retry(point, request(true)), idempotent, "{point:?}, idempotent");
+            assert_eq!(may_retry(point, request(false)), other, "{point:?}, not idempotent");
         }
     }
 
     #[test]
     fn a_body_that_is_gone_or_the_last_try_ends_it() {
         let known = [
-            (FailurePoint::NothingSent, MAX_TRIES),
-            (FailurePoint::Refused, MAX_TRIES),
-            (FailurePoint::NotReached, MAX_TRIES),
+            (FailurePoint::NothingSent, MAX_ATTEMPTS),
+            (FailurePoint::Refused, MAX_ATTEMPTS),
+            (FailurePoint::NotReached, MAX_ATTEMPTS),
             (FailurePoint::TunnelLost, MAX_REPEATS),
             (FailurePoint::RemoteTunnelLost, MAX_REPEATS),
             (FailurePoint::Suspect, MAX_REPEATS),
             (FailurePoint::ProbeFailed, MAX_REPEATS),
         ];
-        for (happened, most) in known {
-            let after = |tries| RetryFacts { idempotent: true, body_held: true, tries };
-            assert!(may_retry(happened, after(most - 1)), "{happened:?}");
-            assert!(!may_retry(happened, after(most)), "{happened:?}");
-            assert!(!may_retry(happened, RetryFacts { body_held: false, ..after(1) }), "{happened:?}");
+        for (point, most) in known {
+            let after = |attempts| RetryFacts { idempotent: true, replayable: true, attempts };
+            assert!(may_retry(point, after(most - 1)), "{point:?}");
+            assert!(!may_retry(point, after(most)), "{point:?}");
+            assert!(!may_retry(point, RetryFacts { replayable: false, ..after(1) }), "{point:?}");
         }
     }
 }

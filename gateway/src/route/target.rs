@@ -6,18 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::Bytes;
-use h2::client::SendRequest;
 use piko_tunnel::ByteCounters;
 use piko_tunnel::limits::MAX_REQUESTS;
-use piko_tunnel::session::node::Opener;
 use piko_wire::NodeId;
 use serde::Serialize;
 
+use crate::transport::{RequestSender, StreamError, Transport};
 use crate::workers;
-
-/// Sends one request. Fails where the tunnel has ended: nothing was sent then.
-pub(crate) type RequestHandle = Result<SendRequest<Bytes>, h2::Error>;
 
 /// The other end of a target: an agent or a node.
 #[derive(Debug, Clone)]
@@ -97,11 +92,11 @@ pub(crate) struct Target {
     id: TargetId,
     kind: Kind,
     /// The tunnel it began with, which ends with the target, and the worker that has it.
-    first: Opener,
+    first: Transport,
     first_worker: Option<usize>,
     /// By worker: the lanes that came after it. A request that takes its own worker's wakes no other thread
     /// and shares no lock with one.
-    lanes: ArcSwap<Vec<Option<Opener>>>,
+    lanes: ArcSwap<Vec<Option<Transport>>>,
     inflight: AtomicUsize,
     /// The most requests that it may have in flight.
     most: u32,
@@ -121,7 +116,7 @@ impl Targets {
     }
 
     /// A live tunnel or link, with a number of its own.
-    pub(crate) fn add(&self, kind: Kind, opener: Opener) -> Arc<Target> {
+    pub(crate) fn add(&self, kind: Kind, transport: impl Into<Transport>) -> Arc<Target> {
         let id = TargetId(self.next.fetch_add(1, Relaxed) + 1);
         let (inflight, leaving) = (AtomicUsize::new(0), AtomicBool::new(false));
         let (lanes, first_worker) = (ArcSwap::default(), workers::current());
@@ -130,7 +125,7 @@ impl Targets {
             // It carries what is for all agents there: what each may have, its own node knows.
             Kind::Node { .. } => MAX_REQUESTS,
         };
-        Arc::new(Target { id, kind, first: opener, first_worker, lanes, inflight, most, leaving })
+        Arc::new(Target { id, kind, first: transport.into(), first_worker, lanes, inflight, most, leaving })
     }
 }
 
@@ -146,24 +141,24 @@ impl Target {
     }
 
     /// Opens streams on it: by the calling worker's own lane, where it has one.
-    fn opener(&self) -> Lane {
+    fn lane(&self) -> Lane {
         let own = workers::current().and_then(|worker| self.lanes.load().get(worker)?.clone());
         match own {
-            Some(opener) => Lane { opener, first: false },
-            None => Lane { opener: self.first.clone(), first: true },
+            Some(transport) => Lane { transport, is_primary: false },
+            None => Lane { transport: self.first.clone(), is_primary: true },
         }
     }
 
     /// A sender for one stream, and the lane it is of. Where the worker's own has ended, and the worker has not seen that
     /// yet, the tunnel that the target began with takes its place: an agent that leaves would use up a request's tries.
-    pub(crate) async fn open(&self) -> (Lane, RequestHandle) {
-        let own = self.opener();
-        let sender = own.opener.ready().await;
-        if own.first || sender.is_ok() {
+    pub(crate) async fn open(&self) -> (Lane, Result<RequestSender, StreamError>) {
+        let own = self.lane();
+        let sender = own.transport.ready().await;
+        if own.is_primary || sender.is_ok() {
             return (own, sender);
         }
         let sender = self.first.ready().await;
-        (Lane { opener: self.first.clone(), first: true }, sender)
+        (Lane { transport: self.first.clone(), is_primary: true }, sender)
     }
 
     /// Does that worker have a lane?
@@ -172,22 +167,26 @@ impl Target {
     }
 
     /// Gives a worker its lane until the guard drops. Returns `None` if it has one.
-    pub(crate) fn add_lane(self: &Arc<Self>, worker: usize, opener: Opener) -> Option<LaneGuard> {
+    pub(crate) fn add_lane(
+        self: &Arc<Self>,
+        worker: usize,
+        transport: impl Into<Transport>,
+    ) -> Option<LaneGuard> {
         if self.has_lane(worker) {
             return None;
         }
         // Only the worker's own thread adds its lane, so nothing comes between these lines.
-        self.set_lane(worker, Some(opener));
+        self.set_lane(worker, Some(transport.into()));
         Some(LaneGuard { target: self.clone(), worker })
     }
 
-    fn set_lane(&self, worker: usize, opener: Option<Opener>) {
+    fn set_lane(&self, worker: usize, transport: Option<Transport>) {
         self.lanes.rcu(|lanes| {
             let mut lanes = Vec::clone(lanes);
             if lanes.len() <= worker {
                 lanes.resize(worker + 1, None);
             }
-            lanes[worker] = opener.clone();
+            lanes[worker] = transport.clone();
             lanes
         });
     }
@@ -222,7 +221,7 @@ impl Target {
 
     /// Bytes on it, whatever lane they took. A tunnel counts them together with all others.
     pub(crate) fn moved(&self) -> &Arc<ByteCounters> {
-        self.first.windows().moved()
+        self.first.byte_counters()
     }
 
     /// From now on, no new requests.
@@ -243,9 +242,9 @@ impl Target {
 /// A way to a target.
 pub(crate) struct Lane {
     /// Opens streams on that lane.
-    pub opener: Opener,
+    pub transport: Transport,
     /// It ends with the target. Should another lane break, the target may still be reached by this one.
-    pub first: bool,
+    pub is_primary: bool,
 }
 
 /// A worker's lane, for as long as it lives.
@@ -267,7 +266,7 @@ mod tests {
 
     use piko_tunnel::session::agent::AgentSession;
     use piko_tunnel::session::node;
-    use piko_tunnel::session::node::Driver;
+    use piko_tunnel::session::node::{Driver, Opener};
     use piko_tunnel::{Settings, TunnelConfig};
     use tokio::io::DuplexStream;
 
@@ -313,7 +312,7 @@ mod tests {
             let target = target.clone();
             let opened = workers.next().spawn(async move { target.open().await });
             let (lane, sender) = opened.await.unwrap();
-            (lane.first, sender.is_ok())
+            (lane.is_primary, sender.is_ok())
         };
         let added = target.clone();
         let _listed = workers.next().spawn(async move { added.add_lane(0, lane) }).await.unwrap().unwrap();

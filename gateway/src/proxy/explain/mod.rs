@@ -16,7 +16,7 @@ use super::head::host;
 use crate::cluster::{Status, Table};
 use crate::error::Failure;
 use crate::phase::Phase;
-use crate::plugins::Plugins;
+use crate::proxy::filter::Report;
 use crate::proxy::rules::Rules;
 use crate::route::state::CandidateState;
 use crate::route::{Destination, RequestedName, Router};
@@ -35,7 +35,6 @@ pub(crate) struct Question<'q> {
 pub(crate) struct Explainer {
     pub(crate) rules: Arc<ArcSwap<Rules>>,
     pub(crate) router: Arc<Router>,
-    pub(crate) plugins: Arc<Plugins>,
     pub(crate) table: Arc<Table>,
     pub(crate) phase: watch::Receiver<Phase>,
 }
@@ -65,11 +64,11 @@ impl Explainer {
         match found {
             Ok(destination) => self.follow(&mut explained, &destination, question.protocol),
             Err(failure) => {
-                explained.plugins = self.seeing(None);
+                self.ask_filters(&mut explained, Report::default());
                 explained.error = Some(Refusal::of(failure, None));
             }
         }
-        if self.rules.load().tokens {
+        if self.rules.load().requires_tokens {
             let words =
                 "clients need a token that permits the endpoint: `piko token verify` asks whether one does";
             explained.notes.push(words.to_owned());
@@ -137,16 +136,12 @@ impl Explainer {
         if listener != destination.endpoint {
             explained.listener = Some(listener.to_string());
         }
-        let name = destination.endpoint.to_string();
-        explained.plugins = self.seeing(Some(&name));
-        explained.endpoint = Some(name);
-        explained.limits = self.rules.load().limits.taken(&listener);
-        let full = explained.limits.iter().any(|limit| limit.is_full());
-        if full {
-            let words =
-                "a limit is reached: requests wait for a place (proxy.limits.queue_timeout), or get 503";
-            explained.notes.push(words.to_owned());
-        }
+        explained.endpoint = Some(destination.endpoint.to_string());
+        let (endpoint, listener) = (&destination.endpoint, &listener);
+        self.ask_filters(
+            explained,
+            Report { endpoint: Some(endpoint), listener: Some(listener), ..Report::default() },
+        );
         let ways = self.router.candidates(&route);
         explained.served = ways.iter().any(|way| {
             !matches!(way.state, CandidateState::Leaving | CandidateState::NoLink | CandidateState::AlsoHere)
@@ -157,11 +152,17 @@ impl Explainer {
             let (failure, gone) = self.router.no_upstream_reason(&route, &[]);
             explained.error = Some(Refusal::of(failure, gone.map(|gone| gone.as_secs())));
         }
-        explained.notes.extend(self.namesakes(&listener));
+        explained.notes.extend(self.namesakes(listener));
     }
 
-    fn seeing(&self, endpoint: Option<&str>) -> Vec<String> {
-        self.plugins.current().map(|chain| chain.seeing(endpoint)).unwrap_or_default()
+    /// Walks the filters that the request would pass.
+    fn ask_filters(&self, explained: &mut Explanation, mut report: Report<'_>) {
+        let policies = &self.rules.load().policies;
+        policies
+            .get(report.endpoint.map(|endpoint| policies.id(endpoint)).unwrap_or_default())
+            .explain(&mut report);
+        (explained.plugins, explained.limits) = (report.plugins, report.limits);
+        explained.notes.extend(report.notes);
     }
 
     /// Nodes that had it when they were last heard of.

@@ -1,51 +1,81 @@
-//! The name of a request in the logs of everybody on its way: `x-request-id`, taken from the client or made here.
+//! Request IDs: `proxy.request_id`.
 //!
-//! It is an ordinary header of the request from here on: plugins may read and replace it, it goes to the next node, the
-//! agent and the service, and whoever logs it reads it there. So nothing of it is kept in memory beside the head.
+//! The ID lives only in the `x-request-id` header. Plugins may replace it, and every hop logs it from there.
 
-use http::{HeaderMap, HeaderValue};
+use http::HeaderValue;
 use piko_wire::headers::REQUEST_ID;
 use pingora_error::Result;
-use pingora_http::RequestHeader;
+use pingora_http::{RequestHeader, ResponseHeader};
+use pingora_proxy::Session;
 
+use super::{Filter, Step};
 use crate::config::RequestIds;
+use crate::error::Failure;
+use crate::proxy::context::RequestContext;
 
-/// Longest id that is taken from a client, bytes. Theirs have 32 to 64; each has its place in every log line.
+/// Longest ID accepted from a client, in bytes. Common ones have 32 to 64, and each appears in every log line.
 const MAX_LENGTH: usize = 128;
 
-/// Leaves one well-formed id in a request's head: the client's, or a new one. To be called when what `Connection` names
-/// is gone, so that a client cannot nominate it away.
-pub(crate) fn settle(head: &mut RequestHeader, policy: RequestIds) -> Result<()> {
-    match policy {
-        RequestIds::Pass => return Ok(()),
-        RequestIds::Take if is_good(head) => return Ok(()),
-        RequestIds::Take | RequestIds::Make => {}
+/// Gives every request one well-formed ID and echoes it in the response.
+pub(crate) struct RequestIdFilter {
+    /// A valid ID from the client is kept.
+    preserve: bool,
+}
+
+impl RequestIdFilter {
+    pub(crate) fn new(policy: RequestIds) -> Option<RequestIdFilter> {
+        (policy != RequestIds::Pass).then_some(RequestIdFilter { preserve: policy == RequestIds::Take })
     }
-    head.insert_header(REQUEST_ID, made()?)
+
+    fn assign(&self, head: &mut RequestHeader) -> Result<()> {
+        if self.preserve && has_valid_id(head) {
+            return Ok(());
+        }
+        head.insert_header(REQUEST_ID, generate()?)
+    }
 }
 
-/// The id that a client is told with its answer: what a person quotes who asks why. Returns `None` if the service answers
-/// with an id of its own, which stays.
-pub(crate) fn told(answer: &HeaderMap, request: &RequestHeader, policy: RequestIds) -> Option<HeaderValue> {
-    let silent = policy == RequestIds::Pass || answer.contains_key(REQUEST_ID);
-    request.headers.get(REQUEST_ID).filter(|_| !silent).cloned()
+impl Filter for RequestIdFilter {
+    fn early_request_filter(&self, session: &mut Session) -> Result<()> {
+        self.assign(session.req_header_mut())
+    }
+
+    fn response_filter<'a>(
+        &'a self,
+        session: &'a Session,
+        response: &'a mut ResponseHeader,
+        _: &'a RequestContext,
+    ) -> Step<'a, ()> {
+        Step::Ready(echo(session.req_header(), response))
+    }
+
+    fn local_reply_filter(&self, session: &Session, response: &mut ResponseHeader) -> Result<()> {
+        echo(session.req_header(), response)
+    }
 }
 
-/// One id, of visible ASCII, and not too long: it goes into logs and shells as it is.
-fn is_good(head: &RequestHeader) -> bool {
+/// An ID that the service set itself is kept.
+fn echo(request: &RequestHeader, response: &mut ResponseHeader) -> Result<()> {
+    match request.headers.get(REQUEST_ID).filter(|_| !response.headers.contains_key(REQUEST_ID)) {
+        Some(id) => response.insert_header(REQUEST_ID, id.clone()),
+        None => Ok(()),
+    }
+}
+
+/// Exactly one ID, in visible ASCII, since it reaches logs and shells unescaped.
+fn has_valid_id(head: &RequestHeader) -> bool {
     let mut ids = head.headers.get_all(REQUEST_ID).into_iter();
     let (Some(id), None) = (ids.next(), ids.next()) else { return false };
     let id = id.as_bytes();
     (1..=MAX_LENGTH).contains(&id.len()) && id.iter().all(u8::is_ascii_graphic)
 }
 
-/// 128 random bits in hex, as NGINX's `$request_id`.
-fn made() -> Result<HeaderValue> {
+/// 128 random bits in hex, like NGINX's `$request_id`.
+fn generate() -> Result<HeaderValue> {
     let mut text = [0; 32];
-    // It fails only where the lengths differ.
+    // Fails only if the lengths differ.
     let _ = hex::encode_to_slice(rand::random::<[u8; 16]>(), &mut text);
-    let id = HeaderValue::from_bytes(&text);
-    id.map_err(|_| crate::error::Failure::Internal.into_error())
+    HeaderValue::from_bytes(&text).map_err(|_| Failure::Internal.into_error())
 }
 
 #[cfg(test)]
@@ -59,7 +89,7 @@ mod tests {
         for id in ids {
             head.append_header(REQUEST_ID, HeaderValue::from_bytes(id.as_bytes()).unwrap()).unwrap();
         }
-        settle(&mut head, policy).unwrap();
+        RequestIdFilter::new(policy).iter().for_each(|filter| filter.assign(&mut head).unwrap());
         let ids = head.headers.get_all(REQUEST_ID).into_iter();
         ids.map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned()).collect()
     }

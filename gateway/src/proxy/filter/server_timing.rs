@@ -1,35 +1,54 @@
-//! Where the time until an answer's head went, told to the client in `Server-Timing` (W3C Server Timing), which browsers
-//! show beside each request. For nodes that are asked to (`proxy.server_timing`): elsewhere no clock is read for it.
+//! The `Server-Timing` response header (W3C Server Timing): `proxy.server_timing`.
 
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue};
+use pingora_error::Result;
+use pingora_http::ResponseHeader;
+use pingora_proxy::Session;
+
+use super::{Filter, Step};
+use crate::proxy::context::RequestContext;
 
 /// The header; `http` has no constant for it.
 const SERVER_TIMING: &str = "server-timing";
 
+/// Reports how the time to the response head was spent.
+pub(crate) struct ServerTimingFilter;
+
+impl Filter for ServerTimingFilter {
+    fn response_filter<'a>(
+        &'a self,
+        _: &'a Session,
+        response: &'a mut ResponseHeader,
+        ctx: &'a RequestContext,
+    ) -> Step<'a, ()> {
+        let upstream = ctx.attempt_started.map(|start| start.elapsed()).unwrap_or_default();
+        let whole = ctx.first_byte.unwrap_or_default();
+        let times =
+            Times { whole, queued: ctx.queued, given_up: ctx.retried, upstream, tries: ctx.attempts.count };
+        Step::Ready(show(response, times))
+    }
+}
+
 /// Where the time went.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Times {
+struct Times {
     /// From the request's head to the answer's.
-    pub(crate) whole: Duration,
+    whole: Duration,
     /// Waiting for a place and for upstreams.
-    pub(crate) queued: Duration,
+    queued: Duration,
     /// In tries before the last.
-    pub(crate) given_up: Duration,
+    given_up: Duration,
     /// In the try that was answered: the tunnel, the agent and its service.
-    pub(crate) upstream: Duration,
+    upstream: Duration,
     /// How many tries there were.
-    pub(crate) tries: usize,
+    tries: usize,
 }
 
 /// Adds the header. One that the service has sent stays before it.
-pub(crate) fn show(answer: &mut HeaderMap, times: Times) {
-    // Digits and words of ours are always a value.
-    if let Ok(value) = HeaderValue::try_from(times.text()) {
-        answer.append(SERVER_TIMING, value);
-    }
+fn show(response: &mut ResponseHeader, times: Times) -> Result<()> {
+    response.append_header(SERVER_TIMING, times.text()).map(drop)
 }
 
 impl Times {
@@ -91,10 +110,10 @@ mod tests {
 
     #[test]
     fn what_the_service_says_stays() {
-        let mut answer = HeaderMap::new();
-        answer.append(SERVER_TIMING, HeaderValue::from_static("db;dur=53"));
-        show(&mut answer, times(1, [3, 1, 0, 1]));
-        let all: Vec<_> = answer.get_all(SERVER_TIMING).iter().map(|v| v.to_str().unwrap()).collect();
+        let mut answer = ResponseHeader::build(200, None).unwrap();
+        answer.append_header(SERVER_TIMING, "db;dur=53").unwrap();
+        show(&mut answer, times(1, [3, 1, 0, 1])).unwrap();
+        let all: Vec<_> = answer.headers.get_all(SERVER_TIMING).iter().map(|v| v.to_str().unwrap()).collect();
         assert_eq!(all, ["db;dur=53", "piko-node;dur=0.001, piko-queue;dur=0.001, piko-upstream;dur=0.001"]);
     }
 }

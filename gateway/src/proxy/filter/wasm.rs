@@ -1,112 +1,156 @@
-//! Plugins on the way of a request: heads handed over, edits applied, answers written.
+//! WASM plugins: hands the heads to the plugin chain and applies its verdict.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, StatusCode, header, request};
-use piko_auth::{AdmittedRequest, Claims};
+use http::{HeaderValue, StatusCode, header};
+use piko_auth::Claims;
 use piko_plugin_host::{Answer, Chain, Edit, Outcome, RequestHead, ResponseChain, ResponseHead};
+use piko_tunnel::boxed::boxed;
 use piko_wire::EndpointKey;
-use pingora_http::{RequestHeader, ResponseHeader};
+use pingora_error::Result;
+use pingora_http::ResponseHeader;
 use pingora_proxy::Session;
 use smol_str::{SmolStr, ToSmolStr as _};
 
+use super::{Filter, Flow, Report, Step};
 use crate::error::Failure;
-use crate::proxy::head::forwarded;
-use crate::route::Destination;
+use crate::plugins::Plugins;
+use crate::proxy::context::RequestContext;
+use crate::proxy::head::{edit_headers, forwarded};
+use crate::proxy::local_reply::LocalReply;
+use crate::proxy::trace;
+use crate::route::{Destination, RequestedName, Router};
 
-/// What is known about a request before the plugins are known.
-pub(crate) struct RequestFacts<'a> {
-    pub(crate) found: Result<Destination, Failure>,
-    pub(crate) authority: SmolStr,
-    /// The client's address, as the node's trusted proxies tell it.
-    pub(crate) client: Option<IpAddr>,
-    pub(crate) admitted: &'a AdmittedRequest,
+/// Runs the current plugin chain, which reloads independently of the policy and matches endpoints itself.
+pub(crate) struct WasmFilter {
+    plugins: Arc<Plugins>,
+    router: Arc<Router>,
 }
 
-/// What the plugins made of it.
-pub(crate) enum Decision {
-    /// It goes on, to where it was going.
-    Go(Destination, ResponseChain),
-    /// It goes on, to an endpoint that a plugin names.
-    Elsewhere(EndpointKey, ResponseChain),
-    /// The client, which had asked for this endpoint, gets this answer.
-    Answer(Option<EndpointKey>, Box<ResponseHeader>, Bytes, ResponseChain),
-    /// A plugin failed, and may not be left out.
-    Failed(ResponseChain),
+impl Filter for WasmFilter {
+    fn request_filter<'a>(&'a self, session: &'a mut Session, ctx: &'a mut RequestContext) -> Step<'a, Flow> {
+        match self.plugins.current() {
+            Some(chain) => Step::Pending(boxed(|| self.on_request(chain, session, ctx))),
+            None => Step::Ready(Ok(Flow::Continue)),
+        }
+    }
+
+    fn response_filter<'a>(
+        &'a self,
+        _: &'a Session,
+        response: &'a mut ResponseHeader,
+        ctx: &'a RequestContext,
+    ) -> Step<'a, ()> {
+        match ctx.extensions.get::<Arc<ResponseChain>>() {
+            Some(chain) => Step::Pending(boxed(|| on_response(chain, response, ctx.endpoint.as_ref()))),
+            None => Step::Ready(Ok(())),
+        }
+    }
+
+    fn explain(&self, report: &mut Report<'_>) {
+        let endpoint = report.endpoint.map(EndpointKey::to_smolstr);
+        report.plugins =
+            self.plugins.current().map(|chain| chain.seeing(endpoint.as_deref())).unwrap_or_default();
+    }
 }
 
-/// Asks the plugins, and does what they say. Without an endpoint they may still know one.
-pub(crate) async fn on_request(
+impl WasmFilter {
+    pub(crate) fn new(plugins: Arc<Plugins>, router: Arc<Router>) -> WasmFilter {
+        WasmFilter { plugins, router }
+    }
+
+    async fn on_request(
+        &self,
+        chain: Arc<Chain>,
+        session: &mut Session,
+        ctx: &mut RequestContext,
+    ) -> Result<Flow> {
+        let requested = ctx.destination.take();
+        let name = requested.as_ref().map(|destination| destination.endpoint.to_smolstr());
+        let (outcome, seen_by) = call(chain, session, ctx, name.clone()).await;
+        trace::plugins(ctx);
+        let destination = match outcome {
+            Outcome::Next { endpoint, .. } => {
+                let unchanged =
+                    requested.filter(|old| endpoint == name && !old.endpoint.endpoint.is_wildcard());
+                unchanged.map_or_else(|| self.reroute(endpoint), Ok).map_err(Failure::into_error)?
+            }
+            Outcome::Answer(response) => {
+                ctx.endpoint = requested.map(|destination| destination.endpoint);
+                ctx.plugin = seen_by.last().map(SmolStr::from);
+                return Ok(Flow::Respond(Box::new(local_reply(response)?)));
+            }
+            Outcome::Failed => {
+                ctx.plugin = seen_by.last().map(SmolStr::from);
+                return Err(Failure::Plugin.into_error());
+            }
+        };
+        // A plugin may have named a different part of a wildcard than the client's host does.
+        if !destination.fits_host(ctx.head.host().unwrap_or_default()) {
+            return Err(Failure::NotPermitted.into_error());
+        }
+        ctx.destination = Some(destination);
+        if seen_by.wants_response() {
+            ctx.extensions.insert(Arc::new(seen_by));
+        }
+        Ok(Flow::Continue)
+    }
+
+    fn reroute(&self, name: Option<SmolStr>) -> Result<Destination, Failure> {
+        let key = name.ok_or(Failure::MissingEndpoint)?.parse().map_err(|_| Failure::InvalidEndpoint);
+        let EndpointKey { tenant, endpoint } = key?;
+        if endpoint.is_wildcard() {
+            return Err(Failure::InvalidEndpoint);
+        }
+        self.router.resolve(&tenant, &RequestedName::Exact(endpoint))
+    }
+}
+
+/// Runs the request hooks and applies their header edits.
+async fn call(
     chain: Arc<Chain>,
     session: &mut Session,
-    known: RequestFacts<'_>,
-) -> pingora_error::Result<Decision> {
-    let RequestFacts { found, authority, client, admitted } = known;
-    let found = match found {
-        Err(Failure::MissingEndpoint) => None,
-        found => Some(found.map_err(Failure::into_error)?),
-    };
-    let asked = found.as_ref().map(|found| found.endpoint.to_smolstr());
-    let scheme = SmolStr::new_static(scheme(session));
-    // The session has no fields while the plugins borrow them: do not return before they are put back below.
-    let lent = Arc::new(replace_fields(session.req_header_mut(), HeaderMap::new()));
+    ctx: &RequestContext,
+    endpoint: Option<SmolStr>,
+) -> (Outcome, ResponseChain) {
+    let (identity, scheme) = (ctx.identity.as_ref(), SmolStr::new_static(scheme(session)));
+    // The session has no headers while the plugins borrow them. Do not return before they are put back.
+    let borrowed = Arc::new(edit_headers(session.req_header_mut(), std::mem::take));
     let head = RequestHead {
         method: session.req_header().method.clone(),
         target: String::from_utf8_lossy(session.req_header().raw_path()).into(),
-        authority,
+        authority: ctx.head.host().unwrap_or_default().into(),
         scheme,
-        client,
-        claims: admitted.claims.as_deref().map(json),
-        tenant: admitted.tenant.as_ref().map(|tenant| tenant.as_str().into()),
-        endpoint: asked.clone(),
-        headers: lent.clone(),
+        client: ctx.client_info.address(),
+        claims: identity.and_then(|identity| identity.claims.as_deref()).map(json),
+        tenant: identity.and_then(|identity| identity.tenant.as_ref()).map(|tenant| tenant.as_str().into()),
+        endpoint,
+        headers: borrowed.clone(),
     };
-    let (mut outcome, taken) = chain.on_request(head).await;
-    // They are copied only if a call that failed still holds them.
-    let mut fields = Arc::unwrap_or_clone(lent);
-    if let Outcome::Next { edits, .. } = &mut outcome {
-        edits.drain(..).for_each(|edit| edit.apply(&mut fields));
-    }
-    replace_fields(session.req_header_mut(), fields);
-    match outcome {
-        Outcome::Next { endpoint, .. } => {
-            // Where no plugin has named another, its name need not be read again.
-            let found = found.filter(|found| endpoint == asked && !found.endpoint.endpoint.is_wildcard());
-            if let Some(found) = found {
-                return Ok(Decision::Go(found, taken));
-            }
-            let endpoint = endpoint.ok_or_else(|| Failure::MissingEndpoint.into_error())?;
-            let endpoint: EndpointKey =
-                endpoint.parse().map_err(|_| Failure::InvalidEndpoint.into_error())?;
-            if endpoint.endpoint.is_wildcard() {
-                return Err(Failure::InvalidEndpoint.into_error());
-            }
-            Ok(Decision::Elsewhere(endpoint, taken))
+    let (mut outcome, seen_by) = chain.on_request(head).await;
+    edit_headers(session.req_header_mut(), |headers| {
+        // Copies only if a failed call still holds them.
+        *headers = Arc::unwrap_or_clone(borrowed);
+        if let Outcome::Next { edits, .. } = &mut outcome {
+            edits.drain(..).for_each(|edit| edit.apply(headers));
         }
-        Outcome::Answer(answer) => {
-            let (head, body) = own_answer(answer)?;
-            Ok(Decision::Answer(found.map(|found| found.endpoint), Box::new(head), body, taken))
-        }
-        Outcome::Failed => Ok(Decision::Failed(taken)),
-    }
+    });
+    (outcome, seen_by)
 }
 
-/// Shows the response's head to the plugins that saw its request.
-pub(crate) async fn on_response(
-    taken: &ResponseChain,
+/// Runs the response hooks of the plugins that saw the request.
+async fn on_response(
+    chain: &ResponseChain,
     response: &mut ResponseHeader,
     endpoint: Option<&EndpointKey>,
-) -> pingora_error::Result<()> {
+) -> Result<()> {
     let head = ResponseHead {
         status: response.status,
         endpoint: endpoint.map(EndpointKey::to_smolstr).unwrap_or_default(),
         headers: Arc::new(response.headers.clone()),
     };
-    let Some((status, edits)) = taken.on_response(head).await else {
-        return Err(Failure::Plugin.into_error());
-    };
+    let (status, edits) = chain.on_response(head).await.ok_or_else(|| Failure::Plugin.into_error())?;
     if status != response.status {
         response.set_status(status)?;
     }
@@ -120,7 +164,7 @@ pub(crate) async fn on_response(
     Ok(())
 }
 
-/// `http` or `https`, as the client sees it: by the word of a proxy that is trusted, where there is one.
+/// `http` or `https`, as the client sees it. A trusted proxy's `X-Forwarded-Proto` takes precedence.
 fn scheme(session: &Session) -> &'static str {
     match session.req_header().headers.get(forwarded::PROTO).map(HeaderValue::as_bytes) {
         Some(b"https") => "https",
@@ -133,28 +177,18 @@ fn json(claims: &Claims) -> Bytes {
     serde_json::to_vec(claims.json()).unwrap_or_default().into()
 }
 
-/// Gives a head other fields, and returns those it had. Pingora gives no mutable access to the map, so the head is taken
-/// apart. That loses nothing: our sessions build their heads from the same parts.
-fn replace_fields(head: &mut RequestHeader, fields: HeaderMap) -> HeaderMap {
-    let (empty, ()) = Request::new(()).into_parts();
-    let mut parts = request::Parts::from(std::mem::replace(head, empty.into()));
-    let old = std::mem::replace(&mut parts.headers, fields);
-    *head = parts.into();
-    old
-}
-
-/// A plugin's answer, with framing of our own.
-fn own_answer(answer: Answer) -> pingora_error::Result<(ResponseHeader, Bytes)> {
+/// A plugin's response, framed by this node.
+fn local_reply(answer: Answer) -> Result<LocalReply> {
     let bodiless = matches!(answer.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
     let mut head = ResponseHeader::build(answer.status, Some(answer.headers.len() + 1))?;
     for (name, value) in &answer.headers {
         head.append_header(name, value)?;
     }
     if bodiless {
-        return Ok((head, Bytes::new()));
+        return Ok(LocalReply { head, body: Bytes::new() });
     }
     // RFC 9110, section 15.3.6.
     let body = if answer.status == StatusCode::RESET_CONTENT { Bytes::new() } else { answer.body };
     head.insert_header(header::CONTENT_LENGTH, body.len())?;
-    Ok((head, body))
+    Ok(LocalReply { head, body })
 }

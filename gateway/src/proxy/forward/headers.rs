@@ -1,23 +1,20 @@
-//! The heads that go on from here: the request to an upstream, the answer to a client. Both are built from what
-//! was parsed; framing is always our own.
+//! Header rules of forwarding: the upstream request head and the downstream response head. Framing is always rebuilt.
 
 use http::header;
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, response, uri};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, request, response, uri};
 use piko_wire::{EndpointId, EndpointKey, headers};
 use pingora_http::RequestHeader;
 
 use crate::error::Failure;
-use crate::proxy::head::forwarded::ClientInfo;
 use crate::proxy::head::parse::{Carrier, Framing, ParsedHead, Upgrade};
 
-/// The request as it goes over the tunnel (RFC 9113, section 8.3), in one pass over the client's.
-pub(crate) fn request(
+/// Builds the HTTP/2 request head (RFC 9113, section 8.3) in one pass over the client's headers.
+pub(crate) fn upstream_request(
     head: &RequestHeader,
     incoming: &ParsedHead,
     listener: &EndpointKey,
-    client_info: &ClientInfo,
-) -> Result<Request<()>, Failure> {
+) -> Result<request::Parts, Failure> {
     let mut fields = HeaderMap::with_capacity(head.headers.len() + 8);
     for (name, value) in &head.headers {
         if headers::is_not_forwarded(name) {
@@ -33,7 +30,6 @@ pub(crate) fn request(
     if let (Framing::Length(length), None) = (incoming.body, &incoming.upgrade) {
         fields.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
-    client_info.state(&mut fields, head);
     for (name, value) in listener.headers() {
         let value = HeaderValue::from_str(value).map_err(|_| Failure::InvalidEndpoint)?;
         fields.insert(name, value);
@@ -41,7 +37,6 @@ pub(crate) fn request(
     let mut request = Request::new(());
     match &incoming.upgrade {
         Some(Upgrade::Tcp(_, carrier)) => {
-            client_info.name_client(&mut fields);
             if *carrier == Carrier::Messages {
                 fields.insert(headers::UPGRADE, HeaderValue::from_static("websocket"));
             }
@@ -53,23 +48,18 @@ pub(crate) fn request(
                 fields.insert(headers::UPGRADE, protocols.clone());
             }
             *request.method_mut() = head.method.clone();
-            *request.uri_mut() = target(head)?;
+            *request.uri_mut() = target(head, incoming)?;
         }
     }
     *request.version_mut() = Version::HTTP_2;
     *request.headers_mut() = fields;
-    Ok(request)
+    Ok(request.into_parts().0)
 }
 
 /// Host, path and query as the client has them.
-fn target(head: &RequestHeader) -> Result<Uri, Failure> {
-    let host = head.headers.get(header::HOST).filter(|host| !host.is_empty());
-    let authority = match (host, head.uri.authority()) {
-        (Some(host), _) => Authority::try_from(host.as_bytes()).map_err(|_| Failure::InvalidHost)?,
-        (None, Some(authority)) => authority.clone(),
-        // HTTP/1.0 need not name a host, and a URI with a scheme has to have one.
-        (None, None) => Authority::from_static("localhost"),
-    };
+fn target(head: &RequestHeader, incoming: &ParsedHead) -> Result<Uri, Failure> {
+    // HTTP/1.0 need not name a host, but a URI with a scheme must have one.
+    let authority = incoming.authority.clone().unwrap_or_else(|| Authority::from_static("localhost"));
     let path = head.uri.path_and_query().cloned();
     let mut target = uri::Parts::default();
     target.scheme = Some(Scheme::HTTP);
@@ -90,7 +80,7 @@ fn connect_target(endpoint: &EndpointId) -> Result<Uri, Failure> {
 ///
 /// # Errors
 /// A status that HTTP does not have, or a change of protocol that nobody asked for.
-pub(crate) fn answer(mut head: response::Parts) -> Result<response::Parts, Failure> {
+pub(crate) fn downstream_response(mut head: response::Parts) -> Result<response::Parts, Failure> {
     if head.status == StatusCode::SWITCHING_PROTOCOLS {
         return Err(Failure::UnexpectedUpgrade);
     }

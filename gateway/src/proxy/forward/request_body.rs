@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
-use h2::Reason;
 use http::HeaderMap;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
@@ -18,6 +17,7 @@ use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
 use crate::route::MAX_RETRY_BUFFER;
+use crate::transport::Abort as _;
 
 /// A request's body: what was read of it, and what is still to come.
 pub(crate) struct RequestBody {
@@ -50,7 +50,7 @@ impl RequestBody {
     /// sent to one upstream after another. Its trailers, if any, are dropped: the new protocol has none.
     pub(crate) async fn read_whole(
         &mut self,
-        client: &Client<'_>,
+        client: &Client,
         silence: Option<Duration>,
     ) -> Result<Vec<Bytes>, AttemptError> {
         const { assert!(MAX_UPGRADE_BODY <= MAX_RETRY_BUFFER) };
@@ -66,7 +66,7 @@ impl RequestBody {
                 BodyChunk::Trailers(_) | BodyChunk::End => self.ended = Some(None),
             }
             if self.held_bytes > MAX_UPGRADE_BODY {
-                return Err(AttemptError::last(Failure::UpgradeBodyTooLarge));
+                return Err(AttemptError::fatal(Failure::UpgradeBodyTooLarge));
             }
         }
         Ok(self.held.clone())
@@ -76,7 +76,7 @@ impl RequestBody {
     /// slow: an upstream that takes no more is for its answer to explain.
     pub(crate) async fn send(
         &mut self,
-        client: &Client<'_>,
+        client: &Client,
         stream: &mut Sender,
         progress: &Progress,
         silence: Option<Duration>,
@@ -84,16 +84,16 @@ impl RequestBody {
     ) -> AttemptError {
         if !sent_whole && let Err(error) = self.copy(client, stream, progress, silence).await {
             // A body that broke off must not look like one that ended.
-            stream.reset(Reason::CANCEL);
+            stream.cancel();
             return error;
         }
         self.outlast(client).await
     }
 
     /// Passes an answer on that does not need the rest of the body, unless the client goes before its end.
-    pub(crate) async fn beside(
+    pub(crate) async fn discard_during(
         &mut self,
-        client: &Client<'_>,
+        client: &Client,
         passing: impl Future<Output = Result<(), AttemptError>>,
     ) -> Result<(), AttemptError> {
         tokio::select! {
@@ -104,7 +104,7 @@ impl RequestBody {
     }
 
     /// Reads and drops what is left of the body, then waits for the client to go.
-    async fn outlast(&mut self, client: &Client<'_>) -> AttemptError {
+    async fn outlast(&mut self, client: &Client) -> AttemptError {
         match self.discard(client).await {
             Ok(()) => AttemptError::Client(client.gone().await),
             Err(error) => error,
@@ -114,7 +114,7 @@ impl RequestBody {
     /// Moves the body to its end, or as far as the upstream takes it.
     async fn copy(
         &mut self,
-        client: &Client<'_>,
+        client: &Client,
         stream: &mut Sender,
         progress: &Progress,
         silence: Option<Duration>,
@@ -159,7 +159,7 @@ impl RequestBody {
 
     /// Makes one piece of small ones that have come together: h2 ends a whole tunnel on which very many wait for a
     /// service that is slow. What ends the body is kept behind them.
-    fn gather(&mut self, client: &Client<'_>, first: Bytes) -> Result<Bytes, AttemptError> {
+    fn gather(&mut self, client: &Client, first: Bytes) -> Result<Bytes, AttemptError> {
         if first.len() >= SMALL || client.body_ended() {
             return Ok(first);
         }
@@ -202,7 +202,7 @@ impl RequestBody {
 
     /// Reads on for an upstream that has had enough, since a client may read its answer only after it
     /// has sent all.
-    async fn discard(&mut self, client: &Client<'_>) -> Result<(), AttemptError> {
+    async fn discard(&mut self, client: &Client) -> Result<(), AttemptError> {
         while self.ended.is_none() {
             let piece = client.read(None).await.map_err(AttemptError::Client)?;
             if let Some(data) = self.data(piece) {

@@ -2,10 +2,11 @@
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
-use h2::Reason;
 use http::HeaderMap;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver, StallWatch};
 use piko_wire::headers;
+
+use crate::transport::is_graceful_end;
 
 /// A piece of fewer bytes is gathered with those that have come with it.
 pub(crate) const SMALL: usize = 1 << 10;
@@ -108,12 +109,7 @@ impl ResponseBody {
                 headers::strip_trailers(&mut trailers);
                 trailers
             }))),
-            // The agent wants no more of the request (RFC 9113, section 8.1); its answer is whole.
-            Err(ReceiveError::Stream(error))
-                if error.is_remote() && error.reason() == Some(Reason::NO_ERROR) =>
-            {
-                Ok(Next::End(None))
-            }
+            Err(error) if is_graceful_end(&error) => Ok(Next::End(None)),
             Err(error) => Err(error),
         }
     }
@@ -124,7 +120,7 @@ impl ResponseBody {
 mod tests {
     use std::time::Duration;
 
-    use h2::SendStream;
+    use h2::{Reason, SendStream};
     use http::{Request, Response};
     use piko_tunnel::session::node;
     use piko_tunnel::{Settings, TunnelConfig};

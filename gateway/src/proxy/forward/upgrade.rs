@@ -3,12 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use h2::Reason;
-use h2::client::ResponseFuture;
 use http::{HeaderValue, Response, StatusCode, header};
 use piko_tunnel::handshake;
 use piko_tunnel::limits::FLUSH_DELAY;
-use piko_tunnel::liveness::suspicion::Waiting;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::send::Sender;
@@ -19,6 +16,8 @@ use tokio::time::sleep;
 
 use super::attempt::Attempt;
 use super::error::AttemptError;
+use super::headers::switching;
+use super::response::{filter_head, note_remote_agent};
 use super::response_body::{Next, ResponseBody};
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
@@ -26,6 +25,7 @@ use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
 use crate::proxy::head::parse::{Carrier, Upgrade};
 use crate::route::retry::FailurePoint;
+use crate::transport::PendingResponse;
 
 /// How long one direction of a WebSocket may outlive the other: its closing handshake (RFC 6455, section 7).
 const LINGER: Duration = Duration::from_secs(10);
@@ -35,11 +35,12 @@ const HALF_CLOSED_SILENCE: Duration = Duration::from_secs(600);
 
 /// Waits for the service's word, then moves bytes. Any answer but an upgrade is given back, to be passed on like others.
 pub(crate) async fn run(
-    attempt: &Attempt<'_, '_>,
-    upgrade: &Upgrade,
-    response: (ResponseFuture, Waiting),
-    (mut stream, asked_with): (Sender, Vec<Bytes>),
+    attempt: &mut Attempt<'_>,
+    response: PendingResponse,
+    mut stream: Sender,
+    asked_with: Vec<Bytes>,
 ) -> Result<(), AttemptError> {
+    let upgrade = &attempt.ctx.head.upgrade.clone().ok_or(AttemptError::fatal(Failure::Internal))?;
     let progress = Progress::default();
     let mut unsent = asked_with.len();
     let sending = async {
@@ -55,7 +56,7 @@ pub(crate) async fn run(
     };
     let answer = tokio::select! {
         biased;
-        answer = attempt.answer_head(response, &progress) => answer?,
+        answer = attempt.response_head(response, &progress) => answer?,
         gone = sending => return Err(AttemptError::Client(gone)),
     };
     let Some((protocol, accept)) = taken(attempt, upgrade, &answer) else {
@@ -64,20 +65,17 @@ pub(crate) async fn run(
     let (parts, body) = answer.into_parts();
     if unsent > 0 {
         // The client's bytes would be taken for the rest of the request's body.
-        return Err(AttemptError::last(Failure::BadResponse));
+        return Err(AttemptError::fatal(Failure::BadResponse));
     }
-    attempt.note_agent(&parts.headers);
-    let mut parts = super::headers::switching(parts, protocol, accept);
-    attempt.begin(&mut parts.headers);
-    let mut head = ResponseHeader::from(parts);
-    attempt.response_hook(&mut head).await?;
-    attempt.recognise(&mut head)?;
+    note_remote_agent(attempt, &parts.headers);
+    let mut head = ResponseHeader::from(switching(parts, protocol, accept));
+    filter_head(attempt, &mut head).await?;
     if head.status != StatusCode::SWITCHING_PROTOCOLS {
         // A plugin may refuse what the service took; then there is nothing to switch to.
-        return Err(AttemptError::last(Failure::Plugin));
+        return Err(AttemptError::fatal(Failure::Plugin));
     }
     // How long it stays open says nothing about how much its service has to do.
-    attempt.release();
+    attempt.release_permits();
     let client = attempt.client;
     client.queue_head(head, false).map_err(AttemptError::Client)?;
     client.flush(attempt.gateway.timeouts.write).await.map_err(AttemptError::Client)?;
@@ -86,7 +84,7 @@ pub(crate) async fn run(
 
 /// The protocol that was switched to, and the answer to a WebSocket's key where this node gives it.
 fn taken(
-    attempt: &Attempt<'_, '_>,
+    attempt: &Attempt<'_>,
     upgrade: &Upgrade,
     answer: &Response<Receiver>,
 ) -> Option<(HeaderValue, Option<HeaderValue>)> {
@@ -97,7 +95,7 @@ fn taken(
         Upgrade::Service(_) => Some((answer.headers().get(headers::UPGRADED)?.clone(), None)),
         Upgrade::Tcp(_, Carrier::Bytes) => Some((HeaderValue::from_static(TCP_UPGRADE_TOKEN), None)),
         Upgrade::Tcp(_, Carrier::Messages) => {
-            let key = attempt.client.head().headers.get(header::SEC_WEBSOCKET_KEY);
+            let key = attempt.session.req_header().headers.get(header::SEC_WEBSOCKET_KEY);
             Some((HeaderValue::from_static("websocket"), key.and_then(handshake::websocket_accept)))
         }
     }
@@ -107,7 +105,7 @@ fn taken(
 /// does so for the other one, too, which has been passed all that came before. A WebSocket that this node, or what is
 /// behind it, cuts off ends with a close frame: see [`GOING_AWAY`].
 async fn splice(
-    attempt: &Attempt<'_, '_>,
+    attempt: &Attempt<'_>,
     upgrade: &Upgrade,
     mut stream: Sender,
     mut body: ResponseBody,
@@ -144,7 +142,7 @@ async fn splice(
             let next = tokio::select! {
                 biased;
                 // In the middle of a frame there is nothing to be said yet. Other protocols are broken off at the very end.
-                () = attempt.gateway.farewell.cancelled(), if messages && frames.is_border() => None,
+                () = attempt.gateway.close_websockets.cancelled(), if messages && frames.is_border() => None,
                 next = body.next() => Some(next),
             };
             let (data, end) = match next {
@@ -157,7 +155,7 @@ async fn splice(
                         client.close_write().await;
                     }
                     match cut {
-                        Some(Err(error)) if !frames.is_closed() => return Err(AttemptError::body(error)),
+                        Some(Err(error)) if !frames.is_closed() => return Err(AttemptError::body(&error)),
                         _ => break,
                     }
                 }
@@ -204,13 +202,13 @@ async fn splice(
     }
     // How an upgraded connection ends is no failure: both sides have seen it. Cut off by this node, it must not look whole.
     ended.unwrap_or_else(|| {
-        client.abandon(Reason::CANCEL);
+        client.cancel();
         Ok(())
     })
 }
 
 /// Passes bytes on to the client. The connection itself keeps the time of one that does not read.
-async fn pass(client: &Client<'_>, data: Bytes) -> Result<(), AttemptError> {
+async fn pass(client: &Client, data: Bytes) -> Result<(), AttemptError> {
     client.queue(data, false).map_err(AttemptError::Client)?;
     client.flush(None).await.map_err(AttemptError::Client)
 }

@@ -7,7 +7,6 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
 use http::header::{FORWARDED, HeaderName};
 use http::{HeaderMap, HeaderValue};
@@ -15,7 +14,7 @@ use piko_wire::headers::REAL_IP;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
 
-use super::{ntlm, parse};
+use super::ntlm;
 use crate::config::TrustedProxies;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -78,9 +77,12 @@ impl ClientInfo {
     }
 
     /// States the way in the request to the service. `fields` has what a trusted proxy, or a plugin, says of it.
-    pub(crate) fn state(&self, fields: &mut HeaderMap, head: &RequestHeader) {
-        let host = parse::authority(head).ok().flatten();
-        let connection = head.extensions.get::<Arc<ntlm::Connection>>();
+    pub(crate) fn state(
+        &self,
+        fields: &mut HeaderMap,
+        host: Option<&str>,
+        connection: Option<&ntlm::Connection>,
+    ) {
         let peer = self.peer.map(|peer| match connection {
             Some(connection) => Cow::from(connection.address(peer.ip())),
             None => Cow::from(peer.ip().to_string()),
@@ -214,7 +216,7 @@ mod tests {
             ClientInfo::settle(&mut head, Some(peer.parse().unwrap()), "http", &networks(trusted));
         let mut fields = head.headers.clone();
         fields.remove("host");
-        client_info.state(&mut fields, &head);
+        client_info.state(&mut fields, crate::proxy::head::parse::authority(&head).ok().flatten(), None);
         (fields, client_info.client().unwrap())
     }
 

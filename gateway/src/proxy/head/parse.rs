@@ -17,6 +17,10 @@ use crate::route::RequestedName;
 /// What a request asks for, apart from its path and the headers that go through.
 #[derive(Debug, Default)]
 pub(crate) struct ParsedHead {
+    /// From `Host`, or else from the request target.
+    pub(crate) authority: Option<uri::Authority>,
+    /// `Host` is present but empty, and the target has no authority.
+    empty_host: bool,
     /// How long the body is.
     pub(crate) body: Framing,
     /// What the client wants to go on with after the answer's head.
@@ -49,15 +53,22 @@ impl ParsedHead {
     /// # Errors
     /// A head that means more than one thing, or that asks for an upgrade which cannot be.
     pub(crate) fn parse(head: &RequestHeader, bodiless: bool) -> Result<ParsedHead, Failure> {
-        well_formed(head)?;
+        let authority = validate(head)?;
+        let empty_host = authority.is_none() && head.headers.contains_key(header::HOST);
         let protocols = protocols(head);
         let body = if head.version == Version::HTTP_2 {
             framing::of_stream(&head.headers, bodiless)?
         } else {
             framing(head, protocols.as_ref())?
         };
-        let upgrade = upgrade(head, protocols)?;
-        Ok(ParsedHead { body, upgrade, header_bytes: headers::list_size(&head.headers) })
+        let upgrade = upgrade(head, protocols, authority.as_ref())?;
+        Ok(ParsedHead {
+            authority,
+            empty_host,
+            body,
+            upgrade,
+            header_bytes: headers::list_size(&head.headers),
+        })
     }
 
     /// The kind of listener that it needs.
@@ -68,15 +79,22 @@ impl ParsedHead {
         }
     }
 
-    /// The endpoint that is asked for: the TCP path's, else the header's, else the host's.
-    pub(crate) fn asked<'h>(
+    /// The host as the client wrote it, with its port.
+    pub(crate) fn host(&self) -> Option<&str> {
+        self.authority.as_ref().map(uri::Authority::as_str).or(self.empty_host.then_some(""))
+    }
+
+    /// The requested endpoint: from the TCP path, else from `x-piko-endpoint`, else from the host.
+    pub(crate) fn requested_name(
         &self,
-        head: &'h RequestHeader,
+        head: &RequestHeader,
         domains: &Domains,
-    ) -> Result<RequestedName<'h>, Failure> {
+    ) -> Result<RequestedName<'_>, Failure> {
         match &self.upgrade {
+            // RFC 9112, section 3.2.
+            _ if self.host().is_none() && head.version == Version::HTTP_11 => Err(Failure::InvalidHost),
             Some(Upgrade::Tcp(endpoint, _)) => Ok(RequestedName::Exact(endpoint.clone())),
-            _ => host::find(&head.headers, authority(head)?, domains),
+            _ => host::find(&head.headers, self.host(), domains),
         }
     }
 }
@@ -84,6 +102,11 @@ impl ParsedHead {
 /// Does a head mean one thing only? Host and length are the two that smuggling plays with
 /// (RFC 9110, sections 7.2 and 8.6; RFC 9112, section 3.2; RFC 9113, section 8.3.1).
 pub(crate) fn well_formed(head: &RequestHeader) -> Result<(), Failure> {
+    validate(head).map(drop)
+}
+
+/// The checks of [`well_formed`]. Returns the authority.
+fn validate(head: &RequestHeader) -> Result<Option<uri::Authority>, Failure> {
     if head.method == Method::CONNECT {
         return Err(Failure::Connect);
     }
@@ -96,7 +119,8 @@ pub(crate) fn well_formed(head: &RequestHeader) -> Result<(), Failure> {
     let host = host.filter(|host| !host.is_empty());
     let host = host.map(|host| uri::Authority::try_from(host.as_bytes()).map_err(|_| Failure::InvalidHost));
     let named = head.uri.authority();
-    if let Some(authority) = host.transpose()?.as_ref().or(named) {
+    let authority = host.transpose()?.or_else(|| named.cloned());
+    if let Some(authority) = &authority {
         let lone_user = authority.as_str().contains('@');
         // Parsers differ on which part of these is the host.
         if lone_user || authority.as_str().contains(',') {
@@ -115,10 +139,10 @@ pub(crate) fn well_formed(head: &RequestHeader) -> Result<(), Failure> {
     if !is_path || path.iter().any(bare) {
         return Err(Failure::BadRequest);
     }
-    Ok(())
+    Ok(authority)
 }
 
-/// The host that the client named. HTTP/1.1 has to have one (RFC 9112, section 3.2). An empty `Host` says nothing beside
+/// The unvalidated host, for logging a request that did not parse. HTTP/1.1 has to have one (RFC 9112, section 3.2). An empty `Host` says nothing beside
 /// a target that names one.
 pub(crate) fn authority(head: &RequestHeader) -> Result<Option<&str>, Failure> {
     let named = head.uri.authority().map(uri::Authority::as_str);
@@ -168,7 +192,11 @@ pub(crate) fn protocols(head: &RequestHeader) -> Option<HeaderValue> {
 }
 
 /// The upgrade that is passed on, if one is asked for.
-fn upgrade(head: &RequestHeader, protocols: Option<HeaderValue>) -> Result<Option<Upgrade>, Failure> {
+fn upgrade(
+    head: &RequestHeader,
+    protocols: Option<HeaderValue>,
+    authority: Option<&uri::Authority>,
+) -> Result<Option<Upgrade>, Failure> {
     let get = head.method == Method::GET;
     let Some(endpoint) = head.uri.path().strip_prefix(TCP_PATH).filter(|_| get) else {
         return Ok(protocols.map(Upgrade::Service));
@@ -177,7 +205,7 @@ fn upgrade(head: &RequestHeader, protocols: Option<HeaderValue>) -> Result<Optio
     let carrier = if asks(TCP_UPGRADE_TOKEN) {
         Carrier::Bytes
     } else if asks("websocket") && head.headers.contains_key(header::SEC_WEBSOCKET_KEY) {
-        if origin::is_foreign(&head.headers, authority(head).ok().flatten()) {
+        if origin::is_foreign(&head.headers, authority.map(uri::Authority::as_str)) {
             return Err(Failure::NotPermitted);
         }
         Carrier::Messages

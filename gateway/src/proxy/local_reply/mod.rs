@@ -1,4 +1,4 @@
-//! What a client reads when this node could not serve its request: a failure as its row of the table says.
+//! Local replies: responses that this node generates, as JSON, an HTML page or a gRPC status.
 
 pub(crate) mod pages;
 
@@ -13,14 +13,19 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use crate::error::Failure;
 use pages::Pages;
 
-/// The answer. A client that speaks gRPC reads its own kind of status and no JSON, a browser a page. `gone`: for how
-/// long the endpoint has had no upstream.
-pub(super) fn reply(
+/// A complete response from this node or a plugin.
+pub(super) struct LocalReply {
+    pub(super) head: ResponseHeader,
+    pub(super) body: Bytes,
+}
+
+/// The error response in the format that the client understands. `gone`: the time since the endpoint's last upstream left.
+pub(super) fn for_failure(
     failure: Failure,
     gone: Option<Duration>,
     request: &RequestHeader,
     pages: &Pages,
-) -> Result<(ResponseHeader, Bytes)> {
+) -> Result<LocalReply> {
     let reply = failure.reply();
     if let Some(content_type) = grpc::content_type(&request.headers) {
         let answer = grpc::error_response(content_type, reply.grpc, reply.message, reply.code);
@@ -29,7 +34,7 @@ pub(super) fn reply(
             // gRPC-Web, over HTTP/1.1.
             head.insert_header(header::CONTENT_LENGTH, 0)?;
         }
-        return Ok((head, Bytes::new()));
+        return Ok(LocalReply { head, body: Bytes::new() });
     }
     let mut head = ResponseHeader::build(reply.status, Some(8))?;
     let body = match pages.of_node(reply.code, &request.headers) {
@@ -49,5 +54,5 @@ pub(super) fn reply(
     if reply.status == StatusCode::UNAUTHORIZED {
         head.insert_header(header::WWW_AUTHENTICATE, "Bearer")?;
     }
-    Ok((head, body))
+    Ok(LocalReply { head, body })
 }

@@ -1,0 +1,45 @@
+//! Upstream selection for one attempt of a client request, with its timing and metrics.
+
+use std::time::Instant;
+
+use crate::error::Failure;
+use crate::proxy::context::RequestContext;
+use crate::proxy::gateway::Gateway;
+use crate::route::{Criteria, InFlight, Kind};
+
+/// Selects an upstream that has not failed this request, waiting briefly for one that is reconnecting.
+pub(crate) async fn select_upstream(
+    gateway: &Gateway,
+    ctx: &mut RequestContext,
+) -> Result<InFlight, Failure> {
+    let route = ctx.route.as_ref().ok_or(Failure::Internal)?;
+    let start = Instant::now();
+    if let Some(previous) = ctx.attempt_started {
+        ctx.retried += start - previous;
+    }
+    let criteria =
+        Criteria { tried: &ctx.attempts.excluded, repeatable: ctx.repeatable, key: ctx.hash_key() };
+    let selected = gateway.router.select(route, criteria).await;
+    ctx.queued += *ctx.attempt_started.insert(Instant::now()) - start;
+    let Some(upstream) = selected else {
+        let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.attempts.excluded);
+        ctx.gone = gone;
+        // A draining node has sent its agents to other nodes.
+        let moved =
+            matches!(failure, Failure::NoUpstream | Failure::NodeUnreachable) && gateway.is_draining();
+        return Err(if moved { Failure::Draining } else { failure });
+    };
+    ctx.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
+    let metrics = &gateway.metrics.proxy;
+    if ctx.attempts.count > 0 {
+        metrics.retries.inc();
+    }
+    match upstream.target().kind() {
+        Kind::Agent { .. } => metrics.upstream_requests.inc(),
+        Kind::Node { id } => metrics.remote_requests.with_label_values(&[id.as_str()]).inc(),
+    }
+    if upstream.through().is_some() {
+        metrics.detours.inc();
+    }
+    Ok(upstream)
+}

@@ -1,0 +1,116 @@
+//! The sequence of one attempt: build the head, open the stream, then move both bodies.
+
+use std::pin::pin;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Request};
+use piko_telemetry::traces::{Recording, TRACEPARENT};
+use piko_tunnel::stream::progress::Progress;
+use piko_tunnel::stream::send::Sender;
+use piko_wire::headers;
+use pingora_http::RequestHeader;
+use pingora_proxy::ProxyHttp as _;
+
+use super::attempt::Attempt;
+use super::error::AttemptError;
+use super::headers::upstream_request;
+use super::request_body::RequestBody;
+use super::{response, upgrade};
+use crate::error::Failure;
+use crate::route::Kind;
+use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
+use crate::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
+
+pub(super) async fn run(
+    attempt: &mut Attempt<'_>,
+    sender: Result<RequestSender, StreamError>,
+    body: &mut RequestBody,
+    span: Option<&Recording>,
+) -> Result<(), AttemptError> {
+    let sender =
+        sender.map_err(|_| AttemptError::Upstream(FailurePoint::NothingSent, Failure::Unreachable))?;
+    let head = upstream_request(attempt.session.req_header(), &attempt.ctx.head, &attempt.route.endpoint);
+    let mut head = RequestHeader::from(head.map_err(AttemptError::fatal)?);
+    let filtered = attempt.gateway.upstream_request_filter(attempt.session, &mut head, attempt.ctx).await;
+    filtered.map_err(AttemptError::filter)?;
+    let mut request = Request::from_parts(head.into(), ());
+    add_hop_headers(attempt, request.headers_mut(), span).map_err(AttemptError::fatal)?;
+    if attempt.ctx.head.upgrade.is_some() {
+        return Box::pin(send_upgrade(attempt, sender, request, body)).await;
+    }
+    let end_stream = body.is_empty();
+    let (response, stream) = attempt.transport.send_request(sender, request, end_stream)?;
+    exchange(attempt, response, stream, body, end_stream).await
+}
+
+/// Adds the headers that address the next node or the agent.
+fn add_hop_headers(
+    attempt: &Attempt<'_>,
+    map: &mut HeaderMap,
+    span: Option<&Recording>,
+) -> Result<(), Failure> {
+    if let Some(id) = attempt.ctx.ntlm_connection() {
+        map.insert(headers::CLIENT, id.clone());
+    }
+    if let Kind::Node { .. } = attempt.upstream.target().kind() {
+        if let Some(key) = attempt.ctx.hash_key() {
+            map.insert(headers::AFFINITY, key.write());
+        }
+        // Not checked on the first attempt, where every request would pay for the lookup.
+        let count = attempt.ctx.attempts.count;
+        if count > 1 && (count >= MAX_ATTEMPTS || !attempt.has_alternative()) {
+            map.insert(headers::FINAL_ATTEMPT, HeaderValue::from_static("1"));
+        }
+    }
+    if let Some(node) = attempt.upstream.through() {
+        map.insert(headers::THROUGH, HeaderValue::from_str(node).map_err(|_| Failure::Internal)?);
+    }
+    if let Some(span) = span {
+        map.insert(TRACEPARENT, span.traceparent());
+    }
+    Ok(())
+}
+
+/// Sends an upgrade request with its buffered body. The stream stays open for the new protocol.
+async fn send_upgrade(
+    attempt: &mut Attempt<'_>,
+    sender: RequestSender,
+    mut request: Request<()>,
+    body: &mut RequestBody,
+) -> Result<(), AttemptError> {
+    let body = body.read_whole(attempt.client, attempt.gateway.timeouts.request_body).await?;
+    let length = body.iter().map(Bytes::len).sum::<usize>();
+    if length > 0 {
+        request.headers_mut().insert(headers::UPGRADE_BODY, HeaderValue::from(length));
+    }
+    let (response, stream) = attempt.transport.send_request(sender, request, false)?;
+    upgrade::run(attempt, response, stream, body).await
+}
+
+/// Moves the request body and the response concurrently, until the response is complete.
+async fn exchange(
+    attempt: &mut Attempt<'_>,
+    response: PendingResponse,
+    mut stream: Sender,
+    body: &mut RequestBody,
+    end_stream: bool,
+) -> Result<(), AttemptError> {
+    let progress = Progress::default();
+    let result = {
+        let read_timeout = attempt.gateway.timeouts.request_body;
+        let upload = pin!(body.send(attempt.client, &mut stream, &progress, read_timeout, end_stream));
+        let download = pin!(async {
+            let response = attempt.response_head(response, &progress).await?;
+            response::relay(attempt, response).await
+        });
+        tokio::select! {
+            biased;
+            result = download => result,
+            error = upload => Err(error),
+        }
+    };
+    if matches!(result, Err(AttemptError::Upstream(_, Failure::Timeout))) && attempt.counts_timeouts() {
+        stream.time_out();
+    }
+    result
+}

@@ -1,0 +1,89 @@
+//! The retry loop, shared by client requests and streams relayed for other nodes.
+//!
+//! It selects an upstream, opens a lane and runs one attempt, until one succeeds or [`super::retry`] forbids another. It
+//! knows nothing about HTTP sessions, so it dispatches byte streams as well as requests.
+
+use std::sync::Arc;
+
+use super::in_flight::{Exclusion, InFlight};
+use super::retry::{FailurePoint, RetryFacts, may_retry};
+use super::target::Target;
+use crate::transport::{RequestSender, StreamError, Transport};
+
+/// A request or byte stream that needs an upstream.
+pub(crate) trait Dispatch {
+    type Error;
+
+    /// Most attempts, including the first.
+    const MAX_ATTEMPTS: usize;
+
+    fn attempts(&mut self) -> &mut Attempts;
+
+    fn retry_facts(&self) -> RetryFacts;
+
+    /// Selects an upstream that [`Attempts::excluded`] does not rule out.
+    async fn select(&mut self) -> Result<InFlight, Self::Error>;
+
+    /// Runs one attempt to its end. `sender` is an error if the upstream's connection has just closed.
+    async fn attempt(
+        &mut self,
+        upstream: InFlight,
+        transport: Transport,
+        sender: Result<RequestSender, StreamError>,
+    ) -> Result<(), Failed<Self::Error>>;
+}
+
+/// A failed attempt. `error` becomes the result unless a retry follows.
+pub(crate) struct Failed<E> {
+    pub(crate) point: FailurePoint,
+    pub(crate) error: E,
+}
+
+/// The attempts of one request so far.
+#[derive(Default)]
+pub(crate) struct Attempts {
+    pub(crate) count: usize,
+    /// Candidates that must not be selected again.
+    pub(crate) excluded: Vec<Exclusion>,
+    /// The target of the latest attempt.
+    pub(crate) last: Option<Arc<Target>>,
+}
+
+pub(crate) async fn dispatch<D: Dispatch>(request: &mut D) -> Result<(), D::Error> {
+    loop {
+        let upstream = request.select().await?;
+        request.attempts().begin(&upstream);
+        let (lane, sender) = upstream.target().open().await;
+        let Err(Failed { point, error }) = request.attempt(upstream, lane.transport, sender).await else {
+            return Ok(());
+        };
+        let facts = request.retry_facts();
+        if facts.attempts >= D::MAX_ATTEMPTS || !may_retry(point, facts) {
+            return Err(error);
+        }
+        request.attempts().narrow_exclusion(point, lane.is_primary);
+    }
+}
+
+impl Attempts {
+    fn begin(&mut self, upstream: &InFlight) {
+        self.count += 1;
+        self.excluded.push(upstream.exclusion());
+        self.last = Some(upstream.target().clone());
+    }
+
+    /// Readmits the last target if the failure hit only a part of it.
+    fn narrow_exclusion(&mut self, point: FailurePoint, on_primary_lane: bool) {
+        match point {
+            _ if self.last.as_ref().is_some_and(|target| target.is_suspect()) => {}
+            // The upstream may have lost only this lane.
+            FailurePoint::TunnelLost if !on_primary_lane => drop(self.excluded.pop()),
+            // The other node may have lost only one of its agents.
+            FailurePoint::RemoteTunnelLost => {
+                let exclusion = self.excluded.pop();
+                self.excluded.extend(exclusion.and_then(Exclusion::beyond));
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The HTTP/2 transport of tunnels and peer links.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use h2::Reason;
+use h2::client::{ResponseFuture, SendRequest};
+use http::{Request, Response};
+use piko_tunnel::ByteCounters;
+use piko_tunnel::liveness::suspicion::Waiting;
+use piko_tunnel::session::node::Opener;
+use piko_tunnel::stream::classify::timeout_reason;
+use piko_tunnel::stream::receive::{ReceiveError, Receiver};
+use piko_tunnel::stream::send::Sender;
+use piko_wire::headers;
+
+use super::error::StreamError;
+
+/// One connection to an agent or node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Transport(Opener);
+
+/// The right to open one stream, from [`Transport::ready`].
+pub(crate) struct RequestSender(SendRequest<Bytes>);
+
+/// A response whose final head has not arrived. While it exists, silence makes the connection suspect.
+pub(crate) struct PendingResponse {
+    future: ResponseFuture,
+    _waiting: Option<Waiting>,
+}
+
+/// A response head.
+pub(crate) enum ResponseHead {
+    Informational(Response<()>),
+    Final(Response<Receiver>),
+}
+
+impl From<Opener> for Transport {
+    fn from(opener: Opener) -> Transport {
+        Transport(opener)
+    }
+}
+
+impl Transport {
+    /// Fails if the connection has closed. Nothing was sent in that case.
+    pub(crate) async fn ready(&self) -> Result<RequestSender, StreamError> {
+        Ok(RequestSender(self.0.ready().await?))
+    }
+
+    /// Opens a stream with this request head. `end_stream`: no body follows.
+    pub(crate) fn send_request(
+        &self,
+        RequestSender(mut sender): RequestSender,
+        mut request: Request<()>,
+        end_stream: bool,
+    ) -> Result<(PendingResponse, Sender), StreamError> {
+        headers::keep_unindexed(request.headers_mut());
+        let _waiting = Some(self.0.wait());
+        let (future, body) = sender.send_request(request, end_stream)?;
+        Ok((PendingResponse { future, _waiting }, self.0.sender(body)))
+    }
+
+    /// Sends a bodiless control request. Waiting for its response does not make the connection suspect.
+    pub(crate) fn send_query(
+        &self,
+        RequestSender(mut sender): RequestSender,
+        request: Request<()>,
+    ) -> Result<PendingResponse, StreamError> {
+        Ok(PendingResponse { future: sender.send_request(request, true)?.0, _waiting: None })
+    }
+
+    /// The next head of a response. Cancel safe.
+    pub(crate) fn next_head<'a>(
+        &'a self,
+        response: &'a mut PendingResponse,
+    ) -> impl Future<Output = Result<ResponseHead, StreamError>> + 'a {
+        poll_fn(|cx| {
+            if let Poll::Ready(Some(head)) = response.future.poll_informational(cx) {
+                return Poll::Ready(Ok(ResponseHead::Informational(head?)));
+            }
+            let head = std::task::ready!(Pin::new(&mut response.future).poll(cx))?;
+            Poll::Ready(Ok(ResponseHead::Final(head.map(|body| self.0.windows().receive(body)))))
+        })
+    }
+
+    /// Whether the other end has missed a PING while a request was waiting.
+    pub(crate) fn is_suspect(&self) -> bool {
+        self.0.is_suspect()
+    }
+
+    /// Completes when the other end becomes suspect.
+    pub(crate) async fn suspected(&self) {
+        self.0.suspected().await;
+    }
+
+    /// The last measured round-trip time.
+    pub(crate) fn round_trip(&self) -> Option<Duration> {
+        self.0.round_trip()
+    }
+
+    pub(crate) fn byte_counters(&self) -> &Arc<ByteCounters> {
+        self.0.windows().moved()
+    }
+}
+
+/// Abnormal ends of a request stream.
+pub(crate) trait Abort {
+    /// The request body is incomplete, and must not look complete to the service.
+    fn cancel(&mut self);
+
+    /// The response timed out. A relaying node counts this against the service.
+    fn time_out(&mut self);
+}
+
+impl Abort for Sender {
+    fn cancel(&mut self) {
+        self.reset(Reason::CANCEL);
+    }
+
+    fn time_out(&mut self) {
+        self.reset(timeout_reason());
+    }
+}
+
+/// Whether the upstream only declined the rest of the request after a complete response (RFC 9113, section 8.1).
+pub(crate) fn is_graceful_end(error: &ReceiveError) -> bool {
+    matches!(error, ReceiveError::Stream(error) if error.is_remote() && error.reason() == Some(Reason::NO_ERROR))
+}
