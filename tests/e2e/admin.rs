@@ -50,7 +50,7 @@ async fn forward_asks_the_other_node() {
     assert!(addr.starts_with("127.0.0.1:"), "{addr}");
     let unknown = get(nodes[1].admin, "/status/proxy/endpoints?forward=unknown", &[]).await.unwrap();
     assert_eq!(unknown.status, 404);
-    // Forwarding to oneself is no loop.
+    // Forwarding to the local node does not loop.
     let own = nodes[1].status(&format!("/status/cluster/nodes/local?forward={second}")).await;
     assert_eq!(own["id"], json!(second));
 }
@@ -65,7 +65,7 @@ async fn status_commands_in_every_shape() {
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     };
-    // A node hears of another one's links a moment after they are made.
+    // Peer links take a moment to propagate.
     eventually("both links are known", || async {
         (say(&["status", "cluster", "nodes"]).matches("links:\n  - ").count() == 2).then_some(())
     })
@@ -90,7 +90,7 @@ async fn status_commands_in_every_shape() {
     assert!(String::from_utf8_lossy(&unknown.stderr).contains("no such node"));
 }
 
-/// One command for the whole cluster, in a table that fits; asked again until nobody reads it.
+/// Lists the whole cluster in a table that fits the terminal. `--watch` repeats it.
 #[tokio::test]
 async fn status_endpoints_shows_all_nodes() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -117,7 +117,7 @@ async fn status_endpoints_shows_all_nodes() {
     assert!(table.starts_with("ENDPOINT  PROTOCOL  UPSTREAMS  NODES\na         http      1"), "{table}");
     assert!(table.lines().all(|line| line.len() <= 40) && !table.contains('\u{1b}'), "{table}");
 
-    // Two looks, the second after the first has been read.
+    // `--watch` prints the table repeatedly.
     let words = ["status", "cluster", "nodes", "--watch=1", "--server.url", &url];
     let mut watch = std::process::Command::new(piko());
     let mut watch = watch.args(words).stdout(std::process::Stdio::piped()).spawn().unwrap();
@@ -144,7 +144,7 @@ async fn metrics_count_what_happened() {
     assert_eq!(node.metric("piko_upstreams_registered_endpoints").await, 1.0);
     assert_eq!(node.metric("piko_upstreams_connected_upstreams").await, 1.0);
     assert_eq!(node.metric("piko_proxy_errors_total{code=\"missing_endpoint\"}").await, 1.0);
-    // A request is counted off after its answer is out.
+    // The gauge drops only after the response is sent.
     eventually("nothing is in flight", || async {
         (node.metric("piko_proxy_requests_in_flight").await == 0.0).then_some(())
     })
@@ -166,7 +166,7 @@ async fn metrics_count_what_happened() {
     assert!(metrics.contains(&entries), "{metrics}");
 }
 
-/// A client that tries names, or an agent that makes them, would else make time series without end.
+/// Otherwise a client or agent could create unbounded time series by inventing endpoint names.
 #[tokio::test]
 async fn figures_by_endpoint_are_bounded_and_names_that_nobody_has_take_no_place() {
     let node = Node::start(piko(), &[], &["--metrics.max-endpoints=1"]);
@@ -194,7 +194,7 @@ async fn figures_by_endpoint_are_bounded_and_names_that_nobody_has_take_no_place
         assert!(!text.contains(&format!("endpoint=\"{name}")), "{name} has no place");
     }
     drop(agent);
-    // What fails for want of an upstream is the endpoint's failure still.
+    // Failures for lack of an upstream still count against the endpoint.
     let failed = "piko_endpoint_requests_total{class=\"5xx\",endpoint=\"*.s3\"}";
     eventually("failures are the endpoint's", || async {
         get(node.proxy, "/", &[("x-piko-endpoint", "one.s3")]).await.ok()?;
@@ -214,7 +214,7 @@ async fn an_agents_own_port_shows_its_metrics() {
     let _agent = agent(piko(), node.upstream, &endpoint, &[&flags[0], &flags[1]]);
     node.routes("my-endpoint", 200).await;
     let counted = "piko_agent_requests_total{endpoint=\"my-endpoint\",method=\"GET\",status=\"200\"} 1";
-    // A request is counted once its answer is out.
+    // A request is counted after its response is sent.
     let text = eventually(counted, || async {
         Some(get(own, "/metrics", &[]).await.ok()?.text()).filter(|text| text.contains(counted))
     })
@@ -229,7 +229,7 @@ async fn an_agents_own_port_shows_its_metrics() {
     assert!(String::from_utf8_lossy(&second.stderr).contains("server.bind_addr"));
 }
 
-/// In a rollout, one with a token that is no good took the place of one that served.
+/// Keeps a rollout from replacing a working agent with one whose token is invalid.
 #[tokio::test]
 async fn an_agent_without_a_tunnel_is_alive_and_not_ready() {
     let (nobody, own) = (piko_test_support::free_addr(), piko_test_support::free_addr());

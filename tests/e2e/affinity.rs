@@ -1,4 +1,4 @@
-//! Endpoints whose clients keep their agent: the same one on all nodes, and another only where that one is gone.
+//! Session affinity: a client sticks to one agent on all nodes, and moves only when that agent is gone.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::piko;
 
 const CLIENTS: usize = 16;
 
-/// What each client sends along, and the service that it got last.
+/// A set of clients, each identified by one header.
 struct Clients {
     endpoint: &'static str,
     headers: Vec<(&'static str, String)>,
@@ -24,7 +24,7 @@ impl Clients {
         get(node.proxy, "/", &headers).await.unwrap()
     }
 
-    /// The service of each client; `None` while nodes, or requests, do not agree.
+    /// Returns each client's service, or `None` while nodes or repeated requests disagree.
     async fn services(&self, nodes: &[Node]) -> Option<Vec<String>> {
         let mut services = Vec::new();
         for client in 0..CLIENTS {
@@ -41,7 +41,7 @@ impl Clients {
         Some(services)
     }
 
-    /// The same, once it is the same twice: an agent may come while the clients ask one after the other.
+    /// Like `services`, but requires the same result twice, because an agent may connect during a pass.
     async fn settled(&self, nodes: &[Node]) -> Option<Vec<String>> {
         let services = self.services(nodes).await?;
         (self.services(nodes).await? == services).then_some(services)
@@ -67,7 +67,7 @@ fn config() -> (tempfile::TempDir, String) {
     (dir, format!("--config.path={}", path.display()))
 }
 
-/// Two nodes, an agent on each; one agent is killed, and another comes.
+/// Two nodes with one agent each. One agent is killed, then a new one connects.
 #[tokio::test]
 async fn a_client_keeps_its_agent_on_all_nodes_and_gets_another_only_when_that_is_gone() {
     let (_dir, config) = config();
@@ -95,7 +95,7 @@ async fn a_client_keeps_its_agent_on_all_nodes_and_gets_another_only_when_that_i
     let kinds = [
         Clients { endpoint: "by-cookie", headers: cookies },
         Clients { endpoint: "by-header", headers: each("x-user", |n| format!("user-{n}")) },
-        // Sent by a proxy on this machine, which is trusted.
+        // Loopback is a trusted proxy.
         Clients { endpoint: "by-address", headers: each("x-forwarded-for", |n| format!("198.51.100.{n}")) },
     ];
     let mut before = BTreeMap::new();
@@ -127,7 +127,6 @@ async fn a_client_keeps_its_agent_on_all_nodes_and_gets_another_only_when_that_i
     }
 }
 
-/// Whose agent has a service that fails goes to another one, and nobody else does.
 #[tokio::test]
 async fn only_the_clients_of_an_agent_that_is_set_aside_move() {
     let (_dir, config) = config();

@@ -1,4 +1,4 @@
-//! Tokens: what is refused without one, and with one for something else.
+//! Token authentication and authorization on the upstream, proxy and admin ports.
 
 use piko_test_support::client::get;
 use piko_test_support::eventually;
@@ -25,7 +25,7 @@ fn seconds(from_now: u64) -> u64 {
 
 #[tokio::test]
 async fn agents_need_a_token_where_there_is_a_key() {
-    // Piko's spelling of the key, and of the agent's token.
+    // Uses Piko in Go's flag names for the key and the agent's token.
     let node = Node::start(piko(), &[], &[&format!("--auth.token-hmac-secret-key={SECRET}")]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -103,7 +103,7 @@ async fn a_tunnel_ends_with_its_token() {
     eventually("the agent says why", || async { agent.log().contains("expired token").then_some(()) }).await;
 }
 
-/// Its file was renewed in time: the agent comes back with that before the old one ends.
+/// If the token file is renewed in time, the agent reconnects with the new token before the old one expires.
 #[tokio::test]
 async fn a_renewed_token_replaces_a_tunnel_before_its_own_expires() {
     let nodes = cluster(piko(), 3, &[&format!("--upstream.auth.hmac-secret-key={SECRET}")]).await;
@@ -155,9 +155,9 @@ async fn clients_need_a_token_where_there_is_a_key() {
     let none = ask("x-other", "x").await;
     assert_eq!((none.0, none.1.as_str()), (401, "missing_authorization"));
     assert_eq!(none.2.header("www-authenticate"), "Bearer");
-    // Before anything is said about endpoints: no endpoint and no token is 401.
+    // Authentication precedes routing: a request with neither endpoint nor token gets 401.
     assert_eq!(get(node.proxy, "/", &[]).await.unwrap().status, 401);
-    // Our own header stays here, the service's goes on.
+    // `x-piko-authorization` is not forwarded to the service.
     let (status, _, answer) = ask("x-piko-authorization", &mine).await;
     assert_eq!(status, 200);
     assert!(!answer.text().contains("authorization"), "{}", answer.text());
@@ -239,10 +239,10 @@ async fn allow_all_endpoints_takes_tokens_that_name_none() {
     }
 }
 
-/// A key server: what it answers can be changed, to nothing at all, too.
+/// A JWKS server whose key set can be replaced, or that can be made to hang.
 struct KeyServer {
     addr: std::net::SocketAddr,
-    /// `None`: it takes connections and is silent.
+    /// `None` accepts connections but never responds.
     set: std::sync::Arc<std::sync::Mutex<Option<serde_json::Value>>>,
     _task: tokio_util::task::AbortOnDropHandle<()>,
 }
@@ -273,7 +273,7 @@ impl KeyServer {
         KeyServer { addr, set, _task: tokio_util::task::AbortOnDropHandle::new(task) }
     }
 
-    /// Publishes the key of the tests under these names; none of them is an empty set.
+    /// Publishes the test key under each key ID. No IDs give an empty set.
     fn publish(&self, kids: &[&str]) {
         let keys = include_str!("../../crates/auth/src/testdata/keys.json");
         let key = serde_json::from_str::<serde_json::Value>(keys).unwrap()["ec"].clone();
@@ -290,7 +290,7 @@ impl KeyServer {
     }
 }
 
-/// A token that the key of the tests has signed, by that name.
+/// Returns a token signed with the test key, with key ID `kid`.
 fn signed(kid: &str) -> String {
     let pem = include_bytes!("../../crates/auth/src/testdata/ec-private.pem");
     let key = jsonwebtoken::EncodingKey::from_ec_pem(pem).unwrap();
@@ -323,7 +323,7 @@ async fn published_keys_survive_an_outage_an_empty_set_and_a_rotation() {
         eventually(&format!("{kid} gets {status}"), || async { (ask(kid).await.0 == status).then_some(()) })
             .await;
     };
-    // The key server is silent: nobody waits for it, and nobody is told that his token is bad.
+    // While the key server hangs, requests fail fast and tokens are not reported as invalid.
     assert_eq!(ask("one").await, (503, "keys_unavailable".into()));
     let ready = get(node.admin, "/ready", &[]).await.unwrap().status;
     assert_eq!(ready, 503, "nodes that have keys are not to be replaced by it");
@@ -350,7 +350,7 @@ async fn published_keys_survive_an_outage_an_empty_set_and_a_rotation() {
     assert!(!node.program.log().contains(&signed("two")[..60]), "a token is in the log");
 }
 
-/// Kubernetes restarted node after node, each of which had lost its keys then.
+/// Otherwise Kubernetes would restart every node during a key server outage, and each would lose its cached keys.
 #[tokio::test]
 async fn a_node_that_cannot_check_its_probes_token_is_alive() {
     let node = Node::start(piko(), &[], &["--admin.auth.jwks.endpoint=file:///no/such/keys.json"]);

@@ -1,4 +1,4 @@
-//! The files we ship for balancers, each with the real program: what clients send has to reach services through them.
+//! The example load balancer configurations, each run with the real load balancer.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -26,7 +26,7 @@ async fn passes_all(nodes: &[Node], proxy: SocketAddr, upstream: SocketAddr) {
     for node in nodes {
         node.routes("my-endpoint", 200).await;
     }
-    // Services make links, and check origins, by the Host with its port.
+    // Services build links and check origins from the Host header, including its port.
     let host = format!("my-endpoint.localhost:{}", proxy.port());
     let answer = eventually("the balancer has its nodes", || async {
         get(proxy, "/", &[("host", &host)]).await.ok().filter(|answer| answer.status == 200)
@@ -37,7 +37,7 @@ async fn passes_all(nodes: &[Node], proxy: SocketAddr, upstream: SocketAddr) {
     assert_eq!(heard["headers"]["x-forwarded-host"], serde_json::json!([host]));
     assert_eq!(heard["headers"]["x-forwarded-proto"], serde_json::json!(["http"]));
     websocket_echoes(proxy, "my-endpoint").await;
-    // Above what NGINX takes by default, and curl's own limit for `Expect`.
+    // Above NGINX's default body limit and curl's threshold for `Expect`.
     let five = Bytes::from(vec![b'x'; 5_000_000]);
     let uploaded = send(proxy, "POST", "/upload", &[NAMED], five).await.unwrap();
     assert!(uploaded.text().contains("\"bytes\":5000000"), "{}", uploaded.text());
@@ -45,7 +45,7 @@ async fn passes_all(nodes: &[Node], proxy: SocketAddr, upstream: SocketAddr) {
     first_event_comes(proxy).await;
 }
 
-/// An event stream is passed on as it comes: it never ends.
+/// Asserts that an endless event stream is not buffered.
 async fn first_event_comes(proxy: SocketAddr) {
     let mut stream = TcpStream::connect(proxy).await.unwrap();
     let request = format!("GET /sse HTTP/1.1\r\nhost: x\r\n{}: {}\r\n\r\n", NAMED.0, NAMED.1);
@@ -82,7 +82,8 @@ async fn nginx_passes_all() {
     passes_all(&nodes, nginx.proxy, nginx.upstream).await;
 }
 
-/// A service answers 413 at once and closes in stages. NGINX made 502 of it, since the node closed with the body unread.
+/// The service responds 413 early and does a lingering close. If the node closed with the body unread, NGINX would turn
+/// that into a 502.
 #[tokio::test]
 async fn an_answer_before_the_body_reaches_the_client_through_nginx() {
     let nodes = cluster(piko(), 3, &[]).await;
@@ -97,7 +98,7 @@ async fn an_answer_before_the_body_reaches_the_client_through_nginx() {
                 let answer = b"HTTP/1.1 413 X\r\nContent-Length: 3\r\nConnection: close\r\n\r\nbig";
                 let _ = stream.write_all(answer).await;
                 let _ = stream.shutdown().await;
-                // Until the other side has closed, too.
+                // Drain until the peer closes.
                 while stream.read(&mut some).await.is_ok_and(|n| n > 0) {}
             });
         }
@@ -127,7 +128,7 @@ async fn an_answer_before_the_body_reaches_the_client_through_nginx() {
     assert!(direct.starts_with("HTTP/1.1 413"), "{direct}");
 }
 
-/// A balancer that reads no HTTP cannot write `X-Forwarded-For`: every client had its address.
+/// An L4 load balancer cannot set `X-Forwarded-For`, so it passes the client address in a PROXY header.
 #[tokio::test]
 async fn a_balancer_for_tcp_says_who_the_client_is() {
     let trusted = "--proxy.trusted-proxies=127.0.0.1";
@@ -145,7 +146,7 @@ async fn a_balancer_for_tcp_says_who_the_client_is() {
         std::fs::write(&file, lines).unwrap();
         let run = ["-db", "-f", file.to_str().unwrap()].map(str::to_owned);
         let _haproxy = Program::start_with(Path::new("/usr/sbin/haproxy"), &run, &[]);
-        // The whole of 127.0.0.0/8 is this machine.
+        // All of 127.0.0.0/8 is loopback.
         let heard = eventually("it answers", || async {
             let socket = TcpSocket::new_v4().unwrap();
             socket.bind("127.0.0.9:0".parse().unwrap()).unwrap();
@@ -159,7 +160,7 @@ async fn a_balancer_for_tcp_says_who_the_client_is() {
         });
         assert!(heard.await.contains(r#""x-real-ip":["127.0.0.9"]"#), "{version}");
     }
-    // Who does not say it is not served: its client's bytes could say anything.
+    // The PROXY header is mandatory. Otherwise a client could forge one.
     assert!(get(node.proxy, "/", &[NAMED]).await.is_err());
     assert_eq!(node.metric("piko_port_cut_total{port=\"proxy\",reason=\"no_proxy_header\"}").await, 1.0);
 }

@@ -1,4 +1,4 @@
-//! Bodies without limit: large ones, endless ones, slow ones, with memory bounded and back-pressure kept.
+//! Large, endless and slow bodies: bounded memory and backpressure.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::piko;
 
 const GIB: u64 = 1 << 30;
-/// All windows and buffers between client and service, both hops: far above, and far below a body.
+/// Upper bound on all windows and buffers across both hops. Far smaller than a test body.
 const IN_BETWEEN: u64 = 64 << 20;
 
 struct Hop {
@@ -29,7 +29,7 @@ struct Hop {
 }
 
 impl Hop {
-    /// Two nodes: the client asks one, the agent is at the other.
+    /// Starts two nodes. The client connects to one and the agent to the other.
     async fn open(flags: &[&str], agent_flags: &[&str]) -> Hop {
         let nodes = cluster(piko(), 2, flags).await;
         let service = Service::start("one").await;
@@ -43,7 +43,7 @@ impl Hop {
         self.nodes[1].proxy
     }
 
-    /// Resident memory of every process on the way, bytes.
+    /// Returns the resident memory of each process on the path, in bytes.
     fn memory(&self) -> [u64; 3] {
         [self.nodes[0].program.rss(), self.nodes[1].program.rss(), self.agent.rss()]
     }
@@ -56,8 +56,7 @@ impl Hop {
     }
 }
 
-/// Twenty open event streams at one agent: another one has nothing more to do, and gets no more than its half, at its
-/// node and at the next.
+/// An agent with twenty idle event streams still gets its share of requests, from its own node and from a peer.
 #[tokio::test]
 async fn an_open_event_stream_is_no_work_when_an_upstream_is_chosen() {
     let hop = Hop::open(&[], &[]).await;
@@ -85,7 +84,7 @@ async fn an_open_event_stream_is_no_work_when_an_upstream_is_chosen() {
     }
 }
 
-/// One request on a connection of its own.
+/// Sends one request on a new connection.
 async fn ask<B>(proxy: SocketAddr, request: Request<B>) -> (http::Response<Incoming>, AbortOnDropHandle<()>)
 where
     B: hyper::body::Body<Data = Bytes, Error = std::io::Error> + Send + Unpin + 'static,
@@ -147,7 +146,7 @@ async fn events_arrive_one_by_one_for_a_minute() {
     }
 }
 
-/// Waits until a count stays the same for a second; returns it.
+/// Waits until a counter is unchanged for a second, and returns it.
 async fn settled(what: &str, count: impl Fn() -> u64) -> u64 {
     let mut last = (count(), tokio::time::Instant::now());
     eventually(what, || {
@@ -169,9 +168,9 @@ async fn a_client_that_stops_reading_stops_the_service() {
     let sent = settled("the service is held back", || hop.service.sent()).await;
     assert!(sent < IN_BETWEEN, "{} MiB were taken from the service", sent >> 20);
     hop.assert_grew_little(before);
-    // Other requests on the same tunnel go on meanwhile.
+    // Other requests on the same tunnel are not blocked.
     hop.nodes[1].routes("my-endpoint", 200).await;
-    // And so does this one, once it is read.
+    // The stalled response resumes once it is read.
     let mut read = 0;
     while read < 2 * IN_BETWEEN {
         let frame = within("the body goes on", response.body_mut().frame()).await.unwrap().unwrap();
@@ -203,7 +202,7 @@ async fn a_service_that_stops_reading_stops_the_client() {
 async fn a_slow_upload_is_not_a_late_response() {
     let hop = Hop::open(&["--proxy.timeout=1s"], &["--timeout=1s"]).await;
     let chunks = futures_util::stream::iter(0..8).then(|n| async move {
-        // Two seconds in all, twice the timeout.
+        // Two seconds in total, twice the timeout.
         tokio::time::sleep(Duration::from_millis(250)).await;
         Ok(Frame::data(Bytes::from(format!("{n}"))))
     });
@@ -224,7 +223,7 @@ async fn a_client_that_hangs_up_ends_the_request_at_the_service() {
     eventually("the service hears of it", || async { (hop.service.streaming() == 0).then_some(()) }).await;
 }
 
-/// 64 MiB there and back at once: neither direction may hold up the other.
+/// 64 MiB in both directions at once. Neither direction may block the other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_websocket_carries_bulk_both_ways_at_once() {
     use futures_util::SinkExt as _;

@@ -1,4 +1,4 @@
-//! Between nodes: what a stranger on the gossip or the peer port can do, and somebody on the way.
+//! Cluster security: untrusted peers on the gossip and peer ports, and eavesdroppers between nodes.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -15,10 +15,10 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use crate::piko;
 
 const SECRET: &str = "--cluster.secret=a-secret-of-the-tests";
-/// What ended gossip once: memberlist's label, and half a length.
+/// A memberlist label followed by a truncated length varint.
 const HALF_A_LENGTH: &[u8] = &[12, 4, b'p', b'i', b'k', b'o', 9, 0x80];
 
-/// What a refused `piko server` says.
+/// Runs `piko server`, expects a configuration error, and returns its stderr.
 fn refused(args: &[&str]) -> String {
     let ended = run(piko(), &[&["server"], args].concat());
     let said = String::from_utf8_lossy(&ended.stderr).into_owned();
@@ -68,7 +68,7 @@ async fn insecure_is_said_at_every_start() {
     }
 }
 
-/// Asks all nodes until each sees as many active ones as there are.
+/// Waits until every node sees all nodes as active.
 async fn whole(nodes: &[&Node]) {
     eventually("all nodes see each other", || async {
         for node in nodes {
@@ -82,7 +82,7 @@ async fn whole(nodes: &[&Node]) {
     .await;
 }
 
-/// Two short connections ended a node's gossip until it was restarted.
+/// A truncated frame must not stop the gossip listener.
 #[tokio::test]
 async fn half_a_length_does_not_end_gossip() {
     for more in [&[][..], &[SECRET]] {
@@ -95,11 +95,11 @@ async fn half_a_length_does_not_end_gossip() {
                 if keep { kept.push(stream) } else { drop(stream) }
             }
         }
-        // Gossip works: a third one comes in through this node, and all hear of it.
+        // Gossip still works: a third node joins through this one, and all nodes see it.
         let third = Node::start(piko(), &[nodes[0].gossip], more);
         whole(&[&nodes[0], &nodes[1], &third]).await;
         assert_eq!(get(nodes[0].admin, "/ready", &[]).await.unwrap().status, 200);
-        // They were not waited for.
+        // The node closes the stalled connections.
         for mut stream in kept {
             let mut rest = Vec::new();
             let _ = within("a stranger's connection ends", stream.read_to_end(&mut rest)).await;
@@ -107,7 +107,7 @@ async fn half_a_length_does_not_end_gossip() {
     }
 }
 
-/// 900 MB were once held for a few bytes without the key.
+/// A frame that declares a huge length must not be buffered before it is authenticated.
 #[tokio::test]
 async fn a_strangers_bytes_are_not_kept() {
     let node = Node::start(piko(), &[], &[SECRET]);
@@ -126,7 +126,7 @@ async fn a_strangers_bytes_are_not_kept() {
                 }
                 stream.flush().await
             };
-            // It is closed under the sender, or not read.
+            // The node either closes the connection or stops reading.
             let _ = tokio::time::timeout(Duration::from_secs(2), send).await;
             kept.push(stream);
         }
@@ -150,13 +150,13 @@ async fn a_stranger_on_the_peer_port_gets_nothing() {
         let _ = stream.shutdown().await;
         let mut told = Vec::new();
         let _ = within("the stranger is cut", stream.read_to_end(&mut told)).await;
-        // TLS's alert at most.
+        // At most a TLS alert.
         assert!(told.len() <= 7, "the stranger was told {told:?}");
     }
     assert_eq!(service.served(), served);
 }
 
-/// A wire between a node and another one's peer port, and what went over it.
+/// Starts a TCP relay to a peer port that records all traffic.
 async fn tap(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (addr, heard) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<u8>>>::default());
@@ -209,7 +209,7 @@ async fn what_nodes_send_each_other_cannot_be_read_on_the_way() {
     }
 }
 
-/// postcard's unsigned numbers.
+/// Encodes a postcard varint.
 fn varint(mut n: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     while n > 0x7f {
@@ -224,10 +224,10 @@ fn text(text: &str) -> Vec<u8> {
     [varint(text.len() as u64), text.as_bytes().to_vec()].concat()
 }
 
-/// A packet with a table message, as a node without a secret sends it.
+/// Builds a table message packet as a node without a secret would send it.
 fn forged(from: SocketAddr, epoch: u64, message: &[u8]) -> Vec<u8> {
     let SocketAddr::V4(addr) = from else { panic!("tests are on IPv4") };
-    // In clear; of the tables; an IPv4 address.
+    // Header: plaintext, table message, IPv4 address.
     [&[0, 1, 0][..], &addr.ip().octets(), &varint(addr.port().into()), &varint(epoch), message].concat()
 }
 
@@ -245,7 +245,7 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64
 }
 
-/// One forged packet evicted a healthy node for good, added one that never died, or made a reflector.
+/// A forged packet must not evict a healthy node, add a phantom one, or turn the node into a reflector.
 #[tokio::test]
 async fn forged_packets_neither_evict_nor_add_a_node_nor_make_it_send() {
     let first = Node::start(piko(), &[], &[]);
@@ -260,10 +260,10 @@ async fn forged_packets_neither_evict_nor_add_a_node_nor_make_it_send() {
     let own = stranger.local_addr().unwrap();
     let send = async |packet: Vec<u8>| {
         stranger.send_to(&packet, first.gossip).await.unwrap();
-        // Not faster than they are read.
+        // Do not outpace the receiver.
         tokio::task::yield_now().await;
     };
-    // The second node's process has started at one of these milliseconds.
+    // The second node's epoch is one of these milliseconds.
     for epoch in from..=to {
         send(forged(second.gossip, epoch, &bye("second", epoch))).await;
         send(forged(own, epoch, &bye("second", epoch))).await;
@@ -273,7 +273,7 @@ async fn forged_packets_neither_evict_nor_add_a_node_nor_make_it_send() {
     }
     let dropped = "piko_gossip_dropped_total";
     eventually("they are counted", || async { (first.metric(dropped).await > 2.0).then_some(()) }).await;
-    // Ours is read after theirs: the port takes packets in their order.
+    // Packets are processed in order, so once this endpoint is routable the forged ones have been handled.
     let service = Service::start("one").await;
     let _agent = agent(piko(), second.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     first.routes("my-endpoint", 200).await;
@@ -289,7 +289,7 @@ async fn forward_goes_over_the_link_and_takes_no_credential_along() {
     let key = |n: usize| format!("--admin.auth.hmac-secret-key=a-key-of-node-{n}-for-the-tests-of-piko");
     let first = Node::start(piko(), &[], &[SECRET, &key(1), "--cluster.node-id=first"]);
     eventually("it listens", || async { get(first.admin, "/health", &[]).await.ok() }).await;
-    // Says that its admin port is the first one's: a question would go round for ever.
+    // Advertises the first node's admin port, so forwarding by admin address would loop forever.
     let loops = format!("--admin.advertise-addr={}", first.admin);
     let second = Node::start(piko(), &[first.gossip], &[SECRET, &key(2), "--cluster.node-id=second", &loops]);
     let claims = json!({ "exp": now() / 1000 + 600 });
@@ -303,11 +303,11 @@ async fn forward_goes_over_the_link_and_takes_no_credential_along() {
     })
     .await;
     assert!(told.text().contains("\"id\":\"second\""), "{}", told.text());
-    // Its own routes, its own answers; whatever else is in the question, it makes one hop.
+    // The target node handles the route itself. A request takes one hop, whatever else is in the query.
     assert_eq!(ask("/metrics?forward=second&forward=first").await.status, 200);
     assert_eq!(ask("/no-such?forward=second").await.status, 404);
     assert_eq!(ask("/ready?forward=unknown").await.status, 404);
-    // Who has no token of the first node gets nothing through it, and the second does not take the first's.
+    // Forwarding needs a token for the first node, and the second node does not accept that token directly.
     assert_eq!(get(first.admin, "/ready?forward=second", &[]).await.unwrap().status, 401);
     let there = get(second.admin, "/ready", &[("authorization", &bearer)]).await.unwrap();
     assert_eq!(there.status, 401);

@@ -1,5 +1,5 @@
-//! Services that break off: before their answer's head is whole the client reads why; behind it, the client sees that
-//! the answer is not whole, in each version of HTTP, every time.
+//! Truncated service responses. A truncated head gives an error response. A truncated body is visible to the client in
+//! every HTTP version.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
 
-/// How often each is tried: what comes in one read once may come in two the next time.
+/// Repetitions per case, because read boundaries vary between runs.
 const TIMES: usize = 5;
 
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -22,7 +22,7 @@ const LENGTH: &str = "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n";
 const ENDLESS: &str = "HTTP/1.1 200 OK\r\n\r\n";
 const UNFINISHED: &str = "HTTP/1.1 200 OK\r\nContent-Le";
 
-/// By path: what the service sends in one write before it goes, and whether it resets its connection.
+/// Returns the bytes that the service writes for `path` before closing, and whether it closes with a reset.
 fn answer(path: &str) -> (String, bool) {
     match path {
         "/bare-chunks" => (CHUNKED.to_owned(), false),
@@ -58,7 +58,7 @@ async fn service() -> (SocketAddr, AbortOnDropHandle<()>) {
     (addr, AbortOnDropHandle::new(task))
 }
 
-/// Asks over HTTP/1, and says what came and how that ended.
+/// Sends an HTTP/1 request. Returns the bytes received and the read error, if any.
 async fn http1(addr: SocketAddr, version: &str, path: &str) -> (String, Option<io::ErrorKind>) {
     let mut stream = TcpStream::connect(addr).await.unwrap();
     let head = format!("GET {path} HTTP/{version}\r\nHost: x\r\nx-piko-endpoint: my-endpoint\r\n");
@@ -68,7 +68,7 @@ async fn http1(addr: SocketAddr, version: &str, path: &str) -> (String, Option<i
     (String::from_utf8_lossy(&read).into_owned(), ended.err().map(|error| error.kind()))
 }
 
-/// Asks over HTTP/2: the status, and how the answer broke off.
+/// Sends an HTTP/2 request. Returns the status and the reset reason, if any.
 async fn http2(addr: SocketAddr, path: &str) -> (u16, Option<Reason>) {
     let stream = TcpStream::connect(addr).await.unwrap();
     let (client, connection) = h2::client::handshake(stream).await.unwrap();

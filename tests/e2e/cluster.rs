@@ -1,4 +1,4 @@
-//! Several nodes: any node serves any endpoint, and what happens when one goes.
+//! Clusters: routing through any node, membership changes and failover.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
 
-/// What became of many requests.
+/// Failures among a series of requests.
 struct Outcomes {
     refused: Vec<String>,
     broken: usize,
@@ -24,12 +24,12 @@ struct Outcomes {
 impl Outcomes {
     fn assert_at_most_one_broke_off(&self) {
         assert_eq!(self.refused, [""; 0]);
-        // The one request in flight may have had its response head already: that cannot be repeated.
+        // The request in flight cannot be retried if its response head was already sent.
         assert!(self.broken <= 1, "{} requests broke off", self.broken);
     }
 }
 
-/// 400 requests of one client.
+/// Sends 400 sequential requests.
 async fn ask_one_after_another(proxy: std::net::SocketAddr) -> Outcomes {
     let mut asked = Outcomes { refused: Vec::new(), broken: 0 };
     for _ in 0..400 {
@@ -57,8 +57,8 @@ async fn any_node_serves_any_endpoint() {
     assert_eq!(seen["headers"]["x-forwarded-for"], serde_json::json!(["127.0.0.1"]), "one hop, one entry");
 }
 
-/// The node that had the agent refused what others sent it until the next one was there; to them it was a way tried, so
-/// they waited for their whole grace beside an agent that worked, and answered 502.
+/// A node without the agent refuses relayed requests until the replacement connects. The relaying node must retry it,
+/// rather than wait out the grace period and return 502.
 #[tokio::test]
 async fn an_only_agent_that_is_replaced_costs_clients_of_other_nodes_nothing() {
     let nodes = cluster(piko(), 2, &["--proxy.endpoint-grace=20s"]).await;
@@ -68,7 +68,7 @@ async fn an_only_agent_that_is_replaced_costs_clients_of_other_nodes_nothing() {
     nodes[1].routes("my-endpoint", 200).await;
     for round in 0..5 {
         only.kill();
-        // They reach the node before it could say that it has none, and after.
+        // Requests arrive both before and after the node announces that the agent is gone.
         let proxy = nodes[1].proxy;
         let asked = (0..40).map(|n: u64| {
             tokio::spawn(async move {
@@ -164,7 +164,7 @@ async fn a_killed_agent_costs_no_request_while_another_serves() {
     load.await.unwrap().assert_at_most_one_broke_off();
 }
 
-/// Paused, a node is as good as cut off; the others find out, and take it back when it goes on.
+/// SIGSTOP simulates a partition. The other nodes detect it, and readmit the node when it resumes.
 #[tokio::test]
 async fn a_node_cut_off_is_taken_back_with_its_endpoints() {
     let nodes = cluster(piko(), 3, &[]).await;
@@ -190,12 +190,12 @@ async fn a_node_cut_off_is_taken_back_with_its_endpoints() {
     nodes[0].routes("my-endpoint", 200).await;
 }
 
-/// One name that cannot be looked up, and one's own address, do not keep a node from joining.
+/// An unresolvable name or an unreachable address does not prevent a join.
 #[tokio::test]
 async fn one_bad_address_does_not_fail_the_join() {
     let nodes = cluster(piko(), 1, &[]).await;
     let bad = format!("--cluster.join=no-such-host.invalid:8003,127.0.0.1:1,{}", nodes[0].gossip);
-    // Names may lead anywhere, so they are joined with a secret or not at all.
+    // A name may resolve to any host, so joining by name needs a secret or `cluster.insecure`.
     let second = Node::start(piko(), &[], &[&bad, "--cluster.insecure=true"]);
     second.ready().await;
     eventually("both know both", || async {
@@ -211,7 +211,7 @@ async fn a_node_that_cannot_join_gives_up_or_goes_on_alone() {
     assert_eq!(gives_up.program.ended("the node gives up").await.code(), Some(1));
     assert!(gives_up.program.log().contains(&nobody.to_string()), "{}", gives_up.program.log());
 
-    // Alone, until the other is there.
+    // Runs alone until the other node starts.
     let mut late = Node::start(piko(), &[], &[]);
     late.ready().await;
     late.program.kill();
@@ -226,7 +226,7 @@ async fn a_node_that_cannot_join_gives_up_or_goes_on_alone() {
     .await;
 }
 
-/// A service that takes requests and never answers, and how many it has.
+/// Starts a service that never responds. Also returns its request count.
 async fn silent() -> (SocketAddr, Arc<AtomicUsize>, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -243,14 +243,14 @@ async fn silent() -> (SocketAddr, Arc<AtomicUsize>, AbortOnDropHandle<()>) {
     (addr, taken, AbortOnDropHandle::new(task))
 }
 
-/// An agent dies with requests of another node's clients at work. What may be done twice is, by an agent of its node or of
-/// another; the rest is not.
+/// An agent dies with relayed requests in flight. Idempotent ones are retried on another agent, on either node. The
+/// rest fail.
 #[tokio::test]
 async fn relayed_requests_outlive_their_agent_if_they_may_be_repeated() {
     let nodes = cluster(piko(), 2, &[]).await;
     let [near, far] = &nodes[..] else { unreachable!("there are two") };
     let service = Service::start("other").await;
-    // The other agent is at the node of the one that dies, at the client's, or nowhere.
+    // The second agent is on the dying agent's node, on the client's node, or absent.
     for (endpoint, other) in [("beside", Some(far)), ("here", Some(near)), ("alone", None)] {
         let (addr, taken, _silent) = silent().await;
         let start = |node: &Node, addr| {
@@ -294,7 +294,7 @@ async fn relayed_requests_outlive_their_agent_if_they_may_be_repeated() {
     }
 }
 
-/// Two agents of one endpoint on two nodes, asked on a third: both get their share, by weight.
+/// One endpoint has a local and a remote agent. Each gets its weighted share.
 #[tokio::test]
 async fn requests_are_spread_over_local_and_remote_upstreams() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -313,7 +313,7 @@ async fn requests_are_spread_over_local_and_remote_upstreams() {
         let answer = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
         assert_eq!(answer.status, 200);
     }
-    // One after the other, nothing is in flight: each is as likely. 20 of 200 is 11 deviations away.
+    // Sequential requests leave nothing in flight, so both are equally likely. 20 of 200 is 11 standard deviations off.
     for (service, before) in services.iter().zip(before) {
         assert!(service.served() - before > 20, "one upstream had {} of 200", service.served() - before);
     }
@@ -340,7 +340,7 @@ async fn a_killed_node_costs_no_request_that_another_upstream_can_serve() {
     load.await.unwrap().assert_at_most_one_broke_off();
 }
 
-/// Gossip passes, and the peer port of one node cannot be reached: the other knows what is there, and no way to it.
+/// Gossip works but one node's peer port is unreachable, so the other knows the endpoint and has no path to it.
 #[tokio::test]
 async fn an_endpoint_that_no_way_leads_to_is_not_called_unknown() {
     let first = Node::start(piko(), &[], &[]);
@@ -358,7 +358,7 @@ async fn an_endpoint_that_no_way_leads_to_is_not_called_unknown() {
     assert_eq!((answer.status, answer.header("x-piko-error")), (502, "endpoint_unknown"));
 }
 
-/// The header that sends a stream on to another node is the nodes' own.
+/// `x-piko-through` is reserved for nodes.
 #[tokio::test]
 async fn a_client_cannot_say_which_nodes_its_request_passes() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -388,7 +388,7 @@ async fn a_node_that_has_not_joined_yet_keeps_requests_for_what_others_have() {
     };
     let (answer, _other) = tokio::join!(waits, other);
     assert_eq!(answer.status, 200, "{}", answer.text());
-    // From now on, what no node has is not waited for.
+    // After the join, requests for unknown endpoints fail immediately.
     starts.ready().await;
     starts.routes("nobody", 502).await;
 }

@@ -1,4 +1,4 @@
-//! What the command line says of itself, and its exit codes.
+//! CLI subcommands, help output and exit codes.
 
 use std::process::{Command, Stdio};
 
@@ -18,7 +18,7 @@ fn completions_are_words_that_shells_take() {
             let dir = tempfile::tempdir().unwrap();
             let file = dir.path().join("piko");
             std::fs::write(&file, words).unwrap();
-            // Sourced, and asked as bash does at a Tab after `piko st`.
+            // Source the script and complete `piko st` as bash does on Tab.
             let script = format!(
                 "source '{}' && COMP_WORDS=(piko st) COMP_CWORD=1 && _piko piko st piko && echo \"${{COMPREPLY[@]}}\"",
                 file.display()
@@ -71,7 +71,7 @@ fn who_cannot_be_reached_is_told_apart_from_other_failures() {
     );
 }
 
-/// A node's and an agent's files of Piko in Go, as docs/migrate-from-piko.md has them.
+/// Migrates a configuration file of Piko in Go (docs/guides/migrate-from-piko.md).
 #[test]
 fn an_old_configuration_is_written_in_todays_words() {
     let dir = tempfile::tempdir().unwrap();
@@ -93,7 +93,7 @@ fn an_old_configuration_is_written_in_todays_words() {
     assert!(checked.status.success(), "{checked:?}");
 }
 
-/// A port that asked for tokens took everybody: its short secret was left out, and all said that it was well.
+/// Dropping the short secret would silently leave the port unauthenticated.
 #[test]
 fn a_secret_that_is_too_short_is_kept_and_refused() {
     let dir = tempfile::tempdir().unwrap();
@@ -135,7 +135,7 @@ fn a_unit_is_written_once_its_configuration_is_right() {
     assert!(!dir.path().join("piko-agent.service").exists());
 }
 
-/// As `piko completions bash | head -1` does it.
+/// For example, `piko completions bash | head -1`.
 #[test]
 fn a_reader_that_has_had_enough_is_no_failure() {
     for args in [&["completions", "bash"][..], &["plugin", "check", "plugins/dist/maintenance.wasm"]] {
@@ -160,7 +160,6 @@ async fn what_is_not_permitted_is_told_apart_from_other_failures() {
     assert_eq!(agent.status.code(), Some(77), "{agent:?}");
 }
 
-/// 130 flags once stood in one list, each beside a column of its own.
 #[test]
 fn help_has_headings_and_fits_a_terminal() {
     for command in ["server", "agent"] {

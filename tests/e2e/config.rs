@@ -1,4 +1,4 @@
-//! Configuration as a user meets it: files, flags, environment, and what is said about mistakes.
+//! Configuration from files, flags and environment variables, and its error messages.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -28,7 +28,7 @@ fn says(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Is something said about this line of a file? The column stands between both.
+/// Returns whether the output has a `file:line:column:` diagnostic that contains the given text.
 fn tells(said: &str, file: &str, line: usize, words: &str) -> bool {
     let place = format!("{file}:{line}:");
     let rest = said.lines().filter_map(|told| told.split_once(&place).map(|(_, rest)| rest));
@@ -36,7 +36,7 @@ fn tells(said: &str, file: &str, line: usize, words: &str) -> bool {
         .any(|(column, told)| column.parse::<usize>().is_ok_and(|column| column > 0) && told.contains(words))
 }
 
-/// The first line of each file says where its mistake is and what is said about it.
+/// The first line of each file gives the expected line number and message.
 #[test]
 fn each_mistake_is_named_with_its_file_and_line() {
     for file in files("tests/config/invalid") {
@@ -48,7 +48,7 @@ fn each_mistake_is_named_with_its_file_and_line() {
         let kind = ["agent", "forward"].into_iter().find(|kind| name.contains(&format!("/{kind}-")));
         let kind = kind.unwrap_or("server");
         let checked = run(piko(), &["config", "check", "--kind", kind, &name]);
-        // The command itself says the same, and opens no port.
+        // Starting the command reports the same error, before it opens a port.
         let command = if kind == "forward" { &[kind, "start"][..] } else { &[kind] };
         let started = run(piko(), &[command, &["--config.path", &name]].concat());
         for output in [checked, started] {
@@ -59,7 +59,7 @@ fn each_mistake_is_named_with_its_file_and_line() {
     }
 }
 
-/// An empty list beside a key that is none had the latter told twice; so was a tenant without a key.
+/// Covers an empty list next to an unknown key, and a tenant without a key.
 #[test]
 fn a_check_says_each_mistake_once() {
     let dir = tempfile::tempdir().unwrap();
@@ -71,7 +71,6 @@ fn a_check_says_each_mistake_once() {
     }
 }
 
-/// One start for each mistake was the only way to find them.
 #[test]
 fn a_check_says_all_mistakes_each_with_its_line() {
     let dir = tempfile::tempdir().unwrap();
@@ -111,12 +110,12 @@ adnim: {}
     ] {
         assert!(tells(&said, file.to_str().unwrap(), line, words), "{line}: {words}\n{said}");
     }
-    // What only follows from those is not told: an open gossip port has its secret, but a short one.
+    // Follow-on errors are suppressed: the public gossip port is not also reported as lacking a secret.
     let told = said.lines().filter(|line| line.starts_with("error: ")).count();
     assert!(said.ends_with(": 9 mistakes\n") && told == 9, "{said}");
 }
 
-/// What a file says of this machine is compared with it: as a warning, or as a mistake where it is for this machine.
+/// Problems that depend on the local machine are warnings by default, and errors with `--live`.
 #[test]
 fn a_check_looks_at_files_ports_and_names() {
     let dir = tempfile::tempdir().unwrap();
@@ -295,7 +294,7 @@ async fn a_port_in_use_is_named_and_no_other_is_opened() {
     }
 }
 
-/// What a variable holds is one value: a `#` does not cut it, a line break adds no keys.
+/// An expanded variable is a single scalar: `#` starts no comment, and a newline adds no keys.
 #[tokio::test]
 async fn a_variable_in_a_file_is_one_value_whatever_is_in_it() {
     let dir = tempfile::tempdir().unwrap();
@@ -332,7 +331,7 @@ async fn a_variable_in_a_file_is_one_value_whatever_is_in_it() {
     assert!(said.contains(":4:3: admin.bind_addr"), "{said}");
 }
 
-/// Mistakes that stop nobody, and secrets in the wrong places.
+/// Covers non-fatal errors and exposed secrets.
 #[test]
 fn what_an_owner_ought_to_know_is_said_at_start() {
     let dir = tempfile::tempdir().unwrap();
@@ -340,7 +339,7 @@ fn what_an_owner_ought_to_know_is_said_at_start() {
     std::fs::write(&token, "s3cret-token").unwrap();
     std::fs::set_permissions(&token, std::fs::Permissions::from_mode(0o644)).unwrap();
     let agent = |args: &[&str], name: &str| {
-        // A name that has no address, so that nothing is ever sent.
+        // The host does not resolve, so nothing is sent.
         let mut command = Command::new(piko());
         command.args(["agent", "--endpoints=e/127.0.0.1:1", "--connect.timeout=1ms"]).args(args);
         says(&command.env(name, "s3cret-value").output().unwrap())
@@ -401,7 +400,7 @@ async fn what_wins() {
     }
 }
 
-/// A team has a file for each of its services, and a node's are with those who own them.
+/// `include` merges files and directories, for example one file per service.
 #[test]
 fn a_configuration_may_be_in_several_files() {
     let dir = tempfile::tempdir().unwrap();
@@ -426,7 +425,7 @@ fn a_configuration_may_be_in_several_files() {
     assert!(listeners.ends_with(&format!("  # {places}")), "{listeners}");
     assert!(printed.contains(&format!("timeout: 7s  # {}:1:1", at("more.yaml"))), "{printed}");
 
-    // Each mistake is told where it is, and as that file counts.
+    // Each error has the file, line and list index of the included file that contains it.
     write("services/b.yaml", "listeners:\n  - endpoint_id: b\n    addr: no port\ntimeout: 8s\n");
     write("services/a.yaml", "listeners:\n  - endpoint_id: a\n    adr: 2\n");
     let said = says(&check());
@@ -471,7 +470,7 @@ async fn a_reload_reads_included_files_too() {
     eventually("it is taken", || async { node.program.log().contains("\"reloaded\"").then_some(()) }).await;
 }
 
-/// A file that people bring along from another tool is known for one, and what is made of it is good.
+/// Another tool's file is recognized, and migrates to a valid configuration.
 #[test]
 fn a_file_of_another_tool_is_named_and_translated() {
     let dir = tempfile::tempdir().unwrap();

@@ -36,7 +36,7 @@ impl Folder {
         std::fs::write(path, text).unwrap();
     }
 
-    /// Runs `piko` with the words of `line`.
+    /// Runs `piko` with `line` split at whitespace.
     pub(crate) fn run(&self, line: &str, env: &[(&str, &str)]) -> Outcome {
         let mut command = Command::new(piko());
         command.args(line.split_whitespace()).current_dir(self.path()).env("HOME", self.path());
@@ -112,7 +112,7 @@ fn a_removed_key_is_accepted_and_names_its_replacement_if_it_is_set() {
         assert_eq!(set.code, Some(0), "{set:?}");
         names_replacement(&set, "set.yaml:4:7: admin.tls.client.root_cas");
     }
-    // The missing secret ends the node after its warnings.
+    // The missing secret file makes the node exit after it logs the warnings.
     let ports = ["proxy", "upstream", "admin", "cluster.gossip", "cluster.peer"];
     let ports = ports.map(|port| format!("--{port}.bind-addr=127.0.0.1:0")).join(" ");
     let line = format!("server {ports} --cluster.secret-file=none --admin.tls.client.insecure-skip-verify");

@@ -1,4 +1,4 @@
-//! `piko doctor`: each thing that is wrong is found and has its cure, and nothing is found where all is well.
+//! `piko doctor`: every problem is reported with a hint, and a healthy setup has no findings.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use crate::piko;
 use crate::tls::Files;
 use crate::walkthrough::shipped;
 
-/// What it says, as JSON, and its exit code.
+/// Runs `piko doctor --json`. Returns the checks and the exit code.
 fn doctor(args: &[&str]) -> (Vec<Value>, Option<i32>) {
     let output = run(piko(), &[&["doctor"], args, &["--json"]].concat());
     let said: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
@@ -24,7 +24,7 @@ fn doctor(args: &[&str]) -> (Vec<Value>, Option<i32>) {
     (checks, output.status.code())
 }
 
-/// The one check whose name begins so: its state, and all that is said.
+/// Returns the state, message and hint of the only check whose name starts with `name`.
 fn check(checks: &[Value], name: &str) -> (String, String) {
     let found: Vec<_> =
         checks.iter().filter(|check| check["name"].as_str().unwrap().starts_with(name)).collect();
@@ -33,7 +33,7 @@ fn check(checks: &[Value], name: &str) -> (String, String) {
     (word("state"), format!("{} {}", word("message"), word("cure")))
 }
 
-/// The names and states of all that is not good.
+/// Returns the name and state of each check that did not pass.
 fn not_good(checks: &[Value]) -> Vec<String> {
     let bad = checks.iter().filter(|check| check["state"] != "good");
     bad.map(|check| format!("{}: {}", check["name"], check["state"])).collect()
@@ -45,11 +45,11 @@ async fn an_agent_that_can_do_its_work_is_well() {
     let service = Service::start("one").await;
     let url = format!("--connect.url=http://localhost:{}", node.upstream.port());
     let endpoint = format!("--endpoints=my-endpoint/{}", service.addr);
-    // It may run already, and has its own port then.
+    // The agent may already be running and holding its own port.
     let own = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = format!("--server.bind-addr={}", own.local_addr().unwrap());
     let (checks, code) = doctor(&["agent", &url, &endpoint, "--server.enabled", &port]);
-    // The name may have an IPv6 address, on which no node listens.
+    // `localhost` may also resolve to IPv6, where no node listens.
     let left: Vec<_> = not_good(&checks).into_iter().filter(|name| !name.contains("[::1]")).collect();
     assert_eq!((left, code), (Vec::<String>::new(), Some(0)), "{checks:#?}");
     assert!(check(&checks, "tunnel by upgrade").1.contains(&node.id().await));
@@ -87,7 +87,7 @@ async fn what_keeps_an_agent_from_its_work_is_found() {
     assert_eq!(run(piko(), &["doctor"]).status.code(), Some(2));
 }
 
-/// A proxy before a node that knows WebSockets and no other upgrade.
+/// Starts a proxy in front of a node that rejects every upgrade except WebSocket.
 async fn strict(node: SocketAddr) -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -130,7 +130,7 @@ async fn a_balancer_that_strips_upgrades_is_found() {
     assert!(state == "problem" && words.contains("strips") && code == Some(1), "{words}");
 }
 
-/// The shipped NGINX lets clients do all; without three of its lines it is in their way.
+/// The example NGINX configuration passes. With three lines broken, it fails.
 #[tokio::test]
 async fn a_balancer_in_the_way_of_clients_is_found() {
     let nodes = cluster(piko(), 3, &[]).await;
@@ -176,7 +176,7 @@ async fn certificates_are_shown_and_those_that_nobody_trusts_are_found() {
     let (checks, code) = doctor(&["agent", &url]);
     let (state, words) = check(&checks, "tunnel by upgrade");
     assert!(state == "problem" && words.contains("certificate not accepted") && code == Some(1), "{words}");
-    // Which certificate it is helps, also where it is not trusted.
+    // The certificate is shown even if it is untrusted.
     assert_eq!(check(&checks, "certificate 127.0.0.1").0, "good");
 }
 
@@ -196,7 +196,7 @@ async fn a_node_says_how_its_cluster_is_and_what_is_in_its_way() {
         assert_eq!(check(&checks, name).0, "good", "{checks:#?}");
     }
     assert!(check(&checks, "version").1.contains("on all nodes"));
-    // One that does not run yet, whose port another program has, and whose cluster is not there.
+    // A node that is not running, with its proxy port in use and an unreachable join address.
     let (held, nobody) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), free_addr());
     let ports = ["upstream", "admin", "cluster.gossip", "cluster.peer"];
     let mut flags: Vec<_> = ports.iter().map(|port| format!("--{port}.bind-addr={}", free_addr())).collect();

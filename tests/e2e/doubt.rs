@@ -1,5 +1,5 @@
-//! A tunnel or link whose other end is silent while somebody waits gets no new requests, and what may be repeated
-//! leaves it, long before it is taken for dead.
+//! Suspect tunnels and links. One that goes silent with requests pending gets no new requests, and idempotent requests
+//! are retried elsewhere, long before the ping timeout.
 
 use futures_util::future::join_all;
 use piko_test_support::client::get;
@@ -10,7 +10,7 @@ use piko_test_support::{eventually, within};
 use crate::piko;
 
 const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
-/// Far longer than a test may take: nothing is taken for dead here.
+/// Longer than any test, so that no connection is declared dead.
 const LONG: [&str; 2] = ["--tunnel.ping-interval=50s", "--tunnel.ping-timeout=50s"];
 
 async fn ask(node: &Node, requests: usize) -> Vec<u16> {
@@ -19,7 +19,7 @@ async fn ask(node: &Node, requests: usize) -> Vec<u16> {
     within("the answers", join_all(sent)).await
 }
 
-/// Both services serve that node's clients.
+/// Waits until both services have served requests through `node`.
 async fn served_by_both(node: &Node, services: &[Service; 2]) {
     let before = [services[0].served(), services[1].served()];
     eventually("both serve", || async {
@@ -36,7 +36,7 @@ async fn a_frozen_agent_keeps_nobody_waiting_and_comes_back() {
     let agents =
         [0, 1].map(|n| agent(piko(), nodes[1].upstream, &format!("my-endpoint/{}", services[n].addr), &LONG));
     nodes[1].upstreams(2).await;
-    // By way of the other node, too.
+    // Also through the other node.
     for node in &nodes {
         served_by_both(node, &services).await;
     }

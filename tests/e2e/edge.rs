@@ -1,5 +1,4 @@
-//! A node at the edge: whose word about a client it takes, how long it waits for whom, and how it tells each client
-//! that something failed.
+//! Edge behavior: trusted proxies, timeouts, and error responses for each kind of client.
 
 use std::time::Instant;
 
@@ -26,7 +25,7 @@ async fn path(more: &[&str]) -> (Node, Service, Program) {
     (node, service, agent)
 }
 
-/// A node with a file, since maps are in files only.
+/// Starts a node with a configuration file, because maps cannot be set by flag.
 fn node_with(file: &str) -> (Node, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let at = dir.path().join("server.yaml");
@@ -38,7 +37,7 @@ fn heard(answer: &HttpResponse) -> serde_json::Value {
     serde_json::from_slice::<serde_json::Value>(&answer.body).unwrap()["headers"].clone()
 }
 
-/// Every service takes these for facts: links, limits and locks are made of them.
+/// Services trust these headers for links, rate limits and access control.
 #[tokio::test]
 async fn what_strangers_say_of_their_way_is_replaced_on_both_versions() {
     let (node, _service, _agent) = path(&["--proxy.trusted-proxies=203.0.113.0/24"]).await;
@@ -72,7 +71,7 @@ async fn what_strangers_say_of_their_way_is_replaced_on_both_versions() {
     .await;
 }
 
-/// Loopback is where balancers live: trusted by default, over two nodes as over one.
+/// Loopback is trusted by default, for both local and relayed requests.
 #[tokio::test]
 async fn a_balancers_word_is_passed_on_and_the_log_has_its_client() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -102,7 +101,7 @@ async fn a_balancers_word_is_passed_on_and_the_log_has_its_client() {
     }
 }
 
-/// A service that sends its head with the first event was cut off with 504.
+/// A service may delay its response head until the first event. That must not cause a 504.
 #[tokio::test]
 async fn event_streams_are_waited_for_and_other_requests_have_a_limit() {
     let (node, _service, _agent) = path(&["--proxy.timeout=300ms"]).await;
@@ -110,7 +109,7 @@ async fn event_streams_are_waited_for_and_other_requests_have_a_limit() {
     assert_eq!(get(node.proxy, "/slow/1500", &events).await.unwrap().text(), "one");
     let url = format!("{URL}/slow/1500");
     assert_eq!(get_h2(node.proxy, &url, &events).await.unwrap().text(), "one");
-    // The agent has a limit of its own, with the same exceptions.
+    // The agent has its own timeout, with the same exemptions.
     let service = Service::start("two").await;
     let _short = agent(piko(), node.upstream, &format!("short/{}", service.addr), &["--timeout=300ms"]);
     node.routes("short", 200).await;
@@ -150,7 +149,7 @@ async fn call(node: &Node, endpoint: &str, timeout: Option<&str>) -> HttpRespons
     send_h2(node.proxy, request.body(()).unwrap(), message).await.unwrap()
 }
 
-/// A gRPC client reads `grpc-status`; of a 502 with JSON it makes "unknown".
+/// gRPC clients read `grpc-status`, and report a JSON 502 as "unknown".
 #[tokio::test]
 async fn a_grpc_client_reads_a_status_of_its_own_from_node_and_agent() {
     let nodes = cluster(piko(), 2, &["--proxy.timeout=20s"]).await;
@@ -164,7 +163,7 @@ async fn a_grpc_client_reads_a_status_of_its_own_from_node_and_agent() {
         for (endpoint, timeout, code, error) in [
             ("nobody", None, "14", "endpoint_unknown"),
             ("down", None, "14", "service_refused"),
-            // The node's, or the agent's that had the same time.
+            // Either the node's or the agent's timeout fires, as both have the same deadline.
             ("hold", Some("200m"), "4", "_timeout"),
         ] {
             let answer = call(node, endpoint, timeout).await;
@@ -173,7 +172,7 @@ async fn a_grpc_client_reads_a_status_of_its_own_from_node_and_agent() {
             assert!(!answer.header("grpc-message").is_empty() && answer.body.is_empty(), "{answer:?}");
             assert_eq!(answer.header("content-type"), "application/grpc+proto");
         }
-        // gRPC-Web speaks HTTP/1.1; all others read JSON as before.
+        // gRPC-Web uses HTTP/1.1. Other content types get JSON.
         let headers = |kind| [("x-piko-endpoint", "nobody"), ("content-type", kind)];
         let web =
             send(node.proxy, "POST", "/", &headers("application/grpc-web"), Bytes::new()).await.unwrap();
@@ -183,7 +182,7 @@ async fn a_grpc_client_reads_a_status_of_its_own_from_node_and_agent() {
     }
 }
 
-/// A client that waits for milliseconds could have had a service set aside for everybody.
+/// Otherwise one client with a tiny deadline could get an upstream ejected for everyone.
 #[tokio::test]
 async fn a_calls_short_deadline_does_not_blame_its_service() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -213,12 +212,12 @@ async fn a_grpc_client_without_a_good_token_reads_so() {
     assert_eq!((answer.status, answer.header("grpc-status")), (200, "16"), "{answer:?}");
 }
 
-/// Clients who leave were counted as requests that are no good, with a line at ERROR level each.
+/// A client disconnect is neither counted as a bad request nor logged as an error.
 #[tokio::test]
 async fn clients_that_leave_are_counted_as_such_and_make_no_noise() {
     let (node, _service, _agent) = path(&[]).await;
     let started = Instant::now();
-    // Before an answer, by both versions; and in the middle of a body.
+    // Disconnect before the response (HTTP/1.1 and HTTP/2), and in the middle of an upload.
     for body in ["GET /hold HTTP/1.1\r\n", "POST /upload HTTP/1.1\r\ncontent-length: 10\r\n"] {
         let mut stream = TcpStream::connect(node.proxy).await.unwrap();
         let head = format!("{body}host: x\r\n{}: {}\r\n\r\nabc", NAMED.0, NAMED.1);
@@ -253,7 +252,7 @@ async fn clients_that_leave_are_counted_as_such_and_make_no_noise() {
     })
     .await;
     assert_eq!(node.metric("piko_proxy_errors_total{code=\"bad_request\"}").await, 0.0);
-    // And a head that is none.
+    // A malformed request head.
     let broken = raw(node.proxy, b"nonsense\r\n\r\n").await.unwrap();
     assert!(broken.starts_with("HTTP/1.1 400"), "{broken}");
     let whole = || async { Some(node.program.log()).filter(|log| log.contains("\"status\":400")) };

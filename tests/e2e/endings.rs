@@ -1,5 +1,5 @@
-//! How connections of bytes end: last words are heard, and what breaks off looks so at the other end. By `piko forward`, to
-//! the agent's node and over another one.
+//! Closing of byte streams: final bytes are delivered, and an abort propagates as a reset. Covers `piko forward` and
+//! HTTP upgrades, through one node and two.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -14,14 +14,14 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::piko;
 use crate::tcp::{forward, tcp_agent};
 
-/// As much as does not fit into the buffers on the way at once.
+/// More than the buffers on the path can hold.
 const MUCH: usize = 1 << 20;
-/// An upgrade to a protocol that nobody on the way knows.
+/// An upgrade to a protocol that no hop knows.
 const UPGRADE: &[u8] =
     b"GET / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: http\r\nConnection: Upgrade\r\nUpgrade: foo\r\n\r\n";
 const SWITCHED: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: foo\r\n\r\n";
 
-/// A service whose connections are handed to the test, which plays its part.
+/// A service that hands its accepted connections to the test.
 struct Service {
     addr: SocketAddr,
     connections: mpsc::UnboundedReceiver<TcpStream>,
@@ -41,11 +41,11 @@ impl Service {
         Service { addr, connections, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// The next connection on which something is said.
+    /// Returns the next connection that carries data.
     async fn accept(&mut self) -> TcpStream {
         loop {
             let far = within("a connection", self.connections.recv()).await.unwrap();
-            // `forward` has looked whether its port is open.
+            // Skip the empty connection that `forward` makes to check its port.
             if within("its first byte or end", far.peek(&mut [0])).await.is_ok_and(|read| read > 0) {
                 return far;
             }
@@ -53,7 +53,7 @@ impl Service {
     }
 }
 
-/// Says hello over a new connection. Both its ends.
+/// Opens a connection and sends one byte. Returns the client and service ends.
 async fn connect(port: SocketAddr, service: &mut Service) -> (TcpStream, TcpStream) {
     let mut near = TcpStream::connect(port).await.unwrap();
     near.write_all(b"?").await.unwrap();
@@ -62,7 +62,7 @@ async fn connect(port: SocketAddr, service: &mut Service) -> (TcpStream, TcpStre
     (near, far)
 }
 
-/// The same by an HTTP upgrade.
+/// Like `connect`, through an HTTP upgrade.
 async fn upgrade(proxy: SocketAddr, service: &mut Service) -> (TcpStream, TcpStream) {
     let mut near = TcpStream::connect(proxy).await.unwrap();
     near.write_all(UPGRADE).await.unwrap();
@@ -76,7 +76,7 @@ async fn upgrade(proxy: SocketAddr, service: &mut Service) -> (TcpStream, TcpStr
     (near, far)
 }
 
-/// What is still read, and how that ends.
+/// Reads to the end. Returns the byte count and the error, if any.
 async fn rest(stream: &mut TcpStream) -> (usize, Result<(), ErrorKind>) {
     let mut read = Vec::new();
     let ended = within("an end", stream.read_to_end(&mut read)).await;
@@ -85,7 +85,7 @@ async fn rest(stream: &mut TcpStream) -> (usize, Result<(), ErrorKind>) {
 
 const BROKEN: (usize, Result<(), ErrorKind>) = (0, Err(ErrorKind::ConnectionReset));
 
-/// Sends much over a connection, and breaks it off as soon as all of it was read.
+/// Sends a large payload, and resets the connection once the peer has read it.
 async fn break_off(mut from: TcpStream, to: &mut TcpStream) {
     let all = vec![b'x'; MUCH];
     let (sent, read) = tokio::join!(from.write_all(&all), async {
@@ -95,7 +95,7 @@ async fn break_off(mut from: TcpStream, to: &mut TcpStream) {
     from.set_zero_linger().unwrap();
 }
 
-/// Two nodes; services of bytes and of HTTP, each with an agent at the first node; and local ports to the first of them.
+/// Two nodes, a TCP and an HTTP service with agents on the first node, and ports forwarded to the TCP service.
 struct Ways {
     nodes: Vec<Node>,
     tcp: Service,
@@ -112,7 +112,7 @@ async fn ways(more: &[&str]) -> Ways {
     let agents = [tcp_agent(nodes[0].upstream, "tcp", tcp.addr), http_agent];
     let mut ports = Vec::new();
     for (node, transport) in [(0, "upgrade"), (1, "upgrade"), (1, "websocket")] {
-        // Whoever knows of the second agent knows of the first.
+        // A node that knows the second agent also knows the first.
         nodes[node].routes("tcp", 400).await;
         let transport = format!("--connect.transport={transport}");
         ports.push(forward(nodes[node].proxy, "tcp", &[&transport]).await);
@@ -121,7 +121,7 @@ async fn ways(more: &[&str]) -> Ways {
 }
 
 impl Ways {
-    /// A connection by each of them: the client's end and the service's.
+    /// Opens one connection per path. Returns the client and service ends.
     async fn connections(&mut self) -> Vec<(TcpStream, TcpStream)> {
         let mut all = Vec::new();
         for (port, _) in &self.ports {
@@ -134,7 +134,7 @@ impl Ways {
     }
 }
 
-/// The system ended its connections in order, and half of a download looked whole.
+/// The kernel closes a killed process's sockets with FIN by default, which would make half a download look complete.
 #[tokio::test]
 async fn what_a_killed_process_carried_does_not_look_whole() {
     for victims in ["nodes", "agents", "forwarders"] {
@@ -144,7 +144,7 @@ async fn what_a_killed_process_carried_does_not_look_whole() {
             "nodes" => ways.nodes.iter_mut().for_each(|node| node.program.kill()),
             "agents" => ways.agents.iter_mut().for_each(Program::kill),
             _ => {
-                // The last two go by none.
+                // The last two paths use no forwarder.
                 connections.truncate(ways.ports.len());
                 ways.ports.iter_mut().for_each(|(_, program)| program.kill());
             }
@@ -155,7 +155,7 @@ async fn what_a_killed_process_carried_does_not_look_whole() {
     }
 }
 
-/// Most clients read nothing of it: their upload's failure ended the connection.
+/// A failed upload must not close the connection before the peer's final bytes are delivered.
 #[tokio::test]
 async fn the_last_word_of_an_end_that_has_had_enough_is_heard() {
     let mut ways = ways(&[]).await;
@@ -165,14 +165,14 @@ async fn the_last_word_of_an_end_that_has_had_enough_is_heard() {
             let refusing = async {
                 one.read_exact(&mut vec![0; 100_000]).await.unwrap();
                 one.write_all(b"too large").await.unwrap();
-                // With bytes unread, its system resets the connection.
+                // Closing with unread bytes resets the connection.
                 one.peek(&mut [0]).await.unwrap();
                 drop(one);
             };
             let sending = async {
                 while other.write_all(&[b'x'; 65_536]).await.is_ok() {}
                 let mut heard = String::new();
-                // Its end was told to the last write.
+                // The last write already consumed the reset error.
                 let _ = other.read_to_string(&mut heard).await;
                 heard
             };
@@ -198,13 +198,13 @@ async fn what_ends_in_order_does_so_at_the_other_end() {
             assert_eq!(rest(&mut first).await, (0, Ok(())), "way {way}, service first: {service_first}");
         }
     }
-    // Nothing broke off.
+    // No abort was logged.
     for node in &ways.nodes {
         assert!(!node.program.log().contains("upstream_broke_off"));
     }
 }
 
-/// A dump of a database that lacks its second half looked like a whole one.
+/// Otherwise a truncated transfer, such as a database dump, would look complete.
 #[tokio::test]
 async fn what_breaks_off_at_one_end_breaks_off_at_the_other() {
     let mut ways = ways(&[]).await;
@@ -233,7 +233,7 @@ async fn what_breaks_off_with_a_node_breaks_off_at_the_service() {
     }
 }
 
-/// Someone may sit before a pager: the limit for answers cut them off, and they took what they had for the whole.
+/// A user may pause in a pager, so byte streams get a longer write timeout than HTTP responses.
 #[tokio::test]
 async fn a_reader_of_bytes_may_pause_for_longer_than_one_of_an_answer() {
     let mut ways = ways(&["--proxy.http.write-timeout=1s"]).await;
@@ -244,7 +244,7 @@ async fn a_reader_of_bytes_may_pause_for_longer_than_one_of_an_answer() {
         far.shutdown().await.unwrap();
     };
     let reading = async {
-        // When this one is cut off, the first has paused for at least as long.
+        // Once this response times out, the byte stream has been paused for at least as long.
         let mut answer = TcpStream::connect(ways.nodes[0].proxy).await.unwrap();
         answer.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: http\r\n\r\n").await.unwrap();
         let mut service = ways.http.accept().await;

@@ -1,4 +1,4 @@
-//! Why a request failed, as its client, the access log and the metrics say it.
+//! Error codes in responses, the access log and metrics.
 
 use bytes::Bytes;
 use http::Request;
@@ -20,7 +20,7 @@ fn json(answer: &HttpResponse) -> Value {
     serde_json::from_slice(&answer.body).unwrap()
 }
 
-/// A mistyped name and an agent that is gone looked the same.
+/// A mistyped name and a disconnected agent get different codes.
 #[tokio::test]
 async fn a_name_that_nobody_had_is_told_from_one_that_is_gone_on_every_node() {
     let nodes = cluster(piko(), 2, &["--proxy.endpoint-grace=0s"]).await;
@@ -96,7 +96,7 @@ async fn a_browser_reads_a_page_with_the_code_of_node_and_agent() {
             let head = send(node.proxy, "HEAD", "/", &headers, Bytes::new()).await.unwrap();
             assert_eq!((head.status, head.body.len()), (502, 0));
             assert_eq!(head.header("content-type"), "text/html; charset=utf-8");
-            // With a body on its way, too.
+            // Also for a request with a body.
             let body = Bytes::from(vec![b'x'; 100_000]);
             let post = send(node.proxy, "POST", "/", &headers, body.clone()).await.unwrap();
             assert!(post.text().contains(code), "{post:?}");
@@ -111,12 +111,12 @@ async fn a_browser_reads_a_page_with_the_code_of_node_and_agent() {
             }
         }
     }
-    // A page is counted as what it stands for.
+    // An error page is counted under its error code.
     assert!(nodes[1].metric("piko_proxy_errors_total{code=\"service_refused\"}").await >= 5.0);
     drop(down);
 }
 
-/// A service's own page is nobody else's business, whatever its status.
+/// A service's own page is never replaced, whatever its status.
 #[tokio::test]
 async fn a_service_answers_browsers_itself() {
     let node = Node::start(piko(), &[], &[]);

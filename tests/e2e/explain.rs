@@ -1,4 +1,4 @@
-//! `piko explain` and `/status/explain`: what is said of a request is what becomes of it.
+//! `piko explain` and `/status/explain`: the prediction matches actual routing.
 
 use std::process::Output;
 
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::piko;
 
-/// What the command says, as JSON, and its exit code.
+/// Runs `piko explain --json`. Returns the output and the exit code.
 fn explain(node: &Node, more: &[&str]) -> (Value, Option<i32>) {
     let url = format!("--server.url=http://{}", node.admin);
     let Output { status, stdout, stderr } = run(piko(), &[&["explain", &url, "--json"], more].concat());
@@ -20,7 +20,7 @@ fn explain(node: &Node, more: &[&str]) -> (Value, Option<i32>) {
     (said, status.code())
 }
 
-/// Two nodes whose clients name endpoints below `example.com`, the agent at the first.
+/// Starts two nodes with `example.com` as the proxy domain, and a service.
 async fn two(more: &[&str]) -> (Vec<Node>, Service) {
     let flags = [&["--proxy.domains=example.com", "--proxy.endpoint-grace=0s"], more].concat();
     (cluster(piko(), 2, &flags).await, Service::start("one").await)
@@ -35,7 +35,7 @@ async fn what_is_explained_is_what_the_proxy_port_does() {
         node.routes("my-endpoint", 200).await;
         node.routes("a.s3", 200).await;
     }
-    // By what, what the client would read, and which listener has it.
+    // Selector, value, expected error code, matching listener.
     for (name, value, code, listener) in [
         ("endpoint", "my-endpoint", None, "my-endpoint"),
         ("endpoint", "my-endpiont", Some("endpoint_unknown"), ""),
@@ -65,10 +65,10 @@ async fn what_is_explained_is_what_the_proxy_port_does() {
             }
         }
     }
-    // Another node is asked over the link, question and all.
+    // The query is forwarded intact over the peer link.
     let (said, _) = explain(&nodes[0], &["my-endpoint", "--forward", &nodes[1].id().await]);
     assert_eq!(said["node"], json!(nodes[1].id().await));
-    // HTTP listeners take no TCP connections.
+    // HTTP listeners do not accept TCP connections.
     let (said, exit) = explain(&nodes[0], &["tcp://my-endpoint"]);
     assert_eq!((&said["error"]["code"], exit), (&json!("endpoint_not_tcp"), Some(1)));
 }

@@ -1,5 +1,5 @@
-//! HTTP/2 clients and services that write, but do not read. Node and agent must go on reading them, also when they owe
-//! the answer to a PING (RFC 9113, section 5.2.2). Otherwise both ends could wait for each other.
+//! HTTP/2 clients and services that write but do not read. Nodes and agents must keep reading from them even while a
+//! PING ACK is pending (RFC 9113, section 5.2.2), or both ends could deadlock.
 
 use std::time::Duration;
 
@@ -15,23 +15,23 @@ use tokio::time::timeout;
 
 use crate::piko;
 
-/// Bytes: far beyond every buffer on the way.
+/// Far more bytes than the buffers on the path can hold.
 const MUCH: u32 = 1 << 30;
-/// A transfer that has not moved for so long has filled its buffers. If that is wrong, a test proves less, but passes.
+/// A transfer idle for this long is assumed to have filled its buffers. If it has not, the test is weaker but passes.
 const STILL: Duration = Duration::from_millis(500);
 
-/// Frames that open both windows so far that only the socket holds a sender up.
+/// Frames that open both flow control windows so wide that only the socket limits the sender.
 fn wide_windows() -> Vec<u8> {
     let initial_window_size = [&[0, 4][..], &MUCH.to_be_bytes()].concat();
     [frame(SETTINGS, 0, 0, &initial_window_size), frame(WINDOW_UPDATE, 0, 0, &MUCH.to_be_bytes())].concat()
 }
 
-/// A PING, and behind it a head that ends its stream.
+/// A PING followed by HEADERS with END_STREAM.
 fn ping_and_head(stream: u32, head: &[u8]) -> Vec<u8> {
     [frame(PING, 0, 0, &[0; 8]), frame(HEADERS, END_HEADERS | END_STREAM, stream, head)].concat()
 }
 
-/// A client that has asked for much, and reads nothing.
+/// Connects a client that requests a huge response and never reads.
 async fn deaf_client(node: &Node) -> TcpStream {
     node.routes("my-endpoint", 200).await;
     let path = format!("/bytes/{MUCH}");

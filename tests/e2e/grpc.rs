@@ -1,4 +1,4 @@
-//! gRPC: HTTP/2 at both ends, messages both ways at once, and the status in the trailers.
+//! gRPC: end-to-end HTTP/2, bidirectional streaming, and status trailers.
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
 
-/// Echoes each message as it comes, and ends with `grpc-status`. HTTP/2 only, as gRPC services are.
+/// Starts an h2c service that echoes each message and ends with `grpc-status`.
 async fn service() -> (std::net::SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -72,7 +72,7 @@ async fn a_call_streams_both_ways_and_ends_with_its_status_over_two_nodes() {
             send.send_data(Bytes::from_static(b"first"), false).ok()?;
             let response = response.await.ok().filter(|response| response.status() == 200)?;
             let mut body = response.into_body();
-            // Each answer is there before the next message is sent.
+            // Each reply arrives before the next message is sent.
             let mut seen = vec![body.data().await?.ok()?];
             send.send_data(Bytes::from_static(b"second"), true).ok()?;
             while let Some(data) = body.data().await {

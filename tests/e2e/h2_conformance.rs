@@ -1,8 +1,8 @@
-//! HTTP/2 by the letter: frames that RFC 9113 and RFC 7541 forbid, or permit, and what the proxy port says to each.
+//! HTTP/2 conformance of the proxy port: frames that RFC 9113 and RFC 7541 forbid or permit.
 //!
-//! A stream error may be told as a connection error (RFC 9113, section 5.4.2), and a malformed request may be
-//! answered 400 (section 8.1.1); a connection error may close the connection without GOAWAY (section 5.4.1). h2 has
-//! the general `PROTOCOL_ERROR` for most connection errors, whatever their own code is: it is taken for each.
+//! A stream error may be treated as a connection error (RFC 9113, section 5.4.2), a malformed request may get a 400
+//! (section 8.1.1), and a connection error may close without GOAWAY (section 5.4.1). h2 reports most connection errors
+//! as `PROTOCOL_ERROR`, so that code is accepted for all of them.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -28,21 +28,21 @@ const UNKNOWN: u8 = 0xbe;
 const WHOLE: u8 = END_HEADERS | END_STREAM;
 const MAX_WINDOW: u32 = (1 << 31) - 1;
 
-/// What has to come of a case.
+/// The expected result of a case.
 #[derive(Clone, Copy, Debug)]
 enum Expectation {
-    /// The last request is answered by the service.
+    /// The service responds to the last request.
     Served,
-    /// The connection ends with this code, or without a word.
+    /// The connection closes with this code, or without GOAWAY.
     Connection(u32),
-    /// The stream ends with this code, or the connection does.
+    /// The stream or the connection closes with this code.
     Stream(u32),
-    /// The request is malformed: as a stream error of `PROTOCOL_ERROR`, or 400.
+    /// The request is malformed: a `PROTOCOL_ERROR` stream error, or 400.
     Malformed,
 }
 use Expectation::{Connection, Malformed, Served, Stream};
 
-/// What came.
+/// The actual result of a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     HttpResponse(u16),
@@ -67,11 +67,10 @@ impl Expectation {
 
 type Case = (&'static str, Expectation, Vec<u8>);
 
-/// Sends the frames on a connection of their own. An answer of 200 is the outcome only where one is wanted: before
-/// an error it may come as well.
+/// Sends the frames on a new connection. A 200 counts only if it is expected, because one may also precede an error.
 async fn outcome(addr: SocketAddr, want: Expectation, frames: &[u8]) -> Outcome {
     let mut stream = TcpStream::connect(addr).await.unwrap();
-    // The node may have closed after the first of the frames.
+    // The node may close after the first frame.
     let _ = stream.write_all(frames).await;
     let read = async {
         while let Some(frame) = read_frame(&mut stream).await {
@@ -90,7 +89,7 @@ async fn outcome(addr: SocketAddr, want: Expectation, frames: &[u8]) -> Outcome 
     tokio::time::timeout(Duration::from_secs(10), read).await.unwrap_or(Outcome::Nothing)
 }
 
-/// The status of a header block, of those that HPACK's static table has (RFC 7541, appendix A); 0 for another.
+/// Decodes a status from HPACK's static table (RFC 7541, appendix A). Returns 0 for any other.
 fn status(block: &[u8]) -> u16 {
     let first = block.iter().find(|byte| **byte & 0xe0 != 0x20 && **byte & 0x80 != 0);
     match first {
@@ -235,7 +234,7 @@ async fn messages() {
     all_of(vec![
         ("8.1 trailers", Served, trailers(WHOLE, &[("a", "b")])),
         ("8.1 HEADERS in the middle", Malformed, trailers(END_HEADERS, &[("a", "b")])),
-        // h2 drops it, and the service never sees it: no error, and no harm.
+        // h2 drops it before it reaches the service, so accepting it is harmless.
         ("8.1 a pseudo-header as trailer", Served, trailers(WHOLE, &[method])),
         ("8.1.1 more than its length", Malformed, join(&[sized.clone(), frame(DATA, 1, 1, b"xx")])),
         ("8.1.1 less than its length", Malformed, join(&[sized.clone(), frame(DATA, 1, 1, b"")])),

@@ -1,4 +1,4 @@
-//! Upstreams whose services fail are set aside, and come back: what no service got is tried elsewhere.
+//! Outlier detection and health checks: ejection, recovery, and retries of requests that reached no service.
 
 use bytes::Bytes;
 use piko_test_support::client::{get, send};
@@ -16,7 +16,7 @@ async fn aside(node: &Node) -> Vec<Value> {
     node.status("/status/upstream/health").await.as_array().cloned().unwrap_or_default()
 }
 
-/// The statuses of that many requests, GET and POST in turn, on each node in turn.
+/// Sends requests round-robin to the nodes, alternating GET and POST, and returns the statuses.
 async fn statuses(nodes: &[Node], requests: usize) -> Vec<u16> {
     let mut statuses = Vec::new();
     for n in 0..requests {
@@ -28,7 +28,7 @@ async fn statuses(nodes: &[Node], requests: usize) -> Vec<u16> {
     statuses
 }
 
-/// Two agents, each on a node of its own, one of them with a service that nobody is at.
+/// Two agents on separate nodes. One agent's service is down.
 #[tokio::test]
 async fn what_reached_no_service_is_served_by_another_agent_whatever_the_method() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -51,7 +51,7 @@ async fn what_reached_no_service_is_served_by_another_agent_whatever_the_method(
     assert!(aside(&nodes[0]).await.is_empty());
 }
 
-/// Three nodes. The first two each have an agent that was set aside, and whose service works again. The third has two good agents.
+/// Three nodes. The first two each have an ejected agent whose service has recovered. The third has two healthy agents.
 struct Recovery {
     nodes: Vec<Node>,
     good: [Program; 2],
@@ -79,7 +79,7 @@ async fn count_aside(nodes: &[Node]) -> usize {
     aside(&nodes[0]).await.len() + aside(&nodes[1]).await.len()
 }
 
-/// Sends POSTs of so many bytes through the third node until an upstream has come back. None may fail.
+/// Sends POSTs of `bytes` bytes through the third node until an upstream is restored. All must succeed.
 async fn post_until_one_is_back(nodes: &[Node], bytes: usize) {
     eventually("an upstream is back", || async {
         let answer =
@@ -90,7 +90,7 @@ async fn post_until_one_is_back(nodes: &[Node], bytes: usize) {
     .await;
 }
 
-/// Each node refused them, in the belief that the other had a better upstream.
+/// Two nodes must not both refuse a request on the assumption that the other has a better upstream.
 #[tokio::test]
 async fn posts_are_served_when_all_upstreams_are_due_and_their_service_is_back() {
     let Recovery { nodes, good, _rest } = Recovery::start().await;
@@ -99,15 +99,15 @@ async fn posts_are_served_when_all_upstreams_are_due_and_their_service_is_back()
     post_until_one_is_back(&nodes, 1).await;
 }
 
-/// They were refused when too much of their body had gone to send it again, and so failed although every service worked.
+/// A request whose body is too large to replay cannot be retried, so refusing it would fail it.
 #[tokio::test]
 async fn large_uploads_are_not_refused_by_a_node_whose_upstream_is_due() {
     let recovery = Recovery::start().await;
     post_until_one_is_back(&recovery.nodes, 1 << 20).await;
 }
 
-/// One service never answers, and all clients come through the other agent's node: their patience ends there, and the
-/// node of the bad service hears of it.
+/// One service hangs, and all clients connect to the other agent's node. The timeouts fire there, and must be reported
+/// to the node of the hanging service.
 #[tokio::test]
 async fn a_service_that_hangs_is_left_aside_though_its_clients_come_through_another_node() {
     let impatient = ["--proxy.timeout=300ms", "--health.base-time=60s"];
@@ -127,11 +127,11 @@ async fn a_service_that_hangs_is_left_aside_though_its_clients_come_through_anot
     assert_eq!(aside(&nodes[1]).await[0]["reason"], "timeout");
     let mut failed = statuses(&nodes[..1], 100).await;
     failed.retain(|status| *status != 200);
-    // The other node may not have heard of it for a moment.
+    // The ejection takes a moment to reach the other node.
     assert!(failed.len() <= 2, "{failed:?}");
 }
 
-/// The service answers 500: GETs that try it again after its time never show that to their clients.
+/// While the service returns 500, clients never see the failures of the GETs used as half-open probes.
 #[tokio::test]
 async fn a_service_that_answers_500_is_left_aside_where_the_node_says_so_and_comes_back() {
     let strict = ["--health.eject-on-5xx=true", "--health.base-time=100ms", "--health.max-time=400ms"];
@@ -152,7 +152,7 @@ async fn a_service_that_answers_500_is_left_aside_where_the_node_says_so_and_com
     .await;
     let mut failed = statuses(&nodes, 200).await;
     failed.retain(|status| *status != 200);
-    // The other node may not have heard of it for a moment.
+    // The ejection takes a moment to reach the other node.
     assert!(failed.len() <= 2, "{failed:?}");
     services[1].answer_with(0);
     eventually("it is back", || async {
@@ -185,7 +185,7 @@ async fn a_500_is_an_answer_and_the_last_upstream_is_never_set_aside() {
     assert_eq!(nodes[0].metric("piko_upstreams_ejections_total").await, 0.0);
 }
 
-/// Both agents have both endpoints; one service of the first is gone.
+/// Both agents serve both endpoints. One service of the first agent is down.
 #[tokio::test]
 async fn one_bad_listener_takes_only_itself_off() {
     let node = Node::start(piko(), &[], &[]);
@@ -207,7 +207,7 @@ async fn one_bad_listener_takes_only_itself_off() {
     assert!(one.served() > 0, "its other endpoint has its share");
 }
 
-/// An agent whose listener's service is probed.
+/// Starts an agent with an active health check.
 fn probed(node: &Node, service: std::net::SocketAddr) -> (Program, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("agent.yaml");
@@ -222,7 +222,7 @@ fn probed(node: &Node, service: std::net::SocketAddr) -> (Program, tempfile::Tem
     (Program::start(piko(), &args), dir)
 }
 
-/// A 500 is no failure by itself; the probe says that it is one, and all nodes hear of it.
+/// A 500 alone is not a failure, but a failed health check is, and it propagates to all nodes.
 #[tokio::test]
 async fn a_service_that_fails_its_probe_gets_no_requests_while_another_works() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -241,7 +241,7 @@ async fn a_service_that_fails_its_probe_gets_no_requests_while_another_works() {
     assert_eq!(nodes[1].metric("piko_upstreams_ejections_total").await, 1.0);
     eventually("all nodes know", || async { (statuses(&nodes, 8).await == [200; 8]).then_some(()) }).await;
     assert_eq!(statuses(&nodes, 60).await, [200; 60]);
-    // None works: requests go there all the same.
+    // With no healthy upstream, requests still go to the unhealthy ones.
     services[0].answer_with(503);
     eventually("both are out", || async { (aside(&nodes[0]).await.len() == 1).then_some(()) }).await;
     services[1].answer_with(0);
@@ -250,7 +250,7 @@ async fn a_service_that_fails_its_probe_gets_no_requests_while_another_works() {
     drop(agents);
 }
 
-/// It is a failure, and no more than that.
+/// Garbage fails the check without crashing the agent.
 #[tokio::test]
 async fn garbage_is_no_answer_to_a_probe() {
     let node = Node::start(piko(), &[], &[]);
@@ -271,7 +271,7 @@ async fn garbage_is_no_answer_to_a_probe() {
     garbage.abort();
 }
 
-/// Each change was a line in the log, and a packet to every node.
+/// Each change costs a log line and a packet to every node.
 #[tokio::test]
 async fn an_agent_that_changes_its_mind_all_the_time_is_heard_once_a_second() {
     let node = &cluster(piko(), 1, &[]).await[0];

@@ -1,4 +1,4 @@
-//! Agents made by hand that mean harm: what they can cost their node.
+//! Resource limits against hand-written malicious agents.
 
 use std::future::poll_fn;
 
@@ -16,7 +16,7 @@ use crate::piko;
 const TUNNEL: &[u8] =
     b"GET /piko/v1/tunnel HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: piko-tunnel\r\n\r\n";
 
-/// The agent's end of a tunnel with one listener. The control stream has to live as long.
+/// Opens the agent's end of a tunnel with one listener. Keep the control stream alive as long as the connection.
 async fn tunnel(node: &Node) -> (Connection<TcpStream, Bytes>, (RecvStream, SendStream<Bytes>)) {
     let mut stream = TcpStream::connect(node.upstream).await.unwrap();
     stream.write_all(TUNNEL).await.unwrap();
@@ -35,8 +35,8 @@ async fn tunnel(node: &Node) -> (Connection<TcpStream, Bytes>, (RecvStream, Send
     (connection, (request.into_body(), control))
 }
 
-/// Heads have no flow control. While the node waited for its client to take one, the next ones filled its memory: a GiB
-/// of them is some MB of HPACK.
+/// HEADERS frames are not flow controlled, and a few MB of HPACK can expand to a GiB. The node must not queue them
+/// without bound while its client is not reading.
 #[tokio::test]
 async fn informational_heads_do_not_pile_up_behind_a_client_that_does_not_read() {
     // On a busy machine, encoding the heads keeps this agent from acknowledging a PING in time.
@@ -48,7 +48,7 @@ async fn informational_heads_do_not_pile_up_behind_a_client_that_does_not_read()
     let mut client = client.connect(node.proxy).await.unwrap();
     client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: evil\r\n\r\n").await.unwrap();
     let (_request, mut respond) = within("the request", agent.accept()).await.unwrap().unwrap();
-    // More than the sockets on the way hold.
+    // More than the socket buffers on the path can hold.
     let hint = Response::builder().status(103).header("link", "x".repeat(200_000)).body(()).unwrap();
     for _ in 0..100 {
         respond.send_informational(hint.clone()).unwrap();

@@ -1,4 +1,4 @@
-//! HTTP/2 clients that cost more than they ask for: cut, told why, and nobody else waits.
+//! Abusive HTTP/2 clients: each is disconnected with a reason, and other clients are unaffected.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::piko;
 const UNKNOWN: u8 = 0xbe;
 const NO_ERROR: u32 = 0;
 const ENHANCE_YOUR_CALM: u32 = 11;
-/// A flood that is not cut after so many frames is not cut at all.
+/// Number of frames after which the node must have closed a flooding connection.
 const FLOOD: usize = 200_000;
 
 async fn path(flags: &[&str]) -> (Node, Service, Program) {
@@ -32,16 +32,16 @@ async fn path(flags: &[&str]) -> (Node, Service, Program) {
     (node, service, agent)
 }
 
-/// How a connection ended for its client.
+/// The way a connection closed, as seen by the client.
 #[derive(Debug, PartialEq, Eq)]
 enum Ending {
-    /// By GOAWAY, with its code.
+    /// GOAWAY with this error code.
     Told(u32),
-    /// Without a word.
+    /// Closed without GOAWAY.
     Closed,
 }
 
-/// Sends what `next` makes, over and over, while it reads what comes back. Returns how the connection ended.
+/// Sends frames from `next` in a loop while reading, until the connection closes.
 async fn flood(addr: SocketAddr, first: Vec<u8>, next: impl Fn(u32) -> Vec<u8>) -> Ending {
     let stream = TcpStream::connect(addr).await.unwrap();
     let (read, mut write) = stream.into_split();
@@ -83,7 +83,7 @@ async fn floods_of_control_frames_are_told_to_calm_down() {
     ];
     for (n, (name, kind, stream, payload)) in floods.into_iter().enumerate() {
         let ended = flood(node.proxy, Vec::new(), |_| frame(kind, 0, stream, payload)).await;
-        // One that had no time to read may see the connection closed under its own writes.
+        // The connection may be reset before the client reads the GOAWAY.
         assert!(matches!(ended, Ending::Told(ENHANCE_YOUR_CALM) | Ending::Closed), "{name}: {ended:?}");
         assert_eq!(cut(&node, "control_flood").await, (n + 1) as f64, "{name}");
         node.routes("my-endpoint", 200).await;
@@ -128,7 +128,7 @@ async fn streams_that_the_client_makes_the_node_reset_are_cut() {
     node.routes("my-endpoint", 200).await;
 }
 
-/// 15,000 times `:method: GET` in 15 KB: each block costs a millisecond, so there are few of them.
+/// `:method: GET` 15,000 times in 15 KB. Each block costs a millisecond, so only a few are tolerated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocks_of_a_thousand_pseudo_headers_are_cut_after_few() {
     let (node, _service, _agent) = path(&[]).await;
@@ -162,7 +162,7 @@ async fn an_http2_connection_without_requests_is_told_goodbye() {
 #[tokio::test]
 async fn half_a_header_block_has_a_limit() {
     let (node, _service, _agent) = path(&["--proxy.http.read-header-timeout=1s"]).await;
-    // After a whole request, so that the connection is no new one any more.
+    // Send a complete request first, so that the limits for new connections no longer apply.
     let whole = frame(HEADERS, END_HEADERS | END_STREAM, 1, &request("GET", &[]));
     let half = frame(HEADERS, END_STREAM, 3, &request("GET", &[]));
     let mut client = TcpStream::connect(node.proxy).await.unwrap();
@@ -172,7 +172,7 @@ async fn half_a_header_block_has_a_limit() {
     assert!(cut(&node, "slow_head").await >= 1.0);
 }
 
-/// An honest client of h2's own.
+/// Connects a well-behaved h2 client.
 async fn connect(addr: SocketAddr) -> h2::client::SendRequest<Bytes> {
     let stream = TcpStream::connect(addr).await.unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();
@@ -190,15 +190,15 @@ async fn ten_thousand_early_refused_posts_do_not_end_the_connection() {
             let mut sender = sender.clone().ready().await.expect("the connection is kept");
             let post = Request::builder().method(Method::POST).uri("http://nobody.example/");
             let (answer, mut body) = sender.send_request(post.body(()).unwrap(), false).unwrap();
-            // The refusal may come first.
+            // The error response may arrive first.
             let _ = body.send_data(Bytes::from_static(&[7; 4096]), true);
             answers.push(answer);
         }
         for answer in answers {
             let answer = answer.await.expect("the connection is kept");
             assert_eq!(answer.status(), 502);
-            // Read to its end: h2 counts bytes for answers that its own user dropped, and ends the
-            // connection from the client's side after 1,024 of them.
+            // Drain the body: h2 counts data for dropped responses, and closes the client's connection after 1,024 of
+            // them.
             let mut body = answer.into_body();
             while let Some(data) = body.data().await {
                 body.flow_control().release_capacity(data.unwrap().len()).unwrap();
@@ -228,7 +228,7 @@ async fn headers_of_200_kb_are_431_for_the_stream_alone() {
     assert_eq!(answer.await.unwrap().status(), 200);
 }
 
-/// Each of 3,500 fields of two letters cost a node 300 bytes for as long as the request was at work.
+/// Each tiny header costs the node about 300 bytes for as long as the request is in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_fields_are_431() {
     let (node, _service, _agent) = path(&[]).await;
@@ -243,7 +243,7 @@ async fn a_thousand_fields_are_431() {
     assert_eq!(answer.headers()["x-piko-error"], "headers_too_large");
 }
 
-/// Clicks that were taken back cost nothing: an impatient person's proxy keeps its connection.
+/// Ordinary cancellations, such as those a proxy relays for its users, are not treated as a rapid reset attack.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn honest_cancellations_do_not_end_the_connection() {
     let (node, _service, _agent) = path(&[]).await;

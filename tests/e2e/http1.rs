@@ -1,4 +1,4 @@
-//! What HTTP/1 clients may send to the proxy port, and what they get: on the wire, byte for byte.
+//! HTTP/1 on the proxy port, tested at the wire level.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
 
-/// A service that keeps each request as it came, and has one answer.
+/// A service that records each raw request and sends a fixed response.
 struct Recorder {
     addr: SocketAddr,
     seen: Arc<Mutex<Vec<Vec<u8>>>>,
@@ -78,7 +78,7 @@ async fn path(answer: &'static str) -> Path {
 }
 
 impl Path {
-    /// One request on a connection of its own.
+    /// Sends one request on a new connection.
     async fn ask(&self, request: &[u8]) -> String {
         within("an answer", raw(self.node.proxy, request)).await.unwrap()
     }
@@ -100,7 +100,7 @@ async fn trailers_pass_both_ways() {
     assert!(got.ends_with("2\r\nok\r\n0\r\nx-sum: 7\r\n\r\n"), "{got}");
     let seen = path.recorder.last().to_lowercase();
     assert!(seen.ends_with("3\r\nabc\r\n0\r\nx-check: 5\r\n\r\n"), "{seen}");
-    // HTTP/1.0 knows neither chunks nor trailers, and is promised none.
+    // HTTP/1.0 has no chunks or trailers, so none are announced.
     let old = path.ask(&request("GET / HTTP/1.0", "")).await;
     assert!(old.ends_with("\r\n\r\nok") && !old.to_lowercase().contains("trailer"), "{old}");
     assert!(!old.to_lowercase().contains("transfer-encoding"), "{old}");
@@ -128,7 +128,7 @@ async fn the_date_is_the_services_own() {
     assert_eq!(got.to_lowercase().matches("\r\ndate: ").count(), 1, "{got}");
 }
 
-/// `nc -N`, old monitoring scripts.
+/// `nc -N` and old monitoring scripts half-close after the request.
 #[tokio::test]
 async fn a_client_that_ends_its_side_gets_its_answers() {
     let node = Node::start(piko(), &[], &[]);
@@ -162,7 +162,7 @@ async fn a_client_that_is_gone_ends_its_request() {
         })
         .await;
     };
-    // More than is read of the requests that follow one: an end would come behind it.
+    // More pipelined data than the node reads ahead, so a FIN would be stuck behind it.
     let ahead = "GET / HTTP/1.1\r\nHost: e.x\r\n\r\n".repeat(4_000);
     for (path, how, ahead, reset) in [
         ("/slow/600000", "closed", "", false),
@@ -185,7 +185,7 @@ async fn a_client_that_is_gone_ends_its_request() {
     }
 }
 
-/// Its request kept a place, and a connection to the service, until that wrote again.
+/// Otherwise the request holds a permit and a service connection until the service next writes.
 #[tokio::test]
 async fn a_client_is_missed_whose_upgrade_was_declined_by_an_answer_without_end() {
     let node = Node::start(piko(), &[], &[]);
@@ -208,7 +208,7 @@ async fn a_client_is_missed_whose_upgrade_was_declined_by_an_answer_without_end(
     .await;
 }
 
-/// Each once was a bare 400, and a line of Pingora's in the log.
+/// Parse errors get an error code and an access log line, instead of a bare 400 and a Pingora error log.
 #[tokio::test]
 async fn what_is_refused_is_refused_with_a_code_and_logged_as_a_request() {
     let path = path(OK).await;
@@ -250,7 +250,7 @@ async fn what_is_refused_is_refused_with_a_code_and_logged_as_a_request() {
     assert!(!log.contains("\"level\":\"ERROR\""), "{log}");
 }
 
-/// The end of the line for some parsers, part of the extension for others: two different bodies.
+/// Some parsers treat a bare LF as the end of the line and others as part of the extension, which enables smuggling.
 #[tokio::test]
 async fn a_bare_lf_in_a_chunk_extension_is_refused() {
     let path = path(OK).await;
@@ -279,7 +279,7 @@ async fn targets_go_on_byte_for_byte() {
         (b"/{a}|b\\c^d[e]\"f\"?{g}|h\\i^j[k]`l'", None),
         ("/\u{e4}?\u{20ac}".as_bytes(), None),
         (deep.as_bytes(), None),
-        // What the tunnel's library cannot carry.
+        // Targets that the tunnel's HTTP library cannot carry unchanged.
         (b"/<a>`b`?\"<c>\"", Some(&b"/%3Ca%3E%60b%60?%22%3Cc%3E%22"[..])),
         (b"/caf\xe9?\xe9", Some(b"/caf%E9?%E9")),
         (b"http://e.x/a?b", Some(b"/a?b")),

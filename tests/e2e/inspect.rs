@@ -1,4 +1,4 @@
-//! The inspector of an agent: what it keeps, what it hides, whom it answers, and its twin in a terminal.
+//! The agent's request inspector: capture, redaction, access control and CLI.
 
 use std::net::SocketAddr;
 
@@ -23,7 +23,7 @@ struct Scene {
     at: SocketAddr,
 }
 
-/// Where an agent says that its inspector is.
+/// Reads the inspector's address from the agent's log.
 async fn inspector(agent: &Program) -> SocketAddr {
     eventually("the inspector's address in the log", || async {
         let log = agent.log();
@@ -48,7 +48,7 @@ impl Scene {
         scene
     }
 
-    /// A client's request through the tunnel.
+    /// Sends a client request through the tunnel.
     async fn visit(
         &self,
         method: &str,
@@ -71,7 +71,7 @@ impl Scene {
         send(self.at, method, path, &[("x-piko-inspect-token", &token)], body).await.unwrap()
     }
 
-    /// The newest that a filter finds, once it is over.
+    /// Waits until the newest request matching `filter` completes, and returns it.
     async fn ended(&self, filter: &str) -> Value {
         eventually("a request that has ended", || async {
             let list = self.read(&format!("/api/requests?{filter}")).await;
@@ -235,7 +235,7 @@ async fn what_fails_is_kept_with_its_code_and_a_websocket_with_its_bytes() {
     let ask = "GET /ws HTTP/1.1\r\nhost: a\r\nx-piko-endpoint: web\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
                sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
     socket.write_all(ask.as_bytes()).await.unwrap();
-    // A text message, `hey`, with a mask of zeros.
+    // The text message `hey`, with a zero mask.
     socket.write_all(b"\x81\x83\0\0\0\0hey").await.unwrap();
     let mut heard = Vec::new();
     while !heard.ends_with(b"\x81\x03hey") {
@@ -307,7 +307,7 @@ async fn a_terminal_shows_and_repeats_the_same() {
     scene.visit("POST", "/orders", &[("authorization", "Bearer real-token")], b"hello").await;
     let one = scene.ended("path=orders").await;
     let (id, url) = (one["id"].to_string(), format!("--url=http://{}", scene.at));
-    // On another thread: the service is on this one.
+    // Run on another thread, because the service runs on this one.
     let told = |words: &[&str]| {
         let words: Vec<String> = words.iter().chain(&[&*url]).map(|word| (*word).to_owned()).collect();
         async move {
@@ -348,7 +348,7 @@ async fn a_terminal_shows_and_repeats_the_same() {
     }
 }
 
-/// Each look asked for the newest ones alone, and a reader that had gone was no reason to end.
+/// `--follow` reports a slow request that newer ones pushed past `--limit`, and exits when stdout is closed.
 #[tokio::test]
 async fn who_follows_is_told_of_a_slow_request_and_may_leave() {
     let scene = Scene::start(&[]).await;

@@ -1,4 +1,4 @@
-//! Lanes: a busy agent has a tunnel for each of its node's threads, and is one upstream all the same.
+//! Lanes: a busy agent opens one connection per node thread, but still counts as one upstream.
 
 use futures_util::future::join_all;
 use piko_test_support::client::get;
@@ -10,7 +10,7 @@ use crate::piko;
 
 const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 
-/// A node with four threads, whatever the machine has.
+/// Starts a node with four threads, regardless of the CPU count.
 async fn path() -> (Node, Service, Program) {
     let node = Node::start_with(piko(), &[], &[], &[("TOKIO_WORKER_THREADS", "4".into())]);
     let service = Service::start("one").await;
@@ -39,7 +39,7 @@ async fn a_busy_agent_opens_a_lane_for_each_thread_and_stays_one_upstream() {
     node.upstreams(1).await;
 }
 
-/// Lanes leave with their tunnel, in the same order: first no more requests, then an end.
+/// Lanes drain with their tunnel: they stop taking requests, then close.
 #[tokio::test]
 async fn an_agent_that_leaves_loses_nothing_on_its_lanes() {
     let (node, service, mut first) = path().await;
@@ -68,7 +68,7 @@ async fn an_agent_that_leaves_loses_nothing_on_its_lanes() {
     eventually("it is gone", gone).await;
 }
 
-/// To the far node, each lane is a link like the first.
+/// The remote node counts each lane as a separate link.
 #[tokio::test]
 async fn a_busy_link_between_nodes_has_a_lane_for_each_thread() {
     let (far, _service, _agent) = path().await;

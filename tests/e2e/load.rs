@@ -1,4 +1,4 @@
-//! Clients that go on asking while something happens to nodes and agents, and complain of all that they notice.
+//! Background load that records every failure while a test disrupts nodes and agents.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use piko_test_support::client::{Error, HttpResponse, get};
 use piko_test_support::eventually;
 use tokio::task::JoinHandle;
 
-/// Clients that ask one after the other until stopped, and what they did not like.
+/// Clients that send sequential requests until stopped, and collect failures.
 pub(crate) struct Load {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicUsize>,
@@ -16,7 +16,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// `next` says which proxy is asked; it may change its mind.
+    /// `next` picks the proxy address for each request.
     pub(crate) fn start(clients: usize, next: impl Fn() -> SocketAddr + Send + Sync + 'static) -> Load {
         let (stop, done, next) =
             (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default(), Arc::new(next));
@@ -27,8 +27,8 @@ impl Load {
                 while !stop.load(SeqCst) {
                     let (mut addr, mut answer) = ask(next()).await;
                     if answer.as_ref().is_err_and(is_refused) {
-                        // As balancers do: nothing was sent, and the node may have closed its port since it was
-                        // chosen.
+                        // Retry as a load balancer would: nothing was sent, and the node may have closed its port since
+                        // it was picked.
                         (addr, answer) = ask(next()).await;
                     }
                     done.fetch_add(1, SeqCst);
@@ -41,7 +41,7 @@ impl Load {
         Load { stop, done, clients }
     }
 
-    /// Waits until that many more requests are done.
+    /// Waits until `requests` more requests have completed.
     pub(crate) async fn more(&self, requests: usize) {
         let goal = self.done.load(SeqCst) + requests;
         eventually("the load goes on", || async { (self.done.load(SeqCst) >= goal).then_some(()) }).await;

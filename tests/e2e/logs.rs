@@ -1,4 +1,4 @@
-//! What the logs of node and agent say of a request; and logs that cannot be written stop nothing.
+//! Node and agent logs: their contents, and resilience when they cannot be written.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -13,7 +13,7 @@ use crate::piko;
 
 const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 
-/// The first line that could not be written once ended the process, with exit code 101.
+/// A failed log write must not panic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_below_the_log_stops_neither_start_nor_requests() {
     let program = ByShell::new(piko(), "", ">/dev/full 2>&1");
@@ -28,7 +28,7 @@ async fn a_full_disk_below_the_log_stops_neither_start_nor_requests() {
     assert_eq!(node.program.log(), "", "nothing could be written");
 }
 
-/// The access log's line of the request for `path`.
+/// Waits for the access log line of the request for `path`.
 async fn line(program: &Program, path: &str) -> Value {
     eventually(&format!("the line of {path} is there"), || async {
         let parsed = |line: &str| serde_json::from_str::<Value>(line).ok();
@@ -37,7 +37,7 @@ async fn line(program: &Program, path: &str) -> Value {
     .await
 }
 
-/// A person who reads one log finds the same request in the others, whichever node the client came by.
+/// The request ID correlates all logs, whichever node the client connects to.
 #[tokio::test]
 async fn one_id_names_a_request_at_node_agent_and_service() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -61,7 +61,7 @@ async fn one_id_names_a_request_at_node_agent_and_service() {
             assert_eq!(line(&node.program, path).await["request_id"], *id);
             assert_eq!(line(&agent, path).await["request_id"], *id);
         }
-        // What the client of a failed request quotes, whether node or agent answers.
+        // Error responses from both node and agent include the ID.
         for (path, endpoint) in [("/failed", "nobody"), ("/refused", "down")] {
             let path = format!("{path}-{index}");
             let failed = eventually("it fails for good", || async {
@@ -82,13 +82,13 @@ async fn one_id_names_a_request_at_node_agent_and_service() {
     assert_eq!((&here["agent"], &there["agent"]), (&Value::Null, &here["upstream"]), "{there}");
 }
 
-/// A full pipe below the log, whose reader is stuck, held every request up.
+/// A full pipe with a stuck reader must not block requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_reader_of_the_log_that_stalls_costs_lines_and_no_requests() {
     let dir = tempfile::tempdir().unwrap();
     let pipe = dir.path().join("pipe");
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-    // Open, and not read.
+    // Open the pipe, but do not read it.
     let mut reader = std::fs::File::options().read(true).write(true).open(&pipe).unwrap();
     let program = ByShell::new(piko(), "", &format!("2>'{}'", pipe.display()));
     let node = Node::start(&program.path, &[], &["--proxy.access-log.request-headers.allow-list=x-long"]);
@@ -96,7 +96,7 @@ async fn a_reader_of_the_log_that_stalls_costs_lines_and_no_requests() {
     let long = "x".repeat(60 << 10);
     let lost = || node.metric("piko_log_lines_lost_total");
     let before = lost().await;
-    // The room for lines that wait has 4 MiB.
+    // The log queue holds 4 MiB.
     for _ in 0..100 {
         let answer = get(node.proxy, "/", &[NAMED, ("x-long", &long)]).await.unwrap();
         assert_eq!(answer.status, 502);
@@ -154,7 +154,7 @@ async fn lines_say_what_was_chosen_of_the_requests_that_were() {
     assert!(said.ends_with("request status=502 error=\"service_refused\""), "{said}");
 }
 
-/// A number in a line, in whatever format the log is.
+/// Parses a numeric field from a line in any log format.
 fn number(line: &str, name: &str) -> Option<f64> {
     let (_, rest) =
         line.split_once(&format!("{name}=")).or_else(|| line.split_once(&format!("\"{name}\":")))?;
@@ -188,7 +188,7 @@ async fn an_agents_lines_tell_connecting_from_waiting_for_the_service() {
     }
 }
 
-/// `Server-Timing` of a request for `path`, by name: milliseconds.
+/// Returns the `Server-Timing` entries for `path`, in milliseconds by name.
 async fn timing(node: &Node, path: &str) -> BTreeMap<String, f64> {
     let answer = get(node.proxy, path, &[NAMED]).await.unwrap();
     assert_eq!(answer.status, 200);
@@ -213,7 +213,7 @@ async fn clients_read_where_the_time_went_where_the_node_is_to_say_so() {
         assert!(times["piko-upstream"] >= 20.0, "{times:?}");
     }
     assert_eq!(timing(&silent, "/").await, BTreeMap::new(), "off by default");
-    // Of two agents, one cannot reach its service: requests that it got first are tried again.
+    // One of the two agents cannot reach its service, so requests sent to it first are retried.
     let _down = agent(piko(), nodes[1].upstream, &format!("my-endpoint/{}", free_addr()), &[]);
     eventually("a request is tried twice", || async {
         timing(&nodes[0], "/").await.contains_key("piko-retries").then_some(())
@@ -221,7 +221,7 @@ async fn clients_read_where_the_time_went_where_the_node_is_to_say_so() {
     .await;
 }
 
-/// The line of a log with this message that has the trace.
+/// Waits for the log line with this message and trace ID.
 async fn said(program: &Program, message: &str, trace: &str) -> Value {
     eventually(&format!("{message:?} is said"), || async {
         let parsed = |line: &str| serde_json::from_str::<Value>(line).ok();

@@ -1,7 +1,6 @@
 //! End-to-end tests: the real program, real processes, real sockets.
 //!
-//! One module a subject; names in brackets (P1, T5, …) are the conformance list of Piko's own tests
-//! that we keep (docs/architecture.md, "Tests").
+//! One module per subject. Labels such as P1 and T5 refer to the conformance list taken from the tests of Piko in Go.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

@@ -1,4 +1,4 @@
-//! Names of endpoints: hosts without case, wildcards below exact names, and what tokens permit of them.
+//! Endpoint names: case-insensitive hosts, wildcard precedence, and token permissions.
 
 use piko_test_support::client::{get, get_h2};
 use piko_test_support::eventually;
@@ -16,7 +16,7 @@ fn token(endpoints: &[&str]) -> String {
     jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap()
 }
 
-/// The service that answered, or the code of the one who refused; both, where the versions of HTTP differ.
+/// Returns the responding service's name or the error code. Returns both results if HTTP/1.1 and HTTP/2 differ.
 async fn ask(node: &Node, host: &str, headers: &[(&str, &str)]) -> String {
     let by_1 = get(node.proxy, "/", &[headers, &[("host", host)]].concat()).await.unwrap();
     let by_2 = get_h2(node.proxy, &format!("http://{host}/"), headers).await.unwrap();
@@ -27,7 +27,7 @@ async fn ask(node: &Node, host: &str, headers: &[(&str, &str)]) -> String {
     if by_1 == by_2 { by_1 } else { format!("{by_1} by HTTP/1.1, {by_2} by HTTP/2") }
 }
 
-/// Browsers send hosts in lower case: an endpoint with capitals had none.
+/// Browsers lowercase hosts, so an endpoint with uppercase letters must still be reachable by host.
 #[tokio::test]
 async fn a_host_reaches_an_endpoint_however_it_is_written() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -80,7 +80,7 @@ async fn a_wildcard_takes_what_no_longer_name_takes_on_every_node() {
     .await;
 }
 
-/// Without domains, the first label of a host is a name, too.
+/// Without domains, the first label of the host is also tried as an exact name.
 #[tokio::test]
 async fn without_domains_a_wildcard_is_found_in_any_host() {
     let node = Node::start(piko(), &[], &[]);
@@ -125,7 +125,7 @@ async fn tokens_name_wildcards_by_the_same_rule() {
     assert_eq!(asked(photos, "", &["photos.s3"]).await, "all");
     assert_eq!(asked("other.s3.example.com", "", &["photos.s3"]).await, "endpoint_not_permitted");
     assert_eq!(asked(photos, "", &["*.eu.s3"]).await, "endpoint_not_permitted");
-    // The service takes the bucket from `Host`: a header must not vouch for another.
+    // The service takes the bucket from `Host`, so `x-piko-endpoint` must not authorize a different one.
     assert_eq!(asked("other.s3.example.com", "photos.s3", &["photos.s3"]).await, "endpoint_not_permitted");
     assert_eq!(asked("other.s3.example.com", "photos.s3", &["*.s3"]).await, "all");
 }

@@ -1,4 +1,4 @@
-//! What operators tell a node by its admin port: to be drained, to send one agent away. Under load, no client may notice.
+//! Admin commands: draining a node and kicking an agent. Neither may fail a request under load.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -19,7 +19,7 @@ use crate::walkthrough::shipped;
 const KEY: &str = "0123456789abcdef0123456789abcdef";
 const SECRET: &str = "--cluster.secret=fedcba9876543210fedcba9876543210";
 
-/// A token for admin ports, in a file and as a header.
+/// An admin token, as a file and as a header value.
 struct Operator {
     dir: TempDir,
     bearer: String,
@@ -37,7 +37,7 @@ impl Operator {
         Operator { dir, bearer }
     }
 
-    /// Nodes of one cluster whose admin ports take its token, ready and linked.
+    /// Starts a cluster that accepts this token, and waits until the nodes are ready and linked.
     async fn cluster(&self, nodes: usize, more: &[&str]) -> Vec<Node> {
         let auth = format!("--admin.auth.hmac-secret-key={KEY}");
         let mut cluster: Vec<Node> = Vec::new();
@@ -76,7 +76,7 @@ impl Operator {
         serde_json::from_slice(&answer.body).unwrap_or(Value::Null)
     }
 
-    /// Runs a command that asks this node, and returns its exit code and all that it has said.
+    /// Runs a command against `node` with the token. Returns the exit code and combined output.
     async fn says(&self, node: &Node, words: &[&str]) -> (Option<i32>, String) {
         let token = self.dir.path().join("token").display().to_string();
         said(node, &[words, &["--token-file", &token]].concat()).await
@@ -115,7 +115,7 @@ async fn a_drain_loses_nothing_and_can_be_taken_back() {
     let busy = busy.expect("some node has an agent");
     let (node, other) = (&nodes[busy], &nodes[(busy + 1) % 3]);
     let id = operator.status(node, "/status/node").await["id"].as_str().unwrap().to_owned();
-    // All nodes are asked, also the one that is drained: it serves what comes all the same.
+    // Load all nodes, including the drained one, which still serves the requests it gets.
     let proxies: Vec<_> = nodes.iter().map(|node| node.proxy).collect();
     let turn = std::sync::atomic::AtomicUsize::new(0);
     let load = Load::start(8, move || {
@@ -145,7 +145,7 @@ async fn a_drain_loses_nothing_and_can_be_taken_back() {
     load.assert_nothing_failed().await;
 }
 
-/// The hardest case: the only agent of the only node. It has nowhere else to go.
+/// Worst case: the only agent of the only node, with nowhere else to connect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_that_is_kicked_comes_back_and_no_request_fails() {
     let operator = Operator::new();
@@ -170,7 +170,7 @@ async fn an_agent_that_is_kicked_comes_back_and_no_request_fails() {
             (now.as_array()?.len() == 1 && now[0]["id"] != *number).then_some(())
         })
         .await;
-        // The list drops a tunnel with its listeners. It stays open a moment longer, for its last requests.
+        // A tunnel leaves the list with its listeners, but stays open briefly for its last requests.
         let (code, told) = eventually("the old one has ended", || async {
             Some(operator.says(node, &["tunnels", "kick", &id]).await).filter(|(code, _)| *code != Some(0))
         })
@@ -183,7 +183,7 @@ async fn an_agent_that_is_kicked_comes_back_and_no_request_fails() {
     assert!(code == Some(0) && listed.contains("VERSION") && listed.contains("my-endpoint"), "{listed}");
 }
 
-/// What an agent keeps is other people's: it has to permit the look, and who looks needs a token.
+/// Captured requests are private: the agent must opt in, and the operator needs a token.
 #[tokio::test]
 async fn operators_see_the_requests_of_an_agent_that_permits_it() {
     let operator = Operator::new();
@@ -212,7 +212,7 @@ async fn operators_see_the_requests_of_an_agent_that_permits_it() {
         assert!(code == Some(0) && told.contains("/seen?a=b") && told.lines().count() == 1, "{told}");
         let id = told.split_whitespace().next().unwrap().to_owned();
         let (_, whole) = says(&["requests", &id], &number("open")).await;
-        // The service repeats what it was sent: only the head of the request is of interest.
+        // The service echoes the request in its response, so check only the request head.
         let (head, _) = whole.split_once("\n200\n").unwrap();
         assert!(head.contains("authorization: Bearer ********") && !head.contains("hidden"), "{whole}");
         let (code, told) = says(&["requests", "diff", &id, &id], &number("open")).await;
@@ -259,7 +259,7 @@ async fn the_last_node_that_serves_is_not_drained() {
     assert_eq!(operator.get(&nodes[1], "/ready").await.unwrap().status, 200);
 }
 
-/// Each saw the other serve, and then nobody did.
+/// If each node saw the other as serving, both could drain and leave none.
 #[tokio::test]
 async fn two_nodes_are_not_drained_at_the_same_moment() {
     let operator = Operator::new();
@@ -277,7 +277,7 @@ async fn two_nodes_are_not_drained_at_the_same_moment() {
     }
 }
 
-/// Behind a balancer, each question reaches another node: one that was never drained was said to be ready again.
+/// Behind a load balancer each poll may reach a different node, so polls must be forwarded to the drained one.
 #[tokio::test]
 async fn a_drain_is_followed_at_the_node_that_took_the_order() {
     let balancer = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -302,7 +302,7 @@ async fn a_drain_is_followed_at_the_node_that_took_the_order() {
     assert_eq!(asked, ["POST /drain HTTP/1.1", "GET /status/node?forward=one HTTP/1.1"]);
 }
 
-/// The order waited for the end of the join, or of the node, until who gave it had enough.
+/// The command must not block until the join or the shutdown finishes.
 #[tokio::test]
 async fn a_node_that_joins_or_leaves_answers_a_reload_at_once() {
     let operator = Operator::new();

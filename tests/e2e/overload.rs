@@ -1,5 +1,4 @@
-//! What a node refuses with 503 and a time to come back: more requests than may be at work, and those that come while it
-//! leaves.
+//! Load shedding: 503 with `Retry-After` above the concurrency limits and during shutdown.
 
 use std::net::SocketAddr;
 
@@ -24,7 +23,7 @@ async fn start(limits: &[&str]) -> (Node, Program, Service) {
     let agent = agent(piko(), node.upstream, &both, &[]);
     node.routes("my-endpoint", 200).await;
     node.routes("other", 200).await;
-    // A client has its answer a moment before the node is done with the request.
+    // The client gets its response just before the node finishes the request.
     in_flight(&node, 0).await;
     (node, agent, service)
 }
@@ -41,7 +40,7 @@ async fn a_full_endpoint_refuses_what_its_queue_has_no_room_for_and_others_serve
     let limits = [
         "--proxy.limits.per-endpoint=2",
         "--proxy.limits.queue=1",
-        // Nobody waits to its end here.
+        // Long enough that no queued request times out.
         "--proxy.limits.queue-timeout=10m",
     ];
     let (node, _agent, _service) = start(&limits).await;
@@ -62,7 +61,7 @@ async fn a_full_endpoint_refuses_what_its_queue_has_no_room_for_and_others_serve
     assert_eq!(node.metric("piko_proxy_shed_total").await, 3.0);
     assert_eq!(get(proxy, "/", &[OTHER]).await.unwrap().status, 200);
 
-    // Their clients leave.
+    // Disconnect the clients that hold the permits.
     held.iter().for_each(|held| held.abort());
     assert_eq!(waiting.await.unwrap(), 200, "it got the place that became free");
     in_flight(&node, 0).await;
@@ -86,7 +85,7 @@ async fn a_full_node_refuses_what_waited_in_vain() {
     .await;
 }
 
-/// The most that one tunnel carries: another agent takes the rest, and then nobody, on this node and on the next.
+/// Above the per-tunnel limit, requests go to another agent or are rejected, both locally and when relayed.
 #[tokio::test]
 async fn what_a_full_tunnel_cannot_take_goes_to_another_or_is_refused() {
     let nodes = cluster(piko(), 2, &["--proxy.limits.per-tunnel=2"]).await;
@@ -132,7 +131,7 @@ async fn what_a_full_tunnel_cannot_take_goes_to_another_or_is_refused() {
     .await;
 }
 
-/// Waits until so many requests are on the tunnel of a node's first agent.
+/// Waits until `count` requests are in flight on the tunnel of the node's first agent.
 async fn on_tunnel(node: &Node, count: u64) {
     eventually("that many requests are on the tunnel", || async {
         let agents = get(node.admin, "/status/upstream/agents", &[]).await.ok()?;
@@ -142,7 +141,7 @@ async fn on_tunnel(node: &Node, count: u64) {
     .await;
 }
 
-/// Sends the head of a request and reads that of its answer; the connection stays open.
+/// Sends a request head and reads the response head, leaving the connection open.
 async fn open(proxy: SocketAddr, head: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(proxy).await.unwrap();
     stream.write_all(head.as_bytes()).await.unwrap();
@@ -176,7 +175,7 @@ async fn open_websockets_and_event_streams_hold_no_place() {
     held.abort();
 }
 
-/// It held its place for ever, as did calls of gRPC whose service had nothing to say yet.
+/// Otherwise it would hold its permit forever, as would a gRPC call whose service has not responded yet.
 #[tokio::test]
 async fn an_event_stream_that_does_not_begin_gives_its_place_back() {
     let limits = ["--proxy.limits.per-endpoint=1", "--proxy.limits.queue=0", "--proxy.timeout=100ms"];
@@ -210,7 +209,7 @@ async fn a_leaving_node_sends_those_elsewhere_whose_agents_have_left() {
     assert_eq!((unknown.status, unknown.header("x-piko-error")), (502, "endpoint_unknown"));
 }
 
-/// At the end of the grace, a client reads why its request came to nothing, as far as that can still be said.
+/// When the grace period ends, the client gets an error response, or a reset if the response has started.
 #[tokio::test]
 async fn what_outlasts_the_grace_is_refused_or_reset_with_a_code() {
     let (node, _agent, _service) = start(&["--grace-period=2s"]).await;

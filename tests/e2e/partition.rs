@@ -1,4 +1,4 @@
-//! A network that falls apart while both halves live, and comes together again.
+//! Network partitions and recovery.
 
 #![allow(clippy::print_stderr, reason = "says why it cannot run")]
 
@@ -10,7 +10,7 @@ use piko_test_support::program::Program;
 
 use crate::piko;
 
-/// A node on each host, on the usual ports, all joining the first.
+/// Starts a node on each host, on the default ports, all joining the first.
 fn nodes(lan: &Lan, hosts: usize) -> Vec<Program> {
     let join = format!("--cluster.join={}", lan.address(1));
     let more =
@@ -18,7 +18,7 @@ fn nodes(lan: &Lan, hosts: usize) -> Vec<Program> {
     (1..=hosts).map(|host| lan.start(host, piko(), &[&["server"][..], &more].concat())).collect()
 }
 
-/// The statuses that a host's node knows, sorted.
+/// Returns the sorted node statuses as seen from a host.
 fn statuses(lan: &Lan, host: usize) -> Vec<String> {
     let asked = lan.run(host, piko(), &["status", "cluster", "nodes", "-o", "json"]);
     let nodes: serde_json::Value = serde_json::from_slice(&asked.stdout).unwrap_or_default();
@@ -35,7 +35,7 @@ async fn knows(lan: &Lan, host: usize, wanted: &[&str]) {
     .await;
 }
 
-/// Between two hosts nothing passes any more, or again.
+/// Blocks or unblocks all traffic between two hosts.
 fn cut_between(lan: &Lan, a: usize, b: usize, cut: bool) {
     for (from, to) in [(a, b), (b, a)] {
         let way = ["route", if cut { "add" } else { "del" }, "blackhole", &lan.address(to)];
@@ -44,7 +44,7 @@ fn cut_between(lan: &Lan, a: usize, b: usize, cut: bool) {
     }
 }
 
-/// The nodes that a host's own node has a good link to.
+/// Returns the number of healthy peer links of a host's node.
 fn linked(lan: &Lan, host: usize) -> usize {
     let asked = lan.run(host, piko(), &["status", "cluster", "node", "local", "-o", "json"]);
     let node: serde_json::Value = serde_json::from_slice(&asked.stdout).unwrap_or_default();
@@ -58,7 +58,7 @@ async fn has_links(lan: &Lan, host: usize, links: usize) {
     .await;
 }
 
-/// The status that a host's own node answers with for the endpoint.
+/// Returns the status of a request for the endpoint through a host's node.
 fn answer(lan: &Lan, host: usize, endpoint: &str) -> String {
     let header = format!("x-piko-endpoint: {endpoint}");
     let words =
@@ -66,7 +66,7 @@ fn answer(lan: &Lan, host: usize, endpoint: &str) -> String {
     String::from_utf8_lossy(&lan.run(host, Path::new("curl"), &words).stdout).into_owned()
 }
 
-/// Waits until a host's own node answers for the endpoint with that status.
+/// Waits until requests for the endpoint through a host's node return `status`.
 async fn answers(lan: &Lan, host: usize, endpoint: &str, status: &str) {
     eventually(&format!("{endpoint} answers {status} on host {host}"), || async {
         (answer(lan, host, endpoint) == status).then_some(())
@@ -74,7 +74,7 @@ async fn answers(lan: &Lan, host: usize, endpoint: &str, status: &str) {
     .await;
 }
 
-/// A host sends no packets of gossip any more, or again. Its connections pass.
+/// Drops or restores a host's outgoing gossip UDP. TCP is unaffected.
 fn lose_packets(lan: &Lan, host: usize, lose: bool) {
     let change = if lose { "add" } else { "del" };
     let rule = ["rule", change, "prio", "9", "ipproto", "udp", "dport", "8003", "blackhole"];
@@ -105,7 +105,7 @@ async fn a_cut_link_heals_with_what_changed_on_both_sides() {
     knows(&lan, 1, &["active", "active", "unreachable"]).await;
     knows(&lan, 3, &["active", "unreachable", "unreachable"]).await;
     answers(&lan, 1, "before", "502").await;
-    // Both halves go on, and change.
+    // Both sides keep serving, and their endpoints change.
     answers(&lan, 3, "before", "200").await;
     let _meanwhile = agent("meanwhile");
     answers(&lan, 3, "meanwhile", "200").await;
@@ -141,7 +141,7 @@ async fn where_one_link_is_cut_requests_go_round_it() {
     has_links(&lan, 1, 1).await;
     has_links(&lan, 2, 1).await;
     answers(&lan, 1, "far", "200").await;
-    // The third node sees both, so both are there for each other, for as long as that is so.
+    // The third node reaches both, so they stay active to each other.
     for _ in 0..8 {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         assert_eq!(statuses(&lan, 1), ["active"; 3]);
@@ -153,7 +153,7 @@ async fn where_one_link_is_cut_requests_go_round_it() {
     assert!(links.len() == 2 && links.iter().any(|line| line.ends_with(" 0")), "{links:?}");
     assert!(!metrics.contains("piko_upstreams_detours_total 0"), "nothing went round");
 
-    // Cut off from all, it finds out by itself.
+    // Once fully isolated, the node detects the partition itself.
     cut_between(&lan, 1, 3, true);
     knows(&lan, 1, &["active", "unreachable", "unreachable"]).await;
 
@@ -168,7 +168,7 @@ async fn where_one_link_is_cut_requests_go_round_it() {
     drop(nodes);
 }
 
-/// As a firewall does that knows of one half of a port only.
+/// Simulates a firewall that opens the gossip port for TCP only.
 #[tokio::test]
 async fn where_packets_are_lost_and_connections_pass_nothing_is_missed() {
     let lan = match Lan::make(3) {
@@ -187,19 +187,19 @@ async fn where_packets_are_lost_and_connections_pass_nothing_is_missed() {
     answers(&lan, 1, "far", "200").await;
 
     (1..=3).for_each(|host| lose_packets(&lan, host, true));
-    // Past the time in which memberlist gives everybody up.
+    // Wait longer than memberlist's failure detection takes.
     for _ in 0..12 {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         assert_eq!(statuses(&lan, 1), ["active"; 3]);
         assert_eq!(answer(&lan, 1, "far"), "200");
     }
-    // What changes is known all the same.
+    // Changes still propagate.
     let goes = agent("later");
     answers(&lan, 1, "later", "200").await;
     drop(goes);
     answers(&lan, 1, "later", "502").await;
 
-    // A node that ends is found out, and its successor at the same address is not taken for it.
+    // A dead node is detected, and is not confused with its replacement at the same address.
     drop(nodes.remove(1));
     answers(&lan, 1, "far", "502").await;
     let join = format!("--cluster.join={}", lan.address(1));
@@ -216,7 +216,7 @@ async fn where_packets_are_lost_and_connections_pass_nothing_is_missed() {
     drop(nodes);
 }
 
-/// Each node told the others that it is at 127.0.0.1, where they found themselves.
+/// Nodes must advertise their IPv6 address instead of falling back to 127.0.0.1.
 #[tokio::test]
 async fn nodes_find_each_other_without_ipv4() {
     let lan = match Lan::make(2) {

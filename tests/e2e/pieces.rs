@@ -1,4 +1,4 @@
-//! Bodies in small pieces: they arrive whole and in order, none waits for the next, and none costs others their tunnel.
+//! Bodies in small chunks: delivered complete, in order, without delay, and without endangering the tunnel.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
 
-/// How a service frames its pieces.
+/// The service's response framing.
 #[derive(Clone, Copy, Debug)]
 enum Framing {
     Chunked,
@@ -23,21 +23,21 @@ enum Framing {
     Close,
 }
 
-/// Of all sizes around those that are gathered.
+/// Chunks with sizes around the coalescing threshold.
 fn pieces() -> Vec<Vec<u8>> {
     let size = |n: usize| [1, 2, 7, 157, 1_000, 1_023, 1_024, 1_025, 20_000, 3][n % 10];
     (0..60).map(|n| (0..size(n)).map(|at| ((n * 31 + at * 7) % 251) as u8).collect()).collect()
 }
 
-/// Answers `/` by nothing, and any other path by the pieces in the framing that it names. `go`: the next piece is
-/// written for each message; without one, all are written at once.
+/// Starts a service that responds to `/` with an empty body, and otherwise with the chunks in the framing that the path
+/// names. With `go`, it writes one chunk per message. Without, it writes all at once.
 async fn service(go: Option<mpsc::Receiver<()>>) -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let task = tokio::spawn(async move {
         let mut go = go;
         while let Ok((stream, _)) = listener.accept().await {
-            // A client that is gone is the test's own affair.
+            // Ignore errors: the test's client reports any that matter.
             let _ = serve(stream, &mut go).await;
         }
     });
@@ -89,7 +89,7 @@ fn path(framing: Framing) -> String {
     format!("/{framing:?}").to_lowercase()
 }
 
-/// An answer's body over HTTP/2, by a client with h2's own limits. `read` is told of each piece with all bytes so far.
+/// Fetches the body over HTTP/2 with h2's default limits. Calls `read` with the running total after each chunk.
 async fn by_2(addr: SocketAddr, framing: Framing, mut read: impl AsyncFnMut(usize)) -> Vec<u8> {
     let stream = TcpStream::connect(addr).await.unwrap();
     let (client, connection) = h2::client::handshake(stream).await.unwrap();
@@ -123,7 +123,7 @@ async fn no_piece_waits_for_the_next() {
     for node in &nodes {
         node.routes("pieces", 200).await;
         for framing in FRAMINGS {
-            // The next piece is sent when all before it were read: one that is held would wait for ever.
+            // Each chunk is sent only after the previous ones arrive, so buffering one would deadlock.
             let mut asked = 0usize;
             let read = async |so_far: usize| {
                 let last = asked.checked_sub(1).map_or(0, |n| ends[n]);
@@ -148,7 +148,7 @@ async fn pieces_that_come_at_once_arrive_whole_and_in_order() {
         for framing in FRAMINGS {
             let all = within(&format!("{framing:?}"), by_2(node.proxy, framing, async |_| ())).await;
             assert_eq!(all, pieces().concat(), "{framing:?} over HTTP/2");
-            // An HTTP/1.0 client has no chunks: what it reads is the body itself.
+            // HTTP/1.0 has no chunked encoding, so the client reads the plain body.
             let request = format!("GET {} HTTP/1.0\r\nx-piko-endpoint: pieces\r\n\r\n", path(framing));
             let mut stream = TcpStream::connect(node.proxy).await.unwrap();
             stream.write_all(request.as_bytes()).await.unwrap();
@@ -162,7 +162,7 @@ async fn pieces_that_come_at_once_arrive_whole_and_in_order() {
     assert!(direct.starts_with("HTTP/1.1 200"), "the service is still there: {direct}");
 }
 
-/// A frame for each chunk had h2 end the tunnel (`too_many_data_frames`), and every request on it.
+/// One frame per chunk would make h2 close the tunnel (`too_many_data_frames`) and fail every request on it.
 #[tokio::test]
 async fn an_upload_in_tiny_chunks_costs_nobody_the_tunnel() {
     const CHUNKS: usize = 400_000;

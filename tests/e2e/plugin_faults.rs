@@ -1,4 +1,4 @@
-//! Plugins that misbehave, files that are none, and versions that come and go under load.
+//! Plugin failures: misbehaving plugins, invalid files, and reloads under load.
 
 use piko_test_support::client::get;
 use piko_test_support::eventually;
@@ -31,14 +31,14 @@ async fn whatever_a_plugin_does_its_request_is_refused_and_others_live() {
         assert!(errors[cause].as_u64() >= Some(1), "{what} is counted as {errors}");
         let sum: u64 = errors.as_object().unwrap().values().filter_map(Value::as_u64).sum();
         assert_eq!(sum, n as u64 + 1, "{errors}");
-        // Between failures it works, so the breaker stays closed.
+        // A success between failures keeps the circuit breaker closed.
         assert_eq!(s.get("/", &[("x-piko-endpoint", "a")]).await.status, 200, "after {what}");
         assert_eq!(s.get("/", &[("x-piko-endpoint", "b")]).await.status, 200, "{what} elsewhere");
     }
     assert_eq!(s.service.served(), 2 * causes.len(), "no refused request reached the service");
     let edits = s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "edits")]).await.text();
     assert_eq!(edits.matches("Err(").count(), 5, "{edits}");
-    // What ended the instance is not all that its author can read.
+    // The plugin's panic message is logged, not just the trap.
     let log = s.node.program.log();
     assert!(log.contains("panicked at") && log.contains("lib.rs") && log.contains(": as asked"), "{log}");
 }
@@ -49,7 +49,7 @@ async fn a_node_need_not_wait_for_a_plugin() {
     let s = setup(json!([entry])).await;
     eventually("it is loaded", || async { (s.plugin().await["state"] == "active").then_some(()) }).await;
     assert_eq!(s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "trap")]).await.status, 503, "it is asked");
-    // What can be seen at once is said at once.
+    // Errors that need no compilation still fail at startup.
     let entry = json!({ "name": "x", "path": "/nowhere.wasm", "wait_until_loaded": false });
     let config = write(&s.dir, &json!([entry]));
     assert_eq!(run(piko(), &["server", &config, "--proxy.bind-addr=127.0.0.1:0"]).status.code(), Some(78));
@@ -87,7 +87,7 @@ async fn a_plugin_that_keeps_failing_is_left_alone() {
     }
     let status = s.plugin().await;
     assert_eq!((&status["state"], &status["errors"]["trap"]), (&json!("failing"), &json!(5)), "{status}");
-    // It comes back by itself.
+    // The circuit breaker closes again by itself.
     s.node.routes("a", 200).await;
     assert_eq!(s.plugin().await["state"], "active");
 }
@@ -149,7 +149,7 @@ async fn a_changed_file_is_taken_and_a_bad_one_refused() {
     assert!(refused["refused"].as_str().unwrap().contains("no WebAssembly component"), "{refused}");
     assert_eq!(s.get("/", &chaos).await.status, 200);
 
-    // Another plugin altogether, by rename as installers do. Its config is the one of before: none.
+    // Replace it with a different plugin by rename, as installers do. It inherits the empty config.
     std::fs::copy(component("path-router"), dir.path().join("new")).unwrap();
     std::fs::rename(dir.path().join("new"), &file).unwrap();
     eventually("its init refuses the config", || async {
@@ -161,14 +161,14 @@ async fn a_changed_file_is_taken_and_a_bad_one_refused() {
     })
     .await;
 
-    // The configuration with it: SIGHUP takes both.
+    // SIGHUP loads the file and its new config together.
     let routes = json!({ "routes": [{ "path": "/", "endpoint": "b" }] });
     write(&s.dir, &json!([{ "name": "x", "path": &file, "config": routes }]));
     s.node.program.signal("HUP");
     eventually("the new version runs", || async { (s.plugin().await["version"] == 2).then_some(()) }).await;
     assert_eq!(s.get("/", &[("host", "127.0.0.1")]).await.status, 200);
 
-    // A wrong list changes nothing.
+    // An invalid plugin list changes nothing.
     write(&s.dir, &json!([{ "name": "x", "path": "/nowhere.wasm" }]));
     s.node.program.signal("HUP");
     eventually("it is refused", || async { s.node.program.log().contains("nothing changed").then_some(()) })

@@ -1,4 +1,4 @@
-//! Plugins at work: the ones we ship, in a real node, on real requests.
+//! The bundled plugins, running in a real node.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::piko;
 
-/// A built plugin.
+/// Returns the path of a prebuilt plugin.
 pub(crate) fn component(name: &str) -> PathBuf {
     let folder = if name == "chaos" { "tests/plugins" } else { "plugins/dist" };
     Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).join(format!("{name}.wasm"))
@@ -25,8 +25,8 @@ pub(crate) struct Setup {
     _agent: Program,
 }
 
-/// Writes the configuration; JSON is YAML. Each plugin is compiled once for all tests: the compiler is slow without
-/// optimisation, and would take time from plugins that have a deadline.
+/// Writes the configuration as JSON, which is valid YAML. All tests share one compilation cache, because the
+/// unoptimized compiler is slow and would starve plugins that have a deadline.
 pub(crate) fn write(dir: &TempDir, plugins: &Value) -> String {
     let file = dir.path().join("piko.yaml");
     let cache = Path::new(env!("CARGO_TARGET_TMPDIR")).join("plugins");
@@ -85,7 +85,7 @@ async fn api_key_lets_in_who_has_one_and_tells_the_service_who_it_is() {
     assert_eq!(ask("a", "nonsense").await.status, 401);
     let missing = s.get("/", &[("x-piko-endpoint", "a")]).await;
     assert_eq!((missing.status, missing.header("www-authenticate")), (401, "Bearer"));
-    // A body nobody reads, and HEAD.
+    // A request with an unread body, and a HEAD request.
     let body = send(s.node.proxy, "POST", "/", &[("x-piko-endpoint", "a")], vec![b'x'; 100_000].into()).await;
     assert_eq!(body.unwrap().status, 401);
     let head =
@@ -113,7 +113,7 @@ async fn api_key_lets_in_who_has_one_and_tells_the_service_who_it_is() {
     .await;
 }
 
-/// The service behind a wildcard goes by `Host`, the plugin by the name it is told.
+/// The service behind a wildcard routes by `Host`, while the plugin checks the endpoint name.
 #[tokio::test]
 async fn a_key_for_one_part_of_a_wildcard_opens_no_other() {
     let keys = json!([{ "key": "k", "tenant": "acme", "endpoints": ["photos.s3"] }]);
@@ -163,7 +163,7 @@ async fn path_router_gives_requests_an_endpoint() {
     ]);
     let config = json!({ "routes": routes, "strict": true });
     let s = setup(json!([{ "name": "routes", "path": component("path-router"), "config": config }])).await;
-    // By address, so that Host names none.
+    // Use an IP address, so that Host selects no endpoint.
     let host = async |host: &str, path: &str| s.get(path, &[("host", host)]).await;
     let endpoint_of = async |answer: HttpResponse| seen(&answer)["headers"]["x-piko-endpoint"].clone();
     assert_eq!(host("x.test:80", "/api/1").await.status, 200);
@@ -208,7 +208,7 @@ async fn rate_limit_holds_back_who_asks_too_often() {
     assert_eq!(ask("b", "u1").await.status, 200, "the glob does not match");
 }
 
-/// A CDN before a load balancer: `x-forwarded-for` ends with the CDN's address, and all clients had one bucket.
+/// With a CDN in front of a load balancer, `x-forwarded-for` ends with the CDN's address, which must not be the key.
 #[tokio::test]
 async fn each_client_behind_two_balancers_has_a_bucket_of_its_own() {
     let entry =
@@ -239,7 +239,7 @@ async fn signed_url_takes_links_until_they_expire() {
     assert_eq!(ask(sign("/f?expires=1")).await.text(), "this link has expired\n");
 }
 
-/// What the plugin wants, made by another program.
+/// Signs a URL independently of the plugin's implementation.
 fn sign(target: &str) -> String {
     use jsonwebtoken::{Algorithm, EncodingKey};
     let key = EncodingKey::from_secret(b"a-secret-of-the-tests-of-32-bytes");
@@ -292,7 +292,7 @@ async fn a_chain_sees_what_those_before_did_and_responses_come_back_through_it()
     assert_eq!(live.text(), "[] 0");
 }
 
-/// A request's fields are copied for later plugins only if one of them matches, which need not be the next one.
+/// Request headers are copied for later plugins only if one of them matches, which need not be the next one.
 #[tokio::test]
 async fn edits_reach_a_later_plugin_across_one_for_other_endpoints() {
     let keys = json!({ "tenant_header": "x-chaos", "keys": [{ "key": "k", "tenant": "config" }] });

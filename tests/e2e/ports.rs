@@ -1,4 +1,4 @@
-//! The accept loops: floods on one port leave the others theirs, and each peer learns why it was cut.
+//! Connection limits: a flood on one port does not starve the others, and each close has a reason.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::piko;
 
 const HALF_A_HEAD: &[u8] = b"GET /piko/v1/tunnel HTTP/1.1\r\nHost: x\r\nX-Half";
 
-/// A node whose process may have so many descriptors.
+/// A node with a low file descriptor limit.
 struct SmallNode {
     _script: ByShell,
     node: Node,
@@ -26,7 +26,7 @@ fn few_descriptors(limit: usize, flags: &[&str]) -> SmallNode {
     SmallNode { _script: script, node }
 }
 
-/// So many connections that send `first` and then nothing. Those refused at once count as well.
+/// Opens `count` connections that send `first` and then go silent. Refused attempts count too.
 async fn flood(addr: SocketAddr, count: usize, first: &[u8]) -> Vec<TcpStream> {
     let mut open = Vec::new();
     for _ in 0..count {
@@ -50,7 +50,7 @@ async fn healthy(node: &Node) {
     .await;
 }
 
-/// 256 clients that asked thousands of times and read nothing once held every place of the admin port for ever.
+/// Clients that pipeline requests and never read must not hold every slot of the admin port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn admin_clients_that_do_not_read_keep_no_probe_out() {
     let node = Node::start(piko(), &[], &["--admin.connections.max=20"]);
@@ -86,7 +86,7 @@ async fn silent_and_slow_admin_clients_keep_no_probe_out() {
     drop((silent, slow));
 }
 
-/// 512 connections that said nothing once held the places of all agents.
+/// Silent connections must not hold every slot of the upstream port.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_connections_keep_no_agent_out() {
     let node = Node::start(piko(), &[], &["--upstream.connections.max=40"]);
@@ -94,12 +94,12 @@ async fn silent_connections_keep_no_agent_out() {
     let service = Service::start("one").await;
     let silent = flood(node.upstream, 120, b"").await;
     let half = flood(node.upstream, 120, HALF_A_HEAD).await;
-    // What TLS would begin with: no head at all for a port without it, and half of one.
+    // A partial TLS ClientHello: garbage to a plaintext port, and an incomplete handshake to a TLS port.
     let hello = flood(node.upstream, 120, b"\x16\x03\x01\x00\xf8\x01\x00\x00\xf4\x03\x03half").await;
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.routes("my-endpoint", 200).await;
     assert!(cut(&node, "upstream", "evicted").await >= 200.0);
-    // The tunnel stands: another flood does not cut it.
+    // An established tunnel is not evicted by another flood.
     let more = flood(node.upstream, 120, HALF_A_HEAD).await;
     node.routes("my-endpoint", 200).await;
     assert_eq!(node.metric("piko_upstream_tunnels").await, 1.0);
@@ -121,7 +121,7 @@ async fn the_peer_port_has_a_limit_too() {
     let node = Node::start(piko(), &[], &["--cluster.peer.connections.max=10"]);
     node.ready().await;
     let held = flood(node.peer, 200, b"PIKO").await;
-    // They are accepted no faster than their places come back.
+    // Connections are accepted only as fast as slots are freed.
     eventually("most of them are cut", || async {
         (cut(&node, "peer", "evicted").await >= 100.0).then_some(())
     })
@@ -133,7 +133,7 @@ async fn the_peer_port_has_a_limit_too() {
     drop(held);
 }
 
-/// A page in a browser that makes up a name for the admin port reads nothing.
+/// Protects against DNS rebinding.
 #[tokio::test]
 async fn the_admin_port_answers_to_its_own_names_only() {
     let node = Node::start(piko(), &[], &["--admin.allowed-hosts=admin.example.com"]);
@@ -188,7 +188,7 @@ async fn few_descriptors_are_said_and_shared_out() {
         "{}",
         few.node.program.log()
     );
-    // Far more than there are descriptors, on the ports that strangers reach.
+    // Open far more connections than there are file descriptors, on the ports that untrusted peers reach.
     let upstream = flood(few.node.upstream, 300, HALF_A_HEAD).await;
     let peer = flood(few.node.peer, 300, b"PIKO").await;
     healthy(&few.node).await;
@@ -200,7 +200,7 @@ async fn few_descriptors_are_said_and_shared_out() {
     drop((upstream, peer));
 }
 
-/// The limit on slow heads once switched itself off when descriptors ran out, which slow heads bring about.
+/// The header timeout must work without spare file descriptors, since slow clients are what exhausts them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_heads_are_cut_however_few_descriptors_there_are() {
     let few = few_descriptors(256, &["--proxy.http.read-header-timeout=2s"]);
@@ -223,7 +223,7 @@ async fn slow_heads_are_cut_however_few_descriptors_there_are() {
     assert!(cut(node, "proxy", "slow_head").await >= told as f64);
 }
 
-/// 400 silent clients of a process with 256 descriptors once locked out probes and agents.
+/// 400 silent clients against a limit of 256 file descriptors.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_clients_keep_neither_probe_nor_agent_nor_client_out() {
     let few = few_descriptors(256, &[]);
@@ -239,7 +239,7 @@ async fn silent_clients_keep_neither_probe_nor_agent_nor_client_out() {
     drop(silent);
 }
 
-/// Requests under way keep their places: a newcomer is told to come back.
+/// Connections with a request in flight are not evicted. The new client gets a 503 instead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_of_a_full_port_is_told_503() {
     let node = Node::start(piko(), &[], &["--proxy.connections.max=5"]);

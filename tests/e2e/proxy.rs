@@ -1,4 +1,4 @@
-//! What a client of the proxy port sees: routing, errors, headers, protocols.
+//! The proxy port as seen by clients: routing, errors, headers and protocols.
 
 use std::net::{Ipv6Addr, SocketAddr};
 
@@ -195,11 +195,11 @@ async fn http_1_0_gets_an_answer_it_understands() {
     assert!(answer.starts_with("HTTP/1.0 200") || answer.starts_with("HTTP/1.1 200"), "{:.80}", answer);
     assert!(!answer.to_lowercase().contains("transfer-encoding"), "HTTP/1.0 knows no chunks");
     assert_eq!(answer.split_once("\r\n\r\n").unwrap().1.chars().count(), 1000);
-    // As NGINX speaks to a proxied server by default: the host names the endpoint, the connection ends.
+    // NGINX's default for proxied requests: HTTP/1.0 with `Connection: close`. The host selects the endpoint.
     let request = "GET / HTTP/1.0\r\nHost: my-endpoint.example.com\r\nConnection: close\r\n\r\n";
     let answer = raw(path.node.proxy, request.as_bytes()).await.unwrap();
     assert!(answer.contains(" 200 "), "{answer:.80}");
-    // It knows no 100 Continue, so its `Expect` is ignored (RFC 9110, section 10.1.1).
+    // HTTP/1.0 has no 100 Continue, so `Expect` is ignored (RFC 9110, section 10.1.1).
     let request = "POST / HTTP/1.0\r\nx-piko-endpoint: my-endpoint\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\nhello";
     let answer = raw(path.node.proxy, request.as_bytes()).await.unwrap();
     assert!(answer.contains(" 200 ") && !answer.contains(" 100 "), "{answer}");

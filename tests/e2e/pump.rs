@@ -1,4 +1,4 @@
-//! The way of requests and answers through a node: trailers, early answers, uploads nobody takes, kept connections.
+//! Request and response forwarding: trailers, early responses, unread uploads and keep-alive.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ async fn http2(addr: SocketAddr) -> (SendRequest<Bytes>, AbortOnDropHandle<()>) 
     (client.ready().await.unwrap(), AbortOnDropHandle::new(driver))
 }
 
-/// An h2c service that keeps the trailers of each request.
+/// Starts an h2c service that records request trailers.
 async fn recorder() -> (SocketAddr, Arc<Mutex<Vec<HeaderMap>>>, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -68,7 +68,7 @@ async fn recorder() -> (SocketAddr, Arc<Mutex<Vec<HeaderMap>>>, AbortOnDropHandl
     (addr, seen, AbortOnDropHandle::new(task))
 }
 
-/// An h2c service that says 103 before its answer.
+/// Starts an h2c service that sends a 103 before each response.
 async fn hinting() -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -88,7 +88,7 @@ async fn hinting() -> (SocketAddr, AbortOnDropHandle<()>) {
     (addr, AbortOnDropHandle::new(task))
 }
 
-/// Over a second node, to a client of each version.
+/// Through one node and two, to HTTP/1.1 and HTTP/2 clients.
 #[tokio::test]
 async fn early_hints_of_an_http2_service_reach_clients_of_both_versions() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -128,7 +128,7 @@ async fn post_with_trailers(client: &mut SendRequest<Bytes>, endpoint: &str, bod
     within("an answer", response).await.unwrap().status().as_u16()
 }
 
-/// One such request a worker used to spin for ever; the node was dead, and said that it was ready.
+/// Request trailers must not send a worker into a busy loop, which would hang a node that still reports ready.
 #[tokio::test]
 async fn http2_requests_with_trailers_are_answered_and_spin_no_worker() {
     let (node, _service, _agent) = path(&[]).await;
@@ -160,7 +160,7 @@ async fn trailers_of_a_request_reach_an_http2_service_without_what_is_ours() {
     assert_eq!(seen.len(), 1, "{seen:?}");
 }
 
-/// A body where none may be made HTTP/2 clients see a PROTOCOL_ERROR instead of the status.
+/// With a body on a HEAD response, HTTP/2 clients see PROTOCOL_ERROR instead of the status.
 #[tokio::test]
 async fn a_head_that_the_node_answers_itself_has_no_body() {
     let node = Node::start(piko(), &[], &[]);
@@ -178,7 +178,7 @@ async fn a_head_that_the_node_answers_itself_has_no_body() {
     assert_eq!(answers.matches("\"code\"").count(), 1, "{answers}");
 }
 
-/// Reads one answer with a length off a kept connection.
+/// Reads one response from a keep-alive connection.
 async fn answer(stream: &mut TcpStream) -> (u16, String) {
     let mut read = Vec::new();
     let reading = async {
@@ -212,7 +212,7 @@ async fn answer(stream: &mut TcpStream) -> (u16, String) {
     within("an answer", reading).await
 }
 
-/// The node said `keep-alive` and closed: one of some thousand mixed requests was lost with no fault anywhere.
+/// If the node announced `keep-alive` and then closed, the next request would be lost.
 #[tokio::test]
 async fn an_answer_before_the_requests_end_leaves_its_connection_usable() {
     let (node, _service, _agent) = path(&[]).await;
@@ -230,7 +230,7 @@ async fn an_answer_before_the_requests_end_leaves_its_connection_usable() {
     }
 }
 
-/// A reset took the answer away from a client that was still sending.
+/// A reset would discard the response before a client that is still sending could read it.
 #[tokio::test]
 async fn an_upload_that_nobody_takes_still_reads_its_answer() {
     let node = Node::start(piko(), &[], &[]);
@@ -248,7 +248,7 @@ async fn an_upload_that_nobody_takes_still_reads_its_answer() {
     let mut text = String::new();
     within("the answer", read.read_to_string(&mut text)).await.unwrap();
     assert!(text.starts_with("HTTP/1.1 502") && text.contains("endpoint_unknown"), "{text}");
-    // The rest was read, too: nothing was reset under the client.
+    // The node drained the upload instead of resetting the connection.
     within("the upload", sending).await.unwrap().unwrap();
 }
 
@@ -268,14 +268,14 @@ async fn a_client_that_waits_for_100_keeps_its_connection() {
         assert_eq!(status, 200, "{text}");
         assert!(text.to_ascii_lowercase().contains("connection: keep-alive"), "{text}");
     }
-    // Refused before its 100, a client may send the body or not: the connection cannot be kept.
+    // A client rejected before its 100 may or may not send the body, so the connection cannot be reused.
     let head = "POST / HTTP/1.1\r\nhost: nobody.x.y\r\nexpect: 100-continue\r\ncontent-length: 4\r\n\r\n";
     let refused = raw(node.proxy, head.as_bytes()).await.unwrap();
     assert!(refused.starts_with("HTTP/1.1 502"), "{refused}");
     assert!(refused.to_ascii_lowercase().contains("connection: close"), "{refused}");
 }
 
-/// Request smuggling: the service read the next client's request as the body that was announced.
+/// Prevents request smuggling, where the service reads the next client's request as the announced body.
 #[tokio::test]
 async fn a_body_on_an_upgrade_is_refused_and_the_connection_closed() {
     let (node, service, _agent) = path(&[]).await;
@@ -291,7 +291,7 @@ async fn a_body_on_an_upgrade_is_refused_and_the_connection_closed() {
     assert_eq!(service.served(), before, "nothing of it reached the service");
 }
 
-/// CGI, WSGI and PHP know `X_Forwarded_For` and `X-Forwarded-For` by one name.
+/// CGI, WSGI and PHP map `X_Forwarded_For` and `X-Forwarded-For` to the same name.
 #[tokio::test]
 async fn header_names_with_an_underscore_are_dropped_unless_told_otherwise() {
     for (policy, expected) in [("drop", Some(false)), ("pass", Some(true)), ("reject", None)] {
@@ -309,7 +309,7 @@ async fn header_names_with_an_underscore_are_dropped_unless_told_otherwise() {
     }
 }
 
-/// docker and kubectl announce an empty body with an upgrade; the tunnel's stream was reset for it.
+/// docker and kubectl send `Content-Length: 0` with upgrades. That must not reset the tunnel stream.
 #[tokio::test]
 async fn an_upgrade_that_announces_an_empty_body_is_taken() {
     let (node, _service, _agent) = path(&[]).await;

@@ -1,5 +1,4 @@
-//! How an agent reaches services (unix sockets, paths, names, protocols) and the cluster (proxies of the environment),
-//! and what is said when it does not.
+//! Agent-to-service connections: Unix sockets, base paths, host rewriting, upgrades and error codes.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,7 +14,7 @@ use tokio::task::JoinSet;
 
 use crate::piko;
 
-/// An agent with these listeners: YAML, one a line, as `{endpoint_id: a, addr: …}`.
+/// Starts an agent with these listeners, each in YAML flow style: `{endpoint_id: a, addr: …}`.
 fn agent_with(dir: &Path, node: &Node, listeners: &[String]) -> Program {
     let file = dir.join("agent.yaml");
     let list: String = listeners.iter().map(|listener| format!("  - {listener}\n")).collect();
@@ -25,7 +24,7 @@ fn agent_with(dir: &Path, node: &Node, listeners: &[String]) -> Program {
     Program::start(piko(), &words.map(str::to_owned))
 }
 
-/// A unix socket whose connections go to a TCP address, until the set is dropped.
+/// Relays a Unix socket to a TCP address until the returned set is dropped.
 fn socket_to(dir: &Path, to: SocketAddr) -> (PathBuf, JoinSet<()>) {
     let path = dir.join("app.sock");
     let listener = UnixListener::bind(&path).unwrap();
@@ -68,11 +67,11 @@ async fn services_on_unix_sockets_and_below_paths_are_reached() {
         assert_eq!((&seen["path"], &seen["headers"]["host"]), (&json!(path), &json!(["shop.example"])));
     }
     crate::walkthrough::websocket_echoes(node.proxy, "plain").await;
-    // The path is all of the service that clients see.
+    // Clients cannot escape the base path.
     let outside = "GET /../secret HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: path\r\nConnection: close\r\n\r\n";
     let answer = raw(node.proxy, outside.as_bytes()).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("path_outside_service"), "{answer}");
-    // Bytes: the service speaks HTTP, so that shows them, too.
+    // The TCP listener, checked by speaking HTTP over the byte stream.
     let mut client = TcpStream::connect(node.proxy).await.unwrap();
     let upgrade =
         "GET /_piko/v1/tcp/bytes HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: piko-tcp\r\n\r\n";
@@ -84,7 +83,7 @@ async fn services_on_unix_sockets_and_below_paths_are_reached() {
     assert!(text.starts_with("HTTP/1.1 101") && text.contains("HTTP/1.0 200"), "{text}");
 }
 
-/// As Vite, Jupyter and Django need it: they know themselves by one name, and send clients there.
+/// Vite, Jupyter and Django accept only their own host name, and redirect clients to it.
 #[tokio::test]
 async fn a_service_is_called_by_its_own_name_and_answers_by_the_clients() {
     let dir = tempfile::tempdir().unwrap();
@@ -159,8 +158,7 @@ async fn the_flags_of_one_listener_say_its_host() {
     assert_eq!(seen["headers"]["host"], json!([addr]));
 }
 
-/// docker exec, kubectl exec, headscale: whatever protocol, bytes go both ways after the 101, and one side's end is
-/// not the other's.
+/// docker exec, kubectl exec and headscale need bytes to flow both ways after the 101, with half-close.
 #[tokio::test]
 async fn any_protocol_may_be_switched_to_that_a_listener_permits() {
     let dir = tempfile::tempdir().unwrap();
@@ -181,7 +179,7 @@ async fn any_protocol_may_be_switched_to_that_a_listener_permits() {
                 };
                 let switch = "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: ";
                 let _ = stream.write_all(format!("{switch}{protocol}\r\n\r\nhello").as_bytes()).await;
-                // A command that answers when its input has ended.
+                // Acts like a command that writes its output after EOF on its input.
                 let mut input = Vec::new();
                 let _ = stream.read_to_end(&mut input).await;
                 let _ = stream.write_all(&input).await;
@@ -226,7 +224,7 @@ async fn any_protocol_may_be_switched_to_that_a_listener_permits() {
             let text = String::from_utf8_lossy(&answer);
             assert!(text.starts_with("HTTP/1.1 101") && text.ends_with("helloping"), "{protocol}: {text}");
         }
-        // Not permitted, or never: an ordinary request, whose answer says so.
+        // A protocol that is not permitted, or never supported, is forwarded as an ordinary request.
         for (endpoint, protocol) in [("some", "websocket"), ("any", "h2c"), ("any", "TLS/1.2")] {
             let answer = ask(node, endpoint, "GET", protocol).await;
             assert!(answer.starts_with(b"HTTP/1.1 200"), "{protocol}: {}", String::from_utf8_lossy(&answer));
@@ -234,8 +232,7 @@ async fn any_protocol_may_be_switched_to_that_a_listener_permits() {
     }
 }
 
-/// Each mistake has its code: for the client, in the node's metric and access log, and in the agent's log with what
-/// to do, once.
+/// Each failure's code reaches the client, the node's metrics and access log, and the agent's log, once, with a hint.
 #[tokio::test]
 async fn each_way_a_service_cannot_be_reached_has_its_code() {
     let dir = tempfile::tempdir().unwrap();
@@ -269,7 +266,7 @@ async fn each_way_a_service_cannot_be_reached_has_its_code() {
     let upgrade = [("connection", "upgrade"), ("upgrade", "piko-tcp")];
     let bytes = get(node.proxy, "/_piko/v1/tcp/refused-bytes", &upgrade).await.unwrap();
     assert_eq!((bytes.status, bytes.header("x-piko-error")), (502, "service_refused"));
-    // A failure is counted once its answer is out.
+    // A failure is counted after its response is sent.
     for (code, count) in [("service_refused", 7), ("service_dns", 3), ("service_timeout", 3)] {
         let line = format!("piko_proxy_errors_total{{code=\"{code}\"}} {count}");
         eventually(&line, || async {
@@ -287,7 +284,7 @@ async fn each_way_a_service_cannot_be_reached_has_its_code() {
     .await;
     let log = agent.log();
     let said = |code: &str| log.lines().filter(|line| line.contains("WARN") && line.contains(code)).count();
-    // Once a listener.
+    // Once per listener.
     assert_eq!((said("service_refused"), said("service_dns"), said("service_timeout")), (3, 1, 1), "{log}");
     assert!(log.contains("instead of https://") && log.contains("http://no-such-host.invalid:1"), "{log}");
 }

@@ -1,4 +1,4 @@
-//! A node that has more agents than its share sends some to others, and no request is lost by it.
+//! Rebalancing: a node with more than its share of agents sheds some without losing requests.
 
 use piko_test_support::client::get;
 use piko_test_support::eventually;
@@ -27,17 +27,17 @@ async fn agents_that_all_came_to_one_node_are_spread() {
     ];
     let mut nodes = cluster(piko(), 3, &flags).await;
     let service = Service::start("one").await;
-    // A balancer in front: who is sent away gets to another node sooner or later.
+    // Through the load balancer, a shed agent eventually reconnects to another node.
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let endpoint = format!("my-endpoint/{}", service.addr);
-    // With one tunnel each: those with two are on two nodes already.
+    // One tunnel each, because an agent with two is already on two nodes.
     let one = ["--connect.tunnels=1"];
     let _agents: Vec<_> = (0..9).map(|_| agent(piko(), nginx.upstream, &endpoint, &one)).collect();
     eventually("all agents are connected", || async {
         (upstreams(&nodes).await.iter().sum::<u64>() == 9).then_some(())
     })
     .await;
-    // Two nodes go, so that all come to the third; then they are back, empty.
+    // Stop two nodes so that all agents move to the third, then restart them empty.
     for node in &mut nodes[1..] {
         node.program.signal("TERM");
         assert!(node.program.ended("the node stops").await.success());

@@ -1,4 +1,4 @@
-//! SIGHUP: what a running node takes of a configuration that is read again, and what it says of the rest.
+//! Configuration reload: the keys that apply at runtime, and the reporting of those that need a restart.
 
 use std::path::Path;
 
@@ -37,20 +37,21 @@ async fn a_reload_takes_the_log_and_names_what_needs_a_restart() {
         node.program.log()
     );
     assert!(!node.program.log().contains("0123456789abcdef"));
-    // Said at debug alone: an agent that is none.
+    // A malformed agent handshake is only logged at debug level.
     let nonsense = piko_test_support::client::raw(node.upstream, b"nonsense\r\n\r\n").await;
     drop(nonsense);
     said("\"level\":\"DEBUG\"").await;
     write("log: {level: loud}\n");
     node.program.signal("HUP");
     said("configuration refused, nothing changed").await;
-    // As a full disk leaves it. By the defaults, each port would take everybody.
+    // A full disk can leave an empty file. Applying the defaults would disable authentication on every port.
     write("");
     node.program.signal("HUP");
     said("the file says nothing any more").await;
 }
 
-/// JavaScript compiles for half a minute, and SIGTERM was heard after it. Here the file is a pipe that nobody writes to.
+/// A JavaScript plugin takes half a minute to compile, which must not delay SIGTERM. A FIFO without a writer simulates
+/// it.
 #[tokio::test]
 async fn a_node_leaves_while_a_reload_compiles() {
     let dir = tempfile::tempdir().unwrap();
@@ -69,7 +70,7 @@ async fn a_node_leaves_while_a_reload_compiles() {
     assert!(node.program.ended("the node").await.success());
 }
 
-/// What requests are served by changes with the next one, also on a connection that is open, and no tunnel is cut.
+/// Changes apply from the next request, even on open connections, and no tunnel is closed.
 #[tokio::test]
 async fn a_reload_takes_keys_domains_and_times_at_once_or_nothing() {
     let dir = tempfile::tempdir().unwrap();
@@ -122,7 +123,7 @@ async fn a_reload_takes_keys_domains_and_times_at_once_or_nothing() {
     assert_eq!(ask("shop.two.example", "/").await, 401, "the keys are those of before");
     assert!(!node.program.log().contains("need a restart"), "{}", node.program.log());
 
-    // The first half of the file, as a full disk leaves it.
+    // A file truncated halfway, as by a full disk.
     write("proxy: {domains: [two.example]}\n");
     node.program.signal("HUP");
     eventually("it is refused, too", || async {
@@ -133,7 +134,7 @@ async fn a_reload_takes_keys_domains_and_times_at_once_or_nothing() {
     assert_eq!(node.program.log().matches("agent connected").count(), 1);
 }
 
-/// The same by the admin port, for who has its token; an open port takes no orders.
+/// An admin port without authentication accepts no commands.
 #[tokio::test]
 async fn a_reload_by_the_admin_port_needs_a_token() {
     let dir = tempfile::tempdir().unwrap();
@@ -183,7 +184,7 @@ async fn a_reload_by_the_admin_port_needs_a_token() {
     assert_eq!(code_of().await, "endpoint_unknown", "nothing has changed");
 }
 
-/// It waited for keys from there, and for no other file.
+/// A node that is still waiting for its keys must accept a reload.
 #[tokio::test]
 async fn a_wrong_address_of_a_key_server_is_mended_by_a_reload() {
     let dir = tempfile::tempdir().unwrap();
@@ -212,7 +213,7 @@ async fn a_wrong_address_of_a_key_server_is_mended_by_a_reload() {
     eventually("it is ready", || async { (ready().await == Some(200)).then_some(()) }).await;
 }
 
-/// A key that had leaked was good for up to an hour more.
+/// A leaked key must not stay valid until the cache expires, up to an hour later.
 #[tokio::test]
 async fn a_withdrawn_key_ends_with_a_reload() {
     let dir = tempfile::tempdir().unwrap();
@@ -235,7 +236,7 @@ async fn a_withdrawn_key_ends_with_a_reload() {
     eventually("the key is refused", || async { (status().await == 401).then_some(()) }).await;
 }
 
-/// It ended the process while that was still reading its words and its file.
+/// SIGHUP must not kill the process while it is still parsing its arguments and configuration.
 #[tokio::test]
 async fn a_reload_that_comes_with_the_start_ends_no_node() {
     let dir = tempfile::tempdir().unwrap();
@@ -243,11 +244,11 @@ async fn a_reload_that_comes_with_the_start_ends_no_node() {
     let made = std::process::Command::new("mkfifo").arg(&pipe).status().unwrap();
     assert!(made.success());
     let node = Node::start(piko(), &[], &["--config.path", pipe.to_str().unwrap()]);
-    // Opens once the node reads, which goes on until it is closed.
+    // Blocks until the node opens the FIFO. The node then keeps reading until it is closed.
     let reading = std::fs::File::options().write(true).open(&pipe).unwrap();
     node.program.signal("HUP");
     drop(reading);
-    // It reads the file more than once. This ends with the process of the tests.
+    // The node reads the file more than once. This thread ends with the test process.
     std::thread::spawn(move || while std::fs::write(&pipe, "").is_ok() {});
     node.ready().await;
 }

@@ -1,4 +1,4 @@
-//! Garbage on every port: the node stays up, does not grow, and tells or drops the sender.
+//! Malformed input on every port: the node stays up, does not grow, and rejects or drops the sender.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::piko;
 
-/// Pingora's limit on silence in a request head, and some.
+/// Pingora's read timeout for a request head, plus a margin.
 const DROPPED_WITHIN: std::time::Duration = std::time::Duration::from_secs(75);
 
 async fn path() -> (Node, Service, Program) {
@@ -73,7 +73,7 @@ async fn garbage_neither_stops_a_node_nor_grows_it() {
         for (port, addr) in ports(&node) {
             for (what, bytes) in garbage() {
                 let Ok(mut stream) = TcpStream::connect(addr).await else { panic!("{port} refuses") };
-                // It may close before it has read all of it.
+                // The node may close before it has read everything.
                 let _ = stream.write_all(&bytes).await;
                 let _ = stream.shutdown().await;
                 let mut answer = Vec::new();
@@ -124,7 +124,7 @@ async fn half_a_request_is_dropped_within_a_limit() {
     }
 }
 
-/// A byte now and then is no silence: the whole head has a limit, of the first request and of the next.
+/// The timeout covers the whole head, not the gap between bytes, on first and later requests alike.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_head_that_trickles_is_cut_and_a_quiet_connection_is_not() {
     let flags = ["--proxy.http.read-header-timeout=2s", "--proxy.http.idle-timeout=3s"];
@@ -149,12 +149,12 @@ async fn a_head_that_trickles_is_cut_and_a_quiet_connection_is_not() {
     };
     let mut first = TcpStream::connect(node.proxy).await.unwrap();
     trickle(&mut first).await;
-    // After a request: the idle limit and the head's together.
+    // After a request, the idle and header timeouts add up.
     let mut later = TcpStream::connect(node.proxy).await.unwrap();
     later.write_all(b"GET / HTTP/1.1\r\nHost: my-endpoint.x\r\n\r\n").await.unwrap();
     assert!(later.read(&mut [0; 4096]).await.unwrap() > 0);
     trickle(&mut later).await;
-    // Slow is not late: a request that takes longer than a head may.
+    // The header timeout does not apply to a slow response.
     let headers = [("x-piko-endpoint", "my-endpoint")];
     let slow = piko_test_support::client::get(node.proxy, "/slow/4000", &headers).await.unwrap();
     assert_eq!(slow.status, 200);

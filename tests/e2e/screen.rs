@@ -1,4 +1,4 @@
-//! What makes the first five minutes with an agent: a name, a URL, a folder, a login, and words when it fails.
+//! The agent's first-run experience: generated names, URLs, `--serve`, basic auth and error hints.
 
 use std::path::Path;
 
@@ -79,7 +79,7 @@ async fn a_folder_is_served_to_who_logs_in() {
     assert!(String::from_utf8_lossy(&missing.stderr).contains("--serve /does/not/exist"), "{missing:?}");
 }
 
-/// Each of these left the service open to everybody, without a word.
+/// Ignoring any of these would silently leave the service unprotected.
 #[tokio::test]
 async fn an_agent_that_would_not_ask_for_the_login_it_was_given_does_not_start() {
     let dir = tempfile::tempdir().unwrap();
@@ -143,7 +143,7 @@ async fn an_agent_leaves_well_when_its_terminal_is_closed() {
     .await;
 }
 
-/// It left with the exit code 0, which systemd takes for a wish, and stayed away.
+/// Exiting with 0 on SIGHUP would look deliberate to systemd, which would not restart the agent.
 #[tokio::test]
 async fn a_service_that_is_told_to_reload_goes_on() {
     let node = Node::start(piko(), &[], &[]);
@@ -190,7 +190,7 @@ async fn downloads_that_take_every_descriptor_do_not_end_an_agent() {
     node.routes("site", 200).await;
 }
 
-/// At a terminal an agent shows where its endpoints are, as the node tells it: script(1) is the terminal.
+/// On a terminal, the agent prints the public URLs that the node reports. script(1) provides the terminal.
 #[tokio::test]
 async fn an_agent_shows_the_url_that_its_node_tells() {
     let node = Node::start(piko(), &[], &["--proxy.public-url=https://*.tunnel.example.com"]);
@@ -234,7 +234,7 @@ async fn an_agent_shows_the_url_that_its_node_tells() {
     assert!(said.contains(&words), "{said}");
 }
 
-/// A library's words say what happened, not what to do.
+/// A library's error says what failed, but not how to fix it.
 #[tokio::test]
 async fn what_keeps_an_agent_out_is_said_with_a_cure() {
     let node = Node::start(piko(), &[], &[]);

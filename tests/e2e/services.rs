@@ -1,7 +1,6 @@
-//! What services get and what becomes of their answers, through the real program.
+//! Requests to services and their responses, end to end.
 //!
-//! The agent's own tests (agent/src/tests) go through every framing and every way to fail; here is what needs a
-//! node in front.
+//! The agent's own tests (agent/src/tests) cover every framing and failure mode. These cases need a node in front.
 
 use bytes::Bytes;
 use http::Request;
@@ -16,7 +15,7 @@ use crate::piko;
 
 const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 
-/// Asks over HTTP/2 (h2c) and reads the answer's body.
+/// Sends a request over h2c and returns the response body.
 async fn ask_h2(node: &Node, request: Request<()>, body: Option<&'static str>) -> String {
     let stream = TcpStream::connect(node.proxy).await.unwrap();
     let (mut sender, connection) = h2::client::handshake(stream).await.unwrap();
@@ -35,7 +34,7 @@ async fn ask_h2(node: &Node, request: Request<()>, body: Option<&'static str>) -
     String::from_utf8(text).unwrap()
 }
 
-/// Browsers send each cookie in a field of its own over HTTP/2; an HTTP/1.1 service gets one (RFC 9113, 8.2.3).
+/// HTTP/2 browsers send one header per cookie. An HTTP/1.1 service must get them joined (RFC 9113, section 8.2.3).
 #[tokio::test]
 async fn cookies_arrive_as_one_and_a_get_keeps_its_body() {
     let node = Node::start(piko(), &[], &[]);
@@ -55,8 +54,8 @@ async fn cookies_arrive_as_one_and_a_get_keeps_its_body() {
     assert_eq!(heard["body"], "hello", "{heard}");
 }
 
-/// A service that answers every request on every connection with these bytes, and then waits for the other side
-/// to close. Says how many connections are open.
+/// Starts a service that sends these bytes for every request and never closes first. Also returns the number of open
+/// connections.
 async fn scripted(answer: String) -> (std::net::SocketAddr, tokio::sync::watch::Receiver<usize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -88,7 +87,7 @@ async fn path(answer: String) -> (Node, Program, tokio::sync::watch::Receiver<us
     (node, agent, open)
 }
 
-/// Limits on a response head are on bytes: pages with many cookies and links have more than 100 fields.
+/// Response heads are limited by size, because pages with many cookies and links exceed 100 headers.
 #[tokio::test]
 async fn many_response_fields_pass() {
     let fields: String = (0..140).map(|n| format!("X-{n}: v\r\n")).collect();
@@ -99,7 +98,7 @@ async fn many_response_fields_pass() {
     assert!(answer.starts_with("HTTP/1.1 200") && answer.to_lowercase().contains("x-139: v"), "{answer}");
 }
 
-/// A service that says its length and keeps the message open holds no client, and no connection.
+/// A service that sends Content-Length but keeps the message open must not tie up a client or a connection.
 #[tokio::test]
 async fn an_answer_that_never_ends_is_over_at_its_length() {
     let answer = "HTTP/1.1 200 OK\r\nTransfer-Encoding: identity\r\nContent-Length: 2\r\n\r\nok";
@@ -111,7 +110,7 @@ async fn an_answer_that_never_ends_is_over_at_its_length() {
         .await;
 }
 
-/// A service that logs in connections: with `type3-NAME`, whatever follows on the connection counts as NAME's.
+/// Starts a service with connection-based auth: after `type3-NAME`, all requests on the connection belong to NAME.
 async fn logging_in() -> std::net::SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -128,7 +127,7 @@ async fn logging_in() -> std::net::SocketAddr {
                     let credentials = head.lines().find_map(|line| line.strip_prefix("authorization: NTLM "));
                     match credentials {
                         Some("type1") => step = "NTLM type2",
-                        // Only after the steps before it, on this connection.
+                        // Valid only after the earlier steps on the same connection.
                         Some(last) if step == "NTLM type2" => {
                             user = last.strip_prefix("type3-").unwrap_or_default().into();
                         }
@@ -152,7 +151,7 @@ async fn logging_in() -> std::net::SocketAddr {
     addr
 }
 
-/// One client on a connection of its own: asks with these credentials, and reads status and body.
+/// A client with its own keep-alive connection.
 struct OneClient(BufReader<TcpStream>);
 
 impl OneClient {
@@ -165,7 +164,7 @@ impl OneClient {
             "" => String::new(),
             credentials => format!("authorization: NTLM {credentials}\r\n"),
         };
-        // Names that clients make up are not believed.
+        // A client ID supplied by the client must be ignored.
         let made_up = "x-piko-client: 1\r\n";
         let head = format!("GET / HTTP/1.1\r\nhost: x\r\n{}: {}\r\n", NAMED.0, NAMED.1);
         let request = format!("{head}{authorization}{made_up}\r\n");
@@ -183,8 +182,7 @@ impl OneClient {
     }
 }
 
-/// NTLM: whoever logs in does so on a connection that no other client's request ever takes, by whichever of
-/// several agents, and over another node.
+/// An NTLM-authenticated connection is never shared with another client, even with several agents or a relay.
 #[tokio::test]
 async fn a_login_of_a_connection_is_its_clients_alone() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -212,7 +210,7 @@ async fn a_login_of_a_connection_is_its_clients_alone() {
     }
 }
 
-/// A login in steps needs a connection, which HTTP/2 clients share: browsers ask again over HTTP/1.1 when they are told
+/// NTLM needs a dedicated connection, which HTTP/2 cannot provide. Browsers retry over HTTP/1.1 on HTTP_1_1_REQUIRED
 /// (RFC 9113, section 7).
 #[tokio::test]
 async fn a_login_of_a_connection_over_http2_is_sent_to_http1() {
@@ -239,7 +237,7 @@ async fn a_login_of_a_connection_over_http2_is_sent_to_http1() {
     let mut client = OneClient::connect(&node).await;
     assert_eq!(client.ask("type1").await.0, "401");
     assert_eq!(client.ask("type3-anna").await, ("200".into(), "anna".into()));
-    // A request is counted once its answer is out.
+    // A request is counted after its response is sent.
     eventually("both refusals are counted", || async {
         let errors = node.metric("piko_proxy_errors_total{code=\"service_connection_auth\"}").await;
         (errors == 2.0).then_some(())
@@ -247,7 +245,7 @@ async fn a_login_of_a_connection_over_http2_is_sent_to_http1() {
     .await;
 }
 
-/// The agent said that nothing listens where the service ran.
+/// Running out of file descriptors must not be reported as a refused connection.
 #[tokio::test]
 async fn an_agent_without_a_free_descriptor_does_not_blame_the_service() {
     let node = Node::start(piko(), &[], &[]);

@@ -1,4 +1,4 @@
-//! Stopping well: SIGTERM to a node, or to one of two agents, under load, loses no request.
+//! Graceful shutdown: SIGTERM to a node, or to one of two agents, loses no request under load.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -52,7 +52,7 @@ async fn sigterm_to_the_only_agent_while_its_successor_starts_loses_nothing() {
     load.assert_nothing_failed().await;
 }
 
-/// A webhook's endpoint is asked every few minutes, and the next time just when its agent reconnects.
+/// A webhook endpoint gets a request every few minutes, and the next one may arrive while its agent reconnects.
 #[tokio::test]
 async fn the_first_request_for_long_waits_for_an_agent_that_reconnects() {
     let node = Node::start(piko(), &[], &["--proxy.endpoint-grace=20s"]);
@@ -70,7 +70,7 @@ async fn the_first_request_for_long_waits_for_an_agent_that_reconnects() {
     assert_eq!(answer.unwrap().status, 200);
 }
 
-/// It would be lost with its next request: the connection is closed when the answer is out.
+/// The connection closes after the response. Without `Connection: close`, the client's next request would be lost.
 #[tokio::test]
 async fn a_client_reads_that_a_node_which_began_to_leave_keeps_no_connection() {
     let node = Node::start(piko(), &[], &[]);
@@ -91,12 +91,11 @@ async fn a_client_reads_that_a_node_which_began_to_leave_keeps_no_connection() {
     assert!(answer.starts_with("HTTP/1.1 200 ") && answer.contains("Connection: close\r\n"), "{answer}");
 }
 
-/// Ten times: each node in turn stops and comes back while clients ask the others. An agent dials
-/// through nothing but a list of one here, so its balancer is the next node's port.
+/// Restarts the nodes in turn, ten times, while clients use the others. Agents connect through NGINX.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restarts_of_three_nodes_lose_nothing() {
     let mut nodes = cluster(piko(), 3, &["--shutdown-delay=200ms"]).await;
-    // Each knows all others, or the first one would come back as a cluster of its own.
+    // Each node joins all the others, or the first would restart as a separate cluster.
     let gossip: Vec<_> = nodes.iter().map(|node| node.gossip).collect();
     nodes.iter_mut().for_each(|node| node.join_next(&gossip));
     let conf = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/demo/config/nginx.conf");
@@ -107,7 +106,7 @@ async fn rolling_restarts_of_three_nodes_lose_nothing() {
     for node in &nodes {
         node.routes("my-endpoint", 200).await;
     }
-    // A balancer that honours /ready, as the ones a user has: it asks no node that is leaving.
+    // Acts like a load balancer that honors /ready: it skips the node that is shutting down.
     let leaving = Arc::new(AtomicUsize::new(usize::MAX));
     let (skip, turn) = (leaving.clone(), AtomicUsize::new(0));
     let proxies: Vec<_> = nodes.iter().map(|node| node.proxy).collect();
@@ -139,7 +138,7 @@ async fn rolling_restarts_of_three_nodes_lose_nothing() {
     load.assert_nothing_failed().await;
 }
 
-/// The news that a node has left may overtake the end of its last answer. Here both wait for a node that was frozen.
+/// A node's leave message may overtake the end of its last response. Freezing the receiver queues up both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_answer_of_a_node_that_leaves_is_read_to_its_end() {
     let mut nodes = cluster(piko(), 2, &["--grace-period=2s"]).await;
@@ -148,7 +147,7 @@ async fn the_last_answer_of_a_node_that_leaves_is_read_to_its_end() {
     let _agent = agent(piko(), nodes[1].upstream, &endpoint, &["--connect.tunnels=1"]);
     nodes[0].routes("my-endpoint", 200).await;
     let proxy = nodes[0].proxy;
-    // A POST is not sent twice.
+    // A POST is never retried.
     let asked = tokio::spawn(async move {
         send(proxy, "POST", "/slow/700", &[("x-piko-endpoint", "my-endpoint")], Bytes::new()).await
     });
@@ -199,7 +198,7 @@ async fn a_node_stops_with_0_by_flag_and_by_file() {
     }
 }
 
-/// Before its port closes, a node that leaves sends its clients to other nodes, one answer at a time.
+/// Before it closes its port, a draining node moves clients away by closing each connection after a response.
 #[tokio::test]
 async fn a_leaving_node_asks_clients_to_close_their_connections() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -212,7 +211,7 @@ async fn a_leaving_node_asks_clients_to_close_their_connections() {
     let mut ask = async || {
         stream.write_all(b"GET / HTTP/1.1\r\nHost: my-endpoint.x\r\n\r\n").await.unwrap();
         let mut answer = Vec::new();
-        // The last chunk ends it, as the service knows no length.
+        // The response is chunked, so read up to the last chunk.
         while !answer.ends_with(b"\r\n0\r\n\r\n") {
             assert!(stream.read_buf(&mut answer).await.unwrap() > 0, "the connection ended early");
         }
@@ -238,8 +237,8 @@ async fn a_leaving_node_asks_clients_to_close_their_connections() {
     within("GOAWAY ends the connection", streams).await.unwrap().unwrap();
 }
 
-/// A stream that lasts keeps its agent on a node that leaves. That is no reason to take requests until the grace is over
-/// and to cut them then; and the stream has the whole grace, and is told why it ends.
+/// A long-lived stream keeps its agent on a draining node. The node must still stop accepting requests early, rather
+/// than abort them when the grace period ends. The stream gets the whole grace period, then a close frame.
 #[tokio::test]
 async fn a_long_stream_does_not_keep_the_port_open_and_ends_with_a_word() {
     use futures_util::SinkExt as _;
@@ -259,7 +258,7 @@ async fn a_long_stream_does_not_keep_the_port_open_and_ends_with_a_word() {
     assert_eq!(last_word(&mut socket).await, 1001);
 }
 
-/// The node that its client asked stays, and the one that has its agent goes: by a signal, or at once.
+/// The client's node stays up, while the agent's node shuts down or is killed.
 #[tokio::test]
 async fn a_websocket_by_way_of_a_node_that_goes_ends_with_a_word() {
     for signal in ["TERM", "KILL"] {
@@ -275,7 +274,7 @@ async fn a_websocket_by_way_of_a_node_that_goes_ends_with_a_word() {
 
 type Socket = tokio_tungstenite::WebSocketStream<tokio::net::TcpStream>;
 
-/// One that echoes.
+/// Opens an echo WebSocket.
 async fn websocket(proxy: SocketAddr) -> Socket {
     use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
     let mut request = format!("ws://{proxy}/ws").into_client_request().unwrap();
@@ -284,7 +283,7 @@ async fn websocket(proxy: SocketAddr) -> Socket {
     tokio_tungstenite::client_async(request, stream).await.unwrap().0
 }
 
-/// The code of its close frame.
+/// Reads the close frame and returns its code.
 async fn last_word(socket: &mut Socket) -> u16 {
     let Some(Ok(Message::Close(Some(word)))) = socket.next().await else {
         panic!("the stream ended without a word")
@@ -292,7 +291,7 @@ async fn last_word(socket: &mut Socket) -> u16 {
     word.code.into()
 }
 
-/// Connections without a request used to be Pingora's to end.
+/// Connections without a request in flight are closed as soon as shutdown starts.
 #[tokio::test]
 async fn idle_and_silent_clients_do_not_hold_a_leaving_node() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -1,4 +1,4 @@
-//! Clients that stop reading, and services that do not read: everybody else is served.
+//! Head-of-line blocking: clients and services that stop reading do not affect anyone else.
 
 use std::net::SocketAddr;
 
@@ -17,12 +17,12 @@ use tokio::task::JoinSet;
 
 use crate::piko;
 
-/// Far beyond every buffer on the way.
+/// Far more than the buffers on the path can hold.
 const MUCH: u64 = 64 << 20;
-/// Twenty of 1 MiB used up a tunnel's window of 16 MiB.
+/// Enough stalled streams to exhaust a 16 MiB tunnel window at 1 MiB each, twice over.
 const STALLED: usize = 40;
 
-/// Clients that ask for much of an endpoint and read nothing of it.
+/// Connects clients that request large responses and never read them.
 async fn stall(proxy: SocketAddr, endpoint: &str, service: &Service) -> Vec<TcpStream> {
     let mut clients = Vec::new();
     for _ in 0..STALLED {
@@ -42,7 +42,7 @@ async fn stall(proxy: SocketAddr, endpoint: &str, service: &Service) -> Vec<TcpS
     clients
 }
 
-/// Everybody else: small answers, large ones and uploads.
+/// Asserts that small responses, large responses and uploads still work.
 async fn serves(proxy: SocketAddr, endpoint: &str) {
     let to = [("x-piko-endpoint", endpoint)];
     for _ in 0..3 {

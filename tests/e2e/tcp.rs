@@ -1,4 +1,4 @@
-//! TCP: agents' TCP listeners, `piko forward`, and WebSocket clients as Piko's own are.
+//! TCP tunneling: agent TCP listeners, `piko forward`, and the WebSocket clients of Piko in Go.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -20,7 +20,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
 
-/// A service that echoes, and says how much it had when its client was done. Each connection's end is told.
+/// An echo service. At EOF it sends the byte count to the client and on `ended`.
 struct Echo {
     addr: SocketAddr,
     ended: mpsc::UnboundedReceiver<u64>,
@@ -56,7 +56,7 @@ pub(crate) fn tcp_agent(upstream: SocketAddr, endpoint: &str, addr: SocketAddr) 
     Program::start(piko(), &words.map(str::to_owned))
 }
 
-/// A local port that leads to the endpoint.
+/// Starts `piko forward` from a free local port to the endpoint.
 pub(crate) async fn forward(proxy: SocketAddr, endpoint: &str, more: &[&str]) -> (SocketAddr, Program) {
     let port = free_addr();
     let (addr, url) = (port.to_string(), format!("--connect.url=http://{proxy}"));
@@ -66,7 +66,7 @@ pub(crate) async fn forward(proxy: SocketAddr, endpoint: &str, more: &[&str]) ->
     (port, program)
 }
 
-/// Waits until the endpoint takes TCP connections.
+/// Waits until the endpoint accepts TCP connections.
 async fn takes_tcp(port: SocketAddr) {
     eventually("the endpoint takes TCP connections", || async {
         let mut stream = TcpStream::connect(port).await.ok()?;
@@ -76,7 +76,7 @@ async fn takes_tcp(port: SocketAddr) {
     .await;
 }
 
-/// Services saw the agent as the client of every connection.
+/// Without the PROXY protocol, a service sees the agent as the client of every connection.
 #[tokio::test]
 async fn a_service_is_told_who_its_client_is() {
     let nodes = cluster(piko(), 2, &[]).await;
@@ -87,7 +87,7 @@ async fn a_service_is_told_who_its_client_is() {
     words.push(format!("--connect.url=http://{}", nodes[0].upstream));
     let _agent = Program::start(piko(), &words);
     let (port, _forward) = forward(nodes[1].proxy, "my-log", &[]).await;
-    // The first connections may come before the endpoint does.
+    // The first connections may arrive before the endpoint is registered.
     let mut connection = eventually("the service has a connection", || async {
         let _client = TcpStream::connect(port).await.ok()?;
         tokio::time::timeout(Duration::from_secs(1), service.accept()).await.ok()?.ok()
@@ -118,7 +118,7 @@ async fn a_forwarded_port_reaches_a_tcp_service_over_two_nodes() {
             stream.read_exact(&mut answer).await.unwrap();
             assert_eq!(&answer, b"abc");
         }
-        // One direction ends; the other still has something to say.
+        // Half-close: the other direction stays open.
         stream.shutdown().await.unwrap();
         let mut rest = String::new();
         within("the last words arrive", stream.read_to_string(&mut rest)).await.unwrap();
@@ -161,7 +161,7 @@ async fn a_client_that_goes_away_ends_the_connection_to_the_service() {
     within("the service sees the end", ended).await;
 }
 
-/// What ssh calls a ProxyCommand.
+/// As used by ssh's ProxyCommand.
 #[tokio::test]
 async fn standard_input_and_output_are_a_connection() {
     let node = Node::start(piko(), &[], &[]);
@@ -173,7 +173,7 @@ async fn standard_input_and_output_are_a_connection() {
         let mut forward = Command::new(piko());
         forward.args(["forward", "tcp", "-", "db", &url]).kill_on_drop(true);
         let mut forward = forward.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        // It may have ended by now.
+        // The process may have exited already.
         let _ = forward.stdin.take().unwrap().write_all(b"hello, ").await;
         let output = forward.wait_with_output().await.unwrap();
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
@@ -260,10 +260,10 @@ async fn what_cannot_be_reached_is_said_before_the_upgrade() {
     assert_eq!(ask("/_piko/v1/tcp/down", &[]).await, (426, "upgrade_required".into()));
     let other = [("connection", "upgrade"), ("upgrade", "h2c")];
     assert_eq!(ask("/_piko/v1/tcp/down", &other).await, (426, "upgrade_required".into()));
-    // An HTTP request for a listener of bytes.
+    // An HTTP request to a TCP listener.
     assert_eq!(ask("/", &[("x-piko-endpoint", "down")]).await, (400, "endpoint_not_http".into()));
 
-    // The local port stays open, and says why in its log.
+    // The local port stays open, and the forwarder logs the reason.
     let (port, program) = forward(node.proxy, "down", &[]).await;
     let mut stream = TcpStream::connect(port).await.unwrap();
     assert_eq!(within("the connection is closed", stream.read(&mut [0])).await.unwrap_or(0), 0);
@@ -300,7 +300,7 @@ async fn each_protocol_goes_to_its_own_listeners_on_every_node() {
             let answer = get(node.proxy, path, headers).await.unwrap();
             (answer.status, answer.header("x-piko-error").to_owned())
         };
-        // Else a client's bytes would reach the service past all that is done to requests.
+        // Otherwise raw bytes would reach the service and bypass all HTTP processing.
         let refused = (400, "endpoint_not_tcp".to_owned());
         assert_eq!(ask("/_piko/v1/tcp/my-endpoint", &upgrade).await, refused);
         assert_eq!(ask("/_piko/v1/tcp/my-endpoint", &websocket).await, refused);
@@ -313,7 +313,7 @@ async fn each_protocol_goes_to_its_own_listeners_on_every_node() {
         let (port, _forward) = forward(node.proxy, "my-database", &[]).await;
         takes_tcp(port).await;
     }
-    // Both may listen on one name: each gets what is its own.
+    // An HTTP and a TCP listener may share a name. Each gets its own protocol.
     let both = tcp_agent(nodes[1].upstream, "my-endpoint", bytes.addr);
     for node in &nodes {
         let (port, _forward) = forward(node.proxy, "my-endpoint", &[]).await;
@@ -350,7 +350,7 @@ async fn tcp_clients_need_a_token_where_requests_do() {
         program.log().contains("403: endpoint not permitted").then_some(())
     })
     .await;
-    // A renewed token is taken without a restart.
+    // A renewed token is picked up without a restart.
     std::fs::write(&file, token("my-database")).unwrap();
     takes_tcp(port).await;
 }

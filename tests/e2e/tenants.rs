@@ -1,4 +1,4 @@
-//! Tenants: the same endpoint name in two of them is two endpoints, on every node and for every way in.
+//! Tenant isolation: the same endpoint name in two tenants is two endpoints, on every node and for every selector.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,7 +15,7 @@ use crate::piko;
 const CLIENTS: &str = "the-clients-secret-of-32-bytes-00";
 const ACME: &str = "the-secret-of-acme-of-32-bytes-00";
 const OTHER: &str = "the-secret-of-other-of-32-bytes-0";
-/// Of the clients of a tenant with keys of its own.
+/// Client secret of the tenant that has its own keys.
 const OWN: &str = "the-own-clients-secret-of-32-bytes";
 
 fn token(secret: &str, claims: Value) -> String {
@@ -29,7 +29,7 @@ fn shop(more: Value) -> Value {
     json!({ "piko": piko })
 }
 
-/// Both tenants' agents on every node; clients of `other` have keys of their own.
+/// Writes a configuration with two tenants. Clients of `other` have their own keys.
 fn config(dir: &Path) -> String {
     let auth = |secret: &str| json!({ "hmac_secret_key": secret });
     let config = json!({
@@ -50,7 +50,7 @@ fn config(dir: &Path) -> String {
     format!("--config.path={}", file.display())
 }
 
-/// A request to any node: its status, and the service that answered or the code of who refused.
+/// Sends a request. Returns the status, and the service's name or the error code.
 async fn ask(node: &Node, secret: &str, claims: Value, headers: &[(&str, &str)]) -> (u16, String) {
     let bearer = format!("Bearer {}", token(secret, claims));
     let headers = [&[("authorization", bearer.as_str())], headers].concat();
@@ -83,12 +83,12 @@ async fn two_tenants_with_the_same_endpoint_name_are_apart_on_every_node() {
     let header = [("x-piko-endpoint", "shop")];
     for node in &nodes {
         for (claims, headers) in [
-            // By the token.
+            // Selected by the token.
             (shop(json!({ "tenant": "acme" })), &header[..]),
-            // By the domain, by name and by header.
+            // Selected by the domain, with the endpoint in the host or in a header.
             (shop(json!({ "tenants": ["acme"] })), &[("host", "shop.acme.example.com")]),
             (shop(json!({ "tenant": "acme" })), &[("host", "acme.example.com"), header[0]]),
-            // By the header, where the token permits it.
+            // Selected by the header, if the token permits it.
             (shop(json!({ "tenants": ["acme"] })), &[("x-piko-tenant-id", "acme"), header[0]]),
         ] {
             eventually("acme is reached", || async {
@@ -97,7 +97,7 @@ async fn two_tenants_with_the_same_endpoint_name_are_apart_on_every_node() {
             .await;
             assert_eq!(reaches(node, CLIENTS, claims, headers).await, only(200, "acme"), "{headers:?}");
         }
-        // A tenant with keys of its own takes no other tokens.
+        // A tenant with its own keys accepts no other tokens.
         let domain = [("host", "shop.other.example.com")];
         eventually("other is reached", || async {
             (ask(node, OWN, shop(json!({})), &domain).await.0 == 200).then_some(())
@@ -108,7 +108,7 @@ async fn two_tenants_with_the_same_endpoint_name_are_apart_on_every_node() {
         assert_eq!(ask(node, CLIENTS, claimed.clone(), &domain).await, (401, "invalid_token".into()));
         assert_eq!(ask(node, CLIENTS, claimed, &header).await, (401, "invalid_token".into()));
         assert_eq!(ask(node, OTHER, shop(json!({})), &domain).await, (401, "invalid_token".into()));
-        // What a token does not say, no header and no domain says for it.
+        // Neither a header nor a domain can select a tenant that the token does not name.
         let plain = || shop(json!({}));
         assert_eq!(ask(node, CLIENTS, plain(), &header).await, (502, "endpoint_unknown".into()));
         let named = [("x-piko-tenant-id", "acme"), header[0]];
@@ -126,21 +126,21 @@ async fn two_tenants_with_the_same_endpoint_name_are_apart_on_every_node() {
     assert_eq!(nodes[0].status("/status/upstream/endpoints").await, json!({ "acme/shop": 1 }));
     assert_eq!(nodes[1].status("/status/upstream/endpoints").await, json!({ "other/shop": 1 }));
 
-    // Without acme's agent, nobody else's takes its requests.
+    // Without acme's agent, its requests do not fall through to another tenant.
     drop(acme);
     for node in &nodes {
         eventually("acme is gone", || async {
             (ask(node, CLIENTS, shop(json!({ "tenant": "acme" })), &header).await.0 == 502).then_some(())
         })
         .await;
-        // At once: each waits a second for the agent to come back.
+        // Send concurrently, because each waits a second for the agent to reconnect.
         let asked = (0..10).map(|_| ask(node, CLIENTS, shop(json!({ "tenant": "acme" })), &header));
         let gone: BTreeSet<_> = join_all(asked).await.into_iter().collect();
         assert_eq!(gone, only(502, "no_upstream"));
     }
 }
 
-/// Other nodes take so many endpoints of a node. One tenant's agent could use them all up.
+/// Peers accept a limited number of endpoints per node. One tenant must not use them all.
 #[tokio::test]
 async fn one_tenant_leaves_room_for_the_others() {
     let dir = tempfile::tempdir().unwrap();

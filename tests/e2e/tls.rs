@@ -1,4 +1,4 @@
-//! TLS on every port, to every port, with certificates made here.
+//! TLS on every port and client connection, with generated certificates.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::piko;
 
-/// A certificate authority and what it signed, as files: `ca`, `cert`, `key`; and `stranger`, another authority.
+/// Certificate files: a CA (`ca`), a leaf that it signed (`cert`, `key`), and an unrelated CA (`stranger`).
 pub(crate) struct Files(TempDir);
 
 impl Files {
@@ -67,7 +67,7 @@ fn agent(node: &Node, service: &Service, scheme: &str, more: &[String]) -> Progr
     Program::start(piko(), &words)
 }
 
-/// What curl prints: the body, and on a line of its own the status and HTTP version; or its error.
+/// Runs curl. Returns the body followed by a line with the status and HTTP version, or curl's error.
 async fn curl(ca: &Path, url: &str, more: &[&str]) -> Result<String, String> {
     let ca = ca.display().to_string();
     let common = ["-sS", "-m", "20", "--cacert", &ca, "-w", "\n%{http_code} %{http_version}", url];
@@ -82,7 +82,7 @@ async fn curl(ca: &Path, url: &str, more: &[&str]) -> Result<String, String> {
 #[tokio::test]
 async fn every_port_speaks_tls_between_two_nodes() {
     let files = Files::make();
-    // The peer port has the proxy port's certificate, as Piko's nodes do.
+    // The peer port uses the proxy port's certificate, as in Piko in Go.
     let mut flags = files.on(&["proxy", "upstream", "admin"]);
     flags.push(files.flag("proxy.tls.client.root-cas", "ca"));
     let first = start(&[], &flags);
@@ -113,7 +113,7 @@ async fn every_port_speaks_tls_between_two_nodes() {
         let http1 = curl(&ca, &url(node.proxy, "/x"), &["-H", endpoint[1], "--http1.1"]).await.unwrap();
         assert!(http1.ends_with("200 1.1"), "{http1}");
     }
-    // Status over TLS, of the other node.
+    // Query the other node's status over TLS.
     let admin = format!("https://localhost:{}", first.admin.port());
     let root = files.path("ca").display().to_string();
     let status = |more: &[&str]| {
@@ -170,10 +170,10 @@ async fn only_clients_with_a_certificate_where_one_is_asked_for() {
     .await;
     assert!(curl(&ca, &ready, &[]).await.is_err());
     let root = files.flag("connect.tls.root-cas", "ca");
-    // By default it tries for as long as a test waits.
+    // The default connect timeout is as long as the test's deadline.
     let mut stranger = agent(&node, &service, "https", &[root.clone(), "--connect.timeout=2s".to_owned()]);
     assert_eq!(stranger.ended("the agent gives up").await.code(), Some(69), "{}", stranger.log());
-    // It read "error writing a body to connection".
+    // The error names the missing setting, not just the I/O failure.
     assert!(stranger.log().contains("connect.tls.cert"), "{}", stranger.log());
     let known = [root, files.flag("connect.tls.cert", "cert"), files.flag("connect.tls.key", "key")];
     let _agent = agent(&node, &service, "https", &known);
@@ -187,7 +187,7 @@ async fn only_clients_with_a_certificate_where_one_is_asked_for() {
     assert!(curl(&ca, &url, &endpoint).await.is_err());
 }
 
-/// Certificates that live for hours are renewed while an agent runs, and so may their authority be.
+/// Short-lived certificates, and even their CA, may be renewed while an agent runs.
 #[tokio::test]
 async fn an_agent_comes_back_with_renewed_certificates() {
     let files = Files::make();
@@ -210,12 +210,12 @@ async fn an_agent_comes_back_with_renewed_certificates() {
     node.routes("my-endpoint", 200).await;
 }
 
-/// The authority of a service may be renewed as well, while its agent runs.
+/// A service's CA may also be renewed while its agent runs.
 #[tokio::test]
 async fn an_agent_knows_a_service_by_its_renewed_certificate() {
     let files = Files::make();
     let service = Service::start("one").await;
-    // TLS in front of the service.
+    // A second node terminates TLS in front of the service.
     let mut behind = start(&[], &files.on(&["proxy"]));
     behind.ready().await;
     let _behind =
@@ -250,7 +250,7 @@ async fn an_agent_knows_a_service_by_its_renewed_certificate() {
     answers().await;
 }
 
-/// Pingora's connector, which no request goes through, read the system's certificates at each start, and panicked.
+/// Pingora's connector, although unused, panics on an invalid system certificate if it loads them at startup.
 #[tokio::test]
 async fn a_damaged_certificate_of_the_system_stops_no_node() {
     let file = tempfile::NamedTempFile::new().unwrap();
@@ -277,7 +277,7 @@ async fn plain_http_to_a_tls_port_is_told_so() {
 async fn services_over_tls_are_checked_and_see_the_clients_host() {
     let files = Files::make();
     let service = Service::start("one").await;
-    // TLS in front of the service: a node of its own would do, a piko-made one is what we have.
+    // A second node terminates TLS in front of the service.
     let protocol = vec!["--proxy.access-log.fields=protocol".to_owned()];
     let behind = start(&[], &[files.on(&["proxy"]), protocol].concat());
     behind.ready().await;
@@ -313,7 +313,7 @@ async fn services_over_tls_are_checked_and_see_the_clients_host() {
     let plain = run(piko(), &typed("localhost:1".into()).each_ref().map(String::as_str));
     let said = String::from_utf8_lossy(&plain.stderr);
     assert!(!plain.status.success() && said.contains("https://localhost:1"), "{said}");
-    // The inner node finds the endpoint by the host that the client sent.
+    // The inner node selects the endpoint by the client's original host.
     let host = [("host", "inner.example.com")];
     for (endpoint, status) in [("good", 200), ("unknown", 502), ("unchecked", 200), ("typed", 200)] {
         let answer = eventually("an answer", || async {
@@ -326,7 +326,7 @@ async fn services_over_tls_are_checked_and_see_the_clients_host() {
             assert_eq!(answer.header("x-piko-error"), "service_tls_untrusted");
         }
     }
-    // Without HTTP/2, which the handshake settles (ALPN), no gRPC service behind TLS is reached.
+    // ALPN must negotiate HTTP/2, or gRPC services behind TLS would be unreachable.
     let log = eventually("a line for the request", || async {
         Some(behind.program.log()).filter(|log| log.contains("\"protocol\":"))
     })

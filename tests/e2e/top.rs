@@ -1,4 +1,4 @@
-//! `piko top` at a pseudo-terminal, which script(1) makes: what it draws, and that the terminal is as it was after each end.
+//! `piko top` on a pseudo-terminal from script(1): its output, and terminal restoration on every exit path.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -9,7 +9,7 @@ use piko_test_support::program::{Node, run};
 
 use crate::piko;
 
-/// Runs `before piko top` at a terminal of 80×24, types `keys` once it has drawn, and returns all that came to the terminal.
+/// Runs `before piko top` on an 80×24 terminal, types `keys` after the first draw, and returns all terminal output.
 async fn at_terminal(before: &str, node: &Node, keys: &[u8]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("out");

@@ -1,4 +1,4 @@
-//! Spans, as a collector gets them by OTLP: one trace from the client's span to what the service reads.
+//! OTLP trace export: one trace from the client's span to the service.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -31,15 +31,15 @@ use tower_service::Service as _;
 
 use crate::piko;
 
-/// W3C's own example: a client that is traced.
+/// The example `traceparent` from the W3C specification, with the sampled flag set.
 const CLIENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
 /// Spans, each with the name of the program that sent it.
 #[derive(Clone, Default)]
 struct SpanLog(Arc<Mutex<Vec<(String, Span)>>>);
 
-/// Takes spans by both protocols, from whoever has its key: by gRPC with the server that OpenTelemetry's own definitions
-/// give, which collectors have, too.
+/// An OTLP collector for gRPC and HTTP that requires an API key. gRPC uses the server generated from OpenTelemetry's
+/// own definitions, as real collectors do.
 struct Collector {
     addr: SocketAddr,
     told: SpanLog,
@@ -59,7 +59,7 @@ impl Collector {
                 connections.spawn(async move {
                     let service = service_fn(|request| take(request, kept.clone()));
                     let http = auto::Builder::new(TokioExecutor::new());
-                    // A program that is killed says no goodbye.
+                    // A killed process does not close cleanly.
                     let _ = http.serve_connection(TokioIo::new(stream), service).await;
                 });
             }
@@ -67,7 +67,7 @@ impl Collector {
         Collector { addr, told, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// The spans of one trace, by program and name, once `count` of them are here.
+    /// Waits for `count` spans of a trace, and returns them by program and name.
     async fn trace(&self, id: &str, count: usize) -> HashMap<(String, String), Span> {
         let id = hex(id);
         eventually(&format!("{count} spans"), || async {
@@ -123,7 +123,7 @@ fn hex(text: &str) -> Vec<u8> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
 }
 
-/// Answers with the `traceparent` that it reads.
+/// Starts a service that echoes the `traceparent` header.
 async fn service() -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -145,7 +145,7 @@ fn word<'s>(span: &'s Span, key: &str) -> Option<&'s Value> {
     span.attributes.iter().find(|fact| fact.key == key)?.value.as_ref()?.value.as_ref()
 }
 
-/// The file that names the collector.
+/// Writes a configuration file that points at the collector.
 fn config(collector: &Collector, protocol: &str, ratio: f64) -> (tempfile::TempDir, String) {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("traces.yaml");
@@ -174,7 +174,7 @@ async fn a_request_over_two_nodes_is_one_trace_of_all_programs() {
         for node in &nodes {
             node.routes("traced", 200).await;
         }
-        // By the node that has no agent.
+        // Through the node without the agent.
         let headers = [("x-piko-endpoint", "traced"), ("traceparent", CLIENT)];
         let answer = client::get(nodes[1].proxy, "/a?secret=1", &headers).await.unwrap();
         let spans = collector.trace(&CLIENT[3..35], 5).await;
@@ -194,7 +194,7 @@ async fn a_request_over_two_nodes_is_one_trace_of_all_programs() {
             assert_eq!(span.parent_span_id, parent, "{protocol} {}", span.name);
             parent = span.span_id.clone();
         }
-        // And the service's own span is a part of the last.
+        // The last span is the parent of the service's span.
         assert_eq!(answer.text().len(), CLIENT.len());
         assert_eq!((hex(&answer.text()[36..52]), &answer.text()[53..]), (parent, "01"));
 
@@ -214,15 +214,15 @@ async fn a_failure_has_its_code_and_untraced_requests_have_no_span() {
     let (_dir, flag) = config(&collector, "grpc", 0.0);
     let mut nodes = cluster(piko(), 1, &[&flag]).await;
     let (addr, _service) = service().await;
-    // It would trace each of them, if it were asked.
+    // The agent would sample every request if it made the decision.
     let (_dir, all) = config(&collector, "grpc", 1.0);
     let mut agent = agent(piko(), nodes[0].upstream, &format!("traced/{addr}"), &[&all]);
     nodes[0].routes("traced", 200).await;
-    // Nobody has decided: the node says no, and the agent follows. The service may still trace it.
+    // No incoming decision: the node does not sample and the agent follows. The service may still start a trace.
     let answer = client::get(nodes[0].proxy, "/", &[("x-piko-endpoint", "traced")]).await.unwrap();
     assert_eq!(answer.status, 200);
     assert_eq!(answer.text(), "", "the service reads no traceparent");
-    // The client does not want it.
+    // The client opted out of sampling.
     let unsampled = CLIENT.replace("-01", "-00");
     let headers = [("x-piko-endpoint", "traced"), ("traceparent", unsampled.as_str())];
     assert_eq!(client::get(nodes[0].proxy, "/", &headers).await.unwrap().text(), unsampled);
@@ -230,7 +230,7 @@ async fn a_failure_has_its_code_and_untraced_requests_have_no_span() {
     let headers = [("x-piko-endpoint", "nobody"), ("traceparent", CLIENT)];
     let answer = client::get(nodes[0].proxy, "/", &headers).await.unwrap();
     assert_eq!(answer.status, 502);
-    // What is not sent yet is sent at the end.
+    // Pending spans are flushed at shutdown.
     agent.signal("TERM");
     agent.ended("the agent has said all").await;
     let node = nodes.pop().unwrap();
@@ -242,7 +242,7 @@ async fn a_failure_has_its_code_and_untraced_requests_have_no_span() {
     assert_eq!(collector.told.0.lock().len(), 1, "requests that are not traced have no span");
 }
 
-/// For an operator who has to look closer at a node that runs.
+/// Lets an operator raise the sample ratio on a running node.
 #[tokio::test]
 async fn a_reload_traces_another_part_of_the_requests() {
     let collector = Collector::start().await;

@@ -1,4 +1,4 @@
-//! Traps of the parts we build on (Pingora, h2, hyper): one regression test each.
+//! Regression tests for pitfalls in dependencies (Pingora, h2, hyper).
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -26,14 +26,14 @@ async fn path() -> (Node, Service, Program) {
     (node, service, agent)
 }
 
-/// The tunnel that was there at the start is there still.
+/// Asserts that the agent never reconnected.
 fn assert_same_tunnel(agent: &Program) {
     let log = agent.log();
     assert_eq!(log.matches("\"connected\"").count(), 1, "{log}");
     assert!(!log.contains("disconnected"), "{log}");
 }
 
-/// Trap 1: Pingora's custom path took a fast client's next request for more of the last one's body.
+/// Pingora's custom forwarding path can mistake a fast client's next request for more of the previous body.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_1_fast_keep_alive_clients_are_not_cut() {
     let (node, _service, agent) = path().await;
@@ -63,7 +63,7 @@ async fn trap_1_fast_keep_alive_clients_are_not_cut() {
     assert_same_tunnel(&agent);
 }
 
-/// Trap 2: h2's guard against rapid resets ended the tunnel when many clients hung up at once.
+/// h2's rapid reset protection can close the tunnel when many clients disconnect at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_2_clients_that_hang_up_at_once_do_not_end_the_tunnel() {
     let (node, _service, agent) = path().await;
@@ -83,7 +83,7 @@ async fn trap_2_clients_that_hang_up_at_once_do_not_end_the_tunnel() {
     assert_same_tunnel(&agent);
 }
 
-/// Trap 3: a header block far above h2's limit is an error of the connection, not of the request.
+/// h2 treats a header block far above its limit as a connection error, not a stream error.
 #[tokio::test]
 async fn trap_3_large_headers_are_refused_and_the_tunnel_lives() {
     let (node, _service, agent) = path().await;
@@ -98,7 +98,7 @@ async fn trap_3_large_headers_are_refused_and_the_tunnel_lives() {
     assert_same_tunnel(&agent);
 }
 
-/// Trap 3, downwards: more headers than Pingora parses.
+/// More headers than Pingora can parse.
 #[tokio::test]
 async fn trap_3_ten_thousand_headers_are_refused() {
     let (node, _service, agent) = path().await;
@@ -110,7 +110,7 @@ async fn trap_3_ten_thousand_headers_are_refused() {
     assert_same_tunnel(&agent);
 }
 
-/// Trap 5: Pingora lets HTTP/1.1 without `Host` through.
+/// Pingora accepts HTTP/1.1 without `Host`.
 #[tokio::test]
 async fn trap_5_http_1_1_without_host_is_refused() {
     let (node, _service, _agent) = path().await;
@@ -124,18 +124,18 @@ async fn trap_5_http_1_1_without_host_is_refused() {
     }
 }
 
-/// A WebSocket whose service closes is closed for the client, who waits for it (RFC 6455, 7.1.1).
+/// The service's TCP close must reach the client, which waits for it (RFC 6455, section 7.1.1).
 #[tokio::test]
 async fn a_websocket_closed_by_its_service_is_closed_for_the_client() {
     let (node, _service, _agent) = path().await;
     crate::walkthrough::websocket_echoes(node.proxy, "my-endpoint").await;
-    // An answer other than 101 passes as it is.
+    // A response other than 101 is forwarded unchanged.
     let upgrade = [NAMED, ("connection", "upgrade"), ("upgrade", "websocket")];
     let refused = get(node.proxy, "/other", &upgrade).await.unwrap();
     assert_eq!((refused.status, refused.text().as_str()), (403, "forbidden"));
 }
 
-/// Requests written ahead of their answers (RFC 9112, 9.3.2) are answered in order.
+/// See RFC 9112, section 9.3.2.
 #[tokio::test]
 async fn pipelined_requests_are_answered_in_order() {
     let (node, _service, _agent) = path().await;
@@ -144,7 +144,7 @@ async fn pipelined_requests_are_answered_in_order() {
     };
     let all = one("/bytes/7", "") + &one("/slow/100", "") + &one("/bytes/5", "Connection: close\r\n");
     let answer = within("all three", raw(node.proxy, all.as_bytes())).await.unwrap();
-    // The second has no length: its end is a chunk.
+    // The second response is chunked.
     let bodies = ["\r\n\r\n\0\0\0\0\0\0\0", "\r\n\r\n3\r\none\r\n0\r\n\r\n", "\r\n\r\n\0\0\0\0\0"];
     let answers: Vec<_> = answer.split("HTTP/1.1 ").skip(1).collect();
     assert_eq!(answers.len(), bodies.len(), "{answer}");

@@ -1,4 +1,4 @@
-//! An agent has tunnels to several nodes, and the loss of one is nothing to its clients.
+//! Redundant tunnels: an agent connects to several nodes, so clients do not notice the loss of one.
 
 use piko_test_support::client::get;
 use piko_test_support::eventually;
@@ -56,7 +56,7 @@ async fn one_of_two_tunnels_may_go_and_is_made_up_for() {
     }
     let mut lost = nodes.remove(holder);
     lost.program.kill();
-    // A request that was under way there may be lost with it; these are not.
+    // Requests in flight on the killed node may be lost, but new ones are not.
     for node in nodes.iter().cycle().take(60) {
         let answer = get(node.proxy, "/", &[NAMED]).await.unwrap();
         assert_eq!(answer.status, 200, "{}", answer.text());
@@ -64,7 +64,7 @@ async fn one_of_two_tunnels_may_go_and_is_made_up_for() {
     assert_eq!(has_two(&nodes).await, [1, 1]);
 }
 
-/// Where there is one node, a second tunnel to it is refused, and nobody is troubled.
+/// A second tunnel to the same node is refused, without logging an error.
 #[tokio::test]
 async fn with_one_node_there_is_one_tunnel() {
     let node = Node::start(piko(), &[], &[]);
@@ -82,7 +82,7 @@ async fn with_one_node_there_is_one_tunnel() {
     assert!(!log.contains("failed") && !log.contains("disconnected"), "{log}");
 }
 
-/// Two agents, one with two tunnels: each has half of the traffic all the same.
+/// Two agents, one with two tunnels. Each still gets half of the traffic.
 #[tokio::test]
 async fn an_agent_with_two_tunnels_gets_no_more_than_one_with_one() {
     let nodes = cluster(piko(), 3, &["--cluster.abort-if-join-fails=false"]).await;
@@ -107,17 +107,17 @@ async fn an_agent_with_two_tunnels_gets_no_more_than_one_with_one() {
         let answer = get(nodes[n % 3].proxy, "/", &[NAMED]).await.unwrap();
         assert_eq!(answer.status, 200, "{}", answer.text());
     }
-    // Counted by tunnels it would be 400; four deviations from that, and from 300.
+    // Weighting by tunnel would give 400. The bounds are four standard deviations from that and from 300.
     let share = services[0].served() - before;
     assert!((240..=350).contains(&share), "{share} of 600");
 }
 
-/// A message of an agent: it listens on an endpoint.
+/// Returns an agent's `listen` control message.
 pub(crate) fn listen(id: u32, endpoint: &str) -> String {
     format!("{{\"type\":\"listen\",\"id\":{id},\"endpoint\":\"{endpoint}\"}}\n")
 }
 
-/// An agent by hand, for what none of ours says. It is there until it is dropped.
+/// Connects a hand-written agent that sends arbitrary control messages. It stays connected until dropped.
 pub(crate) async fn agent_that_says(node: &Node, said: String) -> AbortOnDropHandle<()> {
     let mut stream = TcpStream::connect(node.upstream).await.unwrap();
     let upgrade = "Connection: Upgrade\r\nUpgrade: piko-tunnel";
@@ -137,7 +137,7 @@ pub(crate) async fn agent_that_says(node: &Node, said: String) -> AbortOnDropHan
     }))
 }
 
-/// Each change of an endpoint looks at all of its listeners: the end of a tunnel with thousands held up everybody.
+/// Each change to an endpoint scans all its listeners, so closing a tunnel with thousands would stall the node.
 #[tokio::test]
 async fn a_tunnel_listens_on_one_endpoint_a_few_times_at_most() {
     let node = Node::start(piko(), &[], &[]);

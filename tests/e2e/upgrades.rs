@@ -1,5 +1,5 @@
-//! Upgrades that are asked for with a body, as `docker exec` does: its options are the body, and the command's streams
-//! follow the 101.
+//! Upgrade requests with a body, as in `docker exec`: the body holds the options, and the command's streams follow the
+//! 101.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
 
-/// What a service read: the number of its connection, a request line, and the body's length.
+/// Recorded requests: connection number, request line and body length.
 type Requests = Arc<Mutex<Vec<(usize, String, usize)>>>;
 
-/// A service that behaves as dockerd does: it reads the options whole before it answers. Below `/exec/known` it
-/// switches, prompts unless it is to be quiet, and gives the input back when that has ended; anything else is answered
-/// by 404 on a connection that it keeps, whatever was asked for.
+/// Starts a service that, like dockerd, reads the whole body before it responds. Under `/exec/known` it switches
+/// protocols, sends a prompt unless the path has `/quiet`, and echoes the input after EOF. Other paths get a keep-alive
+/// 404.
 async fn dockerd() -> (SocketAddr, Requests, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -106,7 +106,7 @@ async fn docker_exec_works_over_one_node_and_two() {
     ] {
         let mut client = TcpStream::connect(node.proxy).await.unwrap();
         client.write_all(head("/exec/known/start", "tcp", &framing).as_bytes()).await.unwrap();
-        // The body in two parts, then what docker sends only when it has the 101.
+        // Send the body in two parts. Like docker, send the input only after the 101.
         let (one, two) = body.split_at(body.len() / 2);
         client.write_all(one.as_bytes()).await.unwrap();
         tokio::task::yield_now().await;
@@ -128,7 +128,7 @@ async fn docker_exec_works_over_one_node_and_two() {
     }
 }
 
-/// A service that declines keeps its connection. What is next on it must be a request of somebody's, whole.
+/// A service that declines an upgrade keeps the connection open. The body must not be parsed as another request.
 #[tokio::test]
 async fn what_follows_a_declined_upgrade_with_a_body_is_nobodys_request() {
     let node = Node::start(piko(), &[], &[]);
@@ -143,7 +143,7 @@ async fn what_follows_a_declined_upgrade_with_a_body_is_nobodys_request() {
     let _agent = piko_test_support::program::Program::start(piko(), &[&args[..], &[url]].concat());
     node.routes("docker", 404).await;
     let smuggled = "GET /smuggled HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: docker\r\n\r\n";
-    // The listener permits the one and not the other, whose request goes on without its upgrade.
+    // The listener permits only the first protocol. The second request is forwarded without its upgrade.
     for protocol in ["SPDY/3.1", "tcp"] {
         let framing = format!("Content-Length: {}", smuggled.len());
         let first = requests.lock().len();
@@ -194,7 +194,7 @@ async fn what_is_too_much_before_an_upgrade_is_refused() {
     assert_eq!(requests.lock().len(), before, "nothing of it reached the service");
 }
 
-/// A WebSocket's close frame would be input for the command, or its output; an end in order, the end of all of it.
+/// A WebSocket close frame would corrupt the command's input or output, and a clean close would look like completion.
 #[tokio::test]
 async fn a_leaving_node_says_nothing_of_its_own_in_a_protocol_it_does_not_know() {
     let node = Node::start(piko(), &[], &["--grace-period=1s"]);
@@ -203,7 +203,7 @@ async fn a_leaving_node_says_nothing_of_its_own_in_a_protocol_it_does_not_know()
     let _agent = agent(piko(), node.upstream, &format!("docker/{addr}"), &[]);
     node.routes("docker", 404).await;
     let mut client = TcpStream::connect(node.proxy).await.unwrap();
-    // Nothing has come: as far as bytes tell, a frame could begin here.
+    // No bytes have been sent, so the stream looks as if it were at a WebSocket frame boundary.
     client.write_all(head("/exec/known/quiet", "tcp", "Content-Length: 0").as_bytes()).await.unwrap();
     let mut seen = Vec::new();
     while !seen.ends_with(b"\r\n\r\n") {
@@ -215,7 +215,7 @@ async fn a_leaving_node_says_nothing_of_its_own_in_a_protocol_it_does_not_know()
     assert_eq!((rest, ended.kind()), (Vec::new(), std::io::ErrorKind::ConnectionReset));
 }
 
-/// It holds one of the endpoint's places. A client that says nothing more must not keep it.
+/// The request holds one of the endpoint's permits, which a silent client must not keep.
 #[tokio::test]
 async fn a_body_that_never_comes_before_an_upgrade_gives_its_place_back() {
     let node = Node::start(piko(), &[], &["--proxy.limits.per-endpoint=1"]);

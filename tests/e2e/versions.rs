@@ -32,7 +32,7 @@ async fn nodes_and_agents_of_the_last_release_work_with_todays() {
     }
     let service = Service::start("one").await;
     let behind = |name: &str| format!("{name}/{}", service.addr);
-    // Each agent at a node of the other version.
+    // Each agent connects to a node of the other version.
     let _new_agent = agent(piko(), old.upstream, &behind("new"), &[]);
     let _old_agent = agent(&last, new.upstream, &behind("old"), &[]);
     for node in [&old, &new] {

@@ -1,4 +1,4 @@
-//! Piko's walk-through, command by command, with real NGINX between the nodes and everyone else.
+//! The getting-started walkthrough of Piko in Go, command by command, with NGINX in front of the nodes.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,7 +18,7 @@ pub(crate) fn shipped(path: &str) -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
 }
 
-/// Bytes there and back over a WebSocket through `proxy`.
+/// Asserts that a WebSocket through `proxy` echoes messages and closes.
 pub(crate) async fn websocket_echoes(proxy: std::net::SocketAddr, endpoint: &str) {
     let mut request = format!("ws://{proxy}/ws").into_client_request().unwrap();
     request.headers_mut().insert("x-piko-endpoint", endpoint.parse().unwrap());
@@ -59,7 +59,7 @@ async fn pikos_commands_behind_nginx() {
     .await;
     assert_eq!(after.matches("endpoints: 1").count(), 2, "{after}");
     let holder = after.split("- id: ").find(|node| node.contains("upstreams: 1")).unwrap();
-    // An id of digits alone has quotes, as YAML wants it.
+    // YAML quotes an all-digit ID.
     let holder = holder.lines().next().unwrap().trim_matches('\'');
     let endpoints = status(&["proxy", "endpoints", "--forward", holder]);
     assert!(endpoints.starts_with("endpoints:\n  my-endpoint:\n  - 127.0.0.1:"), "{endpoints}");
@@ -67,7 +67,7 @@ async fn pikos_commands_behind_nginx() {
     for node in &nodes {
         node.routes("my-endpoint", 200).await;
     }
-    // Nine of each: every node gets three.
+    // Nine of each kind, three per node.
     for _ in 0..9 {
         let header = get(nginx.proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
         assert_eq!(header.status, 200, "{}", header.text());
@@ -116,7 +116,7 @@ async fn the_demo_runs_a_whole_cluster() {
         let answer = get(proxy, "/x", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
         assert!(answer.text().contains("GET /x"), "{}", answer.text());
     }
-    // What it prints runs as it is, though the program is on no PATH.
+    // The printed command runs as is, even though the binary is not on PATH.
     let log = demo.log();
     let status =
         log.lines().find(|line| line.contains("status cluster nodes")).expect("it is printed").trim();
@@ -125,7 +125,7 @@ async fn the_demo_runs_a_whole_cluster() {
         said.status.success() && String::from_utf8_lossy(&said.stdout).contains("status: active"),
         "{said:?}"
     );
-    // A second demo names the ports.
+    // A second demo reports the port conflict.
     let second = run(piko(), &["demo", &format!("--port-base={base}")]);
     let words = String::from_utf8_lossy(&second.stderr).into_owned();
     assert_eq!(second.status.code(), Some(1));
@@ -143,7 +143,7 @@ async fn the_demo_runs_a_whole_cluster() {
     })
     .await;
     websocket_echoes(proxy, "mine").await;
-    // An agent at a terminal is told the balancer's port, whichever that is.
+    // An agent on a terminal shows the load balancer's actual port.
     let line = format!("{} agent http typed 1 --connect.url=http://{upstream}", piko().display());
     let typed = Program::start("script".as_ref(), &["-qfc", &line, "/dev/null"].map(str::to_owned));
     let shown = format!("Try: curl http://localhost:{base} -H \"x-piko-endpoint: typed\"\r\n");

@@ -1,4 +1,4 @@
-//! The proxies that companies have on the way out: HTTP, HTTPS and SOCKS 5.
+//! Agent connections through egress proxies: HTTP, HTTPS and SOCKS5.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::piko;
 use crate::tls::Files;
 
-/// A proxy that runs, and what it was asked for.
+/// A running proxy: its address, the requests it received, and its task.
 type RunningProxy = (SocketAddr, UnboundedReceiver<String>, AbortOnDropHandle<()>);
 
-/// Serves each connection to a proxy.
+/// Starts a proxy that runs the handler for each connection.
 async fn serve<F: Future<Output = ()> + Send + 'static>(
     one: impl Fn(TcpStream, UnboundedSender<String>) -> F + Send + 'static,
 ) -> RunningProxy {
@@ -39,7 +39,7 @@ async fn serve<F: Future<Output = ()> + Send + 'static>(
     (addr, seen, task)
 }
 
-/// CONNECT only, with a password. Connects to `to`, or else where it is asked to. Tells the heads of its requests.
+/// Handles a password-protected CONNECT and reports its head. Connects to `to`, or else to the requested target.
 async fn connect(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     heads: UnboundedSender<String>,
@@ -67,7 +67,7 @@ async fn http_proxy(to: Option<SocketAddr>) -> RunningProxy {
     serve(move |stream, heads| connect(stream, heads, to)).await
 }
 
-/// The same behind TLS.
+/// Starts a CONNECT proxy behind TLS.
 async fn https_proxy(files: &Files) -> RunningProxy {
     let cert = CertificateDer::from_pem_file(files.path("cert")).unwrap();
     let key = PrivateKeyDer::from_pem_file(files.path("key")).unwrap();
@@ -76,7 +76,7 @@ async fn https_proxy(files: &Files) -> RunningProxy {
     serve(move |stream, heads| {
         let acceptor = acceptor.clone();
         async move {
-            // Of a client that does not trust it there is no more.
+            // The handshake fails if the client does not trust the certificate.
             if let Ok(stream) = acceptor.accept(stream).await {
                 connect(stream, heads, None).await;
             }
@@ -85,7 +85,7 @@ async fn https_proxy(files: &Files) -> RunningProxy {
     .await
 }
 
-/// RFC 1928, with a password (RFC 1929). Connects to `to`. Tells where it was asked to.
+/// Starts a SOCKS5 proxy (RFC 1928) with a password (RFC 1929). It reports the requested target and connects to `to`.
 async fn socks_proxy(to: SocketAddr) -> RunningProxy {
     serve(move |mut stream, targets| async move {
         let [_, methods] = read(&mut stream).await;
@@ -145,16 +145,16 @@ async fn an_agent_gets_through_an_http_proxy_with_a_password() {
     assert!(!refused.log().contains("wrong"), "{}", refused.log());
 }
 
-/// Installers and CI images set them, and the way out of a company is no other.
+/// Installers and CI images set these variables, and the proxy is often a corporate network's only egress.
 #[tokio::test]
 async fn an_agent_takes_the_proxy_that_the_environment_names() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
-    // The name has no address: only the proxy knows the way.
+    // The name does not resolve, so only the proxy can reach the node.
     let (addr, mut seen, _proxy) = http_proxy(Some(node.upstream)).await;
     let endpoint = format!("--endpoints=my-endpoint/{}", service.addr);
-    // One tunnel: a second one would ask the proxy again.
+    // One tunnel, because a second would send another CONNECT.
     let url = "--connect.url=http://tunnel.example.invalid:8001";
     let args = ["agent", &endpoint, "--connect.tunnels=1", url].map(str::to_owned);
     let named = |no_proxy: &str| {
@@ -172,13 +172,13 @@ async fn an_agent_takes_the_proxy_that_the_environment_names() {
     let log = through.log();
     assert_eq!(log.matches("HTTP_PROXY").count(), 1, "{log}");
     assert!(log.contains(&addr.to_string()) && !log.contains("password"), "{log}");
-    // Excepted: the agent tries by itself, and says that the name has no address.
+    // With a matching `NO_PROXY`, the agent connects directly and fails to resolve the name.
     let alone = named("example.invalid");
     eventually("it fails", || async { alone.log().contains("failed to connect").then_some(()) }).await;
     assert!(!alone.log().contains("HTTP_PROXY") && seen.try_recv().is_err(), "{}", alone.log());
 }
 
-/// As a client of TLS, the agent knows the proxy by the system's certificates or by its own configuration's.
+/// The agent verifies the proxy against the system roots or its configured roots.
 #[tokio::test]
 async fn an_agent_gets_through_an_https_proxy_that_it_knows() {
     let files = Files::make();

@@ -1,6 +1,6 @@
-//! WebSockets frame by frame, as the Autobahn suite tries them: fragments, control frames between them, close codes,
-//! bytes that are no text, reserved bits, large messages, single bytes. Whatever the peer makes of a frame, its client
-//! reads the same through one node, through two, and from the peer itself; and so the other way round.
+//! Frame-level WebSocket tests in the style of Autobahn: fragments, interleaved control frames, close codes, invalid
+//! UTF-8, reserved bits, large messages and single-byte writes. The client must read the same bytes directly, through
+//! one node, and through two.
 
 use std::net::SocketAddr;
 
@@ -24,11 +24,11 @@ const BINARY: u8 = 2;
 const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
-/// The last frame of its message. Without it, more fragments (opcode 0) follow.
+/// The FIN bit. Without it, continuation frames (opcode 0) follow.
 const LAST: u8 = 0x80;
 
-/// A peer with two manners: `/messages` reads messages, gives them back, and ends with the code that an error has;
-/// `/bytes` gives back each byte as it came, so that clients read whatever frames a service could send.
+/// Starts a WebSocket peer. `/messages` echoes messages and closes with the matching code on an error. `/bytes` echoes
+/// raw bytes, which tests arbitrary frames in the service-to-client direction.
 async fn peer() -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
@@ -50,7 +50,7 @@ async fn serve(stream: TcpStream) -> std::io::Result<()> {
             return Ok(());
         }
     }
-    // The client's frames come after this: nothing of them is in the buffer.
+    // The client sends frames only after the 101, so the buffer is empty.
     let mut stream = stream.into_inner();
     if !head.to_lowercase().contains("upgrade: websocket") {
         return stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").await;
@@ -78,13 +78,13 @@ async fn serve(stream: TcpStream) -> std::io::Result<()> {
         let _ = socket.close(Some(CloseFrame { code, reason: "".into() })).await;
         break;
     }
-    // An end in stages: bytes that nobody reads would reset the connection, and lose what was said.
+    // Lingering close: unread bytes would reset the connection and discard the output.
     let stream = socket.get_mut();
     stream.shutdown().await?;
     tokio::io::copy(stream, &mut tokio::io::sink()).await.map(drop)
 }
 
-/// A client's frame. `first`: its flags and opcode.
+/// Encodes a masked client frame. `first` holds the flags and opcode.
 fn frame(first: u8, payload: &[u8]) -> Vec<u8> {
     const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
     let mut frame = vec![first];
@@ -114,7 +114,7 @@ fn fragments(opcode: u8, message: &[u8], size: usize, between: &[u8]) -> Vec<u8>
     message.chunks(size).enumerate().flat_map(one).collect()
 }
 
-/// Name and bytes of each case. A close frame follows each of them.
+/// Returns the name and bytes of each case. The caller appends a close frame.
 fn cases() -> Vec<(String, Vec<u8>)> {
     let mut cases = Vec::new();
     let mut case = |name: String, frames: Vec<u8>| cases.push((name, frames));
@@ -167,7 +167,7 @@ fn cases() -> Vec<(String, Vec<u8>)> {
     cases
 }
 
-/// All that a client reads after the 101: its length, its beginning, and a digest of the whole.
+/// Returns the length, prefix and digest of everything the client reads after the 101.
 async fn outcome(to: SocketAddr, path: &str, frames: &[u8], pieces: usize) -> (usize, Vec<u8>, Vec<u8>) {
     let mut stream = TcpStream::connect(to).await.unwrap();
     stream.set_nodelay(true).unwrap();
@@ -204,7 +204,7 @@ async fn each_frame_passes_as_it_is() {
     }
     for (name, mut frames) in cases() {
         frames.extend(frame(LAST | CLOSE, &1000_u16.to_be_bytes()));
-        // Large ones in one piece alone.
+        // Only small cases are also sent byte by byte.
         let pieces = if frames.len() < 2_000 { &[usize::MAX, 1][..] } else { &[usize::MAX][..] };
         for (path, &pieces) in
             ["/messages", "/bytes"].iter().flat_map(|path| pieces.iter().map(move |n| (path, n)))

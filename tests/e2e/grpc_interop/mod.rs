@@ -1,4 +1,4 @@
-//! The cases of gRPC's interop tests, by tonic at both ends: direct, through one node and through two.
+//! The gRPC interop cases with tonic at both ends: direct, through one node, and through two.
 
 mod service;
 
@@ -24,7 +24,7 @@ const SUM: &str = "/interop.Test/Sum";
 const MESSAGE: &str = "test status message";
 const SPECIAL: &str = "\t\ntest with whitespace\r\nand Unicode BMP ☺ and non-BMP 😈\t\n";
 
-/// One way to the service.
+/// One path to the service.
 struct Way<'a> {
     name: &'static str,
     channel: Channel,
@@ -49,14 +49,14 @@ impl Way<'_> {
         self.client().await.streaming(requests, PathAndQuery::from_static(CALL), Json).await
     }
 
-    /// The service has let go of each call.
+    /// Waits until the service has no active calls.
     async fn all_ended(&self) {
         let active = || async { (self.service.active() == 0).then_some(()) };
         eventually(&format!("{}: the service's calls have ended", self.name), active).await;
     }
 }
 
-/// Messages that are sent as they are given, and the end of them when this is dropped.
+/// Returns a sender and its request stream. Dropping the sender ends the stream.
 fn messages() -> (tokio::sync::mpsc::UnboundedSender<Value>, impl Stream<Item = Value> + Send + 'static) {
     let (send, receive) = tokio::sync::mpsc::unbounded_channel();
     let next = async |mut receive: tokio::sync::mpsc::UnboundedReceiver<Value>| {
@@ -96,7 +96,7 @@ async fn server_streaming(way: &Way<'_>) {
     assert_eq!(lengths, [31_415, 9, 2_653, 58_979]);
 }
 
-/// The next is asked for when the last was answered.
+/// Each request is sent after the previous response arrives.
 async fn ping_pong(way: &Way<'_>) {
     let (send, requests) = messages();
     let ask = |size: usize| send.send(json!({"sizes": [size], "payload": payload(size / 2)})).unwrap();
@@ -124,7 +124,7 @@ async fn custom_metadata(way: &Way<'_>) {
         request.metadata_mut().insert_bin(TRAILING, MetadataValue::from_bytes(binary));
         request
     }
-    // tonic adds a unary answer's trailers to its metadata.
+    // tonic merges a unary response's trailers into its metadata.
     let answer = way.unary(CALL, with(json!({"sizes": [1]}), &binary)).await.unwrap();
     assert_eq!(answer.metadata().get(INITIAL).unwrap(), "test_initial_metadata_value");
     assert_eq!(answer.metadata().get_bin(TRAILING).unwrap().to_bytes().unwrap(), &binary[..]);
@@ -139,7 +139,7 @@ async fn custom_metadata(way: &Way<'_>) {
     assert_eq!(trailers.get_bin(TRAILING).unwrap().to_bytes().unwrap(), &binary[..]);
 }
 
-/// Without an answer, and after one.
+/// An error status before any response message, and after one.
 async fn statuses(way: &Way<'_>) {
     for (code, message) in [(Code::Unknown, MESSAGE), (Code::Unknown, SPECIAL), (Code::Aborted, "")] {
         let asks = json!({"status": {"code": i32::from(code), "message": message}});
@@ -177,7 +177,7 @@ async fn cancel_after_begin(way: &Way<'_>) {
 }
 
 async fn cancel_after_first_response(way: &Way<'_>) {
-    // hyper resets a stream when its answer is dropped and its request has ended; the service would answer for ever.
+    // hyper resets a stream when its response is dropped after the request has ended. The service would never end it.
     let requests = stream::iter([json!({"sizes": [31_415]}), json!({"sleep": true})]);
     let mut answers = way.streaming(Request::new(requests)).await.unwrap().into_inner();
     assert_eq!(length(&answers.message().await.unwrap().unwrap()), 31_415);
@@ -219,7 +219,7 @@ async fn tonic_interoperates_with_itself_through_the_tunnel() {
     }
 }
 
-/// A channel as people make them; the host names the endpoint.
+/// Connects a standard channel whose authority selects the endpoint.
 async fn channel(addr: SocketAddr) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://{addr}")).unwrap();
     endpoint

@@ -1,4 +1,4 @@
-//! The service of gRPC's interop tests, by tonic on hyper. Its messages are JSON: gRPC does not care.
+//! The gRPC interop service, on tonic and hyper. Messages are JSON, since gRPC is codec-agnostic.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 pub(super) const INITIAL: &str = "x-grpc-test-echo-initial";
 pub(super) const TRAILING: &str = "x-grpc-test-echo-trailing-bin";
 
-/// A message is a JSON value.
+/// JSON message codec.
 #[derive(Clone, Copy)]
 pub(super) struct Json;
 
@@ -65,11 +65,11 @@ impl Decoder for Json {
     }
 }
 
-/// It runs as long as it lives. `/interop.Test/`
+/// A running service, stopped on drop. Methods under `/interop.Test/`:
 ///
-/// - `Call`: answers each message with one payload for each of its `sizes`, with the status that it asks for, or never,
-///   if it is `{"sleep": true}`. A status that its first message asks for comes without a head of its own.
-/// - `Sum`: the bytes of all payloads, once they have all come.
+/// - `Call`: responds to each message with one payload per entry in `sizes`, with the requested status, or never for
+///   `{"sleep": true}`. A status requested by the first message is sent as Trailers-Only.
+/// - `Sum`: responds with the total size of all payloads when the request stream ends.
 pub(super) struct Service {
     pub(super) addr: SocketAddr,
     active: Arc<AtomicUsize>,
@@ -94,7 +94,7 @@ impl Service {
         Service { addr, active, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// Calls at work.
+    /// Number of calls in flight.
     pub(super) fn active(&self) -> usize {
         self.active.load(SeqCst)
     }
@@ -170,7 +170,7 @@ async fn called(mut requests: Streaming<Value>, active: Option<Active>) -> Resul
         return Err(status);
     }
     if first.as_ref().is_some_and(|first| first["sleep"] == true) {
-        // Not even a head: tonic's clients keep their deadline until that comes.
+        // Send no headers either: tonic clients enforce their deadline only until headers arrive.
         return std::future::pending().await;
     }
     let answers = stream::iter(first.map(Ok)).chain(requests).flat_map(move |request| {
@@ -183,7 +183,7 @@ async fn called(mut requests: Streaming<Value>, active: Option<Active>) -> Resul
     Ok(Response::new(answers.boxed()))
 }
 
-/// The status that a message asks for.
+/// Returns the status that a message requests.
 fn asked_for(request: &Value) -> Option<Status> {
     let code = request["status"]["code"].as_i64()?;
     let message = request["status"]["message"].as_str().unwrap_or_default();
@@ -213,7 +213,7 @@ async fn summed(mut requests: Streaming<Value>, active: Option<Active>) -> Resul
     Ok(Response::new(stream::iter([Ok(json!({"sum": sum}))]).boxed()))
 }
 
-/// Text of that length.
+/// Returns a string of `size` bytes.
 pub(super) fn payload(size: usize) -> String {
     "interop ".chars().cycle().take(size).collect()
 }

@@ -1,4 +1,4 @@
-//! The clients: a case over HTTP/1, and over HTTP/2.
+//! HTTP/1 and HTTP/2 clients that send a case.
 
 use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
@@ -19,11 +19,11 @@ use super::wire::{self, Error, ReadMessage, Reader, bytes, framed, head, paced, 
 
 const HOST: &str = "oracle.example:8000";
 
-/// Of a connection, bytes. h2 counts 256 of them for each frame that waits, and ends a connection that has no room for
-/// more: a body of single bytes, whose reader is late, is no attack here.
+/// Connection window in bytes. h2 charges 256 bytes per queued frame and closes the connection when that exceeds the
+/// window. A body of one-byte frames with a slow reader must not trigger this.
 pub(super) const WINDOW: u32 = 1 << 28;
 
-/// Fields of a request that are there in every version.
+/// Returns the request headers common to all HTTP versions.
 fn named(case: &Case) -> Fields {
     let mut fields = vec![("X-Piko-Endpoint".to_owned(), "oracle".to_owned())];
     fields.extend(case.fields.iter().cloned());
@@ -34,7 +34,7 @@ fn named(case: &Case) -> Fields {
     fields
 }
 
-/// Sends the request by HTTP/1, and reads the answer. `again`: the connection has to serve another request after it.
+/// Sends the case over HTTP/1 and reads the response. With `again`, also checks that the connection is reusable.
 pub(super) async fn by_1(to: SocketAddr, case: &Case, again: bool) -> Result<ReadMessage, Error> {
     let version = u8::from(case.version != Version::Http10);
     let mut fields = vec![("Host".to_owned(), HOST.to_owned())];
@@ -87,7 +87,7 @@ pub(super) async fn by_1(to: SocketAddr, case: &Case, again: bool) -> Result<Rea
         whole = [head, whole].concat();
     }
     let seen = {
-        // An answer may come before the request's end; the rest of it is refused, then.
+        // The response may arrive early, in which case writing the rest of the request fails.
         let sending = async {
             let _ = paced(&mut write, &whole, &case.pace).await;
             pending().await
@@ -114,7 +114,7 @@ pub(super) async fn by_1(to: SocketAddr, case: &Case, again: bool) -> Result<Rea
     Ok(seen)
 }
 
-/// The same by HTTP/2.
+/// Sends the case over HTTP/2 and reads the response.
 pub(super) async fn by_2(to: SocketAddr, case: &Case) -> Result<ReadMessage, Error> {
     let stream = TcpStream::connect(to).await?;
     stream.set_nodelay(true)?;
@@ -135,7 +135,7 @@ pub(super) async fn by_2(to: SocketAddr, case: &Case) -> Result<ReadMessage, Err
         client.send_request(request(case.method, &carried(&case.target), headers)?, end)?;
     let sending = async {
         if !end {
-            // A stream that takes no more has its answer, or breaks it.
+            // A send error is followed by a response or a reset, which the reader reports.
             let _ = send_body(send, case).await;
         }
         pending().await

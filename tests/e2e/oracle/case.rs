@@ -1,6 +1,6 @@
-//! A random request, and the answer that it asks its service for.
+//! Generator of random requests, each with the response that the service should send.
 //!
-//! Text of the wire is kept as Latin-1, a character a byte, so that nothing of it is lost.
+//! Wire text is stored as Latin-1, one character per byte, so that it is lossless.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ use proptest::option::weighted;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
-/// Chunks of a body.
+/// Maximum number of chunks per body.
 const MAX_CHUNKS: usize = 20_000;
 
 pub(super) type Fields = Vec<(String, String)>;
 
-/// What the client speaks. Directly, an HTTP/2 case is asked by HTTP/1.1: it is what the service knows.
+/// The client's HTTP version. Direct requests use HTTP/1.1 instead of HTTP/2 if the service only speaks HTTP/1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Version {
     Http10,
@@ -22,26 +22,26 @@ pub(super) enum Version {
     Http2,
 }
 
-/// How a body says where it ends.
+/// Body framing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Framing {
     None,
     Length,
     Chunked(Chunks),
-    /// With the connection. Answers only.
+    /// Close-delimited. Responses only.
     Close,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Chunks {
-    /// Bytes of each.
+    /// Bytes per chunk.
     pub(super) size: usize,
     pub(super) trailers: Fields,
-    /// `Trailer` names them.
+    /// Whether a `Trailer` header announces the trailers.
     pub(super) announced: bool,
 }
 
-/// A body; shown short.
+/// A body with abbreviated `Debug` output.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Body(pub(super) Vec<u8>);
 
@@ -53,48 +53,48 @@ impl fmt::Debug for Body {
     }
 }
 
-/// What a client does beside sending its request.
+/// Client behavior beyond sending the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Manner {
     Plain,
-    /// It waits with its body until it is told to go on.
+    /// Waits for `100 Continue` before sending the body.
     Expect,
-    /// It asks for this protocol, and speaks it if it may.
+    /// Requests an upgrade to this protocol.
     Upgrade(&'static str),
 }
 
-/// A cut between two writes, and whether time passes there: the other end reads what is before it by itself.
+/// Split points between writes. `true` pauses there, so that the peer reads the earlier bytes separately.
 pub(super) type Pace = Vec<(Index, bool)>;
 
-/// A request.
+/// A request and its scripted response.
 #[derive(Debug, Clone)]
 pub(super) struct Case {
     pub(super) version: Version,
-    /// By a node that has no agent: it goes through another.
+    /// Whether the request goes to the node without the agent, and is relayed.
     pub(super) relayed: bool,
     pub(super) method: &'static str,
     pub(super) target: String,
     pub(super) fields: Fields,
-    /// `Connection` names this one of them.
+    /// Index of the header that `Connection` nominates.
     pub(super) nominated: Option<Index>,
-    /// It says that it wants trailers (RFC 9110, section 6.5.1).
+    /// Whether the request has `TE: trailers` (RFC 9110, section 6.5.1).
     pub(super) te: bool,
     pub(super) manner: Manner,
     pub(super) framing: Framing,
-    /// What follows a switch of protocols, where there is one.
+    /// The request body, or the bytes sent after a protocol switch.
     pub(super) body: Body,
     pub(super) pace: Pace,
     pub(super) answer: HttpResponse,
 }
 
-/// What the service is asked to answer.
+/// A scripted response.
 #[derive(Debug, Clone)]
 pub(super) struct HttpResponse {
-    /// Before it has read the request's body.
+    /// Respond before reading the request body.
     pub(super) early: bool,
-    /// By a service that speaks HTTP/1.0.
+    /// Respond with HTTP/1.0.
     pub(super) old: bool,
-    /// 103s that come first.
+    /// 103 responses to send first.
     pub(super) hints: Vec<Fields>,
     pub(super) status: u16,
     pub(super) fields: Fields,
@@ -105,12 +105,12 @@ pub(super) struct HttpResponse {
 }
 
 impl Case {
-    /// The protocol that is switched to.
+    /// Returns whether the case switches protocols.
     pub(super) fn switches(&self) -> bool {
         matches!(self.manner, Manner::Upgrade(_)) && self.answer.status == 101
     }
 
-    /// Without what a service cannot be asked, or say, over HTTP/2: a switch of protocols, and what is of one connection.
+    /// Removes what HTTP/2 cannot express: upgrades and connection-specific behavior.
     fn for_h2_service(mut self) -> Case {
         if matches!(self.manner, Manner::Upgrade(_)) {
             self.manner = Manner::Plain;
@@ -125,12 +125,12 @@ impl Case {
     }
 }
 
-/// The name of a nominated field.
+/// Returns the name of the header that `Connection` nominates.
 pub(super) fn nominated(fields: &Fields, index: Option<Index>) -> Option<&str> {
     index.filter(|_| !fields.is_empty()).map(|index| index.get(fields).0.as_str())
 }
 
-/// Names that mean nothing to anybody on the way, in any case.
+/// Header names that no hop interprets, in mixed case.
 fn name() -> impl Strategy<Value = String> {
     prop_oneof![
         3 => "[Xx]-[A-Za-z0-9]{1,12}",
@@ -142,7 +142,7 @@ fn name() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Visible bytes with blanks inside; what is around a value is not part of it (RFC 9110, section 5.5).
+/// Visible bytes with inner whitespace. Surrounding whitespace is not part of a value (RFC 9110, section 5.5).
 fn value() -> impl Strategy<Value = String> {
     prop_oneof![
         1 => Just(String::new()),
@@ -154,7 +154,7 @@ fn value() -> impl Strategy<Value = String> {
 }
 
 fn fields() -> impl Strategy<Value = Fields> {
-    // Empty cookies are none: crumbs are joined by `; `.
+    // Empty cookies do not survive being joined with `; `.
     let some = |fields: &Fields| !fields.iter().any(|(name, value)| name == "Cookie" && value.is_empty());
     vec((name(), value()), 0..8).prop_filter("a cookie is not empty", some)
 }
@@ -176,7 +176,7 @@ fn body() -> impl Strategy<Value = Body> {
     .prop_map(Body)
 }
 
-/// Cuts a body that would have more chunks than a busy machine passes on in time.
+/// Truncates a body that would have too many chunks for a busy machine to forward in time.
 fn in_few_chunks(framing: Framing, mut body: Body) -> (Framing, Body) {
     if let Framing::Chunked(chunks) = &framing {
         body.0.truncate(chunks.size * MAX_CHUNKS);
@@ -188,7 +188,7 @@ fn pace() -> impl Strategy<Value = Pace> {
     vec((any::<Index>(), proptest::bool::weighted(0.3)), 0..4)
 }
 
-/// A path and a query as RFC 3986 has them, what browsers send beyond it, and what no URI may have.
+/// Request targets: valid per RFC 3986, invalid but sent by browsers, and plainly invalid.
 fn target() -> impl Strategy<Value = String> {
     let utf8 = |text: String| text.bytes().map(char::from).collect::<String>();
     prop_oneof![
@@ -211,7 +211,7 @@ fn answer() -> impl Strategy<Value = HttpResponse> {
         |((early, old, hints), (status, fields, nominated), framing, body, pace)| {
             let (framing, body) = match framing {
                 _ if status == 204 => (Framing::None, Body::default()),
-                // HTTP/1.0 knows no chunks.
+                // HTTP/1.0 has no chunked encoding.
                 Framing::Chunked(_) if old || status == 304 => (Framing::Length, body),
                 Framing::Close if status == 304 => (Framing::None, Body::default()),
                 framing => in_few_chunks(framing, body),
@@ -257,11 +257,11 @@ pub(super) fn cases() -> impl Strategy<Value = Case> {
                 _ if answer.status == 101 => (Framing::None, body),
                 (Framing::None, _) => (Framing::None, Body::default()),
                 _ if matches!(manner, Manner::Upgrade(_)) => (Framing::None, Body::default()),
-                // HTTP/1.0 knows no chunks.
+                // HTTP/1.0 has no chunked encoding.
                 (Framing::Chunked(_), Version::Http10) => (Framing::Length, body),
                 (framing, _) => in_few_chunks(framing, body),
             };
-            // Connections of HTTP/2 are named by nothing in a message.
+            // HTTP/2 has no `Connection` header.
             let nominated = nominated.filter(|_| version != Version::Http2);
             Case {
                 version,

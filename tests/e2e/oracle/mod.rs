@@ -1,8 +1,8 @@
-//! The same random request goes to a recording service directly and through a node, or two, and an agent. What the service
-//! reads and what the client reads may differ in the list of docs/request.md, "What is not passed as it came", and in
-//! nothing else: `may_be_heard` and `may_be_read` are that list.
+//! Differential test: each random request goes to a recording service both directly and through one or two nodes and an
+//! agent. The service and the client may only see the differences listed in docs/reference/http-behavior.md, which
+//! `normalize_request` and `normalize_response` implement.
 //!
-//! `PIKO_ORACLE_CASES` says how many, `PIKO_ORACLE_SEED` begins where a failure began; a failing case is shrunk.
+//! `PIKO_ORACLE_CASES` sets the number of cases and `PIKO_ORACLE_SEED` reproduces a run. Failing cases are shrunk.
 
 #![allow(clippy::print_stderr, reason = "a failed run can be run again by its seed")]
 
@@ -26,14 +26,14 @@ use wire::ReadMessage;
 
 use crate::piko;
 
-/// Enough to meet each pair of choices, in a few seconds; 100,000 take half an hour.
+/// Enough to cover each pair of choices in a few seconds. 100,000 cases take half an hour.
 const CASES: u32 = 600;
 
-/// Of one connection, not of the message (RFC 9110, section 7.6.1), and its framing, which each hop writes anew.
+/// Hop-by-hop headers (RFC 9110, section 7.6.1) and framing headers, which each hop rewrites.
 const CONNECTION: [&str; 7] =
     ["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 
-/// A target as tunnels carry it.
+/// Percent-encodes a target as the tunnel does.
 fn carried(target: &str) -> String {
     let query = target.find('?').unwrap_or(target.len());
     let encoded = |part: &str, not_here: &[char]| {
@@ -47,12 +47,12 @@ fn carried(target: &str) -> String {
     encoded(&target[..query], &['<', '>', '`']) + &encoded(&target[query..], &['<', '>', '"'])
 }
 
-/// Is it an id that a node takes from a client?
+/// Returns whether a node accepts `id` as a client's request ID.
 fn is_id(id: &str) -> bool {
     (1..=128).contains(&id.len()) && id.chars().all(|char| char.is_ascii_graphic())
 }
 
-/// `x-request-id` is the client's one, where it is good; else each service reads one that the node made.
+/// Checks `x-request-id`: a valid client ID is kept, otherwise the node generates one, which is removed here.
 fn settle_id(seen: &mut ReadMessage, case: &Case, direct: bool) -> Result<(), String> {
     const ID: &str = "x-request-id";
     let of = |fields: &Fields| {
@@ -71,7 +71,7 @@ fn settle_id(seen: &mut ReadMessage, case: &Case, direct: bool) -> Result<(), St
     Ok(())
 }
 
-/// The list, for requests.
+/// Removes the permitted differences from a request.
 fn may_be_heard(mut seen: ReadMessage, case: &Case) -> ReadMessage {
     seen.line = match seen.line.split_once(' ') {
         Some((method, target)) => format!("{method} {}", carried(target)),
@@ -89,7 +89,7 @@ fn may_be_heard(mut seen: ReadMessage, case: &Case) -> ReadMessage {
     seen.fields.extend(asked.map(|protocol| ("upgrade".to_owned(), protocol)));
     let length = case.framing == Framing::Length;
     seen.fields.retain(|(name, _)| name != "content-length" || length);
-    // Several are one (RFC 9113, section 8.2.3).
+    // Multiple `cookie` headers are joined (RFC 9113, section 8.2.3).
     let cookies: Vec<_> =
         seen.fields.iter().filter(|(name, _)| name == "cookie").map(|(_, value)| value.clone()).collect();
     seen.fields.retain(|(name, _)| name != "cookie");
@@ -102,7 +102,7 @@ fn may_be_heard(mut seen: ReadMessage, case: &Case) -> ReadMessage {
     settled(seen)
 }
 
-/// The list, for answers.
+/// Removes the permitted differences from a response.
 fn may_be_read(mut seen: ReadMessage, case: &Case) -> ReadMessage {
     let nominated = nominated(&case.answer.fields, case.answer.nominated).map(str::to_ascii_lowercase);
     let nominated = nominated.filter(|_| !case.switches());
@@ -130,7 +130,7 @@ fn may_be_read(mut seen: ReadMessage, case: &Case) -> ReadMessage {
     settled(seen)
 }
 
-/// The order of fields of different names means nothing (RFC 9110, section 5.3).
+/// Sorts headers by name, since the order of different names is not significant (RFC 9110, section 5.3).
 fn settled(mut seen: ReadMessage) -> ReadMessage {
     let sort = |fields: &mut Fields| fields.sort_by(|a, b| a.0.cmp(&b.0));
     sort(&mut seen.fields);
@@ -139,7 +139,7 @@ fn settled(mut seen: ReadMessage) -> ReadMessage {
     seen
 }
 
-/// What the service and the client read, as far as it has to be the same.
+/// Runs a case. Returns the normalized request seen by the service and response seen by the client.
 async fn exchange(
     case: &Case,
     to: SocketAddr,
@@ -171,12 +171,12 @@ fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// A different one at each run.
+/// Returns a different seed for each run.
 fn some_seed() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().subsec_nanos().into()
 }
 
-/// A recording service, and two nodes and an agent on the way to it.
+/// A recording service behind two nodes and an agent.
 struct Lab {
     runtime: tokio::runtime::Runtime,
     nodes: Vec<Node>,
@@ -185,12 +185,12 @@ struct Lab {
 }
 
 impl Lab {
-    /// `h2`: its service speaks HTTP/2.
+    /// With `h2`, the service speaks HTTP/2.
     fn open(h2: bool) -> Lab {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let (nodes, recorder, agent) = runtime.block_on(async {
-            // A service that answers 503 as it was ordered stays in use: nodes set none aside that is the only one.
+            // Scripted 503s cause no ejection, because the only upstream is never ejected.
             let nodes = cluster(piko(), 2, &["--proxy.access-log.disable"]).await;
             let recorder = if h2 { Recorder::start_h2().await } else { Recorder::start().await };
             let scheme = if h2 { "h2c" } else { "http" };
@@ -204,7 +204,7 @@ impl Lab {
         Lab { runtime, nodes, recorder, _agent: agent }
     }
 
-    /// Sends a case both ways. Fails where service or client read something else than directly.
+    /// Sends a case directly and through the tunnel, and fails if the service or client sees a difference.
     fn compare(&self, case: &Case) -> Result<(), String> {
         self.runtime.block_on(within(&format!("{case:?}"), async {
             let direct = exchange(case, self.recorder.addr, &self.recorder, true).await;
@@ -222,7 +222,7 @@ impl Lab {
     }
 }
 
-/// Random cases of `strategy`, by a service that speaks HTTP/2 or 1.
+/// Runs random cases from `strategy` against an HTTP/2 or HTTP/1 service.
 fn compare_all(h2: bool, strategy: &impl Strategy<Value = Case>) {
     let lab = Lab::open(h2);
     let cases = number("PIKO_ORACLE_CASES").and_then(|n| n.try_into().ok()).unwrap_or(CASES);
@@ -231,7 +231,7 @@ fn compare_all(h2: bool, strategy: &impl Strategy<Value = Case>) {
     let mut bytes = [1; 16];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
     let config = Config { cases, failure_persistence: None, max_shrink_iters: 2_000, ..Config::default() };
-    // Each byte of a body takes some numbers, and nobody guesses them: the quick generator will do.
+    // Bodies consume many random numbers and need no unpredictability, so use the fast generator.
     let mut runner = TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::XorShift, &bytes));
     let outcome = runner.run(strategy, |case| lab.compare(&case).map_err(TestCaseError::fail));
     if let Err(failure) = outcome {
@@ -249,7 +249,7 @@ fn a_request_to_an_http2_service_is_the_request_itself() {
     compare_all(true, &case::cases_for_h2_services());
 }
 
-/// What holds for one method, version and framing holds for all, whatever the service speaks.
+/// Covers every combination of method, version and framing, against both kinds of service.
 #[test]
 fn each_method_version_and_framing_passes_as_it_is() {
     for h2 in [false, true] {

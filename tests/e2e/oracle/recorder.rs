@@ -1,4 +1,4 @@
-//! A service that keeps what it reads, and answers what the case orders.
+//! A service that records requests and sends the case's scripted response.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::case::{Body, Fields, Framing, HttpResponse, nominated};
 use super::recorder_h2;
 use super::wire::{Error, ReadMessage, Reader, framed, head, paced};
 
-/// It runs as long as it lives.
+/// A running recorder, stopped on drop.
 pub(super) struct Recorder {
     pub(super) addr: SocketAddr,
     pub(super) speaks_h2: bool,
@@ -24,12 +24,12 @@ pub(super) struct Recorder {
 #[derive(Default)]
 pub(super) struct Shared {
     heard: Mutex<Option<ReadMessage>>,
-    /// The answer to requests that have `x-answer`. Cases come one after the other.
+    /// The response for requests with an `x-answer` header. Cases run sequentially.
     order: Mutex<Option<HttpResponse>>,
 }
 
 impl Shared {
-    /// The answer to a request, if it is the one that a case is about.
+    /// Returns the scripted response if the request belongs to the current case.
     pub(super) fn ordered(&self, seen: &ReadMessage) -> Option<HttpResponse> {
         self.order.lock().clone().filter(|_| seen.field("x-answer").is_some())
     }
@@ -40,7 +40,7 @@ impl Shared {
 }
 
 impl Recorder {
-    /// One that speaks HTTP/2 from the first byte.
+    /// Starts a recorder that speaks HTTP/2 with prior knowledge.
     pub(super) async fn start_h2() -> Recorder {
         let shared = Arc::<Shared>::default();
         let (addr, task) = recorder_h2::start(shared.clone()).await;
@@ -56,7 +56,7 @@ impl Recorder {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let recorder = recorder.clone();
-                // A client that is gone ends its connection; what it wanted to know, it says itself.
+                // Ignore connection errors: the client side reports any that matter.
                 connections.spawn(async move {
                     let _ = serve(stream, recorder).await;
                 });
@@ -66,7 +66,7 @@ impl Recorder {
         Recorder { addr, speaks_h2: false, shared, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// Forgets what was heard, and answers so from now on.
+    /// Clears the recorded request and sets the next response.
     pub(super) fn order(&self, answer: &HttpResponse) {
         *self.shared.heard.lock() = None;
         *self.shared.order.lock() = Some(answer.clone());
@@ -109,7 +109,7 @@ async fn serve(mut stream: TcpStream, shared: Arc<Shared>) -> Result<(), Error> 
             shared.hear(seen.clone());
             send(&mut write, &answer, &seen).await?;
             if answer.framing == Framing::Close && !seen.line.starts_with("HEAD ") {
-                // In stages (RFC 9112, section 9.6): the client shall read the answer.
+                // Lingering close (RFC 9112, section 9.6), so that the client can read the response.
                 write.shutdown().await?;
             }
             reader.body(&mut seen, true).await?;
@@ -118,7 +118,7 @@ async fn serve(mut stream: TcpStream, shared: Arc<Shared>) -> Result<(), Error> 
             shared.hear(seen.clone());
             send(&mut write, &answer, &seen).await?;
         }
-        // An answer to HEAD has no body that the connection's end could be the end of.
+        // A response to HEAD has no body, so it is never close-delimited.
         if answer.framing == Framing::Close && !seen.line.starts_with("HEAD ") || answer.old {
             return Ok(write.shutdown().await?);
         }

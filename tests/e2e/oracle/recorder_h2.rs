@@ -1,4 +1,4 @@
-//! The same service for agents that speak HTTP/2 to it.
+//! HTTP/2 variant of the recording service.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) async fn start(shared: Arc<Shared>) -> (SocketAddr, AbortOnDropHandle
         let mut connections = JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
             let shared = shared.clone();
-            // As over HTTP/1: a client that is gone says itself what it wanted to know.
+            // Ignore connection errors: the client side reports any that matter.
             connections.spawn(async move {
                 let _ = serve(stream, shared).await;
             });
@@ -63,7 +63,7 @@ async fn answer(
     send(&answer, &mut respond, head)
 }
 
-/// A request, as it would be read of HTTP/1.
+/// Reads a request into its HTTP/1 representation.
 async fn read(request: Request<RecvStream>) -> Result<ReadMessage, Error> {
     let (parts, mut body) = request.into_parts();
     let target = parts.uri.path_and_query().map_or("/", |target| target.as_str());
@@ -82,7 +82,7 @@ async fn read(request: Request<RecvStream>) -> Result<ReadMessage, Error> {
     Ok(seen)
 }
 
-/// What is ordered, in frames: a chunk a frame, and trailers in their own.
+/// Sends the scripted response with one DATA frame per chunk, then any trailers.
 fn send(answer: &HttpResponse, respond: &mut SendResponse<Bytes>, head: bool) -> Result<(), Error> {
     for hint in &answer.hints {
         let mut response = Response::builder().status(103).body(())?;

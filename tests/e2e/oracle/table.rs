@@ -1,4 +1,4 @@
-//! Every method, in every version of HTTP, with every framing of its request and of its answer.
+//! Exhaustive cases: every method, HTTP version, request framing and response framing.
 
 use super::case::{Body, Case, Chunks, Framing, HttpResponse, Manner, Version};
 
@@ -6,7 +6,7 @@ const METHODS: [&str; 10] =
     ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "PROPFIND", "BREW"];
 const VERSIONS: [Version; 3] = [Version::Http10, Version::Http11, Version::Http2];
 
-/// Each framing with its body: none, a length of 0 and of more, chunks without and with trailers.
+/// Each framing with a body: none, zero and nonzero length, chunked without and with trailers.
 fn framings() -> [(Framing, &'static str); 5] {
     let chunks = |trailers: &[(&str, &str)]| {
         let trailers = trailers.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
@@ -21,7 +21,7 @@ fn framings() -> [(Framing, &'static str); 5] {
     ]
 }
 
-/// Statuses whose answers may be framed so.
+/// Valid combinations of response status, framing and body.
 fn answers() -> Vec<(u16, Framing, &'static str)> {
     let mut all =
         vec![(204, Framing::None, ""), (304, Framing::None, ""), (200, Framing::Close, "to the end")];
@@ -32,13 +32,13 @@ fn answers() -> Vec<(u16, Framing, &'static str)> {
     all
 }
 
-/// One line of the table after the other, by this node and by that.
+/// Returns all combinations, alternating between the two nodes.
 pub(super) fn cases() -> Vec<Case> {
     let mut all = Vec::new();
     for method in METHODS {
         for version in VERSIONS {
             for (framing, body) in framings() {
-                // HTTP/1.0 knows no chunks.
+                // HTTP/1.0 has no chunked encoding.
                 if version == Version::Http10 && matches!(framing, Framing::Chunked(_)) {
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! Messages of HTTP/1 as bytes: written as a case says, in its pace, and read as they come.
+//! HTTP/1 wire format: a paced writer and an incremental reader.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use super::case::{Body, Fields, Framing, Pace};
 
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// A message that was read.
+/// A received message.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ReadMessage {
-    /// 103s before it.
+    /// Preceding 103 responses.
     pub(super) hints: Vec<Fields>,
     /// Method and target, or the status.
     pub(super) line: String,
-    /// Names in lower case.
+    /// Headers, with lowercase names.
     pub(super) fields: Fields,
     pub(super) body: Body,
     pub(super) trailers: Fields,
@@ -27,17 +27,17 @@ impl ReadMessage {
     }
 }
 
-/// The bytes of Latin-1 text.
+/// Encodes text as Latin-1.
 pub(super) fn bytes(text: &str) -> Vec<u8> {
     text.chars().map(|char| u8::try_from(u32::from(char)).expect("Latin-1")).collect()
 }
 
-/// Latin-1 text of bytes.
+/// Decodes bytes as Latin-1.
 pub(super) fn text(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
-/// A head: its line, its fields, and those that frame a body of this length.
+/// Serializes a start line, headers, and the framing headers for a body of `length` bytes.
 pub(super) fn head(line: &str, fields: &Fields, framing: &Framing, length: usize) -> Vec<u8> {
     let mut head = bytes(&format!("{line}\r\n"));
     let mut field = |name: &str, value: &str| head.extend(bytes(&format!("{name}: {value}\r\n")));
@@ -61,7 +61,7 @@ pub(super) fn names(trailers: &Fields) -> String {
     trailers.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// A body in its framing.
+/// Serializes a body with the given framing.
 pub(super) fn framed(framing: &Framing, body: &[u8]) -> Vec<u8> {
     let Framing::Chunked(chunks) = framing else { return body.to_vec() };
     let mut framed = Vec::with_capacity(body.len() * 2);
@@ -76,7 +76,7 @@ pub(super) fn framed(framing: &Framing, body: &[u8]) -> Vec<u8> {
     framed
 }
 
-/// Writes, cut where the case cuts.
+/// Writes `bytes`, split at the points in `pace`.
 pub(super) async fn paced(
     stream: &mut (impl AsyncWrite + Unpin),
     bytes: &[u8],
@@ -97,10 +97,10 @@ pub(super) async fn paced(
     Ok(())
 }
 
-/// A side of a connection from which messages are read.
+/// Reads messages from one side of a connection.
 pub(super) struct Reader<R> {
     stream: R,
-    /// Read and not yet taken.
+    /// Buffered bytes that are not parsed yet.
     bytes: Vec<u8>,
 }
 
@@ -109,7 +109,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Reader { stream, bytes: Vec::new() }
     }
 
-    /// More bytes; `false`: none come.
+    /// Reads more bytes. Returns `false` at EOF.
     async fn more(&mut self) -> Result<bool, Error> {
         let mut chunk = [0; 16_384];
         let n = self.stream.read(&mut chunk).await?;
@@ -122,7 +122,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         format!("broke off after {} bytes: {first}", self.bytes.len()).into()
     }
 
-    /// First line and fields.
+    /// Reads the start line and headers.
     pub(super) async fn head(&mut self) -> Result<(String, Fields), Error> {
         loop {
             if let Some((line, fields, end)) = parse_head(&self.bytes)? {
@@ -135,14 +135,14 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// A request's head; its body is read by [`Reader::body`].
+    /// Reads a request head. Use [`Reader::body`] for its body.
     pub(super) async fn request(&mut self) -> Result<ReadMessage, Error> {
         let (line, fields) = self.head().await?;
         let line = line.rsplit_once(' ').ok_or("a request line has three words")?.0.to_owned();
         Ok(ReadMessage { line, fields, ..ReadMessage::default() })
     }
 
-    /// Is it told to go on with its body? If not, its answer begins.
+    /// Returns whether the next response is `100 Continue`, without consuming it.
     pub(super) async fn goes_on(&mut self) -> Result<bool, Error> {
         const GO_ON: &[u8] = b"HTTP/1.1 100 ";
         while self.bytes.len() < GO_ON.len() {
@@ -153,7 +153,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Ok(self.bytes.starts_with(GO_ON))
     }
 
-    /// An answer to the end of its body. `bodiless`: whatever its head says, it has none.
+    /// Reads a complete response. With `bodiless`, expects no body regardless of the headers.
     pub(super) async fn answer(&mut self, bodiless: bool) -> Result<ReadMessage, Error> {
         let mut hints = Vec::new();
         loop {
@@ -176,7 +176,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// The body of a message whose head was read.
+    /// Reads the body of a message whose head has been read.
     pub(super) async fn body(&mut self, seen: &mut ReadMessage, request: bool) -> Result<(), Error> {
         if seen.field("transfer-encoding").is_some() {
             return self.chunks(seen).await;
@@ -201,7 +201,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             let size = text(&self.bytes[..end]);
             let size = usize::from_str_radix(&size, 16).map_err(|_| format!("no chunk's size: {size:?}"))?;
             if size == 0 {
-                // The trailers look like a head whose line is the last chunk's.
+                // Trailers parse like a head whose start line is the last chunk's size line.
                 seen.trailers = self.head().await?.1;
                 return Ok(());
             }
@@ -221,19 +221,19 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Ok(std::mem::replace(&mut self.bytes, rest))
     }
 
-    /// All that comes until the other side ends.
+    /// Reads until EOF.
     pub(super) async fn rest(&mut self) -> Result<Vec<u8>, Error> {
         while self.more().await? {}
         Ok(std::mem::take(&mut self.bytes))
     }
 
-    /// What was read beyond the last message.
+    /// Returns the bytes buffered beyond the last message.
     pub(super) fn left(&self) -> &[u8] {
         &self.bytes
     }
 }
 
-/// First line, fields, and where the head ends.
+/// Returns the start line, the headers and the length of the head.
 fn parse_head(bytes: &[u8]) -> Result<Option<(String, Fields, usize)>, Error> {
     let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(None) };
     let all = text(&bytes[..end]);

@@ -1,24 +1,24 @@
-//! Fuzzing on a stable compiler: the seeds of `tests/fuzz/corpus`, then damaged ones, for as long as it may take.
+//! Mutation fuzzing on stable Rust: runs the seeds in `tests/fuzz/corpus`, then mutated seeds for a fixed time.
 //!
-//! The same entry functions run under libFuzzer (`make fuzz`), which sees what its input reaches. This loop does
-//! not; it finds what is near, in every `cargo test`, and repeats itself: the same seed makes the same inputs.
+//! The same entry points run under coverage-guided libFuzzer (`make fuzz`). This loop has no coverage feedback, so it
+//! only finds shallow bugs, but it runs in every `cargo test` and is deterministic for a given seed.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Seconds for each target: `FUZZ_SECONDS`, or this.
+/// Seconds per target, unless `FUZZ_SECONDS` is set.
 const SECONDS: u64 = 1;
-/// Largest input made, bytes: damage to larger ones takes longer and finds no more.
+/// Maximum input size in bytes. Larger inputs are slower and find no more bugs.
 const LARGEST: usize = 16 << 10;
-/// Changes to one input at most.
+/// Maximum number of mutations per input.
 const CHANGES: u64 = 6;
 
-/// Runs `entry` on every seed of `target`, then on damaged seeds until the time is up. Does nothing where
-/// `FUZZ_TARGETS` names others.
+/// Runs `entry` on every seed of `target`, then on mutated seeds until the time is up. Does nothing if `FUZZ_TARGETS`
+/// is set and does not list `target`.
 ///
 /// # Panics
-/// If `entry` does; the input is kept in `tests/fuzz/artifacts/TARGET` then.
+/// If `entry` panics. The input is saved in `tests/fuzz/artifacts/TARGET`.
 pub fn run(target: &str, entry: impl Fn(&[u8])) {
     let chosen = std::env::var("FUZZ_TARGETS").unwrap_or_default();
     if !chosen.is_empty() && !chosen.split(' ').any(|one| one == target) {
@@ -34,7 +34,7 @@ pub fn run(target: &str, entry: impl Fn(&[u8])) {
     let words = words(&seeds);
     let mut random = Random(number("FUZZ_SEED", 1));
     while Instant::now() < until {
-        // The clock is looked at now and then only: most inputs take microseconds.
+        // Check the clock once per batch: most inputs take microseconds.
         for _ in 0..64 {
             one(&artifacts, &entry, &random.damaged(&seeds, &words));
         }
@@ -55,7 +55,7 @@ fn panic_said(kept: &Path, input: &[u8]) {
 }
 
 fn keep(artifacts: &Path, input: &[u8]) -> PathBuf {
-    // FNV-1a: a name for the file, no more.
+    // FNV-1a, only used to name the file.
     let hash = input.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
     });
@@ -64,7 +64,7 @@ fn keep(artifacts: &Path, input: &[u8]) -> PathBuf {
     file
 }
 
-/// In the order of their names, so that a run can be repeated.
+/// Reads the seeds, sorted by file name so that runs are reproducible.
 fn seeds(folder: &Path) -> Vec<Vec<u8>> {
     let Ok(entries) = std::fs::read_dir(folder) else { return Vec::new() };
     let mut files: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
@@ -72,7 +72,7 @@ fn seeds(folder: &Path) -> Vec<Vec<u8>> {
     files.iter().filter_map(|file| std::fs::read(file).ok()).collect()
 }
 
-/// What the seeds are made of: their words, their punctuation.
+/// Builds a dictionary of the words and punctuation in the seeds.
 fn words(seeds: &[Vec<u8>]) -> Vec<&[u8]> {
     let mut words: Vec<&[u8]> = seeds
         .iter()
@@ -96,7 +96,7 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// From 0 up to, but without `n`; 0 where there is nothing to choose from.
+    /// Returns a number in `0..n`, or 0 if `n` is 0.
     fn below(&mut self, n: usize) -> usize {
         (self.next() % n.max(1) as u64) as usize
     }
@@ -111,7 +111,7 @@ impl Random {
     }
 
     fn change(&mut self, input: &mut Vec<u8>, seeds: &[Vec<u8>], words: &[&[u8]]) {
-        /// Bytes that mean something somewhere, and both ends of numbers.
+        /// Common delimiters and boundary values.
         const BYTES: &[u8] = b"\0\x01\x7f\x80\xff\r\n\t \"'#$%&*+,-./09:;<=>?@AZ[\\]_az{|}~";
         let at = self.below(input.len());
         let end = (at + 1 + self.below(16)).min(input.len());

@@ -1,4 +1,4 @@
-//! The shipped files of `config/examples/balancers` on free ports, in front of nodes on free ports.
+//! Load balancers running the files in `config/examples/balancers`, rewritten to use free ports.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -9,25 +9,25 @@ use tokio::net::TcpStream;
 use crate::program::{Node, Program};
 use crate::{eventually, free_addr};
 
-/// A running balancer: its two ports.
+/// A running load balancer.
 pub struct Balancer {
     _program: Program,
     _dir: TempDir,
-    /// For clients.
+    /// Address for clients.
     pub proxy: SocketAddr,
-    /// For agents.
+    /// Address for agents.
     pub upstream: SocketAddr,
 }
 
 impl Balancer {
-    /// HAProxy with `file`.
+    /// Starts HAProxy with `file`.
     pub async fn haproxy(file: &Path, nodes: &[Node]) -> Balancer {
         let listen = |addr: SocketAddr| format!("bind {addr}\n");
         let run = |at: &str| vec!["-db".to_owned(), "-f".to_owned(), at.to_owned()];
         Balancer::start("/usr/sbin/haproxy", file, nodes, ["bind :8000\n", "bind :8001\n"], listen, run).await
     }
 
-    /// Caddy with `file`.
+    /// Starts Caddy with `file`.
     pub async fn caddy(file: &Path, nodes: &[Node]) -> Balancer {
         let listen = |addr: SocketAddr| format!("\nhttp://:{} {{\n\tbind {}\n", addr.port(), addr.ip());
         let run = |at: &str| ["run", "--adapter", "caddyfile", "--config", at].map(str::to_owned).into();

@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 client: one connection a request, everything that came back.
+//! Minimal HTTP client that opens one connection per request and buffers the response.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
-/// No request of a test takes longer, unless the test says so.
+/// Timeout for a whole request.
 const WITHIN: Duration = Duration::from_secs(20);
-/// Nothing follows an answer after such a pause.
+/// Idle time after which a raw response is considered complete.
 const QUIET: Duration = Duration::from_secs(2);
 
-/// What came back.
+/// A buffered response.
 #[derive(Debug, Clone)]
 pub struct HttpResponse {
-    /// The status.
+    /// Status code.
     pub status: u16,
-    /// The headers.
+    /// Response headers.
     pub headers: HeaderMap,
-    /// The whole body.
+    /// Complete body.
     pub body: Bytes,
 }
 
@@ -39,15 +39,15 @@ impl HttpResponse {
     }
 }
 
-/// Anything that can go wrong.
+/// Any client error.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// `GET`
+/// Sends a `GET` over HTTP/1.1.
 pub async fn get(addr: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Result<HttpResponse, Error> {
     send(addr, "GET", path, headers, Bytes::new()).await
 }
 
-/// Any method, with a body of known length.
+/// Sends an HTTP/1.1 request with a body of known length.
 pub async fn send(
     addr: SocketAddr,
     method: &str,
@@ -84,7 +84,7 @@ pub async fn send(
     tokio::time::timeout(WITHIN, exchange).await?
 }
 
-/// Sends bytes as they are and reads until the other end closes, or has begun to answer and is quiet for `QUIET`.
+/// Sends raw bytes and reads until the peer closes, or until a started response is idle for `IDLE_TIMEOUT`.
 pub async fn raw(addr: SocketAddr, bytes: &[u8]) -> Result<String, Error> {
     let mut stream = TcpStream::connect(addr).await?;
     stream.write_all(bytes).await?;
@@ -109,7 +109,7 @@ pub async fn get_h2(addr: SocketAddr, url: &str, headers: &[(&str, &str)]) -> Re
     send_h2(addr, request.body(())?, None).await
 }
 
-/// Any request over HTTP/2. Trailers are added to the headers.
+/// Sends a request over HTTP/2. Response trailers are merged into the headers.
 pub async fn send_h2(
     addr: SocketAddr,
     request: Request<()>,

@@ -1,10 +1,10 @@
-//! HTTP/2 by the frame (RFC 9113, section 4.1), for peers that do what no library would.
+//! Raw HTTP/2 frames (RFC 9113, section 4.1), for tests that need a misbehaving peer.
 
 #![allow(missing_docs, reason = "types and flags of frames have the names of RFC 9113, section 6")]
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-/// What a client sends first (RFC 9113, section 3.4).
+/// Client connection preface (RFC 9113, section 3.4).
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 pub const DATA: u8 = 0;
 pub const HEADERS: u8 = 1;
@@ -19,13 +19,13 @@ pub const CONTINUATION: u8 = 9;
 pub const END_STREAM: u8 = 1;
 pub const END_HEADERS: u8 = 4;
 pub const PADDED: u8 = 8;
-/// The flag of HEADERS that have a priority.
+/// The PRIORITY flag of a HEADERS frame.
 pub const PRIORITIZED: u8 = 32;
 
-/// One frame.
+/// Encodes a frame.
 ///
 /// # Panics
-/// If the payload has 16 MiB or more.
+/// If the payload is 16 MiB or larger.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).ok().filter(|length| length >> 24 == 0);
     let mut bytes = length.expect("a payload below 16 MiB").to_be_bytes()[1..].to_vec();
@@ -35,23 +35,23 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A frame that came.
+/// A received frame.
 pub struct Frame {
     pub kind: u8,
     pub payload: Vec<u8>,
 }
 
 impl Frame {
-    /// The 32 bits of the payload that begin at this byte: the code of RST_STREAM at 0, of GOAWAY at 4.
+    /// Reads a big-endian `u32` at this payload offset. The error code is at 0 in RST_STREAM and at 4 in GOAWAY.
     ///
     /// # Panics
-    /// If the payload ends before.
+    /// If the payload is too short.
     pub fn word(&self, at: usize) -> u32 {
         u32::from_be_bytes(self.payload[at..at + 4].try_into().expect("four bytes"))
     }
 }
 
-/// Reads the next frame, in two reads. `None`: the connection has ended.
+/// Reads the next frame, using two reads. Returns `None` if the connection is closed.
 pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> Option<Frame> {
     let mut head = [0; 9];
     stream.read_exact(&mut head).await.ok()?;
@@ -61,17 +61,17 @@ pub async fn read_frame(stream: &mut (impl AsyncRead + Unpin)) -> Option<Frame> 
     Some(Frame { kind, payload })
 }
 
-/// The header block of a request for `my-endpoint`, with more fields.
+/// Encodes the header block of a request for `my-endpoint`, with extra headers.
 pub fn request(method: &str, more: &[(&str, &str)]) -> Vec<u8> {
     let authority = (":authority", "my-endpoint.example");
     let own = [(":method", method), (":scheme", "http"), (":path", "/"), authority];
     block(&[&own, more].concat())
 }
 
-/// A header block of literals that are not indexed (RFC 7541, section 6.2.2).
+/// Encodes a header block as literals without indexing (RFC 7541, section 6.2.2).
 ///
 /// # Panics
-/// If a name or value has 128 bytes or more.
+/// If a name or value is 128 bytes or longer.
 pub fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     for (name, value) in fields {

@@ -1,5 +1,5 @@
-//! Hosts of one machine: a network namespace each, on a switch in a namespace of its own. Nothing of it is
-//! reachable from outside, and dropping it takes it all away.
+//! Simulated LAN: one network namespace per host, plus one for the bridge. It is unreachable from outside and is
+//! deleted on drop.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -7,14 +7,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::program::{Program, run};
 
-/// Some hosts on a switch.
+/// A set of hosts connected to one bridge.
 pub struct Lan {
     name: String,
     hosts: usize,
 }
 
 impl Lan {
-    /// Hosts 1 to `hosts`, or why there can be none: this needs root and `ip`.
+    /// Creates hosts 1 to `hosts`. Fails without root or the `ip` command.
     pub fn make(hosts: usize) -> Result<Lan, String> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("piko{}x{}", std::process::id(), NEXT.fetch_add(1, Ordering::SeqCst));
@@ -46,12 +46,12 @@ impl Lan {
 
     /// Starts a program on a host.
     pub fn start(&self, host: usize, program: &Path, args: &[&str]) -> Program {
-        // `ip` becomes the program, so its process is the program's.
+        // `ip` execs the program, so the PID is the program's.
         let words = self.words(host, program, args);
         Program::start(Path::new("ip"), &words)
     }
 
-    /// Runs a program on a host to its end.
+    /// Runs a program on a host to completion.
     pub fn run(&self, host: usize, program: &Path, args: &[&str]) -> Output {
         let words = self.words(host, program, args);
         run(Path::new("ip"), &words.iter().map(String::as_str).collect::<Vec<_>>())
@@ -64,13 +64,13 @@ impl Lan {
         start.into_iter().chain(args.iter().copied()).map(str::to_owned).collect()
     }
 
-    /// Cuts a host off: packets are lost, nothing is closed.
+    /// Partitions a host: its packets are dropped, but no connection is closed.
     pub fn cut(&self, host: usize) {
         ip(&["-n", &self.switch(), "link", "set", &format!("port{host}"), "nomaster"])
             .expect("a link can be cut");
     }
 
-    /// Connects it again.
+    /// Reconnects a partitioned host.
     pub fn heal(&self, host: usize) {
         let switch = self.switch();
         ip(&["-n", &switch, "link", "set", &format!("port{host}"), "master", "br0"])

@@ -1,4 +1,4 @@
-//! The harness of the end-to-end tests: real processes, real sockets, port 0 or a free one, no sleeping to wait.
+//! End-to-end test harness: real processes and sockets, free ports, and polling instead of sleeps.
 
 #![allow(clippy::print_stderr, reason = "a failed test shows what its processes wrote")]
 
@@ -15,13 +15,13 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long anything may take to become true: generous, since these machines are busy.
+/// Timeout for any wait. It is generous because test machines are often busy.
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Polls until `check` gives a value.
+/// Polls until `check` returns a value.
 ///
 /// # Panics
-/// With `what` if it does not within [`DEADLINE`].
+/// If [`DEADLINE`] passes first. The message includes `what`.
 pub async fn eventually<T, F>(what: &str, mut check: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
@@ -47,20 +47,20 @@ pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
     }
 }
 
-/// A port nobody listens on, TCP and UDP, and nobody else in this process will be given.
+/// Returns a loopback address whose port is free for TCP and UDP, and is not handed out again in this process.
 pub fn free_addr() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, free_ports(1)))
 }
 
-/// The first of `count` such ports in a row.
+/// Returns the first of `count` consecutive free ports.
 ///
-/// Below the range that systems give to outgoing connections (32768 and up on Linux): one of those would
-/// otherwise take a port between its choice and its use.
+/// The ports are below the ephemeral range (32768 and up on Linux), so that an outgoing connection cannot take one
+/// before it is bound.
 pub fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     const FIRST: u32 = 12_000;
     const PORTS: u32 = 20_000;
-    // Two test runs on one machine begin apart.
+    // Concurrent test runs start at different offsets.
     let begin = std::process::id().wrapping_mul(797);
     loop {
         let n = NEXT.fetch_add(count.into(), Ordering::SeqCst);

@@ -1,4 +1,4 @@
-//! The shipped `docs/demo/config/nginx.conf` on free ports, in front of nodes on free ports.
+//! NGINX running `docs/demo/config/nginx.conf`, rewritten to use free ports.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -10,20 +10,20 @@ use tokio::net::TcpStream;
 use crate::program::Node;
 use crate::{eventually, free_addr};
 
-/// A running NGINX: its three ports.
+/// A running NGINX.
 pub struct Nginx {
     child: Child,
     _dir: TempDir,
-    /// For clients.
+    /// Address for clients.
     pub proxy: SocketAddr,
-    /// For agents.
+    /// Address for agents.
     pub upstream: SocketAddr,
-    /// For status.
+    /// Address of the admin API.
     pub admin: SocketAddr,
 }
 
 impl Nginx {
-    /// Starts it with `conf`, whose `piko-N:800x` and `listen 800x` become these nodes' and free ports.
+    /// Starts NGINX with `conf`, replacing `piko-N:800x` with the nodes' addresses and `listen 800x` with free ports.
     pub async fn start(conf: &Path, nodes: &[Node]) -> Nginx {
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let [proxy, upstream, admin] = std::array::from_fn(|_| free_addr());
@@ -41,7 +41,7 @@ impl Nginx {
         }
         let at = dir.path();
         let mut head = format!("daemon off; pid {0}/pid; error_log {0}/error.log;\n", at.display());
-        // Started as root it would give its workers another user, who may not write here.
+        // Under root, workers would run as another user, who cannot write to this directory.
         head.push_str("master_process off;\n");
         let mut folders = String::new();
         for name in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"] {

@@ -1,4 +1,4 @@
-//! The real program as child processes: nodes, agents, one-off commands. Each is killed when dropped.
+//! Child processes for nodes, agents and one-off commands. Each is killed on drop.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -11,10 +11,10 @@ use tempfile::TempDir;
 
 use crate::{client, eventually, free_addr};
 
-/// Lines of a process's log that a failed test shows.
+/// Number of log lines printed per process when a test fails.
 const LOG_TAIL: usize = 40;
 
-/// The program, started by a shell: `before` goes before it, `after` behind its arguments.
+/// A shell wrapper that runs `before` ahead of the program and appends `after` to its arguments.
 pub struct ByShell {
     /// The script to start.
     pub path: PathBuf,
@@ -37,19 +37,19 @@ impl ByShell {
     }
 }
 
-/// A running process of ours.
+/// A running child process.
 pub struct Program {
     child: Child,
     dir: TempDir,
 }
 
 impl Program {
-    /// Starts `binary` with its output in a file.
+    /// Starts `binary` with stdout and stderr redirected to a file.
     pub fn start(binary: &Path, args: &[String]) -> Program {
         Program::start_with(binary, args, &[])
     }
 
-    /// Starts `binary` with more environment variables.
+    /// Starts `binary` with extra environment variables.
     pub fn start_with(binary: &Path, args: &[String], variables: &[(&str, String)]) -> Program {
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let log = File::create(dir.path().join("log")).expect("it can be written to");
@@ -65,29 +65,29 @@ impl Program {
         Program { child, dir }
     }
 
-    /// What it has written so far.
+    /// Returns the output so far.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
     }
 
-    /// Its process.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Sends it a signal by name: `TERM`, `STOP`, `CONT`.
+    /// Sends a signal by name, such as `TERM`, `STOP` or `CONT`.
     pub fn signal(&self, name: &str) {
         let sent = Command::new("kill").args(["-s", name, &self.pid().to_string()]).status();
         assert!(sent.is_ok_and(|status| status.success()), "kill -s {name} failed");
     }
 
-    /// Kills it at once.
+    /// Kills the process and reaps it.
     pub fn kill(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub async fn ended(&mut self, what: &str) -> ExitStatus {
         let child = &mut self.child;
         eventually(what, || {
@@ -97,7 +97,7 @@ impl Program {
         .await
     }
 
-    /// Resident memory, bytes.
+    /// Returns the resident set size in bytes.
     pub fn rss(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
         let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap_or_default();
@@ -117,28 +117,28 @@ impl Drop for Program {
     }
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion.
 pub fn run(binary: &Path, args: &[&str]) -> Output {
     Command::new(binary).args(args).stdin(Stdio::null()).output().expect("the program starts")
 }
 
-/// A node.
+/// A running node.
 pub struct Node {
-    /// Its process.
+    /// The node's process.
     pub program: Program,
-    /// For clients.
+    /// Address for clients.
     pub proxy: SocketAddr,
-    /// For agents.
+    /// Address for agents.
     pub upstream: SocketAddr,
-    /// For status.
+    /// Address of the admin API.
     pub admin: SocketAddr,
-    /// For membership.
+    /// Address for gossip.
     pub gossip: SocketAddr,
-    /// For other nodes.
+    /// Address for peer links.
     pub peer: SocketAddr,
     binary: PathBuf,
     args: Vec<String>,
-    /// Lines of its earlier processes' access logs about answers of 500 and above.
+    /// Access log lines with a 5xx status from before the last restart.
     errors: Vec<String>,
 }
 
@@ -151,12 +151,12 @@ impl Drop for Node {
 }
 
 impl Node {
-    /// Starts a node on free ports that joins `join`; returns at once. A bind address in `more` is taken instead.
+    /// Starts a node on free ports that joins `join`, without waiting for it. Bind addresses in `more` take precedence.
     pub fn start(binary: &Path, join: &[SocketAddr], more: &[&str]) -> Node {
         Node::start_with(binary, join, more, &[])
     }
 
-    /// The same with more environment variables, which a restart does without.
+    /// Like [`Node::start`], with extra environment variables. They do not survive a restart.
     pub fn start_with(
         binary: &Path,
         join: &[SocketAddr],
@@ -195,14 +195,14 @@ impl Node {
         }
     }
 
-    /// What it joins from its next start on.
+    /// Sets the addresses to join after the next restart.
     pub fn join_next(&mut self, join: &[SocketAddr]) {
         self.args.retain(|arg| !arg.starts_with("--cluster.join="));
         let join: Vec<_> = join.iter().map(ToString::to_string).collect();
         self.args.push(format!("--cluster.join={}", join.join(",")));
     }
 
-    /// Starts it again on its ports, after its end.
+    /// Starts the node again on the same ports after it has exited.
     pub fn restart(&mut self) {
         let log = self.program.log();
         let errors = log.lines().filter(|line| line.contains("\"status\":5"));
@@ -210,7 +210,7 @@ impl Node {
         self.program = Program::start(&self.binary, &self.args);
     }
 
-    /// Waits until `/ready` says 200.
+    /// Waits until `/ready` returns 200.
     pub async fn ready(&self) {
         eventually("the node is ready", || async {
             let answer = client::get(self.admin, "/ready", &[]).await.ok()?;
@@ -219,7 +219,7 @@ impl Node {
         .await;
     }
 
-    /// A status route as JSON; `Null` if it does not answer 200.
+    /// Fetches a status route as JSON. Returns `Null` unless the status is 200.
     pub async fn status(&self, path: &str) -> Value {
         match client::get(self.admin, path, &[]).await {
             Ok(answer) if answer.status == 200 => serde_json::from_slice(&answer.body).unwrap_or(Value::Null),
@@ -227,7 +227,7 @@ impl Node {
         }
     }
 
-    /// The statuses of all nodes it knows, sorted.
+    /// Returns the sorted statuses of all known nodes.
     pub async fn statuses(&self) -> Vec<String> {
         let nodes = self.status("/status/cluster/nodes").await;
         let nodes = nodes.as_array().cloned().unwrap_or_default();
@@ -236,12 +236,12 @@ impl Node {
         all
     }
 
-    /// Its id.
+    /// Returns the node ID.
     pub async fn id(&self) -> String {
         self.status("/status/cluster/nodes/local").await["id"].as_str().unwrap_or_default().to_owned()
     }
 
-    /// Waits until requests for the endpoint are answered with `status`.
+    /// Waits until requests for the endpoint return `status`.
     pub async fn routes(&self, endpoint: &str, status: u16) {
         eventually(&format!("{endpoint} answers {status}"), || async {
             let answer = client::get(self.proxy, "/", &[("x-piko-endpoint", endpoint)]).await.ok()?;
@@ -250,7 +250,7 @@ impl Node {
         .await;
     }
 
-    /// Waits until that many upstreams are connected to it.
+    /// Waits until `count` upstreams are connected.
     pub async fn upstreams(&self, count: usize) {
         eventually(&format!("{count} upstreams are connected"), || async {
             (self.metric("piko_upstreams_connected_upstreams").await == count as f64).then_some(())
@@ -269,7 +269,7 @@ impl Node {
     }
 }
 
-/// Starts that many nodes, all joined to each other and ready.
+/// Starts a cluster and waits until all nodes are ready and see each other.
 pub async fn cluster(binary: &Path, nodes: usize, more: &[&str]) -> Vec<Node> {
     let mut cluster: Vec<Node> = Vec::new();
     for _ in 0..nodes {

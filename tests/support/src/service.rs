@@ -1,4 +1,4 @@
-//! Services behind agents, in this process: echo, streams, uploads, WebSocket, and one that breaks off.
+//! In-process HTTP service for agents to forward to: echo, streaming, uploads, WebSocket and truncated responses.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -24,13 +24,13 @@ type Reply = Response<StreamBody<Chunks>>;
 
 /// A running service.
 ///
-/// - `/`: JSON of what arrived: `name`, `method`, `path`, `headers`, `body`.
-/// - `/bytes/N`: N bytes of a fixed pattern. `/broken`: a chunked body that breaks off.
-/// - `/upload`: `{"bytes", "sha256"}` of the request body. `/sse`: an event a second.
-/// - `/hold`: never answers, and reads nothing. `/slow/MS`: answers after that long. `/huge-headers`: 200 KiB of them.
-/// - `/ws`: a WebSocket that echoes bytes after its 101; anything else with `Upgrade` is answered 403.
+/// - `/`: echoes the request as JSON: `name`, `method`, `path`, `headers`, `body`.
+/// - `/bytes/N`: N bytes of a fixed pattern. `/broken`: a truncated chunked body.
+/// - `/upload`: `{"bytes", "sha256"}` of the request body. `/sse`: one event per second.
+/// - `/hold`: never reads or responds. `/slow/MS`: responds after MS ms. `/huge-headers`: 200 KiB of headers.
+/// - `/ws`: a WebSocket echo. An upgrade on any other path gets 403.
 pub struct Service {
-    /// Where it listens.
+    /// Listen address.
     pub addr: SocketAddr,
     counts: Arc<Counts>,
     _task: AbortOnDropHandle<()>,
@@ -54,7 +54,7 @@ impl Drop for Streaming {
 }
 
 impl Service {
-    /// Starts it. `name` tells services apart in their answers.
+    /// Starts the service. `name` identifies it in responses.
     pub async fn start(name: &'static str) -> Service {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has free ports");
         let addr = listener.local_addr().expect("a bound socket has an address");
@@ -80,22 +80,22 @@ impl Service {
         Service { addr, counts, _task: AbortOnDropHandle::new(task) }
     }
 
-    /// Requests so far.
+    /// Number of requests received.
     pub fn served(&self) -> usize {
         self.counts.served.load(SeqCst)
     }
 
-    /// Body bytes of `/bytes` so far.
+    /// Number of body bytes sent by `/bytes`.
     pub fn sent(&self) -> u64 {
         self.counts.sent.load(SeqCst)
     }
 
-    /// From now on answers everything with that status; 0: as it should again.
+    /// Overrides the status of all responses. 0 restores normal behavior.
     pub fn answer_with(&self, status: u16) {
         self.counts.status.store(status, SeqCst);
     }
 
-    /// Event streams open now.
+    /// Number of open event streams.
     pub fn streaming(&self) -> usize {
         self.counts.streaming.load(SeqCst)
     }
@@ -109,7 +109,7 @@ fn whole(text: impl Into<Bytes>) -> StreamBody<Chunks> {
     body(stream::iter([Ok(text.into())]))
 }
 
-/// The pattern of `/bytes/N`: enough to notice a chunk lost or swapped.
+/// The body of `/bytes/N`, patterned so that a lost or reordered chunk is detected.
 pub fn pattern(bytes: u64) -> impl Stream<Item = Result<Bytes, std::io::Error>> {
     let chunk: Bytes = (0..1u32 << 16).map(|n| (n / 7 % 251) as u8).collect::<Vec<_>>().into();
     stream::unfold((bytes, chunk), |(left, chunk)| async move {
@@ -146,7 +146,7 @@ async fn answer(name: &'static str, mut request: Request<Incoming>, counts: Arc<
         "/upload" => upload(request).await,
         "/broken" => {
             let parts = [Ok(Bytes::from_static(b"begin")), Err(std::io::Error::other("broken on purpose"))];
-            // The first part has to be out before the connection is cut.
+            // Let the first chunk flush before aborting the connection.
             let parts = stream::iter(parts).then(|part| async {
                 if part.is_err() {
                     tokio::time::sleep(Duration::from_millis(200)).await;
