@@ -9,7 +9,7 @@ use serde_json::json;
 use crate::piko;
 
 #[tokio::test]
-async fn routes_of_the_admin_port() {
+async fn admin_routes_return_expected_statuses() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     for (path, status) in [
@@ -27,7 +27,7 @@ async fn routes_of_the_admin_port() {
 }
 
 #[tokio::test]
-async fn a_node_that_waits_for_its_cluster_is_not_ready() {
+async fn node_is_not_ready_until_it_joins() {
     let nobody = piko_test_support::free_addr();
     let node = Node::start(piko(), &[nobody], &[]);
     eventually("the admin port answers", || async { get(node.admin, "/health", &[]).await.ok() }).await;
@@ -35,7 +35,7 @@ async fn a_node_that_waits_for_its_cluster_is_not_ready() {
 }
 
 #[tokio::test]
-async fn forward_asks_the_other_node() {
+async fn forward_queries_another_node() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
@@ -56,34 +56,34 @@ async fn forward_asks_the_other_node() {
 }
 
 #[tokio::test]
-async fn status_commands_in_every_shape() {
+async fn status_commands_support_every_output_format() {
     let nodes = cluster(piko(), 2, &[]).await;
     let url = format!("http://{}", nodes[0].admin);
     let id = nodes[0].id().await;
-    let say = |args: &[&str]| {
+    let cli = |args: &[&str]| {
         let output = run(piko(), &[args, &["--server.url", &url]].concat());
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     };
     // Peer links take a moment to propagate.
     eventually("both links are known", || async {
-        (say(&["status", "cluster", "nodes"]).matches("links:\n  - ").count() == 2).then_some(())
+        (cli(&["status", "cluster", "nodes"]).matches("links:\n  - ").count() == 2).then_some(())
     })
     .await;
-    let yaml = say(&["status", "cluster", "nodes"]);
+    let yaml = cli(&["status", "cluster", "nodes"]);
     assert!(yaml.starts_with("nodes:\n- id: "), "{yaml}");
     for key in ["status: active", "proxy_addr: ", "admin_addr: ", "endpoints: 0", "upstreams: 0"] {
         assert_eq!(yaml.matches(key).count(), 2, "{key} in {yaml}");
     }
-    let today = say(&["server", "status", "cluster", "nodes"]);
-    assert_eq!(today, yaml, "both spellings");
+    let nested = cli(&["server", "status", "cluster", "nodes"]);
+    assert_eq!(nested, yaml, "both spellings");
     let json: serde_json::Value =
-        serde_json::from_str(&say(&["status", "cluster", "nodes", "-o", "json"])).unwrap();
+        serde_json::from_str(&cli(&["status", "cluster", "nodes", "-o", "json"])).unwrap();
     assert_eq!(json.as_array().map(Vec::len), Some(2));
-    let table = say(&["status", "cluster", "nodes", "--output", "table"]);
+    let table = cli(&["status", "cluster", "nodes", "--output", "table"]);
     assert!(table.starts_with("ID ") && table.lines().count() == 3, "{table}");
-    assert!(say(&["status", "cluster", "node", &id]).contains(&id));
-    assert!(say(&["status", "proxy", "endpoints", "--forward", &id]).contains("endpoints: {}"));
+    assert!(cli(&["status", "cluster", "node", &id]).contains(&id));
+    assert!(cli(&["status", "proxy", "endpoints", "--forward", &id]).contains("endpoints: {}"));
 
     let unknown = run(piko(), &["status", "cluster", "node", "nobody", "--server.url", &url]);
     assert_eq!(unknown.status.code(), Some(1));
@@ -97,30 +97,30 @@ async fn status_endpoints_shows_all_nodes() {
     let service = Service::start("one").await;
     let (first, second) = (nodes[0].id().await, nodes[1].id().await);
     let url = format!("http://{}", nodes[0].admin);
-    let ask = |more: &[&str]| {
-        let words = [&["status", "endpoints", "--server.url", &url], more].concat();
-        let output = std::process::Command::new(piko()).args(words).env("COLUMNS", "40").output().unwrap();
+    let list_endpoints = |more: &[&str]| {
+        let args = [&["status", "endpoints", "--server.url", &url], more].concat();
+        let output = std::process::Command::new(piko()).args(args).env("COLUMNS", "40").output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    assert_eq!(ask(&[]), "no agent listens on an endpoint\n");
+    assert_eq!(list_endpoints(&[]), "no agent listens on an endpoint\n");
     let tunnels = "--connect.tunnels=1";
     let _here = agent(piko(), nodes[0].upstream, &format!("a/{}", service.addr), &[tunnels]);
     let _there = agent(piko(), nodes[1].upstream, &format!("b/{}", service.addr), &[tunnels]);
     eventually("both endpoints are known", || async {
-        let rows: serde_json::Value = serde_json::from_str(&ask(&["-o", "json"])).unwrap();
+        let rows: serde_json::Value = serde_json::from_str(&list_endpoints(&["-o", "json"])).unwrap();
         let row = |name, node: &String| json!({ "endpoint": name, "protocol": "http", "upstreams": 1, "nodes": [node] });
         (rows == json!([row("a", &first), row("b", &second)])).then_some(())
     })
     .await;
-    let table = ask(&[]);
+    let table = list_endpoints(&[]);
     assert!(table.starts_with("ENDPOINT  PROTOCOL  UPSTREAMS  NODES\na         http      1"), "{table}");
     assert!(table.lines().all(|line| line.len() <= 40) && !table.contains('\u{1b}'), "{table}");
 
     // `--watch` prints the table repeatedly.
-    let words = ["status", "cluster", "nodes", "--watch=1", "--server.url", &url];
+    let args = ["status", "cluster", "nodes", "--watch=1", "--server.url", &url];
     let mut watch = std::process::Command::new(piko());
-    let mut watch = watch.args(words).stdout(std::process::Stdio::piped()).spawn().unwrap();
+    let mut watch = watch.args(args).stdout(std::process::Stdio::piped()).spawn().unwrap();
     let mut lines = std::io::BufRead::lines(std::io::BufReader::new(watch.stdout.take().unwrap()));
     let heads = lines.by_ref().map(Result::unwrap).filter(|line| line.starts_with("ID ")).take(2).count();
     assert_eq!(heads, 2);
@@ -129,7 +129,7 @@ async fn status_endpoints_shows_all_nodes() {
 }
 
 #[tokio::test]
-async fn metrics_count_what_happened() {
+async fn metrics_count_requests_and_errors() {
     let node = Node::start(piko(), &[], &[]);
     let service = Service::start("one").await;
     node.ready().await;
@@ -149,17 +149,17 @@ async fn metrics_count_what_happened() {
         (node.metric("piko_proxy_requests_in_flight").await == 0.0).then_some(())
     })
     .await;
-    let of_endpoint = |what: &str| {
+    let endpoint_metric = |what: &str| {
         let (name, node) = (format!("piko_endpoint_{what}"), &node);
         async move { node.metric(&name).await }
     };
-    let requests = of_endpoint("requests_total{class=\"2xx\",endpoint=\"my-endpoint\"}").await;
+    let requests = endpoint_metric("requests_total{class=\"2xx\",endpoint=\"my-endpoint\"}").await;
     assert!(requests >= 5.0, "{requests}");
-    assert!(of_endpoint("bytes_total{direction=\"out\",endpoint=\"my-endpoint\"}").await > 5.0 * 50.0);
-    assert_eq!(of_endpoint("requests_in_flight{endpoint=\"my-endpoint\"}").await, 0.0);
-    assert_eq!(of_endpoint("request_latency_seconds_count{endpoint=\"my-endpoint\"}").await, requests);
-    let (open, most) = (node.metric("process_open_fds").await, node.metric("process_max_fds").await);
-    assert!(open > 10.0 && open < most, "{open} of {most}");
+    assert!(endpoint_metric("bytes_total{direction=\"out\",endpoint=\"my-endpoint\"}").await > 5.0 * 50.0);
+    assert_eq!(endpoint_metric("requests_in_flight{endpoint=\"my-endpoint\"}").await, 0.0);
+    assert_eq!(endpoint_metric("request_latency_seconds_count{endpoint=\"my-endpoint\"}").await, requests);
+    let (open, max) = (node.metric("process_open_fds").await, node.metric("process_max_fds").await);
+    assert!(open > 10.0 && open < max, "{open} of {max}");
     let metrics = get(node.admin, "/metrics", &[]).await.unwrap().text();
     let id = node.id().await;
     let entries = format!("piko_gossip_entries{{deleted=\"false\",internal=\"false\",node_id=\"{id}\"}} 3");
@@ -168,7 +168,7 @@ async fn metrics_count_what_happened() {
 
 /// Otherwise a client or agent could create unbounded time series by inventing endpoint names.
 #[tokio::test]
-async fn figures_by_endpoint_are_bounded_and_names_that_nobody_has_take_no_place() {
+async fn endpoint_metrics_are_bounded_and_skip_unknown_names() {
     let node = Node::start(piko(), &[], &["--metrics.max-endpoints=1"]);
     let service = Service::start("one").await;
     node.ready().await;
@@ -180,13 +180,13 @@ async fn figures_by_endpoint_are_bounded_and_names_that_nobody_has_take_no_place
     for name in ["one.s3", "two.s3", "second"] {
         node.routes(name, 200).await;
     }
-    let good = |name: &str| {
+    let successes = |name: &str| {
         let name = format!("piko_endpoint_requests_total{{class=\"2xx\",endpoint=\"{name}\"}}");
         let node = &node;
         async move { node.metric(&name).await }
     };
     eventually("both are counted", || async {
-        (good("*.s3").await >= 2.0 && good("(other)").await >= 1.0).then_some(())
+        (successes("*.s3").await >= 2.0 && successes("(other)").await >= 1.0).then_some(())
     })
     .await;
     let text = get(node.admin, "/metrics", &[]).await.unwrap().text();
@@ -204,7 +204,7 @@ async fn figures_by_endpoint_are_bounded_and_names_that_nobody_has_take_no_place
 }
 
 #[tokio::test]
-async fn an_agents_own_port_shows_its_metrics() {
+async fn agent_serves_its_own_metrics() {
     let node = Node::start(piko(), &[], &[]);
     let service = Service::start("one").await;
     node.ready().await;
@@ -231,7 +231,7 @@ async fn an_agents_own_port_shows_its_metrics() {
 
 /// Keeps a rollout from replacing a working agent with one whose token is invalid.
 #[tokio::test]
-async fn an_agent_without_a_tunnel_is_alive_and_not_ready() {
+async fn agent_without_a_tunnel_is_live_but_not_ready() {
     let (nobody, own) = (piko_test_support::free_addr(), piko_test_support::free_addr());
     let bind = format!("--server.bind-addr={own}");
     let _agent = agent(piko(), nobody, "my-endpoint/1", &["--server.enabled", &bind]);

@@ -18,7 +18,7 @@ struct Clients {
 }
 
 impl Clients {
-    async fn ask(&self, node: &Node, client: usize) -> HttpResponse {
+    async fn request(&self, node: &Node, client: usize) -> HttpResponse {
         let (name, value) = &self.headers[client];
         let headers = [("x-piko-endpoint", self.endpoint), (*name, value.as_str())];
         get(node.proxy, "/", &headers).await.unwrap()
@@ -30,9 +30,9 @@ impl Clients {
         for client in 0..CLIENTS {
             let mut got = Vec::new();
             for node in nodes.iter().chain(nodes) {
-                let answer = self.ask(node, client).await;
-                assert_eq!(answer.header("set-cookie"), "", "{}: it is known", self.endpoint);
-                got.push((answer.status == 200).then(|| name(&answer))?);
+                let response = self.request(node, client).await;
+                assert_eq!(response.header("set-cookie"), "", "{}: it is known", self.endpoint);
+                got.push((response.status == 200).then(|| name(&response))?);
             }
             got.dedup();
             let [service] = &got[..] else { return None };
@@ -42,14 +42,14 @@ impl Clients {
     }
 
     /// Like `services`, but requires the same result twice, because an agent may connect during a pass.
-    async fn settled(&self, nodes: &[Node]) -> Option<Vec<String>> {
+    async fn stable_services(&self, nodes: &[Node]) -> Option<Vec<String>> {
         let services = self.services(nodes).await?;
         (self.services(nodes).await? == services).then_some(services)
     }
 }
 
-fn name(answer: &HttpResponse) -> String {
-    let seen: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
+fn name(response: &HttpResponse) -> String {
+    let seen: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
     seen["name"].as_str().unwrap().to_owned()
 }
 
@@ -69,7 +69,7 @@ fn config() -> (tempfile::TempDir, String) {
 
 /// Two nodes with one agent each. One agent is killed, then a new one connects.
 #[tokio::test]
-async fn a_client_keeps_its_agent_on_all_nodes_and_gets_another_only_when_that_is_gone() {
+async fn clients_stick_to_one_agent_until_it_disconnects() {
     let (_dir, config) = config();
     let nodes = cluster(piko(), 2, &[&config]).await;
     let services = [Service::start("one").await, Service::start("two").await, Service::start("three").await];
@@ -86,8 +86,8 @@ async fn a_client_keeps_its_agent_on_all_nodes_and_gets_another_only_when_that_i
     };
     let mut cookies = Vec::new();
     for n in 0..CLIENTS {
-        let answer = get(nodes[n % 2].proxy, "/", &[("x-piko-endpoint", "by-cookie")]).await.unwrap();
-        let given = answer.header("set-cookie").to_owned();
+        let response = get(nodes[n % 2].proxy, "/", &[("x-piko-endpoint", "by-cookie")]).await.unwrap();
+        let given = response.header("set-cookie").to_owned();
         let (cookie, rest) = given.split_once("; ").unwrap();
         assert!(cookie.starts_with("at=") && rest == "Path=/; HttpOnly; SameSite=Lax", "{given}");
         cookies.push(("cookie", format!("seen=1; {cookie}")));
@@ -101,7 +101,7 @@ async fn a_client_keeps_its_agent_on_all_nodes_and_gets_another_only_when_that_i
     let mut before = BTreeMap::new();
     for kind in &kinds {
         let services = eventually("all nodes agree, and both services are used", || async {
-            let services = kind.settled(&nodes).await?;
+            let services = kind.stable_services(&nodes).await?;
             (services.contains(&"one".into()) && services.contains(&"two".into())).then_some(services)
         })
         .await;
@@ -118,7 +118,7 @@ async fn a_client_keeps_its_agent_on_all_nodes_and_gets_another_only_when_that_i
     let _third = serve(&nodes, 0, &services[2]);
     for kind in &kinds {
         let after = eventually("all nodes agree, and the new service is used", || async {
-            let services = kind.settled(&nodes).await?;
+            let services = kind.stable_services(&nodes).await?;
             services.contains(&"three".into()).then_some(services)
         })
         .await;
@@ -128,7 +128,7 @@ async fn a_client_keeps_its_agent_on_all_nodes_and_gets_another_only_when_that_i
 }
 
 #[tokio::test]
-async fn only_the_clients_of_an_agent_that_is_set_aside_move() {
+async fn only_clients_of_an_ejected_agent_move() {
     let (_dir, config) = config();
     let nodes = cluster(piko(), 2, &[&config]).await;
     let services = [Service::start("one").await, Service::start("two").await, Service::start("three").await];
@@ -144,7 +144,7 @@ async fn only_the_clients_of_an_agent_that_is_set_aside_move() {
         used(&services, &["one", "two", "three"]).then_some(services)
     })
     .await;
-    services[1].answer_with(503);
+    services[1].respond_with(503);
     let after = eventually("it is set aside", || async {
         let services = clients.services(&nodes).await?;
         (!used(&services, &["two"])).then_some(services)

@@ -24,7 +24,7 @@ fn seconds(from_now: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn agents_need_a_token_where_there_is_a_key() {
+async fn upstream_auth_requires_an_agent_token() {
     // Uses Piko in Go's flag names for the key and the agent's token.
     let node = Node::start(piko(), &[], &[&format!("--auth.token-hmac-secret-key={SECRET}")]);
     node.ready().await;
@@ -41,11 +41,11 @@ async fn agents_need_a_token_where_there_is_a_key() {
     let other = token(json!({ "piko": { "endpoints": ["other"] } }));
     assert!(refused(&["--auth.api-key", &other]).contains("endpoint not permitted"));
 
-    let good = token(json!({ "piko": { "endpoints": ["my-endpoint"] }, "exp": seconds(60) }));
-    let with_token = agent(piko(), node.upstream, &endpoint, &["--auth.api-key", &good]);
+    let valid = token(json!({ "piko": { "endpoints": ["my-endpoint"] }, "exp": seconds(60) }));
+    let with_token = agent(piko(), node.upstream, &endpoint, &["--auth.api-key", &valid]);
     node.routes("my-endpoint", 200).await;
-    assert!(!with_token.log().contains(&good), "the token is in the log");
-    assert!(!node.program.log().contains(&good), "the token is in the log");
+    assert!(!with_token.log().contains(&valid), "the token is in the log");
+    assert!(!node.program.log().contains(&valid), "the token is in the log");
     drop(with_token);
     node.routes("my-endpoint", 502).await;
 
@@ -59,7 +59,7 @@ async fn agents_need_a_token_where_there_is_a_key() {
 }
 
 #[tokio::test]
-async fn each_tenants_agents_need_tokens_of_that_tenant() {
+async fn agents_need_a_token_of_their_tenant() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("piko.yaml");
     let tenants = json!([
@@ -71,18 +71,18 @@ async fn each_tenants_agents_need_tokens_of_that_tenant() {
     node.ready().await;
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
-    let good = token(json!({ "piko": { "endpoints": ["my-endpoint"] } }));
+    let valid = token(json!({ "piko": { "endpoints": ["my-endpoint"] } }));
     let refused = |more: &[&str]| {
         let upstream = format!("--connect.url=http://{}", node.upstream);
-        let words = ["agent", "--endpoints", &endpoint, &upstream, "--connect.token", &good];
-        let output = run(piko(), &[&words[..], more].concat());
+        let args = ["agent", "--endpoints", &endpoint, &upstream, "--connect.token", &valid];
+        let output = run(piko(), &[&args[..], more].concat());
         assert_eq!(output.status.code(), Some(77), "{more:?}");
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     assert!(refused(&[]).contains("unknown tenant"));
     assert!(refused(&["--connect.tenant-id=three"]).contains("unknown tenant"));
     assert!(refused(&["--connect.tenant-id=two"]).contains("invalid token"));
-    let flags = ["--connect.tenant-id=one", "--connect.token", &good];
+    let flags = ["--connect.tenant-id=one", "--connect.token", &valid];
     let _agent = agent(piko(), node.upstream, &endpoint, &flags);
     eventually("the tenant's endpoint is there", || async {
         (node.status("/status/upstream/endpoints").await == json!({ "one/my-endpoint": 1 })).then_some(())
@@ -91,7 +91,7 @@ async fn each_tenants_agents_need_tokens_of_that_tenant() {
 }
 
 #[tokio::test]
-async fn a_tunnel_ends_with_its_token() {
+async fn tunnel_closes_when_its_token_expires() {
     let node = Node::start(piko(), &[], &[&format!("--upstream.auth.hmac-secret-key={SECRET}")]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -105,7 +105,7 @@ async fn a_tunnel_ends_with_its_token() {
 
 /// If the token file is renewed in time, the agent reconnects with the new token before the old one expires.
 #[tokio::test]
-async fn a_renewed_token_replaces_a_tunnel_before_its_own_expires() {
+async fn renewed_token_replaces_the_tunnel_before_expiry() {
     let nodes = cluster(piko(), 3, &[&format!("--upstream.auth.hmac-secret-key={SECRET}")]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let service = Service::start("one").await;
@@ -132,45 +132,45 @@ async fn a_renewed_token_replaces_a_tunnel_before_its_own_expires() {
 }
 
 #[tokio::test]
-async fn clients_need_a_token_where_there_is_a_key() {
+async fn proxy_auth_requires_a_client_token() {
     let node = Node::start(piko(), &[], &[&format!("--proxy.auth.hmac-secret-key={SECRET}")]);
     node.ready().await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.upstreams(1).await;
-    let ask = async |name: &str, value: &str| {
-        let answer =
+    let request = async |name: &str, value: &str| {
+        let response =
             get(node.proxy, "/", &[("x-piko-endpoint", "my-endpoint"), (name, value)]).await.unwrap();
-        (answer.status, answer.header("x-piko-error").to_owned(), answer)
+        (response.status, response.header("x-piko-error").to_owned(), response)
     };
     let bearer = |claims| format!("Bearer {}", token(claims));
     let mine = bearer(json!({ "piko": { "endpoints": ["my-endpoint"] } }));
-    assert_eq!(ask("authorization", &mine).await.0, 200);
+    assert_eq!(request("authorization", &mine).await.0, 200);
     for nothing in [json!({}), json!({ "piko": {} }), json!({ "piko": { "endpoint": ["my-endpoint"] } })] {
-        let silent = ask("authorization", &bearer(nothing)).await;
+        let silent = request("authorization", &bearer(nothing)).await;
         assert_eq!((silent.0, silent.1.as_str()), (403, "endpoint_not_permitted"));
     }
-    let other = ask("authorization", &bearer(json!({ "piko": { "endpoints": ["other"] } }))).await;
+    let other = request("authorization", &bearer(json!({ "piko": { "endpoints": ["other"] } }))).await;
     assert_eq!((other.0, other.1.as_str()), (403, "endpoint_not_permitted"));
-    let none = ask("x-other", "x").await;
+    let none = request("x-other", "x").await;
     assert_eq!((none.0, none.1.as_str()), (401, "missing_authorization"));
     assert_eq!(none.2.header("www-authenticate"), "Bearer");
     // Authentication precedes routing: a request with neither endpoint nor token gets 401.
     assert_eq!(get(node.proxy, "/", &[]).await.unwrap().status, 401);
     // `x-piko-authorization` is not forwarded to the service.
-    let (status, _, answer) = ask("x-piko-authorization", &mine).await;
+    let (status, _, response) = request("x-piko-authorization", &mine).await;
     assert_eq!(status, 200);
-    assert!(!answer.text().contains("authorization"), "{}", answer.text());
+    assert!(!response.text().contains("authorization"), "{}", response.text());
 }
 
 #[tokio::test]
-async fn the_admin_port_needs_a_token_where_there_is_a_key() {
+async fn admin_auth_requires_a_token() {
     let node = Node::start(piko(), &[], &[&format!("--admin.auth.hmac-secret-key={SECRET}")]);
-    let good = token(json!({}));
-    let header = format!("Bearer {good}");
+    let valid = token(json!({}));
+    let header = format!("Bearer {valid}");
     eventually("the admin port answers", || async {
-        let answer = get(node.admin, "/ready", &[("authorization", &header)]).await.ok()?;
-        (answer.status == 200).then_some(())
+        let response = get(node.admin, "/ready", &[("authorization", &header)]).await.ok()?;
+        (response.status == 200).then_some(())
     })
     .await;
     for (path, value, status) in
@@ -182,7 +182,7 @@ async fn the_admin_port_needs_a_token_where_there_is_a_key() {
     }
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("token");
-    std::fs::write(&file, good).unwrap();
+    std::fs::write(&file, valid).unwrap();
     let url = format!("http://{}", node.admin);
     let args = ["status", "cluster", "nodes", "--server.url", &url];
     let without = run(piko(), &args);
@@ -192,9 +192,9 @@ async fn the_admin_port_needs_a_token_where_there_is_a_key() {
 }
 
 #[tokio::test]
-async fn the_token_that_was_checked_does_not_reach_the_service() {
+async fn verified_token_is_not_forwarded_to_the_service() {
     let service = Service::start("one").await;
-    let good = format!("Bearer {}", token(json!({ "piko": { "endpoints": ["my-endpoint"] } })));
+    let valid = format!("Bearer {}", token(json!({ "piko": { "endpoints": ["my-endpoint"] } })));
     let key = format!("--proxy.auth.hmac-secret-key={SECRET}");
     let start = async |flags: &[&str]| {
         let node = Node::start(piko(), &[], flags);
@@ -205,25 +205,25 @@ async fn the_token_that_was_checked_does_not_reach_the_service() {
     };
     let seen = async |node: &Node, headers: &[(&str, &str)]| {
         let headers = [&[("x-piko-endpoint", "my-endpoint")], headers].concat();
-        let answer = get(node.proxy, "/", &headers).await.unwrap();
-        assert_eq!(answer.status, 200);
-        let arrived: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
+        let response = get(node.proxy, "/", &headers).await.unwrap();
+        assert_eq!(response.status, 200);
+        let arrived: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
         assert_eq!(arrived["headers"]["x-piko-authorization"], serde_json::Value::Null);
         arrived["headers"]["authorization"].clone()
     };
     let (node, _agent) = start(&[&key]).await;
-    assert_eq!(seen(&node, &[("authorization", &good)]).await, serde_json::Value::Null);
-    let both = [("x-piko-authorization", good.as_str()), ("authorization", "Basic eA==")];
+    assert_eq!(seen(&node, &[("authorization", &valid)]).await, serde_json::Value::Null);
+    let both = [("x-piko-authorization", valid.as_str()), ("authorization", "Basic eA==")];
     assert_eq!(seen(&node, &both).await, json!(["Basic eA=="]), "it is the service's own");
     let (node, _agent) = start(&[&key, "--proxy.auth.forward-authorization"]).await;
-    assert_eq!(seen(&node, &[("authorization", &good)]).await, json!([good]));
+    assert_eq!(seen(&node, &[("authorization", &valid)]).await, json!([valid]));
     let (node, _agent) = start(&[]).await;
-    let own = [("x-piko-authorization", good.as_str()), ("authorization", "Bearer of-the-service")];
+    let own = [("x-piko-authorization", valid.as_str()), ("authorization", "Bearer of-the-service")];
     assert_eq!(seen(&node, &own).await, json!(["Bearer of-the-service"]), "an open port uses none up");
 }
 
 #[tokio::test]
-async fn allow_all_endpoints_takes_tokens_that_name_none() {
+async fn allow_all_endpoints_accepts_tokens_without_endpoints() {
     let flags = [format!("--proxy.auth.hmac-secret-key={SECRET}"), "--proxy.auth.allow-all-endpoints".into()];
     let node = Node::start(piko(), &[], &flags.each_ref().map(String::as_str));
     node.ready().await;
@@ -257,17 +257,15 @@ impl KeyServer {
         let task = tokio::spawn(async move {
             let mut silent = Vec::new();
             while let Ok((mut stream, _)) = listener.accept().await {
-                let answer = shared.lock().unwrap().clone();
-                let Some(answer) = answer.map(|answer| answer.to_string()) else {
+                let body = shared.lock().unwrap().clone();
+                let Some(body) = body.map(|body| body.to_string()) else {
                     silent.push(stream);
                     continue;
                 };
                 let _ = stream.read(&mut [0; 4096]).await;
-                let head = format!(
-                    "HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-                    answer.len()
-                );
-                let _ = stream.write_all((head + &answer).as_bytes()).await;
+                let head =
+                    format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n", body.len());
+                let _ = stream.write_all((head + &body).as_bytes()).await;
             }
         });
         KeyServer { addr, set, _task: tokio_util::task::AbortOnDropHandle::new(task) }
@@ -285,7 +283,7 @@ impl KeyServer {
         *self.set.lock().unwrap() = Some(json!({ "keys": kids.iter().map(named).collect::<Vec<_>>() }));
     }
 
-    fn fall_silent(&self) {
+    fn hang(&self) {
         *self.set.lock().unwrap() = None;
     }
 }
@@ -303,7 +301,7 @@ fn signed(kid: &str) -> String {
 }
 
 #[tokio::test]
-async fn published_keys_survive_an_outage_an_empty_set_and_a_rotation() {
+async fn jwks_survives_an_outage_an_empty_set_and_a_rotation() {
     let keys = KeyServer::start().await;
     let flags = [
         format!("--proxy.auth.jwks.endpoint=http://{}/keys", keys.addr),
@@ -313,46 +311,48 @@ async fn published_keys_survive_an_outage_an_empty_set_and_a_rotation() {
     let service = Service::start("one").await;
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.upstreams(1).await;
-    let ask = async |kid: &str| {
+    let request = async |kid: &str| {
         let bearer = format!("Bearer {}", signed(kid));
         let headers = [("x-piko-endpoint", "my-endpoint"), ("authorization", bearer.as_str())];
-        let answer = get(node.proxy, "/", &headers).await.unwrap();
-        (answer.status, answer.header("x-piko-error").to_owned())
+        let response = get(node.proxy, "/", &headers).await.unwrap();
+        (response.status, response.header("x-piko-error").to_owned())
     };
-    let becomes = async |kid: &str, status: u16| {
-        eventually(&format!("{kid} gets {status}"), || async { (ask(kid).await.0 == status).then_some(()) })
-            .await;
+    let wait_for_status = async |kid: &str, status: u16| {
+        eventually(&format!("{kid} gets {status}"), || async {
+            (request(kid).await.0 == status).then_some(())
+        })
+        .await;
     };
     // While the key server hangs, requests fail fast and tokens are not reported as invalid.
-    assert_eq!(ask("one").await, (503, "keys_unavailable".into()));
+    assert_eq!(request("one").await, (503, "keys_unavailable".into()));
     let ready = get(node.admin, "/ready", &[]).await.unwrap().status;
     assert_eq!(ready, 503, "nodes that have keys are not to be replaced by it");
     keys.publish(&["one"]);
-    becomes("one", 200).await;
+    wait_for_status("one", 200).await;
     node.ready().await;
     keys.publish(&[]);
     eventually("the empty set was seen", || async {
         node.program.log().contains("none of its 0 keys is of use").then_some(())
     })
     .await;
-    assert_eq!(ask("one").await.0, 200, "an empty set takes nothing away");
-    keys.fall_silent();
+    assert_eq!(request("one").await.0, 200, "an empty set takes nothing away");
+    keys.hang();
     eventually("the silence was seen", || async {
         node.program.log().contains("no answer within").then_some(())
     })
     .await;
-    assert_eq!(ask("one").await.0, 200);
-    assert_eq!(ask("made-up").await, (401, "invalid_token".into()));
-    assert_eq!(ask("one").await.0, 200);
+    assert_eq!(request("one").await.0, 200);
+    assert_eq!(request("made-up").await, (401, "invalid_token".into()));
+    assert_eq!(request("one").await.0, 200);
     keys.publish(&["two"]);
-    becomes("two", 200).await;
-    assert_eq!(ask("one").await, (401, "invalid_token".into()), "it was withdrawn");
+    wait_for_status("two", 200).await;
+    assert_eq!(request("one").await, (401, "invalid_token".into()), "it was withdrawn");
     assert!(!node.program.log().contains(&signed("two")[..60]), "a token is in the log");
 }
 
 /// Otherwise Kubernetes would restart every node during a key server outage, and each would lose its cached keys.
 #[tokio::test]
-async fn a_node_that_cannot_check_its_probes_token_is_alive() {
+async fn node_is_live_when_it_cannot_verify_the_probe_token() {
     let node = Node::start(piko(), &[], &["--admin.auth.jwks.endpoint=file:///no/such/keys.json"]);
     let bearer = format!("Bearer {}", signed("one"));
     let token = [("authorization", bearer.as_str())];

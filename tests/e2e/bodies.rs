@@ -20,7 +20,7 @@ use crate::piko;
 
 const GIB: u64 = 1 << 30;
 /// Upper bound on all windows and buffers across both hops. Far smaller than a test body.
-const IN_BETWEEN: u64 = 64 << 20;
+const MAX_BUFFERED: u64 = 64 << 20;
 
 struct Hop {
     nodes: Vec<Node>,
@@ -48,21 +48,21 @@ impl Hop {
         [self.nodes[0].program.rss(), self.nodes[1].program.rss(), self.agent.rss()]
     }
 
-    fn assert_grew_little(&self, before: [u64; 3]) {
+    fn assert_memory_bounded(&self, before: [u64; 3]) {
         for (before, after) in before.into_iter().zip(self.memory()) {
             let grown = after.saturating_sub(before);
-            assert!(grown < IN_BETWEEN, "a process grew by {} MiB", grown >> 20);
+            assert!(grown < MAX_BUFFERED, "a process grew by {} MiB", grown >> 20);
         }
     }
 }
 
 /// An agent with twenty idle event streams still gets its share of requests, from its own node and from a peer.
 #[tokio::test]
-async fn an_open_event_stream_is_no_work_when_an_upstream_is_chosen() {
+async fn open_event_streams_do_not_count_as_upstream_load() {
     let hop = Hop::open(&[], &[]).await;
     let mut open = Vec::new();
     for n in 0..20 {
-        open.push(ask(hop.nodes[n % 2].proxy, to("/sse").body(nothing()).unwrap()).await);
+        open.push(send_request(hop.nodes[n % 2].proxy, request_to("/sse").body(empty_body()).unwrap()).await);
     }
     let other = Service::start("two").await;
     let endpoint = format!("my-endpoint/{}", other.addr);
@@ -85,7 +85,10 @@ async fn an_open_event_stream_is_no_work_when_an_upstream_is_chosen() {
 }
 
 /// Sends one request on a new connection.
-async fn ask<B>(proxy: SocketAddr, request: Request<B>) -> (http::Response<Incoming>, AbortOnDropHandle<()>)
+async fn send_request<B>(
+    proxy: SocketAddr,
+    request: Request<B>,
+) -> (http::Response<Incoming>, AbortOnDropHandle<()>)
 where
     B: hyper::body::Body<Data = Bytes, Error = std::io::Error> + Send + Unpin + 'static,
 {
@@ -95,11 +98,11 @@ where
     (sender.send_request(request).await.unwrap(), AbortOnDropHandle::new(connection))
 }
 
-fn to(path: &str) -> http::request::Builder {
+fn request_to(path: &str) -> http::request::Builder {
     Request::builder().uri(path).header("host", "x").header("x-piko-endpoint", "my-endpoint")
 }
 
-fn nothing() -> http_body_util::combinators::BoxBody<Bytes, std::io::Error> {
+fn empty_body() -> http_body_util::combinators::BoxBody<Bytes, std::io::Error> {
     http_body_util::Empty::new().map_err(|never| match never {}).boxed()
 }
 
@@ -110,34 +113,35 @@ async fn hash(chunks: impl futures_util::Stream<Item = Result<Bytes, std::io::Er
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_gib_up_and_down_arrives_whole() {
+async fn one_gib_upload_and_download_arrive_intact() {
     let hop = Hop::open(&[], &[]).await;
     let expected = hash(pattern(GIB)).await;
     let before = hop.memory();
 
-    let (response, _open) = ask(hop.proxy(), to("/bytes/1073741824").body(nothing()).unwrap()).await;
+    let (response, _open) =
+        send_request(hop.proxy(), request_to("/bytes/1073741824").body(empty_body()).unwrap()).await;
     assert_eq!(response.headers()["content-length"], "1073741824");
     let chunks = response.into_body().into_data_stream().map_err(std::io::Error::other);
     assert_eq!(hash(chunks).await, expected);
 
     for length in [Some(GIB), None] {
-        let mut request = to("/upload").method("POST");
+        let mut request = request_to("/upload").method("POST");
         if let Some(length) = length {
             request = request.header("content-length", length);
         }
         let body = StreamBody::new(Box::pin(pattern(GIB).map_ok(Frame::data)));
-        let (response, _open) = ask(hop.proxy(), request.body(body).unwrap()).await;
-        let answer = response.into_body().collect().await.unwrap().to_bytes();
-        let answer: serde_json::Value = serde_json::from_slice(&answer).unwrap();
-        assert_eq!(answer, serde_json::json!({ "bytes": GIB, "sha256": expected }));
+        let (response, _open) = send_request(hop.proxy(), request.body(body).unwrap()).await;
+        let reply = response.into_body().collect().await.unwrap().to_bytes();
+        let reply: serde_json::Value = serde_json::from_slice(&reply).unwrap();
+        assert_eq!(reply, serde_json::json!({ "bytes": GIB, "sha256": expected }));
     }
-    hop.assert_grew_little(before);
+    hop.assert_memory_bounded(before);
 }
 
 #[tokio::test]
 async fn events_arrive_one_by_one_for_a_minute() {
     let hop = Hop::open(&["--proxy.timeout=2s"], &["--timeout=2s"]).await;
-    let (response, _open) = ask(hop.proxy(), to("/sse").body(nothing()).unwrap()).await;
+    let (response, _open) = send_request(hop.proxy(), request_to("/sse").body(empty_body()).unwrap()).await;
     assert_eq!(response.headers()["content-type"], "text/event-stream");
     let mut events = response.into_body().into_data_stream();
     for n in 0..=60 {
@@ -147,7 +151,7 @@ async fn events_arrive_one_by_one_for_a_minute() {
 }
 
 /// Waits until a counter is unchanged for a second, and returns it.
-async fn settled(what: &str, count: impl Fn() -> u64) -> u64 {
+async fn wait_until_stable(what: &str, count: impl Fn() -> u64) -> u64 {
     let mut last = (count(), tokio::time::Instant::now());
     eventually(what, || {
         let now = count();
@@ -161,25 +165,26 @@ async fn settled(what: &str, count: impl Fn() -> u64) -> u64 {
 }
 
 #[tokio::test]
-async fn a_client_that_stops_reading_stops_the_service() {
+async fn slow_client_applies_backpressure_to_the_service() {
     let hop = Hop::open(&[], &[]).await;
     let before = hop.memory();
-    let (mut response, _open) = ask(hop.proxy(), to("/bytes/1073741824").body(nothing()).unwrap()).await;
-    let sent = settled("the service is held back", || hop.service.sent()).await;
-    assert!(sent < IN_BETWEEN, "{} MiB were taken from the service", sent >> 20);
-    hop.assert_grew_little(before);
+    let (mut response, _open) =
+        send_request(hop.proxy(), request_to("/bytes/1073741824").body(empty_body()).unwrap()).await;
+    let sent = wait_until_stable("the service is held back", || hop.service.sent()).await;
+    assert!(sent < MAX_BUFFERED, "{} MiB were taken from the service", sent >> 20);
+    hop.assert_memory_bounded(before);
     // Other requests on the same tunnel are not blocked.
     hop.nodes[1].routes("my-endpoint", 200).await;
     // The stalled response resumes once it is read.
     let mut read = 0;
-    while read < 2 * IN_BETWEEN {
+    while read < 2 * MAX_BUFFERED {
         let frame = within("the body goes on", response.body_mut().frame()).await.unwrap().unwrap();
         read += frame.data_ref().map_or(0, |data| data.len() as u64);
     }
 }
 
 #[tokio::test]
-async fn a_service_that_stops_reading_stops_the_client() {
+async fn slow_service_applies_backpressure_to_the_client() {
     let hop = Hop::open(&["--proxy.timeout=0"], &["--timeout=0"]).await;
     let before = hop.memory();
     let sent = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
@@ -188,35 +193,37 @@ async fn a_service_that_stops_reading_stops_the_client() {
         counted.fetch_add(chunk.len() as u64, std::sync::atomic::Ordering::SeqCst);
         Frame::data(chunk)
     });
-    let request = to("/hold").method("POST").body(StreamBody::new(Box::pin(body))).unwrap();
+    let request = request_to("/hold").method("POST").body(StreamBody::new(Box::pin(body))).unwrap();
     let proxy = hop.proxy();
-    let _upload = AbortOnDropHandle::new(tokio::spawn(async move { ask(proxy, request).await.0.status() }));
+    let _upload =
+        AbortOnDropHandle::new(tokio::spawn(async move { send_request(proxy, request).await.0.status() }));
     let count = || sent.load(std::sync::atomic::Ordering::SeqCst);
-    let taken = settled("the client is held back", count).await;
-    assert!(taken < IN_BETWEEN, "{} MiB were taken from the client", taken >> 20);
-    hop.assert_grew_little(before);
+    let taken = wait_until_stable("the client is held back", count).await;
+    assert!(taken < MAX_BUFFERED, "{} MiB were taken from the client", taken >> 20);
+    hop.assert_memory_bounded(before);
     hop.nodes[1].routes("my-endpoint", 200).await;
 }
 
 #[tokio::test]
-async fn a_slow_upload_is_not_a_late_response() {
+async fn slow_upload_does_not_trigger_the_response_timeout() {
     let hop = Hop::open(&["--proxy.timeout=1s"], &["--timeout=1s"]).await;
     let chunks = futures_util::stream::iter(0..8).then(|n| async move {
         // Two seconds in total, twice the timeout.
         tokio::time::sleep(Duration::from_millis(250)).await;
         Ok(Frame::data(Bytes::from(format!("{n}"))))
     });
-    let request = to("/upload").method("POST").body(StreamBody::new(Box::pin(chunks))).unwrap();
-    let (response, _open) = ask(hop.proxy(), request).await;
+    let request = request_to("/upload").method("POST").body(StreamBody::new(Box::pin(chunks))).unwrap();
+    let (response, _open) = send_request(hop.proxy(), request).await;
     assert_eq!(response.status(), 200);
-    let answer = response.into_body().collect().await.unwrap().to_bytes();
-    assert!(String::from_utf8_lossy(&answer).contains("\"bytes\":8"));
+    let reply = response.into_body().collect().await.unwrap().to_bytes();
+    assert!(String::from_utf8_lossy(&reply).contains("\"bytes\":8"));
 }
 
 #[tokio::test]
-async fn a_client_that_hangs_up_ends_the_request_at_the_service() {
+async fn client_disconnect_cancels_the_service_request() {
     let hop = Hop::open(&[], &[]).await;
-    let (mut response, open) = ask(hop.proxy(), to("/sse").body(nothing()).unwrap()).await;
+    let (mut response, open) =
+        send_request(hop.proxy(), request_to("/sse").body(empty_body()).unwrap()).await;
     response.body_mut().frame().await.unwrap().unwrap();
     assert_eq!(hop.service.streaming(), 1);
     drop((response, open));
@@ -225,7 +232,7 @@ async fn a_client_that_hangs_up_ends_the_request_at_the_service() {
 
 /// 64 MiB in both directions at once. Neither direction may block the other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_websocket_carries_bulk_both_ways_at_once() {
+async fn websocket_carries_bulk_data_in_both_directions() {
     use futures_util::SinkExt as _;
     use tokio_tungstenite::tungstenite::Message;
     use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
@@ -251,5 +258,5 @@ async fn a_websocket_carries_bulk_both_ways_at_once() {
     })
     .await;
     drop(sending.await.unwrap());
-    hop.assert_grew_little(before);
+    hop.assert_memory_bounded(before);
 }

@@ -16,18 +16,18 @@ use crate::piko;
 
 const SECRET: &str = "--cluster.secret=a-secret-of-the-tests";
 /// A memberlist label followed by a truncated length varint.
-const HALF_A_LENGTH: &[u8] = &[12, 4, b'p', b'i', b'k', b'o', 9, 0x80];
+const TRUNCATED_FRAME: &[u8] = &[12, 4, b'p', b'i', b'k', b'o', 9, 0x80];
 
 /// Runs `piko server`, expects a configuration error, and returns its stderr.
 fn refused(args: &[&str]) -> String {
     let ended = run(piko(), &[&["server"], args].concat());
-    let said = String::from_utf8_lossy(&ended.stderr).into_owned();
-    assert_eq!(ended.status.code(), Some(78), "{args:?}: {said}");
-    said
+    let stderr = String::from_utf8_lossy(&ended.stderr).into_owned();
+    assert_eq!(ended.status.code(), Some(78), "{args:?}: {stderr}");
+    stderr
 }
 
 #[test]
-fn without_a_secret_a_node_does_not_leave_its_machine() {
+fn non_loopback_cluster_addresses_require_a_secret() {
     for (key, args) in [
         ("cluster.gossip.bind_addr", &["--cluster.gossip.bind-addr=:8003"][..]),
         ("cluster.peer.bind_addr", &["--cluster.peer.bind-addr=0.0.0.0:8004"]),
@@ -36,9 +36,12 @@ fn without_a_secret_a_node_does_not_leave_its_machine() {
         ("cluster.gossip.advertise_addr", &["--cluster.gossip.advertise-addr=10.0.0.1"]),
         ("cluster.peer.advertise_addr", &["--cluster.peer.advertise-addr=10.0.0.1:8004"]),
     ] {
-        let said = refused(args);
-        let cures = ["cluster.secret", "cluster.secret_file", "cluster.insecure: true"];
-        assert!(said.contains(&format!("{key}: ")) && cures.iter().all(|cure| said.contains(cure)), "{said}");
+        let stderr = refused(args);
+        let hints = ["cluster.secret", "cluster.secret_file", "cluster.insecure: true"];
+        assert!(
+            stderr.contains(&format!("{key}: ")) && hints.iter().all(|hint| stderr.contains(hint)),
+            "{stderr}"
+        );
     }
 }
 
@@ -47,18 +50,18 @@ fn an_empty_or_short_secret_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("secret");
     let flag = format!("--cluster.secret-file={}", file.display());
-    for (text, words) in [("\n", "is empty"), ("x\n", "has 1 bytes"), ("fifteen bytes..", "has 15 bytes")] {
+    for (text, message) in [("\n", "is empty"), ("x\n", "has 1 bytes"), ("fifteen bytes..", "has 15 bytes")] {
         std::fs::write(&file, text).unwrap();
-        let said = refused(&[&flag]);
-        let named = format!("cluster.secret_file: {}: {words}", file.display());
-        assert!(said.contains(&named), "{said}");
-        let said = refused(&[&format!("--cluster.secret={}", text.trim())]);
-        assert!(said.contains(&format!("cluster.secret: {words}")), "{said}");
+        let stderr = refused(&[&flag]);
+        let named = format!("cluster.secret_file: {}: {message}", file.display());
+        assert!(stderr.contains(&named), "{stderr}");
+        let stderr = refused(&[&format!("--cluster.secret={}", text.trim())]);
+        assert!(stderr.contains(&format!("cluster.secret: {message}")), "{stderr}");
     }
 }
 
 #[tokio::test]
-async fn insecure_is_said_at_every_start() {
+async fn insecure_mode_warns_at_every_start() {
     let mut node = Node::start(piko(), &[], &["--cluster.insecure=true"]);
     for _ in 0..2 {
         node.ready().await;
@@ -69,7 +72,7 @@ async fn insecure_is_said_at_every_start() {
 }
 
 /// Waits until every node sees all nodes as active.
-async fn whole(nodes: &[&Node]) {
+async fn wait_for_full_cluster(nodes: &[&Node]) {
     eventually("all nodes see each other", || async {
         for node in nodes {
             let statuses = node.statuses().await;
@@ -84,11 +87,11 @@ async fn whole(nodes: &[&Node]) {
 
 /// A truncated frame must not stop the gossip listener.
 #[tokio::test]
-async fn half_a_length_does_not_end_gossip() {
+async fn truncated_frame_does_not_stop_gossip() {
     for more in [&[][..], &[SECRET]] {
         let nodes = cluster(piko(), 2, more).await;
         let mut kept = Vec::new();
-        for bytes in [HALF_A_LENGTH, &HALF_A_LENGTH[6..], &[2, 0x80], &[0, 0, 0, 2, 9, 0x80]] {
+        for bytes in [TRUNCATED_FRAME, &TRUNCATED_FRAME[6..], &[2, 0x80], &[0, 0, 0, 2, 9, 0x80]] {
             for keep in [true, false] {
                 let mut stream = TcpStream::connect(nodes[0].gossip).await.unwrap();
                 stream.write_all(bytes).await.unwrap();
@@ -97,7 +100,7 @@ async fn half_a_length_does_not_end_gossip() {
         }
         // Gossip still works: a third node joins through this one, and all nodes see it.
         let third = Node::start(piko(), &[nodes[0].gossip], more);
-        whole(&[&nodes[0], &nodes[1], &third]).await;
+        wait_for_full_cluster(&[&nodes[0], &nodes[1], &third]).await;
         assert_eq!(get(nodes[0].admin, "/ready", &[]).await.unwrap().status, 200);
         // The node closes the stalled connections.
         for mut stream in kept {
@@ -109,7 +112,7 @@ async fn half_a_length_does_not_end_gossip() {
 
 /// A frame that declares a huge length must not be buffered before it is authenticated.
 #[tokio::test]
-async fn a_strangers_bytes_are_not_kept() {
+async fn unauthenticated_gossip_bytes_are_not_buffered() {
     let node = Node::start(piko(), &[], &[SECRET]);
     node.ready().await;
     let before = node.program.rss();
@@ -136,7 +139,7 @@ async fn a_strangers_bytes_are_not_kept() {
 }
 
 #[tokio::test]
-async fn a_stranger_on_the_peer_port_gets_nothing() {
+async fn peer_port_rejects_unauthenticated_peers() {
     let node = Node::start(piko(), &[], &[SECRET]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -148,10 +151,10 @@ async fn a_stranger_on_the_peer_port_gets_nothing() {
         let mut stream = TcpStream::connect(node.peer).await.unwrap();
         let _ = stream.write_all(&[front, &[7; 32], &[8; 32], preface].concat()).await;
         let _ = stream.shutdown().await;
-        let mut told = Vec::new();
-        let _ = within("the stranger is cut", stream.read_to_end(&mut told)).await;
+        let mut received = Vec::new();
+        let _ = within("the stranger is cut", stream.read_to_end(&mut received)).await;
         // At most a TLS alert.
-        assert!(told.len() <= 7, "the stranger was told {told:?}");
+        assert!(received.len() <= 7, "the stranger was told {received:?}");
     }
     assert_eq!(service.served(), served);
 }
@@ -159,8 +162,8 @@ async fn a_stranger_on_the_peer_port_gets_nothing() {
 /// Starts a TCP relay to a peer port that records all traffic.
 async fn tap(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, heard) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<u8>>>::default());
-    let all = heard.clone();
+    let (addr, captured) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<u8>>>::default());
+    let all = captured.clone();
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let Ok(far) = TcpStream::connect(to).await else { continue };
@@ -168,10 +171,10 @@ async fn tap(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
             for (mut from, mut to) in [(near.0, far.1), (far.0, near.1)] {
                 let all = all.clone();
                 tokio::spawn(async move {
-                    let mut some = vec![0; 1 << 16];
-                    while let Ok(n @ 1..) = from.read(&mut some).await {
-                        all.lock().unwrap().extend_from_slice(&some[..n]);
-                        if to.write_all(&some[..n]).await.is_err() {
+                    let mut buffer = vec![0; 1 << 16];
+                    while let Ok(n @ 1..) = from.read(&mut buffer).await {
+                        all.lock().unwrap().extend_from_slice(&buffer[..n]);
+                        if to.write_all(&buffer[..n]).await.is_err() {
                             return;
                         }
                     }
@@ -179,17 +182,17 @@ async fn tap(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
             }
         }
     });
-    (addr, heard)
+    (addr, captured)
 }
 
 #[tokio::test]
-async fn what_nodes_send_each_other_cannot_be_read_on_the_way() {
+async fn peer_traffic_is_encrypted_with_a_secret() {
     for (more, readable) in [(&[SECRET][..], false), (&[], true)] {
         let first = Node::start(piko(), &[], more);
         first.ready().await;
-        let (bind, mut heard) = (free_addr(), None);
-        let (wire, said) = tap(bind).await;
-        heard.replace(said);
+        let (bind, mut captured) = (free_addr(), None);
+        let (wire, recording) = tap(bind).await;
+        captured.replace(recording);
         let flags =
             [format!("--cluster.peer.bind-addr={bind}"), format!("--cluster.peer.advertise-addr={wire}")];
         let flags: Vec<_> = flags.iter().map(String::as_str).chain(more.iter().copied()).collect();
@@ -200,12 +203,13 @@ async fn what_nodes_send_each_other_cannot_be_read_on_the_way() {
         first.routes("my-endpoint", 200).await;
         let body = vec![b'~'; 4096].into();
         let headers = [("x-piko-endpoint", "my-endpoint"), ("authorization", "Bearer of-a-client")];
-        let answer = piko_test_support::client::send(first.proxy, "POST", "/", &headers, body).await.unwrap();
-        assert_eq!(answer.status, 200);
-        let heard = heard.unwrap();
-        let heard = heard.lock().unwrap();
-        assert!(heard.len() > 4096, "the request did not go over the wire");
-        assert_eq!(heard.windows(64).any(|some| some == [b'~'; 64]), readable);
+        let response =
+            piko_test_support::client::send(first.proxy, "POST", "/", &headers, body).await.unwrap();
+        assert_eq!(response.status, 200);
+        let captured = captured.unwrap();
+        let captured = captured.lock().unwrap();
+        assert!(captured.len() > 4096, "the request did not go over the wire");
+        assert_eq!(captured.windows(64).any(|buffer| buffer == [b'~'; 64]), readable);
     }
 }
 
@@ -247,19 +251,19 @@ fn now() -> u64 {
 
 /// A forged packet must not evict a healthy node, add a phantom one, or turn the node into a reflector.
 #[tokio::test]
-async fn forged_packets_neither_evict_nor_add_a_node_nor_make_it_send() {
+async fn forged_packets_cannot_evict_add_or_reflect() {
     let first = Node::start(piko(), &[], &[]);
     first.ready().await;
     let from = now();
     let second = Node::start(piko(), &[first.gossip], &["--cluster.node-id=second"]);
     second.ready().await;
     let to = now();
-    whole(&[&first, &second]).await;
+    wait_for_full_cluster(&[&first, &second]).await;
 
-    let stranger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let own = stranger.local_addr().unwrap();
+    let untrusted = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let own = untrusted.local_addr().unwrap();
     let send = async |packet: Vec<u8>| {
-        stranger.send_to(&packet, first.gossip).await.unwrap();
+        untrusted.send_to(&packet, first.gossip).await.unwrap();
         // Do not outpace the receiver.
         tokio::task::yield_now().await;
     };
@@ -280,12 +284,12 @@ async fn forged_packets_neither_evict_nor_add_a_node_nor_make_it_send() {
     assert_eq!(first.statuses().await, ["active", "active"]);
     let nodes = first.status("/status/cluster/nodes").await;
     assert!(!nodes.to_string().contains("evil"), "{nodes}");
-    let mut some = [0; 2048];
-    assert!(stranger.try_recv(&mut some).is_err(), "the node answers a stranger");
+    let mut buffer = [0; 2048];
+    assert!(untrusted.try_recv(&mut buffer).is_err(), "the node answers a stranger");
 }
 
 #[tokio::test]
-async fn forward_goes_over_the_link_and_takes_no_credential_along() {
+async fn forward_uses_the_peer_link_without_credentials() {
     let key = |n: usize| format!("--admin.auth.hmac-secret-key=a-key-of-node-{n}-for-the-tests-of-piko");
     let first = Node::start(piko(), &[], &[SECRET, &key(1), "--cluster.node-id=first"]);
     eventually("it listens", || async { get(first.admin, "/health", &[]).await.ok() }).await;
@@ -296,17 +300,17 @@ async fn forward_goes_over_the_link_and_takes_no_credential_along() {
     let secret = jsonwebtoken::EncodingKey::from_secret(b"a-key-of-node-1-for-the-tests-of-piko");
     let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &secret).unwrap();
     let bearer = format!("Bearer {token}");
-    let ask = async |path: &str| get(first.admin, path, &[("authorization", &bearer)]).await.unwrap();
-    let told = eventually("the second node answers about itself", || async {
-        let answer = ask("/status/cluster/nodes/local?forward=second").await;
-        (answer.status == 200).then_some(answer)
+    let query = async |path: &str| get(first.admin, path, &[("authorization", &bearer)]).await.unwrap();
+    let local_node = eventually("the second node answers about itself", || async {
+        let response = query("/status/cluster/nodes/local?forward=second").await;
+        (response.status == 200).then_some(response)
     })
     .await;
-    assert!(told.text().contains("\"id\":\"second\""), "{}", told.text());
+    assert!(local_node.text().contains("\"id\":\"second\""), "{}", local_node.text());
     // The target node handles the route itself. A request takes one hop, whatever else is in the query.
-    assert_eq!(ask("/metrics?forward=second&forward=first").await.status, 200);
-    assert_eq!(ask("/no-such?forward=second").await.status, 404);
-    assert_eq!(ask("/ready?forward=unknown").await.status, 404);
+    assert_eq!(query("/metrics?forward=second&forward=first").await.status, 200);
+    assert_eq!(query("/no-such?forward=second").await.status, 404);
+    assert_eq!(query("/ready?forward=unknown").await.status, 404);
     // Forwarding needs a token for the first node, and the second node does not accept that token directly.
     assert_eq!(get(first.admin, "/ready?forward=second", &[]).await.unwrap().status, 401);
     let there = get(second.admin, "/ready", &[("authorization", &bearer)]).await.unwrap();
@@ -314,13 +318,13 @@ async fn forward_goes_over_the_link_and_takes_no_credential_along() {
 }
 
 #[tokio::test]
-async fn forward_to_a_node_without_a_link_says_so() {
+async fn forward_without_a_link_returns_no_link() {
     let first = Node::start(piko(), &[], &[]);
     first.ready().await;
     let nowhere = format!("--cluster.peer.advertise-addr={}", free_addr());
     let second = Node::start(piko(), &[first.gossip], &["--cluster.node-id=second", &nowhere]);
-    whole(&[&first, &second]).await;
-    let answer = get(first.admin, "/ready?forward=second", &[]).await.unwrap();
-    assert_eq!((answer.status, answer.header("x-piko-error")), (502, "no_link"), "{}", answer.text());
-    assert!(answer.text().contains("\"code\":\"no_link\""), "{}", answer.text());
+    wait_for_full_cluster(&[&first, &second]).await;
+    let response = get(first.admin, "/ready?forward=second", &[]).await.unwrap();
+    assert_eq!((response.status, response.header("x-piko-error")), (502, "no_link"), "{}", response.text());
+    assert!(response.text().contains("\"code\":\"no_link\""), "{}", response.text());
 }

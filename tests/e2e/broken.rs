@@ -15,7 +15,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::piko;
 
 /// Repetitions per case, because read boundaries vary between runs.
-const TIMES: usize = 5;
+const REPEATS: usize = 5;
 
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
 const LENGTH: &str = "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n";
@@ -23,7 +23,7 @@ const ENDLESS: &str = "HTTP/1.1 200 OK\r\n\r\n";
 const UNFINISHED: &str = "HTTP/1.1 200 OK\r\nContent-Le";
 
 /// Returns the bytes that the service writes for `path` before closing, and whether it closes with a reset.
-fn answer(path: &str) -> (String, bool) {
+fn scripted_response(path: &str) -> (String, bool) {
     match path {
         "/bare-chunks" => (CHUNKED.to_owned(), false),
         "/a-chunk" => (format!("{CHUNKED}5\r\nhello\r\n"), false),
@@ -36,9 +36,9 @@ fn answer(path: &str) -> (String, bool) {
     }
 }
 
-const BROKEN: [&str; 6] =
+const TRUNCATED_BODIES: [&str; 6] =
     ["/bare-chunks", "/a-chunk", "/half-a-chunk", "/bare-length", "/half-a-length", "/reset"];
-const HEADLESS: [&str; 2] = ["/no-head", "/nothing"];
+const TRUNCATED_HEADS: [&str; 2] = ["/no-head", "/nothing"];
 
 async fn service() -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -48,8 +48,8 @@ async fn service() -> (SocketAddr, AbortOnDropHandle<()>) {
             let mut request = [0; 4096];
             let read = stream.read(&mut request).await.unwrap_or(0);
             let request = String::from_utf8_lossy(&request[..read]).into_owned();
-            let (answer, reset) = answer(request.split(' ').nth(1).unwrap_or_default());
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let (response, reset) = scripted_response(request.split(' ').nth(1).unwrap_or_default());
+            let _ = stream.write_all(response.as_bytes()).await;
             if reset {
                 stream.set_zero_linger().unwrap();
             }
@@ -74,8 +74,8 @@ async fn http2(addr: SocketAddr, path: &str) -> (u16, Option<Reason>) {
     let (client, connection) = h2::client::handshake(stream).await.unwrap();
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request = Request::get(format!("http://my-endpoint.example{path}")).body(()).unwrap();
-    let (answer, _) = client.ready().await.unwrap().send_request(request, true).unwrap();
-    let (parts, mut body) = within("the answer's head", answer).await.unwrap().into_parts();
+    let (response, _) = client.ready().await.unwrap().send_request(request, true).unwrap();
+    let (parts, mut body) = within("the answer's head", response).await.unwrap().into_parts();
     while let Some(data) = within("the answer's end", body.data()).await {
         if let Err(error) = data {
             return (parts.status.as_u16(), error.reason());
@@ -92,28 +92,28 @@ async fn nodes() -> (Vec<Node>, impl Sized) {
     near.routes("my-endpoint", 502).await;
     near.upstreams(1).await;
     piko_test_support::eventually("the other node knows the endpoint", || async {
-        let (answer, _) = http1(far.proxy, "1.1", "/bare-length").await;
-        answer.starts_with("HTTP/1.1 200").then_some(())
+        let (response, _) = http1(far.proxy, "1.1", "/bare-length").await;
+        response.starts_with("HTTP/1.1 200").then_some(())
     })
     .await;
     (nodes, (agent, task))
 }
 
 #[tokio::test]
-async fn an_answer_that_has_begun_breaks_off_visibly() {
+async fn truncated_body_is_visible_to_the_client() {
     let (nodes, _path) = nodes().await;
     for node in &nodes {
-        for path in BROKEN.iter().flat_map(|path| [*path; TIMES]) {
-            let (answer, error) = http1(node.proxy, "1.1", path).await;
-            let (head, body) = answer.split_once("\r\n\r\n").unwrap_or((&answer, ""));
-            assert!(head.starts_with("HTTP/1.1 200"), "{path}: {answer}");
-            assert!(!body.ends_with("0\r\n\r\n") && body.len() < 20, "{path}: {answer}");
+        for path in TRUNCATED_BODIES.iter().flat_map(|path| [*path; REPEATS]) {
+            let (response, error) = http1(node.proxy, "1.1", path).await;
+            let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
+            assert!(head.starts_with("HTTP/1.1 200"), "{path}: {response}");
+            assert!(!body.ends_with("0\r\n\r\n") && body.len() < 20, "{path}: {response}");
             assert_eq!(error, None, "{path}: the framing tells enough");
 
-            let (answer, error) = http1(node.proxy, "1.0", path).await;
-            assert!(answer.starts_with("HTTP/1.1 200"), "{path}: {answer}");
-            let length = answer.to_lowercase().contains("content-length: 10");
-            assert_eq!(length, path.contains("length"), "{path}: {answer}");
+            let (response, error) = http1(node.proxy, "1.0", path).await;
+            assert!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
+            let length = response.to_lowercase().contains("content-length: 10");
+            assert_eq!(length, path.contains("length"), "{path}: {response}");
             let expected = (!length).then_some(io::ErrorKind::ConnectionReset);
             assert_eq!(error, expected, "{path}: a body that ends with its connection");
 
@@ -124,15 +124,15 @@ async fn an_answer_that_has_begun_breaks_off_visibly() {
 }
 
 #[tokio::test]
-async fn an_answer_without_a_whole_head_is_a_502() {
+async fn truncated_head_returns_502() {
     let (nodes, _path) = nodes().await;
     for node in &nodes {
-        for path in HEADLESS.iter().flat_map(|path| [*path; TIMES]) {
+        for path in TRUNCATED_HEADS.iter().flat_map(|path| [*path; REPEATS]) {
             for version in ["1.0", "1.1"] {
-                let (answer, error) = http1(node.proxy, version, path).await;
+                let (response, error) = http1(node.proxy, version, path).await;
                 assert_eq!(error, None, "{path}");
-                assert!(answer.starts_with("HTTP/1.1 502"), "{path}: {answer}");
-                assert!(answer.contains("service_closed"), "{path}: {answer}");
+                assert!(response.starts_with("HTTP/1.1 502"), "{path}: {response}");
+                assert!(response.contains("service_closed"), "{path}: {response}");
             }
             assert_eq!(http2(node.proxy, path).await, (502, None), "{path}");
         }

@@ -18,28 +18,28 @@ use crate::piko;
 /// Failures among a series of requests.
 struct Outcomes {
     refused: Vec<String>,
-    broken: usize,
+    truncated: usize,
 }
 
 impl Outcomes {
-    fn assert_at_most_one_broke_off(&self) {
+    fn assert_at_most_one_truncated(&self) {
         assert_eq!(self.refused, [""; 0]);
         // The request in flight cannot be retried if its response head was already sent.
-        assert!(self.broken <= 1, "{} requests broke off", self.broken);
+        assert!(self.truncated <= 1, "{} requests broke off", self.truncated);
     }
 }
 
 /// Sends 400 sequential requests.
-async fn ask_one_after_another(proxy: std::net::SocketAddr) -> Outcomes {
-    let mut asked = Outcomes { refused: Vec::new(), broken: 0 };
+async fn send_sequentially(proxy: std::net::SocketAddr) -> Outcomes {
+    let mut outcomes = Outcomes { refused: Vec::new(), truncated: 0 };
     for _ in 0..400 {
         match get(proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await {
-            Ok(answer) if answer.status == 200 => {}
-            Ok(answer) => asked.refused.push(answer.text()),
-            Err(_) => asked.broken += 1,
+            Ok(response) if response.status == 200 => {}
+            Ok(response) => outcomes.refused.push(response.text()),
+            Err(_) => outcomes.truncated += 1,
         }
     }
-    asked
+    outcomes
 }
 
 #[tokio::test]
@@ -51,8 +51,8 @@ async fn any_node_serves_any_endpoint() {
         node.routes("my-endpoint", 200).await;
     }
     let headers = [("x-piko-endpoint", "my-endpoint")];
-    let answer = send(nodes[1].proxy, "POST", "/x?y", &headers, Bytes::from("hello")).await.unwrap();
-    let seen: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
+    let response = send(nodes[1].proxy, "POST", "/x?y", &headers, Bytes::from("hello")).await.unwrap();
+    let seen: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
     assert_eq!((&seen["path"], &seen["body"]), (&"/x?y".into(), &"hello".into()));
     assert_eq!(seen["headers"]["x-forwarded-for"], serde_json::json!(["127.0.0.1"]), "one hop, one entry");
 }
@@ -60,7 +60,7 @@ async fn any_node_serves_any_endpoint() {
 /// A node without the agent refuses relayed requests until the replacement connects. The relaying node must retry it,
 /// rather than wait out the grace period and return 502.
 #[tokio::test]
-async fn an_only_agent_that_is_replaced_costs_clients_of_other_nodes_nothing() {
+async fn replacing_the_only_agent_fails_no_relayed_request() {
     let nodes = cluster(piko(), 2, &["--proxy.endpoint-grace=20s"]).await;
     let service = Service::start("one").await;
     let start = || agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
@@ -70,36 +70,36 @@ async fn an_only_agent_that_is_replaced_costs_clients_of_other_nodes_nothing() {
         only.kill();
         // Requests arrive both before and after the node announces that the agent is gone.
         let proxy = nodes[1].proxy;
-        let asked = (0..40).map(|n: u64| {
+        let pending = (0..40).map(|n: u64| {
             tokio::spawn(async move {
                 tokio::time::sleep(std::time::Duration::from_millis(n)).await;
                 get(proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap()
             })
         });
-        let asked: Vec<_> = asked.collect();
+        let pending: Vec<_> = pending.collect();
         only = start();
-        for answer in asked {
-            let answer = answer.await.unwrap();
-            assert_eq!(answer.status, 200, "in round {round}: {}", answer.text());
+        for response in pending {
+            let response = response.await.unwrap();
+            assert_eq!(response.status, 200, "in round {round}: {}", response.text());
         }
     }
 }
 
 #[tokio::test]
-async fn the_secret_keeps_strangers_out() {
+async fn node_with_the_wrong_secret_cannot_join() {
     let nodes = cluster(piko(), 2, &["--cluster.secret=right-for-the-test"]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
     nodes[1].routes("my-endpoint", 200).await;
 
-    let mut stranger = Node::start(
+    let mut outsider = Node::start(
         piko(),
         &[nodes[0].gossip],
         &["--cluster.secret=wrong-for-the-test", "--cluster.join-timeout=1s"],
     );
-    let ended = stranger.program.ended("the stranger gives up").await;
+    let ended = outsider.program.ended("the stranger gives up").await;
     assert_eq!(ended.code(), Some(1));
-    assert!(stranger.program.log().contains("join"), "{}", stranger.program.log());
+    assert!(outsider.program.log().contains("join"), "{}", outsider.program.log());
     assert_eq!(nodes[0].statuses().await, ["active", "active"]);
     for node in &nodes {
         assert!(!node.program.log().contains("right-for"), "the secret is in the log");
@@ -107,7 +107,7 @@ async fn the_secret_keeps_strangers_out() {
 }
 
 #[tokio::test]
-async fn a_killed_node_is_found_out_and_comes_back() {
+async fn killed_node_is_detected_and_rejoins() {
     let mut nodes = cluster(piko(), 3, &[]).await;
     nodes[2].program.kill();
     eventually("the killed node is unreachable", || async {
@@ -135,7 +135,7 @@ async fn a_stopped_node_is_shown_as_left() {
 }
 
 #[tokio::test]
-async fn an_agent_whose_node_is_killed_connects_again_and_its_endpoint_moves() {
+async fn agent_reconnects_after_its_node_is_killed() {
     let mut nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let agent = agent(piko(), nodes[1].upstream, &format!("my-endpoint/{}", service.addr), &[]);
@@ -149,7 +149,7 @@ async fn an_agent_whose_node_is_killed_connects_again_and_its_endpoint_moves() {
 }
 
 #[tokio::test]
-async fn a_killed_agent_costs_no_request_while_another_serves() {
+async fn killed_agent_fails_over_to_another() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -158,15 +158,15 @@ async fn a_killed_agent_costs_no_request_while_another_serves() {
     let mut goes = agent(piko(), node.upstream, &endpoint, &[]);
     node.upstreams(2).await;
     let proxy = node.proxy;
-    let load = tokio::spawn(ask_one_after_another(proxy));
+    let load = tokio::spawn(send_sequentially(proxy));
     eventually("the load has begun", || async { (service.served() > 50).then_some(()) }).await;
     goes.kill();
-    load.await.unwrap().assert_at_most_one_broke_off();
+    load.await.unwrap().assert_at_most_one_truncated();
 }
 
 /// SIGSTOP simulates a partition. The other nodes detect it, and readmit the node when it resumes.
 #[tokio::test]
-async fn a_node_cut_off_is_taken_back_with_its_endpoints() {
+async fn partitioned_node_rejoins_with_its_endpoints() {
     let nodes = cluster(piko(), 3, &[]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[2].upstream, &format!("my-endpoint/{}", service.addr), &[]);
@@ -205,7 +205,7 @@ async fn one_bad_address_does_not_fail_the_join() {
 }
 
 #[tokio::test]
-async fn a_node_that_cannot_join_gives_up_or_goes_on_alone() {
+async fn node_that_cannot_join_exits_or_runs_alone() {
     let nobody = piko_test_support::free_addr();
     let mut gives_up = Node::start(piko(), &[nobody], &["--cluster.join-timeout=1s"]);
     assert_eq!(gives_up.program.ended("the node gives up").await.code(), Some(1));
@@ -217,8 +217,8 @@ async fn a_node_that_cannot_join_gives_up_or_goes_on_alone() {
     late.program.kill();
     let alone = Node::start(piko(), &[late.gossip], &["--cluster.abort-if-join-fails=false"]);
     alone.ready().await;
-    let says = || async { alone.program.log().contains("ready without the table of one").then_some(()) };
-    eventually("its log says that it is alone", says).await;
+    let logged = || async { alone.program.log().contains("ready without the table of one").then_some(()) };
+    eventually("its log says that it is alone", logged).await;
     late.restart();
     eventually("they find each other", || async {
         (alone.statuses().await == ["active", "active"]).then_some(())
@@ -230,8 +230,8 @@ async fn a_node_that_cannot_join_gives_up_or_goes_on_alone() {
 async fn silent() -> (SocketAddr, Arc<AtomicUsize>, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let taken = Arc::<AtomicUsize>::default();
-    let count = taken.clone();
+    let received = Arc::<AtomicUsize>::default();
+    let count = received.clone();
     let task = tokio::spawn(async move {
         let mut open = Vec::new();
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -240,39 +240,39 @@ async fn silent() -> (SocketAddr, Arc<AtomicUsize>, AbortOnDropHandle<()>) {
             open.push(stream);
         }
     });
-    (addr, taken, AbortOnDropHandle::new(task))
+    (addr, received, AbortOnDropHandle::new(task))
 }
 
 /// An agent dies with relayed requests in flight. Idempotent ones are retried on another agent, on either node. The
 /// rest fail.
 #[tokio::test]
-async fn relayed_requests_outlive_their_agent_if_they_may_be_repeated() {
+async fn idempotent_relayed_requests_are_retried_when_their_agent_dies() {
     let nodes = cluster(piko(), 2, &[]).await;
     let [near, far] = &nodes[..] else { unreachable!("there are two") };
     let service = Service::start("other").await;
     // The second agent is on the dying agent's node, on the client's node, or absent.
     for (endpoint, other) in [("beside", Some(far)), ("here", Some(near)), ("alone", None)] {
-        let (addr, taken, _silent) = silent().await;
+        let (addr, received, _silent) = silent().await;
         let start = |node: &Node, addr| {
             agent(piko(), node.upstream, &format!("{endpoint}/{addr}"), &["--connect.tunnels=1"])
         };
         let mut dies = start(far, addr);
-        let ask = |method: &'static str| {
+        let spawn_request = |method: &'static str| {
             let (proxy, body) = (near.proxy, if method == "PUT" { "twice" } else { "" });
             tokio::spawn(async move {
                 send(proxy, method, "/", &[("x-piko-endpoint", endpoint)], Bytes::from(body)).await.unwrap()
             })
         };
         let first = eventually("the agent's endpoint is known", || async {
-            let first = ask("GET");
+            let first = spawn_request("GET");
             let known = eventually("it is answered, or at work", || async {
-                (first.is_finished() || taken.load(SeqCst) > 0).then_some(taken.load(SeqCst) > 0)
+                (first.is_finished() || received.load(SeqCst) > 0).then_some(received.load(SeqCst) > 0)
             });
             known.await.then_some(first)
         })
         .await;
-        let (put, post) = (ask("PUT"), ask("POST"));
-        eventually("each is at work", || async { (taken.load(SeqCst) == 3).then_some(()) }).await;
+        let (put, post) = (spawn_request("PUT"), spawn_request("POST"));
+        eventually("each is at work", || async { (received.load(SeqCst) == 3).then_some(()) }).await;
         let other_agent = other.map(|node| start(node, service.addr));
         near.upstreams(usize::from(endpoint == "here")).await;
         far.upstreams(if endpoint == "beside" { 2 } else { 1 }).await;
@@ -310,8 +310,8 @@ async fn requests_are_spread_over_local_and_remote_upstreams() {
     .await;
     let before = [services[0].served(), services[1].served()];
     for _ in 0..200 {
-        let answer = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
-        assert_eq!(answer.status, 200);
+        let response = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
+        assert_eq!(response.status, 200);
     }
     // Sequential requests leave nothing in flight, so both are equally likely. 20 of 200 is 11 standard deviations off.
     for (service, before) in services.iter().zip(before) {
@@ -320,7 +320,7 @@ async fn requests_are_spread_over_local_and_remote_upstreams() {
 }
 
 #[tokio::test]
-async fn a_killed_node_costs_no_request_that_another_upstream_can_serve() {
+async fn killed_node_fails_over_to_another_upstream() {
     let mut nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
@@ -333,16 +333,16 @@ async fn a_killed_node_costs_no_request_that_another_upstream_can_serve() {
     })
     .await;
     let proxy = nodes[0].proxy;
-    let load = tokio::spawn(ask_one_after_another(proxy));
+    let load = tokio::spawn(send_sequentially(proxy));
     let before = service.served();
     eventually("the load has begun", || async { (service.served() > before + 50).then_some(()) }).await;
     nodes[1].program.kill();
-    load.await.unwrap().assert_at_most_one_broke_off();
+    load.await.unwrap().assert_at_most_one_truncated();
 }
 
 /// Gossip works but one node's peer port is unreachable, so the other knows the endpoint and has no path to it.
 #[tokio::test]
-async fn an_endpoint_that_no_way_leads_to_is_not_called_unknown() {
+async fn endpoint_on_an_unreachable_node_is_not_reported_as_unknown() {
     let first = Node::start(piko(), &[], &[]);
     first.ready().await;
     let far = Node::start(piko(), &[first.gossip], &["--cluster.peer.advertise-addr=127.0.0.1:1"]);
@@ -350,31 +350,31 @@ async fn an_endpoint_that_no_way_leads_to_is_not_called_unknown() {
     let _agent = agent(piko(), far.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     far.routes("my-endpoint", 200).await;
     eventually("the first node knows the endpoint, and no way to it", || async {
-        let answer = get(first.proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.ok()?;
-        (answer.status == 502 && answer.header("x-piko-error") == "node_unreachable").then_some(())
+        let response = get(first.proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.ok()?;
+        (response.status == 502 && response.header("x-piko-error") == "node_unreachable").then_some(())
     })
     .await;
-    let answer = get(first.proxy, "/", &[("x-piko-endpoint", "other")]).await.unwrap();
-    assert_eq!((answer.status, answer.header("x-piko-error")), (502, "endpoint_unknown"));
+    let response = get(first.proxy, "/", &[("x-piko-endpoint", "other")]).await.unwrap();
+    assert_eq!((response.status, response.header("x-piko-error")), (502, "endpoint_unknown"));
 }
 
 /// `x-piko-through` is reserved for nodes.
 #[tokio::test]
-async fn a_client_cannot_say_which_nodes_its_request_passes() {
+async fn clients_cannot_set_the_relay_header() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
     for node in &nodes {
         node.routes("my-endpoint", 200).await;
         let headers = [("x-piko-endpoint", "my-endpoint"), ("x-piko-through", "nobody")];
-        let answer = get(node.proxy, "/", &headers).await.unwrap();
-        assert_eq!(answer.status, 200);
-        assert!(!answer.text().contains("x-piko-through"), "{}", answer.text());
+        let response = get(node.proxy, "/", &headers).await.unwrap();
+        assert_eq!(response.status, 200);
+        assert!(!response.text().contains("x-piko-through"), "{}", response.text());
     }
 }
 
 #[tokio::test]
-async fn a_node_that_has_not_joined_yet_keeps_requests_for_what_others_have() {
+async fn joining_node_holds_requests_for_remote_endpoints() {
     let gossip = piko_test_support::free_addr();
     let starts = Node::start(piko(), &[gossip], &["--proxy.endpoint-grace=20s"]);
     eventually("the proxy port answers", || async { get(starts.admin, "/health", &[]).await.ok() }).await;
@@ -386,8 +386,8 @@ async fn a_node_that_has_not_joined_yet_keeps_requests_for_what_others_have() {
         node.routes("my-endpoint", 200).await;
         (node, agent, service)
     };
-    let (answer, _other) = tokio::join!(waits, other);
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    let (response, _other) = tokio::join!(waits, other);
+    assert_eq!(response.status, 200, "{}", response.text());
     // After the join, requests for unknown endpoints fail immediately.
     starts.ready().await;
     starts.routes("nobody", 502).await;

@@ -8,23 +8,23 @@ use piko_test_support::{eventually, free_addr};
 use crate::piko;
 
 #[test]
-fn completions_are_words_that_shells_take() {
+fn completions_are_generated_for_each_shell() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = run(piko(), &["completions", shell]);
         assert!(output.status.success(), "{shell}");
-        let words = String::from_utf8(output.stdout).unwrap();
-        assert!(words.contains("forward") && words.contains("proxy.bind-addr"), "{shell}");
+        let script_text = String::from_utf8(output.stdout).unwrap();
+        assert!(script_text.contains("forward") && script_text.contains("proxy.bind-addr"), "{shell}");
         if shell == "bash" {
             let dir = tempfile::tempdir().unwrap();
             let file = dir.path().join("piko");
-            std::fs::write(&file, words).unwrap();
+            std::fs::write(&file, script_text).unwrap();
             // Source the script and complete `piko st` as bash does on Tab.
             let script = format!(
                 "source '{}' && COMP_WORDS=(piko st) COMP_CWORD=1 && _piko piko st piko && echo \"${{COMPREPLY[@]}}\"",
                 file.display()
             );
-            let said = Command::new("bash").args(["-c", &script]).output().unwrap();
-            assert_eq!(String::from_utf8_lossy(&said.stdout).trim(), "status", "{said:?}");
+            let completed = Command::new("bash").args(["-c", &script]).output().unwrap();
+            assert_eq!(String::from_utf8_lossy(&completed.stdout).trim(), "status", "{completed:?}");
         }
     }
     assert_eq!(run(piko(), &["completions", "tcsh"]).status.code(), Some(2));
@@ -33,16 +33,16 @@ fn completions_are_words_that_shells_take() {
 #[test]
 fn each_command_has_a_man_page() {
     let dir = tempfile::tempdir().unwrap();
-    let folder = dir.path().join("man1");
-    assert!(run(piko(), &["man", folder.to_str().unwrap()]).status.success());
-    for (page, says) in [
+    let man_dir = dir.path().join("man1");
+    assert!(run(piko(), &["man", man_dir.to_str().unwrap()]).status.success());
+    for (page, expected) in [
         ("piko.1", "tunnelling"),
         ("piko-server.1", "proxy.bind"),
         ("piko-status-cluster-nodes.1", "forward"),
         ("piko-agent-http.1", "ENDPOINT"),
     ] {
-        let text = std::fs::read_to_string(folder.join(page)).unwrap();
-        assert!(text.contains(".TH") && text.replace("\\-", "-").contains(says), "{page}: {text}");
+        let text = std::fs::read_to_string(man_dir.join(page)).unwrap();
+        assert!(text.contains(".TH") && text.replace("\\-", "-").contains(expected), "{page}: {text}");
     }
     let file = dir.path().join("file");
     std::fs::write(&file, "").unwrap();
@@ -50,7 +50,7 @@ fn each_command_has_a_man_page() {
 }
 
 #[test]
-fn who_cannot_be_reached_is_told_apart_from_other_failures() {
+fn unreachable_server_exits_with_69() {
     let nobody = free_addr();
     let status = run(piko(), &["status", "cluster", "nodes", "--server.url", &format!("http://{nobody}")]);
     assert_eq!(status.status.code(), Some(69), "{status:?}");
@@ -73,7 +73,7 @@ fn who_cannot_be_reached_is_told_apart_from_other_failures() {
 
 /// Migrates a configuration file of Piko in Go (docs/guides/migrate-from-piko.md).
 #[test]
-fn an_old_configuration_is_written_in_todays_words() {
+fn migrate_renames_legacy_keys() {
     let dir = tempfile::tempdir().unwrap();
     let (old, new) = (dir.path().join("old.yaml"), dir.path().join("new.yaml"));
     let text = "proxy:\n  gateway_timeout: 15s\nauth:\n  token_hmac_secret_key: 0123456789abcdef0123456789abcdef\n\
@@ -81,13 +81,13 @@ fn an_old_configuration_is_written_in_todays_words() {
     std::fs::write(&old, text).unwrap();
     let (old, new) = (old.to_str().unwrap(), new.to_str().unwrap());
     let output = run(piko(), &["migrate", old, "--out", new]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{said}");
-    assert!(said.contains("renamed: proxy.gateway_timeout is proxy.timeout now"), "{said}");
-    assert!(said.contains(&format!("left out: {old}:8:3: usage.disable: was removed")), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{stderr}");
+    assert!(stderr.contains("renamed: proxy.gateway_timeout is proxy.timeout now"), "{stderr}");
+    assert!(stderr.contains(&format!("left out: {old}:8:3: usage.disable: was removed")), "{stderr}");
     let written = std::fs::read_to_string(new).unwrap();
     for line in ["  timeout: 15s", "    hmac_secret_key: 0123456789abcdef0123456789abcdef"] {
-        assert!(written.lines().any(|told| told == line), "{line}\n{written}");
+        assert!(written.lines().any(|actual| actual == line), "{line}\n{written}");
     }
     let checked = run(piko(), &["config", "check", "--kind", "server", new]);
     assert!(checked.status.success(), "{checked:?}");
@@ -95,24 +95,24 @@ fn an_old_configuration_is_written_in_todays_words() {
 
 /// Dropping the short secret would silently leave the port unauthenticated.
 #[test]
-fn a_secret_that_is_too_short_is_kept_and_refused() {
+fn migrate_keeps_and_rejects_a_short_secret() {
     let dir = tempfile::tempdir().unwrap();
     let (old, new) = (dir.path().join("old.yaml"), dir.path().join("new.yaml"));
     std::fs::write(&old, "upstream:\n  auth:\n    hmac_secret_key: my-secret-key\n").unwrap();
     let (old, new) = (old.to_str().unwrap(), new.to_str().unwrap());
     let output = run(piko(), &["migrate", old, "--out", new]);
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(78), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(78), "{stderr}");
     assert!(
-        said.contains("to mend, as it may decide who gets in: ") && !said.contains("my-secret-key"),
-        "{said}"
+        stderr.contains("to mend, as it may decide who gets in: ") && !stderr.contains("my-secret-key"),
+        "{stderr}"
     );
     let checked = run(piko(), &["config", "check", "--kind", "server", new]);
     assert_eq!(checked.status.code(), Some(78), "{checked:?}");
 }
 
 #[test]
-fn a_unit_is_written_once_its_configuration_is_right() {
+fn service_install_requires_a_valid_configuration() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name).display().to_string();
     std::fs::write(at("agent.yaml"), "endpoints: [nonsense]\n").unwrap();
@@ -137,7 +137,7 @@ fn a_unit_is_written_once_its_configuration_is_right() {
 
 /// For example, `piko completions bash | head -1`.
 #[test]
-fn a_reader_that_has_had_enough_is_no_failure() {
+fn closed_stdout_is_not_an_error() {
     for args in [&["completions", "bash"][..], &["plugin", "check", "plugins/dist/maintenance.wasm"]] {
         let mut child = Command::new(piko()).args(args).stdout(Stdio::piped()).spawn().unwrap();
         drop(child.stdout.take());
@@ -146,7 +146,7 @@ fn a_reader_that_has_had_enough_is_no_failure() {
 }
 
 #[tokio::test]
-async fn what_is_not_permitted_is_told_apart_from_other_failures() {
+async fn permission_denied_exits_with_77() {
     let key = "--auth.hmac-secret-key=0123456789abcdef0123456789abcdef";
     let node = Node::start(piko(), &[], &[&key.replace("--", "--admin."), &key.replace("--", "--upstream.")]);
     let url = format!("http://{}", node.admin);

@@ -15,35 +15,36 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn files(folder: &str) -> Vec<PathBuf> {
+fn files(dir: &str) -> Vec<PathBuf> {
     let mut found: Vec<_> =
-        std::fs::read_dir(root().join(folder)).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(root().join(dir)).unwrap().map(|entry| entry.unwrap().path()).collect();
     found.retain(|path| path.extension().is_some_and(|extension| extension == "yaml"));
     found.sort();
-    assert!(!found.is_empty(), "{folder} is empty");
+    assert!(!found.is_empty(), "{dir} is empty");
     found
 }
 
-fn says(output: &Output) -> String {
+fn stderr_of(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 /// Returns whether the output has a `file:line:column:` diagnostic that contains the given text.
-fn tells(said: &str, file: &str, line: usize, words: &str) -> bool {
-    let place = format!("{file}:{line}:");
-    let rest = said.lines().filter_map(|told| told.split_once(&place).map(|(_, rest)| rest));
-    rest.filter_map(|rest| rest.split_once(": "))
-        .any(|(column, told)| column.parse::<usize>().is_ok_and(|column| column > 0) && told.contains(words))
+fn has_diagnostic(stderr: &str, file: &str, line: usize, expected: &str) -> bool {
+    let location = format!("{file}:{line}:");
+    let rest = stderr.lines().filter_map(|message| message.split_once(&location).map(|(_, rest)| rest));
+    rest.filter_map(|rest| rest.split_once(": ")).any(|(column, message)| {
+        column.parse::<usize>().is_ok_and(|column| column > 0) && message.contains(expected)
+    })
 }
 
 /// The first line of each file gives the expected line number and message.
 #[test]
-fn each_mistake_is_named_with_its_file_and_line() {
+fn each_error_names_its_file_and_line() {
     for file in files("tests/config/invalid") {
         let name = file.display().to_string();
         let text = std::fs::read_to_string(&file).unwrap();
         let first = text.lines().next().unwrap().strip_prefix("# line ").unwrap().to_owned();
-        let (line, words) = first.split_once(": ").unwrap();
+        let (line, expected) = first.split_once(": ").unwrap();
         let line = line.parse().unwrap();
         let kind = ["agent", "forward"].into_iter().find(|kind| name.contains(&format!("/{kind}-")));
         let kind = kind.unwrap_or("server");
@@ -52,27 +53,27 @@ fn each_mistake_is_named_with_its_file_and_line() {
         let command = if kind == "forward" { &[kind, "start"][..] } else { &[kind] };
         let started = run(piko(), &[command, &["--config.path", &name]].concat());
         for output in [checked, started] {
-            let said = says(&output);
-            assert_eq!(output.status.code(), Some(78), "{name}: {said}");
-            assert!(tells(&said, &name, line, words), "{name}: {said}");
+            let stderr = stderr_of(&output);
+            assert_eq!(output.status.code(), Some(78), "{name}: {stderr}");
+            assert!(has_diagnostic(&stderr, &name, line, expected), "{name}: {stderr}");
         }
     }
 }
 
 /// Covers an empty list next to an unknown key, and a tenant without a key.
 #[test]
-fn a_check_says_each_mistake_once() {
+fn check_reports_each_error_once() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file.yaml");
     for text in ["listeners:\n-endpoint_id: a\n", "upstream: {tenants: [{id: a, auth: {}}]}\n"] {
         std::fs::write(&file, text).unwrap();
-        let said = says(&run(piko(), &["config", "check", file.to_str().unwrap()]));
-        assert_eq!(said.matches("error: ").count(), 1, "{said}");
+        let stderr = stderr_of(&run(piko(), &["config", "check", file.to_str().unwrap()]));
+        assert_eq!(stderr.matches("error: ").count(), 1, "{stderr}");
     }
 }
 
 #[test]
-fn a_check_says_all_mistakes_each_with_its_line() {
+fn check_reports_all_errors_with_their_lines() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("server.yaml");
     let text = "\
@@ -95,9 +96,9 @@ adnim: {}
 ";
     std::fs::write(&file, text).unwrap();
     let output = run(piko(), &["config", "check", file.to_str().unwrap()]);
-    let said = says(&output);
-    assert_eq!(output.status.code(), Some(78), "{said}");
-    for (line, words) in [
+    let stderr = stderr_of(&output);
+    assert_eq!(output.status.code(), Some(78), "{stderr}");
+    for (line, expected) in [
         (2, "proxy.bind_addr: "),
         (3, "proxy.timeout: "),
         (4, "proxy.tiemout: unknown key; did you mean `timeout`?"),
@@ -108,16 +109,19 @@ adnim: {}
         (15, "cluster.gossip.max_packet_size: "),
         (16, "adnim: unknown key; did you mean `admin`?"),
     ] {
-        assert!(tells(&said, file.to_str().unwrap(), line, words), "{line}: {words}\n{said}");
+        assert!(
+            has_diagnostic(&stderr, file.to_str().unwrap(), line, expected),
+            "{line}: {expected}\n{stderr}"
+        );
     }
     // Follow-on errors are suppressed: the public gossip port is not also reported as lacking a secret.
-    let told = said.lines().filter(|line| line.starts_with("error: ")).count();
-    assert!(said.ends_with(": 9 mistakes\n") && told == 9, "{said}");
+    let errors = stderr.lines().filter(|line| line.starts_with("error: ")).count();
+    assert!(stderr.ends_with(": 9 mistakes\n") && errors == 9, "{stderr}");
 }
 
 /// Problems that depend on the local machine are warnings by default, and errors with `--live`.
 #[test]
-fn a_check_looks_at_files_ports_and_names() {
+fn check_validates_files_ports_and_host_names() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name).display().to_string();
     assert!(run(piko(), &["cert", "new", "node", "--dir", &at("certs")]).status.success());
@@ -135,42 +139,50 @@ fn a_check_looks_at_files_ports_and_names() {
     let file = at("server.yaml");
     std::fs::write(&file, text).unwrap();
     let elsewhere = run(piko(), &["config", "check", &file]);
-    let said = says(&elsewhere);
-    assert!(elsewhere.status.success() && !said.contains("in use"), "{said}");
-    let place = format!("warning: config: {file}");
-    assert!(said.contains(&format!("{place}:8:5: upstream.tls.key: cannot read /does/not/exist")), "{said}");
+    let stderr = stderr_of(&elsewhere);
+    assert!(elsewhere.status.success() && !stderr.contains("in use"), "{stderr}");
+    let location = format!("warning: config: {file}");
+    assert!(
+        stderr.contains(&format!("{location}:8:5: upstream.tls.key: cannot read /does/not/exist")),
+        "{stderr}"
+    );
     let here = run(piko(), &["config", "check", "--live", &file]);
-    let said = says(&here);
-    assert_eq!(here.status.code(), Some(78), "{said}");
-    for words in [
+    let stderr = stderr_of(&here);
+    assert_eq!(here.status.code(), Some(78), "{stderr}");
+    for expected in [
         ":2:3: proxy.bind_addr: cannot listen on 127.0.0.1:",
         &format!(":3:3: proxy.tls: {}: certificate and key do not match", at("certs/node.pem")),
         ":8:5: upstream.tls.key: cannot read",
     ] {
-        assert!(said.contains(&format!("error: config: {file}{words}")), "{words}: {said}");
+        assert!(stderr.contains(&format!("error: config: {file}{expected}")), "{expected}: {stderr}");
     }
     assert!(
-        said.contains(&format!("{place}:12:3: cluster.join: no-such-name.invalid has no address")),
-        "{said}"
+        stderr.contains(&format!("{location}:12:3: cluster.join: no-such-name.invalid has no address")),
+        "{stderr}"
     );
 
     let twice = at("twice.yaml");
     std::fs::write(&twice, "admin: {bind_addr: '127.0.0.1:8000'}\n").unwrap();
     let output = run(piko(), &["config", "check", &twice]);
     assert_eq!(output.status.code(), Some(78), "two ports are one on any machine");
-    assert!(says(&output).contains(":1:1: admin.bind_addr: 127.0.0.1:8000 is proxy.bind_addr (:8000), too"));
+    assert!(
+        stderr_of(&output).contains(":1:1: admin.bind_addr: 127.0.0.1:8000 is proxy.bind_addr (:8000), too")
+    );
 
     let unset = at("unset.yaml");
     std::fs::write(&unset, "log:\n  level: info\nadmin: {advertise_addr: \"${PIKO_TEST_UNSET}\"}\n").unwrap();
-    let said = says(&run(piko(), &["config", "check", "--expand-env", &unset]));
-    assert!(said.contains("admin.advertise_addr: ${PIKO_TEST_UNSET}: PIKO_TEST_UNSET is not set"), "{said}");
+    let stderr = stderr_of(&run(piko(), &["config", "check", "--expand-env", &unset]));
+    assert!(
+        stderr.contains("admin.advertise_addr: ${PIKO_TEST_UNSET}: PIKO_TEST_UNSET is not set"),
+        "{stderr}"
+    );
     std::fs::write(&unset, "upstream: {auth: {hmac_secret_key: \"${PIKO_TEST_UNSET}\"}}\n").unwrap();
     let refused = run(piko(), &["server", "--config.expand-env", "--config.path", &unset]);
     assert_eq!(refused.status.code(), Some(78), "the port would be open to everybody");
 }
 
 #[test]
-fn what_a_command_runs_with_is_printed_with_its_origin_and_without_secrets() {
+fn effective_config_shows_origins_and_redacts_secrets() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("agent.yaml");
     std::fs::write(&file, "connect:\n  url: http://me:hunter2@gateway:8001\nendpoints: [a/localhost:1]\n")
@@ -180,33 +192,33 @@ fn what_a_command_runs_with_is_printed_with_its_origin_and_without_secrets() {
         .args(["config", "print", "--effective", "agent", "--", "--timeout=7s", "--config.path"])
         .arg(&file);
     let output = command.env("PIKO_CONNECT_TOKEN", "s3cret").output().unwrap();
-    assert!(output.status.success(), "{}", says(&output));
+    assert!(output.status.success(), "{}", stderr_of(&output));
     let text = String::from_utf8(output.stdout).unwrap();
-    let place = file.display();
+    let location = file.display();
     for line in [
-        format!("  url: \"http://***@gateway:8001\"  # {place}:2:3"),
+        format!("  url: \"http://***@gateway:8001\"  # {location}:2:3"),
         "  token: \"********\"  # PIKO_CONNECT_TOKEN".to_owned(),
         "timeout: 7s  # --timeout".to_owned(),
-        format!("endpoints: [\"a/localhost:1\"]  # {place}:3:1"),
+        format!("endpoints: [\"a/localhost:1\"]  # {location}:3:1"),
         "grace_period: 1m".to_owned(),
     ] {
-        assert!(text.lines().any(|told| told == line), "{line}\n{text}");
+        assert!(text.lines().any(|actual| actual == line), "{line}\n{text}");
     }
     assert!(!text.contains("hunter2") && !text.contains("s3cret"), "{text}");
 }
 
 #[test]
-fn good_files_are_good() {
+fn valid_files_pass_the_check() {
     let all = ["tests/config/valid", "config", "config/examples", "docs/demo/config"].map(files).concat();
     for file in all.iter().filter(|file| !file.ends_with("prometheus.yaml")) {
         let name = file.display().to_string();
         let output = run(piko(), &["config", "check", "--expand-env", &name]);
-        assert!(output.status.success(), "{name}: {}", says(&output));
+        assert!(output.status.success(), "{name}: {}", stderr_of(&output));
     }
 }
 
 #[test]
-fn shipped_files_say_every_key_with_its_default() {
+fn shipped_files_list_every_key_with_its_default() {
     for kind in ["server", "agent", "forward"] {
         let printed = run(piko(), &["config", "print", kind]);
         let shipped = std::fs::read_to_string(root().join(format!("config/{kind}.yaml"))).unwrap();
@@ -219,33 +231,33 @@ fn shipped_files_say_every_key_with_its_default() {
 }
 
 #[test]
-fn a_number_of_threads_that_is_none_is_named() {
+fn invalid_thread_count_is_reported() {
     for command in [&["server"][..], &["agent", "http", "my-endpoint", "1"]] {
-        for wrong in ["two", "0"] {
+        for invalid in ["two", "0"] {
             let output =
-                Command::new(piko()).args(command).env("TOKIO_WORKER_THREADS", wrong).output().unwrap();
-            let said = says(&output);
-            assert_eq!(output.status.code(), Some(1), "{said}");
-            assert!(said.contains("TOKIO_WORKER_THREADS") && said.contains("above 0"), "{said}");
+                Command::new(piko()).args(command).env("TOKIO_WORKER_THREADS", invalid).output().unwrap();
+            let stderr = stderr_of(&output);
+            assert_eq!(output.status.code(), Some(1), "{stderr}");
+            assert!(stderr.contains("TOKIO_WORKER_THREADS") && stderr.contains("above 0"), "{stderr}");
         }
     }
 }
 
 #[test]
-fn a_file_that_cannot_be_read() {
+fn unreadable_file_is_reported() {
     let output = run(piko(), &["server", "--config.path", "/does/not/exist.yaml"]);
     assert_eq!(output.status.code(), Some(78));
-    assert!(says(&output).contains("/does/not/exist.yaml: No such file"), "{}", says(&output));
+    assert!(stderr_of(&output).contains("/does/not/exist.yaml: No such file"), "{}", stderr_of(&output));
     let secret = run(piko(), &["server", "--cluster.secret-file=/does/not/exist"]);
-    assert_eq!(secret.status.code(), Some(78), "{}", says(&secret));
-    assert!(says(&secret).contains("cluster.secret_file: /does/not/exist"), "{}", says(&secret));
+    assert_eq!(secret.status.code(), Some(78), "{}", stderr_of(&secret));
+    assert!(stderr_of(&secret).contains("cluster.secret_file: /does/not/exist"), "{}", stderr_of(&secret));
 }
 
 #[test]
-fn flags_before_a_subcommand_hold_unless_they_come_again_after_it() {
+fn flags_before_a_subcommand_apply_unless_overridden() {
     let agent = |after: &[&str]| {
-        let words = ["agent", "--connect.timeout=never", "http", "1"];
-        says(&run(piko(), &[&words[..], after].concat()))
+        let before = ["agent", "--connect.timeout=never", "http", "1"];
+        stderr_of(&run(piko(), &[&before[..], after].concat()))
     };
     assert!(agent(&[]).contains("--connect.timeout: \"never\" is no duration"), "{}", agent(&[]));
     let again = agent(&["--connect.timeout=soon"]);
@@ -253,26 +265,26 @@ fn flags_before_a_subcommand_hold_unless_they_come_again_after_it() {
 }
 
 #[test]
-fn wrong_flags_and_variables_are_named() {
+fn invalid_flags_and_variables_are_reported() {
     let flag = run(piko(), &["server", "--proxy.timeout=never"]);
     assert_eq!(flag.status.code(), Some(78));
-    assert!(says(&flag).contains("--proxy.timeout: \"never\" is no duration"), "{}", says(&flag));
+    assert!(stderr_of(&flag).contains("--proxy.timeout: \"never\" is no duration"), "{}", stderr_of(&flag));
     let variable = Command::new(piko()).arg("server").env("PIKO_PROXY_TIMEOUT", "never").output().unwrap();
     assert_eq!(variable.status.code(), Some(78));
-    assert!(says(&variable).contains("PIKO_PROXY_TIMEOUT"), "{}", says(&variable));
+    assert!(stderr_of(&variable).contains("PIKO_PROXY_TIMEOUT"), "{}", stderr_of(&variable));
     let unknown = run(piko(), &["server", "--proxy.tiemout=1s"]);
     assert_eq!(unknown.status.code(), Some(2));
-    assert!(says(&unknown).contains("--proxy.timeout"), "{}", says(&unknown));
+    assert!(stderr_of(&unknown).contains("--proxy.timeout"), "{}", stderr_of(&unknown));
     let endpoint = run(piko(), &["agent", "--endpoints", "a/localhost:1,a/localhost:2"]);
     assert_eq!(endpoint.status.code(), Some(78));
-    assert!(says(&endpoint).contains("two services"), "{}", says(&endpoint));
+    assert!(stderr_of(&endpoint).contains("two services"), "{}", stderr_of(&endpoint));
     let nothing = run(piko(), &["agent"]);
     assert_eq!(nothing.status.code(), Some(78));
-    assert!(says(&nothing).contains("no listeners"), "{}", says(&nothing));
+    assert!(stderr_of(&nothing).contains("no listeners"), "{}", stderr_of(&nothing));
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_named_and_no_other_is_opened() {
+async fn port_in_use_is_reported_before_any_port_opens() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     for (flag, key, addr) in [
@@ -288,15 +300,18 @@ async fn a_port_in_use_is_named_and_no_other_is_opened() {
         args.extend(others.map(|other| format!("--{other}.bind-addr=127.0.0.1:0")));
         let args: Vec<_> = args.iter().map(String::as_str).collect();
         let output = run(piko(), &args);
-        assert_eq!(output.status.code(), Some(1), "it may come free: {}", says(&output));
-        let said = says(&output);
-        assert!(said.contains(key) && said.contains(&addr.to_string()) && said.contains("in use"), "{said}");
+        assert_eq!(output.status.code(), Some(1), "it may come free: {}", stderr_of(&output));
+        let stderr = stderr_of(&output);
+        assert!(
+            stderr.contains(key) && stderr.contains(&addr.to_string()) && stderr.contains("in use"),
+            "{stderr}"
+        );
     }
 }
 
 /// An expanded variable is a single scalar: `#` starts no comment, and a newline adds no keys.
 #[tokio::test]
-async fn a_variable_in_a_file_is_one_value_whatever_is_in_it() {
+async fn expanded_variable_is_a_single_scalar() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("agent.yaml");
     std::fs::write(&file, "connect:\n  token: ${TOKEN}\n  url: ${URL}\nendpoints: [e/127.0.0.1:1]\n")
@@ -307,7 +322,7 @@ async fn a_variable_in_a_file_is_one_value_whatever_is_in_it() {
         let args =
             ["agent".into(), format!("--config.path={}", file.display()), "--config.expand-env".into()];
         let agent = Program::start_with(piko(), &args, &[("TOKEN", token.into()), ("URL", url)]);
-        let asked = tokio::time::timeout(std::time::Duration::from_secs(20), async {
+        let request = tokio::time::timeout(std::time::Duration::from_secs(20), async {
             let (mut stream, _) = node.accept().await.unwrap();
             let mut head = Vec::new();
             while !head.ends_with(b"\r\n\r\n") {
@@ -315,25 +330,25 @@ async fn a_variable_in_a_file_is_one_value_whatever_is_in_it() {
             }
             String::from_utf8(head).unwrap()
         });
-        let asked = asked.await.unwrap_or_else(|_| panic!("it dials\n{}", agent.log()));
-        assert!(asked.contains(&format!("\r\nauthorization: Bearer {token}\r\n")), "{token}: {asked}");
+        let request = request.await.unwrap_or_else(|_| panic!("it dials\n{}", agent.log()));
+        assert!(request.contains(&format!("\r\nauthorization: Bearer {token}\r\n")), "{token}: {request}");
     }
     let lines = dir.path().join("server.yaml");
     std::fs::write(&lines, "cluster:\n  node_id: ${ID}\nadmin:\n  bind_addr: ${ADDR}\n").unwrap();
     let check = |id: &str, addr: &str| {
         let mut command = Command::new(piko());
         command.args(["config", "check", "--expand-env"]).arg(&lines).env("ID", id).env("ADDR", addr);
-        says(&command.output().unwrap())
+        stderr_of(&command.output().unwrap())
     };
-    let said = check("n\nproxy: {bind_addr: ':1'}", ":1");
-    assert!(said.contains(":2:3: cluster.node_id: has at most"), "{said}");
-    let said = check("n", "nowhere");
-    assert!(said.contains(":4:3: admin.bind_addr"), "{said}");
+    let stderr = check("n\nproxy: {bind_addr: ':1'}", ":1");
+    assert!(stderr.contains(":2:3: cluster.node_id: has at most"), "{stderr}");
+    let stderr = check("n", "nowhere");
+    assert!(stderr.contains(":4:3: admin.bind_addr"), "{stderr}");
 }
 
 /// Covers non-fatal errors and exposed secrets.
 #[test]
-fn what_an_owner_ought_to_know_is_said_at_start() {
+fn risky_settings_warn_at_startup() {
     let dir = tempfile::tempdir().unwrap();
     let token = dir.path().join("token");
     std::fs::write(&token, "s3cret-token").unwrap();
@@ -342,19 +357,19 @@ fn what_an_owner_ought_to_know_is_said_at_start() {
         // The host does not resolve, so nothing is sent.
         let mut command = Command::new(piko());
         command.args(["agent", "--endpoints=e/127.0.0.1:1", "--connect.timeout=1ms"]).args(args);
-        says(&command.env(name, "s3cret-value").output().unwrap())
+        stderr_of(&command.env(name, "s3cret-value").output().unwrap())
     };
     let url = "--connect.url=http://user:hunter2@piko.invalid:8001";
     let file = format!("--connect.token-file={}", token.display());
     let by_file = agent(&[url, &file], "PIKO_CONECT_TOKEN");
-    for words in [
+    for expected in [
         "connect.token_file: every user of this machine can read the secret in",
         "chmod o= ",
         "http://***@piko.invalid:8001 is not encrypted",
         "PIKO_CONECT_TOKEN: no such variable, so it changes nothing; did you mean PIKO_CONNECT_TOKEN?",
         "user and password in it are not sent",
     ] {
-        assert!(by_file.contains(words), "{words}: {by_file}");
+        assert!(by_file.contains(expected), "{expected}: {by_file}");
     }
     let typed = agent(&["--connect.url=http://127.0.0.1:1", "--connect.token=s3cret-typed"], "UNRELATED");
     assert!(typed.contains("--connect.token: every user of this machine can read arguments"), "{typed}");
@@ -363,7 +378,7 @@ fn what_an_owner_ought_to_know_is_said_at_start() {
     assert!(!all.contains("hunter2") && !all.contains("s3cret"), "{all}");
     let written = dir.path().join("agent.yaml");
     std::fs::write(&written, "connect: {token: s3cret}\n").unwrap();
-    let check = || says(&run(piko(), &["config", "check", "--kind=agent", written.to_str().unwrap()]));
+    let check = || stderr_of(&run(piko(), &["config", "check", "--kind=agent", written.to_str().unwrap()]));
     std::fs::set_permissions(&written, std::fs::Permissions::from_mode(0o644)).unwrap();
     assert!(check().contains("warning: connect.token: every user of this machine can read"), "{}", check());
     std::fs::set_permissions(&written, std::fs::Permissions::from_mode(0o640)).unwrap();
@@ -372,7 +387,7 @@ fn what_an_owner_ought_to_know_is_said_at_start() {
 
 /// flag > environment > file > default, and `${VAR:default}`.
 #[tokio::test]
-async fn what_wins() {
+async fn flag_overrides_environment_overrides_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("piko.yaml");
     let [by_file, by_env, by_flag] = std::array::from_fn(|_| piko_test_support::free_addr());
@@ -402,7 +417,7 @@ async fn what_wins() {
 
 /// `include` merges files and directories, for example one file per service.
 #[test]
-fn a_configuration_may_be_in_several_files() {
+fn include_merges_several_files() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name).display().to_string();
     let write = |name: &str, text: &str| std::fs::write(at(name), text).unwrap();
@@ -413,30 +428,30 @@ fn a_configuration_may_be_in_several_files() {
     write("services/.b.yaml.swp", "not: ours");
     write("more.yaml", "timeout: 7s\n");
     let check = || run(piko(), &["config", "check", "--kind=agent", &at("agent.yaml")]);
-    assert!(check().status.success(), "{}", says(&check()));
+    assert!(check().status.success(), "{}", stderr_of(&check()));
 
     let flags = ["config", "print", "--effective", "agent", "--", "--config.path", &at("agent.yaml")];
     let printed = String::from_utf8(run(piko(), &flags).stdout).unwrap();
     let listeners = printed.lines().find(|line| line.starts_with("listeners: ")).unwrap();
     let names: Vec<_> = listeners.split("\"endpoint_id\":\"").skip(1).map(|rest| &rest[..1]).collect();
     assert_eq!(names, ["f", "a", "b"], "in the order of the files: {listeners}");
-    let places =
+    let locations =
         format!("{}:2:1, {}:1:1, {}:1:1", at("agent.yaml"), at("services/a.yaml"), at("services/b.yaml"));
-    assert!(listeners.ends_with(&format!("  # {places}")), "{listeners}");
+    assert!(listeners.ends_with(&format!("  # {locations}")), "{listeners}");
     assert!(printed.contains(&format!("timeout: 7s  # {}:1:1", at("more.yaml"))), "{printed}");
 
     // Each error has the file, line and list index of the included file that contains it.
     write("services/b.yaml", "listeners:\n  - endpoint_id: b\n    addr: no port\ntimeout: 8s\n");
     write("services/a.yaml", "listeners:\n  - endpoint_id: a\n    adr: 2\n");
-    let said = says(&check());
-    for (name, line, words) in [
+    let stderr = stderr_of(&check());
+    for (name, line, expected) in [
         ("services/a.yaml", 3, "listeners[0].adr: unknown key"),
         ("services/b.yaml", 3, "listeners[0].addr: "),
         ("more.yaml", 1, "timeout: is in "),
     ] {
-        assert!(tells(&said, &at(name), line, words), "{name}:{line}: {words}\n{said}");
+        assert!(has_diagnostic(&stderr, &at(name), line, expected), "{name}:{line}: {expected}\n{stderr}");
     }
-    for (text, words) in [
+    for (text, expected) in [
         ("include: nowhere.yaml\n", "include[0]: "),
         ("include: [more.yaml, more.yaml]\n", "more.yaml is there twice"),
         ("include: [{a: b}]\n", "expected a file or a folder"),
@@ -445,7 +460,11 @@ fn a_configuration_may_be_in_several_files() {
         write("agent.yaml", text);
         write("circle.yaml", "include: agent.yaml\n");
         let started = run(piko(), &["agent", "--config.path", &at("agent.yaml")]);
-        assert!(started.status.code() == Some(78) && says(&started).contains(words), "{}", says(&started));
+        assert!(
+            started.status.code() == Some(78) && stderr_of(&started).contains(expected),
+            "{}",
+            stderr_of(&started)
+        );
     }
 }
 
@@ -472,21 +491,25 @@ async fn a_reload_reads_included_files_too() {
 
 /// Another tool's file is recognized, and migrates to a valid configuration.
 #[test]
-fn a_file_of_another_tool_is_named_and_translated() {
+fn another_tools_file_is_recognized_and_migrated() {
     let dir = tempfile::tempdir().unwrap();
-    let (frp, ours) = (dir.path().join("frpc.toml"), dir.path().join("agent.yaml"));
+    let (frp, migrated_file) = (dir.path().join("frpc.toml"), dir.path().join("agent.yaml"));
     let text =
         "serverAddr = \"gateway.example\"\n[[proxies]]\nname = \"web\"\ntype = \"http\"\nlocalPort = 80\n";
     std::fs::write(&frp, text).unwrap();
     let checked = run(piko(), &["config", "check", frp.to_str().unwrap()]);
     assert_eq!(checked.status.code(), Some(78));
-    assert!(says(&checked).contains("a configuration of frp; `piko migrate "), "{}", says(&checked));
-    let migrated = run(piko(), &["migrate", frp.to_str().unwrap(), "--out", ours.to_str().unwrap()]);
     assert!(
-        migrated.status.success() && says(&migrated).contains("made of one of frp"),
+        stderr_of(&checked).contains("a configuration of frp; `piko migrate "),
         "{}",
-        says(&migrated)
+        stderr_of(&checked)
     );
-    let checked = run(piko(), &["config", "check", "--kind", "agent", ours.to_str().unwrap()]);
-    assert!(checked.status.success(), "{}", says(&checked));
+    let migrated = run(piko(), &["migrate", frp.to_str().unwrap(), "--out", migrated_file.to_str().unwrap()]);
+    assert!(
+        migrated.status.success() && stderr_of(&migrated).contains("made of one of frp"),
+        "{}",
+        stderr_of(&migrated)
+    );
+    let checked = run(piko(), &["config", "check", "--kind", "agent", migrated_file.to_str().unwrap()]);
+    assert!(checked.status.success(), "{}", stderr_of(&checked));
 }

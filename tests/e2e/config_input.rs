@@ -10,7 +10,7 @@ use crate::piko;
 const KEY: &str = "0123456789abcdef0123456789abcdef";
 
 /// A working directory for `piko`, which is also its home.
-pub(crate) struct Folder(TempDir);
+pub(crate) struct WorkDir(TempDir);
 
 #[derive(Debug)]
 pub(crate) struct Outcome {
@@ -19,11 +19,11 @@ pub(crate) struct Outcome {
     pub(crate) stderr: String,
 }
 
-impl Folder {
-    pub(crate) fn with(files: &[(&str, &str)]) -> Folder {
-        let folder = Folder(tempfile::tempdir().unwrap());
-        files.iter().for_each(|(name, text)| folder.write(name, text));
-        folder
+impl WorkDir {
+    pub(crate) fn with(files: &[(&str, &str)]) -> WorkDir {
+        let dir = WorkDir(tempfile::tempdir().unwrap());
+        files.iter().for_each(|(name, text)| dir.write(name, text));
+        dir
     }
 
     fn path(&self) -> &Path {
@@ -56,7 +56,7 @@ impl Folder {
 fn two_spellings_with_different_values_are_an_error_that_names_both() {
     let current = format!("upstream:\n  auth:\n    hmac_secret_key: {KEY}\n");
     let old = "auth:\n  token_hmac_secret_key: ''\n";
-    let folder = Folder::with(&[
+    let dir = WorkDir::with(&[
         ("both.yaml", &format!("{current}{old}")),
         ("current.yaml", &current),
         ("old.yaml", old),
@@ -74,7 +74,7 @@ fn two_spellings_with_different_values_are_an_error_that_names_both() {
         (print("--config.path=current.yaml"), vec![(old_variable, "")], [old_variable, "current.yaml:3:5"]),
         (print(&format!("{old_flag}=")), vec![(variable, KEY)], [old_flag, variable]),
     ] {
-        let Outcome { code, stdout, stderr } = folder.run(&line, &env);
+        let Outcome { code, stdout, stderr } = dir.run(&line, &env);
         assert_eq!((code, stdout.as_str()), (Some(78), ""), "{line}: {stderr}");
         assert!(names.iter().all(|name| stderr.contains(name)) && !stderr.contains(KEY), "{line}: {stderr}");
     }
@@ -82,8 +82,8 @@ fn two_spellings_with_different_values_are_an_error_that_names_both() {
 
 #[test]
 fn spellings_may_agree_and_a_higher_layer_wins_under_either() {
-    let folder = Folder::with(&[("a.yaml", "proxy: {timeout: 2m, gateway_timeout: 120s}\n")]);
-    let timeout = |flags: &str| folder.effective("server", flags, &[])["proxy"]["timeout"].clone();
+    let dir = WorkDir::with(&[("a.yaml", "proxy: {timeout: 2m, gateway_timeout: 120s}\n")]);
+    let timeout = |flags: &str| dir.effective("server", flags, &[])["proxy"]["timeout"].clone();
     assert_eq!(timeout("--config.path=a.yaml"), "2m");
     assert_eq!(timeout("--config.path=a.yaml --proxy.gateway-timeout=5s"), "5s");
     assert_eq!(timeout("--proxy.timeout=1s --proxy.timeout=2s"), "2s");
@@ -91,14 +91,14 @@ fn spellings_may_agree_and_a_higher_layer_wins_under_either() {
 
 #[test]
 fn a_removed_key_is_accepted_and_names_its_replacement_if_it_is_set() {
-    let folder = Folder::with(&[
+    let dir = WorkDir::with(&[
         (
             "unset.yaml",
             "admin: {tls: {client: {root_cas: null, server_name: '', insecure_skip_verify: false}}}",
         ),
         ("set.yaml", "admin:\n  tls:\n    client:\n      root_cas: ca.pem\n"),
     ]);
-    let unset = folder.run("config check unset.yaml", &[]);
+    let unset = dir.run("config check unset.yaml", &[]);
     assert_eq!((unset.code, unset.stderr.as_str()), (Some(0), ""));
     let names_replacement = |outcome: &Outcome, origin: &str| {
         let mut lines = outcome.stderr.lines();
@@ -108,7 +108,7 @@ fn a_removed_key_is_accepted_and_names_its_replacement_if_it_is_set() {
         );
     };
     for command in ["config check", "migrate"] {
-        let set = folder.run(&format!("{command} set.yaml"), &[]);
+        let set = dir.run(&format!("{command} set.yaml"), &[]);
         assert_eq!(set.code, Some(0), "{set:?}");
         names_replacement(&set, "set.yaml:4:7: admin.tls.client.root_cas");
     }
@@ -116,7 +116,7 @@ fn a_removed_key_is_accepted_and_names_its_replacement_if_it_is_set() {
     let ports = ["proxy", "upstream", "admin", "cluster.gossip", "cluster.peer"];
     let ports = ports.map(|port| format!("--{port}.bind-addr=127.0.0.1:0")).join(" ");
     let line = format!("server {ports} --cluster.secret-file=none --admin.tls.client.insecure-skip-verify");
-    let started = folder.run(&line, &[("PIKO_ADMIN_TLS_CLIENT_CERT", "a.pem")]);
+    let started = dir.run(&line, &[("PIKO_ADMIN_TLS_CLIENT_CERT", "a.pem")]);
     names_replacement(&started, "--admin.tls.client.insecure-skip-verify");
     names_replacement(&started, "PIKO_ADMIN_TLS_CLIENT_CERT");
 }
@@ -127,8 +127,8 @@ fn values_and_flags_of_piko_in_go_keep_their_meaning() {
                   \x20 endpoints: {1001: {timeout: 1s}}\n\
                   upstream:\n  auth:\n    issuer:\n    audience: 1.10\n    jwks: {timeout: 0s}\ncluster: {abort_if_join_fails: no, node_id: 7}\n";
     let agent = "listeners:\n- {endpoint_id: 1001, addr: ':3000', protocol: '', access_log: off}\n";
-    let folder = Folder::with(&[("server.yaml", server), ("agent.yaml", agent)]);
-    let config = folder.effective("server", "--config.path=server.yaml", &[]);
+    let dir = WorkDir::with(&[("server.yaml", server), ("agent.yaml", agent)]);
+    let config = dir.effective("server", "--config.path=server.yaml", &[]);
     assert_eq!(config["proxy"]["access_log"]["disable"], true);
     assert!(config["proxy"]["tls"]["cert"].is_null());
     assert_eq!(config["proxy"]["endpoints"]["1001"]["timeout"], "1s");
@@ -136,14 +136,14 @@ fn values_and_flags_of_piko_in_go_keep_their_meaning() {
     assert_eq!(config["cluster"]["abort_if_join_fails"], false);
     assert_eq!(config["cluster"]["node_id"], "7");
     assert_eq!(config["upstream"]["auth"]["jwks"]["timeout"], "5s");
-    let config = folder.effective("agent", "--config.path=agent.yaml --access-log=false", &[]);
+    let config = dir.effective("agent", "--config.path=agent.yaml --access-log=false", &[]);
     assert_eq!(config["listeners"][0]["endpoint_id"], "1001");
     assert_eq!(config["listeners"][0]["access_log"]["disable"], true);
     assert_eq!(config["access_log"]["disable"], true);
     let flags =
         "--usage.disable --config.expand-env=true --cluster.abort-if-join-fails=0 --proxy.tls.enabled=false";
-    assert_eq!(folder.effective("server", flags, &[])["cluster"]["abort_if_join_fails"], false);
-    assert_eq!(folder.run("-v", &[]).stdout, format!("piko {}\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(dir.effective("server", flags, &[])["cluster"]["abort_if_join_fails"], false);
+    assert_eq!(dir.run("-v", &[]).stdout, format!("piko {}\n", env!("CARGO_PKG_VERSION")));
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_protection_without_a_value_is_an_error_not_the_default() {
         ("upstream:\n  auth:\n    hmac_secret_key:\n", "upstream.auth.hmac_secret_key"),
         ("proxy:\n  tls:\n    enabled: true\n", "proxy.tls.enabled"),
     ] {
-        let outcome = Folder::with(&[("a.yaml", text)]).run("config check a.yaml", &[]);
+        let outcome = WorkDir::with(&[("a.yaml", text)]).run("config check a.yaml", &[]);
         assert_eq!(outcome.code, Some(78), "{text}");
         assert!(outcome.stderr.contains("a.yaml:3:") && outcome.stderr.contains(key), "{outcome:?}");
     }
@@ -164,35 +164,35 @@ fn a_relative_path_is_found_in_the_working_directory_then_beside_its_file() {
     let server = "include: more/plugins.yaml\ncluster: {secret_file: ~/secret}\n\
                   proxy: {tls: {cert: cert, key: key, client_cas: missing}, error_pages: {dir: pages}}\n\
                   upstream: {auth: {jwks: {endpoint: 'file://keys.json'}}}\n";
-    let folder = Folder::with(&[
+    let dir = WorkDir::with(&[
         ("etc/server.yaml", server),
         ("etc/more/plugins.yaml", "plugins: [{name: a, path: a.wasm, config: {path: a.wasm}}]\n"),
     ]);
     for name in ["etc/cert", "etc/key", "key", "etc/pages/502.html", "etc/keys.json", "etc/more/a.wasm"] {
-        folder.write(name, "");
+        dir.write(name, "");
     }
-    let config = folder.effective("server", "--config.path=etc/server.yaml", &[]);
-    let (tls, root) = (&config["proxy"]["tls"], folder.path().display());
+    let config = dir.effective("server", "--config.path=etc/server.yaml", &[]);
+    let (tls, root) = (&config["proxy"]["tls"], dir.path().display());
     assert_eq!([&tls["cert"], &tls["key"], &tls["client_cas"]], ["etc/cert", "key", "missing"]);
     assert_eq!(config["proxy"]["error_pages"]["dir"], "etc/pages");
     assert_eq!(config["plugins"][0]["path"], "etc/more/a.wasm");
     assert_eq!(config["cluster"]["secret_file"], format!("{root}/secret"));
     assert_eq!(config["upstream"]["auth"]["jwks"]["endpoint"], format!("file://{root}/etc/keys.json"));
-    let by_flag = folder.effective("server", "--config.path=etc/server.yaml --proxy.tls.cert=cert", &[]);
+    let by_flag = dir.effective("server", "--config.path=etc/server.yaml --proxy.tls.cert=cert", &[]);
     assert_eq!(by_flag["proxy"]["tls"]["cert"], "cert");
 }
 
 #[test]
 fn service_install_names_paths_that_the_service_would_not_find() {
-    let folder = Folder::with(&[("etc/beside", "t"), ("only-here", "t")]);
+    let dir = WorkDir::with(&[("etc/beside", "t"), ("only-here", "t")]);
     for (path, warns) in [("beside", false), ("only-here", true), ("~/only-here", true)] {
-        folder.write("etc/agent.yaml", &format!("connect: {{token_file: {path}}}\n"));
-        let outcome = folder.run("service install agent --config.path etc/agent.yaml --unit-dir etc", &[]);
+        dir.write("etc/agent.yaml", &format!("connect: {{token_file: {path}}}\n"));
+        let outcome = dir.run("service install agent --config.path etc/agent.yaml --unit-dir etc", &[]);
         assert_eq!(
             (outcome.code, outcome.stdout.contains("connect.token_file")),
             (Some(0), warns),
             "{outcome:?}"
         );
-        assert!(folder.path().join("etc/piko-agent.service").exists());
+        assert!(dir.path().join("etc/piko-agent.service").exists());
     }
 }

@@ -18,8 +18,8 @@ use crate::walkthrough::shipped;
 /// Runs `piko doctor --json`. Returns the checks and the exit code.
 fn doctor(args: &[&str]) -> (Vec<Value>, Option<i32>) {
     let output = run(piko(), &[&["doctor"], args, &["--json"]].concat());
-    let said: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    let checks = said["checks"].as_array().cloned().unwrap_or_default();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let checks = report["checks"].as_array().cloned().unwrap_or_default();
     assert!(!checks.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
     (checks, output.status.code())
 }
@@ -29,18 +29,18 @@ fn check(checks: &[Value], name: &str) -> (String, String) {
     let found: Vec<_> =
         checks.iter().filter(|check| check["name"].as_str().unwrap().starts_with(name)).collect();
     let [one] = found[..] else { panic!("{name} is not there once: {checks:#?}") };
-    let word = |key: &str| one[key].as_str().unwrap_or_default().to_owned();
-    (word("state"), format!("{} {}", word("message"), word("cure")))
+    let field = |key: &str| one[key].as_str().unwrap_or_default().to_owned();
+    (field("state"), format!("{} {}", field("message"), field("cure")))
 }
 
 /// Returns the name and state of each check that did not pass.
-fn not_good(checks: &[Value]) -> Vec<String> {
+fn failed_checks(checks: &[Value]) -> Vec<String> {
     let bad = checks.iter().filter(|check| check["state"] != "good");
     bad.map(|check| format!("{}: {}", check["name"], check["state"])).collect()
 }
 
 #[tokio::test]
-async fn an_agent_that_can_do_its_work_is_well() {
+async fn healthy_agent_passes() {
     let node = &cluster(piko(), 1, &[]).await[0];
     let service = Service::start("one").await;
     let url = format!("--connect.url=http://localhost:{}", node.upstream.port());
@@ -50,7 +50,7 @@ async fn an_agent_that_can_do_its_work_is_well() {
     let port = format!("--server.bind-addr={}", own.local_addr().unwrap());
     let (checks, code) = doctor(&["agent", &url, &endpoint, "--server.enabled", &port]);
     // `localhost` may also resolve to IPv6, where no node listens.
-    let left: Vec<_> = not_good(&checks).into_iter().filter(|name| !name.contains("[::1]")).collect();
+    let left: Vec<_> = failed_checks(&checks).into_iter().filter(|name| !name.contains("[::1]")).collect();
     assert_eq!((left, code), (Vec::<String>::new(), Some(0)), "{checks:#?}");
     assert!(check(&checks, "tunnel by upgrade").1.contains(&node.id().await));
     for name in [
@@ -67,28 +67,28 @@ async fn an_agent_that_can_do_its_work_is_well() {
 }
 
 #[tokio::test]
-async fn what_keeps_an_agent_from_its_work_is_found() {
+async fn agent_problems_are_detected() {
     let secret = "--upstream.auth.hmac-secret-key=a-secret-of-the-tests-of-32-bytes!!";
     let node = Node::start(piko(), &[], &[secret]);
     node.ready().await;
     let (nobody, url) = (free_addr(), format!("--connect.url=http://{}", node.upstream));
     let (checks, code) = doctor(&["agent", &url, &format!("--endpoints=my-endpoint/{nobody}")]);
     assert_eq!(code, Some(1));
-    let (state, words) = check(&checks, "tunnel");
-    assert!(state == "problem" && words.contains("401") && words.contains("token show"), "{words}");
-    let (state, words) = check(&checks, "service of my-endpoint");
-    assert!(state == "problem" && words.contains("service_refused"), "{words}");
+    let (state, message) = check(&checks, "tunnel");
+    assert!(state == "problem" && message.contains("401") && message.contains("token show"), "{message}");
+    let (state, message) = check(&checks, "service of my-endpoint");
+    assert!(state == "problem" && message.contains("service_refused"), "{message}");
     let (checks, code) = doctor(&["agent", &format!("--connect.url=http://{nobody}")]);
     assert_eq!((check(&checks, "tcp").0.as_str(), code), ("problem", Some(1)));
     let unknown = doctor(&["agent", "--connect.url=http://no-such-name.invalid:8001"]).0;
     assert_eq!(check(&unknown, "dns").0, "problem");
-    let wrong = run(piko(), &["doctor", "agent", "--connect.url=nowhere"]);
-    assert_eq!(wrong.status.code(), Some(78));
+    let invalid = run(piko(), &["doctor", "agent", "--connect.url=nowhere"]);
+    assert_eq!(invalid.status.code(), Some(78));
     assert_eq!(run(piko(), &["doctor"]).status.code(), Some(2));
 }
 
 /// Starts a proxy in front of a node that rejects every upgrade except WebSocket.
-async fn strict(node: SocketAddr) -> (SocketAddr, AbortOnDropHandle<()>) {
+async fn websocket_only_proxy(node: SocketAddr) -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let task = tokio::spawn(async move {
@@ -117,32 +117,32 @@ async fn strict(node: SocketAddr) -> (SocketAddr, AbortOnDropHandle<()>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_balancer_that_strips_upgrades_is_found() {
+async fn load_balancer_that_strips_upgrades_is_detected() {
     let node = &cluster(piko(), 1, &[]).await[0];
-    let (balancer, _task) = strict(node.upstream).await;
+    let (balancer, _task) = websocket_only_proxy(node.upstream).await;
     let url = format!("--connect.url=http://{balancer}");
     let (checks, code) = doctor(&["agent", &url]);
-    let (state, words) = check(&checks, "tunnel by upgrade");
-    assert!(state == "warning" && words.contains("connect.transport: websocket"), "{words}");
+    let (state, message) = check(&checks, "tunnel by upgrade");
+    assert!(state == "warning" && message.contains("connect.transport: websocket"), "{message}");
     assert_eq!((check(&checks, "tunnel by WebSocket").0.as_str(), code), ("good", Some(0)), "{checks:#?}");
     let (checks, code) = doctor(&["agent", &url, "--connect.transport=upgrade"]);
-    let (state, words) = check(&checks, "tunnel by upgrade");
-    assert!(state == "problem" && words.contains("strips") && code == Some(1), "{words}");
+    let (state, message) = check(&checks, "tunnel by upgrade");
+    assert!(state == "problem" && message.contains("strips") && code == Some(1), "{message}");
 }
 
 /// The example NGINX configuration passes. With three lines broken, it fails.
 #[tokio::test]
-async fn a_balancer_in_the_way_of_clients_is_found() {
+async fn load_balancer_that_breaks_clients_is_detected() {
     let nodes = cluster(piko(), 3, &[]).await;
     let good = shipped("docs/demo/config/nginx.conf");
     let mut text = std::fs::read_to_string(&good).unwrap();
-    for (line, wrong) in [
+    for (line, invalid) in [
         ("proxy_set_header Upgrade $http_upgrade;", ""),
         ("client_max_body_size 0;", ""),
         ("proxy_read_timeout 1h;", "proxy_read_timeout 1s;"),
     ] {
         assert!(text.contains(line), "{line} is not in it");
-        text = text.replace(line, wrong);
+        text = text.replace(line, invalid);
     }
     let dir = tempfile::tempdir().unwrap();
     let bad = dir.path().join("nginx.conf");
@@ -163,7 +163,7 @@ async fn a_balancer_in_the_way_of_clients_is_found() {
 }
 
 #[tokio::test]
-async fn certificates_are_shown_and_those_that_nobody_trusts_are_found() {
+async fn certificates_are_shown_and_untrusted_ones_detected() {
     let files = Files::make();
     let flags = [files.flag("upstream.tls.cert", "cert"), files.flag("upstream.tls.key", "key")];
     let node = Node::start(piko(), &[], &[&flags[0], &flags[1]]);
@@ -174,14 +174,17 @@ async fn certificates_are_shown_and_those_that_nobody_trusts_are_found() {
     assert!(check(&checks, "tls").1.contains("TLSv1_3"));
     check(&checks, "certificate 127.0.0.1");
     let (checks, code) = doctor(&["agent", &url]);
-    let (state, words) = check(&checks, "tunnel by upgrade");
-    assert!(state == "problem" && words.contains("certificate not accepted") && code == Some(1), "{words}");
+    let (state, message) = check(&checks, "tunnel by upgrade");
+    assert!(
+        state == "problem" && message.contains("certificate not accepted") && code == Some(1),
+        "{message}"
+    );
     // The certificate is shown even if it is untrusted.
     assert_eq!(check(&checks, "certificate 127.0.0.1").0, "good");
 }
 
 #[tokio::test]
-async fn a_node_says_how_its_cluster_is_and_what_is_in_its_way() {
+async fn server_reports_cluster_state_and_problems() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[1].upstream, &format!("my-endpoint/{}", service.addr), &[]);

@@ -9,13 +9,13 @@ use piko_test_support::{eventually, within};
 
 use crate::piko;
 
-const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
+const ENDPOINT: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 /// Longer than any test, so that no connection is declared dead.
-const LONG: [&str; 2] = ["--tunnel.ping-interval=50s", "--tunnel.ping-timeout=50s"];
+const NO_PINGS: [&str; 2] = ["--tunnel.ping-interval=50s", "--tunnel.ping-timeout=50s"];
 
-async fn ask(node: &Node, requests: usize) -> Vec<u16> {
+async fn send_requests(node: &Node, requests: usize) -> Vec<u16> {
     let sent = (0..requests)
-        .map(|_| async { get(node.proxy, "/", &[NAMED]).await.map_or(0, |answer| answer.status) });
+        .map(|_| async { get(node.proxy, "/", &[ENDPOINT]).await.map_or(0, |response| response.status) });
     within("the answers", join_all(sent)).await
 }
 
@@ -23,18 +23,18 @@ async fn ask(node: &Node, requests: usize) -> Vec<u16> {
 async fn served_by_both(node: &Node, services: &[Service; 2]) {
     let before = [services[0].served(), services[1].served()];
     eventually("both serve", || async {
-        ask(node, 4).await;
+        send_requests(node, 4).await;
         (services[0].served() > before[0] && services[1].served() > before[1]).then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_frozen_agent_keeps_nobody_waiting_and_comes_back() {
-    let nodes = cluster(piko(), 2, &LONG).await;
+async fn frozen_agent_is_bypassed_and_recovers() {
+    let nodes = cluster(piko(), 2, &NO_PINGS).await;
     let services = [Service::start("one").await, Service::start("two").await];
-    let agents =
-        [0, 1].map(|n| agent(piko(), nodes[1].upstream, &format!("my-endpoint/{}", services[n].addr), &LONG));
+    let agents = [0, 1]
+        .map(|n| agent(piko(), nodes[1].upstream, &format!("my-endpoint/{}", services[n].addr), &NO_PINGS));
     nodes[1].upstreams(2).await;
     // Also through the other node.
     for node in &nodes {
@@ -43,7 +43,7 @@ async fn a_frozen_agent_keeps_nobody_waiting_and_comes_back() {
     agents[0].signal("STOP");
     for node in &nodes {
         for _ in 0..3 {
-            assert_eq!(ask(node, 10).await, [200; 10]);
+            assert_eq!(send_requests(node, 10).await, [200; 10]);
         }
     }
     agents[0].signal("CONT");
@@ -53,15 +53,15 @@ async fn a_frozen_agent_keeps_nobody_waiting_and_comes_back() {
 }
 
 #[tokio::test]
-async fn a_frozen_node_keeps_nobody_waiting_who_may_go_elsewhere() {
-    let nodes = cluster(piko(), 2, &LONG).await;
+async fn frozen_node_is_bypassed_and_recovers() {
+    let nodes = cluster(piko(), 2, &NO_PINGS).await;
     let services = [Service::start("one").await, Service::start("two").await];
-    let _agents =
-        [0, 1].map(|n| agent(piko(), nodes[n].upstream, &format!("my-endpoint/{}", services[n].addr), &LONG));
+    let _agents = [0, 1]
+        .map(|n| agent(piko(), nodes[n].upstream, &format!("my-endpoint/{}", services[n].addr), &NO_PINGS));
     served_by_both(&nodes[0], &services).await;
     nodes[1].program.signal("STOP");
     for _ in 0..3 {
-        assert_eq!(ask(&nodes[0], 10).await, [200; 10]);
+        assert_eq!(send_requests(&nodes[0], 10).await, [200; 10]);
     }
     nodes[1].program.signal("CONT");
     served_by_both(&nodes[0], &services).await;

@@ -13,10 +13,10 @@ use tokio::net::TcpStream;
 
 use crate::piko;
 
-const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
+const ENDPOINT: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 const URL: &str = "http://shop.example:8443";
 
-async fn path(more: &[&str]) -> (Node, Service, Program) {
+async fn setup(more: &[&str]) -> (Node, Service, Program) {
     let node = Node::start(piko(), &[], more);
     node.ready().await;
     let service = Service::start("one").await;
@@ -33,16 +33,16 @@ fn node_with(file: &str) -> (Node, tempfile::TempDir) {
     (Node::start(piko(), &[], &[&format!("--config.path={}", at.display())]), dir)
 }
 
-fn heard(answer: &HttpResponse) -> serde_json::Value {
-    serde_json::from_slice::<serde_json::Value>(&answer.body).unwrap()["headers"].clone()
+fn echoed_headers(response: &HttpResponse) -> serde_json::Value {
+    serde_json::from_slice::<serde_json::Value>(&response.body).unwrap()["headers"].clone()
 }
 
 /// Services trust these headers for links, rate limits and access control.
 #[tokio::test]
-async fn what_strangers_say_of_their_way_is_replaced_on_both_versions() {
-    let (node, _service, _agent) = path(&["--proxy.trusted-proxies=203.0.113.0/24"]).await;
-    let lies = [
-        NAMED,
+async fn untrusted_forwarding_headers_are_replaced() {
+    let (node, _service, _agent) = setup(&["--proxy.trusted-proxies=203.0.113.0/24"]).await;
+    let spoofed = [
+        ENDPOINT,
         ("x-forwarded-for", "6.6.6.6"),
         ("x-forwarded-host", "bank.example"),
         ("x-forwarded-proto", "https"),
@@ -51,12 +51,12 @@ async fn what_strangers_say_of_their_way_is_replaced_on_both_versions() {
         ("x-real-ip", "6.6.6.6"),
         ("forwarded", "for=6.6.6.6;host=bank.example;proto=https"),
     ];
-    let with_host = [&lies[..], &[("host", "shop.example:8443")]].concat();
-    let by_1 = get(node.proxy, "/", &with_host).await.unwrap();
-    let by_2 = get_h2(node.proxy, &format!("{URL}/"), &lies).await.unwrap();
-    for heard in [heard(&by_1), heard(&by_2)] {
-        let one = |name: &str| heard[name].clone();
-        assert_eq!(one("x-forwarded-for"), serde_json::json!(["127.0.0.1"]), "{heard}");
+    let with_host = [&spoofed[..], &[("host", "shop.example:8443")]].concat();
+    let http1 = get(node.proxy, "/", &with_host).await.unwrap();
+    let http2 = get_h2(node.proxy, &format!("{URL}/"), &spoofed).await.unwrap();
+    for echoed_headers in [echoed_headers(&http1), echoed_headers(&http2)] {
+        let one = |name: &str| echoed_headers[name].clone();
+        assert_eq!(one("x-forwarded-for"), serde_json::json!(["127.0.0.1"]), "{echoed_headers}");
         assert_eq!(one("x-forwarded-host"), serde_json::json!(["shop.example:8443"]));
         assert_eq!(one("x-forwarded-proto"), serde_json::json!(["http"]));
         assert_eq!(one("x-forwarded-port"), serde_json::json!(["8443"]));
@@ -73,26 +73,31 @@ async fn what_strangers_say_of_their_way_is_replaced_on_both_versions() {
 
 /// Loopback is trusted by default, for both local and relayed requests.
 #[tokio::test]
-async fn a_balancers_word_is_passed_on_and_the_log_has_its_client() {
+async fn trusted_forwarding_headers_are_kept_and_logged() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
     for node in &nodes {
         node.routes("my-endpoint", 200).await;
-        let said = [
-            NAMED,
+        let forwarded = [
+            ENDPOINT,
             ("x-forwarded-for", "198.51.100.7"),
             ("x-forwarded-proto", "https"),
             ("x-real-ip", "1.2.3.4"),
         ];
-        for answer in
-            [get(node.proxy, "/", &said).await.unwrap(), get_h2(node.proxy, URL, &said).await.unwrap()]
-        {
-            let heard = heard(&answer);
-            assert_eq!(heard["x-forwarded-for"], serde_json::json!(["198.51.100.7, 127.0.0.1"]), "{heard}");
-            assert_eq!(heard["x-forwarded-proto"], serde_json::json!(["https"]));
-            assert_eq!(heard["x-real-ip"], serde_json::json!(["1.2.3.4"]));
-            assert_eq!(heard["forwarded"], serde_json::Value::Null);
+        for response in [
+            get(node.proxy, "/", &forwarded).await.unwrap(),
+            get_h2(node.proxy, URL, &forwarded).await.unwrap(),
+        ] {
+            let echoed_headers = echoed_headers(&response);
+            assert_eq!(
+                echoed_headers["x-forwarded-for"],
+                serde_json::json!(["198.51.100.7, 127.0.0.1"]),
+                "{echoed_headers}"
+            );
+            assert_eq!(echoed_headers["x-forwarded-proto"], serde_json::json!(["https"]));
+            assert_eq!(echoed_headers["x-real-ip"], serde_json::json!(["1.2.3.4"]));
+            assert_eq!(echoed_headers["forwarded"], serde_json::Value::Null);
         }
         eventually("the log has the client", || async {
             node.program.log().contains("\"client\":\"198.51.100.7\"").then_some(())
@@ -103,9 +108,9 @@ async fn a_balancers_word_is_passed_on_and_the_log_has_its_client() {
 
 /// A service may delay its response head until the first event. That must not cause a 504.
 #[tokio::test]
-async fn event_streams_are_waited_for_and_other_requests_have_a_limit() {
-    let (node, _service, _agent) = path(&["--proxy.timeout=300ms"]).await;
-    let events = [NAMED, ("accept", "text/event-stream")];
+async fn event_streams_are_exempt_from_the_timeout() {
+    let (node, _service, _agent) = setup(&["--proxy.timeout=300ms"]).await;
+    let events = [ENDPOINT, ("accept", "text/event-stream")];
     assert_eq!(get(node.proxy, "/slow/1500", &events).await.unwrap().text(), "one");
     let url = format!("{URL}/slow/1500");
     assert_eq!(get_h2(node.proxy, &url, &events).await.unwrap().text(), "one");
@@ -115,16 +120,17 @@ async fn event_streams_are_waited_for_and_other_requests_have_a_limit() {
     node.routes("short", 200).await;
     let short = [("x-piko-endpoint", "short"), ("accept", "text/event-stream")];
     assert_eq!(get(node.proxy, "/slow/1500", &short).await.unwrap().text(), "two");
-    for late in
-        [get(node.proxy, "/hold", &[NAMED]).await, get_h2(node.proxy, &format!("{URL}/hold"), &[NAMED]).await]
-    {
-        let late = late.unwrap();
-        assert_eq!((late.status, late.header("x-piko-error")), (504, "upstream_timeout"));
+    for timed_out in [
+        get(node.proxy, "/hold", &[ENDPOINT]).await,
+        get_h2(node.proxy, &format!("{URL}/hold"), &[ENDPOINT]).await,
+    ] {
+        let timed_out = timed_out.unwrap();
+        assert_eq!((timed_out.status, timed_out.header("x-piko-error")), (504, "upstream_timeout"));
     }
 }
 
 #[tokio::test]
-async fn an_endpoint_may_have_its_own_time() {
+async fn endpoint_can_override_the_timeout() {
     let file = "proxy:\n  timeout: 300ms\n  endpoints:\n    my-endpoint: {timeout: 20s}\n";
     let (node, _dir) = node_with(file);
     let service = Service::start("one").await;
@@ -133,7 +139,7 @@ async fn an_endpoint_may_have_its_own_time() {
     for endpoint in ["my-endpoint", "other"] {
         node.routes(endpoint, 200).await;
     }
-    assert_eq!(get(node.proxy, "/slow/1500", &[NAMED]).await.unwrap().status, 200);
+    assert_eq!(get(node.proxy, "/slow/1500", &[ENDPOINT]).await.unwrap().status, 200);
     let other = get(node.proxy, "/slow/1500", &[("x-piko-endpoint", "other")]).await.unwrap();
     assert_eq!(other.status, 504);
 }
@@ -151,7 +157,7 @@ async fn call(node: &Node, endpoint: &str, timeout: Option<&str>) -> HttpRespons
 
 /// gRPC clients read `grpc-status`, and report a JSON 502 as "unknown".
 #[tokio::test]
-async fn a_grpc_client_reads_a_status_of_its_own_from_node_and_agent() {
+async fn node_and_agent_errors_map_to_grpc_statuses() {
     let nodes = cluster(piko(), 2, &["--proxy.timeout=20s"]).await;
     let service = Service::start("one").await;
     let down = piko_test_support::free_addr();
@@ -166,11 +172,11 @@ async fn a_grpc_client_reads_a_status_of_its_own_from_node_and_agent() {
             // Either the node's or the agent's timeout fires, as both have the same deadline.
             ("hold", Some("200m"), "4", "_timeout"),
         ] {
-            let answer = call(node, endpoint, timeout).await;
-            assert_eq!((answer.status, answer.header("grpc-status")), (200, code), "{answer:?}");
-            assert!(answer.header("x-piko-error").ends_with(error), "{answer:?}");
-            assert!(!answer.header("grpc-message").is_empty() && answer.body.is_empty(), "{answer:?}");
-            assert_eq!(answer.header("content-type"), "application/grpc+proto");
+            let response = call(node, endpoint, timeout).await;
+            assert_eq!((response.status, response.header("grpc-status")), (200, code), "{response:?}");
+            assert!(response.header("x-piko-error").ends_with(error), "{response:?}");
+            assert!(!response.header("grpc-message").is_empty() && response.body.is_empty(), "{response:?}");
+            assert_eq!(response.header("content-type"), "application/grpc+proto");
         }
         // gRPC-Web uses HTTP/1.1. Other content types get JSON.
         let headers = |kind| [("x-piko-endpoint", "nobody"), ("content-type", kind)];
@@ -184,43 +190,43 @@ async fn a_grpc_client_reads_a_status_of_its_own_from_node_and_agent() {
 
 /// Otherwise one client with a tiny deadline could get an upstream ejected for everyone.
 #[tokio::test]
-async fn a_calls_short_deadline_does_not_blame_its_service() {
+async fn short_grpc_deadline_does_not_eject_the_upstream() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("hold/{}", service.addr), &[]);
     for node in &nodes {
         node.routes("hold", 200).await;
         for _ in 0..6 {
-            let answer = call(node, "hold", Some("20m")).await;
+            let response = call(node, "hold", Some("20m")).await;
             assert_eq!(
-                (answer.header("grpc-status"), answer.header("x-piko-error")),
+                (response.header("grpc-status"), response.header("x-piko-error")),
                 ("4", "upstream_timeout")
             );
         }
         assert_eq!(nodes[0].metric("piko_upstreams_ejections_total").await, 0.0);
-        let answer = get(node.proxy, "/", &[("x-piko-endpoint", "hold")]).await.unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = get(node.proxy, "/", &[("x-piko-endpoint", "hold")]).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
     }
 }
 
 #[tokio::test]
-async fn a_grpc_client_without_a_good_token_reads_so() {
+async fn grpc_call_without_a_token_is_unauthenticated() {
     let key = "--proxy.auth.hmac-secret-key=a-secret-key-of-at-least-32-bytes";
     let node = Node::start(piko(), &[], &[key]);
     node.ready().await;
-    let answer = call(&node, "hold", None).await;
-    assert_eq!((answer.status, answer.header("grpc-status")), (200, "16"), "{answer:?}");
+    let response = call(&node, "hold", None).await;
+    assert_eq!((response.status, response.header("grpc-status")), (200, "16"), "{response:?}");
 }
 
 /// A client disconnect is neither counted as a bad request nor logged as an error.
 #[tokio::test]
-async fn clients_that_leave_are_counted_as_such_and_make_no_noise() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn client_disconnects_are_counted_and_not_logged_as_errors() {
+    let (node, _service, _agent) = setup(&[]).await;
     let started = Instant::now();
     // Disconnect before the response (HTTP/1.1 and HTTP/2), and in the middle of an upload.
     for body in ["GET /hold HTTP/1.1\r\n", "POST /upload HTTP/1.1\r\ncontent-length: 10\r\n"] {
         let mut stream = TcpStream::connect(node.proxy).await.unwrap();
-        let head = format!("{body}host: x\r\n{}: {}\r\n\r\nabc", NAMED.0, NAMED.1);
+        let head = format!("{body}host: x\r\n{}: {}\r\n\r\nabc", ENDPOINT.0, ENDPOINT.1);
         stream
             .write_all(&head.as_bytes()[..head.len() - if body.starts_with("GET") { 3 } else { 0 }])
             .await
@@ -239,13 +245,13 @@ async fn clients_that_leave_are_counted_as_such_and_make_no_noise() {
     let stream = TcpStream::connect(node.proxy).await.unwrap();
     let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
     let connection = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
-    let request = Request::get(format!("{URL}/hold")).header(NAMED.0, NAMED.1).body(()).unwrap();
-    let (answer, _) = client.send_request(request, true).unwrap();
+    let request = Request::get(format!("{URL}/hold")).header(ENDPOINT.0, ENDPOINT.1).body(()).unwrap();
+    let (response, _) = client.send_request(request, true).unwrap();
     eventually("the request is in flight", || async {
         (node.metric("piko_proxy_requests_in_flight").await == 1.0).then_some(())
     })
     .await;
-    drop((answer, client, connection));
+    drop((response, client, connection));
     eventually("three have left", || async {
         let left = node.metric("piko_proxy_errors_total{code=\"client_closed\"}").await;
         (left == 3.0).then_some(())

@@ -15,7 +15,7 @@ use crate::piko;
 use crate::tcp::{forward, tcp_agent};
 
 /// More than the buffers on the path can hold.
-const MUCH: usize = 1 << 20;
+const PAYLOAD_LEN: usize = 1 << 20;
 /// An upgrade to a protocol that no hop knows.
 const UPGRADE: &[u8] =
     b"GET / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: http\r\nConnection: Upgrade\r\nUpgrade: foo\r\n\r\n";
@@ -77,26 +77,26 @@ async fn upgrade(proxy: SocketAddr, service: &mut Service) -> (TcpStream, TcpStr
 }
 
 /// Reads to the end. Returns the byte count and the error, if any.
-async fn rest(stream: &mut TcpStream) -> (usize, Result<(), ErrorKind>) {
+async fn read_rest(stream: &mut TcpStream) -> (usize, Result<(), ErrorKind>) {
     let mut read = Vec::new();
     let ended = within("an end", stream.read_to_end(&mut read)).await;
     (read.len(), ended.map(drop).map_err(|error| error.kind()))
 }
 
-const BROKEN: (usize, Result<(), ErrorKind>) = (0, Err(ErrorKind::ConnectionReset));
+const RESET: (usize, Result<(), ErrorKind>) = (0, Err(ErrorKind::ConnectionReset));
 
 /// Sends a large payload, and resets the connection once the peer has read it.
-async fn break_off(mut from: TcpStream, to: &mut TcpStream) {
-    let all = vec![b'x'; MUCH];
+async fn send_and_reset(mut from: TcpStream, to: &mut TcpStream) {
+    let all = vec![b'x'; PAYLOAD_LEN];
     let (sent, read) = tokio::join!(from.write_all(&all), async {
-        within("all that was sent", to.read_exact(&mut vec![0; MUCH])).await
+        within("all that was sent", to.read_exact(&mut vec![0; PAYLOAD_LEN])).await
     });
     sent.and(read.map(drop)).unwrap();
     from.set_zero_linger().unwrap();
 }
 
 /// Two nodes, a TCP and an HTTP service with agents on the first node, and ports forwarded to the TCP service.
-struct Ways {
+struct Setup {
     nodes: Vec<Node>,
     tcp: Service,
     http: Service,
@@ -104,7 +104,7 @@ struct Ways {
     ports: Vec<(SocketAddr, Program)>,
 }
 
-async fn ways(more: &[&str]) -> Ways {
+async fn setup(more: &[&str]) -> Setup {
     let nodes = cluster(piko(), 2, more).await;
     let (tcp, http) = (Service::start().await, Service::start().await);
     let http_agent = agent(piko(), nodes[0].upstream, &format!("http/{}", http.addr), &[]);
@@ -117,10 +117,10 @@ async fn ways(more: &[&str]) -> Ways {
         let transport = format!("--connect.transport={transport}");
         ports.push(forward(nodes[node].proxy, "tcp", &[&transport]).await);
     }
-    Ways { nodes, tcp, http, agents, ports }
+    Setup { nodes, tcp, http, agents, ports }
 }
 
-impl Ways {
+impl Setup {
     /// Opens one connection per path. Returns the client and service ends.
     async fn connections(&mut self) -> Vec<(TcpStream, TcpStream)> {
         let mut all = Vec::new();
@@ -136,31 +136,31 @@ impl Ways {
 
 /// The kernel closes a killed process's sockets with FIN by default, which would make half a download look complete.
 #[tokio::test]
-async fn what_a_killed_process_carried_does_not_look_whole() {
+async fn killed_process_resets_its_connections() {
     for victims in ["nodes", "agents", "forwarders"] {
-        let mut ways = ways(&[]).await;
-        let mut connections = ways.connections().await;
+        let mut setup = setup(&[]).await;
+        let mut connections = setup.connections().await;
         match victims {
-            "nodes" => ways.nodes.iter_mut().for_each(|node| node.program.kill()),
-            "agents" => ways.agents.iter_mut().for_each(Program::kill),
+            "nodes" => setup.nodes.iter_mut().for_each(|node| node.program.kill()),
+            "agents" => setup.agents.iter_mut().for_each(Program::kill),
             _ => {
                 // The last two paths use no forwarder.
-                connections.truncate(ways.ports.len());
-                ways.ports.iter_mut().for_each(|(_, program)| program.kill());
+                connections.truncate(setup.ports.len());
+                setup.ports.iter_mut().for_each(|(_, program)| program.kill());
             }
         }
         for (n, (near, far)) in connections.iter_mut().enumerate() {
-            assert_eq!((rest(near).await, rest(far).await), (BROKEN, BROKEN), "{victims}, way {n}");
+            assert_eq!((read_rest(near).await, read_rest(far).await), (RESET, RESET), "{victims}, way {n}");
         }
     }
 }
 
 /// A failed upload must not close the connection before the peer's final bytes are delivered.
 #[tokio::test]
-async fn the_last_word_of_an_end_that_has_had_enough_is_heard() {
-    let mut ways = ways(&[]).await;
+async fn final_bytes_before_a_reset_are_delivered() {
+    let mut setup = setup(&[]).await;
     for service_refuses in [true, false, true, false] {
-        for (way, (near, far)) in ways.connections().await.into_iter().enumerate() {
+        for (path, (near, far)) in setup.connections().await.into_iter().enumerate() {
             let (mut one, mut other) = if service_refuses { (far, near) } else { (near, far) };
             let refusing = async {
                 one.read_exact(&mut vec![0; 100_000]).await.unwrap();
@@ -171,101 +171,106 @@ async fn the_last_word_of_an_end_that_has_had_enough_is_heard() {
             };
             let sending = async {
                 while other.write_all(&[b'x'; 65_536]).await.is_ok() {}
-                let mut heard = String::new();
+                let mut received = String::new();
                 // The last write already consumed the reset error.
-                let _ = other.read_to_string(&mut heard).await;
-                heard
+                let _ = other.read_to_string(&mut received).await;
+                received
             };
-            let ((), heard) = within("the upload ends", async { tokio::join!(refusing, sending) }).await;
-            assert_eq!(heard, "too large", "way {way}, service refuses: {service_refuses}");
+            let ((), received) = within("the upload ends", async { tokio::join!(refusing, sending) }).await;
+            assert_eq!(received, "too large", "way {path}, service refuses: {service_refuses}");
         }
     }
 }
 
 #[tokio::test]
-async fn what_ends_in_order_does_so_at_the_other_end() {
-    let mut ways = ways(&[]).await;
+async fn clean_close_propagates() {
+    let mut setup = setup(&[]).await;
     for service_first in [true, false] {
-        for (way, (near, far)) in ways.connections().await.into_iter().enumerate() {
+        for (path, (near, far)) in setup.connections().await.into_iter().enumerate() {
             let (mut first, mut second) = if service_first { (far, near) } else { (near, far) };
             let sending = async {
-                first.write_all(&vec![b'x'; MUCH]).await.unwrap();
+                first.write_all(&vec![b'x'; PAYLOAD_LEN]).await.unwrap();
                 first.shutdown().await.unwrap();
             };
-            let ((), read) = tokio::join!(sending, rest(&mut second));
-            assert_eq!(read, (MUCH, Ok(())), "way {way}, service first: {service_first}");
+            let ((), read) = tokio::join!(sending, read_rest(&mut second));
+            assert_eq!(read, (PAYLOAD_LEN, Ok(())), "way {path}, service first: {service_first}");
             drop(second);
-            assert_eq!(rest(&mut first).await, (0, Ok(())), "way {way}, service first: {service_first}");
+            assert_eq!(
+                read_rest(&mut first).await,
+                (0, Ok(())),
+                "way {path}, service first: {service_first}"
+            );
         }
     }
     // No abort was logged.
-    for node in &ways.nodes {
+    for node in &setup.nodes {
         assert!(!node.program.log().contains("upstream_broke_off"));
     }
 }
 
 /// Otherwise a truncated transfer, such as a database dump, would look complete.
 #[tokio::test]
-async fn what_breaks_off_at_one_end_breaks_off_at_the_other() {
-    let mut ways = ways(&[]).await;
-    for (way, (mut near, far)) in ways.connections().await.into_iter().enumerate() {
-        break_off(far, &mut near).await;
-        assert_eq!(rest(&mut near).await, BROKEN, "way {way}");
+async fn reset_propagates() {
+    let mut setup = setup(&[]).await;
+    for (path, (mut near, far)) in setup.connections().await.into_iter().enumerate() {
+        send_and_reset(far, &mut near).await;
+        assert_eq!(read_rest(&mut near).await, RESET, "way {path}");
     }
-    for (way, (near, mut far)) in ways.connections().await.into_iter().enumerate() {
-        break_off(near, &mut far).await;
-        assert_eq!(rest(&mut far).await, BROKEN, "way {way}");
+    for (path, (near, mut far)) in setup.connections().await.into_iter().enumerate() {
+        send_and_reset(near, &mut far).await;
+        assert_eq!(read_rest(&mut far).await, RESET, "way {path}");
     }
-    let mut connections = ways.connections().await;
-    ways.agents.iter_mut().for_each(Program::kill);
-    for (way, (near, _)) in connections.iter_mut().enumerate() {
-        assert_eq!(rest(near).await, BROKEN, "way {way}");
+    let mut connections = setup.connections().await;
+    setup.agents.iter_mut().for_each(Program::kill);
+    for (path, (near, _)) in connections.iter_mut().enumerate() {
+        assert_eq!(read_rest(near).await, RESET, "way {path}");
     }
 }
 
 #[tokio::test]
-async fn what_breaks_off_with_a_node_breaks_off_at_the_service() {
-    let mut ways = ways(&[]).await;
-    let mut connections = ways.connections().await;
-    ways.nodes.iter_mut().for_each(|node| node.program.kill());
-    for (way, (_, far)) in connections.iter_mut().enumerate() {
-        assert_eq!(rest(far).await, BROKEN, "way {way}");
+async fn killed_node_resets_the_service_connection() {
+    let mut setup = setup(&[]).await;
+    let mut connections = setup.connections().await;
+    setup.nodes.iter_mut().for_each(|node| node.program.kill());
+    for (path, (_, far)) in connections.iter_mut().enumerate() {
+        assert_eq!(read_rest(far).await, RESET, "way {path}");
     }
 }
 
 /// A user may pause in a pager, so byte streams get a longer write timeout than HTTP responses.
 #[tokio::test]
-async fn a_reader_of_bytes_may_pause_for_longer_than_one_of_an_answer() {
-    let mut ways = ways(&["--proxy.http.write-timeout=1s"]).await;
+async fn byte_streams_have_a_longer_write_timeout_than_responses() {
+    let mut setup = setup(&["--proxy.http.write-timeout=1s"]).await;
     let page = vec![b'x'; 64 << 20];
-    let (mut near, mut far) = connect(ways.ports[0].0, &mut ways.tcp).await;
+    let (mut near, mut far) = connect(setup.ports[0].0, &mut setup.tcp).await;
     let sending = async {
         far.write_all(&page).await.unwrap();
         far.shutdown().await.unwrap();
     };
     let reading = async {
         // Once this response times out, the byte stream has been paused for at least as long.
-        let mut answer = TcpStream::connect(ways.nodes[0].proxy).await.unwrap();
-        answer.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: http\r\n\r\n").await.unwrap();
-        let mut service = ways.http.accept().await;
+        let mut http_client = TcpStream::connect(setup.nodes[0].proxy).await.unwrap();
+        http_client.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: http\r\n\r\n").await.unwrap();
+        let mut service = setup.http.accept().await;
         service.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 99999999\r\n\r\n").await.unwrap();
         while service.write_all(&page).await.is_ok() {}
         let log =
-            || async { ways.nodes[0].program.log().contains("\"error\":\"client_stalled\"").then_some(()) };
+            || async { setup.nodes[0].program.log().contains("\"error\":\"client_stalled\"").then_some(()) };
         eventually("the log says why", log).await;
-        rest(&mut near).await
+        read_rest(&mut near).await
     };
     let ((), read) = within("all of it", async { tokio::join!(sending, reading) }).await;
     assert_eq!(read, (page.len(), Ok(())));
 }
 
 #[tokio::test]
-async fn a_reader_of_bytes_that_pauses_for_ever_is_not_left_with_what_looks_whole() {
-    let mut ways = ways(&["--proxy.http.write-timeout=50ms"]).await;
-    let (mut near, mut far) = upgrade(ways.nodes[0].proxy, &mut ways.http).await;
+async fn stalled_byte_stream_is_reset() {
+    let mut setup = setup(&["--proxy.http.write-timeout=50ms"]).await;
+    let (mut near, mut far) = upgrade(setup.nodes[0].proxy, &mut setup.http).await;
     within("it is cut off", async { while far.write_all(&[b'x'; 65_536]).await.is_ok() {} }).await;
-    let (_, ended) = rest(&mut near).await;
-    assert_eq!(ended, BROKEN.1);
-    let log = || async { ways.nodes[0].program.log().contains("\"error\":\"client_stalled\"").then_some(()) };
+    let (_, ended) = read_rest(&mut near).await;
+    assert_eq!(ended, RESET.1);
+    let log =
+        || async { setup.nodes[0].program.log().contains("\"error\":\"client_stalled\"").then_some(()) };
     eventually("the log says why", log).await;
 }

@@ -12,17 +12,17 @@ use crate::piko;
 
 const BROWSER: (&str, &str) = ("accept", "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8");
 
-fn named(endpoint: &str) -> (&str, &str) {
+fn endpoint_header(endpoint: &str) -> (&str, &str) {
     ("x-piko-endpoint", endpoint)
 }
 
-fn json(answer: &HttpResponse) -> Value {
-    serde_json::from_slice(&answer.body).unwrap()
+fn json(response: &HttpResponse) -> Value {
+    serde_json::from_slice(&response.body).unwrap()
 }
 
 /// A mistyped name and a disconnected agent get different codes.
 #[tokio::test]
-async fn a_name_that_nobody_had_is_told_from_one_that_is_gone_on_every_node() {
+async fn unknown_and_disconnected_endpoints_have_different_codes() {
     let nodes = cluster(piko(), 2, &["--proxy.endpoint-grace=0s"]).await;
     let service = Service::start("one").await;
     let endpoints = format!("my-endpoint/{0},*.s3/{0}", service.addr);
@@ -35,8 +35,8 @@ async fn a_name_that_nobody_had_is_told_from_one_that_is_gone_on_every_node() {
     for node in &nodes {
         for endpoint in ["my-endpoint", "photos.s3"] {
             let gone = eventually("it is gone", || async {
-                let answer = get(node.proxy, "/", &[named(endpoint)]).await.ok()?;
-                (answer.header("x-piko-error") == "no_upstream").then_some(answer)
+                let response = get(node.proxy, "/", &[endpoint_header(endpoint)]).await.ok()?;
+                (response.header("x-piko-error") == "no_upstream").then_some(response)
             })
             .await;
             assert_eq!(gone.status, 502, "{endpoint}");
@@ -45,7 +45,7 @@ async fn a_name_that_nobody_had_is_told_from_one_that_is_gone_on_every_node() {
         }
         let counted = || node.metric("piko_proxy_errors_total{code=\"endpoint_unknown\"}");
         let before = counted().await;
-        let unknown = get(node.proxy, "/", &[named("my-endpiont")]).await.unwrap();
+        let unknown = get(node.proxy, "/", &[endpoint_header("my-endpiont")]).await.unwrap();
         assert_eq!((unknown.status, unknown.header("x-piko-error")), (502, "endpoint_unknown"));
         assert_eq!(json(&unknown).get("gone_s"), None);
         assert_eq!(counted().await - before, 1.0);
@@ -62,22 +62,22 @@ async fn a_name_that_nobody_had_is_told_from_one_that_is_gone_on_every_node() {
 }
 
 #[tokio::test]
-async fn a_browser_reads_a_page_with_the_code_of_node_and_agent() {
+async fn browsers_get_an_error_page_from_node_and_agent() {
     let nodes = cluster(piko(), 2, &[]).await;
     let down = agent(piko(), nodes[0].upstream, &format!("down/{}", free_addr()), &[]);
     for node in &nodes {
         eventually("the agent answers", || async {
-            let answer = get(node.proxy, "/", &[named("down")]).await.ok()?;
-            (answer.header("x-piko-error") == "service_refused").then_some(())
+            let response = get(node.proxy, "/", &[endpoint_header("down")]).await.ok()?;
+            (response.header("x-piko-error") == "service_refused").then_some(())
         })
         .await;
-        let words = [
+        let message = [
             ("nobody", "endpoint_unknown", "no agent has registered this endpoint"),
             ("down", "service_refused", "nothing listens at the service"),
         ];
-        for (endpoint, code, words) in words {
+        for (endpoint, code, message) in message {
             let url = format!("http://{}/", node.proxy);
-            let headers = [named(endpoint), BROWSER];
+            let headers = [endpoint_header(endpoint), BROWSER];
             let one = get(node.proxy, "/", &headers).await.unwrap();
             let two = get_h2(node.proxy, &url, &headers).await.unwrap();
             for page in [one, two] {
@@ -86,7 +86,7 @@ async fn a_browser_reads_a_page_with_the_code_of_node_and_agent() {
                 assert_eq!(page.header("cache-control"), "no-store");
                 assert!(page.header("content-security-policy").contains("default-src 'none'"));
                 let text = page.text();
-                assert!(text.contains(words) && text.contains(code) && text.contains("502"), "{text}");
+                assert!(text.contains(message) && text.contains(code) && text.contains("502"), "{text}");
                 assert!(!text.contains("{{"), "{text}");
                 assert!(
                     text.contains(page.header("x-request-id")),
@@ -105,9 +105,10 @@ async fn a_browser_reads_a_page_with_the_code_of_node_and_agent() {
             let post = client::send_h2(node.proxy, request.body(()).unwrap(), Some(body)).await.unwrap();
             assert!(post.text().contains(code), "{post:?}");
             for other in ["*/*", "application/json"] {
-                let answer = get(node.proxy, "/", &[named(endpoint), ("accept", other)]).await.unwrap();
-                assert_eq!(answer.header("content-type"), "application/json", "{other}");
-                assert_eq!(json(&answer)["code"], code);
+                let response =
+                    get(node.proxy, "/", &[endpoint_header(endpoint), ("accept", other)]).await.unwrap();
+                assert_eq!(response.header("content-type"), "application/json", "{other}");
+                assert_eq!(json(&response)["code"], code);
             }
         }
     }
@@ -118,28 +119,28 @@ async fn a_browser_reads_a_page_with_the_code_of_node_and_agent() {
 
 /// A service's own page is never replaced, whatever its status.
 #[tokio::test]
-async fn a_service_answers_browsers_itself() {
+async fn service_responses_are_not_replaced_by_error_pages() {
     let node = Node::start(piko(), &[], &[]);
     let service = Service::start("one").await;
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.routes("my-endpoint", 200).await;
-    let answer = get(node.proxy, "/status/502", &[named("my-endpoint"), BROWSER]).await.unwrap();
-    assert_eq!(answer.header("x-piko-error"), "");
-    assert!(!answer.text().contains("gateway in front"), "{answer:?}");
+    let response = get(node.proxy, "/status/502", &[endpoint_header("my-endpoint"), BROWSER]).await.unwrap();
+    assert_eq!(response.header("x-piko-error"), "");
+    assert!(!response.text().contains("gateway in front"), "{response:?}");
 }
 
 #[tokio::test]
-async fn pages_of_the_operators_replace_ours() {
+async fn custom_error_pages_override_the_defaults() {
     let dir = tempfile::tempdir().unwrap();
     let page = dir.path().join("endpoint_unknown.html");
     std::fs::write(&page, "<p>Sorry: {{status}} {{code}}").unwrap();
     let flag = format!("--proxy.error-pages.dir={}", dir.path().display());
     let node = Node::start(piko(), &[], &[&flag]);
     node.ready().await;
-    let own = get(node.proxy, "/", &[named("nobody"), BROWSER]).await.unwrap();
+    let own = get(node.proxy, "/", &[endpoint_header("nobody"), BROWSER]).await.unwrap();
     assert_eq!(own.text(), "<p>Sorry: 502 endpoint_unknown");
-    let ours = get(node.proxy, "/", &[named("a b"), BROWSER]).await.unwrap();
-    assert!(ours.text().contains("invalid_endpoint"), "{ours:?}");
+    let builtin = get(node.proxy, "/", &[endpoint_header("a b"), BROWSER]).await.unwrap();
+    assert!(builtin.text().contains("invalid_endpoint"), "{builtin:?}");
 
     std::fs::rename(page, dir.path().join("nonsense.html")).unwrap();
     let any = "127.0.0.1:0";
@@ -150,6 +151,6 @@ async fn pages_of_the_operators_replace_ours() {
     let args: Vec<_> = args.iter().map(String::as_str).collect();
     let refused = run(piko(), &args);
     assert_eq!(refused.status.code(), Some(78));
-    let said = String::from_utf8_lossy(&refused.stderr);
-    assert!(said.contains("proxy.error_pages.dir") && said.contains("nonsense.html"), "{said}");
+    let stderr = String::from_utf8_lossy(&refused.stderr);
+    assert!(stderr.contains("proxy.error_pages.dir") && stderr.contains("nonsense.html"), "{stderr}");
 }

@@ -16,14 +16,14 @@ use tokio::time::timeout;
 use crate::piko;
 
 /// Far more bytes than the buffers on the path can hold.
-const MUCH: u32 = 1 << 30;
+const HUGE: u32 = 1 << 30;
 /// A transfer idle for this long is assumed to have filled its buffers. If it has not, the test is weaker but passes.
-const STILL: Duration = Duration::from_millis(500);
+const STALL_TIME: Duration = Duration::from_millis(500);
 
 /// Frames that open both flow control windows so wide that only the socket limits the sender.
 fn wide_windows() -> Vec<u8> {
-    let initial_window_size = [&[0, 4][..], &MUCH.to_be_bytes()].concat();
-    [frame(SETTINGS, 0, 0, &initial_window_size), frame(WINDOW_UPDATE, 0, 0, &MUCH.to_be_bytes())].concat()
+    let initial_window_size = [&[0, 4][..], &HUGE.to_be_bytes()].concat();
+    [frame(SETTINGS, 0, 0, &initial_window_size), frame(WINDOW_UPDATE, 0, 0, &HUGE.to_be_bytes())].concat()
 }
 
 /// A PING followed by HEADERS with END_STREAM.
@@ -32,9 +32,9 @@ fn ping_and_head(stream: u32, head: &[u8]) -> Vec<u8> {
 }
 
 /// Connects a client that requests a huge response and never reads.
-async fn deaf_client(node: &Node) -> TcpStream {
+async fn stalled_client(node: &Node) -> TcpStream {
     node.routes("my-endpoint", 200).await;
-    let path = format!("/bytes/{MUCH}");
+    let path = format!("/bytes/{HUGE}");
     let head = block(&[
         (":method", "GET"),
         (":scheme", "http"),
@@ -47,15 +47,15 @@ async fn deaf_client(node: &Node) -> TcpStream {
 }
 
 #[tokio::test]
-async fn a_node_reads_on_behind_the_ping_of_a_client_whose_socket_is_full() {
+async fn node_keeps_reading_after_a_ping_from_a_blocked_client() {
     let nodes = cluster(piko(), 1, &[]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
-    let mut client = deaf_client(&nodes[0]).await;
+    let mut client = stalled_client(&nodes[0]).await;
     eventually("the download stands still", || async {
         let before = service.sent();
         let moved = eventually("it moves", || async { (service.sent() > before).then_some(()) });
-        (timeout(STILL, moved).await.is_err() && before > 0).then_some(())
+        (timeout(STALL_TIME, moved).await.is_err() && before > 0).then_some(())
     })
     .await;
     let served = service.served();
@@ -68,24 +68,24 @@ async fn a_client_that_pings_and_never_reads_loses_its_connection() {
     let nodes = cluster(piko(), 1, &["--proxy.http.write-timeout=300ms"]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
-    let client = deaf_client(&nodes[0]).await;
+    let client = stalled_client(&nodes[0]).await;
     eventually("the connection is cut", || async { client.try_write(&frame(PING, 0, 0, &[0; 8])).err() })
         .await;
 }
 
 #[tokio::test]
-async fn an_agent_reads_on_behind_the_ping_of_a_service_whose_socket_is_full() {
+async fn agent_keeps_reading_after_a_ping_from_a_blocked_service() {
     let nodes = cluster(piko(), 1, &[]).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("my-endpoint/h2c://{}", listener.local_addr().unwrap());
     let _agent = agent(piko(), nodes[0].upstream, &endpoint, &[]);
     nodes[0].upstreams(1).await;
     let mut client = TcpStream::connect(nodes[0].proxy).await.unwrap();
-    let head = format!("POST / HTTP/1.1\r\nHost: my-endpoint.example\r\nContent-Length: {MUCH}\r\n\r\n");
+    let head = format!("POST / HTTP/1.1\r\nHost: my-endpoint.example\r\nContent-Length: {HUGE}\r\n\r\n");
     client.write_all(head.as_bytes()).await.unwrap();
     let (mut service, _) = within("the agent connects", listener.accept()).await.unwrap();
     service.write_all(&wide_windows()).await.unwrap();
-    while let Ok(written) = timeout(STILL, client.write(&[0; 16 << 10])).await {
+    while let Ok(written) = timeout(STALL_TIME, client.write(&[0; 16 << 10])).await {
         written.unwrap();
     }
     service.write_all(&ping_and_head(1, &block(&[(":status", "413")]))).await.unwrap();

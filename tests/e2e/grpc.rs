@@ -48,16 +48,16 @@ async fn echo(
 }
 
 #[tokio::test]
-async fn a_call_streams_both_ways_and_ends_with_its_status_over_two_nodes() {
+async fn bidirectional_call_ends_with_its_status_over_two_nodes() {
     let nodes = cluster(piko(), 2, &[]).await;
     let (addr, _service) = service().await;
     let config = tempfile::tempdir().unwrap();
     let file = config.path().join("agent.yaml");
     std::fs::write(&file, format!("listeners: [{{endpoint_id: rpc, addr: 'h2c://{addr}'}}]\n")).unwrap();
-    let words = ["agent", "start", "--config.path", &file.display().to_string(), "--connect.url"];
+    let args = ["agent", "start", "--config.path", &file.display().to_string(), "--connect.url"];
     let url = format!("http://{}", nodes[0].upstream);
-    let words: Vec<_> = words.into_iter().chain([url.as_str()]).map(str::to_owned).collect();
-    let _agent = piko_test_support::program::Program::start(piko(), &words);
+    let args: Vec<_> = args.into_iter().chain([url.as_str()]).map(str::to_owned).collect();
+    let _agent = piko_test_support::program::Program::start(piko(), &args);
     for node in &nodes {
         let call = async || {
             let stream = TcpStream::connect(node.proxy).await.ok()?;
@@ -87,7 +87,7 @@ async fn a_call_streams_both_ways_and_ends_with_its_status_over_two_nodes() {
 }
 
 #[tokio::test]
-async fn an_http_1_service_is_none_for_h2c() {
+async fn h2c_to_an_http1_service_returns_502() {
     let node = &cluster(piko(), 1, &[]).await[0];
     let service = piko_test_support::service::Service::start("one").await;
     let _agent = agent(piko(), node.upstream, &format!("rpc/h2c://{}", service.addr), &[]);

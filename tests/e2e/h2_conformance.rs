@@ -25,7 +25,7 @@ const FRAME_SIZE: u32 = 6;
 const REFUSED: u32 = 7;
 const COMPRESSION: u32 = 9;
 const UNKNOWN: u8 = 0xbe;
-const WHOLE: u8 = END_HEADERS | END_STREAM;
+const COMPLETE: u8 = END_HEADERS | END_STREAM;
 const MAX_WINDOW: u32 = (1 << 31) - 1;
 
 /// The expected result of a case.
@@ -53,13 +53,13 @@ enum Outcome {
 }
 
 impl Expectation {
-    fn meets(self, came: Outcome) -> bool {
-        match (self, came) {
+    fn accepts(self, actual: Outcome) -> bool {
+        match (self, actual) {
             (Served, Outcome::HttpResponse(status)) => status == 200,
             (Connection(_) | Stream(_) | Malformed, Outcome::Closed | Outcome::GoAway(PROTOCOL))
             | (Malformed, Outcome::HttpResponse(400) | Outcome::Reset(PROTOCOL)) => true,
-            (Connection(code) | Stream(code), Outcome::GoAway(told)) => code == told,
-            (Stream(code), Outcome::Reset(told)) => code == told,
+            (Connection(code) | Stream(code), Outcome::GoAway(sent)) => code == sent,
+            (Stream(code), Outcome::Reset(sent)) => code == sent,
             _ => false,
         }
     }
@@ -100,26 +100,26 @@ fn status(block: &[u8]) -> u16 {
     }
 }
 
-async fn all_of(cases: Vec<Case>) {
+async fn run_cases(cases: Vec<Case>) {
     let node = Node::start(piko(), &[], &[]);
     let service = Service::start("one").await;
     node.ready().await;
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.routes("my-endpoint", 200).await;
-    let mut wrong = Vec::new();
+    let mut invalid = Vec::new();
     for (name, want, frames) in cases {
         let begun = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &frames].concat();
-        let came = outcome(node.proxy, want, &begun).await;
-        if !want.meets(came) {
-            wrong.push(format!("{name}: {want:?} wanted, {came:?} came"));
+        let actual = outcome(node.proxy, want, &begun).await;
+        if !want.accepts(actual) {
+            invalid.push(format!("{name}: {want:?} wanted, {actual:?} came"));
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(invalid.is_empty(), "{invalid:#?}");
     node.routes("my-endpoint", 200).await;
 }
 
 fn get(stream: u32) -> Vec<u8> {
-    frame(HEADERS, WHOLE, stream, &request("GET", &[]))
+    frame(HEADERS, COMPLETE, stream, &request("GET", &[]))
 }
 
 fn post(stream: u32) -> Vec<u8> {
@@ -130,7 +130,7 @@ fn setting(id: u8, value: u32) -> Vec<u8> {
     frame(SETTINGS, 0, 0, &[&[0, id], &value.to_be_bytes()[..]].concat())
 }
 
-fn grow(stream: u32, by: u32) -> Vec<u8> {
+fn window_update(stream: u32, by: u32) -> Vec<u8> {
     frame(WINDOW_UPDATE, 0, stream, &by.to_be_bytes())
 }
 
@@ -146,12 +146,12 @@ async fn frames_and_streams() {
     let itself = 1u32.to_be_bytes();
     let on_itself = [&itself[..], &[255], &request("GET", &[])].concat();
     let many: Vec<Vec<u8>> = (0..150).map(|n| post(2 * n + 1)).collect();
-    all_of(vec![
+    run_cases(vec![
         ("3.4 a request", Served, get(1)),
         ("4.1 an unknown frame", Served, join(&[frame(UNKNOWN, 255, 0, b"?"), get(1)])),
         ("4.1 the reserved bit", Served, join(&[frame(PING, 0, 1 << 31, &[0; 8]), get(1)])),
         ("4.2 DATA too large", Stream(FRAME_SIZE), join(&[post(1), frame(DATA, 0, 1, &[0; 16_385])])),
-        ("4.2 HEADERS too large", Connection(FRAME_SIZE), frame(HEADERS, WHOLE, 1, &[0; 16_385])),
+        ("4.2 HEADERS too large", Connection(FRAME_SIZE), frame(HEADERS, COMPLETE, 1, &[0; 16_385])),
         (
             "4.3 PRIORITY within a block",
             Connection(PROTOCOL),
@@ -160,7 +160,7 @@ async fn frames_and_streams() {
         ("4.3 HEADERS within a block", Connection(PROTOCOL), join(&[open.clone(), get(3)])),
         ("5.1 DATA, idle", Connection(PROTOCOL), frame(DATA, END_STREAM, 1, b"x")),
         ("5.1 RST_STREAM, idle", Connection(PROTOCOL), reset.clone()),
-        ("5.1 WINDOW_UPDATE, idle", Connection(PROTOCOL), grow(1, 1)),
+        ("5.1 WINDOW_UPDATE, idle", Connection(PROTOCOL), window_update(1, 1)),
         ("5.1 CONTINUATION, idle", Connection(PROTOCOL), frame(CONTINUATION, 4, 1, &[])),
         ("5.1 DATA, half closed", Stream(STREAM_CLOSED), join(&[get(1), frame(DATA, 1, 1, b"x")])),
         ("5.1 HEADERS, half closed", Stream(STREAM_CLOSED), join(&[get(1), get(1)])),
@@ -168,7 +168,7 @@ async fn frames_and_streams() {
         ("5.1 HEADERS, reset", Stream(STREAM_CLOSED), join(&[post(1), reset, get(1)])),
         ("5.1.1 an even stream", Connection(PROTOCOL), get(2)),
         ("5.1.2 too many streams", Stream(REFUSED), join(&many)),
-        ("5.3.1 HEADERS on itself", Stream(PROTOCOL), frame(HEADERS, WHOLE | PRIORITIZED, 1, &on_itself)),
+        ("5.3.1 HEADERS on itself", Stream(PROTOCOL), frame(HEADERS, COMPLETE | PRIORITIZED, 1, &on_itself)),
         (
             "6.10 CONTINUATION",
             Served,
@@ -186,12 +186,12 @@ async fn frames_and_streams() {
 
 /// RFC 9113, section 6.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kinds_of_frames() {
-    all_of(vec![
+async fn frame_types() {
+    run_cases(vec![
         ("6.1 DATA, no stream", Connection(PROTOCOL), frame(DATA, 0, 0, b"x")),
         ("6.1 padding", Connection(PROTOCOL), join(&[post(1), frame(DATA, PADDED, 1, &[9, 0])])),
         ("6.2 HEADERS, no stream", Connection(PROTOCOL), get(0)),
-        ("6.2 padding", Connection(PROTOCOL), frame(HEADERS, WHOLE | PADDED, 1, &[99, 0x82])),
+        ("6.2 padding", Connection(PROTOCOL), frame(HEADERS, COMPLETE | PADDED, 1, &[99, 0x82])),
         ("6.3 PRIORITY, no stream", Connection(PROTOCOL), frame(PRIORITY, 0, 0, &[0; 5])),
         ("6.3 PRIORITY, length", Stream(FRAME_SIZE), frame(PRIORITY, 0, 1, &[0; 4])),
         ("6.4 RST_STREAM, no stream", Connection(PROTOCOL), frame(RST_STREAM, 0, 0, &[0; 4])),
@@ -212,11 +212,15 @@ async fn kinds_of_frames() {
         ("6.7 PING of a stream", Connection(PROTOCOL), frame(PING, 0, 1, &[0; 8])),
         ("6.7 PING, length", Connection(FRAME_SIZE), frame(PING, 0, 0, &[0; 6])),
         ("6.8 GOAWAY of a stream", Connection(PROTOCOL), frame(GOAWAY, 0, 1, &[0; 8])),
-        ("6.9 by nothing", Connection(PROTOCOL), grow(0, 0)),
-        ("6.9 a stream by nothing", Stream(PROTOCOL), join(&[post(1), grow(1, 0)])),
+        ("6.9 by nothing", Connection(PROTOCOL), window_update(0, 0)),
+        ("6.9 a stream by nothing", Stream(PROTOCOL), join(&[post(1), window_update(1, 0)])),
         ("6.9 length", Connection(FRAME_SIZE), frame(WINDOW_UPDATE, 0, 0, &[0; 3])),
-        ("6.9.1 too wide", Connection(FLOW_CONTROL), join(&[grow(0, MAX_WINDOW), grow(0, MAX_WINDOW)])),
-        ("6.9.1 a stream, too wide", Stream(FLOW_CONTROL), join(&[post(1), grow(1, MAX_WINDOW)])),
+        (
+            "6.9.1 too wide",
+            Connection(FLOW_CONTROL),
+            join(&[window_update(0, MAX_WINDOW), window_update(0, MAX_WINDOW)]),
+        ),
+        ("6.9.1 a stream, too wide", Stream(FLOW_CONTROL), join(&[post(1), window_update(1, MAX_WINDOW)])),
     ])
     .await;
 }
@@ -224,18 +228,18 @@ async fn kinds_of_frames() {
 /// RFC 9113, section 8.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages() {
-    let with = |more: &[(&str, &str)]| frame(HEADERS, WHOLE, 1, &request("GET", more));
-    let only = |fields: &[(&str, &str)]| frame(HEADERS, WHOLE, 1, &block(fields));
+    let with = |more: &[(&str, &str)]| frame(HEADERS, COMPLETE, 1, &request("GET", more));
+    let only = |headers: &[(&str, &str)]| frame(HEADERS, COMPLETE, 1, &block(headers));
     let (method, scheme, path) = ((":method", "GET"), (":scheme", "http"), (":path", "/"));
     let sized = frame(HEADERS, END_HEADERS, 1, &request("POST", &[("content-length", "1")]));
-    let trailers = |flags, fields: &[(&str, &str)]| {
-        join(&[post(1), frame(DATA, 0, 1, b"x"), frame(HEADERS, flags, 1, &block(fields))])
+    let trailers = |flags, headers: &[(&str, &str)]| {
+        join(&[post(1), frame(DATA, 0, 1, b"x"), frame(HEADERS, flags, 1, &block(headers))])
     };
-    all_of(vec![
-        ("8.1 trailers", Served, trailers(WHOLE, &[("a", "b")])),
+    run_cases(vec![
+        ("8.1 trailers", Served, trailers(COMPLETE, &[("a", "b")])),
         ("8.1 HEADERS in the middle", Malformed, trailers(END_HEADERS, &[("a", "b")])),
         // h2 drops it before it reaches the service, so accepting it is harmless.
-        ("8.1 a pseudo-header as trailer", Served, trailers(WHOLE, &[method])),
+        ("8.1 a pseudo-header as trailer", Served, trailers(COMPLETE, &[method])),
         ("8.1.1 more than its length", Malformed, join(&[sized.clone(), frame(DATA, 1, 1, b"xx")])),
         ("8.1.1 less than its length", Malformed, join(&[sized.clone(), frame(DATA, 1, 1, b"")])),
         ("8.1.1 more, in two", Malformed, join(&[sized, frame(DATA, 0, 1, b"x"), frame(DATA, 1, 1, b"x")])),
@@ -261,15 +265,15 @@ async fn messages() {
 /// RFC 7541.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn header_compression() {
-    let after = |bytes: &[u8]| frame(HEADERS, WHOLE, 1, &[&request("GET", &[]), bytes].concat());
-    let wrong = Connection(COMPRESSION);
-    all_of(vec![
-        ("4.2 a table size in the middle", wrong, after(&[0x20])),
-        ("5.2 padding of more than 7 bits", wrong, after(&[0, 0x82, 0x1f, 0xff, 1, b'a'])),
-        ("5.2 a string that is cut", wrong, after(&[0, 9, b'a'])),
-        ("6.1 index 0", wrong, after(&[0x80])),
-        ("6.1 an index of nothing", wrong, after(&[0xff, 0x10])),
-        ("6.3 a table too large", wrong, frame(HEADERS, WHOLE, 1, &[0x3f, 0xff, 0xff, 0xff, 0x07])),
+    let after = |bytes: &[u8]| frame(HEADERS, COMPLETE, 1, &[&request("GET", &[]), bytes].concat());
+    let invalid = Connection(COMPRESSION);
+    run_cases(vec![
+        ("4.2 a table size in the middle", invalid, after(&[0x20])),
+        ("5.2 padding of more than 7 bits", invalid, after(&[0, 0x82, 0x1f, 0xff, 1, b'a'])),
+        ("5.2 a string that is cut", invalid, after(&[0, 9, b'a'])),
+        ("6.1 index 0", invalid, after(&[0x80])),
+        ("6.1 an index of nothing", invalid, after(&[0xff, 0x10])),
+        ("6.3 a table too large", invalid, frame(HEADERS, COMPLETE, 1, &[0x3f, 0xff, 0xff, 0xff, 0x07])),
     ])
     .await;
 }

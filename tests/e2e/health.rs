@@ -8,11 +8,11 @@ use piko_test_support::{eventually, free_addr};
 use serde_json::Value;
 
 use crate::piko;
-use crate::tunnels::{agent_that_says, listen};
+use crate::tunnels::{listen, scripted_agent};
 
-const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
+const ENDPOINT: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 
-async fn aside(node: &Node) -> Vec<Value> {
+async fn ejected(node: &Node) -> Vec<Value> {
     node.status("/status/upstream/health").await.as_array().cloned().unwrap_or_default()
 }
 
@@ -22,15 +22,15 @@ async fn statuses(nodes: &[Node], requests: usize) -> Vec<u16> {
     for n in 0..requests {
         let post = n / nodes.len() % 2 == 1;
         let (method, body) = if post { ("POST", vec![b'x'; 1000]) } else { ("GET", Vec::new()) };
-        let answer = send(nodes[n % nodes.len()].proxy, method, "/", &[NAMED], Bytes::from(body)).await;
-        statuses.push(answer.map_or(0, |answer| answer.status));
+        let response = send(nodes[n % nodes.len()].proxy, method, "/", &[ENDPOINT], Bytes::from(body)).await;
+        statuses.push(response.map_or(0, |response| response.status));
     }
     statuses
 }
 
 /// Two agents on separate nodes. One agent's service is down.
 #[tokio::test]
-async fn what_reached_no_service_is_served_by_another_agent_whatever_the_method() {
+async fn undelivered_requests_are_retried_for_any_method() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("good").await;
     let _good = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
@@ -40,7 +40,7 @@ async fn what_reached_no_service_is_served_by_another_agent_whatever_the_method(
     }
     nodes[1].upstreams(1).await;
     assert_eq!(statuses(&nodes, 80).await, [200; 80]);
-    let out = aside(&nodes[1]).await;
+    let out = ejected(&nodes[1]).await;
     assert_eq!(out.len(), 1, "{out:?}");
     assert_eq!(
         (out[0]["endpoint"].as_str(), out[0]["reason"].as_str()),
@@ -48,7 +48,7 @@ async fn what_reached_no_service_is_served_by_another_agent_whatever_the_method(
     );
     assert!(nodes[1].metric("piko_upstreams_ejections_total").await >= 1.0);
     assert_eq!(nodes[1].metric("piko_upstreams_set_aside").await, 1.0);
-    assert!(aside(&nodes[0]).await.is_empty());
+    assert!(ejected(&nodes[0]).await.is_empty());
 }
 
 /// Three nodes. The first two each have an ejected agent whose service has recovered. The third has two healthy agents.
@@ -61,57 +61,57 @@ struct Recovery {
 impl Recovery {
     async fn start() -> Recovery {
         let nodes = cluster(piko(), 3, &["--health.base-time=100ms", "--health.max-time=100ms"]).await;
-        let (well, ill) = (Service::start("well").await, Service::start("ill").await);
-        ill.answer_with(503);
+        let (healthy, failing) = (Service::start("well").await, Service::start("ill").await);
+        failing.respond_with(503);
         let start = |n: usize, addr| agent(piko(), nodes[n].upstream, &format!("my-endpoint/{addr}"), &[]);
-        let (good, bad) = ([2, 2].map(|n| start(n, well.addr)), [0, 1].map(|n| start(n, ill.addr)));
+        let (good, bad) = ([2, 2].map(|n| start(n, healthy.addr)), [0, 1].map(|n| start(n, failing.addr)));
         eventually("both are set aside", || async {
             statuses(&nodes, 12).await;
-            (count_aside(&nodes).await == 2).then_some(())
+            (count_ejected(&nodes).await == 2).then_some(())
         })
         .await;
-        ill.answer_with(0);
-        Recovery { nodes, good, _rest: (bad, [well, ill]) }
+        failing.respond_with(0);
+        Recovery { nodes, good, _rest: (bad, [healthy, failing]) }
     }
 }
 
-async fn count_aside(nodes: &[Node]) -> usize {
-    aside(&nodes[0]).await.len() + aside(&nodes[1]).await.len()
+async fn count_ejected(nodes: &[Node]) -> usize {
+    ejected(&nodes[0]).await.len() + ejected(&nodes[1]).await.len()
 }
 
 /// Sends POSTs of `bytes` bytes through the third node until an upstream is restored. All must succeed.
-async fn post_until_one_is_back(nodes: &[Node], bytes: usize) {
+async fn post_until_one_recovers(nodes: &[Node], bytes: usize) {
     eventually("an upstream is back", || async {
-        let answer =
-            send(nodes[2].proxy, "POST", "/upload", &[NAMED], vec![b'x'; bytes].into()).await.unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        (count_aside(nodes).await < 2).then_some(())
+        let response =
+            send(nodes[2].proxy, "POST", "/upload", &[ENDPOINT], vec![b'x'; bytes].into()).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+        (count_ejected(nodes).await < 2).then_some(())
     })
     .await;
 }
 
 /// Two nodes must not both refuse a request on the assumption that the other has a better upstream.
 #[tokio::test]
-async fn posts_are_served_when_all_upstreams_are_due_and_their_service_is_back() {
+async fn posts_succeed_when_all_upstreams_are_half_open() {
     let Recovery { nodes, good, _rest } = Recovery::start().await;
     drop(good);
     nodes[2].upstreams(0).await;
-    post_until_one_is_back(&nodes, 1).await;
+    post_until_one_recovers(&nodes, 1).await;
 }
 
 /// A request whose body is too large to replay cannot be retried, so refusing it would fail it.
 #[tokio::test]
-async fn large_uploads_are_not_refused_by_a_node_whose_upstream_is_due() {
+async fn large_uploads_are_not_refused_for_a_half_open_upstream() {
     let recovery = Recovery::start().await;
-    post_until_one_is_back(&recovery.nodes, 1 << 20).await;
+    post_until_one_recovers(&recovery.nodes, 1 << 20).await;
 }
 
 /// One service hangs, and all clients connect to the other agent's node. The timeouts fire there, and must be reported
 /// to the node of the hanging service.
 #[tokio::test]
-async fn a_service_that_hangs_is_left_aside_though_its_clients_come_through_another_node() {
-    let impatient = ["--proxy.timeout=300ms", "--health.base-time=60s"];
-    let nodes = cluster(piko(), 2, &impatient).await;
+async fn hanging_service_is_ejected_by_relayed_timeouts() {
+    let flags = ["--proxy.timeout=300ms", "--health.base-time=60s"];
+    let nodes = cluster(piko(), 2, &flags).await;
     let service = Service::start("good").await;
     let hangs = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let _good = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
@@ -121,10 +121,10 @@ async fn a_service_that_hangs_is_left_aside_though_its_clients_come_through_anot
     nodes[1].upstreams(1).await;
     eventually("it is set aside", || async {
         statuses(&nodes[..1], 8).await;
-        (aside(&nodes[1]).await.len() == 1).then_some(())
+        (ejected(&nodes[1]).await.len() == 1).then_some(())
     })
     .await;
-    assert_eq!(aside(&nodes[1]).await[0]["reason"], "timeout");
+    assert_eq!(ejected(&nodes[1]).await[0]["reason"], "timeout");
     let mut failed = statuses(&nodes[..1], 100).await;
     failed.retain(|status| *status != 200);
     // The ejection takes a moment to reach the other node.
@@ -133,7 +133,7 @@ async fn a_service_that_hangs_is_left_aside_though_its_clients_come_through_anot
 
 /// While the service returns 500, clients never see the failures of the GETs used as half-open probes.
 #[tokio::test]
-async fn a_service_that_answers_500_is_left_aside_where_the_node_says_so_and_comes_back() {
+async fn eject_on_5xx_ejects_and_restores_the_upstream() {
     let strict = ["--health.eject-on-5xx=true", "--health.base-time=100ms", "--health.max-time=400ms"];
     let nodes = cluster(piko(), 2, &strict).await;
     let services = [Service::start("one").await, Service::start("two").await];
@@ -144,20 +144,20 @@ async fn a_service_that_answers_500_is_left_aside_where_the_node_says_so_and_com
         (services.iter().all(|service| service.served() > 8)).then_some(())
     })
     .await;
-    services[1].answer_with(500);
+    services[1].respond_with(500);
     eventually("it is set aside", || async {
         statuses(&nodes, 8).await;
-        (aside(&nodes[1]).await.len() == 1).then_some(())
+        (ejected(&nodes[1]).await.len() == 1).then_some(())
     })
     .await;
     let mut failed = statuses(&nodes, 200).await;
     failed.retain(|status| *status != 200);
     // The ejection takes a moment to reach the other node.
     assert!(failed.len() <= 2, "{failed:?}");
-    services[1].answer_with(0);
+    services[1].respond_with(0);
     eventually("it is back", || async {
         statuses(&nodes, 8).await;
-        aside(&nodes[1]).await.is_empty().then_some(())
+        ejected(&nodes[1]).await.is_empty().then_some(())
     })
     .await;
     let before = services[1].served();
@@ -166,19 +166,19 @@ async fn a_service_that_answers_500_is_left_aside_where_the_node_says_so_and_com
 }
 
 #[tokio::test]
-async fn a_500_is_an_answer_and_the_last_upstream_is_never_set_aside() {
+async fn last_upstream_is_never_ejected() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
     let _agent =
         agent(piko(), node.upstream, &format!("my-endpoint/{},gone/{}", service.addr, free_addr()), &[]);
     node.routes("my-endpoint", 200).await;
-    service.answer_with(500);
+    service.respond_with(500);
     let nodes = [node];
     assert_eq!(statuses(&nodes, 20).await, [500; 20]);
-    service.answer_with(503);
+    service.respond_with(503);
     assert_eq!(statuses(&nodes, 20).await, [503; 20]);
-    service.answer_with(0);
+    service.respond_with(0);
     assert_eq!(statuses(&nodes, 4).await, [200; 4], "at once");
     let gone = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "gone")]).await.unwrap();
     assert_eq!((gone.status, gone.header("x-piko-error")), (502, "service_refused"));
@@ -187,7 +187,7 @@ async fn a_500_is_an_answer_and_the_last_upstream_is_never_set_aside() {
 
 /// Both agents serve both endpoints. One service of the first agent is down.
 #[tokio::test]
-async fn one_bad_listener_takes_only_itself_off() {
+async fn ejection_affects_only_the_failing_listener() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let (one, two) = (Service::start("one").await, Service::start("two").await);
@@ -197,12 +197,12 @@ async fn one_bad_listener_takes_only_itself_off() {
     node.upstreams(4).await;
     let nodes = [node];
     assert_eq!(statuses(&nodes, 60).await, [200; 60]);
-    let out = aside(&nodes[0]).await;
+    let out = ejected(&nodes[0]).await;
     assert_eq!(out.len(), 1, "{out:?}");
     assert_eq!(out[0]["endpoint"], "my-endpoint");
     for _ in 0..40 {
-        let answer = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "other")]).await.unwrap();
-        assert_eq!(answer.status, 200);
+        let response = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "other")]).await.unwrap();
+        assert_eq!(response.status, 200);
     }
     assert!(one.served() > 0, "its other endpoint has its share");
 }
@@ -224,7 +224,7 @@ fn probed(node: &Node, service: std::net::SocketAddr) -> (Program, tempfile::Tem
 
 /// A 500 alone is not a failure, but a failed health check is, and it propagates to all nodes.
 #[tokio::test]
-async fn a_service_that_fails_its_probe_gets_no_requests_while_another_works() {
+async fn failed_health_check_diverts_requests() {
     let nodes = cluster(piko(), 2, &[]).await;
     let services = [Service::start("one").await, Service::start("two").await];
     let agents = [0, 1].map(|n| probed(&nodes[n], services[n].addr));
@@ -232,9 +232,9 @@ async fn a_service_that_fails_its_probe_gets_no_requests_while_another_works() {
         node.upstreams(1).await;
         node.routes("my-endpoint", 200).await;
     }
-    services[1].answer_with(500);
+    services[1].respond_with(500);
     eventually("its probe says so", || async {
-        let out = aside(&nodes[1]).await;
+        let out = ejected(&nodes[1]).await;
         (out.len() == 1 && out[0]["reason"] == "probe").then_some(())
     })
     .await;
@@ -242,17 +242,17 @@ async fn a_service_that_fails_its_probe_gets_no_requests_while_another_works() {
     eventually("all nodes know", || async { (statuses(&nodes, 8).await == [200; 8]).then_some(()) }).await;
     assert_eq!(statuses(&nodes, 60).await, [200; 60]);
     // With no healthy upstream, requests still go to the unhealthy ones.
-    services[0].answer_with(503);
-    eventually("both are out", || async { (aside(&nodes[0]).await.len() == 1).then_some(()) }).await;
-    services[1].answer_with(0);
-    eventually("it is back", || async { aside(&nodes[1]).await.is_empty().then_some(()) }).await;
+    services[0].respond_with(503);
+    eventually("both are out", || async { (ejected(&nodes[0]).await.len() == 1).then_some(()) }).await;
+    services[1].respond_with(0);
+    eventually("it is back", || async { ejected(&nodes[1]).await.is_empty().then_some(()) }).await;
     eventually("all nodes know", || async { (statuses(&nodes, 8).await == [200; 8]).then_some(()) }).await;
     drop(agents);
 }
 
 /// Garbage fails the check without crashing the agent.
 #[tokio::test]
-async fn garbage_is_no_answer_to_a_probe() {
+async fn garbage_response_fails_the_health_check() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -263,28 +263,28 @@ async fn garbage_is_no_answer_to_a_probe() {
         }
     });
     let (agent, _dir) = probed(&node, addr);
-    eventually("it is unhealthy", || async { (aside(&node).await.len() == 1).then_some(()) }).await;
+    eventually("it is unhealthy", || async { (ejected(&node).await.len() == 1).then_some(()) }).await;
     let log = agent.log();
     assert!(log.contains("does not work") && !log.contains("panicked"), "{log}");
-    let answer = get(node.proxy, "/", &[NAMED]).await.unwrap();
-    assert_eq!(answer.status, 502);
+    let response = get(node.proxy, "/", &[ENDPOINT]).await.unwrap();
+    assert_eq!(response.status, 502);
     garbage.abort();
 }
 
 /// Each change costs a log line and a packet to every node.
 #[tokio::test]
-async fn an_agent_that_changes_its_mind_all_the_time_is_heard_once_a_second() {
+async fn flapping_health_reports_are_rate_limited() {
     let node = &cluster(piko(), 1, &[]).await[0];
     let report = |healthy| format!("{{\"type\":\"health\",\"id\":1,\"healthy\":{healthy}}}\n");
     let reports: String = (0..1000).map(|_| report(false) + &report(true)).collect();
-    let said = [listen(1, "my-endpoint"), reports, listen(2, "last")].concat();
-    let _agent = agent_that_says(node, said).await;
+    let messages = [listen(1, "my-endpoint"), reports, listen(2, "last")].concat();
+    let _agent = scripted_agent(node, messages).await;
     eventually("the node has heard all of it", || async {
         let endpoints = node.status("/status/upstream/endpoints").await;
         endpoints.get("last").map(drop)
     })
     .await;
-    eventually("the last word counts", || async { aside(node).await.is_empty().then_some(()) }).await;
+    eventually("the last word counts", || async { ejected(node).await.is_empty().then_some(()) }).await;
     let changes = node.program.log().matches("upstream is set aside").count();
     assert!(changes <= 5, "{changes} times set aside");
 }

@@ -38,7 +38,7 @@ async fn tunnel(node: &Node) -> (Connection<TcpStream, Bytes>, (RecvStream, Send
 /// HEADERS frames are not flow controlled, and a few MB of HPACK can expand to a GiB. The node must not queue them
 /// without bound while its client is not reading.
 #[tokio::test]
-async fn informational_heads_do_not_pile_up_behind_a_client_that_does_not_read() {
+async fn informational_responses_are_bounded_for_a_stalled_client() {
     // On a busy machine, encoding the heads keeps this agent from acknowledging a PING in time.
     let node = Node::start(piko(), &[], &["--tunnel.ping-timeout=50s"]);
     node.ready().await;

@@ -21,9 +21,9 @@ const UNKNOWN: u8 = 0xbe;
 const NO_ERROR: u32 = 0;
 const ENHANCE_YOUR_CALM: u32 = 11;
 /// Number of frames after which the node must have closed a flooding connection.
-const FLOOD: usize = 200_000;
+const MAX_FLOOD_FRAMES: usize = 200_000;
 
-async fn path(flags: &[&str]) -> (Node, Service, Program) {
+async fn setup(flags: &[&str]) -> (Node, Service, Program) {
     let node = Node::start(piko(), &[], flags);
     let service = Service::start("one").await;
     node.ready().await;
@@ -34,31 +34,31 @@ async fn path(flags: &[&str]) -> (Node, Service, Program) {
 
 /// The way a connection closed, as seen by the client.
 #[derive(Debug, PartialEq, Eq)]
-enum Ending {
+enum CloseKind {
     /// GOAWAY with this error code.
-    Told(u32),
+    GoAway(u32),
     /// Closed without GOAWAY.
     Closed,
 }
 
 /// Sends frames from `next` in a loop while reading, until the connection closes.
-async fn flood(addr: SocketAddr, first: Vec<u8>, next: impl Fn(u32) -> Vec<u8>) -> Ending {
+async fn flood(addr: SocketAddr, first: Vec<u8>, next: impl Fn(u32) -> Vec<u8>) -> CloseKind {
     let stream = TcpStream::connect(addr).await.unwrap();
     let (read, mut write) = stream.into_split();
     let ended = tokio::spawn(async move {
         let mut read = BufReader::new(read);
         while let Some(frame) = read_frame(&mut read).await {
             if frame.kind == GOAWAY {
-                return Ending::Told(frame.word(4));
+                return CloseKind::GoAway(frame.word(4));
             }
         }
-        Ending::Closed
+        CloseKind::Closed
     });
     let begun = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &first].concat();
     let mut sent = write.write_all(&begun).await.is_ok();
     let mut n = 0;
     while sent && !ended.is_finished() {
-        assert!((n as usize) < FLOOD, "the flood goes on for ever");
+        assert!((n as usize) < MAX_FLOOD_FRAMES, "the flood goes on for ever");
         let many: Vec<u8> = (n..n + 100).flat_map(&next).collect();
         sent = write.write_all(&many).await.is_ok();
         n += 100;
@@ -67,13 +67,13 @@ async fn flood(addr: SocketAddr, first: Vec<u8>, next: impl Fn(u32) -> Vec<u8>) 
     ended.expect("the connection is kept").unwrap()
 }
 
-async fn cut(node: &Node, reason: &str) -> f64 {
+async fn closed_count(node: &Node, reason: &str) -> f64 {
     node.metric(&format!("piko_port_cut_total{{port=\"proxy\",reason=\"{reason}\"}}")).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn floods_of_control_frames_are_told_to_calm_down() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn control_frame_flood_gets_enhance_your_calm() {
+    let (node, _service, _agent) = setup(&[]).await;
     let floods: [(&str, u8, u32, &[u8]); 5] = [
         ("PING", PING, 0, b"pingping"),
         ("SETTINGS", SETTINGS, 0, b"\0\x04\0\0\xff\xff"),
@@ -84,8 +84,11 @@ async fn floods_of_control_frames_are_told_to_calm_down() {
     for (n, (name, kind, stream, payload)) in floods.into_iter().enumerate() {
         let ended = flood(node.proxy, Vec::new(), |_| frame(kind, 0, stream, payload)).await;
         // The connection may be reset before the client reads the GOAWAY.
-        assert!(matches!(ended, Ending::Told(ENHANCE_YOUR_CALM) | Ending::Closed), "{name}: {ended:?}");
-        assert_eq!(cut(&node, "control_flood").await, (n + 1) as f64, "{name}");
+        assert!(
+            matches!(ended, CloseKind::GoAway(ENHANCE_YOUR_CALM) | CloseKind::Closed),
+            "{name}: {ended:?}"
+        );
+        assert_eq!(closed_count(&node, "control_flood").await, (n + 1) as f64, "{name}");
         node.routes("my-endpoint", 200).await;
     }
     let lines = node.program.log().lines().filter(|line| line.contains("control_flood")).count();
@@ -93,45 +96,45 @@ async fn floods_of_control_frames_are_told_to_calm_down() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flood_of_empty_data_is_cut() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn empty_data_flood_closes_the_connection() {
+    let (node, _service, _agent) = setup(&[]).await;
     let post = frame(HEADERS, END_HEADERS, 1, &request("POST", &[]));
     let ended = flood(node.proxy, post, |_| frame(DATA, 0, 1, &[])).await;
-    assert!(matches!(ended, Ending::Told(ENHANCE_YOUR_CALM) | Ending::Closed), "{ended:?}");
+    assert!(matches!(ended, CloseKind::GoAway(ENHANCE_YOUR_CALM) | CloseKind::Closed), "{ended:?}");
     node.routes("my-endpoint", 200).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rapid_resets_are_cut() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn rapid_resets_close_the_connection() {
+    let (node, _service, _agent) = setup(&[]).await;
     let ended = flood(node.proxy, Vec::new(), |n| {
         let stream = 2 * n + 1;
         let request = frame(HEADERS, END_HEADERS | END_STREAM, stream, &request("GET", &[]));
         [request, frame(RST_STREAM, 0, stream, &8u32.to_be_bytes())].concat()
     })
     .await;
-    assert!(matches!(ended, Ending::Told(ENHANCE_YOUR_CALM) | Ending::Closed), "{ended:?}");
+    assert!(matches!(ended, CloseKind::GoAway(ENHANCE_YOUR_CALM) | CloseKind::Closed), "{ended:?}");
     node.routes("my-endpoint", 200).await;
 }
 
 /// CVE-2025-8671: frames that make the node reset the client's streams.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_that_the_client_makes_the_node_reset_are_cut() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn provoked_resets_close_the_connection() {
+    let (node, _service, _agent) = setup(&[]).await;
     let ended = flood(node.proxy, Vec::new(), |n| {
         let stream = 2 * n + 1;
         let request = frame(HEADERS, END_HEADERS | END_STREAM, stream, &request("GET", &[]));
         [request, frame(WINDOW_UPDATE, 0, stream, &0u32.to_be_bytes())].concat()
     })
     .await;
-    assert_ne!(ended, Ending::Told(NO_ERROR));
+    assert_ne!(ended, CloseKind::GoAway(NO_ERROR));
     node.routes("my-endpoint", 200).await;
 }
 
 /// `:method: GET` 15,000 times in 15 KB. Each block costs a millisecond, so only a few are tolerated.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn blocks_of_a_thousand_pseudo_headers_are_cut_after_few() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn pseudo_header_flood_closes_the_connection() {
+    let (node, _service, _agent) = setup(&[]).await;
     let mut client = TcpStream::connect(node.proxy).await.unwrap();
     client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
     let bomb = [request("GET", &[]), vec![0x82; 15_000]].concat();
@@ -146,8 +149,8 @@ async fn blocks_of_a_thousand_pseudo_headers_are_cut_after_few() {
 }
 
 #[tokio::test]
-async fn an_http2_connection_without_requests_is_told_goodbye() {
-    let (node, _service, _agent) = path(&["--proxy.http.idle-timeout=1s"]).await;
+async fn idle_connection_gets_goaway() {
+    let (node, _service, _agent) = setup(&["--proxy.http.idle-timeout=1s"]).await;
     let request = frame(HEADERS, END_HEADERS | END_STREAM, 1, &request("GET", &[]));
     let mut client = TcpStream::connect(node.proxy).await.unwrap();
     client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &request].concat()).await.unwrap();
@@ -156,12 +159,12 @@ async fn an_http2_connection_without_requests_is_told_goodbye() {
     read.expect("it is kept for ever").unwrap();
     let goaway = frame(GOAWAY, 0, 0, b"\0\0\0\x01\0\0\0\0idle");
     assert!(all.ends_with(&goaway), "{all:?}");
-    assert!(cut(&node, "idle").await >= 1.0);
+    assert!(closed_count(&node, "idle").await >= 1.0);
 }
 
 #[tokio::test]
-async fn half_a_header_block_has_a_limit() {
-    let (node, _service, _agent) = path(&["--proxy.http.read-header-timeout=1s"]).await;
+async fn incomplete_header_block_times_out() {
+    let (node, _service, _agent) = setup(&["--proxy.http.read-header-timeout=1s"]).await;
     // Send a complete request first, so that the limits for new connections no longer apply.
     let whole = frame(HEADERS, END_HEADERS | END_STREAM, 1, &request("GET", &[]));
     let half = frame(HEADERS, END_STREAM, 3, &request("GET", &[]));
@@ -169,7 +172,7 @@ async fn half_a_header_block_has_a_limit() {
     client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &whole, &half].concat()).await.unwrap();
     let read = tokio::time::timeout(Duration::from_secs(20), client.read_to_end(&mut Vec::new())).await;
     assert!(read.is_ok(), "it is kept for ever");
-    assert!(cut(&node, "slow_head").await >= 1.0);
+    assert!(closed_count(&node, "slow_head").await >= 1.0);
 }
 
 /// Connects a well-behaved h2 client.
@@ -181,25 +184,25 @@ async fn connect(addr: SocketAddr) -> h2::client::SendRequest<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ten_thousand_early_refused_posts_do_not_end_the_connection() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn ten_thousand_rejected_posts_keep_the_connection_open() {
+    let (node, _service, _agent) = setup(&[]).await;
     let sender = connect(node.proxy).await;
     for _ in 0..200 {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for _ in 0..50 {
             let mut sender = sender.clone().ready().await.expect("the connection is kept");
             let post = Request::builder().method(Method::POST).uri("http://nobody.example/");
-            let (answer, mut body) = sender.send_request(post.body(()).unwrap(), false).unwrap();
+            let (response, mut body) = sender.send_request(post.body(()).unwrap(), false).unwrap();
             // The error response may arrive first.
             let _ = body.send_data(Bytes::from_static(&[7; 4096]), true);
-            answers.push(answer);
+            responses.push(response);
         }
-        for answer in answers {
-            let answer = answer.await.expect("the connection is kept");
-            assert_eq!(answer.status(), 502);
+        for response in responses {
+            let response = response.await.expect("the connection is kept");
+            assert_eq!(response.status(), 502);
             // Drain the body: h2 counts data for dropped responses, and closes the client's connection after 1,024 of
             // them.
-            let mut body = answer.into_body();
+            let mut body = response.into_body();
             while let Some(data) = body.data().await {
                 body.flow_control().release_capacity(data.unwrap().len()).unwrap();
             }
@@ -207,46 +210,46 @@ async fn ten_thousand_early_refused_posts_do_not_end_the_connection() {
     }
     let mut sender = sender.ready().await.unwrap();
     let get = Request::get("http://my-endpoint.example/").body(()).unwrap();
-    let (answer, _) = sender.send_request(get, true).unwrap();
-    assert_eq!(answer.await.unwrap().status(), 200);
+    let (response, _) = sender.send_request(get, true).unwrap();
+    assert_eq!(response.await.unwrap().status(), 200);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn headers_of_200_kb_are_431_for_the_stream_alone() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn oversized_headers_return_431_for_that_stream_only() {
+    let (node, _service, _agent) = setup(&[]).await;
     let sender = connect(node.proxy).await;
     let mut get = Request::get("http://my-endpoint.example/");
     for n in 0..20 {
         get = get.header(format!("x-{n}"), "x".repeat(10_000));
     }
     let mut ready = sender.clone().ready().await.unwrap();
-    let (answer, _) = ready.send_request(get.body(()).unwrap(), true).unwrap();
-    assert_eq!(answer.await.unwrap().status(), 431);
+    let (response, _) = ready.send_request(get.body(()).unwrap(), true).unwrap();
+    assert_eq!(response.await.unwrap().status(), 431);
     let mut ready = sender.ready().await.unwrap();
     let get = Request::get("http://my-endpoint.example/").body(()).unwrap();
-    let (answer, _) = ready.send_request(get, true).unwrap();
-    assert_eq!(answer.await.unwrap().status(), 200);
+    let (response, _) = ready.send_request(get, true).unwrap();
+    assert_eq!(response.await.unwrap().status(), 200);
 }
 
 /// Each tiny header costs the node about 300 bytes for as long as the request is in flight.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_fields_are_431() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn too_many_headers_return_431() {
+    let (node, _service, _agent) = setup(&[]).await;
     let mut get = Request::get("http://my-endpoint.example/");
     for n in 0..1_000 {
         get = get.header(format!("x-{n}"), "x");
     }
     let mut sender = connect(node.proxy).await.ready().await.unwrap();
-    let (answer, _) = sender.send_request(get.body(()).unwrap(), true).unwrap();
-    let answer = answer.await.unwrap();
-    assert_eq!(answer.status(), 431);
-    assert_eq!(answer.headers()["x-piko-error"], "headers_too_large");
+    let (response, _) = sender.send_request(get.body(()).unwrap(), true).unwrap();
+    let response = response.await.unwrap();
+    assert_eq!(response.status(), 431);
+    assert_eq!(response.headers()["x-piko-error"], "headers_too_large");
 }
 
 /// Ordinary cancellations, such as those a proxy relays for its users, are not treated as a rapid reset attack.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn honest_cancellations_do_not_end_the_connection() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn ordinary_cancellations_keep_the_connection_open() {
+    let (node, _service, _agent) = setup(&[]).await;
     let sender = connect(node.proxy).await;
     let served = async |count: f64| {
         eventually("so many requests are served", || async {
@@ -255,18 +258,18 @@ async fn honest_cancellations_do_not_end_the_connection() {
         .await;
     };
     for _ in 0..20 {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for _ in 0..50 {
             let mut ready = sender.clone().ready().await.expect("the connection is kept");
             let get = Request::get("http://my-endpoint.example/slow/60000").body(()).unwrap();
-            answers.push(ready.send_request(get, true).unwrap().0);
+            responses.push(ready.send_request(get, true).unwrap().0);
         }
         served(50.0).await;
-        drop(answers);
+        drop(responses);
         served(0.0).await;
     }
     let mut ready = sender.ready().await.unwrap();
     let get = Request::get("http://my-endpoint.example/").body(()).unwrap();
-    let (answer, _) = ready.send_request(get, true).unwrap();
-    assert_eq!(answer.await.unwrap().status(), 200);
+    let (response, _) = ready.send_request(get, true).unwrap();
+    assert_eq!(response.await.unwrap().status(), 200);
 }

@@ -22,7 +22,7 @@ struct Recorder {
 }
 
 impl Recorder {
-    async fn start(answer: &'static str) -> Recorder {
+    async fn start(response: &'static str) -> Recorder {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let seen = Arc::<Mutex<Vec<Vec<u8>>>>::default();
@@ -30,7 +30,7 @@ impl Recorder {
         let task = tokio::spawn(async move {
             let mut connections = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                connections.spawn(serve(stream, answer, record.clone()));
+                connections.spawn(serve(stream, response, record.clone()));
             }
         });
         Recorder { addr, seen, _task: AbortOnDropHandle::new(task) }
@@ -43,7 +43,7 @@ impl Recorder {
     }
 }
 
-async fn serve(mut stream: TcpStream, answer: &'static str, record: Arc<Mutex<Vec<Vec<u8>>>>) {
+async fn serve(mut stream: TcpStream, response: &'static str, record: Arc<Mutex<Vec<Vec<u8>>>>) {
     let mut read = Vec::new();
     while stream.read_buf(&mut read).await.is_ok_and(|n| n > 0) {
         let text = String::from_utf8_lossy(&read).to_lowercase();
@@ -54,7 +54,7 @@ async fn serve(mut stream: TcpStream, answer: &'static str, record: Arc<Mutex<Ve
             continue;
         }
         record.lock().push(std::mem::take(&mut read));
-        if stream.write_all(answer.as_bytes()).await.is_err() {
+        if stream.write_all(response.as_bytes()).await.is_err() {
             return;
         }
     }
@@ -68,10 +68,10 @@ struct Path {
     _agent: Program,
 }
 
-async fn path(answer: &'static str) -> Path {
+async fn path(response: &'static str) -> Path {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
-    let recorder = Recorder::start(answer).await;
+    let recorder = Recorder::start(response).await;
     let agent = agent(piko(), node.upstream, &format!("e/{}", recorder.addr), &[]);
     node.routes("e", 200).await;
     Path { node, recorder, _agent: agent }
@@ -79,7 +79,7 @@ async fn path(answer: &'static str) -> Path {
 
 impl Path {
     /// Sends one request on a new connection.
-    async fn ask(&self, request: &[u8]) -> String {
+    async fn send(&self, request: &[u8]) -> String {
         within("an answer", raw(self.node.proxy, request)).await.unwrap()
     }
 }
@@ -89,48 +89,48 @@ fn request(line: &str, more: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn trailers_pass_both_ways() {
-    let answer = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n\
+async fn trailers_are_forwarded_in_both_directions() {
+    let response = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n\
                   2\r\nok\r\n0\r\nX-Sum: 7\r\nX-Piko-Error: made-up\r\n\r\n";
-    let path = path(answer).await;
+    let path = path(response).await;
     let body = "Trailer: X-Check\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-Check: 5\r\n\
                 X-Piko-Endpoint: other\r\nContent-Length: 9\r\n";
-    let got = path.ask(&request("POST / HTTP/1.1", body)).await;
+    let got = path.send(&request("POST / HTTP/1.1", body)).await;
     assert!(got.to_lowercase().contains("\r\ntrailer: x-sum\r\n"), "{got}");
     assert!(got.ends_with("2\r\nok\r\n0\r\nx-sum: 7\r\n\r\n"), "{got}");
     let seen = path.recorder.last().to_lowercase();
     assert!(seen.ends_with("3\r\nabc\r\n0\r\nx-check: 5\r\n\r\n"), "{seen}");
     // HTTP/1.0 has no chunks or trailers, so none are announced.
-    let old = path.ask(&request("GET / HTTP/1.0", "")).await;
+    let old = path.send(&request("GET / HTTP/1.0", "")).await;
     assert!(old.ends_with("\r\n\r\nok") && !old.to_lowercase().contains("trailer"), "{old}");
     assert!(!old.to_lowercase().contains("transfer-encoding"), "{old}");
 }
 
 #[tokio::test]
-async fn trailers_that_were_not_announced_go_to_those_who_ask_for_them() {
+async fn unannounced_trailers_require_te_trailers() {
     let path =
         path("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-Sum: 7\r\n\r\n").await;
-    let asked = path.ask(&request("GET / HTTP/1.1", "TE: trailers\r\n")).await;
-    assert!(asked.ends_with("2\r\nok\r\n0\r\nx-sum: 7\r\n\r\n"), "{asked}");
-    let not = path.ask(&request("GET / HTTP/1.1", "")).await;
-    assert!(not.ends_with("2\r\nok\r\n0\r\n\r\n"), "{not}");
+    let with_te = path.send(&request("GET / HTTP/1.1", "TE: trailers\r\n")).await;
+    assert!(with_te.ends_with("2\r\nok\r\n0\r\nx-sum: 7\r\n\r\n"), "{with_te}");
+    let without_te = path.send(&request("GET / HTTP/1.1", "")).await;
+    assert!(without_te.ends_with("2\r\nok\r\n0\r\n\r\n"), "{without_te}");
 }
 
 #[tokio::test]
-async fn the_date_is_the_services_own() {
+async fn service_date_header_is_preserved() {
     let dated =
         path("HTTP/1.1 200 OK\r\nDate: Wed, 09 Jun 2021 10:18:14 GMT\r\nContent-Length: 2\r\n\r\nok").await;
-    let got = dated.ask(&request("GET / HTTP/1.1", "")).await;
+    let got = dated.send(&request("GET / HTTP/1.1", "")).await;
     assert_eq!(got.to_lowercase().matches("\r\ndate: ").count(), 1, "{got}");
     assert!(got.contains("Wed, 09 Jun 2021 10:18:14 GMT"), "{got}");
     let undated = path(OK).await;
-    let got = undated.ask(&request("GET / HTTP/1.1", "")).await;
+    let got = undated.send(&request("GET / HTTP/1.1", "")).await;
     assert_eq!(got.to_lowercase().matches("\r\ndate: ").count(), 1, "{got}");
 }
 
 /// `nc -N` and old monitoring scripts half-close after the request.
 #[tokio::test]
-async fn a_client_that_ends_its_side_gets_its_answers() {
+async fn half_closed_client_gets_its_responses() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -139,18 +139,18 @@ async fn a_client_that_ends_its_side_gets_its_answers() {
     let close = "GET /slow/300 HTTP/1.1\r\nHost: e.x\r\nConnection: close\r\n\r\n";
     let old = "GET /slow/300 HTTP/1.0\r\nHost: e.x\r\n\r\n";
     let two = format!("GET /slow/300 HTTP/1.1\r\nHost: e.x\r\n\r\n{close}");
-    for (asked, answers) in [(close, 1), (old, 1), (two.as_str(), 2)] {
+    for (raw_request, count) in [(close, 1), (old, 1), (two.as_str(), 2)] {
         let mut stream = TcpStream::connect(node.proxy).await.unwrap();
-        stream.write_all(asked.as_bytes()).await.unwrap();
+        stream.write_all(raw_request.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
         let mut got = String::new();
         within("the answers", stream.read_to_string(&mut got)).await.unwrap();
-        assert_eq!(got.matches("HTTP/1.1 200").count(), answers, "{asked}: {got}");
+        assert_eq!(got.matches("HTTP/1.1 200").count(), count, "{raw_request}: {got}");
     }
 }
 
 #[tokio::test]
-async fn a_client_that_is_gone_ends_its_request() {
+async fn client_disconnect_cancels_its_request() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -172,8 +172,8 @@ async fn a_client_that_is_gone_ends_its_request() {
         ("/sse", "reset while it was answered", "", true),
     ] {
         let mut stream = TcpStream::connect(node.proxy).await.unwrap();
-        let asked = format!("GET {path} HTTP/1.1\r\nHost: e.x\r\n\r\n{ahead}");
-        stream.write_all(asked.as_bytes()).await.unwrap();
+        let raw_request = format!("GET {path} HTTP/1.1\r\nHost: e.x\r\n\r\n{ahead}");
+        stream.write_all(raw_request.as_bytes()).await.unwrap();
         in_flight(1.0).await;
         if reset {
             stream.set_zero_linger().unwrap();
@@ -187,16 +187,16 @@ async fn a_client_that_is_gone_ends_its_request() {
 
 /// Otherwise the request holds a permit and a service connection until the service next writes.
 #[tokio::test]
-async fn a_client_is_missed_whose_upgrade_was_declined_by_an_answer_without_end() {
+async fn disconnect_is_detected_after_a_declined_upgrade() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
-    let answer = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n";
-    let recorder = Recorder::start(answer).await;
+    let response = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n";
+    let recorder = Recorder::start(response).await;
     let _agent = agent(piko(), node.upstream, &format!("e/{}", recorder.addr), &[]);
     node.upstreams(1).await;
     let mut stream = TcpStream::connect(node.proxy).await.unwrap();
-    let asked = b"GET /events HTTP/1.1\r\nHost: e.x\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n";
-    stream.write_all(asked).await.unwrap();
+    let raw_request = b"GET /events HTTP/1.1\r\nHost: e.x\r\nConnection: upgrade\r\nUpgrade: x\r\n\r\n";
+    stream.write_all(raw_request).await.unwrap();
     let mut read = Vec::new();
     while !String::from_utf8_lossy(&read).contains("hello") {
         assert!(within("the answer", stream.read_buf(&mut read)).await.unwrap() > 0);
@@ -210,7 +210,7 @@ async fn a_client_is_missed_whose_upgrade_was_declined_by_an_answer_without_end(
 
 /// Parse errors get an error code and an access log line, instead of a bare 400 and a Pingora error log.
 #[tokio::test]
-async fn what_is_refused_is_refused_with_a_code_and_logged_as_a_request() {
+async fn malformed_requests_get_an_error_code_and_a_log_line() {
     let path = path(OK).await;
     let before = path.recorder.seen.lock().len();
     let long = format!("GET /{} HTTP/1.1", "a".repeat(100_000));
@@ -235,7 +235,7 @@ async fn what_is_refused_is_refused_with_a_code_and_logged_as_a_request() {
     ] {
         let line_shown = &line[..line.len().min(60)];
         let next = request("GET /smuggled HTTP/1.1", "");
-        let got = path.ask(&[request(line, more), next].concat()).await;
+        let got = path.send(&[request(line, more), next].concat()).await;
         assert!(got.starts_with(&format!("HTTP/1.1 {status} ")), "{line_shown} {more:.60}: {got}");
         assert!(got.contains(&format!("x-piko-error: {code}\r\n")), "{line_shown} {more:.60}: {got}");
         assert!(got.contains("Connection: close\r\n"), "{line_shown} {more:.60}: {got}");
@@ -257,21 +257,22 @@ async fn a_bare_lf_in_a_chunk_extension_is_refused() {
     for body in
         ["3;\nabc\r\n0\r\n\r\n", "3\nabc\n0\n\n", "3;a\nb\r\nabc\r\n0\r\n\r\n", "3\r\nabcX\r\n0\r\n\r\n"]
     {
-        let got =
-            path.ask(&request("POST / HTTP/1.1", &format!("Transfer-Encoding: chunked\r\n\r\n{body}"))).await;
+        let got = path
+            .send(&request("POST / HTTP/1.1", &format!("Transfer-Encoding: chunked\r\n\r\n{body}")))
+            .await;
         assert!(got.starts_with("HTTP/1.1 400 ") && got.contains("bad_request"), "{body:?}: {got}");
         assert_eq!(got.matches("HTTP/1.1").count(), 1, "{body:?}: {got}");
     }
     let body = "3;a=b\r\nabc\r\n0;x\r\n\r\n";
     let got =
-        path.ask(&request("POST / HTTP/1.1", &format!("Transfer-Encoding: chunked\r\n\r\n{body}"))).await;
+        path.send(&request("POST / HTTP/1.1", &format!("Transfer-Encoding: chunked\r\n\r\n{body}"))).await;
     assert!(got.starts_with("HTTP/1.1 200 "), "{got}");
     let seen = path.recorder.last();
     assert!(seen.ends_with("\r\n\r\n3\r\nabc\r\n0\r\n\r\n"), "chunks of our own: {seen}");
 }
 
 #[tokio::test]
-async fn targets_go_on_byte_for_byte() {
+async fn request_targets_are_forwarded_byte_for_byte() {
     let path = path(OK).await;
     let deep = format!("/{}", "a".repeat(60_000));
     for (target, seen) in [
@@ -285,7 +286,7 @@ async fn targets_go_on_byte_for_byte() {
         (b"http://e.x/a?b", Some(b"/a?b")),
     ] {
         let line = [b"GET ", target, b" HTTP/1.1\r\nHost: e.x\r\nConnection: close\r\n\r\n"].concat();
-        let got = path.ask(&line).await;
+        let got = path.send(&line).await;
         assert!(got.starts_with("HTTP/1.1 200 "), "{}: {got}", target.escape_ascii());
         let first = [b"GET ", seen.unwrap_or(target), b" HTTP/1.1\r\n"].concat();
         let last = path.recorder.seen.lock().last().cloned().unwrap_or_default();

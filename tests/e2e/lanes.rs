@@ -8,10 +8,10 @@ use piko_test_support::{eventually, within};
 
 use crate::piko;
 
-const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
+const ENDPOINT: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 
 /// Starts a node with four threads, regardless of the CPU count.
-async fn path() -> (Node, Service, Program) {
+async fn setup() -> (Node, Service, Program) {
     let node = Node::start_with(piko(), &[], &[], &[("TOKIO_WORKER_THREADS", "4".into())]);
     let service = Service::start("one").await;
     node.ready().await;
@@ -22,7 +22,7 @@ async fn path() -> (Node, Service, Program) {
 
 async fn busy(node: &Node, requests: usize, path: &str) -> Vec<u16> {
     let sent = (0..requests)
-        .map(|_| async { get(node.proxy, path, &[NAMED]).await.map_or(0, |answer| answer.status) });
+        .map(|_| async { get(node.proxy, path, &[ENDPOINT]).await.map_or(0, |response| response.status) });
     within("the answers", join_all(sent)).await
 }
 
@@ -41,8 +41,8 @@ async fn a_busy_agent_opens_a_lane_for_each_thread_and_stays_one_upstream() {
 
 /// Lanes drain with their tunnel: they stop taking requests, then close.
 #[tokio::test]
-async fn an_agent_that_leaves_loses_nothing_on_its_lanes() {
-    let (node, service, mut first) = path().await;
+async fn agent_shutdown_loses_no_request_on_its_lanes() {
+    let (node, service, mut first) = setup().await;
     let all_open = async || {
         busy(&node, 40, "/slow/50").await;
         (node.metric("piko_upstream_lanes").await == 3.0).then_some(())

@@ -25,14 +25,14 @@ impl Load {
             tokio::spawn(async move {
                 let mut failed = Vec::new();
                 while !stop.load(SeqCst) {
-                    let (mut addr, mut answer) = ask(next()).await;
-                    if answer.as_ref().is_err_and(is_refused) {
+                    let (mut addr, mut response) = send_request(next()).await;
+                    if response.as_ref().is_err_and(is_refused) {
                         // Retry as a load balancer would: nothing was sent, and the node may have closed its port since
                         // it was picked.
-                        (addr, answer) = ask(next()).await;
+                        (addr, response) = send_request(next()).await;
                     }
                     done.fetch_add(1, SeqCst);
-                    failed.extend(complaint(addr, answer));
+                    failed.extend(failure(addr, response));
                 }
                 failed
             })
@@ -57,7 +57,7 @@ impl Load {
     }
 }
 
-async fn ask(addr: SocketAddr) -> (SocketAddr, Result<HttpResponse, Error>) {
+async fn send_request(addr: SocketAddr) -> (SocketAddr, Result<HttpResponse, Error>) {
     (addr, get(addr, "/slow/5", &[("x-piko-endpoint", "my-endpoint")]).await)
 }
 
@@ -66,10 +66,10 @@ fn is_refused(error: &Error) -> bool {
     io.is_some_and(|io| io.kind() == std::io::ErrorKind::ConnectionRefused)
 }
 
-fn complaint(addr: SocketAddr, answer: Result<HttpResponse, Error>) -> Option<String> {
-    match answer {
-        Ok(answer) if answer.status == 200 => None,
-        Ok(answer) => Some(format!("{addr}: {} {}", answer.status, answer.text())),
+fn failure(addr: SocketAddr, response: Result<HttpResponse, Error>) -> Option<String> {
+    match response {
+        Ok(response) if response.status == 200 => None,
+        Ok(response) => Some(format!("{addr}: {} {}", response.status, response.text())),
         Err(e) => Some(format!("{addr}: {e:?}")),
     }
 }

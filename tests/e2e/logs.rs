@@ -4,26 +4,26 @@ use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 
 use piko_test_support::client::{get, send};
-use piko_test_support::program::{ByShell, Node, Program, agent, cluster};
+use piko_test_support::program::{Node, Program, ShellWrapper, agent, cluster};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, free_addr};
 use serde_json::{Value, json};
 
 use crate::piko;
 
-const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
+const ENDPOINT: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 
 /// A failed log write must not panic.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_disk_below_the_log_stops_neither_start_nor_requests() {
-    let program = ByShell::new(piko(), "", ">/dev/full 2>&1");
+async fn unwritable_log_blocks_neither_startup_nor_requests() {
+    let program = ShellWrapper::new(piko(), "", ">/dev/full 2>&1");
     let node = Node::start(&program.path, &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
     let _agent = agent(&program.path, node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.routes("my-endpoint", 200).await;
     for _ in 0..20 {
-        assert_eq!(get(node.proxy, "/", &[NAMED]).await.unwrap().status, 200);
+        assert_eq!(get(node.proxy, "/", &[ENDPOINT]).await.unwrap().status, 200);
     }
     assert_eq!(node.program.log(), "", "nothing could be written");
 }
@@ -39,24 +39,24 @@ async fn line(program: &Program, path: &str) -> Value {
 
 /// The request ID correlates all logs, whichever node the client connects to.
 #[tokio::test]
-async fn one_id_names_a_request_at_node_agent_and_service() {
+async fn request_id_is_shared_by_node_agent_and_service() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let agent =
         agent(piko(), nodes[0].upstream, &format!("my-endpoint/{},down/{}", service.addr, free_addr()), &[]);
     for (index, node) in nodes.iter().enumerate() {
         node.routes("my-endpoint", 200).await;
-        let given = [NAMED, ("x-request-id", "order-7/a")];
+        let given = [ENDPOINT, ("x-request-id", "order-7/a")];
         let (own, made) = (format!("/own-{index}"), format!("/made-{index}"));
-        let answer = get(node.proxy, &own, &given).await.unwrap();
-        let heard: Value = serde_json::from_slice(&answer.body).unwrap();
-        assert_eq!(heard["headers"]["x-request-id"], json!(["order-7/a"]));
-        assert_eq!(answer.header("x-request-id"), "order-7/a");
-        let answer = get(node.proxy, &made, &[NAMED]).await.unwrap();
-        let heard: Value = serde_json::from_slice(&answer.body).unwrap();
-        let id = heard["headers"]["x-request-id"][0].as_str().unwrap().to_owned();
-        assert_eq!((id.len(), answer.header("x-request-id")), (32, &*id));
-        assert_eq!(answer.header("x-piko-forward"), "", "between nodes only");
+        let response = get(node.proxy, &own, &given).await.unwrap();
+        let echoed: Value = serde_json::from_slice(&response.body).unwrap();
+        assert_eq!(echoed["headers"]["x-request-id"], json!(["order-7/a"]));
+        assert_eq!(response.header("x-request-id"), "order-7/a");
+        let response = get(node.proxy, &made, &[ENDPOINT]).await.unwrap();
+        let echoed: Value = serde_json::from_slice(&response.body).unwrap();
+        let id = echoed["headers"]["x-request-id"][0].as_str().unwrap().to_owned();
+        assert_eq!((id.len(), response.header("x-request-id")), (32, &*id));
+        assert_eq!(response.header("x-piko-forward"), "", "between nodes only");
         for (path, id) in [(&own, "order-7/a"), (&made, &id)] {
             assert_eq!(line(&node.program, path).await["request_id"], *id);
             assert_eq!(line(&agent, path).await["request_id"], *id);
@@ -65,13 +65,13 @@ async fn one_id_names_a_request_at_node_agent_and_service() {
         for (path, endpoint) in [("/failed", "nobody"), ("/refused", "down")] {
             let path = format!("{path}-{index}");
             let failed = eventually("it fails for good", || async {
-                let answer =
+                let response =
                     get(node.proxy, &path, &[("x-piko-endpoint", endpoint), ("x-request-id", "a\"b")])
                         .await
                         .ok()?;
-                let body: Value = serde_json::from_slice(&answer.body).unwrap();
-                let code = ["endpoint_unknown", "service_refused"].contains(&answer.header("x-piko-error"));
-                code.then_some((answer.header("x-request-id").to_owned(), body))
+                let body: Value = serde_json::from_slice(&response.body).unwrap();
+                let code = ["endpoint_unknown", "service_refused"].contains(&response.header("x-piko-error"));
+                code.then_some((response.header("x-request-id").to_owned(), body))
             })
             .await;
             assert_eq!((&*failed.0, &failed.1["request_id"]), ("a\"b", &json!("a\"b")), "{endpoint}");
@@ -84,13 +84,13 @@ async fn one_id_names_a_request_at_node_agent_and_service() {
 
 /// A full pipe with a stuck reader must not block requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_of_the_log_that_stalls_costs_lines_and_no_requests() {
+async fn stalled_log_reader_drops_lines_not_requests() {
     let dir = tempfile::tempdir().unwrap();
     let pipe = dir.path().join("pipe");
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
     // Open the pipe, but do not read it.
     let mut reader = std::fs::File::options().read(true).write(true).open(&pipe).unwrap();
-    let program = ByShell::new(piko(), "", &format!("2>'{}'", pipe.display()));
+    let program = ShellWrapper::new(piko(), "", &format!("2>'{}'", pipe.display()));
     let node = Node::start(&program.path, &[], &["--proxy.access-log.request-headers.allow-list=x-long"]);
     node.ready().await;
     let long = "x".repeat(60 << 10);
@@ -98,21 +98,21 @@ async fn a_reader_of_the_log_that_stalls_costs_lines_and_no_requests() {
     let before = lost().await;
     // The log queue holds 4 MiB.
     for _ in 0..100 {
-        let answer = get(node.proxy, "/", &[NAMED, ("x-long", &long)]).await.unwrap();
-        assert_eq!(answer.status, 502);
+        let response = get(node.proxy, "/", &[ENDPOINT, ("x-long", &long)]).await.unwrap();
+        assert_eq!(response.status, 502);
     }
     let lost = lost().await - before;
     assert!((10.0..100.0).contains(&lost), "{lost} lines of 100 were lost");
-    let said = tokio::task::spawn_blocking(move || {
+    let notice = tokio::task::spawn_blocking(move || {
         let mut lines = BufReader::new(&mut reader).lines().map_while(Result::ok);
         lines.find(|line| line.contains("log lines were lost"))
     });
-    let said: Value = serde_json::from_str(&said.await.unwrap().unwrap()).unwrap();
-    assert!(said["lines"].as_u64().is_some_and(|lines| (1..=100).contains(&lines)), "{said}");
+    let notice: Value = serde_json::from_str(&notice.await.unwrap().unwrap()).unwrap();
+    assert!(notice["lines"].as_u64().is_some_and(|lines| (1..=100).contains(&lines)), "{notice}");
 }
 
 #[tokio::test]
-async fn lines_say_what_was_chosen_of_the_requests_that_were() {
+async fn access_log_honors_fields_and_filters() {
     let fields = "path,status,bytes_in,bytes_out,protocol,user_agent,first_byte_ms,queue_ms";
     let fields = format!("--proxy.access-log.fields={fields}");
     let logs = ["--log.format=logfmt", fields.as_str(), "--proxy.access-log.min-status=500"];
@@ -124,11 +124,11 @@ async fn lines_say_what_was_chosen_of_the_requests_that_were() {
     let endpoints = format!("my-endpoint/{},down/{}", service.addr, free_addr());
     let agent = agent(piko(), node.upstream, &endpoints, &logs);
     node.routes("my-endpoint", 200).await;
-    assert_eq!(get(node.proxy, "/good", &[NAMED]).await.unwrap().status, 200);
+    assert_eq!(get(node.proxy, "/good", &[ENDPOINT]).await.unwrap().status, 200);
     let agent_name = [("user-agent", "two \"words\""), ("x-piko-endpoint", "down")];
     let failed = eventually("the agent answers for its service", || async {
-        let answer = get(node.proxy, "/bad", &agent_name).await.ok()?;
-        (answer.header("x-piko-error") == "service_refused").then_some(answer)
+        let response = get(node.proxy, "/bad", &agent_name).await.ok()?;
+        (response.header("x-piko-error") == "service_refused").then_some(response)
     })
     .await;
     let line = eventually("the failed request is logged", || async {
@@ -147,11 +147,11 @@ async fn lines_say_what_was_chosen_of_the_requests_that_were() {
         "{line}"
     );
     assert!(!node.program.log().contains("/good"), "its status is too low");
-    let said = eventually("the agent's log has the failure", || async {
+    let agent_line = eventually("the agent's log has the failure", || async {
         agent.log().lines().find(|line| line.contains("request status=502")).map(str::to_owned)
     })
     .await;
-    assert!(said.ends_with("request status=502 error=\"service_refused\""), "{said}");
+    assert!(agent_line.ends_with("request status=502 error=\"service_refused\""), "{agent_line}");
 }
 
 /// Parses a numeric field from a line in any log format.
@@ -162,7 +162,7 @@ fn number(line: &str, name: &str) -> Option<f64> {
 }
 
 #[tokio::test]
-async fn an_agents_lines_tell_connecting_from_waiting_for_the_service() {
+async fn agent_log_separates_connect_time_from_first_byte_time() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -170,8 +170,8 @@ async fn an_agents_lines_tell_connecting_from_waiting_for_the_service() {
         let flags = [&*format!("--log.format={format}")];
         let agent = agent(piko(), node.upstream, &format!("{format}/{}", service.addr), &flags);
         node.routes(format, 200).await;
-        let answer = get(node.proxy, "/slow/30", &[("x-piko-endpoint", format)]).await.unwrap();
-        assert_eq!(answer.status, 200);
+        let response = get(node.proxy, "/slow/30", &[("x-piko-endpoint", format)]).await.unwrap();
+        assert_eq!(response.status, 200);
         let lines = eventually("both requests are logged", || async {
             let log = agent.log();
             let lines: Vec<_> =
@@ -190,15 +190,15 @@ async fn an_agents_lines_tell_connecting_from_waiting_for_the_service() {
 
 /// Returns the `Server-Timing` entries for `path`, in milliseconds by name.
 async fn timing(node: &Node, path: &str) -> BTreeMap<String, f64> {
-    let answer = get(node.proxy, path, &[NAMED]).await.unwrap();
-    assert_eq!(answer.status, 200);
-    let parts = answer.header("server-timing").split(", ").filter_map(|part| part.split_once(";dur="));
+    let response = get(node.proxy, path, &[ENDPOINT]).await.unwrap();
+    assert_eq!(response.status, 200);
+    let parts = response.header("server-timing").split(", ").filter_map(|part| part.split_once(";dur="));
     let number = |text: &str| text.split(';').next().unwrap().parse().unwrap();
     parts.map(|(name, rest)| (name.to_owned(), number(rest))).collect()
 }
 
 #[tokio::test]
-async fn clients_read_where_the_time_went_where_the_node_is_to_say_so() {
+async fn server_timing_is_sent_when_enabled() {
     let nodes = cluster(piko(), 2, &["--proxy.server-timing"]).await;
     let silent = Node::start(piko(), &[nodes[0].gossip], &[]);
     let service = Service::start("one").await;
@@ -222,7 +222,7 @@ async fn clients_read_where_the_time_went_where_the_node_is_to_say_so() {
 }
 
 /// Waits for the log line with this message and trace ID.
-async fn said(program: &Program, message: &str, trace: &str) -> Value {
+async fn traced_line(program: &Program, message: &str, trace: &str) -> Value {
     eventually(&format!("{message:?} is said"), || async {
         let parsed = |line: &str| serde_json::from_str::<Value>(line).ok();
         let log = program.log();
@@ -232,28 +232,28 @@ async fn said(program: &Program, message: &str, trace: &str) -> Value {
 }
 
 #[tokio::test]
-async fn an_agents_lines_have_the_trace_and_the_bytes_as_the_nodes_have() {
+async fn agent_and_node_log_the_same_trace_id_and_byte_counts() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
     nodes[1].routes("my-endpoint", 200).await;
     let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
     let parent = format!("00-{trace}-00f067aa0ba902b7-01");
-    let headers = [NAMED, ("traceparent", &*parent)];
-    let answer = send(nodes[1].proxy, "POST", "/", &headers, "some words".into()).await.unwrap();
-    assert_eq!(answer.status, 200);
+    let headers = [ENDPOINT, ("traceparent", &*parent)];
+    let response = send(nodes[1].proxy, "POST", "/", &headers, "some words".into()).await.unwrap();
+    assert_eq!(response.status, 200);
     for program in [&nodes[1].program, &agent] {
-        let line = said(program, "request", trace).await;
+        let line = traced_line(program, "request", trace).await;
         assert_eq!(
             (&line["bytes_in"], &line["bytes_out"]),
-            (&json!(10), &json!(answer.body.len())),
+            (&json!(10), &json!(response.body.len())),
             "{line}"
         );
     }
 }
 
 #[tokio::test]
-async fn a_tunnel_has_one_line_however_many_endpoints_it_has() {
+async fn tunnel_logs_one_line_for_all_its_endpoints() {
     let node = &cluster(piko(), 1, &[]).await[0];
     let service = Service::start("one").await;
     let endpoints: Vec<_> = (0..10).map(|n| format!("e{n}/{}", service.addr)).collect();

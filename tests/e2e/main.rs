@@ -1,6 +1,6 @@
 //! End-to-end tests: the real program, real processes, real sockets.
 //!
-//! One module per subject. Labels such as P1 and T5 refer to the conformance list taken from the tests of Piko in Go.
+//! One module per subject.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 

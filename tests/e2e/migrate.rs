@@ -2,14 +2,14 @@
 
 use serde_yaml::Value;
 
-use crate::config_input::{Folder, Outcome};
+use crate::config_input::{Outcome, WorkDir};
 
 /// Migrates a file. Also returns the exit code of `config check` for the result.
 fn migrate(name: &str, text: &str) -> (Outcome, Option<i32>) {
-    let folder = Folder::with(&[(name, text)]);
-    let outcome = folder.run(&format!("migrate {name}"), &[]);
-    folder.write("new.yaml", &outcome.stdout);
-    let checked = folder.run("config check new.yaml", &[]).code;
+    let dir = WorkDir::with(&[(name, text)]);
+    let outcome = dir.run(&format!("migrate {name}"), &[]);
+    dir.write("new.yaml", &outcome.stdout);
+    let checked = dir.run("config check new.yaml", &[]).code;
     (outcome, checked)
 }
 
@@ -83,8 +83,8 @@ fn frp_templates_become_references_that_must_be_set() {
     assert_eq!((outcome.code, checked), (Some(78), Some(78)), "{outcome:?}");
     let expected = "[{endpoint_id: a, addr: '127.0.0.1:${PORT}', basic_auth: '$$me:${PASSWORD}'}]";
     assert_eq!(yaml(&outcome.stdout)["listeners"], yaml(expected));
-    let folder = Folder::with(&[("new.yaml", &outcome.stdout)]);
-    let expanded = folder.run("config check --expand-env new.yaml", &[("PORT", "80"), ("PASSWORD", "p")]);
+    let dir = WorkDir::with(&[("new.yaml", &outcome.stdout)]);
+    let expanded = dir.run("config check --expand-env new.yaml", &[("PORT", "80"), ("PASSWORD", "p")]);
     assert_eq!(expanded.code, Some(0), "{expanded:?}");
     let (outcome, _) = migrate("frpc.toml", &file.replace(".Envs.PASSWORD", "printf \"x\""));
     assert!(outcome.code == Some(78) && outcome.stderr.contains("frpc.toml:6:"), "{outcome:?}");

@@ -17,19 +17,19 @@ fn token(endpoints: &[&str]) -> String {
 }
 
 /// Returns the responding service's name or the error code. Returns both results if HTTP/1.1 and HTTP/2 differ.
-async fn ask(node: &Node, host: &str, headers: &[(&str, &str)]) -> String {
-    let by_1 = get(node.proxy, "/", &[headers, &[("host", host)]].concat()).await.unwrap();
-    let by_2 = get_h2(node.proxy, &format!("http://{host}/"), headers).await.unwrap();
-    let [by_1, by_2] = [by_1, by_2].map(|answer| {
-        let name = serde_json::from_slice::<Value>(&answer.body).unwrap_or_default()["name"].clone();
-        name.as_str().unwrap_or(answer.header("x-piko-error")).to_owned()
+async fn resolve(node: &Node, host: &str, headers: &[(&str, &str)]) -> String {
+    let http1 = get(node.proxy, "/", &[headers, &[("host", host)]].concat()).await.unwrap();
+    let http2 = get_h2(node.proxy, &format!("http://{host}/"), headers).await.unwrap();
+    let [http1, http2] = [http1, http2].map(|response| {
+        let name = serde_json::from_slice::<Value>(&response.body).unwrap_or_default()["name"].clone();
+        name.as_str().unwrap_or(response.header("x-piko-error")).to_owned()
     });
-    if by_1 == by_2 { by_1 } else { format!("{by_1} by HTTP/1.1, {by_2} by HTTP/2") }
+    if http1 == http2 { http1 } else { format!("{http1} by HTTP/1.1, {http2} by HTTP/2") }
 }
 
 /// Browsers lowercase hosts, so an endpoint with uppercase letters must still be reachable by host.
 #[tokio::test]
-async fn a_host_reaches_an_endpoint_however_it_is_written() {
+async fn host_matching_is_case_insensitive() {
     let nodes = cluster(piko(), 2, &[]).await;
     let (one, two) = (Service::start("one").await, Service::start("two").await);
     let endpoints = format!("My-Endpoint/{},plain/{}", one.addr, two.addr);
@@ -38,16 +38,20 @@ async fn a_host_reaches_an_endpoint_however_it_is_written() {
         node.routes("My-Endpoint", 200).await;
         node.routes("plain", 200).await;
         for host in ["my-endpoint.example.com", "MY-ENDPOINT.Example.com:8000", "My-Endpoint.example.com."] {
-            assert_eq!(ask(node, host, &[]).await, "one", "{host}");
+            assert_eq!(resolve(node, host, &[]).await, "one", "{host}");
         }
-        assert_eq!(ask(node, "PLAIN.example.com", &[]).await, "two");
+        assert_eq!(resolve(node, "PLAIN.example.com", &[]).await, "two");
         let exact = [("x-piko-endpoint", "my-endpoint")];
-        assert_eq!(ask(node, "x", &exact).await, "endpoint_unknown", "a header is compared as it is written");
+        assert_eq!(
+            resolve(node, "x", &exact).await,
+            "endpoint_unknown",
+            "a header is compared as it is written"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_wildcard_takes_what_no_longer_name_takes_on_every_node() {
+async fn most_specific_name_wins_on_every_node() {
     let nodes = cluster(piko(), 2, &["--proxy.domains=example.com"]).await;
     let (all, eu, logs) =
         (Service::start("all").await, Service::start("eu").await, Service::start("logs").await);
@@ -63,10 +67,10 @@ async fn a_wildcard_takes_what_no_longer_name_takes_on_every_node() {
             ("s3.example.com", "endpoint_unknown"),
             ("photos.s4.example.com", "missing_endpoint"),
         ] {
-            assert_eq!(ask(node, host, &[]).await, service, "{host}");
+            assert_eq!(resolve(node, host, &[]).await, service, "{host}");
         }
-        assert_eq!(ask(node, "x", &[("x-piko-endpoint", "photos.s3")]).await, "all");
-        assert_eq!(ask(node, "x", &[("x-piko-endpoint", "*.s3")]).await, "invalid_endpoint");
+        assert_eq!(resolve(node, "x", &[("x-piko-endpoint", "photos.s3")]).await, "all");
+        assert_eq!(resolve(node, "x", &[("x-piko-endpoint", "*.s3")]).await, "invalid_endpoint");
     }
     let url = format!("http://{}", nodes[0].admin);
     let status = run(piko(), &["status", "proxy", "endpoints", "--server.url", &url]);
@@ -74,28 +78,28 @@ async fn a_wildcard_takes_what_no_longer_name_takes_on_every_node() {
     assert!(status.contains("'*.s3':") && status.contains("'*.eu.s3':"), "{status}");
     drop(held);
     eventually("they go with their agent", || async {
-        let answer = get(nodes[1].proxy, "/", &[("host", "photos.s3.example.com")]).await.ok()?;
-        (answer.header("x-piko-error") == "no_upstream").then_some(())
+        let response = get(nodes[1].proxy, "/", &[("host", "photos.s3.example.com")]).await.ok()?;
+        (response.header("x-piko-error") == "no_upstream").then_some(())
     })
     .await;
 }
 
 /// Without domains, the first label of the host is also tried as an exact name.
 #[tokio::test]
-async fn without_domains_a_wildcard_is_found_in_any_host() {
+async fn wildcard_matches_any_host_without_domains() {
     let node = Node::start(piko(), &[], &[]);
     let (all, one) = (Service::start("all").await, Service::start("one").await);
     let _agent = agent(piko(), node.upstream, &format!("*.s3/{},photos/{}", all.addr, one.addr), &[]);
     node.routes("photos", 200).await;
     eventually("the wildcard is there, too", || async {
-        (ask(&node, "bucket.s3.example.com", &[]).await == "all").then_some(())
+        (resolve(&node, "bucket.s3.example.com", &[]).await == "all").then_some(())
     })
     .await;
-    assert_eq!(ask(&node, "photos.s3.example.com", &[]).await, "one", "exact names first");
+    assert_eq!(resolve(&node, "photos.s3.example.com", &[]).await, "one", "exact names first");
 }
 
 #[tokio::test]
-async fn tokens_name_wildcards_by_the_same_rule() {
+async fn tokens_follow_the_same_wildcard_rules() {
     let keys = ["proxy", "upstream"].map(|port| format!("--{port}.auth.hmac-secret-key={SECRET}"));
     let node = Node::start(piko(), &[], &[&keys[0], &keys[1], "--proxy.domains=example.com"]);
     node.ready().await;
@@ -103,29 +107,35 @@ async fn tokens_name_wildcards_by_the_same_rule() {
     let endpoint = format!("*.s3/{}", service.addr);
     let url = format!("--connect.url=http://{}", node.upstream);
     for narrow in [&["photos.s3"][..], &["*.eu.s3"], &["s3"]] {
-        let words = ["agent", "--endpoints", &endpoint, &url, "--connect.token", &token(narrow)];
-        let refused = run(piko(), &words);
-        let words = String::from_utf8_lossy(&refused.stderr).into_owned();
-        assert!(words.contains("endpoint not permitted"), "{narrow:?}: {words}");
+        let args = ["agent", "--endpoints", &endpoint, &url, "--connect.token", &token(narrow)];
+        let refused = run(piko(), &args);
+        let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
+        assert!(stderr.contains("endpoint not permitted"), "{narrow:?}: {stderr}");
     }
     let _agent = agent(piko(), node.upstream, &endpoint, &["--connect.token", &token(&["*.s3"])]);
-    let asked = async |host: &str, named: &str, endpoints: &[&str]| {
+    let resolve_with_token = async |host: &str, named: &str, endpoints: &[&str]| {
         let bearer = format!("Bearer {}", token(endpoints));
         let mut headers = vec![("authorization", bearer.as_str())];
         if !named.is_empty() {
             headers.push(("x-piko-endpoint", named));
         }
-        ask(&node, host, &headers).await
+        resolve(&node, host, &headers).await
     };
     let photos = "photos.s3.example.com";
     eventually("the wildcard is there", || async {
-        (asked(photos, "", &["*.s3"]).await == "all").then_some(())
+        (resolve_with_token(photos, "", &["*.s3"]).await == "all").then_some(())
     })
     .await;
-    assert_eq!(asked(photos, "", &["photos.s3"]).await, "all");
-    assert_eq!(asked("other.s3.example.com", "", &["photos.s3"]).await, "endpoint_not_permitted");
-    assert_eq!(asked(photos, "", &["*.eu.s3"]).await, "endpoint_not_permitted");
+    assert_eq!(resolve_with_token(photos, "", &["photos.s3"]).await, "all");
+    assert_eq!(
+        resolve_with_token("other.s3.example.com", "", &["photos.s3"]).await,
+        "endpoint_not_permitted"
+    );
+    assert_eq!(resolve_with_token(photos, "", &["*.eu.s3"]).await, "endpoint_not_permitted");
     // The service takes the bucket from `Host`, so `x-piko-endpoint` must not authorize a different one.
-    assert_eq!(asked("other.s3.example.com", "photos.s3", &["photos.s3"]).await, "endpoint_not_permitted");
-    assert_eq!(asked("other.s3.example.com", "photos.s3", &["*.s3"]).await, "all");
+    assert_eq!(
+        resolve_with_token("other.s3.example.com", "photos.s3", &["photos.s3"]).await,
+        "endpoint_not_permitted"
+    );
+    assert_eq!(resolve_with_token("other.s3.example.com", "photos.s3", &["*.s3"]).await, "all");
 }

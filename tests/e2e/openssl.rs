@@ -56,7 +56,7 @@ impl Pki {
 }
 
 #[tokio::test]
-async fn trust_options_do_what_they_say() {
+async fn trust_options_control_certificate_verification() {
     let pki = Pki::new();
     pki.self_signed("plain", "rsa:2048", "");
     pki.self_signed(
@@ -137,14 +137,14 @@ async fn self_signed_certificates_work_for_mutual_tls() {
         ];
         Program::start(piko(), &args)
     };
-    let mut stranger = agent("stranger");
-    assert!(!stranger.ended("the stranger is refused").await.success());
+    let mut untrusted = agent("stranger");
+    assert!(!untrusted.ended("the stranger is refused").await.success());
     let _agent = agent("agent");
     node.routes("agent", 200).await;
 }
 
 #[test]
-fn unusable_keys_are_reported_with_a_remedy() {
+fn unusable_keys_are_reported_with_a_hint() {
     let pki = Pki::new();
     pki.self_signed("good", "rsa:2048", "");
     pki.self_signed("other", "rsa:2048", "");

@@ -30,8 +30,8 @@ impl Operator {
         let dir = tempfile::tempdir().unwrap();
         let (key, token) = (dir.path().join("key"), dir.path().join("token"));
         std::fs::write(&key, KEY).unwrap();
-        let words = ["token", "new", "--admin", "--key-file", key.to_str().unwrap(), "--out"];
-        let made = run(piko(), &[&words[..], &[token.to_str().unwrap()]].concat());
+        let args = ["token", "new", "--admin", "--key-file", key.to_str().unwrap(), "--out"];
+        let made = run(piko(), &[&args[..], &[token.to_str().unwrap()]].concat());
         assert!(made.status.success(), "{made:?}");
         let bearer = format!("Bearer {}", std::fs::read_to_string(token).unwrap().trim());
         Operator { dir, bearer }
@@ -44,7 +44,7 @@ impl Operator {
         for _ in 0..nodes {
             let join: Vec<_> = cluster.first().map(|first| first.gossip).into_iter().collect();
             let node = Node::start(piko(), &join, &[&[&*auth], more].concat());
-            self.answers(&node, "/ready", 200).await;
+            self.wait_for_status(&node, "/ready", 200).await;
             cluster.push(node);
         }
         for node in &cluster {
@@ -64,39 +64,39 @@ impl Operator {
         get(node.admin, path, &[("authorization", &self.bearer)]).await
     }
 
-    async fn answers(&self, node: &Node, path: &str, status: u16) {
+    async fn wait_for_status(&self, node: &Node, path: &str, status: u16) {
         eventually(&format!("{path} says {status}"), || async {
-            self.get(node, path).await.ok().filter(|answer| answer.status == status)
+            self.get(node, path).await.ok().filter(|response| response.status == status)
         })
         .await;
     }
 
     async fn status(&self, node: &Node, path: &str) -> Value {
-        let answer = self.get(node, path).await.unwrap();
-        serde_json::from_slice(&answer.body).unwrap_or(Value::Null)
+        let response = self.get(node, path).await.unwrap();
+        serde_json::from_slice(&response.body).unwrap_or(Value::Null)
     }
 
     /// Runs a command against `node` with the token. Returns the exit code and combined output.
-    async fn says(&self, node: &Node, words: &[&str]) -> (Option<i32>, String) {
+    async fn cli(&self, node: &Node, args: &[&str]) -> (Option<i32>, String) {
         let token = self.dir.path().join("token").display().to_string();
-        said(node, &[words, &["--token-file", &token]].concat()).await
+        run_cli(node, &[args, &["--token-file", &token]].concat()).await
     }
 }
 
-async fn said(node: &Node, words: &[&str]) -> (Option<i32>, String) {
+async fn run_cli(node: &Node, args: &[&str]) -> (Option<i32>, String) {
     let url = format!("--server.url=http://{}", node.admin);
-    let words: Vec<String> = words.iter().map(ToString::to_string).chain([url]).collect();
+    let args: Vec<String> = args.iter().map(ToString::to_string).chain([url]).collect();
     let running = tokio::task::spawn_blocking(move || {
-        let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        run(piko(), &words)
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        run(piko(), &args)
     });
     let output = running.await.unwrap();
-    let said = [&output.stdout[..], &output.stderr[..]].concat();
-    (output.status.code(), String::from_utf8_lossy(&said).into_owned())
+    let combined = [&output.stdout[..], &output.stderr[..]].concat();
+    (output.status.code(), String::from_utf8_lossy(&combined).into_owned())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drain_loses_nothing_and_can_be_taken_back() {
+async fn drain_loses_no_request_and_can_be_undone() {
     let operator = Operator::new();
     let nodes = operator.cluster(3, &[SECRET]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
@@ -126,15 +126,15 @@ async fn a_drain_loses_nothing_and_can_be_taken_back() {
     let long =
         tokio::spawn(async move { get(proxy, "/slow/1500", &[("x-piko-endpoint", "my-endpoint")]).await });
 
-    let (code, told) = operator.says(other, &["drain", "--node", &id]).await;
-    assert!(code == Some(0) && told.contains("no agent is left"), "{code:?} {told}");
+    let (code, output) = operator.cli(other, &["drain", "--node", &id]).await;
+    assert!(code == Some(0) && output.contains("no agent is left"), "{code:?} {output}");
     assert_eq!(operator.get(node, "/ready").await.unwrap().status, 503);
     assert_eq!(operator.status(node, "/status/node").await["tunnels"], 0);
     load.more(200).await;
     assert_eq!(long.await.unwrap().unwrap().status, 200);
 
-    let (code, told) = operator.says(node, &["drain", "--undo"]).await;
-    assert!(code == Some(0) && told.contains("ready again"), "{code:?} {told}");
+    let (code, output) = operator.cli(node, &["drain", "--undo"]).await;
+    assert!(code == Some(0) && output.contains("ready again"), "{code:?} {output}");
     assert_eq!(operator.get(node, "/ready").await.unwrap().status, 200);
     let _new = agent(piko(), node.upstream, &endpoint, &["--connect.tunnels=1"]);
     eventually("agents are let in again", || async {
@@ -147,7 +147,7 @@ async fn a_drain_loses_nothing_and_can_be_taken_back() {
 
 /// Worst case: the only agent of the only node, with nowhere else to connect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_that_is_kicked_comes_back_and_no_request_fails() {
+async fn kicked_agent_reconnects_without_failed_requests() {
     let operator = Operator::new();
     let nodes = operator.cluster(1, &[]).await;
     let node = &nodes[0];
@@ -163,29 +163,29 @@ async fn an_agent_that_is_kicked_comes_back_and_no_request_fails() {
         assert_eq!(tunnels[0]["version"], env!("CARGO_PKG_VERSION"), "{tunnels}");
         let number = &tunnels[0]["id"];
         let id = number.to_string();
-        let (code, told) = operator.says(node, &["tunnels", "kick", &id]).await;
-        assert_eq!(code, Some(0), "{told}");
+        let (code, output) = operator.cli(node, &["tunnels", "kick", &id]).await;
+        assert_eq!(code, Some(0), "{output}");
         eventually("it has another tunnel, and the old one is gone", || async {
             let now = operator.status(node, "/status/upstream/tunnels").await;
             (now.as_array()?.len() == 1 && now[0]["id"] != *number).then_some(())
         })
         .await;
         // A tunnel leaves the list with its listeners, but stays open briefly for its last requests.
-        let (code, told) = eventually("the old one has ended", || async {
-            Some(operator.says(node, &["tunnels", "kick", &id]).await).filter(|(code, _)| *code != Some(0))
+        let (code, output) = eventually("the old one has ended", || async {
+            Some(operator.cli(node, &["tunnels", "kick", &id]).await).filter(|(code, _)| *code != Some(0))
         })
         .await;
-        assert!(code == Some(1) && told.contains("no such tunnel"), "{code:?} {told}");
+        assert!(code == Some(1) && output.contains("no such tunnel"), "{code:?} {output}");
     }
     load.more(100).await;
     load.assert_nothing_failed().await;
-    let (code, listed) = operator.says(node, &["tunnels"]).await;
+    let (code, listed) = operator.cli(node, &["tunnels"]).await;
     assert!(code == Some(0) && listed.contains("VERSION") && listed.contains("my-endpoint"), "{listed}");
 }
 
 /// Captured requests are private: the agent must opt in, and the operator needs a token.
 #[tokio::test]
-async fn operators_see_the_requests_of_an_agent_that_permits_it() {
+async fn operators_can_inspect_an_agent_that_opts_in() {
     let operator = Operator::new();
     let nodes = operator.cluster(2, &[SECRET]).await;
     let service = Service::start("one").await;
@@ -196,125 +196,124 @@ async fn operators_see_the_requests_of_an_agent_that_permits_it() {
     let _agents = [on("open", &["--inspect.nodes"]), on("closed", &["--inspect.bind-addr=127.0.0.1:0"])];
     nodes[0].routes("closed", 200).await;
     nodes[0].routes("open", 200).await;
-    let asked = [("x-piko-endpoint", "open"), ("authorization", "Bearer hidden")];
-    get(nodes[0].proxy, "/seen?a=b", &asked).await.unwrap();
+    let via = [("x-piko-endpoint", "open"), ("authorization", "Bearer hidden")];
+    get(nodes[0].proxy, "/seen?a=b", &via).await.unwrap();
     let tunnels = operator.status(&nodes[0], "/status/upstream/tunnels").await;
     let number = |name: &str| {
         let listens = |one: &&Value| one["endpoints"] == serde_json::json!([name]);
         tunnels.as_array().unwrap().iter().find(listens).unwrap()["id"].to_string()
     };
     let node = operator.status(&nodes[0], "/status/node").await["id"].as_str().unwrap().to_owned();
-    for (asked, more) in [(&nodes[0], &[][..]), (&nodes[1], &["--node", &*node])] {
-        let says = async |words: &[&str], tunnel: &str| {
-            operator.says(asked, &[words, &["--tunnel", tunnel], more].concat()).await
+    for (via, more) in [(&nodes[0], &[][..]), (&nodes[1], &["--node", &*node])] {
+        let cli = async |args: &[&str], tunnel: &str| {
+            operator.cli(via, &[args, &["--tunnel", tunnel], more].concat()).await
         };
-        let (code, told) = says(&["requests", "--path", "/seen"], &number("open")).await;
-        assert!(code == Some(0) && told.contains("/seen?a=b") && told.lines().count() == 1, "{told}");
-        let id = told.split_whitespace().next().unwrap().to_owned();
-        let (_, whole) = says(&["requests", &id], &number("open")).await;
+        let (code, output) = cli(&["requests", "--path", "/seen"], &number("open")).await;
+        assert!(code == Some(0) && output.contains("/seen?a=b") && output.lines().count() == 1, "{output}");
+        let id = output.split_whitespace().next().unwrap().to_owned();
+        let (_, whole) = cli(&["requests", &id], &number("open")).await;
         // The service echoes the request in its response, so check only the request head.
         let (head, _) = whole.split_once("\n200\n").unwrap();
         assert!(head.contains("authorization: Bearer ********") && !head.contains("hidden"), "{whole}");
-        let (code, told) = says(&["requests", "diff", &id, &id], &number("open")).await;
-        assert_eq!(code, Some(0), "{told}");
-        let (code, told) = says(&["requests"], &number("closed")).await;
-        assert!(code == Some(77) && told.contains("inspect.nodes"), "{code:?} {told}");
-        assert_eq!(says(&["requests"], "999999").await.0, Some(1));
+        let (code, output) = cli(&["requests", "diff", &id, &id], &number("open")).await;
+        assert_eq!(code, Some(0), "{output}");
+        let (code, output) = cli(&["requests"], &number("closed")).await;
+        assert!(code == Some(77) && output.contains("inspect.nodes"), "{code:?} {output}");
+        assert_eq!(cli(&["requests"], "999999").await.0, Some(1));
     }
-    let words = ["requests", "--tunnel", &number("open")];
-    assert_eq!(said(&nodes[0], &words).await.0, Some(77), "without a token");
+    let args = ["requests", "--tunnel", &number("open")];
+    assert_eq!(run_cli(&nodes[0], &args).await.0, Some(77), "without a token");
 }
 
 #[tokio::test]
-async fn orders_are_for_who_may_give_them_and_go_over_proven_links() {
+async fn commands_require_a_token_and_authenticated_links() {
     let open = Node::start(piko(), &[], &[]);
     open.ready().await;
-    for words in
-        [&["drain"][..], &["drain", "--undo"], &["tunnels", "kick", "1"], &["requests", "--tunnel=1"]]
+    for args in [&["drain"][..], &["drain", "--undo"], &["tunnels", "kick", "1"], &["requests", "--tunnel=1"]]
     {
-        let (code, told) = said(&open, words).await;
-        assert!(code == Some(77) && told.contains("takes no orders"), "{words:?}: {code:?} {told}");
+        let (code, output) = run_cli(&open, args).await;
+        assert!(code == Some(77) && output.contains("takes no orders"), "{args:?}: {code:?} {output}");
     }
     let operator = Operator::new();
     let nodes = operator.cluster(2, &[]).await;
-    assert_eq!(said(&nodes[0], &["drain"]).await.0, Some(77), "without a token");
+    assert_eq!(run_cli(&nodes[0], &["drain"]).await.0, Some(77), "without a token");
     let id = operator.status(&nodes[1], "/status/node").await["id"].as_str().unwrap().to_owned();
-    let (code, told) = operator.says(&nodes[0], &["drain", "--node", &id]).await;
-    assert!(code == Some(77) && told.contains("cluster.secret"), "{code:?} {told}");
-    operator.answers(&nodes[1], "/ready", 200).await;
+    let (code, output) = operator.cli(&nodes[0], &["drain", "--node", &id]).await;
+    assert!(code == Some(77) && output.contains("cluster.secret"), "{code:?} {output}");
+    operator.wait_for_status(&nodes[1], "/ready", 200).await;
 
     let alone = operator.cluster(1, &[]).await;
-    let (code, told) = operator.says(&alone[0], &["drain"]).await;
-    assert!(code == Some(1) && told.contains("no other node"), "{code:?} {told}");
+    let (code, output) = operator.cli(&alone[0], &["drain"]).await;
+    assert!(code == Some(1) && output.contains("no other node"), "{code:?} {output}");
     assert_eq!(operator.get(&alone[0], "/ready").await.unwrap().status, 200);
 }
 
 #[tokio::test]
-async fn the_last_node_that_serves_is_not_drained() {
+async fn last_serving_node_cannot_be_drained() {
     let operator = Operator::new();
     let nodes = operator.cluster(2, &[SECRET]).await;
-    assert_eq!(operator.says(&nodes[0], &["drain"]).await.0, Some(0));
-    let (code, told) = operator.says(&nodes[1], &["drain"]).await;
-    assert!(code == Some(1) && told.contains("no other node"), "{code:?} {told}");
+    assert_eq!(operator.cli(&nodes[0], &["drain"]).await.0, Some(0));
+    let (code, output) = operator.cli(&nodes[1], &["drain"]).await;
+    assert!(code == Some(1) && output.contains("no other node"), "{code:?} {output}");
     assert_eq!(operator.get(&nodes[1], "/ready").await.unwrap().status, 200);
 }
 
 /// If each node saw the other as serving, both could drain and leave none.
 #[tokio::test]
-async fn two_nodes_are_not_drained_at_the_same_moment() {
+async fn two_nodes_cannot_drain_concurrently() {
     let operator = Operator::new();
     let nodes = operator.cluster(2, &[SECRET]).await;
     let token = [("authorization", &*operator.bearer)];
     for _ in 0..20 {
-        let order =
+        let command =
             |node: &Node, method: &'static str| send(node.admin, method, "/drain", &token, Bytes::new());
-        let (one, other) = tokio::join!(order(&nodes[0], "POST"), order(&nodes[1], "POST"));
+        let (one, other) = tokio::join!(command(&nodes[0], "POST"), command(&nodes[1], "POST"));
         let statuses = [one.unwrap().status, other.unwrap().status];
         assert!(statuses.contains(&409), "{statuses:?}");
         for node in &nodes {
-            order(node, "DELETE").await.unwrap();
+            command(node, "DELETE").await.unwrap();
         }
     }
 }
 
 /// Behind a load balancer each poll may reach a different node, so polls must be forwarded to the drained one.
 #[tokio::test]
-async fn a_drain_is_followed_at_the_node_that_took_the_order() {
+async fn drain_polls_the_node_that_accepted_it() {
     let balancer = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("--server.url=http://{}", balancer.local_addr().unwrap());
-    let answering = std::thread::spawn(move || {
-        let answer = |tunnels: u32| {
+    let server = std::thread::spawn(move || {
+        let respond = |tunnels: u32| {
             let (mut stream, _) = balancer.accept().unwrap();
             let mut head = BufReader::new(&stream).lines().map_while(Result::ok);
-            let asked = head.next().unwrap();
+            let request_line = head.next().unwrap();
             head.find(String::is_empty).unwrap();
             let body = format!(r#"{{"id":"one","phase":"drained","tunnels":{tunnels},"requests":0}}"#);
             let length = body.len();
             write!(stream, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}")
                 .unwrap();
-            asked
+            request_line
         };
-        [answer(1), answer(0)]
+        [respond(1), respond(0)]
     });
     let drained = run(piko(), &["drain", &url]);
     assert!(drained.status.success(), "{drained:?}");
-    let asked = answering.join().unwrap();
-    assert_eq!(asked, ["POST /drain HTTP/1.1", "GET /status/node?forward=one HTTP/1.1"]);
+    let request_line = server.join().unwrap();
+    assert_eq!(request_line, ["POST /drain HTTP/1.1", "GET /status/node?forward=one HTTP/1.1"]);
 }
 
 /// The command must not block until the join or the shutdown finishes.
 #[tokio::test]
-async fn a_node_that_joins_or_leaves_answers_a_reload_at_once() {
+async fn reload_responds_immediately_during_join_and_shutdown() {
     let operator = Operator::new();
     let auth = format!("--admin.auth.hmac-secret-key={KEY}");
     let joins = Node::start(piko(), &[free_addr()], &[&auth, SECRET]);
     let leaves = Node::start(piko(), &[], &[&auth, "--shutdown-delay=60s"]);
-    operator.answers(&joins, "/ready", 503).await;
-    operator.answers(&leaves, "/ready", 200).await;
+    operator.wait_for_status(&joins, "/ready", 503).await;
+    operator.wait_for_status(&leaves, "/ready", 200).await;
     leaves.program.signal("TERM");
-    operator.answers(&leaves, "/ready", 503).await;
-    for (node, takes, words) in [(&joins, true, "reloaded"), (&leaves, false, "is leaving")] {
-        let (code, told) = operator.says(node, &["reload"]).await;
-        assert!((code == Some(0)) == takes && told.contains(words), "{code:?} {told}");
+    operator.wait_for_status(&leaves, "/ready", 503).await;
+    for (node, accepted, args) in [(&joins, true, "reloaded"), (&leaves, false, "is leaving")] {
+        let (code, output) = operator.cli(node, &["reload"]).await;
+        assert!((code == Some(0)) == accepted && output.contains(args), "{code:?} {output}");
     }
 }

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::piko;
 
-const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
+const ENDPOINT: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 const OTHER: (&str, &str) = ("x-piko-endpoint", "other");
 
 async fn start(limits: &[&str]) -> (Node, Program, Service) {
@@ -36,7 +36,7 @@ async fn in_flight(node: &Node, count: usize) {
 }
 
 #[tokio::test]
-async fn a_full_endpoint_refuses_what_its_queue_has_no_room_for_and_others_serve() {
+async fn full_endpoint_rejects_queue_overflow_without_affecting_others() {
     let limits = [
         "--proxy.limits.per-endpoint=2",
         "--proxy.limits.queue=1",
@@ -45,18 +45,18 @@ async fn a_full_endpoint_refuses_what_its_queue_has_no_room_for_and_others_serve
     ];
     let (node, _agent, _service) = start(&limits).await;
     let proxy = node.proxy;
-    let held = [0, 1].map(|_| tokio::spawn(async move { get(proxy, "/hold", &[NAMED]).await.is_ok() }));
+    let held = [0, 1].map(|_| tokio::spawn(async move { get(proxy, "/hold", &[ENDPOINT]).await.is_ok() }));
     in_flight(&node, 2).await;
-    let waiting = tokio::spawn(async move { get(proxy, "/", &[NAMED]).await.unwrap().status });
+    let waiting = tokio::spawn(async move { get(proxy, "/", &[ENDPOINT]).await.unwrap().status });
     in_flight(&node, 3).await;
 
-    let refused = send(proxy, "POST", "/", &[NAMED], Bytes::from(vec![b'x'; 1000])).await.unwrap();
+    let refused = send(proxy, "POST", "/", &[ENDPOINT], Bytes::from(vec![b'x'; 1000])).await.unwrap();
     assert_eq!((refused.status, refused.header("x-piko-error")), (503, "endpoint_overloaded"));
     assert_eq!(refused.header("retry-after"), "1");
     let url = format!("http://{proxy}/");
-    let refused = get_h2(proxy, &url, &[NAMED]).await.unwrap();
+    let refused = get_h2(proxy, &url, &[ENDPOINT]).await.unwrap();
     assert_eq!((refused.status, refused.header("x-piko-error")), (503, "endpoint_overloaded"));
-    let grpc = get_h2(proxy, &url, &[NAMED, ("content-type", "application/grpc")]).await.unwrap();
+    let grpc = get_h2(proxy, &url, &[ENDPOINT, ("content-type", "application/grpc")]).await.unwrap();
     assert_eq!((grpc.status, grpc.header("grpc-status")), (200, "14"));
     assert_eq!(node.metric("piko_proxy_shed_total").await, 3.0);
     assert_eq!(get(proxy, "/", &[OTHER]).await.unwrap().status, 200);
@@ -65,15 +65,15 @@ async fn a_full_endpoint_refuses_what_its_queue_has_no_room_for_and_others_serve
     held.iter().for_each(|held| held.abort());
     assert_eq!(waiting.await.unwrap(), 200, "it got the place that became free");
     in_flight(&node, 0).await;
-    assert_eq!(get(proxy, "/", &[NAMED]).await.unwrap().status, 200);
+    assert_eq!(get(proxy, "/", &[ENDPOINT]).await.unwrap().status, 200);
 }
 
 #[tokio::test]
-async fn a_full_node_refuses_what_waited_in_vain() {
+async fn full_node_rejects_requests_after_the_queue_timeout() {
     let limits = ["--proxy.limits.in-flight=1", "--proxy.limits.queue-timeout=50ms"];
     let (node, _agent, _service) = start(&limits).await;
     let proxy = node.proxy;
-    let held = tokio::spawn(async move { get(proxy, "/hold", &[NAMED]).await.is_ok() });
+    let held = tokio::spawn(async move { get(proxy, "/hold", &[ENDPOINT]).await.is_ok() });
     in_flight(&node, 1).await;
     let refused = get(proxy, "/", &[OTHER]).await.unwrap();
     assert_eq!((refused.status, refused.header("x-piko-error")), (503, "overloaded"));
@@ -87,7 +87,7 @@ async fn a_full_node_refuses_what_waited_in_vain() {
 
 /// Above the per-tunnel limit, requests go to another agent or are rejected, both locally and when relayed.
 #[tokio::test]
-async fn what_a_full_tunnel_cannot_take_goes_to_another_or_is_refused() {
+async fn full_tunnel_spills_over_or_rejects() {
     let nodes = cluster(piko(), 2, &["--proxy.limits.per-tunnel=2"]).await;
     let [near, far] = &nodes[..] else { unreachable!("there are two") };
     let services = [Service::start("one").await, Service::start("two").await];
@@ -101,11 +101,11 @@ async fn what_a_full_tunnel_cannot_take_goes_to_another_or_is_refused() {
     on_tunnel(near, 0).await;
     let proxy = near.proxy;
     let held: Vec<_> =
-        (0..2).map(|_| tokio::spawn(async move { get(proxy, "/hold", &[NAMED]).await.is_ok() })).collect();
+        (0..2).map(|_| tokio::spawn(async move { get(proxy, "/hold", &[ENDPOINT]).await.is_ok() })).collect();
     on_tunnel(near, 2).await;
 
     for node in &nodes {
-        let refused = get(node.proxy, "/", &[NAMED]).await.unwrap();
+        let refused = get(node.proxy, "/", &[ENDPOINT]).await.unwrap();
         assert_eq!((refused.status, refused.header("x-piko-error")), (503, "tunnel_overloaded"));
         assert_eq!(refused.header("retry-after"), "1");
         let refused = get(node.proxy, "/", &[OTHER]).await.unwrap();
@@ -118,9 +118,9 @@ async fn what_a_full_tunnel_cannot_take_goes_to_another_or_is_refused() {
     near.upstreams(3).await;
     for node in [near, far] {
         for _ in 0..5 {
-            let answer = send(node.proxy, "POST", "/", &[NAMED], Bytes::from("a")).await.unwrap();
-            let seen: serde_json::Value = serde_json::from_slice(&answer.body).unwrap();
-            assert_eq!((answer.status, &seen["name"]), (200, &"two".into()));
+            let response = send(node.proxy, "POST", "/", &[ENDPOINT], Bytes::from("a")).await.unwrap();
+            let seen: serde_json::Value = serde_json::from_slice(&response.body).unwrap();
+            assert_eq!((response.status, &seen["name"]), (200, &"two".into()));
         }
     }
 
@@ -145,47 +145,47 @@ async fn on_tunnel(node: &Node, count: u64) {
 async fn open(proxy: SocketAddr, head: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(proxy).await.unwrap();
     stream.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
-        answer.push(stream.read_u8().await.unwrap());
+    let mut response = Vec::new();
+    while !response.windows(4).any(|end| end == b"\r\n\r\n") {
+        response.push(stream.read_u8().await.unwrap());
     }
-    (stream, String::from_utf8(answer).unwrap())
+    (stream, String::from_utf8(response).unwrap())
 }
 
 /// They may be idle for days.
 #[tokio::test]
-async fn open_websockets_and_event_streams_hold_no_place() {
+async fn open_websockets_and_event_streams_hold_no_permit() {
     let (node, _agent, _service) = start(&["--proxy.limits.per-endpoint=1", "--proxy.limits.queue=0"]).await;
     let head = |path: &str, more: &str| {
         format!("GET {path} HTTP/1.1\r\nhost: a\r\nx-piko-endpoint: my-endpoint\r\n{more}\r\n")
     };
     let upgrade = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-version: 13\r\n\
                    sec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
-    let (_socket, answer) = open(node.proxy, &head("/ws", upgrade)).await;
-    assert!(answer.starts_with("HTTP/1.1 101"), "{answer}");
-    let (_events, answer) = open(node.proxy, &head("/sse", "")).await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    let (_socket, response) = open(node.proxy, &head("/ws", upgrade)).await;
+    assert!(response.starts_with("HTTP/1.1 101"), "{response}");
+    let (_events, response) = open(node.proxy, &head("/sse", "")).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     in_flight(&node, 2).await;
-    assert_eq!(get(node.proxy, "/", &[NAMED]).await.unwrap().status, 200);
+    assert_eq!(get(node.proxy, "/", &[ENDPOINT]).await.unwrap().status, 200);
     in_flight(&node, 2).await;
     let proxy = node.proxy;
-    let held = tokio::spawn(async move { get(proxy, "/hold", &[NAMED]).await.is_ok() });
+    let held = tokio::spawn(async move { get(proxy, "/hold", &[ENDPOINT]).await.is_ok() });
     in_flight(&node, 3).await;
-    assert_eq!(get(proxy, "/", &[NAMED]).await.unwrap().status, 503, "one that is at work does");
+    assert_eq!(get(proxy, "/", &[ENDPOINT]).await.unwrap().status, 503, "one that is at work does");
     held.abort();
 }
 
 /// Otherwise it would hold its permit forever, as would a gRPC call whose service has not responded yet.
 #[tokio::test]
-async fn an_event_stream_that_does_not_begin_gives_its_place_back() {
+async fn pending_event_stream_releases_its_permit() {
     let limits = ["--proxy.limits.per-endpoint=1", "--proxy.limits.queue=0", "--proxy.timeout=100ms"];
     let (node, _agent, _service) = start(&limits).await;
     let proxy = node.proxy;
-    let events = [NAMED, ("accept", "text/event-stream")];
+    let events = [ENDPOINT, ("accept", "text/event-stream")];
     let silent = tokio::spawn(async move { get(proxy, "/hold", &events).await.is_ok() });
     in_flight(&node, 1).await;
     eventually("its place is free", || async {
-        (get(proxy, "/", &[NAMED]).await.unwrap().status == 200).then_some(())
+        (get(proxy, "/", &[ENDPOINT]).await.unwrap().status == 200).then_some(())
     })
     .await;
     assert!(!silent.is_finished(), "it is open still");
@@ -193,17 +193,17 @@ async fn an_event_stream_that_does_not_begin_gives_its_place_back() {
 }
 
 #[tokio::test]
-async fn a_leaving_node_sends_those_elsewhere_whose_agents_have_left() {
+async fn draining_node_returns_503_for_disconnected_endpoints() {
     let (node, agent, _service) = start(&["--shutdown-delay=10m"]).await;
     drop(agent);
     node.upstreams(0).await;
     node.program.signal("TERM");
     eventually("it says that it leaves", || async {
-        let answer = get(node.proxy, "/", &[NAMED]).await.ok()?;
-        (answer.header("x-piko-error") == "draining").then_some(answer)
+        let response = get(node.proxy, "/", &[ENDPOINT]).await.ok()?;
+        (response.header("x-piko-error") == "draining").then_some(response)
     })
     .await;
-    let refused = get(node.proxy, "/", &[NAMED]).await.unwrap();
+    let refused = get(node.proxy, "/", &[ENDPOINT]).await.unwrap();
     assert_eq!((refused.status, refused.header("retry-after")), (503, "1"));
     let unknown = get(node.proxy, "/", &[("x-piko-endpoint", "never-there")]).await.unwrap();
     assert_eq!((unknown.status, unknown.header("x-piko-error")), (502, "endpoint_unknown"));
@@ -211,17 +211,17 @@ async fn a_leaving_node_sends_those_elsewhere_whose_agents_have_left() {
 
 /// When the grace period ends, the client gets an error response, or a reset if the response has started.
 #[tokio::test]
-async fn what_outlasts_the_grace_is_refused_or_reset_with_a_code() {
+async fn requests_that_outlast_the_grace_period_are_rejected_or_reset() {
     let (node, _agent, _service) = start(&["--grace-period=2s"]).await;
     let proxy = node.proxy;
-    let unanswered = tokio::spawn(async move { get(proxy, "/hold", &[NAMED]).await.unwrap() });
+    let pending = tokio::spawn(async move { get(proxy, "/hold", &[ENDPOINT]).await.unwrap() });
     let stream = TcpStream::connect(proxy).await.unwrap();
     let (sender, connection) = h2::client::handshake(stream).await.unwrap();
     let _connection = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
     let request =
-        http::Request::get(format!("http://{proxy}/sse")).header(NAMED.0, NAMED.1).body(()).unwrap();
-    let (answer, _) = sender.ready().await.unwrap().send_request(request, true).unwrap();
-    let mut events = answer.await.unwrap().into_body();
+        http::Request::get(format!("http://{proxy}/sse")).header(ENDPOINT.0, ENDPOINT.1).body(()).unwrap();
+    let (response, _) = sender.ready().await.unwrap().send_request(request, true).unwrap();
+    let mut events = response.await.unwrap().into_body();
     in_flight(&node, 2).await;
 
     node.program.signal("TERM");
@@ -233,6 +233,6 @@ async fn what_outlasts_the_grace_is_refused_or_reset_with_a_code() {
         }
     };
     assert_eq!(reset.reason(), Some(h2::Reason::CANCEL), "{reset}");
-    let refused = unanswered.await.unwrap();
+    let refused = pending.await.unwrap();
     assert_eq!((refused.status, refused.header("x-piko-error")), (503, "draining"));
 }

@@ -20,15 +20,15 @@ fn nodes(lan: &Lan, hosts: usize) -> Vec<Program> {
 
 /// Returns the sorted node statuses as seen from a host.
 fn statuses(lan: &Lan, host: usize) -> Vec<String> {
-    let asked = lan.run(host, piko(), &["status", "cluster", "nodes", "-o", "json"]);
-    let nodes: serde_json::Value = serde_json::from_slice(&asked.stdout).unwrap_or_default();
+    let output = lan.run(host, piko(), &["status", "cluster", "nodes", "-o", "json"]);
+    let nodes: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let nodes = nodes.as_array().cloned().unwrap_or_default();
     let mut all: Vec<_> = nodes.iter().filter_map(|n| n["status"].as_str().map(str::to_owned)).collect();
     all.sort();
     all
 }
 
-async fn knows(lan: &Lan, host: usize, wanted: &[&str]) {
+async fn wait_for_statuses(lan: &Lan, host: usize, wanted: &[&str]) {
     eventually(&format!("host {host} knows {wanted:?}"), || async {
         (statuses(lan, host) == wanted).then_some(())
     })
@@ -36,22 +36,22 @@ async fn knows(lan: &Lan, host: usize, wanted: &[&str]) {
 }
 
 /// Blocks or unblocks all traffic between two hosts.
-fn cut_between(lan: &Lan, a: usize, b: usize, cut: bool) {
+fn block_between(lan: &Lan, a: usize, b: usize, block: bool) {
     for (from, to) in [(a, b), (b, a)] {
-        let way = ["route", if cut { "add" } else { "del" }, "blackhole", &lan.address(to)];
-        let done = lan.run(from, Path::new("ip"), &way);
+        let args = ["route", if block { "add" } else { "del" }, "blackhole", &lan.address(to)];
+        let done = lan.run(from, Path::new("ip"), &args);
         assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
     }
 }
 
 /// Returns the number of healthy peer links of a host's node.
 fn linked(lan: &Lan, host: usize) -> usize {
-    let asked = lan.run(host, piko(), &["status", "cluster", "node", "local", "-o", "json"]);
-    let node: serde_json::Value = serde_json::from_slice(&asked.stdout).unwrap_or_default();
+    let output = lan.run(host, piko(), &["status", "cluster", "node", "local", "-o", "json"]);
+    let node: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     node["links"].as_array().map_or(0, Vec::len)
 }
 
-async fn has_links(lan: &Lan, host: usize, links: usize) {
+async fn wait_for_links(lan: &Lan, host: usize, links: usize) {
     eventually(&format!("host {host} has {links} links"), || async {
         (linked(lan, host) == links).then_some(())
     })
@@ -59,23 +59,23 @@ async fn has_links(lan: &Lan, host: usize, links: usize) {
 }
 
 /// Returns the status of a request for the endpoint through a host's node.
-fn answer(lan: &Lan, host: usize, endpoint: &str) -> String {
+fn status_of(lan: &Lan, host: usize, endpoint: &str) -> String {
     let header = format!("x-piko-endpoint: {endpoint}");
-    let words =
+    let args =
         ["-s", "-m", "5", "-o", "/dev/null", "-w", "%{http_code}", "-H", &header, "http://127.0.0.1:8000"];
-    String::from_utf8_lossy(&lan.run(host, Path::new("curl"), &words).stdout).into_owned()
+    String::from_utf8_lossy(&lan.run(host, Path::new("curl"), &args).stdout).into_owned()
 }
 
 /// Waits until requests for the endpoint through a host's node return `status`.
-async fn answers(lan: &Lan, host: usize, endpoint: &str, status: &str) {
+async fn wait_for_status(lan: &Lan, host: usize, endpoint: &str, status: &str) {
     eventually(&format!("{endpoint} answers {status} on host {host}"), || async {
-        (answer(lan, host, endpoint) == status).then_some(())
+        (status_of(lan, host, endpoint) == status).then_some(())
     })
     .await;
 }
 
 /// Drops or restores a host's outgoing gossip UDP. TCP is unaffected.
-fn lose_packets(lan: &Lan, host: usize, lose: bool) {
+fn drop_udp(lan: &Lan, host: usize, lose: bool) {
     let change = if lose { "add" } else { "del" };
     let rule = ["rule", change, "prio", "9", "ipproto", "udp", "dport", "8003", "blackhole"];
     let done = lan.run(host, Path::new("ip"), &rule);
@@ -83,14 +83,14 @@ fn lose_packets(lan: &Lan, host: usize, lose: bool) {
 }
 
 #[tokio::test]
-async fn a_cut_link_heals_with_what_changed_on_both_sides() {
+async fn healed_partition_merges_changes_from_both_sides() {
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
         Err(why) => return eprintln!("not run, since hosts cannot be made here: {why}"),
     };
     let nodes = nodes(&lan, 3);
     for host in 1..=3 {
-        knows(&lan, host, &["active"; 3]).await;
+        wait_for_statuses(&lan, host, &["active"; 3]).await;
     }
     let _service = lan.start(3, Path::new("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
     let agent = |endpoint: &str| {
@@ -98,54 +98,54 @@ async fn a_cut_link_heals_with_what_changed_on_both_sides() {
     };
     let before = agent("before");
     for host in 1..=3 {
-        answers(&lan, host, "before", "200").await;
+        wait_for_status(&lan, host, "before", "200").await;
     }
 
     lan.cut(3);
-    knows(&lan, 1, &["active", "active", "unreachable"]).await;
-    knows(&lan, 3, &["active", "unreachable", "unreachable"]).await;
-    answers(&lan, 1, "before", "502").await;
+    wait_for_statuses(&lan, 1, &["active", "active", "unreachable"]).await;
+    wait_for_statuses(&lan, 3, &["active", "unreachable", "unreachable"]).await;
+    wait_for_status(&lan, 1, "before", "502").await;
     // Both sides keep serving, and their endpoints change.
-    answers(&lan, 3, "before", "200").await;
+    wait_for_status(&lan, 3, "before", "200").await;
     let _meanwhile = agent("meanwhile");
-    answers(&lan, 3, "meanwhile", "200").await;
+    wait_for_status(&lan, 3, "meanwhile", "200").await;
     drop(before);
-    answers(&lan, 3, "before", "502").await;
+    wait_for_status(&lan, 3, "before", "502").await;
 
     lan.heal(3);
     for host in 1..=3 {
-        knows(&lan, host, &["active"; 3]).await;
-        answers(&lan, host, "meanwhile", "200").await;
-        answers(&lan, host, "before", "502").await;
+        wait_for_statuses(&lan, host, &["active"; 3]).await;
+        wait_for_status(&lan, host, "meanwhile", "200").await;
+        wait_for_status(&lan, host, "before", "502").await;
     }
     drop(nodes);
 }
 
 #[tokio::test]
-async fn where_one_link_is_cut_requests_go_round_it() {
+async fn requests_detour_around_a_broken_link() {
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
         Err(why) => return eprintln!("not run, since hosts cannot be made here: {why}"),
     };
     let nodes = nodes(&lan, 3);
     for host in 1..=3 {
-        has_links(&lan, host, 2).await;
+        wait_for_links(&lan, host, 2).await;
     }
     let _service = lan.start(2, Path::new("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
     let _agent = lan.start(2, piko(), &["agent", "--endpoints", "far/localhost:4000"]);
     for host in 1..=3 {
-        answers(&lan, host, "far", "200").await;
+        wait_for_status(&lan, host, "far", "200").await;
     }
 
-    cut_between(&lan, 1, 2, true);
-    has_links(&lan, 1, 1).await;
-    has_links(&lan, 2, 1).await;
-    answers(&lan, 1, "far", "200").await;
+    block_between(&lan, 1, 2, true);
+    wait_for_links(&lan, 1, 1).await;
+    wait_for_links(&lan, 2, 1).await;
+    wait_for_status(&lan, 1, "far", "200").await;
     // The third node reaches both, so they stay active to each other.
     for _ in 0..8 {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         assert_eq!(statuses(&lan, 1), ["active"; 3]);
-        answers(&lan, 1, "far", "200").await;
+        wait_for_status(&lan, 1, "far", "200").await;
     }
     let metrics = lan.run(1, Path::new("curl"), &["-s", "http://127.0.0.1:8002/metrics"]);
     let metrics = String::from_utf8_lossy(&metrics.stdout).into_owned();
@@ -154,64 +154,64 @@ async fn where_one_link_is_cut_requests_go_round_it() {
     assert!(!metrics.contains("piko_upstreams_detours_total 0"), "nothing went round");
 
     // Once fully isolated, the node detects the partition itself.
-    cut_between(&lan, 1, 3, true);
-    knows(&lan, 1, &["active", "unreachable", "unreachable"]).await;
+    block_between(&lan, 1, 3, true);
+    wait_for_statuses(&lan, 1, &["active", "unreachable", "unreachable"]).await;
 
     for other in [2, 3] {
-        cut_between(&lan, 1, other, false);
+        block_between(&lan, 1, other, false);
     }
     for host in 1..=3 {
-        knows(&lan, host, &["active"; 3]).await;
-        has_links(&lan, host, 2).await;
-        answers(&lan, host, "far", "200").await;
+        wait_for_statuses(&lan, host, &["active"; 3]).await;
+        wait_for_links(&lan, host, 2).await;
+        wait_for_status(&lan, host, "far", "200").await;
     }
     drop(nodes);
 }
 
 /// Simulates a firewall that opens the gossip port for TCP only.
 #[tokio::test]
-async fn where_packets_are_lost_and_connections_pass_nothing_is_missed() {
+async fn cluster_works_when_udp_is_blocked() {
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
         Err(why) => return eprintln!("not run, since hosts cannot be made here: {why}"),
     };
     let mut nodes = nodes(&lan, 3);
     for host in 1..=3 {
-        has_links(&lan, host, 2).await;
+        wait_for_links(&lan, host, 2).await;
     }
     let _service = lan.start(2, Path::new("python3"), &["-m", "http.server", "4000", "--bind", "127.0.0.1"]);
     let agent = |endpoint: &str| {
         lan.start(2, piko(), &["agent", "--endpoints", &format!("{endpoint}/localhost:4000")])
     };
     let _stays = agent("far");
-    answers(&lan, 1, "far", "200").await;
+    wait_for_status(&lan, 1, "far", "200").await;
 
-    (1..=3).for_each(|host| lose_packets(&lan, host, true));
+    (1..=3).for_each(|host| drop_udp(&lan, host, true));
     // Wait longer than memberlist's failure detection takes.
     for _ in 0..12 {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         assert_eq!(statuses(&lan, 1), ["active"; 3]);
-        assert_eq!(answer(&lan, 1, "far"), "200");
+        assert_eq!(status_of(&lan, 1, "far"), "200");
     }
     // Changes still propagate.
     let goes = agent("later");
-    answers(&lan, 1, "later", "200").await;
+    wait_for_status(&lan, 1, "later", "200").await;
     drop(goes);
-    answers(&lan, 1, "later", "502").await;
+    wait_for_status(&lan, 1, "later", "502").await;
 
     // A dead node is detected, and is not confused with its replacement at the same address.
     drop(nodes.remove(1));
-    answers(&lan, 1, "far", "502").await;
+    wait_for_status(&lan, 1, "far", "502").await;
     let join = format!("--cluster.join={}", lan.address(1));
     let secret = "--cluster.secret=a-secret-of-this-test";
     nodes.push(lan.start(2, piko(), &["server", &join, secret]));
-    answers(&lan, 1, "far", "200").await;
-    knows(&lan, 1, &["active"; 3]).await;
+    wait_for_status(&lan, 1, "far", "200").await;
+    wait_for_statuses(&lan, 1, &["active"; 3]).await;
 
-    (1..=3).for_each(|host| lose_packets(&lan, host, false));
+    (1..=3).for_each(|host| drop_udp(&lan, host, false));
     for host in 1..=3 {
-        knows(&lan, host, &["active"; 3]).await;
-        has_links(&lan, host, 2).await;
+        wait_for_statuses(&lan, host, &["active"; 3]).await;
+        wait_for_links(&lan, host, 2).await;
     }
     drop(nodes);
 }
@@ -225,8 +225,8 @@ async fn nodes_find_each_other_without_ipv4() {
     };
     for host in 1..=2 {
         let own = format!("fd00:213::{host}/64");
-        for words in ["-4 addr flush dev eth0", &format!("addr add {own} dev eth0 nodad")] {
-            let done = lan.run(host, Path::new("ip"), &words.split(' ').collect::<Vec<_>>());
+        for args in ["-4 addr flush dev eth0", &format!("addr add {own} dev eth0 nodad")] {
+            let done = lan.run(host, Path::new("ip"), &args.split(' ').collect::<Vec<_>>());
             assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
         }
     }
@@ -236,6 +236,6 @@ async fn nodes_find_each_other_without_ipv4() {
     let flags: Vec<_> = flags.split_whitespace().collect();
     let _nodes = [1, 2].map(|host| lan.start(host, piko(), &flags));
     for host in 1..=2 {
-        has_links(&lan, host, 1).await;
+        wait_for_links(&lan, host, 1).await;
     }
 }

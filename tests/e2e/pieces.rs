@@ -24,7 +24,7 @@ enum Framing {
 }
 
 /// Chunks with sizes around the coalescing threshold.
-fn pieces() -> Vec<Vec<u8>> {
+fn chunks() -> Vec<Vec<u8>> {
     let size = |n: usize| [1, 2, 7, 157, 1_000, 1_023, 1_024, 1_025, 20_000, 3][n % 10];
     (0..60).map(|n| (0..size(n)).map(|at| ((n * 31 + at * 7) % 251) as u8).collect()).collect()
 }
@@ -60,22 +60,22 @@ async fn serve(mut stream: TcpStream, go: &mut Option<mpsc::Receiver<()>>) -> st
                 .await;
         }
     };
-    let pieces = pieces();
+    let chunks = chunks();
     let framed = match framing {
         Framing::Chunked => "transfer-encoding: chunked\r\n".to_owned(),
-        Framing::Length => format!("content-length: {}\r\n", pieces.concat().len()),
+        Framing::Length => format!("content-length: {}\r\n", chunks.concat().len()),
         Framing::Close => String::new(),
     };
     stream.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n{framed}\r\n").as_bytes()).await?;
-    for piece in pieces {
+    for chunk in chunks {
         if let Some(go) = go {
             go.recv().await;
         }
-        let piece = match framing {
-            Framing::Chunked => [format!("{:x}\r\n", piece.len()).as_bytes(), &piece, b"\r\n"].concat(),
-            Framing::Length | Framing::Close => piece,
+        let chunk = match framing {
+            Framing::Chunked => [format!("{:x}\r\n", chunk.len()).as_bytes(), &chunk, b"\r\n"].concat(),
+            Framing::Length | Framing::Close => chunk,
         };
-        stream.write_all(&piece).await?;
+        stream.write_all(&chunk).await?;
     }
     if let Framing::Chunked = framing {
         stream.write_all(b"0\r\n\r\n").await?;
@@ -90,13 +90,13 @@ fn path(framing: Framing) -> String {
 }
 
 /// Fetches the body over HTTP/2 with h2's default limits. Calls `read` with the running total after each chunk.
-async fn by_2(addr: SocketAddr, framing: Framing, mut read: impl AsyncFnMut(usize)) -> Vec<u8> {
+async fn get_http2(addr: SocketAddr, framing: Framing, mut read: impl AsyncFnMut(usize)) -> Vec<u8> {
     let stream = TcpStream::connect(addr).await.unwrap();
     let (client, connection) = h2::client::handshake(stream).await.unwrap();
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request = Request::get(format!("http://pieces.example.com{}", path(framing))).body(()).unwrap();
-    let (answer, _) = client.ready().await.unwrap().send_request(request, true).unwrap();
-    let (mut all, mut body) = (Vec::new(), answer.await.unwrap().into_body());
+    let (response, _) = client.ready().await.unwrap().send_request(request, true).unwrap();
+    let (mut all, mut body) = (Vec::new(), response.await.unwrap().into_body());
     read(0).await;
     while let Some(data) = body.data().await {
         let data: Bytes = data.unwrap();
@@ -108,15 +108,15 @@ async fn by_2(addr: SocketAddr, framing: Framing, mut read: impl AsyncFnMut(usiz
 }
 
 #[tokio::test]
-async fn no_piece_waits_for_the_next() {
+async fn chunks_are_forwarded_without_delay() {
     let nodes = cluster(piko(), 2, &[]).await;
     let (send, receive) = mpsc::channel(1);
     let (addr, _service) = service(Some(receive)).await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("pieces/{addr}"), &[]);
-    let ends: Vec<usize> = pieces()
+    let ends: Vec<usize> = chunks()
         .iter()
-        .scan(0, |end, piece| {
-            *end += piece.len();
+        .scan(0, |end, chunk| {
+            *end += chunk.len();
             Some(*end)
         })
         .collect();
@@ -124,30 +124,30 @@ async fn no_piece_waits_for_the_next() {
         node.routes("pieces", 200).await;
         for framing in FRAMINGS {
             // Each chunk is sent only after the previous ones arrive, so buffering one would deadlock.
-            let mut asked = 0usize;
+            let mut requested = 0usize;
             let read = async |so_far: usize| {
-                let last = asked.checked_sub(1).map_or(0, |n| ends[n]);
-                if so_far == last && asked < ends.len() {
-                    asked += 1;
+                let last = requested.checked_sub(1).map_or(0, |n| ends[n]);
+                if so_far == last && requested < ends.len() {
+                    requested += 1;
                     send.send(()).await.unwrap();
                 }
             };
-            let all = within(&format!("{framing:?}"), by_2(node.proxy, framing, read)).await;
-            assert_eq!(all, pieces().concat(), "{framing:?}");
+            let all = within(&format!("{framing:?}"), get_http2(node.proxy, framing, read)).await;
+            assert_eq!(all, chunks().concat(), "{framing:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn pieces_that_come_at_once_arrive_whole_and_in_order() {
+async fn burst_of_chunks_arrives_intact_and_in_order() {
     let nodes = cluster(piko(), 2, &[]).await;
     let (addr, _service) = service(None).await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("pieces/{addr}"), &[]);
     for node in &nodes {
         node.routes("pieces", 200).await;
         for framing in FRAMINGS {
-            let all = within(&format!("{framing:?}"), by_2(node.proxy, framing, async |_| ())).await;
-            assert_eq!(all, pieces().concat(), "{framing:?} over HTTP/2");
+            let all = within(&format!("{framing:?}"), get_http2(node.proxy, framing, async |_| ())).await;
+            assert_eq!(all, chunks().concat(), "{framing:?} over HTTP/2");
             // HTTP/1.0 has no chunked encoding, so the client reads the plain body.
             let request = format!("GET {} HTTP/1.0\r\nx-piko-endpoint: pieces\r\n\r\n", path(framing));
             let mut stream = TcpStream::connect(node.proxy).await.unwrap();
@@ -155,7 +155,7 @@ async fn pieces_that_come_at_once_arrive_whole_and_in_order() {
             let mut read = Vec::new();
             within("an answer", stream.read_to_end(&mut read)).await.unwrap();
             let head = read.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
-            assert_eq!(read[head + 4..], pieces().concat(), "{framing:?} over HTTP/1.0");
+            assert_eq!(read[head + 4..], chunks().concat(), "{framing:?} over HTTP/1.0");
         }
     }
     let direct = raw(addr, b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
@@ -164,7 +164,7 @@ async fn pieces_that_come_at_once_arrive_whole_and_in_order() {
 
 /// One frame per chunk would make h2 close the tunnel (`too_many_data_frames`) and fail every request on it.
 #[tokio::test]
-async fn an_upload_in_tiny_chunks_costs_nobody_the_tunnel() {
+async fn upload_in_tiny_chunks_does_not_close_the_tunnel() {
     const CHUNKS: usize = 400_000;
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
@@ -174,8 +174,8 @@ async fn an_upload_in_tiny_chunks_costs_nobody_the_tunnel() {
         node.routes("pieces", 200).await;
         let head = "POST /upload HTTP/1.1\r\nhost: x\r\nx-piko-endpoint: pieces\r\nconnection: close\r\n";
         let request = format!("{head}transfer-encoding: chunked\r\n\r\n{body}0\r\n\r\n");
-        let answer = raw(node.proxy, request.as_bytes()).await.unwrap();
-        assert!(answer.contains(&format!("\"bytes\":{CHUNKS}")), "{answer}");
+        let response = raw(node.proxy, request.as_bytes()).await.unwrap();
+        assert!(response.contains(&format!("\"bytes\":{CHUNKS}")), "{response}");
     }
     assert!(!agent.log().contains("disconnected"), "{}", agent.log());
 }

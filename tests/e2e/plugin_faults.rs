@@ -9,7 +9,7 @@ use crate::piko;
 use crate::plugins::{component, setup, setup_with, write};
 
 #[tokio::test]
-async fn whatever_a_plugin_does_its_request_is_refused_and_others_live() {
+async fn plugin_failure_rejects_only_its_own_request() {
     let s =
         setup(json!([{ "name": "x", "path": component("chaos"), "endpoints": ["a"], "timeout": "500ms" }]))
             .await;
@@ -23,10 +23,11 @@ async fn whatever_a_plugin_does_its_request_is_refused_and_others_live() {
         ("big-body", "invalid"),
     ];
     for (n, (what, cause)) in causes.into_iter().enumerate() {
-        let answer = s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", what), ("x-request-id", what)]).await;
-        assert_eq!(answer.header("x-request-id"), what, "the request has its fields back");
-        assert_eq!((answer.status, answer.header("x-piko-error")), (503, "plugin_failed"), "{what}");
-        assert_eq!(answer.header("retry-after"), "1", "{what}");
+        let response =
+            s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", what), ("x-request-id", what)]).await;
+        assert_eq!(response.header("x-request-id"), what, "the request has its fields back");
+        assert_eq!((response.status, response.header("x-piko-error")), (503, "plugin_failed"), "{what}");
+        assert_eq!(response.header("retry-after"), "1", "{what}");
         let errors = &s.plugin().await["errors"];
         assert!(errors[cause].as_u64() >= Some(1), "{what} is counted as {errors}");
         let sum: u64 = errors.as_object().unwrap().values().filter_map(Value::as_u64).sum();
@@ -44,7 +45,7 @@ async fn whatever_a_plugin_does_its_request_is_refused_and_others_live() {
 }
 
 #[tokio::test]
-async fn a_node_need_not_wait_for_a_plugin() {
+async fn node_can_start_before_a_plugin_loads() {
     let entry = json!({ "name": "x", "path": component("chaos"), "wait_until_loaded": false });
     let s = setup(json!([entry])).await;
     eventually("it is loaded", || async { (s.plugin().await["state"] == "active").then_some(()) }).await;
@@ -56,7 +57,7 @@ async fn a_node_need_not_wait_for_a_plugin() {
 }
 
 #[tokio::test]
-async fn a_response_that_breaks_its_plugin_is_refused_and_not_asked_for_again() {
+async fn response_hook_failure_is_not_retried() {
     let entry = |on_error| json!({ "name": "x", "path": component("chaos"), "config": "break-response", "on_error": on_error });
     let s = setup(json!([entry("deny")])).await;
     let broken = s.get("/", &[("x-piko-endpoint", "a")]).await;
@@ -68,7 +69,7 @@ async fn a_response_that_breaks_its_plugin_is_refused_and_not_asked_for_again() 
 }
 
 #[tokio::test]
-async fn allow_goes_on_without_the_plugin_and_without_its_edits() {
+async fn on_error_allow_continues_without_the_plugins_edits() {
     let entry = json!({ "name": "x", "path": component("chaos"), "on_error": "allow" });
     let s = setup(json!([entry])).await;
     let fine = s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "nothing")]).await;
@@ -80,7 +81,7 @@ async fn allow_goes_on_without_the_plugin_and_without_its_edits() {
 }
 
 #[tokio::test]
-async fn a_plugin_that_keeps_failing_is_left_alone() {
+async fn repeated_failures_open_the_circuit_breaker() {
     let s = setup(json!([{ "name": "x", "path": component("chaos") }])).await;
     for _ in 0..8 {
         assert_eq!(s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "trap")]).await.status, 503);
@@ -95,17 +96,20 @@ async fn a_plugin_that_keeps_failing_is_left_alone() {
 #[tokio::test]
 async fn a_thousand_requests_share_eight_instances() {
     let s = setup(json!([{ "name": "x", "path": component("chaos"), "endpoints": ["a"], "max_instances": 8, "timeout": "5s" }])).await;
-    let asked = (0..1000).map(|_| get(s.node.proxy, "/", &[("x-piko-endpoint", "a"), ("x-chaos", "count")]));
-    let answers = futures_util::future::join_all(asked).await;
-    let good =
-        answers.iter().filter(|answer| answer.as_ref().is_ok_and(|answer| answer.status == 200)).count();
+    let requests =
+        (0..1000).map(|_| get(s.node.proxy, "/", &[("x-piko-endpoint", "a"), ("x-chaos", "count")]));
+    let responses = futures_util::future::join_all(requests).await;
+    let good = responses
+        .iter()
+        .filter(|response| response.as_ref().is_ok_and(|response| response.status == 200))
+        .count();
     assert_eq!(good, 1000);
     let instances = s.node.metric("piko_plugin_instances").await;
     assert!((1.0..=8.0).contains(&instances), "{instances}");
 }
 
 #[tokio::test]
-async fn endless_loops_hold_up_nobody_else() {
+async fn endless_loops_do_not_block_other_requests() {
     // On a busy machine, a plugin may take up to ten times as long.
     let s = setup(json!([{ "name": "x", "path": component("chaos"), "endpoints": ["a"], "timeout": "1s" }]))
         .await;
@@ -123,14 +127,14 @@ async fn endless_loops_hold_up_nobody_else() {
         _ = &mut looping => panic!("requests elsewhere waited for plugins that loop"),
         () = others => {}
     }
-    for answer in looping.await {
-        let answer = answer.unwrap();
-        assert_eq!(answer.status, 503, "{}", answer.text());
+    for response in looping.await {
+        let response = response.unwrap();
+        assert_eq!(response.status, 503, "{}", response.text());
     }
 }
 
 #[tokio::test]
-async fn a_changed_file_is_taken_and_a_bad_one_refused() {
+async fn changed_file_is_reloaded_and_an_invalid_one_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("plugin.wasm");
     std::fs::copy(component("chaos"), &file).unwrap();
@@ -178,7 +182,7 @@ async fn a_changed_file_is_taken_and_a_bad_one_refused() {
 }
 
 #[tokio::test]
-async fn a_node_without_plugins_takes_its_first_and_a_bad_one_does_no_harm() {
+async fn reload_adds_the_first_plugin_and_rejects_an_invalid_one() {
     let s = setup(json!([])).await;
     assert_eq!(s.get("/", &[("x-piko-endpoint", "a")]).await.status, 200);
     for n in 1..=2 {
@@ -207,8 +211,8 @@ async fn reloads_under_load_lose_no_request() {
     let load = async {
         let (mut good, mut bad) = (0, 0);
         while !stop.is_cancelled() {
-            let answer = get(s.node.proxy, "/", &[("x-piko-endpoint", "a")]).await;
-            let fine = answer.is_ok_and(|answer| answer.status == 200);
+            let response = get(s.node.proxy, "/", &[("x-piko-endpoint", "a")]).await;
+            let fine = response.is_ok_and(|response| response.status == 200);
             *if fine { &mut good } else { &mut bad } += 1;
         }
         (good, bad)
@@ -226,7 +230,7 @@ async fn reloads_under_load_lose_no_request() {
 }
 
 #[test]
-fn what_is_no_plugin_is_named_at_start() {
+fn invalid_plugins_are_reported_at_startup() {
     let dir = tempfile::tempdir().unwrap();
     let file = |name: &str, bytes: &[u8]| {
         let path = dir.path().join(name);
@@ -237,7 +241,7 @@ fn what_is_no_plugin_is_named_at_start() {
     let wasi = r#"(component (import "wasi:cli/environment@0.2.0" (instance)))"#;
     let newer = r#"(component (import "piko:plugin/kv@0.2.0" (instance)))"#;
     let other = r#"(component (import "acme:host/api" (instance)))"#;
-    let misfit = r#"(component (import "piko:plugin/kv@0.1.0" (instance (export "get" (func)))))"#;
+    let mismatched = r#"(component (import "piko:plugin/kv@0.1.0" (instance (export "get" (func)))))"#;
     let chaos = |more: Value| {
         let mut entry = json!({ "name": "x", "path": component("chaos") });
         entry.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
@@ -255,7 +259,7 @@ fn what_is_no_plugin_is_named_at_start() {
         ),
         (at(wat("newer", newer)), "this node speaks piko:plugin/…@0.1.0"),
         (at(wat("other", other)), "imports acme:host/api, which no plugin gets; they get piko:plugin/{types"),
-        (at(wat("misfit", misfit)), "exports no piko:plugin/lifecycle"),
+        (at(wat("misfit", mismatched)), "exports no piko:plugin/lifecycle"),
         (chaos(json!({ "sha256": "0".repeat(64) })), "but the configuration wants 000000"),
         (chaos(json!({ "config": "refuse" })), "refuses its config: this config is refused"),
         (chaos(json!({ "config": "trap" })), "fails in init: wasm trap"),
@@ -269,17 +273,17 @@ fn what_is_no_plugin_is_named_at_start() {
         (chaos(json!({ "on_error": "maybe" })), "unknown value `maybe`; known here: deny, allow"),
         (chaos(json!({ "endpoint": "a" })), "unknown key; did you mean `endpoints`?"),
     ];
-    for (entry, words) in cases {
+    for (entry, expected) in cases {
         let config = write(&dir, &json!([entry]));
         let output = run(piko(), &["server", &config, "--proxy.bind-addr=127.0.0.1:0"]);
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(78), "{entry}: {said}");
-        assert!(said.contains(words), "{entry}: wanted {words:?}, got: {said}");
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(78), "{entry}: {printed}");
+        assert!(printed.contains(expected), "{entry}: wanted {expected:?}, got: {printed}");
     }
 }
 
 #[tokio::test]
-async fn compiled_plugins_are_kept_and_damage_is_noticed() {
+async fn compiled_plugins_are_cached_and_corruption_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let cache = dir.path().join("cache");
     let own = format!("--plugin-cache-dir={}", cache.display());
@@ -298,8 +302,8 @@ async fn compiled_plugins_are_kept_and_damage_is_noticed() {
 }
 
 #[test]
-fn authors_can_check_try_and_measure_without_a_node() {
-    let says = |args: &[&str], code: i32| {
+fn check_run_and_bench_work_without_a_node() {
+    let cli = |args: &[&str], code: i32| {
         let output = run(piko(), &[&["plugin"], args].concat());
         let text = [output.stdout, output.stderr].concat();
         let text = String::from_utf8_lossy(&text).into_owned();
@@ -308,27 +312,30 @@ fn authors_can_check_try_and_measure_without_a_node() {
     };
     let (keys, routes) = (component("api-key"), component("path-router"));
     let (keys, routes) = (keys.to_str().unwrap(), routes.to_str().unwrap());
-    let checked = says(&["check", keys], 0);
+    let checked = cli(&["check", keys], 0);
     assert!(checked.contains("fits piko:plugin@0.1.0") && checked.contains("on-request"), "{checked}");
-    assert!(says(&["check", "Cargo.toml"], 78).contains("is no WebAssembly component"));
+    assert!(cli(&["check", "Cargo.toml"], 78).contains("is no WebAssembly component"));
     let config = "{routes: [{path: /a, endpoint: x, only_if_live: true}]}";
     let run = ["run", routes, "--config", config, "--request", "GET /a/b", "--live", "x"];
-    assert!(says(&run, 0).contains("endpoint: x (set by the plugin)"));
-    let answered =
-        says(&["run", keys, "--config", "{keys: [{key: k, tenant: t}]}", "-H", "x-api-key: wrong"], 0);
-    assert!(answered.contains("verdict: respond 401") && answered.contains("unknown API key"), "{answered}");
-    let refused = says(&["run", keys], 1);
+    assert!(cli(&run, 0).contains("endpoint: x (set by the plugin)"));
+    let responded =
+        cli(&["run", keys, "--config", "{keys: [{key: k, tenant: t}]}", "-H", "x-api-key: wrong"], 0);
+    assert!(
+        responded.contains("verdict: respond 401") && responded.contains("unknown API key"),
+        "{responded}"
+    );
+    let refused = cli(&["run", keys], 1);
     assert_eq!(refused.matches("missing field `keys`").count(), 1, "said once: {refused}");
-    assert!(says(&["bench", routes, "--config", config], 0).contains("pooled"));
+    assert!(cli(&["bench", routes, "--config", config], 0).contains("pooled"));
     let broken = component("chaos");
     for command in ["run", "bench"] {
-        let said = says(&[command, broken.to_str().unwrap(), "-H", "x-chaos: trap"], 1);
-        assert!(said.contains("panicked at") && said.contains(": as asked"), "{command}: {said}");
+        let printed = cli(&[command, broken.to_str().unwrap(), "-H", "x-chaos: trap"], 1);
+        assert!(printed.contains("panicked at") && printed.contains(": as asked"), "{command}: {printed}");
     }
 }
 
 #[test]
-fn cases_in_a_file_say_what_a_plugin_is_to_do() {
+fn plugin_test_runs_cases_from_a_file() {
     let dir = tempfile::tempdir().unwrap();
     let test = |text: &str| {
         let file = dir.path().join("cases.yaml");
@@ -338,40 +345,40 @@ fn cases_in_a_file_say_what_a_plugin_is_to_do() {
         );
         std::fs::write(&file, plugin + text).unwrap();
         let output = run(piko(), &["plugin", "test", file.to_str().unwrap()]);
-        let said = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8_lossy(&said).into_owned())
+        let printed = [output.stdout, output.stderr].concat();
+        (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
     };
     let good = "cases:\n  - {name: routed, request: GET /a/b, headers: {x-a: b}, expect: {endpoint: x, headers: {x-a: b, x-b: null}}}\n";
-    let (code, said) =
+    let (code, printed) =
         test(&format!("{good}  - {{request: GET /, expect: {{status: 404, body: \"no route fits\\n\"}}}}\n"));
-    assert!(code == Some(0) && said.contains("ok   routed") && said.contains("2 of 2"), "{said}");
+    assert!(code == Some(0) && printed.contains("ok   routed") && printed.contains("2 of 2"), "{printed}");
 
-    let (code, said) = test(&format!(
+    let (code, printed) = test(&format!(
         "{good}  - {{request: GET /a, expect: {{endpoint: y, headers: {{x-a: b}}}}}}\n  - {{request: GET /, expect: {{}}}}\n"
     ));
-    assert_eq!(code, Some(1), "{said}");
+    assert_eq!(code, Some(1), "{printed}");
     for line in [
         "endpoint: expected y, got x",
         "header x-a: expected \"b\", got none",
         "it is answered 404",
         "1 of 3",
     ] {
-        assert!(said.contains(line), "{line}: {said}");
+        assert!(printed.contains(line), "{line}: {printed}");
     }
 
-    for (wrong, words) in [
+    for (invalid, expected) in [
         ("cases:\n  - {request: GET /, expects: {}}\n", "unknown field `expects`"),
         ("cases:\n  - {request: x, expect: {}}\n", "cases[0]: request \"x\": expected a method and a path"),
         ("cases:\n  - {request: GET /, expect: {body: a}}\n", "add expect.status"),
         ("live: [a]\n", "missing field `cases`"),
     ] {
-        let (code, said) = test(wrong);
-        assert!(code == Some(78) && said.contains(words), "{wrong}: {code:?} {said}");
+        let (code, printed) = test(invalid);
+        assert!(code == Some(78) && printed.contains(expected), "{invalid}: {code:?} {printed}");
     }
 }
 
 #[test]
-fn new_makes_a_folder_and_overwrites_nothing() {
+fn plugin_new_creates_a_directory_and_overwrites_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let new = |args: &[&str]| {
         let mut command = std::process::Command::new(piko());
@@ -380,10 +387,10 @@ fn new_makes_a_folder_and_overwrites_nothing() {
     for lang in ["rust", "c", "js", "python"] {
         let made = new(&[&format!("my-{lang}"), "--lang", lang]);
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-        let folder = dir.path().join(format!("my-{lang}"));
+        let project = dir.path().join(format!("my-{lang}"));
         let wit = if lang == "rust" { "sdk/wit/plugin.wit" } else { "wit/plugin.wit" };
-        assert!(folder.join(wit).exists() && folder.join("README.md").exists());
-        let readme = std::fs::read_to_string(folder.join("README.md")).unwrap();
+        assert!(project.join(wit).exists() && project.join("README.md").exists());
+        let readme = std::fs::read_to_string(project.join("README.md")).unwrap();
         assert!(readme.contains(&format!("my_{lang}.wasm")) && !readme.contains("{{"), "{readme}");
     }
     let again = new(&["my-rust"]);

@@ -13,8 +13,8 @@ use crate::piko;
 
 /// Returns the path of a prebuilt plugin.
 pub(crate) fn component(name: &str) -> PathBuf {
-    let folder = if name == "chaos" { "tests/plugins" } else { "plugins/dist" };
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(folder).join(format!("{name}.wasm"))
+    let dir = if name == "chaos" { "tests/plugins" } else { "plugins/dist" };
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(dir).join(format!("{name}.wasm"))
 }
 
 /// A node with plugins and a service behind it on endpoints `a`, `b` and `c`.
@@ -62,27 +62,28 @@ impl Setup {
     }
 }
 
-fn seen(answer: &HttpResponse) -> Value {
-    serde_json::from_slice(&answer.body).unwrap_or_else(|_| panic!("{}: {}", answer.status, answer.text()))
+fn seen(response: &HttpResponse) -> Value {
+    serde_json::from_slice(&response.body)
+        .unwrap_or_else(|_| panic!("{}: {}", response.status, response.text()))
 }
 
 #[tokio::test]
-async fn api_key_lets_in_who_has_one_and_tells_the_service_who_it_is() {
+async fn api_key_authenticates_and_sets_the_tenant_header() {
     let keys = json!([{ "key": "k-acme", "tenant": "acme", "endpoints": ["a*"] }, { "key": "k-all", "tenant": "root" }]);
     let s =
         setup(json!([{ "name": "keys", "path": component("api-key"), "config": { "keys": keys } }])).await;
-    let ask = |endpoint: &'static str, key: &'static str| {
+    let request = |endpoint: &'static str, key: &'static str| {
         let headers = [("x-piko-endpoint", endpoint), ("x-api-key", key), ("x-tenant", "forged")];
         let proxy = s.node.proxy;
         async move { get(proxy, "/", &headers).await.unwrap() }
     };
-    let good = ask("a", "k-acme").await;
+    let good = request("a", "k-acme").await;
     let headers = &seen(&good)["headers"];
     assert_eq!(headers["x-tenant"], json!(["acme"]), "a client's own is replaced");
     assert_eq!(headers["x-api-key"], Value::Null, "the key stays here");
-    assert_eq!(ask("b", "k-acme").await.status, 403);
-    assert_eq!(ask("b", "k-all").await.status, 200);
-    assert_eq!(ask("a", "nonsense").await.status, 401);
+    assert_eq!(request("b", "k-acme").await.status, 403);
+    assert_eq!(request("b", "k-all").await.status, 200);
+    assert_eq!(request("a", "nonsense").await.status, 401);
     let missing = s.get("/", &[("x-piko-endpoint", "a")]).await;
     assert_eq!((missing.status, missing.header("www-authenticate")), (401, "Bearer"));
     // A request with an unread body, and a HEAD request.
@@ -115,7 +116,7 @@ async fn api_key_lets_in_who_has_one_and_tells_the_service_who_it_is() {
 
 /// The service behind a wildcard routes by `Host`, while the plugin checks the endpoint name.
 #[tokio::test]
-async fn a_key_for_one_part_of_a_wildcard_opens_no_other() {
+async fn key_for_one_wildcard_name_permits_no_other() {
     let keys = json!([{ "key": "k", "tenant": "acme", "endpoints": ["photos.s3"] }]);
     let routes = json!([{ "path": "/photos", "endpoint": "photos.s3", "only_if_live": true }]);
     let s = setup(json!([
@@ -125,21 +126,21 @@ async fn a_key_for_one_part_of_a_wildcard_opens_no_other() {
     .await;
     let _buckets = agent(piko(), s.node.upstream, &format!("*.s3/{}", s.service.addr), &[]);
     s.node.upstreams(4).await;
-    let ask = async |host: &str, named: &[(&str, &str)]| {
+    let request = async |host: &str, named: &[(&str, &str)]| {
         s.get("/", &[&[("host", host), ("x-api-key", "k")], named].concat()).await.status
     };
     let photos = [("x-piko-endpoint", "photos.s3")];
-    assert_eq!(ask("photos.s3.example.com", &[]).await, 200);
-    assert_eq!(ask("localhost", &photos).await, 200);
-    assert_eq!(ask("private.s3.example.com", &[]).await, 403);
-    assert_eq!(ask("private.s3.example.com", &photos).await, 403);
+    assert_eq!(request("photos.s3.example.com", &[]).await, 200);
+    assert_eq!(request("localhost", &photos).await, 200);
+    assert_eq!(request("private.s3.example.com", &[]).await, 403);
+    assert_eq!(request("private.s3.example.com", &photos).await, 403);
     let routed = async |host| s.get("/photos", &[("host", host), ("x-api-key", "k")]).await.status;
     assert_eq!((routed("localhost").await, routed("private.s3.example.com").await), (200, 403));
 }
 
 /// Hop-by-hop rules are applied to what the client sent, before a plugin sets anything.
 #[tokio::test]
-async fn a_client_cannot_nominate_a_plugins_header_away() {
+async fn connection_header_cannot_strip_a_plugins_header() {
     let config = json!({ "keys": [{ "key": "k", "tenant": "acme" }] });
     let s = setup(json!([{ "name": "keys", "path": component("api-key"), "config": config }])).await;
     let headers = [
@@ -148,14 +149,14 @@ async fn a_client_cannot_nominate_a_plugins_header_away() {
         ("x-mine", "1"),
         ("connection", "x-tenant, x-mine, x-piko-listener"),
     ];
-    let answer = s.get("/", &headers).await;
-    let headers = &seen(&answer)["headers"];
+    let response = s.get("/", &headers).await;
+    let headers = &seen(&response)["headers"];
     assert_eq!(headers["x-tenant"], json!(["acme"]), "{headers}");
     assert_eq!(headers["x-mine"], Value::Null, "{headers}");
 }
 
 #[tokio::test]
-async fn path_router_gives_requests_an_endpoint() {
+async fn path_router_selects_the_endpoint() {
     let routes = json!([
         { "host": "*.test", "path": "/api", "endpoint": "a" },
         { "path": "/gone", "endpoint": "nobody", "only_if_live": true },
@@ -165,7 +166,7 @@ async fn path_router_gives_requests_an_endpoint() {
     let s = setup(json!([{ "name": "routes", "path": component("path-router"), "config": config }])).await;
     // Use an IP address, so that Host selects no endpoint.
     let host = async |host: &str, path: &str| s.get(path, &[("host", host)]).await;
-    let endpoint_of = async |answer: HttpResponse| seen(&answer)["headers"]["x-piko-endpoint"].clone();
+    let endpoint_of = async |response: HttpResponse| seen(&response)["headers"]["x-piko-endpoint"].clone();
     assert_eq!(host("x.test:80", "/api/1").await.status, 200);
     assert_eq!(endpoint_of(host("x.test:80", "/api/1").await).await, Value::Null, "ours stays here");
     assert_eq!(host("127.0.0.1", "/gone").await.status, 200);
@@ -173,70 +174,70 @@ async fn path_router_gives_requests_an_endpoint() {
 }
 
 #[tokio::test]
-async fn canary_splits_and_testers_choose() {
+async fn canary_splits_traffic_and_honors_overrides() {
     let to = json!([{ "endpoint": "b", "weight": 1 }, { "endpoint": "nobody", "weight": 0 }]);
     let config = json!({ "endpoint": "app", "to": to, "header": "x-canary", "cookie": "canary" });
     let s = setup(json!([{ "name": "canary", "path": component("canary"), "config": config }])).await;
-    let ask = async |more: (&str, &str)| s.get("/", &[("x-piko-endpoint", "app"), more]).await;
-    assert_eq!(ask(("x-a", "b")).await.status, 200);
-    assert_eq!(ask(("x-canary", "nobody")).await.status, 502, "there is no upstream");
-    assert_eq!(ask(("cookie", "x=1; canary=nobody")).await.status, 502);
-    assert_eq!(ask(("x-canary", "a")).await.status, 200, "no target: ignored");
+    let request = async |more: (&str, &str)| s.get("/", &[("x-piko-endpoint", "app"), more]).await;
+    assert_eq!(request(("x-a", "b")).await.status, 200);
+    assert_eq!(request(("x-canary", "nobody")).await.status, 502, "there is no upstream");
+    assert_eq!(request(("cookie", "x=1; canary=nobody")).await.status, 502);
+    assert_eq!(request(("x-canary", "a")).await.status, 200, "no target: ignored");
 }
 
 #[tokio::test]
-async fn rate_limit_holds_back_who_asks_too_often() {
+async fn rate_limit_rejects_excess_requests() {
     let config = json!({ "rate": 1, "burst": 3, "by": { "header": "x-user" } });
     let entry =
         json!({ "name": "limit", "path": component("rate-limit"), "config": config, "endpoints": ["a"] });
     let s = setup(json!([entry])).await;
-    let ask = async |endpoint: &str, user: &str| {
+    let request = async |endpoint: &str, user: &str| {
         s.get("/", &[("x-piko-endpoint", endpoint), ("x-user", user)]).await
     };
     let mut statuses = Vec::new();
     for _ in 0..10 {
-        statuses.push(ask("a", "u1").await.status);
+        statuses.push(request("a", "u1").await.status);
     }
     assert_eq!(statuses[..3], [200, 200, 200]);
     assert!(statuses.contains(&429), "{statuses:?}");
     let limited = eventually("the bucket is empty", || async {
-        let answer = ask("a", "u1").await;
-        (answer.status == 429).then_some(answer)
+        let response = request("a", "u1").await;
+        (response.status == 429).then_some(response)
     });
     assert_eq!(limited.await.header("retry-after"), "1");
-    assert_eq!(ask("a", "u2").await.status, 200, "others have their own bucket");
-    assert_eq!(ask("b", "u1").await.status, 200, "the glob does not match");
+    assert_eq!(request("a", "u2").await.status, 200, "others have their own bucket");
+    assert_eq!(request("b", "u1").await.status, 200, "the glob does not match");
 }
 
 /// With a CDN in front of a load balancer, `x-forwarded-for` ends with the CDN's address, which must not be the key.
 #[tokio::test]
-async fn each_client_behind_two_balancers_has_a_bucket_of_its_own() {
+async fn rate_limit_keys_on_the_client_behind_two_proxies() {
     let entry =
         json!({ "name": "limit", "path": component("rate-limit"), "config": { "rate": 1, "burst": 1 } });
     let s = setup_with(json!([entry]), &["--proxy.trusted-proxies=127.0.0.1,192.0.2.0/24"]).await;
     for client in 1..=5 {
-        let way = format!("198.51.100.{client}, 192.0.2.1");
-        let answer = s.get("/", &[("x-piko-endpoint", "a"), ("x-forwarded-for", &way)]).await;
-        assert_eq!(answer.status, 200, "client {client}");
+        let forwarded_for = format!("198.51.100.{client}, 192.0.2.1");
+        let response = s.get("/", &[("x-piko-endpoint", "a"), ("x-forwarded-for", &forwarded_for)]).await;
+        assert_eq!(response.status, 200, "client {client}");
     }
 }
 
 #[tokio::test]
-async fn signed_url_takes_links_until_they_expire() {
+async fn signed_url_accepts_links_until_they_expire() {
     let config = json!({ "secrets": ["a-secret-of-the-tests-of-32-bytes"] });
     let s = setup(json!([{ "name": "signed", "path": component("signed-url"), "config": config }])).await;
-    let ask = |target: String| {
+    let request = |target: String| {
         let proxy = s.node.proxy;
         async move { get(proxy, &target, &[("x-piko-endpoint", "a")]).await.unwrap() }
     };
     let signature = "0".repeat(64);
-    assert_eq!(ask("/f".into()).await.text(), "this link is not signed\n");
-    let forged = ask(format!("/f?expires=4102444800&signature={signature}")).await;
+    assert_eq!(request("/f".into()).await.text(), "this link is not signed\n");
+    let forged = request(format!("/f?expires=4102444800&signature={signature}")).await;
     assert_eq!((forged.status, forged.text().as_str()), (403, "the signature of this link is wrong\n"));
     let good = sign("/f?expires=4102444800");
-    assert_eq!(ask(good.clone()).await.status, 200);
-    assert_eq!(ask(good.replace("/f", "/g")).await.status, 403);
-    assert_eq!(ask(sign("/f?expires=1")).await.text(), "this link has expired\n");
+    assert_eq!(request(good.clone()).await.status, 200);
+    assert_eq!(request(good.replace("/f", "/g")).await.status, 403);
+    assert_eq!(request(sign("/f?expires=1")).await.text(), "this link has expired\n");
 }
 
 /// Signs a URL independently of the plugin's implementation.
@@ -262,20 +263,20 @@ fn hex(base64url: &str) -> String {
 }
 
 #[tokio::test]
-async fn maintenance_answers_with_its_page_and_is_written_in_c() {
+async fn maintenance_plugin_in_c_responds_with_its_page() {
     let entry = json!({ "name": "down", "path": component("maintenance"), "config": "back at noon", "endpoints": ["a"] });
     let s = setup(json!([entry])).await;
     for _ in 0..3 {
-        let answer = s.get("/", &[("x-piko-endpoint", "a")]).await;
-        assert_eq!((answer.status, answer.text().as_str()), (503, "back at noon"));
-        assert_eq!(answer.header("retry-after"), "60");
+        let response = s.get("/", &[("x-piko-endpoint", "a")]).await;
+        assert_eq!((response.status, response.text().as_str()), (503, "back at noon"));
+        assert_eq!(response.header("retry-after"), "60");
     }
     assert_eq!(s.get("/", &[("x-piko-endpoint", "b")]).await.status, 200);
     assert_eq!(s.plugin().await["errors"], json!({}));
 }
 
 #[tokio::test]
-async fn a_chain_sees_what_those_before_did_and_responses_come_back_through_it() {
+async fn chain_sees_earlier_edits_and_processes_responses() {
     let to_b = json!({ "routes": [{ "path": "/b", "endpoint": "b" }] });
     let s = setup(json!([
         { "name": "routes", "path": component("path-router"), "config": to_b },
@@ -294,7 +295,7 @@ async fn a_chain_sees_what_those_before_did_and_responses_come_back_through_it()
 
 /// Request headers are copied for later plugins only if one of them matches, which need not be the next one.
 #[tokio::test]
-async fn edits_reach_a_later_plugin_across_one_for_other_endpoints() {
+async fn edits_reach_a_later_plugin_past_a_skipped_one() {
     let keys = json!({ "tenant_header": "x-chaos", "keys": [{ "key": "k", "tenant": "config" }] });
     let s = setup(json!([
         { "name": "keys", "path": component("api-key"), "config": keys },
@@ -302,12 +303,12 @@ async fn edits_reach_a_later_plugin_across_one_for_other_endpoints() {
         { "name": "only-a", "path": component("chaos"), "endpoints": ["a"], "config": "of a" },
     ]))
     .await;
-    let answer = s.get("/", &[("x-piko-endpoint", "a"), ("x-api-key", "k")]).await;
-    assert!(answer.text().contains("of a"), "{}", answer.text());
+    let response = s.get("/", &[("x-piko-endpoint", "a"), ("x-api-key", "k")]).await;
+    assert!(response.text().contains("of a"), "{}", response.text());
 }
 
 #[tokio::test]
-async fn state_outlives_instances_but_memory_need_not() {
+async fn state_outlives_per_request_instances() {
     let entry = json!({ "name": "x", "path": component("chaos"), "isolation": "per_request" });
     let s = setup(json!([entry])).await;
     let count = async || s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "count")]).await.text();
@@ -317,7 +318,7 @@ async fn state_outlives_instances_but_memory_need_not() {
 }
 
 #[tokio::test]
-async fn a_plugin_cannot_reroute_to_where_the_token_is_not_good() {
+async fn plugin_cannot_reroute_beyond_the_tokens_endpoints() {
     const SECRET: &str = "a-secret-of-the-tests-of-32-bytes";
     let entry = json!({ "name": "x", "path": component("chaos") });
     let s = setup_with(json!([entry]), &[&format!("--proxy.auth.hmac-secret-key={SECRET}")]).await;
@@ -325,14 +326,14 @@ async fn a_plugin_cannot_reroute_to_where_the_token_is_not_good() {
     let key = jsonwebtoken::EncodingKey::from_secret(SECRET.as_bytes());
     let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap();
     let bearer = format!("Bearer {token}");
-    let ask = async |chaos: &str| {
+    let request = async |chaos: &str| {
         s.get("/", &[("x-piko-endpoint", "a"), ("authorization", &bearer), ("x-chaos", chaos)]).await
     };
-    assert_eq!(ask("to c").await.status, 200);
-    let refused = ask("to b").await;
+    assert_eq!(request("to c").await.status, 200);
+    let refused = request("to b").await;
     assert_eq!((refused.status, refused.header("x-piko-error")), (403, "endpoint_not_permitted"));
-    let told: Value = serde_json::from_str(&ask("claims").await.text()).unwrap();
-    assert_eq!((&told["sub"], &told["piko"]["endpoints"][0]), (&json!("me"), &json!("a")));
+    let echoed_claims: Value = serde_json::from_str(&request("claims").await.text()).unwrap();
+    assert_eq!((&echoed_claims["sub"], &echoed_claims["piko"]["endpoints"][0]), (&json!("me"), &json!("a")));
     let without = s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "claims")]).await;
     assert_eq!(without.status, 401, "no plugin is asked about a request without a token");
 }

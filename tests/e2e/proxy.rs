@@ -34,18 +34,18 @@ impl Path {
     }
 }
 
-fn seen(answer: &client::HttpResponse) -> Value {
-    serde_json::from_slice(&answer.body).unwrap()
+fn seen(response: &client::HttpResponse) -> Value {
+    serde_json::from_slice(&response.body).unwrap()
 }
 
 #[tokio::test]
-async fn a_request_arrives_as_it_was_sent() {
+async fn request_is_forwarded_unchanged() {
     let path = Path::open(&[]).await;
     let headers = [("x-piko-endpoint", "my-endpoint"), ("host", "some.host:81"), ("x-odd", "a, b")];
     let target = "/a/b%2Fc//d;e?q=1&q=%20&r";
-    let answer = send(path.node.proxy, "PATCH", target, &headers, Bytes::from("a body")).await.unwrap();
-    assert_eq!(answer.status, 200);
-    let seen = seen(&answer);
+    let response = send(path.node.proxy, "PATCH", target, &headers, Bytes::from("a body")).await.unwrap();
+    assert_eq!(response.status, 200);
+    let seen = seen(&response);
     assert_eq!(seen["method"], "PATCH");
     assert_eq!(seen["path"], target);
     assert_eq!(seen["body"], "a body");
@@ -54,22 +54,22 @@ async fn a_request_arrives_as_it_was_sent() {
 }
 
 #[tokio::test]
-async fn a_service_that_never_answers_is_a_504() {
+async fn unresponsive_service_returns_504() {
     let path = Path::open(&["--proxy.timeout=300ms"]).await;
-    let answer = get(path.node.proxy, "/slow/60000", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
-    assert_eq!((answer.status, answer.header("x-piko-error")), (504, "upstream_timeout"));
-    assert_eq!(seen(&answer)["error"], "upstream timeout");
+    let response = get(path.node.proxy, "/slow/60000", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
+    assert_eq!((response.status, response.header("x-piko-error")), (504, "upstream_timeout"));
+    assert_eq!(seen(&response)["error"], "upstream timeout");
 }
 
 #[tokio::test]
-async fn a_service_that_is_down_is_a_502() {
+async fn unreachable_service_returns_502() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let nobody = piko_test_support::free_addr();
     let _agent = agent(piko(), node.upstream, &format!("down/{nobody}"), &[]);
     let body = piko_test_support::eventually("the endpoint is registered", || async {
-        let answer = get(node.proxy, "/", &[("x-piko-endpoint", "down")]).await.ok()?;
-        (answer.header("x-piko-error") != "endpoint_unknown").then_some(answer)
+        let response = get(node.proxy, "/", &[("x-piko-endpoint", "down")]).await.ok()?;
+        (response.header("x-piko-error") != "endpoint_unknown").then_some(response)
     })
     .await;
     assert_eq!(body.status, 502);
@@ -77,25 +77,25 @@ async fn a_service_that_is_down_is_a_502() {
 }
 
 #[tokio::test]
-async fn an_endpoint_without_upstream_is_a_502() {
+async fn unknown_endpoint_returns_502() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
-    let answer = get(node.proxy, "/", &[("x-piko-endpoint", "nobody")]).await.unwrap();
-    assert_eq!((answer.status, answer.header("x-piko-error")), (502, "endpoint_unknown"));
-    let words = "no available upstreams: no agent has registered this endpoint";
-    let id = answer.header("x-request-id");
-    assert_eq!(seen(&answer), json!({ "error": words, "code": "endpoint_unknown", "request_id": id }));
+    let response = get(node.proxy, "/", &[("x-piko-endpoint", "nobody")]).await.unwrap();
+    assert_eq!((response.status, response.header("x-piko-error")), (502, "endpoint_unknown"));
+    let message = "no available upstreams: no agent has registered this endpoint";
+    let id = response.header("x-request-id");
+    assert_eq!(seen(&response), json!({ "error": message, "code": "endpoint_unknown", "request_id": id }));
 }
 
 #[tokio::test]
-async fn which_endpoint() {
+async fn endpoint_is_selected_by_header_or_host() {
     let path = Path::open(&[]).await;
     let proxy = path.node.proxy;
     let status = async |host: &str, header: Option<&str>| {
         let mut headers = vec![("host", host)];
         headers.extend(header.map(|name| ("x-piko-endpoint", name)));
-        let answer = get(proxy, "/", &headers).await.unwrap();
-        (answer.status, answer.header("x-piko-error").to_owned())
+        let response = get(proxy, "/", &headers).await.unwrap();
+        (response.status, response.header("x-piko-error").to_owned())
     };
     let missing = (400, "missing_endpoint".to_owned());
     assert_eq!(status("my-endpoint.piko.com:9000", None).await.0, 200);
@@ -117,7 +117,7 @@ async fn only_hosts_under_the_configured_domains_name_endpoints() {
 
 #[tokio::test]
 #[allow(clippy::print_stderr, reason = "says why it cannot run")]
-async fn on_a_port_for_both_families_an_ipv4_client_is_an_ipv4_client() {
+async fn dual_stack_port_reports_ipv4_clients_as_ipv4() {
     if std::net::TcpListener::bind("[::]:0").is_err() {
         return eprintln!("not run: this machine has no IPv6");
     }
@@ -127,13 +127,13 @@ async fn on_a_port_for_both_families_an_ipv4_client_is_an_ipv4_client() {
     path.node.routes("my-endpoint", 200).await;
     let v6 = SocketAddr::new(Ipv6Addr::LOCALHOST.into(), v4.port());
     for (addr, client) in [(v4, "127.0.0.1"), (v6, "::1")] {
-        let answer = get(addr, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
-        assert_eq!(seen(&answer)["headers"]["x-forwarded-for"], json!([client]));
+        let response = get(addr, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
+        assert_eq!(seen(&response)["headers"]["x-forwarded-for"], json!([client]));
     }
 }
 
 #[tokio::test]
-async fn headers_between_proxies_stay_between_proxies() {
+async fn hop_by_hop_headers_are_not_forwarded() {
     let path = Path::open(&[]).await;
     let headers = [
         ("x-piko-endpoint", "my-endpoint"),
@@ -149,8 +149,8 @@ async fn headers_between_proxies_stay_between_proxies() {
         ("forwarded", "for=9.9.9.9"),
         ("accept-encoding", "gzip"),
     ];
-    let answer = get(path.node.proxy, "/", &headers).await.unwrap();
-    let seen = seen(&answer);
+    let response = get(path.node.proxy, "/", &headers).await.unwrap();
+    let seen = seen(&response);
     let got = |name: &str| seen["headers"][name].clone();
     for gone in [
         "x-secret-hop",
@@ -169,40 +169,40 @@ async fn headers_between_proxies_stay_between_proxies() {
     assert_eq!(got("x-forwarded-proto"), json!(["http"]));
     assert_eq!(got("x-forwarded-host"), json!([path.node.proxy.to_string()]));
     assert_eq!(got("forwarded"), json!(["for=9.9.9.9"]));
-    assert_eq!(answer.header("content-encoding"), "", "nothing is compressed on the way");
-    for name in answer.headers.keys() {
+    assert_eq!(response.header("content-encoding"), "", "nothing is compressed on the way");
+    for name in response.headers.keys() {
         assert!(!name.as_str().starts_with("x-piko"), "{name} reached the client");
     }
 }
 
 #[tokio::test]
-async fn a_name_repeated_in_headers_is_kept_as_it_is() {
+async fn repeated_headers_are_preserved() {
     let path = Path::open(&[]).await;
     let request = "GET / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: my-endpoint\r\nx-a: 1\r\nx-a: 2\r\n\
                    Connection: close\r\n\r\n";
-    let answer = raw(path.node.proxy, request.as_bytes()).await.unwrap();
-    let body: Value = serde_json::from_str(answer.split("\r\n\r\n").nth(1).unwrap_or_default())
-        .or_else(|_| serde_json::from_str(answer.lines().find(|l| l.starts_with('{')).unwrap_or("null")))
+    let response = raw(path.node.proxy, request.as_bytes()).await.unwrap();
+    let body: Value = serde_json::from_str(response.split("\r\n\r\n").nth(1).unwrap_or_default())
+        .or_else(|_| serde_json::from_str(response.lines().find(|l| l.starts_with('{')).unwrap_or("null")))
         .unwrap();
     assert_eq!(body["headers"]["x-a"], json!(["1", "2"]));
 }
 
 #[tokio::test]
-async fn http_1_0_gets_an_answer_it_understands() {
+async fn http_1_0_gets_a_compatible_response() {
     let path = Path::open(&[]).await;
     let request = "GET /bytes/1000 HTTP/1.0\r\nx-piko-endpoint: my-endpoint\r\n\r\n";
-    let answer = raw(path.node.proxy, request.as_bytes()).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.0 200") || answer.starts_with("HTTP/1.1 200"), "{:.80}", answer);
-    assert!(!answer.to_lowercase().contains("transfer-encoding"), "HTTP/1.0 knows no chunks");
-    assert_eq!(answer.split_once("\r\n\r\n").unwrap().1.chars().count(), 1000);
+    let response = raw(path.node.proxy, request.as_bytes()).await.unwrap();
+    assert!(response.starts_with("HTTP/1.0 200") || response.starts_with("HTTP/1.1 200"), "{:.80}", response);
+    assert!(!response.to_lowercase().contains("transfer-encoding"), "HTTP/1.0 knows no chunks");
+    assert_eq!(response.split_once("\r\n\r\n").unwrap().1.chars().count(), 1000);
     // NGINX's default for proxied requests: HTTP/1.0 with `Connection: close`. The host selects the endpoint.
     let request = "GET / HTTP/1.0\r\nHost: my-endpoint.example.com\r\nConnection: close\r\n\r\n";
-    let answer = raw(path.node.proxy, request.as_bytes()).await.unwrap();
-    assert!(answer.contains(" 200 "), "{answer:.80}");
+    let response = raw(path.node.proxy, request.as_bytes()).await.unwrap();
+    assert!(response.contains(" 200 "), "{response:.80}");
     // HTTP/1.0 has no 100 Continue, so `Expect` is ignored (RFC 9110, section 10.1.1).
     let request = "POST / HTTP/1.0\r\nx-piko-endpoint: my-endpoint\r\nExpect: 100-continue\r\nContent-Length: 5\r\n\r\nhello";
-    let answer = raw(path.node.proxy, request.as_bytes()).await.unwrap();
-    assert!(answer.contains(" 200 ") && !answer.contains(" 100 "), "{answer}");
+    let response = raw(path.node.proxy, request.as_bytes()).await.unwrap();
+    assert!(response.contains(" 200 ") && !response.contains(" 100 "), "{response}");
 }
 
 #[tokio::test]
@@ -224,7 +224,7 @@ async fn http_2_without_tls_on_the_same_port() {
 }
 
 #[tokio::test]
-async fn expect_100_continue_is_answered_at_once() {
+async fn expect_100_continue_gets_an_immediate_100() {
     let path = Path::open(&[]).await;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let mut stream = tokio::net::TcpStream::connect(path.node.proxy).await.unwrap();
@@ -241,13 +241,13 @@ async fn expect_100_continue_is_answered_at_once() {
 }
 
 #[tokio::test]
-async fn a_response_that_breaks_off_is_seen_as_broken() {
+async fn truncated_response_is_visible_to_the_client() {
     let path = Path::open(&[]).await;
     let chunked = get(path.node.proxy, "/broken", &[("x-piko-endpoint", "my-endpoint")]).await;
     assert!(chunked.is_err(), "a broken response looked whole: {chunked:?}");
     let request = "GET /broken HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: my-endpoint\r\n\r\n";
-    let answer = raw(path.node.proxy, request.as_bytes()).await.unwrap();
-    assert!(answer.contains("begin") && !answer.ends_with("0\r\n\r\n"), "{answer}");
+    let response = raw(path.node.proxy, request.as_bytes()).await.unwrap();
+    assert!(response.contains("begin") && !response.ends_with("0\r\n\r\n"), "{response}");
     assert!(path.service.served() >= 2);
 }
 
@@ -255,21 +255,21 @@ async fn a_response_that_breaks_off_is_seen_as_broken() {
 async fn a_head_request_has_headers_and_no_body() {
     let path = Path::open(&[]).await;
     let headers = [("x-piko-endpoint", "my-endpoint")];
-    let answer = send(path.node.proxy, "HEAD", "/bytes/1234", &headers, Bytes::new()).await.unwrap();
-    assert_eq!((answer.status, answer.header("content-length"), answer.body.len()), (200, "1234", 0));
+    let response = send(path.node.proxy, "HEAD", "/bytes/1234", &headers, Bytes::new()).await.unwrap();
+    assert_eq!((response.status, response.header("content-length"), response.body.len()), (200, "1234", 0));
 }
 
 #[tokio::test]
-async fn bodies_come_back_as_they_went() {
+async fn bodies_round_trip_unchanged() {
     let path = Path::open(&[]).await;
     let headers = [("x-piko-endpoint", "my-endpoint")];
     let text: String = (0..4096u32).map(|n| char::from(b'a' + (n * n % 26) as u8)).collect();
-    let answer = send(path.node.proxy, "POST", "/", &headers, text.clone().into()).await.unwrap();
-    assert_eq!(seen(&answer)["body"], text);
+    let response = send(path.node.proxy, "POST", "/", &headers, text.clone().into()).await.unwrap();
+    assert_eq!(seen(&response)["body"], text);
 }
 
 #[tokio::test]
-async fn the_access_log_has_the_headers_asked_for_and_no_secrets() {
+async fn access_log_has_the_configured_headers_and_no_secrets() {
     let flags = ["--proxy.access-log.request-headers.block-list=x-noise", "--proxy.access-log.level=warn"];
     let path = Path::open(&flags).await;
     let headers = [

@@ -25,9 +25,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::piko;
 
-const NAMED: &str = "x-piko-endpoint: my-endpoint\r\n";
+const ENDPOINT: &str = "x-piko-endpoint: my-endpoint\r\n";
 
-async fn path(args: &[&str]) -> (Node, Service, Program) {
+async fn setup(args: &[&str]) -> (Node, Service, Program) {
     let node = Node::start(piko(), &[], args);
     let service = Service::start("one").await;
     node.ready().await;
@@ -53,7 +53,7 @@ async fn recorder() -> (SocketAddr, Arc<Mutex<Vec<HeaderMap>>>, AbortOnDropHandl
         let mut connections = tokio::task::JoinSet::new();
         while let Ok((stream, _)) = listener.accept().await {
             let record = record.clone();
-            let answer = service_fn(move |request: Request<Incoming>| {
+            let service = service_fn(move |request: Request<Incoming>| {
                 let record = record.clone();
                 async move {
                     let body = request.into_body().collect().await?;
@@ -62,14 +62,14 @@ async fn recorder() -> (SocketAddr, Arc<Mutex<Vec<HeaderMap>>>, AbortOnDropHandl
                 }
             });
             let http2 = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-            connections.spawn(http2.serve_connection(TokioIo::new(stream), answer));
+            connections.spawn(http2.serve_connection(TokioIo::new(stream), service));
         }
     });
     (addr, seen, AbortOnDropHandle::new(task))
 }
 
 /// Starts an h2c service that sends a 103 before each response.
-async fn hinting() -> (SocketAddr, AbortOnDropHandle<()>) {
+async fn early_hints_service() -> (SocketAddr, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let task = tokio::spawn(async move {
@@ -92,24 +92,24 @@ async fn hinting() -> (SocketAddr, AbortOnDropHandle<()>) {
 #[tokio::test]
 async fn early_hints_of_an_http2_service_reach_clients_of_both_versions() {
     let nodes = cluster(piko(), 2, &[]).await;
-    let (addr, _task) = hinting().await;
+    let (addr, _task) = early_hints_service().await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/h2c://{addr}"), &[]);
     for node in &nodes {
         node.routes("my-endpoint", 200).await;
         let get =
             "GET / HTTP/1.1\r\nHost: a.example\r\nx-piko-endpoint: my-endpoint\r\nConnection: close\r\n\r\n";
-        let answer = raw(node.proxy, get.as_bytes()).await.unwrap().to_ascii_lowercase();
+        let response = raw(node.proxy, get.as_bytes()).await.unwrap().to_ascii_lowercase();
         assert!(
-            answer.starts_with("http/1.1 103 early hints\r\nlink: </a.css>\r\n\r\nhttp/1.1 200"),
-            "{answer}"
+            response.starts_with("http/1.1 103 early hints\r\nlink: </a.css>\r\n\r\nhttp/1.1 200"),
+            "{response}"
         );
         let (mut client, _driver) = http2(node.proxy).await;
         let get =
             Request::get("http://a.example/").header("x-piko-endpoint", "my-endpoint").body(()).unwrap();
-        let (mut answer, _) = client.send_request(get, true).unwrap();
-        let hint = within("a hint", poll_fn(|cx| answer.poll_informational(cx))).await.unwrap().unwrap();
+        let (mut response, _) = client.send_request(get, true).unwrap();
+        let hint = within("a hint", poll_fn(|cx| response.poll_informational(cx))).await.unwrap().unwrap();
         assert_eq!((hint.status().as_u16(), hint.headers()["link"].as_bytes()), (103, &b"</a.css>"[..]));
-        assert_eq!(within("the answer", answer).await.unwrap().status(), 200);
+        assert_eq!(within("the answer", response).await.unwrap().status(), 200);
     }
 }
 
@@ -130,8 +130,8 @@ async fn post_with_trailers(client: &mut SendRequest<Bytes>, endpoint: &str, bod
 
 /// Request trailers must not send a worker into a busy loop, which would hang a node that still reports ready.
 #[tokio::test]
-async fn http2_requests_with_trailers_are_answered_and_spin_no_worker() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn http2_request_trailers_do_not_spin_a_worker() {
+    let (node, _service, _agent) = setup(&[]).await;
     let (mut client, _driver) = http2(node.proxy).await;
     for body in [&b"x"[..], b"", b"more"] {
         for endpoint in ["my-endpoint", "nobody"] {
@@ -145,16 +145,16 @@ async fn http2_requests_with_trailers_are_answered_and_spin_no_worker() {
 }
 
 #[tokio::test]
-async fn trailers_of_a_request_reach_an_http2_service_without_what_is_ours() {
+async fn request_trailers_reach_an_http2_service_without_reserved_headers() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let (addr, seen, _service) = recorder().await;
     let _agent = agent(piko(), node.upstream, &format!("rpc/h2c://{addr}"), &[]);
-    let answered = async || {
+    let routable = async || {
         let (mut client, _driver) = http2(node.proxy).await;
         (post_with_trailers(&mut client, "rpc", b"x").await == 200).then_some(())
     };
-    eventually("the endpoint is routable", answered).await;
+    eventually("the endpoint is routable", routable).await;
     let seen = seen.lock().pop().expect("the trailers arrived");
     assert_eq!(seen["x-checksum"], "1");
     assert_eq!(seen.len(), 1, "{seen:?}");
@@ -162,7 +162,7 @@ async fn trailers_of_a_request_reach_an_http2_service_without_what_is_ours() {
 
 /// With a body on a HEAD response, HTTP/2 clients see PROTOCOL_ERROR instead of the status.
 #[tokio::test]
-async fn a_head_that_the_node_answers_itself_has_no_body() {
+async fn local_response_to_head_has_no_body() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let (mut client, _driver) = http2(node.proxy).await;
@@ -173,13 +173,13 @@ async fn a_head_that_the_node_answers_itself_has_no_body() {
     assert!(within("the end", response.into_body().data()).await.is_none());
     let head = "HEAD / HTTP/1.1\r\nhost: nobody.x.y\r\n\r\n";
     let close = "GET / HTTP/1.1\r\nhost: nobody.x.y\r\nconnection: close\r\n\r\n";
-    let answers = raw(node.proxy, format!("{head}{close}").as_bytes()).await.unwrap();
-    assert_eq!(answers.matches("HTTP/1.1 502").count(), 2, "{answers}");
-    assert_eq!(answers.matches("\"code\"").count(), 1, "{answers}");
+    let responses = raw(node.proxy, format!("{head}{close}").as_bytes()).await.unwrap();
+    assert_eq!(responses.matches("HTTP/1.1 502").count(), 2, "{responses}");
+    assert_eq!(responses.matches("\"code\"").count(), 1, "{responses}");
 }
 
 /// Reads one response from a keep-alive connection.
-async fn answer(stream: &mut TcpStream) -> (u16, String) {
+async fn read_response(stream: &mut TcpStream) -> (u16, String) {
     let mut read = Vec::new();
     let reading = async {
         loop {
@@ -214,25 +214,25 @@ async fn answer(stream: &mut TcpStream) -> (u16, String) {
 
 /// If the node announced `keep-alive` and then closed, the next request would be lost.
 #[tokio::test]
-async fn an_answer_before_the_requests_end_leaves_its_connection_usable() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn early_response_leaves_the_connection_reusable() {
+    let (node, _service, _agent) = setup(&[]).await;
     let mut stream = TcpStream::connect(node.proxy).await.unwrap();
     for _ in 0..3 {
         let head = "POST / HTTP/1.1\r\nhost: nobody.x.y\r\ncontent-length: 10000\r\n\r\n";
         stream.write_all(head.as_bytes()).await.unwrap();
-        let (status, text) = answer(&mut stream).await;
+        let (status, text) = read_response(&mut stream).await;
         assert_eq!(status, 502, "{text}");
         assert!(text.to_ascii_lowercase().contains("connection: keep-alive"), "{text}");
         stream.write_all(&[b'x'; 10_000]).await.unwrap();
-        let next = format!("GET /bytes/3 HTTP/1.1\r\nhost: x\r\n{NAMED}\r\n");
+        let next = format!("GET /bytes/3 HTTP/1.1\r\nhost: x\r\n{ENDPOINT}\r\n");
         stream.write_all(next.as_bytes()).await.unwrap();
-        assert_eq!(answer(&mut stream).await.0, 200);
+        assert_eq!(read_response(&mut stream).await.0, 200);
     }
 }
 
 /// A reset would discard the response before a client that is still sending could read it.
 #[tokio::test]
-async fn an_upload_that_nobody_takes_still_reads_its_answer() {
+async fn rejected_upload_still_receives_its_response() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let stream = TcpStream::connect(node.proxy).await.unwrap();
@@ -254,17 +254,18 @@ async fn an_upload_that_nobody_takes_still_reads_its_answer() {
 
 #[tokio::test]
 async fn a_client_that_waits_for_100_keeps_its_connection() {
-    let (node, _service, _agent) = path(&[]).await;
+    let (node, _service, _agent) = setup(&[]).await;
     let mut stream = TcpStream::connect(node.proxy).await.unwrap();
     for _ in 0..2 {
-        let head =
-            format!("POST / HTTP/1.1\r\nhost: x\r\n{NAMED}expect: 100-continue\r\ncontent-length: 4\r\n\r\n");
+        let head = format!(
+            "POST / HTTP/1.1\r\nhost: x\r\n{ENDPOINT}expect: 100-continue\r\ncontent-length: 4\r\n\r\n"
+        );
         stream.write_all(head.as_bytes()).await.unwrap();
         let mut interim = [0; 25];
         within("the 100", stream.read_exact(&mut interim)).await.unwrap();
         assert_eq!(&interim[..21], b"HTTP/1.1 100 Continue", "{:?}", String::from_utf8_lossy(&interim));
         stream.write_all(b"body").await.unwrap();
-        let (status, text) = answer(&mut stream).await;
+        let (status, text) = read_response(&mut stream).await;
         assert_eq!(status, 200, "{text}");
         assert!(text.to_ascii_lowercase().contains("connection: keep-alive"), "{text}");
     }
@@ -278,41 +279,51 @@ async fn a_client_that_waits_for_100_keeps_its_connection() {
 /// Prevents request smuggling, where the service reads the next client's request as the announced body.
 #[tokio::test]
 async fn a_body_on_an_upgrade_is_refused_and_the_connection_closed() {
-    let (node, service, _agent) = path(&[]).await;
+    let (node, service, _agent) = setup(&[]).await;
     let before = service.served();
     let upgrade = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-key: a\r\n";
     for framing in ["content-length: 5\r\n\r\nabcde", "transfer-encoding: chunked\r\n\r\n0\r\n\r\n"] {
-        let request = format!("GET /ws HTTP/1.1\r\nhost: x\r\n{NAMED}{upgrade}{framing}");
-        let next = format!("GET /smuggled HTTP/1.1\r\nhost: x\r\n{NAMED}\r\n");
-        let answers = raw(node.proxy, format!("{request}{next}").as_bytes()).await.unwrap();
-        assert!(answers.starts_with("HTTP/1.1 400") && answers.contains("upgrade_with_body"), "{answers}");
-        assert_eq!(answers.matches("HTTP/1.1").count(), 1, "{answers}");
+        let request = format!("GET /ws HTTP/1.1\r\nhost: x\r\n{ENDPOINT}{upgrade}{framing}");
+        let next = format!("GET /smuggled HTTP/1.1\r\nhost: x\r\n{ENDPOINT}\r\n");
+        let responses = raw(node.proxy, format!("{request}{next}").as_bytes()).await.unwrap();
+        assert!(
+            responses.starts_with("HTTP/1.1 400") && responses.contains("upgrade_with_body"),
+            "{responses}"
+        );
+        assert_eq!(responses.matches("HTTP/1.1").count(), 1, "{responses}");
     }
     assert_eq!(service.served(), before, "nothing of it reached the service");
 }
 
 /// CGI, WSGI and PHP map `X_Forwarded_For` and `X-Forwarded-For` to the same name.
 #[tokio::test]
-async fn header_names_with_an_underscore_are_dropped_unless_told_otherwise() {
+async fn header_names_with_an_underscore_follow_the_policy() {
     for (policy, expected) in [("drop", Some(false)), ("pass", Some(true)), ("reject", None)] {
-        let (node, _service, _agent) = path(&["--proxy.http.underscore-headers", policy]).await;
+        let (node, _service, _agent) = setup(&["--proxy.http.underscore-headers", policy]).await;
         let headers = [("x-piko-endpoint", "my-endpoint"), ("X_Forwarded_For", "1.2.3.4"), ("x-other", "y")];
-        let answer = get(node.proxy, "/", &headers).await.unwrap();
+        let response = get(node.proxy, "/", &headers).await.unwrap();
         match expected {
             Some(passed) => {
-                assert_eq!(answer.status, 200, "{policy}");
-                assert_eq!(answer.text().contains("x_forwarded_for"), passed, "{policy}: {}", answer.text());
-                assert!(answer.text().contains("x-other"));
+                assert_eq!(response.status, 200, "{policy}");
+                assert_eq!(
+                    response.text().contains("x_forwarded_for"),
+                    passed,
+                    "{policy}: {}",
+                    response.text()
+                );
+                assert!(response.text().contains("x-other"));
             }
-            None => assert_eq!((answer.status, answer.header("x-piko-error")), (400, "underscore_header")),
+            None => {
+                assert_eq!((response.status, response.header("x-piko-error")), (400, "underscore_header"))
+            }
         }
     }
 }
 
 /// docker and kubectl send `Content-Length: 0` with upgrades. That must not reset the tunnel stream.
 #[tokio::test]
-async fn an_upgrade_that_announces_an_empty_body_is_taken() {
-    let (node, _service, _agent) = path(&[]).await;
+async fn upgrade_with_an_empty_body_is_accepted() {
+    let (node, _service, _agent) = setup(&[]).await;
     let mut request = format!("ws://{}/ws", node.proxy).into_client_request().unwrap();
     request.headers_mut().insert("x-piko-endpoint", "my-endpoint".parse().unwrap());
     request.headers_mut().insert("content-length", "0".parse().unwrap());

@@ -20,8 +20,8 @@ fn agent_with(dir: &Path, node: &Node, listeners: &[String]) -> Program {
     let list: String = listeners.iter().map(|listener| format!("  - {listener}\n")).collect();
     let yaml = format!("listeners:\n{list}connect: {{url: 'http://{}'}}\n", node.upstream);
     std::fs::write(&file, yaml).unwrap();
-    let words = ["agent", "start", "--config.path", &file.display().to_string()];
-    Program::start(piko(), &words.map(str::to_owned))
+    let args = ["agent", "start", "--config.path", &file.display().to_string()];
+    Program::start(piko(), &args.map(str::to_owned))
 }
 
 /// Relays a Unix socket to a TCP address until the returned set is dropped.
@@ -41,12 +41,12 @@ fn socket_to(dir: &Path, to: SocketAddr) -> (PathBuf, JoinSet<()>) {
     (path, tasks)
 }
 
-fn seen(answer: &piko_test_support::client::HttpResponse) -> Value {
-    serde_json::from_slice(&answer.body).unwrap_or_else(|e| panic!("{e}: {}", answer.text()))
+fn seen(response: &piko_test_support::client::HttpResponse) -> Value {
+    serde_json::from_slice(&response.body).unwrap_or_else(|e| panic!("{e}: {}", response.text()))
 }
 
 #[tokio::test]
-async fn services_on_unix_sockets_and_below_paths_are_reached() {
+async fn unix_sockets_and_base_paths_are_reachable() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
@@ -69,8 +69,8 @@ async fn services_on_unix_sockets_and_below_paths_are_reached() {
     crate::walkthrough::websocket_echoes(node.proxy, "plain").await;
     // Clients cannot escape the base path.
     let outside = "GET /../secret HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: path\r\nConnection: close\r\n\r\n";
-    let answer = raw(node.proxy, outside.as_bytes()).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("path_outside_service"), "{answer}");
+    let response = raw(node.proxy, outside.as_bytes()).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 400") && response.contains("path_outside_service"), "{response}");
     // The TCP listener, checked by speaking HTTP over the byte stream.
     let mut client = TcpStream::connect(node.proxy).await.unwrap();
     let upgrade =
@@ -85,7 +85,7 @@ async fn services_on_unix_sockets_and_below_paths_are_reached() {
 
 /// Vite, Jupyter and Django accept only their own host name, and redirect clients to it.
 #[tokio::test]
-async fn a_service_is_called_by_its_own_name_and_answers_by_the_clients() {
+async fn host_is_rewritten_in_requests_and_restored_in_responses() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
@@ -96,11 +96,11 @@ async fn a_service_is_called_by_its_own_name_and_answers_by_the_clients() {
         while let Ok((mut stream, _)) = redirecting.accept().await {
             let mut head = [0; 4096];
             let _ = stream.read(&mut head).await;
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 302 Found\r\nLocation: http://{moved}/app/login\r\nSet-Cookie: a=1; Path=/app; \
                  Domain=127.0.0.1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
             );
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     }));
     let listeners = [
@@ -139,20 +139,20 @@ async fn a_service_is_called_by_its_own_name_and_answers_by_the_clients() {
         ("asis", format!("http://{moved}/app/login"), "a=1; Path=/app; Domain=127.0.0.1"),
     ] {
         let headers = [("x-piko-endpoint", endpoint), ("host", "shop.example")];
-        let answer = get(node.proxy, "/", &headers).await.unwrap();
-        assert_eq!((answer.header("location"), answer.header("set-cookie")), (location.as_str(), cookie));
+        let response = get(node.proxy, "/", &headers).await.unwrap();
+        assert_eq!((response.header("location"), response.header("set-cookie")), (location.as_str(), cookie));
     }
 }
 
 #[tokio::test]
-async fn the_flags_of_one_listener_say_its_host() {
+async fn host_header_flag_configures_a_single_listener() {
     let node = Node::start(piko(), &[], &[]);
     let service = Service::start("one").await;
     let url = format!("--connect.url=http://{}", node.upstream);
     let addr = service.addr.to_string();
-    let words =
+    let args =
         ["agent", "http", "my-endpoint", &addr, "--host-header", "service", "--rewrite-responses", &url];
-    let _agent = Program::start(piko(), &words.map(str::to_owned));
+    let _agent = Program::start(piko(), &args.map(str::to_owned));
     node.routes("my-endpoint", 200).await;
     let seen = seen(&get(node.proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap());
     assert_eq!(seen["headers"]["host"], json!([addr]));
@@ -160,7 +160,7 @@ async fn the_flags_of_one_listener_say_its_host() {
 
 /// docker exec, kubectl exec and headscale need bytes to flow both ways after the 101, with half-close.
 #[tokio::test]
-async fn any_protocol_may_be_switched_to_that_a_listener_permits() {
+async fn any_permitted_protocol_can_be_upgraded_to() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = cluster(piko(), 2, &[]).await;
     let [near, far] = &nodes[..] else { unreachable!("there are two") };
@@ -193,7 +193,7 @@ async fn any_protocol_may_be_switched_to_that_a_listener_permits() {
     let _agent = agent_with(dir.path(), near, &listeners);
     near.upstreams(2).await;
     far.routes("any", 200).await;
-    let ask = async |node: &Node, endpoint: &str, method: &str, protocol: &str| {
+    let upgrade_to = async |node: &Node, endpoint: &str, method: &str, protocol: &str| {
         let mut client = TcpStream::connect(node.proxy).await.unwrap();
         let head = format!("{method} /x HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: {endpoint}\r\n");
         let upgrade = format!("{head}Connection: Upgrade\r\nUpgrade: {protocol}\r\n\r\n");
@@ -220,21 +220,25 @@ async fn any_protocol_may_be_switched_to_that_a_listener_permits() {
             ("any", "GET", "h2c, derp"),
             ("some", "POST", "tcp"),
         ] {
-            let answer = ask(node, endpoint, method, protocol).await;
-            let text = String::from_utf8_lossy(&answer);
+            let response = upgrade_to(node, endpoint, method, protocol).await;
+            let text = String::from_utf8_lossy(&response);
             assert!(text.starts_with("HTTP/1.1 101") && text.ends_with("helloping"), "{protocol}: {text}");
         }
         // A protocol that is not permitted, or never supported, is forwarded as an ordinary request.
         for (endpoint, protocol) in [("some", "websocket"), ("any", "h2c"), ("any", "TLS/1.2")] {
-            let answer = ask(node, endpoint, "GET", protocol).await;
-            assert!(answer.starts_with(b"HTTP/1.1 200"), "{protocol}: {}", String::from_utf8_lossy(&answer));
+            let response = upgrade_to(node, endpoint, "GET", protocol).await;
+            assert!(
+                response.starts_with(b"HTTP/1.1 200"),
+                "{protocol}: {}",
+                String::from_utf8_lossy(&response)
+            );
         }
     }
 }
 
 /// Each failure's code reaches the client, the node's metrics and access log, and the agent's log, once, with a hint.
 #[tokio::test]
-async fn each_way_a_service_cannot_be_reached_has_its_code() {
+async fn each_connect_failure_has_its_own_code() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
@@ -258,9 +262,9 @@ async fn each_way_a_service_cannot_be_reached_has_its_code() {
         ("late", "/hold", (504, "service_timeout")),
     ] {
         for _ in 0..3 {
-            let answer = get(node.proxy, path, &[("x-piko-endpoint", endpoint)]).await.unwrap();
-            assert_eq!((answer.status, answer.header("x-piko-error")), expected, "{endpoint}");
-            assert!(answer.text().contains(expected.1), "{}", answer.text());
+            let response = get(node.proxy, path, &[("x-piko-endpoint", endpoint)]).await.unwrap();
+            assert_eq!((response.status, response.header("x-piko-error")), expected, "{endpoint}");
+            assert!(response.text().contains(expected.1), "{}", response.text());
         }
     }
     let upgrade = [("connection", "upgrade"), ("upgrade", "piko-tcp")];
@@ -283,8 +287,13 @@ async fn each_way_a_service_cannot_be_reached_has_its_code() {
     })
     .await;
     let log = agent.log();
-    let said = |code: &str| log.lines().filter(|line| line.contains("WARN") && line.contains(code)).count();
+    let warnings =
+        |code: &str| log.lines().filter(|line| line.contains("WARN") && line.contains(code)).count();
     // Once per listener.
-    assert_eq!((said("service_refused"), said("service_dns"), said("service_timeout")), (3, 1, 1), "{log}");
+    assert_eq!(
+        (warnings("service_refused"), warnings("service_dns"), warnings("service_timeout")),
+        (3, 1, 1),
+        "{log}"
+    );
     assert!(log.contains("instead of https://") && log.contains("http://no-such-host.invalid:1"), "{log}");
 }

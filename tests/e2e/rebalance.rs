@@ -18,7 +18,7 @@ async fn upstreams(nodes: &[Node]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn agents_that_all_came_to_one_node_are_spread() {
+async fn agents_on_one_node_are_rebalanced() {
     let flags = [
         "--upstream.rebalance.threshold=0.2",
         "--upstream.rebalance.shed-rate=0.5",
@@ -48,8 +48,8 @@ async fn agents_that_all_came_to_one_node_are_spread() {
         node.ready().await;
     }
     eventually("every node has its share", || async {
-        let answer = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
         (upstreams(&nodes).await == [3, 3, 3]).then_some(())
     })
     .await;

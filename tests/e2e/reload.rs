@@ -14,23 +14,23 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::piko;
 
 #[tokio::test]
-async fn a_reload_takes_the_log_and_names_what_needs_a_restart() {
+async fn reload_applies_the_log_level_and_lists_restart_keys() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("server.yaml");
     let write = |text: &str| std::fs::write(&file, text).unwrap();
     write("log: {level: info}\ngrace_period: 10s\n");
     let node = Node::start(piko(), &[], &["--config.path", file.to_str().unwrap()]);
     node.ready().await;
-    let said = |words: &'static str| {
+    let wait_for_log = |message: &'static str| {
         let log = || node.program.log();
-        eventually(words, move || {
-            let found = log().contains(words).then_some(());
+        eventually(message, move || {
+            let found = log().contains(message).then_some(());
             async move { found }
         })
     };
     write("log: {level: debug}\ngrace_period: 11s\ncluster: {secret: 0123456789abcdef0123456789abcdef}\n");
     node.program.signal("HUP");
-    said("these keys have changed since the start and need a restart").await;
+    wait_for_log("these keys have changed since the start and need a restart").await;
     assert!(
         node.program.log().contains("\"keys\":\"cluster.secret, grace_period\""),
         "{}",
@@ -40,20 +40,20 @@ async fn a_reload_takes_the_log_and_names_what_needs_a_restart() {
     // A malformed agent handshake is only logged at debug level.
     let nonsense = piko_test_support::client::raw(node.upstream, b"nonsense\r\n\r\n").await;
     drop(nonsense);
-    said("\"level\":\"DEBUG\"").await;
+    wait_for_log("\"level\":\"DEBUG\"").await;
     write("log: {level: loud}\n");
     node.program.signal("HUP");
-    said("configuration refused, nothing changed").await;
+    wait_for_log("configuration refused, nothing changed").await;
     // A full disk can leave an empty file. Applying the defaults would disable authentication on every port.
     write("");
     node.program.signal("HUP");
-    said("the file says nothing any more").await;
+    wait_for_log("the file says nothing any more").await;
 }
 
 /// A JavaScript plugin takes half a minute to compile, which must not delay SIGTERM. A FIFO without a writer simulates
 /// it.
 #[tokio::test]
-async fn a_node_leaves_while_a_reload_compiles() {
+async fn node_shuts_down_while_a_reload_compiles() {
     let dir = tempfile::tempdir().unwrap();
     let (file, slow) = (dir.path().join("server.yaml"), dir.path().join("slow.wasm"));
     assert!(run(Path::new("mkfifo"), &[slow.to_str().unwrap()]).status.success());
@@ -72,7 +72,7 @@ async fn a_node_leaves_while_a_reload_compiles() {
 
 /// Changes apply from the next request, even on open connections, and no tunnel is closed.
 #[tokio::test]
-async fn a_reload_takes_keys_domains_and_times_at_once_or_nothing() {
+async fn reload_applies_keys_domains_and_timeouts_atomically() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("server.yaml");
     let write = |text: &str| std::fs::write(&file, text).unwrap();
@@ -86,33 +86,39 @@ async fn a_reload_takes_keys_domains_and_times_at_once_or_nothing() {
     let stream = tokio::net::TcpStream::connect(node.proxy).await.unwrap();
     let (mut kept, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let mut ask = async |host: &str, path: &str| {
+    let mut status_of = async |host: &str, path: &str| {
         let request = http::Request::get(path).header("host", host).body(Empty::<Bytes>::new()).unwrap();
-        let asking = async {
-            let answer = kept.send_request(request).await.unwrap();
-            let status = answer.status().as_u16();
-            answer.into_body().collect().await.unwrap();
+        let exchange = async {
+            let response = kept.send_request(request).await.unwrap();
+            let status = response.status().as_u16();
+            response.into_body().collect().await.unwrap();
             kept.ready().await.unwrap();
             status
         };
-        within("an answer on the kept connection", asking).await
+        within("an answer on the kept connection", exchange).await
     };
     let reloaded = async |times: usize| {
         let count = || node.program.log().matches("\"message\":\"reloaded\"").count();
         eventually("it is reloaded", || async { (count() == times).then_some(()) }).await;
     };
-    assert_eq!((ask("shop.one.example", "/").await, ask("shop.two.example", "/").await), (200, 400));
+    assert_eq!(
+        (status_of("shop.one.example", "/").await, status_of("shop.two.example", "/").await),
+        (200, 400)
+    );
 
     write("proxy: {domains: [two.example], timeout: 300ms}\n");
     node.program.signal("HUP");
     reloaded(1).await;
-    assert_eq!((ask("shop.one.example", "/").await, ask("shop.two.example", "/").await), (400, 200));
-    assert_eq!(ask("shop.two.example", "/hold").await, 504);
+    assert_eq!(
+        (status_of("shop.one.example", "/").await, status_of("shop.two.example", "/").await),
+        (400, 200)
+    );
+    assert_eq!(status_of("shop.two.example", "/hold").await, 504);
 
     write("proxy: {domains: [two.example], auth: {hmac_secret_key: 0123456789abcdef0123456789abcdef}}\n");
     node.program.signal("HUP");
     reloaded(2).await;
-    assert_eq!(ask("shop.two.example", "/").await, 401);
+    assert_eq!(status_of("shop.two.example", "/").await, 401);
 
     write("proxy: {domains: [two.example]}\nplugins: [{name: none, path: none.wasm}]\n");
     node.program.signal("HUP");
@@ -120,7 +126,7 @@ async fn a_reload_takes_keys_domains_and_times_at_once_or_nothing() {
         node.program.log().contains("configuration refused, nothing changed").then_some(())
     })
     .await;
-    assert_eq!(ask("shop.two.example", "/").await, 401, "the keys are those of before");
+    assert_eq!(status_of("shop.two.example", "/").await, 401, "the keys are those of before");
     assert!(!node.program.log().contains("need a restart"), "{}", node.program.log());
 
     // A file truncated halfway, as by a full disk.
@@ -130,13 +136,13 @@ async fn a_reload_takes_keys_domains_and_times_at_once_or_nothing() {
         node.program.log().contains("proxy.auth has no key any more").then_some(())
     })
     .await;
-    assert_eq!(ask("shop.two.example", "/").await, 401);
+    assert_eq!(status_of("shop.two.example", "/").await, 401);
     assert_eq!(node.program.log().matches("agent connected").count(), 1);
 }
 
 /// An admin port without authentication accepts no commands.
 #[tokio::test]
-async fn a_reload_by_the_admin_port_needs_a_token() {
+async fn reload_via_the_admin_port_needs_a_token() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("server.yaml");
     let write = |text: &str| std::fs::write(&file, text).unwrap();
@@ -144,16 +150,16 @@ async fn a_reload_by_the_admin_port_needs_a_token() {
     write("proxy: {domains: [one.example]}\n");
     let open = Node::start(piko(), &[], &["--config.path", config]);
     open.ready().await;
-    let ask = |node: &Node, token: Option<&str>| {
+    let reload = |node: &Node, token: Option<&str>| {
         let url = format!("http://{}", node.admin);
-        let mut words = vec!["reload", "--server.url", &url];
-        words.extend(token.iter().flat_map(|token| ["--token-file", token]));
-        let output = run(piko(), &words);
-        let said = [&output.stdout[..], &output.stderr[..]].concat();
-        (output.status.code(), String::from_utf8_lossy(&said).into_owned())
+        let mut args = vec!["reload", "--server.url", &url];
+        args.extend(token.iter().flat_map(|token| ["--token-file", token]));
+        let output = run(piko(), &args);
+        let printed = [&output.stdout[..], &output.stderr[..]].concat();
+        (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
     };
-    let (code, said) = ask(&open, None);
-    assert!(code == Some(77) && said.contains("set admin.auth"), "{code:?} {said}");
+    let (code, printed) = reload(&open, None);
+    assert!(code == Some(77) && printed.contains("set admin.auth"), "{code:?} {printed}");
 
     let key = "0123456789abcdef0123456789abcdef";
     let flag = format!("--admin.auth.hmac-secret-key={key}");
@@ -164,29 +170,29 @@ async fn a_reload_by_the_admin_port_needs_a_token() {
     let made = run(piko(), &["token", "new", "--admin", "--key-file", key_file, "--out", token]);
     assert!(made.status.success(), "{made:?}");
     eventually("the node answers", || async { get(node.proxy, "/", &[]).await.ok() }).await;
-    assert_eq!(ask(&node, None).0, Some(77));
+    assert_eq!(reload(&node, None).0, Some(77));
     let (proxy, shop) = (node.proxy, [("host", "shop.two.example")]);
     let code_of = async || get(proxy, "/", &shop).await.unwrap().header("x-piko-error").to_owned();
     assert_eq!(code_of().await, "missing_endpoint");
     write("proxy: {domains: [two.example]}\ngrace_period: 9s\n");
-    let (code, said) = ask(&node, Some(token));
+    let (code, printed) = reload(&node, Some(token));
     assert!(
-        code == Some(0) && said == "reloaded; these keys need a restart: grace_period\n",
-        "{code:?} {said}"
+        code == Some(0) && printed == "reloaded; these keys need a restart: grace_period\n",
+        "{code:?} {printed}"
     );
     assert_eq!(code_of().await, "endpoint_unknown");
     write("proxy: {timeout: soon}\n");
-    let (code, said) = ask(&node, Some(token));
+    let (code, printed) = reload(&node, Some(token));
     assert!(
-        code == Some(1) && said.contains("422") && said.contains("server.yaml:1:18: proxy.timeout"),
-        "{code:?} {said}"
+        code == Some(1) && printed.contains("422") && printed.contains("server.yaml:1:18: proxy.timeout"),
+        "{code:?} {printed}"
     );
     assert_eq!(code_of().await, "endpoint_unknown", "nothing has changed");
 }
 
 /// A node that is still waiting for its keys must accept a reload.
 #[tokio::test]
-async fn a_wrong_address_of_a_key_server_is_mended_by_a_reload() {
+async fn reload_fixes_a_wrong_jwks_endpoint() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("server.yaml");
     let key = "0123456789abcdef0123456789abcdef";
@@ -215,7 +221,7 @@ async fn a_wrong_address_of_a_key_server_is_mended_by_a_reload() {
 
 /// A leaked key must not stay valid until the cache expires, up to an hour later.
 #[tokio::test]
-async fn a_withdrawn_key_ends_with_a_reload() {
+async fn reload_revokes_a_withdrawn_key() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name).display().to_string();
     for key in ["old", "new"] {
@@ -238,7 +244,7 @@ async fn a_withdrawn_key_ends_with_a_reload() {
 
 /// SIGHUP must not kill the process while it is still parsing its arguments and configuration.
 #[tokio::test]
-async fn a_reload_that_comes_with_the_start_ends_no_node() {
+async fn sighup_during_startup_does_not_kill_the_node() {
     let dir = tempfile::tempdir().unwrap();
     let pipe = dir.path().join("server.yaml");
     let made = std::process::Command::new("mkfifo").arg(&pipe).status().unwrap();

@@ -15,7 +15,7 @@ use crate::piko;
 /// Pingora's read timeout for a request head, plus a margin.
 const DROPPED_WITHIN: std::time::Duration = std::time::Duration::from_secs(75);
 
-async fn path() -> (Node, Service, Program) {
+async fn setup() -> (Node, Service, Program) {
     let node = Node::start(piko(), &[], &["--cluster.secret=a-secret-of-the-tests"]);
     let service = Service::start("one").await;
     node.ready().await;
@@ -68,7 +68,7 @@ fn garbage() -> Vec<(&'static str, Vec<u8>)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_neither_stops_a_node_nor_grows_it() {
-    let (node, _service, agent) = path().await;
+    let (node, _service, agent) = setup().await;
     let send = async || {
         for (port, addr) in ports(&node) {
             for (what, bytes) in garbage() {
@@ -76,8 +76,8 @@ async fn garbage_neither_stops_a_node_nor_grows_it() {
                 // The node may close before it has read everything.
                 let _ = stream.write_all(&bytes).await;
                 let _ = stream.shutdown().await;
-                let mut answer = Vec::new();
-                let read = tokio::time::timeout(DROPPED_WITHIN, stream.read_to_end(&mut answer)).await;
+                let mut response = Vec::new();
+                let read = tokio::time::timeout(DROPPED_WITHIN, stream.read_to_end(&mut response)).await;
                 assert!(read.is_ok(), "{port} keeps a connection that sent {what}");
             }
         }
@@ -98,8 +98,8 @@ async fn garbage_neither_stops_a_node_nor_grows_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn half_a_request_is_dropped_within_a_limit() {
-    let (node, _service, _agent) = path().await;
+async fn incomplete_request_times_out_on_every_port() {
+    let (node, _service, _agent) = setup().await;
     let mut waiting = tokio::task::JoinSet::new();
     for (port, addr) in ports(&node) {
         for _ in 0..20 {
@@ -107,16 +107,16 @@ async fn half_a_request_is_dropped_within_a_limit() {
                 let mut stream = TcpStream::connect(addr).await.unwrap();
                 let half = b"GET /piko/v1/tunnel HTTP/1.1\r\nHost: x\r\nX-Half";
                 let _ = stream.write_all(half).await;
-                let mut answer = Vec::new();
-                let read = tokio::time::timeout(DROPPED_WITHIN, stream.read_to_end(&mut answer)).await;
+                let mut response = Vec::new();
+                let read = tokio::time::timeout(DROPPED_WITHIN, stream.read_to_end(&mut response)).await;
                 assert!(read.is_ok(), "{port} keeps half a request for ever");
             });
         }
     }
     eventually("others are served meanwhile", || async {
-        let answer =
+        let response =
             raw(node.proxy, b"GET / HTTP/1.1\r\nHost: my-endpoint.x\r\nConnection: close\r\n\r\n").await;
-        answer.ok().filter(|answer| answer.contains(" 200 "))
+        response.ok().filter(|response| response.contains(" 200 "))
     })
     .await;
     while let Some(done) = waiting.join_next().await {
@@ -126,7 +126,7 @@ async fn half_a_request_is_dropped_within_a_limit() {
 
 /// The timeout covers the whole head, not the gap between bytes, on first and later requests alike.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_head_that_trickles_is_cut_and_a_quiet_connection_is_not() {
+async fn trickled_head_times_out_but_a_slow_response_does_not() {
     let flags = ["--proxy.http.read-header-timeout=2s", "--proxy.http.idle-timeout=3s"];
     let node = Node::start(piko(), &[], &flags);
     node.ready().await;
@@ -136,12 +136,12 @@ async fn a_head_that_trickles_is_cut_and_a_quiet_connection_is_not() {
     let trickle = async |stream: &mut TcpStream| {
         let began = std::time::Instant::now();
         stream.write_all(b"GET / HTTP/1.1\r\nX-Slow: ").await.unwrap();
-        let mut answer = [0];
+        let mut response = [0];
         loop {
             if stream.write_all(b"x").await.is_err() {
                 return began.elapsed();
             }
-            match tokio::time::timeout(Duration::from_millis(100), stream.read(&mut answer)).await {
+            match tokio::time::timeout(Duration::from_millis(100), stream.read(&mut response)).await {
                 Ok(Ok(0) | Err(_)) => return began.elapsed(),
                 Ok(Ok(_)) | Err(_) => assert!(began.elapsed() < DROPPED_WITHIN, "it trickles for ever"),
             }
@@ -161,20 +161,20 @@ async fn a_head_that_trickles_is_cut_and_a_quiet_connection_is_not() {
 }
 
 #[tokio::test]
-async fn refused_handshakes_are_http_answers_that_say_why() {
-    let (node, _service, _agent) = path().await;
-    let ask =
+async fn rejected_handshakes_get_an_explanatory_response() {
+    let (node, _service, _agent) = setup().await;
+    let handshake =
         async |head: &str| raw(node.upstream, format!("{head}\r\nHost: x\r\n\r\n").as_bytes()).await.unwrap();
-    let elsewhere = ask("GET / HTTP/1.1").await;
+    let elsewhere = handshake("GET / HTTP/1.1").await;
     assert!(elsewhere.starts_with("HTTP/1.1 404") && elsewhere.contains("/piko/v1/tunnel"), "{elsewhere}");
-    let method = ask("POST /piko/v1/tunnel HTTP/1.1").await;
+    let method = handshake("POST /piko/v1/tunnel HTTP/1.1").await;
     assert!(method.starts_with("HTTP/1.1 405"), "{method}");
-    let plain = ask("GET /piko/v1/tunnel HTTP/1.1").await;
+    let plain = handshake("GET /piko/v1/tunnel HTTP/1.1").await;
     assert!(plain.starts_with("HTTP/1.1 426") && plain.contains("piko-tunnel"), "{plain}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_hundred_endpoints_of_one_agent() {
+async fn one_agent_serves_a_hundred_endpoints() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -186,8 +186,8 @@ async fn a_hundred_endpoints_of_one_agent() {
     .await;
     for n in 0..100 {
         let name = format!("endpoint-{n}");
-        let answer =
+        let response =
             piko_test_support::client::get(node.proxy, "/", &[("x-piko-endpoint", &name)]).await.unwrap();
-        assert_eq!(answer.status, 200, "{name}");
+        assert_eq!(response.status, 200, "{name}");
     }
 }

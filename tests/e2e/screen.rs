@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use piko_test_support::client::{get, send};
-use piko_test_support::program::{ByShell, Node, Program, run};
+use piko_test_support::program::{Node, Program, ShellWrapper, run};
 use piko_test_support::service::Service;
 use piko_test_support::{eventually, free_addr, within};
 use serde_json::Value;
@@ -12,8 +12,8 @@ use tokio::net::TcpStream;
 
 use crate::piko;
 
-fn start(node: &Node, words: &[&str]) -> Program {
-    let mut all: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+fn start(node: &Node, args: &[&str]) -> Program {
+    let mut all: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
     all.push(format!("--connect.url=http://{}", node.upstream));
     Program::start(piko(), &all)
 }
@@ -39,7 +39,7 @@ async fn an_endpoint_without_a_name_gets_one() {
 }
 
 #[tokio::test]
-async fn a_folder_is_served_to_who_logs_in() {
+async fn served_directory_requires_basic_auth() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let dir = tempfile::tempdir().unwrap();
@@ -50,29 +50,33 @@ async fn a_folder_is_served_to_who_logs_in() {
     std::fs::write(dir.path().join("outside"), "not served").unwrap();
     std::fs::write(site.join(".env"), "not served").unwrap();
     let (site, login) = (site.display().to_string(), dir.path().join("login").display().to_string());
-    let words = ["agent", "http", "site", "--serve", &site, "--basic-auth-file", &login];
-    let agent = start(&node, &words);
+    let args = ["agent", "http", "site", "--serve", &site, "--basic-auth-file", &login];
+    let agent = start(&node, &args);
     node.routes("site", 401).await;
-    let ask = |path: &'static str, more: &[(&'static str, &'static str)]| {
+    let fetch = |path: &'static str, more: &[(&'static str, &'static str)]| {
         let headers = [&[("x-piko-endpoint", "site")], more].concat();
         let proxy = node.proxy;
         async move { get(proxy, path, &headers).await.unwrap() }
     };
     for more in [&[][..], &[("authorization", "Basic bWU6d3Jvbmc=")], &[("accept", "text/html")]] {
-        let refused = ask("/", more).await;
+        let refused = fetch("/", more).await;
         assert_eq!((refused.status, refused.header("x-piko-error")), (401, "login_required"), "{more:?}");
         assert!(refused.header("www-authenticate").starts_with("Basic realm="), "{more:?}");
     }
     let good = ("authorization", "Basic bWU6c2VjcmV0IHdvcmQ=");
-    let page = ask("/", &[good]).await;
+    let page = fetch("/", &[good]).await;
     assert_eq!((page.status, page.text()), (200, "<h1>hello</h1>".to_owned()));
     assert_eq!(page.header("content-type"), "text/html; charset=utf-8");
-    assert_eq!(ask("/nothing", &[good]).await.status, 404);
-    let parts = ask("/", &[good, ("range", "bytes=0-1,4-5")]).await;
+    assert_eq!(fetch("/nothing", &[good]).await.status, 404);
+    let parts = fetch("/", &[good, ("range", "bytes=0-1,4-5")]).await;
     assert_eq!((parts.status, parts.text()), (200, "<h1>hello</h1>".to_owned()), "it was 416");
     for path in ["/../outside", "/%2e%2e/outside", "/..%2foutside", "/.env"] {
-        let answer = ask(path, &[good]).await;
-        assert!(answer.status != 200 && !answer.text().contains("not served"), "{path}: {}", answer.status);
+        let response = fetch(path, &[good]).await;
+        assert!(
+            response.status != 200 && !response.text().contains("not served"),
+            "{path}: {}",
+            response.status
+        );
     }
     assert!(!agent.log().contains("secret word"), "{}", agent.log());
     let missing = run(piko(), &["agent", "http", "--serve", "/does/not/exist"]);
@@ -81,11 +85,11 @@ async fn a_folder_is_served_to_who_logs_in() {
 
 /// Ignoring any of these would silently leave the service unprotected.
 #[tokio::test]
-async fn an_agent_that_would_not_ask_for_the_login_it_was_given_does_not_start() {
+async fn unusable_basic_auth_prevents_startup() {
     let dir = tempfile::tempdir().unwrap();
     let empty = dir.path().join("login").display().to_string();
     std::fs::write(&empty, "\n").unwrap();
-    for (words, login, said) in [
+    for (args, login, expected) in [
         (
             &["agent", "http", "web", "4000", "--basic-auth-file", &empty][..],
             None,
@@ -96,24 +100,24 @@ async fn an_agent_that_would_not_ask_for_the_login_it_was_given_does_not_start()
         (&["agent", "http", "web", "4000"], Some("anna:$apr1$a$b"), "is an htpasswd hash"),
         (&["agent", "--endpoints=web/4000"], Some("me:secret"), "PIKO_BASIC_AUTH: is for `piko agent http`"),
     ] {
-        let words: Vec<String> = words.iter().map(ToString::to_string).collect();
+        let args: Vec<String> = args.iter().map(ToString::to_string).collect();
         let login: Vec<_> = login.map(|login| ("PIKO_BASIC_AUTH", login.to_owned())).into_iter().collect();
-        let mut agent = Program::start_with(piko(), &words, &login);
-        assert_eq!(agent.ended("the agent").await.code(), Some(78), "{words:?}: {}", agent.log());
-        assert!(agent.log().contains(said), "{words:?}: {}", agent.log());
+        let mut agent = Program::start_with(piko(), &args, &login);
+        assert_eq!(agent.ended("the agent").await.code(), Some(78), "{args:?}: {}", agent.log());
+        assert!(agent.log().contains(expected), "{args:?}: {}", agent.log());
     }
 }
 
 #[tokio::test]
-async fn a_folder_is_served_without_a_temporary_folder() {
+async fn directory_is_served_without_a_temp_dir() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let dir = tempfile::tempdir().unwrap();
     let large: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 251) as u8).collect();
     std::fs::write(dir.path().join("large"), &large).unwrap();
     let (site, url) = (dir.path().display().to_string(), format!("--connect.url=http://{}", node.upstream));
-    let words = ["agent", "http", "site", "--serve", &site, &url].map(str::to_owned);
-    let _agent = Program::start_with(piko(), &words, &[("TMPDIR", format!("{site}/missing"))]);
+    let args = ["agent", "http", "site", "--serve", &site, &url].map(str::to_owned);
+    let _agent = Program::start_with(piko(), &args, &[("TMPDIR", format!("{site}/missing"))]);
     node.routes("site", 404).await;
     let headers = [("x-piko-endpoint", "site")];
     assert!(get(node.proxy, "/large", &headers).await.unwrap().body == large);
@@ -124,7 +128,7 @@ async fn a_folder_is_served_without_a_temporary_folder() {
 }
 
 #[tokio::test]
-async fn an_agent_leaves_well_when_its_terminal_is_closed() {
+async fn agent_drains_when_its_terminal_closes() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let dir = tempfile::tempdir().unwrap();
@@ -145,12 +149,12 @@ async fn an_agent_leaves_well_when_its_terminal_is_closed() {
 
 /// Exiting with 0 on SIGHUP would look deliberate to systemd, which would not restart the agent.
 #[tokio::test]
-async fn a_service_that_is_told_to_reload_goes_on() {
+async fn daemonized_agent_survives_sighup() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let (program, url) = (piko().display().to_string(), format!("--connect.url=http://{}", node.upstream));
-    let words = ["env", "--default-signal=HUP", &program, "agent", "--endpoints=a/localhost:1", &url];
-    let agent = Program::start(Path::new("setsid"), &words.map(str::to_owned));
+    let args = ["env", "--default-signal=HUP", &program, "agent", "--endpoints=a/localhost:1", &url];
+    let agent = Program::start(Path::new("setsid"), &args.map(str::to_owned));
     node.upstreams(1).await;
     agent.signal("HUP");
     eventually("it says what helps", || async { agent.log().contains("restart this process").then_some(()) })
@@ -159,17 +163,18 @@ async fn a_service_that_is_told_to_reload_goes_on() {
 }
 
 #[tokio::test]
-async fn downloads_that_take_every_descriptor_do_not_end_an_agent() {
+async fn agent_survives_downloads_that_exhaust_its_fds() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("index.html"), "here").unwrap();
     std::fs::File::create(dir.path().join("large")).unwrap().set_len(1 << 30).unwrap();
-    let few = ByShell::new(piko(), "ulimit -n 40 && ulimit -S -n 30 && export TOKIO_WORKER_THREADS=1 &&", "");
+    let limited =
+        ShellWrapper::new(piko(), "ulimit -n 40 && ulimit -S -n 30 && export TOKIO_WORKER_THREADS=1 &&", "");
     let site = dir.path().display().to_string();
-    let mut words = ["agent", "http", "site", "--serve", &site].map(str::to_owned).to_vec();
-    words.push(format!("--connect.url=http://{}", node.upstream));
-    let agent = Program::start(&few.path, &words);
+    let mut args = ["agent", "http", "site", "--serve", &site].map(str::to_owned).to_vec();
+    args.push(format!("--connect.url=http://{}", node.upstream));
+    let agent = Program::start(&limited.path, &args);
     node.routes("site", 200).await;
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", agent.pid())).unwrap();
     let files = limits.lines().find(|line| line.starts_with("Max open files")).unwrap();
@@ -192,13 +197,13 @@ async fn downloads_that_take_every_descriptor_do_not_end_an_agent() {
 
 /// On a terminal, the agent prints the public URLs that the node reports. script(1) provides the terminal.
 #[tokio::test]
-async fn an_agent_shows_the_url_that_its_node_tells() {
+async fn agent_prints_the_public_url_from_its_node() {
     let node = Node::start(piko(), &[], &["--proxy.public-url=https://*.tunnel.example.com"]);
     node.ready().await;
     let service = Service::start("one").await;
-    let at_a_terminal = |words: String| {
+    let at_a_terminal = |args: String| {
         let mut command = std::process::Command::new("script");
-        let line = format!("exec {} {words}", piko().display());
+        let line = format!("exec {} {args}", piko().display());
         command.args(["-q", "-e", "-c", &line, "/dev/null"]).stdin(std::process::Stdio::null());
         command.stdout(std::process::Stdio::piped()).spawn().unwrap()
     };
@@ -215,41 +220,44 @@ async fn an_agent_shows_the_url_that_its_node_tells() {
         .status()
         .unwrap();
     assert!(ended.success());
-    let said = read(child);
+    let printed = read(child);
     let line = format!("  https://shop.tunnel.example.com → http://{}\n", service.addr);
-    assert!(said.contains(&line) && said.contains("Try: curl https://shop.tunnel.example.com\n"), "{said}");
-    assert!(said.contains('\u{2588}'), "the URL as a QR code, too: {said}");
-    assert!(said.contains("Ctrl-C once more ends them"), "said at the first signal: {said}");
-    let again = said.lines().filter(|line| line.contains("INFO") && !line.contains(" request"));
-    assert_eq!(again.count(), 0, "said once, in words: {said}");
+    assert!(
+        printed.contains(&line) && printed.contains("Try: curl https://shop.tunnel.example.com\n"),
+        "{printed}"
+    );
+    assert!(printed.contains('\u{2588}'), "the URL as a QR code, too: {printed}");
+    assert!(printed.contains("Ctrl-C once more ends them"), "said at the first signal: {printed}");
+    let again = printed.lines().filter(|line| line.contains("INFO") && !line.contains(" request"));
+    assert_eq!(again.count(), 0, "said once, in words: {printed}");
 
     let nobody = free_addr();
     let child =
         at_a_terminal(format!("agent http shop 1 --connect.url=http://{nobody} --connect.timeout=1s"));
-    let said = read(child);
-    let words = format!(
+    let printed = read(child);
+    let expected = format!(
         "Not connected: connect to http://{nobody}/: Connection refused (os error 111) (nobody listens there: is the node \
          running, is the port right?)\n  try 1 failed; the next one in "
     );
-    assert!(said.contains(&words), "{said}");
+    assert!(printed.contains(&expected), "{printed}");
 }
 
 /// A library's error says what failed, but not how to fix it.
 #[tokio::test]
-async fn what_keeps_an_agent_out_is_said_with_a_cure() {
+async fn connect_errors_include_a_hint() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
-    let says = |url: String| {
+    let stderr_for = |url: String| {
         let output = run(piko(), &["agent", "http", "a", "1", "--connect.timeout=1s", "--connect.url", &url]);
         assert!(!output.status.success());
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
-    for (url, cure) in [
+    for (url, hint) in [
         (format!("http://{}", node.proxy), "that port is for clients"),
         (format!("http://{}", node.admin), "that port takes no agents"),
         (format!("https://{}", node.upstream), "the port speaks no TLS: write http://"),
     ] {
-        let said = says(url.clone());
-        assert!(said.contains(cure), "{url}: {said}");
+        let printed = stderr_for(url.clone());
+        assert!(printed.contains(hint), "{url}: {printed}");
     }
 }

@@ -23,13 +23,13 @@ async fn sigterm_to_one_of_two_agents_loses_nothing() {
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
     let _stays = agent(piko(), node.upstream, &endpoint, &[]);
-    let mut goes = agent(piko(), node.upstream, &endpoint, &[]);
+    let mut stopping = agent(piko(), node.upstream, &endpoint, &[]);
     node.upstreams(2).await;
     let proxy = node.proxy;
     let load = Load::start(16, move || proxy);
     load.more(200).await;
-    goes.signal("TERM");
-    assert!(goes.ended("the agent stops").await.success(), "{}", goes.log());
+    stopping.signal("TERM");
+    assert!(stopping.ended("the agent stops").await.success(), "{}", stopping.log());
     load.more(200).await;
     load.assert_nothing_failed().await;
 }
@@ -40,46 +40,47 @@ async fn sigterm_to_the_only_agent_while_its_successor_starts_loses_nothing() {
     node.ready().await;
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
-    let mut goes = agent(piko(), node.upstream, &endpoint, &[]);
+    let mut stopping = agent(piko(), node.upstream, &endpoint, &[]);
     node.routes("my-endpoint", 200).await;
     let proxy = node.proxy;
     let load = Load::start(8, move || proxy);
     load.more(100).await;
-    goes.signal("TERM");
-    assert!(goes.ended("the agent stops").await.success());
-    let _comes = agent(piko(), node.upstream, &endpoint, &[]);
+    stopping.signal("TERM");
+    assert!(stopping.ended("the agent stops").await.success());
+    let _successor = agent(piko(), node.upstream, &endpoint, &[]);
     load.more(100).await;
     load.assert_nothing_failed().await;
 }
 
 /// A webhook endpoint gets a request every few minutes, and the next one may arrive while its agent reconnects.
 #[tokio::test]
-async fn the_first_request_for_long_waits_for_an_agent_that_reconnects() {
+async fn request_to_an_idle_endpoint_waits_for_a_reconnecting_agent() {
     let node = Node::start(piko(), &[], &["--proxy.endpoint-grace=20s"]);
     node.ready().await;
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
-    let mut goes = agent(piko(), node.upstream, &endpoint, &[]);
+    let mut stopping = agent(piko(), node.upstream, &endpoint, &[]);
     node.upstreams(1).await;
-    goes.signal("TERM");
-    assert!(goes.ended("the agent stops").await.success());
+    stopping.signal("TERM");
+    assert!(stopping.ended("the agent stops").await.success());
     node.upstreams(0).await;
-    let (answer, _comes) = tokio::join!(get(node.proxy, "/", &[("x-piko-endpoint", "my-endpoint")]), async {
-        agent(piko(), node.upstream, &endpoint, &[])
-    });
-    assert_eq!(answer.unwrap().status, 200);
+    let (response, _successor) =
+        tokio::join!(get(node.proxy, "/", &[("x-piko-endpoint", "my-endpoint")]), async {
+            agent(piko(), node.upstream, &endpoint, &[])
+        });
+    assert_eq!(response.unwrap().status, 200);
 }
 
 /// The connection closes after the response. Without `Connection: close`, the client's next request would be lost.
 #[tokio::test]
-async fn a_client_reads_that_a_node_which_began_to_leave_keeps_no_connection() {
+async fn in_flight_response_gets_connection_close_on_shutdown() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.routes("my-endpoint", 200).await;
     let proxy = node.proxy;
-    let asked = tokio::spawn(async move {
+    let pending = tokio::spawn(async move {
         raw(proxy, b"GET /slow/1500 HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: my-endpoint\r\n\r\n").await
     });
     eventually("the request is under way", || async {
@@ -87,8 +88,11 @@ async fn a_client_reads_that_a_node_which_began_to_leave_keeps_no_connection() {
     })
     .await;
     node.program.signal("TERM");
-    let answer = asked.await.unwrap().unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200 ") && answer.contains("Connection: close\r\n"), "{answer}");
+    let response = pending.await.unwrap().unwrap();
+    assert!(
+        response.starts_with("HTTP/1.1 200 ") && response.contains("Connection: close\r\n"),
+        "{response}"
+    );
 }
 
 /// Restarts the nodes in turn, ten times, while clients use the others. Agents connect through NGINX.
@@ -107,8 +111,8 @@ async fn rolling_restarts_of_three_nodes_lose_nothing() {
         node.routes("my-endpoint", 200).await;
     }
     // Acts like a load balancer that honors /ready: it skips the node that is shutting down.
-    let leaving = Arc::new(AtomicUsize::new(usize::MAX));
-    let (skip, turn) = (leaving.clone(), AtomicUsize::new(0));
+    let draining = Arc::new(AtomicUsize::new(usize::MAX));
+    let (skip, turn) = (draining.clone(), AtomicUsize::new(0));
     let proxies: Vec<_> = nodes.iter().map(|node| node.proxy).collect();
     let load = Load::start(8, move || {
         loop {
@@ -123,24 +127,24 @@ async fn rolling_restarts_of_three_nodes_lose_nothing() {
         load.more(50).await;
         nodes[n].program.signal("TERM");
         eventually("the node is not ready", || async {
-            let answer = get(nodes[n].admin, "/ready", &[]).await;
-            (!answer.is_ok_and(|answer| answer.status == 200)).then_some(())
+            let response = get(nodes[n].admin, "/ready", &[]).await;
+            (!response.is_ok_and(|response| response.status == 200)).then_some(())
         })
         .await;
-        leaving.store(n, SeqCst);
+        draining.store(n, SeqCst);
         assert!(nodes[n].program.ended("the node stops").await.success(), "{}", nodes[n].program.log());
         load.more(50).await;
         nodes[n].restart();
         nodes[n].ready().await;
         nodes[n].routes("my-endpoint", 200).await;
-        leaving.store(usize::MAX, SeqCst);
+        draining.store(usize::MAX, SeqCst);
     }
     load.assert_nothing_failed().await;
 }
 
 /// A node's leave message may overtake the end of its last response. Freezing the receiver queues up both.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_answer_of_a_node_that_leaves_is_read_to_its_end() {
+async fn last_response_of_a_departing_node_is_delivered() {
     let mut nodes = cluster(piko(), 2, &["--grace-period=2s"]).await;
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
@@ -148,7 +152,7 @@ async fn the_last_answer_of_a_node_that_leaves_is_read_to_its_end() {
     nodes[0].routes("my-endpoint", 200).await;
     let proxy = nodes[0].proxy;
     // A POST is never retried.
-    let asked = tokio::spawn(async move {
+    let pending = tokio::spawn(async move {
         send(proxy, "POST", "/slow/700", &[("x-piko-endpoint", "my-endpoint")], Bytes::new()).await
     });
     eventually("the request is under way", || async {
@@ -159,12 +163,12 @@ async fn the_last_answer_of_a_node_that_leaves_is_read_to_its_end() {
     nodes[0].program.signal("STOP");
     assert!(nodes[1].program.ended("the node stops").await.success());
     nodes[0].program.signal("CONT");
-    let answer = asked.await.unwrap().unwrap();
-    assert_eq!((answer.status, answer.text()), (200, "one".into()), "{}", nodes[0].program.log());
+    let response = pending.await.unwrap().unwrap();
+    assert_eq!((response.status, response.text()), (200, "one".into()), "{}", nodes[0].program.log());
 }
 
 #[tokio::test]
-async fn a_stopped_nodes_endpoints_are_gone_though_the_agent_stays() {
+async fn stopped_nodes_endpoints_are_removed_while_the_agent_runs() {
     let mut nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
@@ -177,7 +181,7 @@ async fn a_stopped_nodes_endpoints_are_gone_though_the_agent_stays() {
 }
 
 #[tokio::test]
-async fn a_node_stops_with_0_by_flag_and_by_file() {
+async fn node_exits_with_0_whether_configured_by_flag_or_file() {
     let admin = piko_test_support::free_addr();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("piko.yaml");
@@ -190,7 +194,7 @@ async fn a_node_stops_with_0_by_flag_and_by_file() {
         args.extend(any.iter().map(|port| format!("--{port}.bind-addr=127.0.0.1:0")));
         let mut node = piko_test_support::program::Program::start(piko(), &args);
         eventually("the node is ready", || async {
-            get(admin, "/ready", &[]).await.ok().filter(|answer| answer.status == 200)
+            get(admin, "/ready", &[]).await.ok().filter(|response| response.status == 200)
         })
         .await;
         node.signal("TERM");
@@ -200,7 +204,7 @@ async fn a_node_stops_with_0_by_flag_and_by_file() {
 
 /// Before it closes its port, a draining node moves clients away by closing each connection after a response.
 #[tokio::test]
-async fn a_leaving_node_asks_clients_to_close_their_connections() {
+async fn draining_node_closes_keep_alive_connections() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let node = Node::start(piko(), &[], &["--shutdown-delay=20s"]);
     node.ready().await;
@@ -208,31 +212,31 @@ async fn a_leaving_node_asks_clients_to_close_their_connections() {
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.routes("my-endpoint", 200).await;
     let mut stream = tokio::net::TcpStream::connect(node.proxy).await.unwrap();
-    let mut ask = async || {
+    let mut exchange = async || {
         stream.write_all(b"GET / HTTP/1.1\r\nHost: my-endpoint.x\r\n\r\n").await.unwrap();
-        let mut answer = Vec::new();
+        let mut response = Vec::new();
         // The response is chunked, so read up to the last chunk.
-        while !answer.ends_with(b"\r\n0\r\n\r\n") {
-            assert!(stream.read_buf(&mut answer).await.unwrap() > 0, "the connection ended early");
+        while !response.ends_with(b"\r\n0\r\n\r\n") {
+            assert!(stream.read_buf(&mut response).await.unwrap() > 0, "the connection ended early");
         }
-        String::from_utf8_lossy(&answer).to_lowercase()
+        String::from_utf8_lossy(&response).to_lowercase()
     };
-    let before = ask().await;
+    let before = exchange().await;
     assert!(before.starts_with("http/1.1 200") && !before.contains("connection: close"), "{before}");
     let http2 = tokio::net::TcpStream::connect(node.proxy).await.unwrap();
     let (mut http2, streams) = h2::client::handshake(http2).await.unwrap();
     let streams = AbortOnDropHandle::new(tokio::spawn(streams));
     let request = http::Request::get("http://my-endpoint.x/").body(()).unwrap();
-    let (answer, _) = http2.send_request(request, true).unwrap();
-    assert_eq!(answer.await.unwrap().status(), 200);
+    let (response, _) = http2.send_request(request, true).unwrap();
+    assert_eq!(response.await.unwrap().status(), 200);
     node.program.signal("TERM");
     eventually("the node says that it is not ready", || async {
-        let answer = get(node.admin, "/ready", &[]).await.ok()?;
-        (answer.status == 503).then_some(())
+        let response = get(node.admin, "/ready", &[]).await.ok()?;
+        (response.status == 503).then_some(())
     })
     .await;
-    let leaving = ask().await;
-    assert!(leaving.starts_with("http/1.1 200") && leaving.contains("connection: close"), "{leaving}");
+    let draining = exchange().await;
+    assert!(draining.starts_with("http/1.1 200") && draining.contains("connection: close"), "{draining}");
     drop(http2);
     within("GOAWAY ends the connection", streams).await.unwrap().unwrap();
 }
@@ -240,7 +244,7 @@ async fn a_leaving_node_asks_clients_to_close_their_connections() {
 /// A long-lived stream keeps its agent on a draining node. The node must still stop accepting requests early, rather
 /// than abort them when the grace period ends. The stream gets the whole grace period, then a close frame.
 #[tokio::test]
-async fn a_long_stream_does_not_keep_the_port_open_and_ends_with_a_word() {
+async fn long_stream_does_not_keep_the_port_open_and_gets_a_close_frame() {
     use futures_util::SinkExt as _;
     let nodes = cluster(piko(), 2, &["--grace-period=8s"]).await;
     let service = Service::start("one").await;
@@ -255,12 +259,12 @@ async fn a_long_stream_does_not_keep_the_port_open_and_ends_with_a_word() {
     .await;
     socket.send(Message::text("still here")).await.unwrap();
     assert_eq!(socket.next().await.unwrap().unwrap(), Message::text("still here"));
-    assert_eq!(last_word(&mut socket).await, 1001);
+    assert_eq!(close_code(&mut socket).await, 1001);
 }
 
 /// The client's node stays up, while the agent's node shuts down or is killed.
 #[tokio::test]
-async fn a_websocket_by_way_of_a_node_that_goes_ends_with_a_word() {
+async fn relayed_websocket_gets_a_close_frame_when_the_peer_exits() {
     for signal in ["TERM", "KILL"] {
         let nodes = cluster(piko(), 2, &["--grace-period=1s"]).await;
         let service = Service::start("one").await;
@@ -268,7 +272,7 @@ async fn a_websocket_by_way_of_a_node_that_goes_ends_with_a_word() {
         nodes[1].routes("my-endpoint", 200).await;
         let mut socket = websocket(nodes[1].proxy).await;
         nodes[0].program.signal(signal);
-        assert_eq!(last_word(&mut socket).await, 1001, "{signal}");
+        assert_eq!(close_code(&mut socket).await, 1001, "{signal}");
     }
 }
 
@@ -284,24 +288,24 @@ async fn websocket(proxy: SocketAddr) -> Socket {
 }
 
 /// Reads the close frame and returns its code.
-async fn last_word(socket: &mut Socket) -> u16 {
-    let Some(Ok(Message::Close(Some(word)))) = socket.next().await else {
+async fn close_code(socket: &mut Socket) -> u16 {
+    let Some(Ok(Message::Close(Some(frame)))) = socket.next().await else {
         panic!("the stream ended without a word")
     };
-    word.code.into()
+    frame.code.into()
 }
 
 /// Connections without a request in flight are closed as soon as shutdown starts.
 #[tokio::test]
-async fn idle_and_silent_clients_do_not_hold_a_leaving_node() {
+async fn idle_and_silent_clients_do_not_delay_shutdown() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let mut node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let mut idle = tokio::net::TcpStream::connect(node.proxy).await.unwrap();
     idle.write_all(b"GET / HTTP/1.1\r\nHost: nobody.x.y\r\n\r\n").await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"}\n") {
-        assert!(idle.read_buf(&mut answer).await.unwrap() > 0, "the connection ended early");
+    let mut response = Vec::new();
+    while !response.ends_with(b"}\n") {
+        assert!(idle.read_buf(&mut response).await.unwrap() > 0, "the connection ended early");
     }
     let silent = tokio::net::TcpStream::connect(node.proxy).await.unwrap();
     node.program.signal("TERM");
@@ -314,7 +318,7 @@ async fn idle_and_silent_clients_do_not_hold_a_leaving_node() {
 }
 
 #[tokio::test]
-async fn a_request_whose_head_is_half_here_is_served_by_a_node_that_leaves() {
+async fn partially_received_request_is_served_during_shutdown() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
@@ -324,7 +328,7 @@ async fn a_request_whose_head_is_half_here_is_served_by_a_node_that_leaves() {
     node.program.signal("TERM");
     assert_eq!(silent.read(&mut [0; 9]).await.unwrap(), 0, "connections without a request have ended");
     slow.write_all(b"body.x.y\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    within("the answer", slow.read_to_string(&mut answer)).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 502"), "{answer}");
+    let mut response = String::new();
+    within("the answer", slow.read_to_string(&mut response)).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 502"), "{response}");
 }

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use crate::piko;
 
 /// Far more than the buffers on the path can hold.
-const MUCH: u64 = 64 << 20;
+const BODY_LEN: u64 = 64 << 20;
 /// Enough stalled streams to exhaust a 16 MiB tunnel window at 1 MiB each, twice over.
 const STALLED: usize = 40;
 
@@ -27,7 +27,8 @@ async fn stall(proxy: SocketAddr, endpoint: &str, service: &Service) -> Vec<TcpS
     let mut clients = Vec::new();
     for _ in 0..STALLED {
         let mut client = TcpStream::connect(proxy).await.unwrap();
-        let head = format!("GET /bytes/{MUCH} HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: {endpoint}\r\n\r\n");
+        let head =
+            format!("GET /bytes/{BODY_LEN} HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: {endpoint}\r\n\r\n");
         client.write_all(head.as_bytes()).await.unwrap();
         clients.push(client);
     }
@@ -38,26 +39,26 @@ async fn stall(proxy: SocketAddr, endpoint: &str, service: &Service) -> Vec<TcpS
         async move { (before == sent && sent >= STALLED as u64 * (64 << 10)).then_some(()) }
     })
     .await;
-    assert!(sent < STALLED as u64 * MUCH, "nobody stalled");
+    assert!(sent < STALLED as u64 * BODY_LEN, "nobody stalled");
     clients
 }
 
 /// Asserts that small responses, large responses and uploads still work.
-async fn serves(proxy: SocketAddr, endpoint: &str) {
+async fn assert_serves(proxy: SocketAddr, endpoint: &str) {
     let to = [("x-piko-endpoint", endpoint)];
     for _ in 0..3 {
-        let answer = within("another client's answer", client::get(proxy, "/", &to)).await.unwrap();
-        assert_eq!(answer.status, 200);
+        let response = within("another client's answer", client::get(proxy, "/", &to)).await.unwrap();
+        assert_eq!(response.status, 200);
     }
-    let answer = within("a large answer", client::get(proxy, "/bytes/8388608", &to)).await.unwrap();
-    assert_eq!(answer.body.len(), 8 << 20);
+    let response = within("a large answer", client::get(proxy, "/bytes/8388608", &to)).await.unwrap();
+    assert_eq!(response.body.len(), 8 << 20);
     let body = Bytes::from(vec![b'x'; 8 << 20]);
-    let answer = within("a large upload", client::send(proxy, "POST", "/upload", &to, body)).await.unwrap();
-    assert!(answer.text().contains("8388608"), "{}", answer.text());
+    let response = within("a large upload", client::send(proxy, "POST", "/upload", &to, body)).await.unwrap();
+    assert!(response.text().contains("8388608"), "{}", response.text());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_that_stop_keep_nobody_waiting_on_their_tunnel() {
+async fn stalled_readers_do_not_block_their_tunnel() {
     let nodes = cluster(piko(), 1, &[]).await;
     let (one, other) = (Service::start("one").await, Service::start("other").await);
     let second = format!("--endpoints=other/{}", other.addr);
@@ -65,13 +66,13 @@ async fn readers_that_stop_keep_nobody_waiting_on_their_tunnel() {
     nodes[0].routes("one", 200).await;
     nodes[0].routes("other", 200).await;
     let stalled = stall(nodes[0].proxy, "one", &one).await;
-    serves(nodes[0].proxy, "one").await;
-    serves(nodes[0].proxy, "other").await;
+    assert_serves(nodes[0].proxy, "one").await;
+    assert_serves(nodes[0].proxy, "other").await;
     drop(stalled);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn readers_that_stop_keep_nobody_waiting_on_a_link_between_nodes() {
+async fn stalled_readers_do_not_block_a_peer_link() {
     let nodes = cluster(piko(), 2, &[]).await;
     let (one, other) = (Service::start("one").await, Service::start("other").await);
     let _one = agent(piko(), nodes[1].upstream, &format!("one/{}", one.addr), &[]);
@@ -79,36 +80,36 @@ async fn readers_that_stop_keep_nobody_waiting_on_a_link_between_nodes() {
     nodes[0].routes("one", 200).await;
     nodes[0].routes("other", 200).await;
     let stalled = stall(nodes[0].proxy, "one", &one).await;
-    serves(nodes[0].proxy, "one").await;
-    serves(nodes[0].proxy, "other").await;
+    assert_serves(nodes[0].proxy, "one").await;
+    assert_serves(nodes[0].proxy, "other").await;
     drop(stalled);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn services_that_read_no_uploads_keep_nobody_waiting() {
+async fn stalled_uploads_do_not_block_other_requests() {
     let nodes = cluster(piko(), 2, &["--proxy.timeout=5m"]).await;
-    let (deaf, other) = (Service::start("deaf").await, Service::start("other").await);
+    let (blocked, other) = (Service::start("deaf").await, Service::start("other").await);
     let second = format!("--endpoints=other/{}", other.addr);
-    let deafs = format!("deaf/{}", deaf.addr);
-    let _agent = agent(piko(), nodes[1].upstream, &deafs, &[&second, "--timeout=5m"]);
+    let blocked_endpoint = format!("deaf/{}", blocked.addr);
+    let _agent = agent(piko(), nodes[1].upstream, &blocked_endpoint, &[&second, "--timeout=5m"]);
     nodes[0].routes("deaf", 200).await;
     nodes[0].routes("other", 200).await;
     let mut uploads = JoinSet::new();
-    let served = deaf.served();
+    let served = blocked.served();
     for _ in 0..STALLED {
         let stream = TcpStream::connect(nodes[0].proxy).await.unwrap();
         uploads.spawn(async move {
             let (mut sender, connection) =
                 hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
-            let body = StreamBody::new(Box::pin(pattern(MUCH).map_ok(Frame::data)));
+            let body = StreamBody::new(Box::pin(pattern(BODY_LEN).map_ok(Frame::data)));
             let request = Request::builder().method("POST").uri("/hold").header("host", "x");
             let request = request.header("x-piko-endpoint", "deaf").body(body).unwrap();
             let _ = tokio::join!(connection, sender.send_request(request));
         });
     }
-    eventually("all uploads have begun", || async { (deaf.served() >= served + STALLED).then_some(()) })
+    eventually("all uploads have begun", || async { (blocked.served() >= served + STALLED).then_some(()) })
         .await;
-    serves(nodes[0].proxy, "other").await;
-    serves(nodes[0].proxy, "deaf").await;
+    assert_serves(nodes[0].proxy, "other").await;
+    assert_serves(nodes[0].proxy, "deaf").await;
     assert!(uploads.try_join_next().is_none(), "an upload ended by itself");
 }

@@ -30,11 +30,11 @@ struct Echo {
 async fn echo() -> Echo {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
-    let (tell, ended) = mpsc::unbounded_channel();
+    let (report, ended) = mpsc::unbounded_channel();
     let task = tokio::spawn(async move {
         let mut connections = tokio::task::JoinSet::new();
         while let Ok((mut stream, _)) = listener.accept().await {
-            let tell = tell.clone();
+            let report = report.clone();
             connections.spawn(async move {
                 let (mut chunk, mut all) = (vec![0; 65_536], 0);
                 while let Ok(n @ 1..) = stream.read(&mut chunk).await {
@@ -44,7 +44,7 @@ async fn echo() -> Echo {
                     }
                 }
                 let _ = stream.write_all(format!("done after {all}").as_bytes()).await;
-                let _ = tell.send(all);
+                let _ = report.send(all);
             });
         }
     });
@@ -52,22 +52,22 @@ async fn echo() -> Echo {
 }
 
 pub(crate) fn tcp_agent(upstream: SocketAddr, endpoint: &str, addr: SocketAddr) -> Program {
-    let words = ["agent", "tcp", endpoint, &addr.to_string(), &format!("--connect.url=http://{upstream}")];
-    Program::start(piko(), &words.map(str::to_owned))
+    let args = ["agent", "tcp", endpoint, &addr.to_string(), &format!("--connect.url=http://{upstream}")];
+    Program::start(piko(), &args.map(str::to_owned))
 }
 
 /// Starts `piko forward` from a free local port to the endpoint.
 pub(crate) async fn forward(proxy: SocketAddr, endpoint: &str, more: &[&str]) -> (SocketAddr, Program) {
     let port = free_addr();
     let (addr, url) = (port.to_string(), format!("--connect.url=http://{proxy}"));
-    let words = [&["forward", "tcp", &addr, endpoint, &url], more].concat();
-    let program = Program::start(piko(), &words.into_iter().map(str::to_owned).collect::<Vec<_>>());
+    let args = [&["forward", "tcp", &addr, endpoint, &url], more].concat();
+    let program = Program::start(piko(), &args.into_iter().map(str::to_owned).collect::<Vec<_>>());
     eventually("the port is open", || async { TcpStream::connect(port).await.ok() }).await;
     (port, program)
 }
 
 /// Waits until the endpoint accepts TCP connections.
-async fn takes_tcp(port: SocketAddr) {
+async fn wait_for_tcp(port: SocketAddr) {
     eventually("the endpoint takes TCP connections", || async {
         let mut stream = TcpStream::connect(port).await.ok()?;
         stream.write_all(b"?").await.ok()?;
@@ -78,14 +78,14 @@ async fn takes_tcp(port: SocketAddr) {
 
 /// Without the PROXY protocol, a service sees the agent as the client of every connection.
 #[tokio::test]
-async fn a_service_is_told_who_its_client_is() {
+async fn proxy_protocol_passes_the_client_address_to_the_service() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = service.local_addr().unwrap();
-    let words = ["agent", "tcp", "my-log", &addr.to_string(), "--proxy-protocol=v1"];
-    let mut words: Vec<_> = words.iter().map(ToString::to_string).collect();
-    words.push(format!("--connect.url=http://{}", nodes[0].upstream));
-    let _agent = Program::start(piko(), &words);
+    let args = ["agent", "tcp", "my-log", &addr.to_string(), "--proxy-protocol=v1"];
+    let mut args: Vec<_> = args.iter().map(ToString::to_string).collect();
+    args.push(format!("--connect.url=http://{}", nodes[0].upstream));
+    let _agent = Program::start(piko(), &args);
     let (port, _forward) = forward(nodes[1].proxy, "my-log", &[]).await;
     // The first connections may arrive before the endpoint is registered.
     let mut connection = eventually("the service has a connection", || async {
@@ -95,10 +95,10 @@ async fn a_service_is_told_who_its_client_is() {
     .await;
     let mut line = String::new();
     within("its first line", BufReader::new(&mut connection.0).read_line(&mut line)).await.unwrap();
-    let words: Vec<_> = line.split_whitespace().collect();
-    assert_eq!(words[..4], ["PROXY", "TCP4", "127.0.0.1", "0.0.0.0"], "{line:?}");
-    assert_ne!(words[4], "0", "a client that came by no proxy has a port: {line:?}");
-    assert_eq!(words[5], addr.port().to_string());
+    let fields: Vec<_> = line.split_whitespace().collect();
+    assert_eq!(fields[..4], ["PROXY", "TCP4", "127.0.0.1", "0.0.0.0"], "{line:?}");
+    assert_ne!(fields[4], "0", "a client that came by no proxy has a port: {line:?}");
+    assert_eq!(fields[5], addr.port().to_string());
 }
 
 #[tokio::test]
@@ -109,14 +109,14 @@ async fn a_forwarded_port_reaches_a_tcp_service_over_two_nodes() {
     let (by_upgrade, by_websocket) = ("--connect.transport=upgrade", "--connect.transport=websocket");
     for (node, transport) in [(0, by_upgrade), (1, by_upgrade), (1, by_websocket)] {
         let (port, mut program) = forward(nodes[node].proxy, "my-database", &[transport]).await;
-        takes_tcp(port).await;
+        wait_for_tcp(port).await;
         while service.ended.try_recv().is_ok() {}
         let mut stream = TcpStream::connect(port).await.unwrap();
-        let mut answer = [0; 3];
+        let mut response = [0; 3];
         for _ in 0..10 {
             stream.write_all(b"abc").await.unwrap();
-            stream.read_exact(&mut answer).await.unwrap();
-            assert_eq!(&answer, b"abc");
+            stream.read_exact(&mut response).await.unwrap();
+            assert_eq!(&response, b"abc");
         }
         // Half-close: the other direction stays open.
         stream.shutdown().await.unwrap();
@@ -140,12 +140,12 @@ async fn a_forwarded_port_reaches_a_tcp_service_over_two_nodes() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_away_ends_the_connection_to_the_service() {
+async fn client_disconnect_closes_the_service_connection() {
     let node = &cluster(piko(), 1, &[]).await[0];
     let mut service = echo().await;
     let _agent = tcp_agent(node.upstream, "my-database", service.addr);
     let (port, mut program) = forward(node.proxy, "my-database", &[]).await;
-    takes_tcp(port).await;
+    wait_for_tcp(port).await;
     while service.ended.try_recv().is_ok() {}
     let mut stream = TcpStream::connect(port).await.unwrap();
     stream.write_all(b"abcd").await.unwrap();
@@ -163,13 +163,13 @@ async fn a_client_that_goes_away_ends_the_connection_to_the_service() {
 
 /// As used by ssh's ProxyCommand.
 #[tokio::test]
-async fn standard_input_and_output_are_a_connection() {
+async fn forward_connects_stdin_and_stdout() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = echo().await;
     let _agent = tcp_agent(node.upstream, "db", service.addr);
     let url = format!("--connect.url=http://{}", node.proxy);
-    let said = eventually("the endpoint takes TCP connections", || async {
+    let echoed = eventually("the endpoint takes TCP connections", || async {
         let mut forward = Command::new(piko());
         forward.args(["forward", "tcp", "-", "db", &url]).kill_on_drop(true);
         let mut forward = forward.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -178,16 +178,16 @@ async fn standard_input_and_output_are_a_connection() {
         let output = forward.wait_with_output().await.unwrap();
         output.status.success().then(|| String::from_utf8(output.stdout).unwrap())
     });
-    assert_eq!(said.await, "hello, done after 7");
+    assert_eq!(echoed.await, "hello, done after 7");
 }
 
 #[tokio::test]
-async fn bulk_arrives_whole_both_ways_at_once() {
+async fn bulk_data_arrives_intact_in_both_directions() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = echo().await;
     let _agent = tcp_agent(nodes[0].upstream, "my-database", service.addr);
     let (port, _forward) = forward(nodes[1].proxy, "my-database", &[]).await;
-    takes_tcp(port).await;
+    wait_for_tcp(port).await;
     let (mut read, mut write) = TcpStream::connect(port).await.unwrap().into_split();
     let chunk: Vec<u8> = (0..1u32 << 20).map(|n| (n / 7 % 251) as u8).collect();
     let sent = async {
@@ -202,8 +202,8 @@ async fn bulk_arrives_whole_both_ways_at_once() {
     let received = async {
         let (mut hash, mut buffer, mut left) = (Sha256::new(), vec![0; 1 << 16], 64 << 20);
         while left > 0 {
-            let most = buffer.len().min(left);
-            let n = read.read(&mut buffer[..most]).await.unwrap();
+            let max = buffer.len().min(left);
+            let n = read.read(&mut buffer[..max]).await.unwrap();
             assert!(n > 0, "{left} bytes are missing");
             hash.update(&buffer[..n]);
             left -= n;
@@ -232,12 +232,12 @@ async fn piko_clients_carry_tcp_in_websocket_messages() {
         .await;
         for n in 0..10u8 {
             socket.send(Message::binary(vec![n; 3])).await.unwrap();
-            let mut answer = Vec::new();
-            while answer.len() < 3 {
+            let mut response = Vec::new();
+            while response.len() < 3 {
                 let message = within("an echo", socket.next()).await.unwrap().unwrap();
-                answer.extend_from_slice(&message.into_data());
+                response.extend_from_slice(&message.into_data());
             }
-            assert_eq!(answer, [n; 3]);
+            assert_eq!(response, [n; 3]);
         }
         socket.close(None).await.unwrap();
         assert_eq!(within("the service sees the end", service.ended.recv()).await, Some(30));
@@ -245,23 +245,23 @@ async fn piko_clients_carry_tcp_in_websocket_messages() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_reached_is_said_before_the_upgrade() {
+async fn errors_are_returned_before_the_upgrade() {
     let node = &cluster(piko(), 1, &[]).await[0];
     let _agent = tcp_agent(node.upstream, "down", free_addr());
     node.upstreams(1).await;
-    let ask = async |path: &str, headers: &[(&str, &str)]| {
-        let answer = get(node.proxy, path, headers).await.unwrap();
-        (answer.status, answer.header("x-piko-error").to_owned())
+    let request = async |path: &str, headers: &[(&str, &str)]| {
+        let response = get(node.proxy, path, headers).await.unwrap();
+        (response.status, response.header("x-piko-error").to_owned())
     };
     let upgrade = [("connection", "upgrade"), ("upgrade", "piko-tcp")];
-    assert_eq!(ask("/_piko/v1/tcp/down", &upgrade).await, (502, "service_refused".into()));
-    assert_eq!(ask("/_piko/v1/tcp/nobody", &upgrade).await, (502, "endpoint_unknown".into()));
-    assert_eq!(ask("/_piko/v1/tcp/a%2Fb", &upgrade).await, (400, "invalid_endpoint".into()));
-    assert_eq!(ask("/_piko/v1/tcp/down", &[]).await, (426, "upgrade_required".into()));
+    assert_eq!(request("/_piko/v1/tcp/down", &upgrade).await, (502, "service_refused".into()));
+    assert_eq!(request("/_piko/v1/tcp/nobody", &upgrade).await, (502, "endpoint_unknown".into()));
+    assert_eq!(request("/_piko/v1/tcp/a%2Fb", &upgrade).await, (400, "invalid_endpoint".into()));
+    assert_eq!(request("/_piko/v1/tcp/down", &[]).await, (426, "upgrade_required".into()));
     let other = [("connection", "upgrade"), ("upgrade", "h2c")];
-    assert_eq!(ask("/_piko/v1/tcp/down", &other).await, (426, "upgrade_required".into()));
+    assert_eq!(request("/_piko/v1/tcp/down", &other).await, (426, "upgrade_required".into()));
     // An HTTP request to a TCP listener.
-    assert_eq!(ask("/", &[("x-piko-endpoint", "down")]).await, (400, "endpoint_not_http".into()));
+    assert_eq!(request("/", &[("x-piko-endpoint", "down")]).await, (400, "endpoint_not_http".into()));
 
     // The local port stays open, and the forwarder logs the reason.
     let (port, program) = forward(node.proxy, "down", &[]).await;
@@ -296,28 +296,28 @@ async fn each_protocol_goes_to_its_own_listeners_on_every_node() {
     for node in &nodes {
         node.routes("my-endpoint", 200).await;
         node.routes("my-database", 400).await;
-        let ask = async |path: &str, headers: &[(&str, &str)]| {
-            let answer = get(node.proxy, path, headers).await.unwrap();
-            (answer.status, answer.header("x-piko-error").to_owned())
+        let request = async |path: &str, headers: &[(&str, &str)]| {
+            let response = get(node.proxy, path, headers).await.unwrap();
+            (response.status, response.header("x-piko-error").to_owned())
         };
         // Otherwise raw bytes would reach the service and bypass all HTTP processing.
         let refused = (400, "endpoint_not_tcp".to_owned());
-        assert_eq!(ask("/_piko/v1/tcp/my-endpoint", &upgrade).await, refused);
-        assert_eq!(ask("/_piko/v1/tcp/my-endpoint", &websocket).await, refused);
+        assert_eq!(request("/_piko/v1/tcp/my-endpoint", &upgrade).await, refused);
+        assert_eq!(request("/_piko/v1/tcp/my-endpoint", &websocket).await, refused);
         let refused = (400, "endpoint_not_http".to_owned());
-        assert_eq!(ask("/", &[("x-piko-endpoint", "my-database")]).await, refused);
+        assert_eq!(request("/", &[("x-piko-endpoint", "my-database")]).await, refused);
         assert_eq!(
-            ask("/", &[&[("x-piko-endpoint", "my-database")], &websocket[..]].concat()).await,
+            request("/", &[&[("x-piko-endpoint", "my-database")], &websocket[..]].concat()).await,
             refused
         );
         let (port, _forward) = forward(node.proxy, "my-database", &[]).await;
-        takes_tcp(port).await;
+        wait_for_tcp(port).await;
     }
     // An HTTP and a TCP listener may share a name. Each gets its own protocol.
     let both = tcp_agent(nodes[1].upstream, "my-endpoint", bytes.addr);
     for node in &nodes {
         let (port, _forward) = forward(node.proxy, "my-endpoint", &[]).await;
-        takes_tcp(port).await;
+        wait_for_tcp(port).await;
         node.routes("my-endpoint", 200).await;
     }
     let shown = nodes[1].status("/status/upstream/endpoints").await;
@@ -329,7 +329,7 @@ async fn each_protocol_goes_to_its_own_listeners_on_every_node() {
 }
 
 #[tokio::test]
-async fn tcp_clients_need_a_token_where_requests_do() {
+async fn proxy_auth_applies_to_tcp_clients() {
     let secret = "a-secret-of-the-tests-of-32-bytes";
     let node = &cluster(piko(), 1, &[&format!("--proxy.auth.hmac-secret-key={secret}")]).await[0];
     let service = echo().await;
@@ -352,19 +352,19 @@ async fn tcp_clients_need_a_token_where_requests_do() {
     .await;
     // A renewed token is picked up without a restart.
     std::fs::write(&file, token("my-database")).unwrap();
-    takes_tcp(port).await;
+    wait_for_tcp(port).await;
 }
 
 #[test]
-fn forward_says_what_is_missing() {
+fn forward_reports_startup_errors() {
     let nothing = run(piko(), &["forward", "start"]);
     assert_eq!(nothing.status.code(), Some(78));
-    let words = String::from_utf8_lossy(&nothing.stderr).into_owned();
-    assert!(words.contains("no ports configured"), "{words}");
+    let stderr = String::from_utf8_lossy(&nothing.stderr).into_owned();
+    assert!(stderr.contains("no ports configured"), "{stderr}");
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
     let in_use = run(piko(), &["forward", "tcp", &port, "my-database"]);
     assert_eq!(in_use.status.code(), Some(1));
-    let words = String::from_utf8_lossy(&in_use.stderr).into_owned();
-    assert!(words.contains("ports[0].addr: cannot listen on 127.0.0.1:"), "{words}");
+    let stderr = String::from_utf8_lossy(&in_use.stderr).into_owned();
+    assert!(stderr.contains("ports[0].addr: cannot listen on 127.0.0.1:"), "{stderr}");
 }

@@ -51,17 +51,17 @@ fn config(dir: &Path) -> String {
 }
 
 /// Sends a request. Returns the status, and the service's name or the error code.
-async fn ask(node: &Node, secret: &str, claims: Value, headers: &[(&str, &str)]) -> (u16, String) {
+async fn request(node: &Node, secret: &str, claims: Value, headers: &[(&str, &str)]) -> (u16, String) {
     let bearer = format!("Bearer {}", token(secret, claims));
     let headers = [&[("authorization", bearer.as_str())], headers].concat();
-    let answer = get(node.proxy, "/", &headers).await.unwrap();
-    let name = serde_json::from_slice::<Value>(&answer.body).unwrap_or_default()["name"].clone();
-    let name = name.as_str().unwrap_or(answer.header("x-piko-error")).to_owned();
-    (answer.status, name)
+    let response = get(node.proxy, "/", &headers).await.unwrap();
+    let name = serde_json::from_slice::<Value>(&response.body).unwrap_or_default()["name"].clone();
+    let name = name.as_str().unwrap_or(response.header("x-piko-error")).to_owned();
+    (response.status, name)
 }
 
 #[tokio::test]
-async fn two_tenants_with_the_same_endpoint_name_are_apart_on_every_node() {
+async fn tenants_with_the_same_endpoint_name_are_isolated() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = cluster(piko(), 2, &[&config(dir.path())]).await;
     let (of_acme, of_other) = (Service::start("acme").await, Service::start("other").await);
@@ -75,7 +75,7 @@ async fn two_tenants_with_the_same_endpoint_name_are_apart_on_every_node() {
     let reaches = async |node: &Node, secret: &str, claims: Value, headers: &[(&str, &str)]| {
         let mut seen = BTreeSet::new();
         for _ in 0..10 {
-            seen.insert(ask(node, secret, claims.clone(), headers).await);
+            seen.insert(request(node, secret, claims.clone(), headers).await);
         }
         seen
     };
@@ -92,7 +92,7 @@ async fn two_tenants_with_the_same_endpoint_name_are_apart_on_every_node() {
             (shop(json!({ "tenants": ["acme"] })), &[("x-piko-tenant-id", "acme"), header[0]]),
         ] {
             eventually("acme is reached", || async {
-                (ask(node, CLIENTS, claims.clone(), headers).await.0 == 200).then_some(())
+                (request(node, CLIENTS, claims.clone(), headers).await.0 == 200).then_some(())
             })
             .await;
             assert_eq!(reaches(node, CLIENTS, claims, headers).await, only(200, "acme"), "{headers:?}");
@@ -100,23 +100,23 @@ async fn two_tenants_with_the_same_endpoint_name_are_apart_on_every_node() {
         // A tenant with its own keys accepts no other tokens.
         let domain = [("host", "shop.other.example.com")];
         eventually("other is reached", || async {
-            (ask(node, OWN, shop(json!({})), &domain).await.0 == 200).then_some(())
+            (request(node, OWN, shop(json!({})), &domain).await.0 == 200).then_some(())
         })
         .await;
         assert_eq!(reaches(node, OWN, shop(json!({})), &domain).await, only(200, "other"));
         let claimed = shop(json!({ "tenant": "other" }));
-        assert_eq!(ask(node, CLIENTS, claimed.clone(), &domain).await, (401, "invalid_token".into()));
-        assert_eq!(ask(node, CLIENTS, claimed, &header).await, (401, "invalid_token".into()));
-        assert_eq!(ask(node, OTHER, shop(json!({})), &domain).await, (401, "invalid_token".into()));
+        assert_eq!(request(node, CLIENTS, claimed.clone(), &domain).await, (401, "invalid_token".into()));
+        assert_eq!(request(node, CLIENTS, claimed, &header).await, (401, "invalid_token".into()));
+        assert_eq!(request(node, OTHER, shop(json!({})), &domain).await, (401, "invalid_token".into()));
         // Neither a header nor a domain can select a tenant that the token does not name.
         let plain = || shop(json!({}));
-        assert_eq!(ask(node, CLIENTS, plain(), &header).await, (502, "endpoint_unknown".into()));
+        assert_eq!(request(node, CLIENTS, plain(), &header).await, (502, "endpoint_unknown".into()));
         let named = [("x-piko-tenant-id", "acme"), header[0]];
-        assert_eq!(ask(node, CLIENTS, plain(), &named).await, (401, "unknown_tenant".into()));
+        assert_eq!(request(node, CLIENTS, plain(), &named).await, (401, "unknown_tenant".into()));
         let domain = [("host", "shop.acme.example.com")];
-        assert_eq!(ask(node, CLIENTS, plain(), &domain).await, (403, "endpoint_not_permitted".into()));
+        assert_eq!(request(node, CLIENTS, plain(), &domain).await, (403, "endpoint_not_permitted".into()));
         let slash = [("x-piko-endpoint", "acme/shop")];
-        assert_eq!(ask(node, CLIENTS, plain(), &slash).await, (400, "invalid_endpoint".into()));
+        assert_eq!(request(node, CLIENTS, plain(), &slash).await, (400, "invalid_endpoint".into()));
         let nodes = node.status("/status/cluster/nodes").await;
         assert_eq!(
             nodes.as_array().unwrap().iter().map(|n| n["endpoints"].as_u64().unwrap()).sum::<u64>(),
@@ -130,19 +130,19 @@ async fn two_tenants_with_the_same_endpoint_name_are_apart_on_every_node() {
     drop(acme);
     for node in &nodes {
         eventually("acme is gone", || async {
-            (ask(node, CLIENTS, shop(json!({ "tenant": "acme" })), &header).await.0 == 502).then_some(())
+            (request(node, CLIENTS, shop(json!({ "tenant": "acme" })), &header).await.0 == 502).then_some(())
         })
         .await;
         // Send concurrently, because each waits a second for the agent to reconnect.
-        let asked = (0..10).map(|_| ask(node, CLIENTS, shop(json!({ "tenant": "acme" })), &header));
-        let gone: BTreeSet<_> = join_all(asked).await.into_iter().collect();
+        let requests = (0..10).map(|_| request(node, CLIENTS, shop(json!({ "tenant": "acme" })), &header));
+        let gone: BTreeSet<_> = join_all(requests).await.into_iter().collect();
         assert_eq!(gone, only(502, "no_upstream"));
     }
 }
 
 /// Peers accept a limited number of endpoints per node. One tenant must not use them all.
 #[tokio::test]
-async fn one_tenant_leaves_room_for_the_others() {
+async fn one_tenant_cannot_exhaust_the_endpoint_limit() {
     let dir = tempfile::tempdir().unwrap();
     let node = Node::start(piko(), &[], &[&config(dir.path()), "--cluster.max-endpoints-per-node=4"]);
     node.ready().await;

@@ -58,21 +58,21 @@ fn start(join: &[SocketAddr], flags: &[String]) -> Node {
 }
 
 fn agent(node: &Node, service: &Service, scheme: &str, more: &[String]) -> Program {
-    let mut words = vec![
+    let mut args = vec![
         "agent".to_owned(),
         format!("--endpoints=my-endpoint/{}", service.addr),
         format!("--connect.url={scheme}://localhost:{}", node.upstream.port()),
     ];
-    words.extend_from_slice(more);
-    Program::start(piko(), &words)
+    args.extend_from_slice(more);
+    Program::start(piko(), &args)
 }
 
 /// Runs curl. Returns the body followed by a line with the status and HTTP version, or curl's error.
 async fn curl(ca: &Path, url: &str, more: &[&str]) -> Result<String, String> {
     let ca = ca.display().to_string();
     let common = ["-sS", "-m", "20", "--cacert", &ca, "-w", "\n%{http_code} %{http_version}", url];
-    let words: Vec<_> = common.iter().chain(more).map(ToString::to_string).collect();
-    let curl = tokio::process::Command::new("curl").args(words).output().await.unwrap();
+    let args: Vec<_> = common.iter().chain(more).map(ToString::to_string).collect();
+    let curl = tokio::process::Command::new("curl").args(args).output().await.unwrap();
     match curl.status.success() {
         true => Ok(String::from_utf8_lossy(&curl.stdout).into_owned()),
         false => Err(String::from_utf8_lossy(&curl.stderr).into_owned()),
@@ -104,12 +104,12 @@ async fn every_port_speaks_tls_between_two_nodes() {
     let _agent = agent(&first, &service, "https", &[files.flag("connect.tls.root-cas", "ca")]);
     let endpoint = ["-H", "x-piko-endpoint: my-endpoint"];
     for node in [&first, &second] {
-        let answer = eventually("the endpoint is served", || async {
-            let answer = curl(&ca, &url(node.proxy, "/x"), &endpoint).await.ok()?;
-            answer.ends_with("200 2").then_some(answer)
+        let response = eventually("the endpoint is served", || async {
+            let response = curl(&ca, &url(node.proxy, "/x"), &endpoint).await.ok()?;
+            response.ends_with("200 2").then_some(response)
         })
         .await;
-        assert!(answer.contains(r#""x-forwarded-proto":["https"]"#), "{answer}");
+        assert!(response.contains(r#""x-forwarded-proto":["https"]"#), "{response}");
         let http1 = curl(&ca, &url(node.proxy, "/x"), &["-H", endpoint[1], "--http1.1"]).await.unwrap();
         assert!(http1.ends_with("200 1.1"), "{http1}");
     }
@@ -127,8 +127,8 @@ async fn every_port_speaks_tls_between_two_nodes() {
     assert!(there.status.success(), "{}", String::from_utf8_lossy(&there.stderr));
     let untrusted = status(&[]);
     assert_eq!(untrusted.status.code(), Some(69));
-    let words = String::from_utf8_lossy(&untrusted.stderr).into_owned();
-    assert!(words.contains("certificate"), "{words}");
+    let stderr = String::from_utf8_lossy(&untrusted.stderr).into_owned();
+    assert!(stderr.contains("certificate"), "{stderr}");
 }
 
 #[tokio::test]
@@ -137,15 +137,17 @@ async fn agents_check_the_nodes_certificate() {
     let node = start(&[], &files.on(&["upstream"]));
     node.ready().await;
     let service = Service::start("one").await;
-    let ends = async |scheme: &str, more: &[String], words: &str| {
+    let assert_fails = async |scheme: &str, more: &[String], expected: &str| {
         let mut program = agent(&node, &service, scheme, more);
         assert_eq!(program.ended("the agent gives up").await.code(), Some(1), "{}", program.log());
-        assert!(program.log().contains(words), "{}", program.log());
+        assert!(program.log().contains(expected), "{}", program.log());
     };
-    ends("https", &[files.flag("connect.tls.root-cas", "stranger")], "certificate not accepted").await;
+    assert_fails("https", &[files.flag("connect.tls.root-cas", "stranger")], "certificate not accepted")
+        .await;
     let name = "--connect.tls.server-name=other.example.com".to_owned();
-    ends("https", &[files.flag("connect.tls.root-cas", "ca"), name], "certificate not accepted").await;
-    ends("http", &[], "400").await;
+    assert_fails("https", &[files.flag("connect.tls.root-cas", "ca"), name], "certificate not accepted")
+        .await;
+    assert_fails("http", &[], "400").await;
     for good in [files.flag("connect.tls.root-cas", "ca"), "--connect.tls.insecure-skip-verify".to_owned()] {
         let _agent = agent(&node, &service, "https", &[good]);
         node.routes("my-endpoint", 200).await;
@@ -153,7 +155,7 @@ async fn agents_check_the_nodes_certificate() {
 }
 
 #[tokio::test]
-async fn only_clients_with_a_certificate_where_one_is_asked_for() {
+async fn client_certificates_are_required_when_configured() {
     let files = Files::make();
     let mut flags = files.on(&["proxy", "upstream", "admin"]);
     for port in ["proxy", "upstream", "admin"] {
@@ -171,17 +173,17 @@ async fn only_clients_with_a_certificate_where_one_is_asked_for() {
     assert!(curl(&ca, &ready, &[]).await.is_err());
     let root = files.flag("connect.tls.root-cas", "ca");
     // The default connect timeout is as long as the test's deadline.
-    let mut stranger = agent(&node, &service, "https", &[root.clone(), "--connect.timeout=2s".to_owned()]);
-    assert_eq!(stranger.ended("the agent gives up").await.code(), Some(69), "{}", stranger.log());
+    let mut untrusted = agent(&node, &service, "https", &[root.clone(), "--connect.timeout=2s".to_owned()]);
+    assert_eq!(untrusted.ended("the agent gives up").await.code(), Some(69), "{}", untrusted.log());
     // The error names the missing setting, not just the I/O failure.
-    assert!(stranger.log().contains("connect.tls.cert"), "{}", stranger.log());
+    assert!(untrusted.log().contains("connect.tls.cert"), "{}", untrusted.log());
     let known = [root, files.flag("connect.tls.cert", "cert"), files.flag("connect.tls.key", "key")];
     let _agent = agent(&node, &service, "https", &known);
     let url = format!("https://localhost:{}/", node.proxy.port());
     let endpoint = ["-H", "x-piko-endpoint: my-endpoint"];
     eventually("the endpoint is served", || async {
-        let answer = curl(&ca, &url, &[&endpoint[..], &own].concat()).await.ok()?;
-        answer.ends_with("200 2").then_some(())
+        let response = curl(&ca, &url, &[&endpoint[..], &own].concat()).await.ok()?;
+        response.ends_with("200 2").then_some(())
     })
     .await;
     assert!(curl(&ca, &url, &endpoint).await.is_err());
@@ -189,7 +191,7 @@ async fn only_clients_with_a_certificate_where_one_is_asked_for() {
 
 /// Short-lived certificates, and even their CA, may be renewed while an agent runs.
 #[tokio::test]
-async fn an_agent_comes_back_with_renewed_certificates() {
+async fn agent_reconnects_with_renewed_certificates() {
     let files = Files::make();
     let mut flags = files.on(&["upstream"]);
     flags.push(files.flag("upstream.tls.client-cas", "ca"));
@@ -212,7 +214,7 @@ async fn an_agent_comes_back_with_renewed_certificates() {
 
 /// A service's CA may also be renewed while its agent runs.
 #[tokio::test]
-async fn an_agent_knows_a_service_by_its_renewed_certificate() {
+async fn agent_trusts_a_renewed_service_certificate() {
     let files = Files::make();
     let service = Service::start("one").await;
     // A second node terminates TLS in front of the service.
@@ -232,27 +234,27 @@ async fn an_agent_knows_a_service_by_its_renewed_certificate() {
         node.upstream
     );
     std::fs::write(&config, yaml).unwrap();
-    let words = ["agent", "start", "--config.path", &config.display().to_string()];
-    let _agent = Program::start(piko(), &words.map(str::to_owned));
-    let answers = || {
+    let args = ["agent", "start", "--config.path", &config.display().to_string()];
+    let _agent = Program::start(piko(), &args.map(str::to_owned));
+    let wait_for_200 = || {
         eventually("an answer", || async {
             let headers = [("x-piko-endpoint", "my-endpoint"), ("host", "inner.example.com")];
-            get(node.proxy, "/", &headers).await.ok().filter(|answer| answer.status == 200)
+            get(node.proxy, "/", &headers).await.ok().filter(|response| response.status == 200)
         })
     };
-    answers().await;
+    wait_for_200().await;
     let renewed = Files::make();
     for file in ["ca", "cert", "key"] {
         std::fs::copy(renewed.path(file), files.path(file)).unwrap();
     }
     behind.program.kill();
     behind.restart();
-    answers().await;
+    wait_for_200().await;
 }
 
 /// Pingora's connector, although unused, panics on an invalid system certificate if it loads them at startup.
 #[tokio::test]
-async fn a_damaged_certificate_of_the_system_stops_no_node() {
+async fn invalid_system_certificate_does_not_stop_the_node() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "-----BEGIN CERTIFICATE-----\nbm9uZQ==\n-----END CERTIFICATE-----\n").unwrap();
     let variable = ("SSL_CERT_FILE", file.path().display().to_string());
@@ -260,21 +262,21 @@ async fn a_damaged_certificate_of_the_system_stops_no_node() {
 }
 
 #[tokio::test]
-async fn plain_http_to_a_tls_port_is_told_so() {
+async fn plain_http_to_a_tls_port_returns_400() {
     let files = Files::make();
     let node = start(&[], &files.on(&["upstream", "admin"]));
     for addr in [node.upstream, node.admin] {
-        let answer = eventually("the port is open", || async {
+        let response = eventually("the port is open", || async {
             raw(addr, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.ok()
         })
         .await;
-        assert!(answer.starts_with("HTTP/1.0 400"), "{answer}");
-        assert!(answer.contains("Client sent an HTTP request to an HTTPS server"), "{answer}");
+        assert!(response.starts_with("HTTP/1.0 400"), "{response}");
+        assert!(response.contains("Client sent an HTTP request to an HTTPS server"), "{response}");
     }
 }
 
 #[tokio::test]
-async fn services_over_tls_are_checked_and_see_the_clients_host() {
+async fn tls_services_are_verified_and_see_the_clients_host() {
     let files = Files::make();
     let service = Service::start("one").await;
     // A second node terminates TLS in front of the service.
@@ -302,8 +304,8 @@ async fn services_over_tls_are_checked_and_see_the_clients_host() {
         node.upstream
     );
     std::fs::write(&config, yaml).unwrap();
-    let words = ["agent", "start", "--config.path", &config.display().to_string()];
-    let _agent = Program::start(piko(), &words.map(str::to_owned));
+    let args = ["agent", "start", "--config.path", &config.display().to_string()];
+    let _agent = Program::start(piko(), &args.map(str::to_owned));
     node.upstreams(3).await;
     let typed = |addr: String| {
         let url = format!("--connect.url=http://{}", node.upstream);
@@ -311,19 +313,19 @@ async fn services_over_tls_are_checked_and_see_the_clients_host() {
     };
     let _typed = Program::start(piko(), &typed(format!("https://localhost:{}", behind.proxy.port())));
     let plain = run(piko(), &typed("localhost:1".into()).each_ref().map(String::as_str));
-    let said = String::from_utf8_lossy(&plain.stderr);
-    assert!(!plain.status.success() && said.contains("https://localhost:1"), "{said}");
+    let stderr = String::from_utf8_lossy(&plain.stderr);
+    assert!(!plain.status.success() && stderr.contains("https://localhost:1"), "{stderr}");
     // The inner node selects the endpoint by the client's original host.
     let host = [("host", "inner.example.com")];
     for (endpoint, status) in [("good", 200), ("unknown", 502), ("unchecked", 200), ("typed", 200)] {
-        let answer = eventually("an answer", || async {
+        let response = eventually("an answer", || async {
             let headers = [("x-piko-endpoint", endpoint), host[0]];
-            let answer = get(node.proxy, "/", &headers).await.ok()?;
-            (answer.status == status).then_some(answer)
+            let response = get(node.proxy, "/", &headers).await.ok()?;
+            (response.status == status).then_some(response)
         })
         .await;
         if status == 502 {
-            assert_eq!(answer.header("x-piko-error"), "service_tls_untrusted");
+            assert_eq!(response.header("x-piko-error"), "service_tls_untrusted");
         }
     }
     // ALPN must negotiate HTTP/2, or gRPC services behind TLS would be unreachable.
@@ -335,21 +337,21 @@ async fn services_over_tls_are_checked_and_see_the_clients_host() {
 }
 
 #[test]
-fn certificates_that_cannot_be_used_are_named_before_a_port_opens() {
+fn unusable_certificates_are_reported_before_a_port_opens() {
     let files = Files::make();
-    let says = |flags: &[String]| {
-        let words = [&["server".to_owned()], flags].concat();
-        let output = run(piko(), &words.iter().map(String::as_str).collect::<Vec<_>>());
+    let stderr_for = |flags: &[String]| {
+        let args = [&["server".to_owned()], flags].concat();
+        let output = run(piko(), &args.iter().map(String::as_str).collect::<Vec<_>>());
         assert_eq!(output.status.code(), Some(78), "{flags:?}");
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let cert = files.flag("upstream.tls.cert", "cert");
-    let missing = says(&[cert.clone(), "--upstream.tls.key=/does/not/exist".into()]);
+    let missing = stderr_for(&[cert.clone(), "--upstream.tls.key=/does/not/exist".into()]);
     assert!(missing.contains("upstream.tls: /does/not/exist"), "{missing}");
-    let swapped = says(&[files.flag("admin.tls.cert", "key"), files.flag("admin.tls.key", "key")]);
+    let swapped = stderr_for(&[files.flag("admin.tls.cert", "key"), files.flag("admin.tls.key", "key")]);
     assert!(swapped.contains("admin.tls: ") && swapped.contains("no certificate in it"), "{swapped}");
     let other = KeyPair::generate().unwrap().serialize_pem();
     std::fs::write(files.path("other"), other).unwrap();
-    let pair = says(&[cert, files.flag("upstream.tls.key", "other")]);
+    let pair = stderr_for(&[cert, files.flag("upstream.tls.key", "other")]);
     assert!(pair.contains("upstream.tls: certificate and key"), "{pair}");
 }

@@ -9,33 +9,33 @@ use piko_test_support::service::Service;
 
 use crate::piko;
 
-fn in_dir(dir: &Path, words: &str) -> Output {
+fn run_in(dir: &Path, args: &str) -> Output {
     let mut command = Command::new(piko());
-    command.current_dir(dir).args(words.split(' ')).stdin(Stdio::null()).output().unwrap()
+    command.current_dir(dir).args(args.split(' ')).stdin(Stdio::null()).output().unwrap()
 }
 
-fn made(dir: &Path, words: &str) -> String {
-    let output = in_dir(dir, words);
-    assert!(output.status.success(), "{words}: {output:?}");
+fn succeed(dir: &Path, args: &str) -> String {
+    let output = run_in(dir, args);
+    assert!(output.status.success(), "{args}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn refused(dir: &Path, words: &str) -> String {
-    let output = in_dir(dir, words);
-    assert_eq!(output.status.code(), Some(77), "{words}: {output:?}");
+fn refused(dir: &Path, args: &str) -> String {
+    let output = run_in(dir, args);
+    assert_eq!(output.status.code(), Some(77), "{args}: {output:?}");
     String::from_utf8(output.stderr).unwrap()
 }
 
 /// Follows docs/guides/auth.md, with a shared secret and with key pairs.
 #[tokio::test]
-async fn tokens_of_keys_made_here_open_tunnels() {
+async fn generated_tokens_authenticate_agents() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
     for algorithm in ["HS256", "ES256", "EdDSA"] {
         let key = format!("{algorithm}.key");
-        made(dir, &format!("token key {key} -a {algorithm}"));
+        succeed(dir, &format!("token key {key} -a {algorithm}"));
         let flag = match algorithm {
             "HS256" => {
                 let secret = std::fs::read_to_string(dir.join(&key)).unwrap();
@@ -46,7 +46,7 @@ async fn tokens_of_keys_made_here_open_tunnels() {
         let node = Node::start(piko(), &[], &[&flag]);
         node.ready().await;
         let token = format!("{algorithm}.token");
-        made(dir, &format!("token new -k {key} -e my-endpoint -o {token}"));
+        succeed(dir, &format!("token new -k {key} -e my-endpoint -o {token}"));
         let file = format!("--connect.token-file={}", dir.join(&token).display());
         let agent = agent(piko(), node.upstream, &endpoint, &[&file]);
         node.routes("my-endpoint", 200).await;
@@ -58,34 +58,34 @@ async fn tokens_of_keys_made_here_open_tunnels() {
 
         let checked_by = if algorithm == "HS256" { key.clone() } else { format!("{key}.jwks.json") };
         let verify = format!("token verify {token} -k {checked_by}");
-        assert!(made(dir, &format!("{verify} --endpoint my-endpoint")).starts_with("good"));
+        assert!(succeed(dir, &format!("{verify} --endpoint my-endpoint")).starts_with("good"));
         let other = refused(dir, &format!("{verify} --endpoint other"));
         assert!(other.contains("not for other"), "{other}");
     }
 }
 
 #[test]
-fn what_is_wrong_with_a_token_is_said() {
+fn verify_explains_why_a_token_is_invalid() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     for key in ["a.key", "b.key"] {
-        made(dir, &format!("token key {key}"));
+        succeed(dir, &format!("token key {key}"));
     }
-    made(dir, "token new -k a.key -e x --issuer me --audience you --tenant acme -o t");
-    let shown = made(dir, "token show t");
+    succeed(dir, "token new -k a.key -e x --issuer me --audience you --tenant acme -o t");
+    let shown = succeed(dir, "token show t");
     for line in ["endpoints   x", "tenant      acme", "issuer      me", "expires     in 30 days"] {
         assert!(shown.contains(line), "{line}: {shown}");
     }
-    let said = |words: &str| refused(dir, &format!("token verify t {words}"));
-    assert!(said("-k b.key").contains("is not signed with this key"), "{}", said("-k b.key"));
-    assert!(said("-k a.key --issuer you").contains("another issuer"));
-    assert!(said("-k a.key --audience me").contains("another audience"));
-    assert!(said("-k a.key --endpoint x --tenant other").contains("not for other/x"));
-    made(dir, "token verify t -k a.key --endpoint x --issuer me --audience you");
+    let verify = |args: &str| refused(dir, &format!("token verify t {args}"));
+    assert!(verify("-k b.key").contains("is not signed with this key"), "{}", verify("-k b.key"));
+    assert!(verify("-k a.key --issuer you").contains("another issuer"));
+    assert!(verify("-k a.key --audience me").contains("another audience"));
+    assert!(verify("-k a.key --endpoint x --tenant other").contains("not for other/x"));
+    succeed(dir, "token verify t -k a.key --endpoint x --issuer me --audience you");
 
     let expired = r#"{"piko": {"endpoints": ["x"]}, "exp": 1000}"#;
     std::fs::write(dir.join("claims"), expired).unwrap();
-    made(dir, "token new -k a.key --claims-file claims --expires 0 -o old");
+    succeed(dir, "token new -k a.key --claims-file claims --expires 0 -o old");
     let old = refused(dir, "token verify old -k a.key");
     assert!(old.contains("has expired"), "{old}");
 
@@ -94,15 +94,15 @@ fn what_is_wrong_with_a_token_is_said() {
     let config =
         format!("upstream: {{tenants: [{{id: acme, auth: {{hmac_secret_key: '{}'}}}}]}}\n", key.trim());
     std::fs::write(dir.join("server.yaml"), config).unwrap();
-    made(dir, "token verify t --config.path server.yaml --tenant acme --endpoint x");
-    let without = in_dir(dir, "token verify t --config.path server.yaml");
+    succeed(dir, "token verify t --config.path server.yaml --tenant acme --endpoint x");
+    let without = run_in(dir, "token verify t --config.path server.yaml");
     assert!(String::from_utf8_lossy(&without.stderr).contains("--tenant"), "{without:?}");
     let both = format!(
         "proxy: {{auth: {{hmac_secret_key: '{0}'}}, tenants: {{acme: {{auth: {{hmac_secret_key: '{0}'}}}}}}}}\n",
         key.trim()
     );
     std::fs::write(dir.join("clients.yaml"), both).unwrap();
-    made(dir, "token verify t --config.path clients.yaml --port proxy --tenant acme");
+    succeed(dir, "token verify t --config.path clients.yaml --port proxy --tenant acme");
     let common = refused(dir, "token verify t --config.path clients.yaml --port proxy");
     assert!(common.contains("acme has keys of its own"), "{common}");
 }
@@ -112,7 +112,7 @@ fn what_is_wrong_with_a_token_is_said() {
 fn keys_come_from_a_file_a_variable_or_standard_input() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    made(dir, "token key a.key");
+    succeed(dir, "token key a.key");
     let key = std::fs::read_to_string(dir.join("a.key")).unwrap();
     let mut new = Command::new(piko());
     let by_variable = new.args(["token", "new", "-e", "x"]).env("PIKO_TOKEN_KEY", &key).output().unwrap();
@@ -126,28 +126,28 @@ fn keys_come_from_a_file_a_variable_or_standard_input() {
         .unwrap();
     verify.stdin.take().unwrap().write_all(&by_variable.stdout).unwrap();
     assert!(verify.wait().unwrap().success());
-    let again = in_dir(dir, "token key a.key");
+    let again = run_in(dir, "token key a.key");
     assert_eq!(again.status.code(), Some(1), "a key in use is not replaced");
     assert_eq!(std::fs::read_to_string(dir.join("a.key")).unwrap(), key);
 }
 
 /// A leftover empty file would make the next attempt fail because the file exists.
 #[test]
-fn a_full_disk_leaves_no_half_of_a_key() {
+fn full_disk_leaves_no_partial_key() {
     let dir = tempfile::tempdir().unwrap();
-    for words in [
+    for args in [
         "token key a.key",
         "token key pair.key -a ES256",
         "cluster secret new secret",
         "cert new node --dir .",
     ] {
         // A file size limit of 0 simulates a full disk: files can be created but not written.
-        let limited = format!("trap '' XFSZ; ulimit -f 0; exec \"$0\" {words}");
-        let mut tried = Command::new("sh");
-        let tried = tried.args(["-c", &limited]).arg(piko()).current_dir(dir.path()).output().unwrap();
-        assert_eq!(tried.status.code(), Some(1), "{words}: {tried:?}");
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{words}");
-        made(dir.path(), words);
+        let limited = format!("trap '' XFSZ; ulimit -f 0; exec \"$0\" {args}");
+        let mut attempt = Command::new("sh");
+        let attempt = attempt.args(["-c", &limited]).arg(piko()).current_dir(dir.path()).output().unwrap();
+        assert_eq!(attempt.status.code(), Some(1), "{args}: {attempt:?}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{args}");
+        succeed(dir.path(), args);
         std::fs::read_dir(dir.path())
             .unwrap()
             .for_each(|file| std::fs::remove_file(file.unwrap().path()).unwrap());
@@ -155,11 +155,11 @@ fn a_full_disk_leaves_no_half_of_a_key() {
 }
 
 #[tokio::test]
-async fn certificates_made_here_let_agents_in_and_strangers_not() {
+async fn generated_certificates_work_for_mutual_tls() {
     let dir = tempfile::tempdir().unwrap();
     let at = |file: &str| dir.path().join("certs").join(file).display().to_string();
-    made(dir.path(), "cert new node --host localhost,127.0.0.1");
-    made(dir.path(), "cert new agent-1 --client");
+    succeed(dir.path(), "cert new node --host localhost,127.0.0.1");
+    succeed(dir.path(), "cert new agent-1 --client");
     let flags = [
         format!("--upstream.tls.cert={}", at("node.pem")),
         format!("--upstream.tls.key={}", at("node-key.pem")),
@@ -171,23 +171,23 @@ async fn certificates_made_here_let_agents_in_and_strangers_not() {
     let endpoint = format!("my-endpoint/{}", service.addr);
     let url = format!("--connect.url=https://{}", node.upstream);
     let trust = format!("--connect.tls.root-cas={}", at("ca.pem"));
-    let stranger = run(piko(), &["agent", "--endpoints", &endpoint, &url, &trust, "--connect.timeout=3s"]);
-    assert!(!stranger.status.success(), "without a certificate of its own: {stranger:?}");
+    let anonymous = run(piko(), &["agent", "--endpoints", &endpoint, &url, &trust, "--connect.timeout=3s"]);
+    assert!(!anonymous.status.success(), "without a certificate of its own: {anonymous:?}");
     let own = [
         trust,
         format!("--connect.tls.cert={}", at("agent-1.pem")),
         format!("--connect.tls.key={}", at("agent-1-key.pem")),
     ];
-    let words = ["agent".to_owned(), "--endpoints".to_owned(), endpoint, url];
-    let _agent = Program::start(piko(), &[&words[..], &own[..]].concat());
+    let args = ["agent".to_owned(), "--endpoints".to_owned(), endpoint, url];
+    let _agent = Program::start(piko(), &[&args[..], &own[..]].concat());
     node.routes("my-endpoint", 200).await;
 }
 
 #[tokio::test]
-async fn a_cluster_secret_made_here_joins_nodes() {
+async fn generated_cluster_secret_joins_nodes() {
     let dir = tempfile::tempdir().unwrap();
-    let said = made(dir.path(), "cluster secret new cluster.secret");
-    assert!(said.contains("--cluster.secret-file cluster.secret"), "{said}");
+    let output = succeed(dir.path(), "cluster secret new cluster.secret");
+    assert!(output.contains("--cluster.secret-file cluster.secret"), "{output}");
     let flag = format!("--cluster.secret-file={}", dir.path().join("cluster.secret").display());
     let nodes = piko_test_support::program::cluster(piko(), 2, &[&flag]).await;
     assert_eq!(nodes[0].statuses().await, ["active", "active"]);

@@ -14,9 +14,9 @@ async fn at_terminal(before: &str, node: &Node, keys: &[u8]) -> String {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("out");
     let top = format!("{before} '{}' top --server.url http://{}", piko().display(), node.admin);
-    let words = format!("stty rows 24 cols 80; {top}; echo \"ended $?\"; stty -a");
+    let command = format!("stty rows 24 cols 80; {top}; echo \"ended $?\"; stty -a");
     let mut script = Command::new("script")
-        .args(["-qfec", &words, "/dev/null"])
+        .args(["-qfec", &command, "/dev/null"])
         .env("TERM", "xterm")
         .env("SHELL", "/bin/sh")
         .stdin(Stdio::piped())
@@ -33,7 +33,7 @@ async fn at_terminal(before: &str, node: &Node, keys: &[u8]) -> String {
 }
 
 #[tokio::test]
-async fn top_gives_the_terminal_back_after_a_key_and_after_a_signal() {
+async fn top_restores_the_terminal_after_a_key_or_a_signal() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     for (before, keys, code) in
@@ -50,22 +50,22 @@ async fn top_gives_the_terminal_back_after_a_key_and_after_a_signal() {
 }
 
 #[test]
-fn what_is_wrong_is_said_before_the_screen_is_taken() {
+fn errors_are_printed_before_entering_the_alternate_screen() {
     let nobody = format!("http://{}", piko_test_support::free_addr());
     let output = run(piko(), &["top", "--server.url", &nobody]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(69) && said.contains(&nobody), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(69) && stderr.contains(&nobody), "{stderr}");
     assert!(output.stdout.is_empty());
 }
 
 #[tokio::test]
-async fn a_port_that_wants_a_token_is_said() {
+async fn missing_token_is_reported() {
     let node = Node::start(piko(), &[], &["--admin.auth.hmac-secret-key=0123456789abcdef0123456789abcdef"]);
     eventually("the port answers", || async {
         piko_test_support::client::get(node.admin, "/ready", &[]).await.ok()
     })
     .await;
     let output = run(piko(), &["top", "--server.url", &format!("http://{}", node.admin)]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(77) && said.contains("PIKO_STATUS_TOKEN"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(77) && stderr.contains("PIKO_STATUS_TOKEN"), "{stderr}");
 }

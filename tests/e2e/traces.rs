@@ -32,7 +32,7 @@ use tower_service::Service as _;
 use crate::piko;
 
 /// The example `traceparent` from the W3C specification, with the sampled flag set.
-const CLIENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
 /// Spans, each with the name of the program that sent it.
 #[derive(Clone, Default)]
@@ -42,7 +42,7 @@ struct SpanLog(Arc<Mutex<Vec<(String, Span)>>>);
 /// own definitions, as real collectors do.
 struct Collector {
     addr: SocketAddr,
-    told: SpanLog,
+    log: SpanLog,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -50,29 +50,29 @@ impl Collector {
     async fn start() -> Collector {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let told = SpanLog::default();
-        let kept = told.clone();
+        let log = SpanLog::default();
+        let kept = log.clone();
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let kept = kept.clone();
                 connections.spawn(async move {
-                    let service = service_fn(|request| take(request, kept.clone()));
+                    let service = service_fn(|request| collect(request, kept.clone()));
                     let http = auto::Builder::new(TokioExecutor::new());
                     // A killed process does not close cleanly.
                     let _ = http.serve_connection(TokioIo::new(stream), service).await;
                 });
             }
         });
-        Collector { addr, told, _task: AbortOnDropHandle::new(task) }
+        Collector { addr, log, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Waits for `count` spans of a trace, and returns them by program and name.
     async fn trace(&self, id: &str, count: usize) -> HashMap<(String, String), Span> {
         let id = hex(id);
         eventually(&format!("{count} spans"), || async {
-            let told = self.told.0.lock();
-            let of_it = told.iter().filter(|(_, span)| span.trace_id == id);
+            let log = self.log.0.lock();
+            let of_it = log.iter().filter(|(_, span)| span.trace_id == id);
             let spans: HashMap<_, _> = of_it
                 .map(|(from, span)| ((format!("{from} {}", span.kind), span.name.clone()), span.clone()))
                 .collect();
@@ -82,15 +82,15 @@ impl Collector {
     }
 }
 
-async fn take(request: Request<Incoming>, told: SpanLog) -> Result<Response<Body>, hyper::Error> {
+async fn collect(request: Request<Incoming>, log: SpanLog) -> Result<Response<Body>, hyper::Error> {
     assert_eq!(request.headers()["x-key"], "open sesame");
     if request.headers()[header::CONTENT_TYPE] == "application/grpc" {
-        let Ok(answer) = TraceServiceServer::new(told).call(request).await;
-        return Ok(answer);
+        let Ok(response) = TraceServiceServer::new(log).call(request).await;
+        return Ok(response);
     }
     assert_eq!(request.uri().path(), "/v1/traces");
     let message = request.into_body().collect().await?.to_bytes();
-    told.keep(ExportTraceServiceRequest::decode(message).unwrap());
+    log.keep(ExportTraceServiceRequest::decode(message).unwrap());
     Ok(Response::default())
 }
 
@@ -141,8 +141,8 @@ async fn service() -> (SocketAddr, AbortOnDropHandle<()>) {
     (addr, AbortOnDropHandle::new(task))
 }
 
-fn word<'s>(span: &'s Span, key: &str) -> Option<&'s Value> {
-    span.attributes.iter().find(|fact| fact.key == key)?.value.as_ref()?.value.as_ref()
+fn attribute<'s>(span: &'s Span, key: &str) -> Option<&'s Value> {
+    span.attributes.iter().find(|attr| attr.key == key)?.value.as_ref()?.value.as_ref()
 }
 
 /// Writes a configuration file that points at the collector.
@@ -159,11 +159,11 @@ fn config(collector: &Collector, protocol: &str, ratio: f64) -> (tempfile::TempD
 }
 
 /// `SPAN_KIND_SERVER`, and `SPAN_KIND_CLIENT`.
-const SERVER: i32 = 2;
-const ASKS: i32 = 3;
+const SPAN_KIND_SERVER: i32 = 2;
+const SPAN_KIND_CLIENT: i32 = 3;
 
 #[tokio::test]
-async fn a_request_over_two_nodes_is_one_trace_of_all_programs() {
+async fn request_over_two_nodes_forms_one_trace() {
     for protocol in ["grpc", "http"] {
         let collector = Collector::start().await;
         let (_dir, flag) = config(&collector, protocol, 0.0);
@@ -175,34 +175,34 @@ async fn a_request_over_two_nodes_is_one_trace_of_all_programs() {
             node.routes("traced", 200).await;
         }
         // Through the node without the agent.
-        let headers = [("x-piko-endpoint", "traced"), ("traceparent", CLIENT)];
-        let answer = client::get(nodes[1].proxy, "/a?secret=1", &headers).await.unwrap();
-        let spans = collector.trace(&CLIENT[3..35], 5).await;
+        let headers = [("x-piko-endpoint", "traced"), ("traceparent", TRACEPARENT)];
+        let response = client::get(nodes[1].proxy, "/a?secret=1", &headers).await.unwrap();
+        let spans = collector.trace(&TRACEPARENT[3..35], 5).await;
         let named = |program: &str, kind: i32, name: &str| {
             let span = spans.get(&(format!("{program} {kind}"), name.to_owned()));
             span.unwrap_or_else(|| panic!("{program} {kind} {name}: {:?}", spans.keys()))
         };
         let chain = [
-            named("piko-server", SERVER, "GET"),
-            named("piko-server", ASKS, "tunnel"),
-            named("piko-server", SERVER, "relay"),
-            named("piko-agent", SERVER, "GET"),
-            named("piko-agent", ASKS, "GET"),
+            named("piko-server", SPAN_KIND_SERVER, "GET"),
+            named("piko-server", SPAN_KIND_CLIENT, "tunnel"),
+            named("piko-server", SPAN_KIND_SERVER, "relay"),
+            named("piko-agent", SPAN_KIND_SERVER, "GET"),
+            named("piko-agent", SPAN_KIND_CLIENT, "GET"),
         ];
-        let mut parent = hex(&CLIENT[36..52]);
+        let mut parent = hex(&TRACEPARENT[36..52]);
         for span in chain {
             assert_eq!(span.parent_span_id, parent, "{protocol} {}", span.name);
             parent = span.span_id.clone();
         }
         // The last span is the parent of the service's span.
-        assert_eq!(answer.text().len(), CLIENT.len());
-        assert_eq!((hex(&answer.text()[36..52]), &answer.text()[53..]), (parent, "01"));
+        assert_eq!(response.text().len(), TRACEPARENT.len());
+        assert_eq!((hex(&response.text()[36..52]), &response.text()[53..]), (parent, "01"));
 
-        let [request, tried, ..] = chain;
-        assert_eq!(word(request, "url.path"), Some(&Value::StringValue("/a".into())));
-        assert_eq!(word(request, "http.response.status_code"), Some(&Value::IntValue(200)));
-        assert_eq!(word(request, "piko.endpoint"), Some(&Value::StringValue("traced".into())));
-        assert_eq!(word(tried, "piko.upstream.kind"), Some(&Value::StringValue("node".into())));
+        let [request, attempt, ..] = chain;
+        assert_eq!(attribute(request, "url.path"), Some(&Value::StringValue("/a".into())));
+        assert_eq!(attribute(request, "http.response.status_code"), Some(&Value::IntValue(200)));
+        assert_eq!(attribute(request, "piko.endpoint"), Some(&Value::StringValue("traced".into())));
+        assert_eq!(attribute(attempt, "piko.upstream.kind"), Some(&Value::StringValue("node".into())));
         let all = format!("{spans:?}");
         assert!(!all.contains("secret"), "{all}");
     }
@@ -219,44 +219,47 @@ async fn a_failure_has_its_code_and_untraced_requests_have_no_span() {
     let mut agent = agent(piko(), nodes[0].upstream, &format!("traced/{addr}"), &[&all]);
     nodes[0].routes("traced", 200).await;
     // No incoming decision: the node does not sample and the agent follows. The service may still start a trace.
-    let answer = client::get(nodes[0].proxy, "/", &[("x-piko-endpoint", "traced")]).await.unwrap();
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.text(), "", "the service reads no traceparent");
+    let response = client::get(nodes[0].proxy, "/", &[("x-piko-endpoint", "traced")]).await.unwrap();
+    assert_eq!(response.status, 200);
+    assert_eq!(response.text(), "", "the service reads no traceparent");
     // The client opted out of sampling.
-    let unsampled = CLIENT.replace("-01", "-00");
+    let unsampled = TRACEPARENT.replace("-01", "-00");
     let headers = [("x-piko-endpoint", "traced"), ("traceparent", unsampled.as_str())];
     assert_eq!(client::get(nodes[0].proxy, "/", &headers).await.unwrap().text(), unsampled);
 
-    let headers = [("x-piko-endpoint", "nobody"), ("traceparent", CLIENT)];
-    let answer = client::get(nodes[0].proxy, "/", &headers).await.unwrap();
-    assert_eq!(answer.status, 502);
+    let headers = [("x-piko-endpoint", "nobody"), ("traceparent", TRACEPARENT)];
+    let response = client::get(nodes[0].proxy, "/", &headers).await.unwrap();
+    assert_eq!(response.status, 502);
     // Pending spans are flushed at shutdown.
     agent.signal("TERM");
     agent.ended("the agent has said all").await;
     let node = nodes.pop().unwrap();
     node.program.signal("TERM");
-    let spans = collector.trace(&CLIENT[3..35], 1).await;
+    let spans = collector.trace(&TRACEPARENT[3..35], 1).await;
     let [span] = &spans.values().collect::<Vec<_>>()[..] else { panic!("{spans:?}") };
-    assert_eq!(word(span, "error.type"), Some(&Value::StringValue(answer.header("x-piko-error").into())));
+    assert_eq!(
+        attribute(span, "error.type"),
+        Some(&Value::StringValue(response.header("x-piko-error").into()))
+    );
     assert_eq!(span.status.as_ref().unwrap().code, 2, "STATUS_CODE_ERROR");
-    assert_eq!(collector.told.0.lock().len(), 1, "requests that are not traced have no span");
+    assert_eq!(collector.log.0.lock().len(), 1, "requests that are not traced have no span");
 }
 
 /// Lets an operator raise the sample ratio on a running node.
 #[tokio::test]
-async fn a_reload_traces_another_part_of_the_requests() {
+async fn reload_changes_the_sample_ratio() {
     let collector = Collector::start().await;
     let (dir, flag) = config(&collector, "http", 0.0);
     let nodes = cluster(piko(), 1, &[&flag]).await;
-    let ask = || client::get(nodes[0].proxy, "/", &[("x-piko-endpoint", "nobody")]);
-    ask().await.unwrap();
+    let send_request = || client::get(nodes[0].proxy, "/", &[("x-piko-endpoint", "nobody")]);
+    send_request().await.unwrap();
     let file = dir.path().join("traces.yaml");
     let text = std::fs::read_to_string(&file).unwrap();
     std::fs::write(&file, text.replace("sample_ratio: 0", "sample_ratio: 1")).unwrap();
     nodes[0].program.signal("HUP");
     eventually("requests are traced", || async {
-        ask().await.unwrap();
-        (!collector.told.0.lock().is_empty()).then_some(())
+        send_request().await.unwrap();
+        (!collector.log.0.lock().is_empty()).then_some(())
     })
     .await;
     let log = nodes[0].program.log();

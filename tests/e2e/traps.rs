@@ -14,7 +14,7 @@ use tokio::net::TcpStream;
 
 use crate::piko;
 
-const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
+const ENDPOINT: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 
 async fn path() -> (Node, Service, Program) {
     let node = Node::start(piko(), &[], &["--proxy.access-log.disable=true"]);
@@ -35,7 +35,7 @@ fn assert_same_tunnel(agent: &Program) {
 
 /// Pingora's custom forwarding path can mistake a fast client's next request for more of the previous body.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trap_1_fast_keep_alive_clients_are_not_cut() {
+async fn fast_keep_alive_clients_are_not_disconnected() {
     let (node, _service, agent) = path().await;
     let proxy = node.proxy;
     let clients = (0..16).map(|_| {
@@ -46,7 +46,7 @@ async fn trap_1_fast_keep_alive_clients_are_not_cut() {
                 hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.unwrap();
             let connection = tokio::spawn(connection);
             for n in 0..200 {
-                let request = Request::get("/bytes/10").header("host", "x").header(NAMED.0, NAMED.1);
+                let request = Request::get("/bytes/10").header("host", "x").header(ENDPOINT.0, ENDPOINT.1);
                 let request = request.body(Empty::<Bytes>::new()).unwrap();
                 sender.ready().await.unwrap();
                 let response =
@@ -65,13 +65,14 @@ async fn trap_1_fast_keep_alive_clients_are_not_cut() {
 
 /// h2's rapid reset protection can close the tunnel when many clients disconnect at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trap_2_clients_that_hang_up_at_once_do_not_end_the_tunnel() {
+async fn mass_client_disconnects_do_not_close_the_tunnel() {
     let (node, _service, agent) = path().await;
     let proxy = node.proxy;
     for _ in 0..20 {
         let open = join_all((0..100).map(|_| async move {
             let mut stream = TcpStream::connect(proxy).await.unwrap();
-            let request = format!("GET /slow/60000 HTTP/1.1\r\nHost: x\r\n{}: {}\r\n\r\n", NAMED.0, NAMED.1);
+            let request =
+                format!("GET /slow/60000 HTTP/1.1\r\nHost: x\r\n{}: {}\r\n\r\n", ENDPOINT.0, ENDPOINT.1);
             stream.write_all(request.as_bytes()).await.unwrap();
             stream
         }))
@@ -85,42 +86,45 @@ async fn trap_2_clients_that_hang_up_at_once_do_not_end_the_tunnel() {
 
 /// h2 treats a header block far above its limit as a connection error, not a stream error.
 #[tokio::test]
-async fn trap_3_large_headers_are_refused_and_the_tunnel_lives() {
+async fn oversized_headers_are_rejected_without_closing_the_tunnel() {
     let (node, _service, agent) = path().await;
     let large = "x".repeat(200 << 10);
-    let answer = get(node.proxy, "/", &[NAMED, ("x-large", &large)]).await.unwrap();
-    assert_eq!((answer.status, answer.header("x-piko-error")), (431, "headers_too_large"));
-    let answer = get(node.proxy, "/huge-headers", &[NAMED]).await.unwrap();
-    assert_eq!((answer.status, answer.header("x-piko-error")), (502, "service_headers_too_large"));
+    let response = get(node.proxy, "/", &[ENDPOINT, ("x-large", &large)]).await.unwrap();
+    assert_eq!((response.status, response.header("x-piko-error")), (431, "headers_too_large"));
+    let response = get(node.proxy, "/huge-headers", &[ENDPOINT]).await.unwrap();
+    assert_eq!((response.status, response.header("x-piko-error")), (502, "service_headers_too_large"));
     let fits = "x".repeat(60 << 10);
-    let answer = get(node.proxy, "/", &[NAMED, ("x-large", &fits)]).await.unwrap();
-    assert_eq!(answer.status, 200);
+    let response = get(node.proxy, "/", &[ENDPOINT, ("x-large", &fits)]).await.unwrap();
+    assert_eq!(response.status, 200);
     assert_same_tunnel(&agent);
 }
 
 /// More headers than Pingora can parse.
 #[tokio::test]
-async fn trap_3_ten_thousand_headers_are_refused() {
+async fn ten_thousand_headers_are_rejected() {
     let (node, _service, agent) = path().await;
     let many: String = (0..10_000).map(|n| format!("x-{n}: 1\r\n")).collect();
-    let request = format!("GET / HTTP/1.1\r\nHost: x\r\n{}: {}\r\n{many}\r\n", NAMED.0, NAMED.1);
-    let answer = raw(node.proxy, request.as_bytes()).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 431 ") && answer.contains("headers_too_large"), "{answer:.80}");
+    let request = format!("GET / HTTP/1.1\r\nHost: x\r\n{}: {}\r\n{many}\r\n", ENDPOINT.0, ENDPOINT.1);
+    let response = raw(node.proxy, request.as_bytes()).await.unwrap();
+    assert!(
+        response.starts_with("HTTP/1.1 431 ") && response.contains("headers_too_large"),
+        "{response:.80}"
+    );
     node.routes("my-endpoint", 200).await;
     assert_same_tunnel(&agent);
 }
 
 /// Pingora accepts HTTP/1.1 without `Host`.
 #[tokio::test]
-async fn trap_5_http_1_1_without_host_is_refused() {
+async fn http_1_1_without_host_is_rejected() {
     let (node, _service, _agent) = path().await;
-    let request = format!("GET / HTTP/1.1\r\n{}: {}\r\n\r\n", NAMED.0, NAMED.1);
-    let answer = raw(node.proxy, request.as_bytes()).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 400") && answer.contains("invalid_host"), "{answer}");
+    let request = format!("GET / HTTP/1.1\r\n{}: {}\r\n\r\n", ENDPOINT.0, ENDPOINT.1);
+    let response = raw(node.proxy, request.as_bytes()).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 400") && response.contains("invalid_host"), "{response}");
     for host in ["a b", "user@host", "a/b", "\u{1}"] {
-        let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\n{}: {}\r\n\r\n", NAMED.0, NAMED.1);
-        let answer = raw(node.proxy, request.as_bytes()).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 400 "), "{host:?}: {answer}");
+        let request = format!("GET / HTTP/1.1\r\nHost: {host}\r\n{}: {}\r\n\r\n", ENDPOINT.0, ENDPOINT.1);
+        let response = raw(node.proxy, request.as_bytes()).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 400 "), "{host:?}: {response}");
     }
 }
 
@@ -130,25 +134,25 @@ async fn a_websocket_closed_by_its_service_is_closed_for_the_client() {
     let (node, _service, _agent) = path().await;
     crate::walkthrough::websocket_echoes(node.proxy, "my-endpoint").await;
     // A response other than 101 is forwarded unchanged.
-    let upgrade = [NAMED, ("connection", "upgrade"), ("upgrade", "websocket")];
+    let upgrade = [ENDPOINT, ("connection", "upgrade"), ("upgrade", "websocket")];
     let refused = get(node.proxy, "/other", &upgrade).await.unwrap();
     assert_eq!((refused.status, refused.text().as_str()), (403, "forbidden"));
 }
 
 /// See RFC 9112, section 9.3.2.
 #[tokio::test]
-async fn pipelined_requests_are_answered_in_order() {
+async fn pipelined_responses_arrive_in_order() {
     let (node, _service, _agent) = path().await;
     let one = |path: &str, more: &str| {
-        format!("GET {path} HTTP/1.1\r\nHost: x\r\n{}: {}\r\n{more}\r\n", NAMED.0, NAMED.1)
+        format!("GET {path} HTTP/1.1\r\nHost: x\r\n{}: {}\r\n{more}\r\n", ENDPOINT.0, ENDPOINT.1)
     };
     let all = one("/bytes/7", "") + &one("/slow/100", "") + &one("/bytes/5", "Connection: close\r\n");
-    let answer = within("all three", raw(node.proxy, all.as_bytes())).await.unwrap();
+    let response = within("all three", raw(node.proxy, all.as_bytes())).await.unwrap();
     // The second response is chunked.
     let bodies = ["\r\n\r\n\0\0\0\0\0\0\0", "\r\n\r\n3\r\none\r\n0\r\n\r\n", "\r\n\r\n\0\0\0\0\0"];
-    let answers: Vec<_> = answer.split("HTTP/1.1 ").skip(1).collect();
-    assert_eq!(answers.len(), bodies.len(), "{answer}");
-    for (one, body) in answers.iter().zip(bodies) {
-        assert!(one.starts_with("200 ") && one.ends_with(body), "{one:?} of {answer}");
+    let responses: Vec<_> = response.split("HTTP/1.1 ").skip(1).collect();
+    assert_eq!(responses.len(), bodies.len(), "{response}");
+    for (one, body) in responses.iter().zip(bodies) {
+        assert!(one.starts_with("200 ") && one.ends_with(body), "{one:?} of {response}");
     }
 }

@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::piko;
 use crate::walkthrough::shipped;
 
-const NAMED: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
+const ENDPOINT: (&str, &str) = ("x-piko-endpoint", "my-endpoint");
 
 async fn tunnels(nodes: &[Node]) -> Vec<u64> {
     let mut all = Vec::new();
@@ -31,7 +31,7 @@ async fn has_two(nodes: &[Node]) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn one_of_two_tunnels_may_go_and_is_made_up_for() {
+async fn lost_tunnel_fails_over_and_is_replaced() {
     let mut nodes = cluster(piko(), 3, &["--cluster.abort-if-join-fails=false"]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let service = Service::start("one").await;
@@ -58,15 +58,15 @@ async fn one_of_two_tunnels_may_go_and_is_made_up_for() {
     lost.program.kill();
     // Requests in flight on the killed node may be lost, but new ones are not.
     for node in nodes.iter().cycle().take(60) {
-        let answer = get(node.proxy, "/", &[NAMED]).await.unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = get(node.proxy, "/", &[ENDPOINT]).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
     }
     assert_eq!(has_two(&nodes).await, [1, 1]);
 }
 
 /// A second tunnel to the same node is refused, without logging an error.
 #[tokio::test]
-async fn with_one_node_there_is_one_tunnel() {
+async fn single_node_gets_a_single_tunnel() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -84,7 +84,7 @@ async fn with_one_node_there_is_one_tunnel() {
 
 /// Two agents, one with two tunnels. Each still gets half of the traffic.
 #[tokio::test]
-async fn an_agent_with_two_tunnels_gets_no_more_than_one_with_one() {
+async fn traffic_is_weighted_by_agent_not_by_tunnel() {
     let nodes = cluster(piko(), 3, &["--cluster.abort-if-join-fails=false"]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let services = [Service::start("two").await, Service::start("one").await];
@@ -95,7 +95,7 @@ async fn an_agent_with_two_tunnels_gets_no_more_than_one_with_one() {
         .await;
     for node in &nodes {
         eventually("each node knows of both", || async {
-            get(node.proxy, "/", &[NAMED]).await.ok()?;
+            get(node.proxy, "/", &[ENDPOINT]).await.ok()?;
             let known = node.status("/status/cluster/nodes").await;
             let all = known.as_array()?.iter().filter_map(|node| node["upstreams"].as_u64());
             (all.sum::<u64>() == 3).then_some(())
@@ -104,8 +104,8 @@ async fn an_agent_with_two_tunnels_gets_no_more_than_one_with_one() {
     }
     let before = services[0].served();
     for n in 0..600 {
-        let answer = get(nodes[n % 3].proxy, "/", &[NAMED]).await.unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = get(nodes[n % 3].proxy, "/", &[ENDPOINT]).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
     }
     // Weighting by tunnel would give 400. The bounds are four standard deviations from that and from 300.
     let share = services[0].served() - before;
@@ -118,11 +118,11 @@ pub(crate) fn listen(id: u32, endpoint: &str) -> String {
 }
 
 /// Connects a hand-written agent that sends arbitrary control messages. It stays connected until dropped.
-pub(crate) async fn agent_that_says(node: &Node, said: String) -> AbortOnDropHandle<()> {
+pub(crate) async fn scripted_agent(node: &Node, messages: String) -> AbortOnDropHandle<()> {
     let mut stream = TcpStream::connect(node.upstream).await.unwrap();
     let upgrade = "Connection: Upgrade\r\nUpgrade: piko-tunnel";
-    let asked = format!("GET /piko/v1/tunnel HTTP/1.1\r\nHost: x\r\n{upgrade}\r\n\r\n");
-    stream.write_all(asked.as_bytes()).await.unwrap();
+    let handshake = format!("GET /piko/v1/tunnel HTTP/1.1\r\nHost: x\r\n{upgrade}\r\n\r\n");
+    stream.write_all(handshake.as_bytes()).await.unwrap();
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
@@ -130,7 +130,7 @@ pub(crate) async fn agent_that_says(node: &Node, said: String) -> AbortOnDropHan
     let mut tunnel = h2::server::handshake(stream).await.unwrap();
     let (_request, mut respond) = tunnel.accept().await.unwrap().unwrap();
     let mut control = respond.send_response(http::Response::new(()), false).unwrap();
-    control.send_data(said.into(), false).unwrap();
+    control.send_data(messages.into(), false).unwrap();
     AbortOnDropHandle::new(tokio::spawn(async move {
         let _open = control;
         while tunnel.accept().await.is_some() {}
@@ -139,11 +139,11 @@ pub(crate) async fn agent_that_says(node: &Node, said: String) -> AbortOnDropHan
 
 /// Each change to an endpoint scans all its listeners, so closing a tunnel with thousands would stall the node.
 #[tokio::test]
-async fn a_tunnel_listens_on_one_endpoint_a_few_times_at_most() {
+async fn listeners_per_endpoint_are_capped_per_tunnel() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
-    let said = (0..100).map(|id| listen(id, "same")).chain([listen(100, "last")]).collect();
-    let _agent = agent_that_says(&node, said).await;
+    let messages = (0..100).map(|id| listen(id, "same")).chain([listen(100, "last")]).collect();
+    let _agent = scripted_agent(&node, messages).await;
     let endpoints = eventually("the node has heard all of it", || async {
         Some(node.status("/status/upstream/endpoints").await).filter(|all| all.get("last").is_some())
     })

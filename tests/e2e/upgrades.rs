@@ -45,14 +45,14 @@ async fn connection(stream: TcpStream, number: usize, record: &Requests) -> std:
                 return Ok(());
             }
         }
-        let field = |name: &str| {
-            let field = |line: &str| {
+        let header = |name: &str| {
+            let header = |line: &str| {
                 let (known, value) = line.split_once(": ")?;
                 known.eq_ignore_ascii_case(name).then(|| value.to_owned())
             };
-            head.lines().find_map(field)
+            head.lines().find_map(header)
         };
-        let length = field("content-length").map_or(0, |length| length.parse().unwrap());
+        let length = header("content-length").map_or(0, |length| length.parse().unwrap());
         let mut options = vec![0; length];
         stream.read_exact(&mut options).await?;
         let line = head.lines().next().unwrap_or_default().to_owned();
@@ -61,11 +61,11 @@ async fn connection(stream: TcpStream, number: usize, record: &Requests) -> std:
             stream.write_all(b"HTTP/1.1 404 Not Found\r\nContent-Length: 4\r\n\r\nnone").await?;
             continue;
         }
-        let protocol = field("upgrade").unwrap_or_default();
+        let protocol = header("upgrade").unwrap_or_default();
         let raw = "Content-Type: application/vnd.docker.raw-stream\r\nConnection: Upgrade\r\nUpgrade: ";
         let prompt = if line.contains("/quiet") { "" } else { "$ " };
-        let answer = format!("HTTP/1.1 101 UPGRADED\r\n{raw}{protocol}\r\n\r\n{prompt}");
-        stream.write_all(answer.as_bytes()).await?;
+        let response = format!("HTTP/1.1 101 UPGRADED\r\n{raw}{protocol}\r\n\r\n{prompt}");
+        stream.write_all(response.as_bytes()).await?;
         let mut input = Vec::new();
         stream.read_to_end(&mut input).await?;
         stream.write_all(&input).await?;
@@ -111,13 +111,16 @@ async fn docker_exec_works_over_one_node_and_two() {
         client.write_all(one.as_bytes()).await.unwrap();
         tokio::task::yield_now().await;
         client.write_all(two.as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n$ ") {
-            let read = within("the 101", client.read_buf(&mut answer)).await.unwrap();
-            assert!(read > 0, "{framing}: {}", String::from_utf8_lossy(&answer));
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n\r\n$ ") {
+            let read = within("the 101", client.read_buf(&mut response)).await.unwrap();
+            assert!(read > 0, "{framing}: {}", String::from_utf8_lossy(&response));
         }
-        let answer = String::from_utf8_lossy(&answer).to_lowercase();
-        assert!(answer.starts_with("http/1.1 101") && answer.contains("upgrade: tcp"), "{framing}: {answer}");
+        let response = String::from_utf8_lossy(&response).to_lowercase();
+        assert!(
+            response.starts_with("http/1.1 101") && response.contains("upgrade: tcp"),
+            "{framing}: {response}"
+        );
         client.write_all(b"echo hello").await.unwrap();
         client.shutdown().await.unwrap();
         let mut output = String::new();
@@ -130,7 +133,7 @@ async fn docker_exec_works_over_one_node_and_two() {
 
 /// A service that declines an upgrade keeps the connection open. The body must not be parsed as another request.
 #[tokio::test]
-async fn what_follows_a_declined_upgrade_with_a_body_is_nobodys_request() {
+async fn body_of_a_declined_upgrade_cannot_smuggle_a_request() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let (addr, requests, _task) = dockerd().await;
@@ -148,12 +151,12 @@ async fn what_follows_a_declined_upgrade_with_a_body_is_nobodys_request() {
         let framing = format!("Content-Length: {}", smuggled.len());
         let first = requests.lock().len();
         let request = head("/exec/missing/start", protocol, &framing) + smuggled;
-        let (answer, victim) = tokio::join!(raw(node.proxy, request.as_bytes()), async {
+        let (response, victim) = tokio::join!(raw(node.proxy, request.as_bytes()), async {
             get(node.proxy, "/victim", &[("x-piko-endpoint", "docker")]).await
         });
-        let answer = answer.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 404"), "{protocol}: {answer}");
-        assert_eq!(answer.matches("HTTP/1.1").count(), 1, "{protocol}: {answer}");
+        let response = response.unwrap();
+        assert!(response.starts_with("HTTP/1.1 404"), "{protocol}: {response}");
+        assert_eq!(response.matches("HTTP/1.1").count(), 1, "{protocol}: {response}");
         assert_eq!(victim.unwrap().status, 404);
         for n in 0..5 {
             let path = format!("/next-{n}");
@@ -172,31 +175,31 @@ async fn what_follows_a_declined_upgrade_with_a_body_is_nobodys_request() {
 }
 
 #[tokio::test]
-async fn what_is_too_much_before_an_upgrade_is_refused() {
+async fn oversized_upgrade_body_is_rejected() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let (addr, requests, _task) = dockerd().await;
     let _agent = agent(piko(), node.upstream, &format!("docker/{addr}"), &[]);
     node.routes("docker", 404).await;
     let before = requests.lock().len();
-    let (most, more) = (64 << 10, 100);
+    let (max, more) = (64 << 10, 100);
     let chunk =
-        format!("{:x}\r\n{}\r\n{more:x}\r\n", most, "o".repeat(most)) + &"o".repeat(more) + "\r\n0\r\n\r\n";
+        format!("{:x}\r\n{}\r\n{more:x}\r\n", max, "o".repeat(max)) + &"o".repeat(more) + "\r\n0\r\n\r\n";
     for (framing, body) in [
-        (format!("Content-Length: {}", most + more), "o".repeat(most + more)),
+        (format!("Content-Length: {}", max + more), "o".repeat(max + more)),
         ("Transfer-Encoding: chunked".into(), chunk),
     ] {
-        let answer = raw(node.proxy, (head("/exec/known/start", "tcp", &framing) + &body).as_bytes()).await;
-        let answer = answer.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 413"), "{framing}: {answer}");
-        assert!(answer.contains("upgrade_body_too_large"), "{framing}: {answer}");
+        let response = raw(node.proxy, (head("/exec/known/start", "tcp", &framing) + &body).as_bytes()).await;
+        let response = response.unwrap();
+        assert!(response.starts_with("HTTP/1.1 413"), "{framing}: {response}");
+        assert!(response.contains("upgrade_body_too_large"), "{framing}: {response}");
     }
     assert_eq!(requests.lock().len(), before, "nothing of it reached the service");
 }
 
 /// A WebSocket close frame would corrupt the command's input or output, and a clean close would look like completion.
 #[tokio::test]
-async fn a_leaving_node_says_nothing_of_its_own_in_a_protocol_it_does_not_know() {
+async fn shutdown_injects_no_close_frame_into_an_unknown_protocol() {
     let node = Node::start(piko(), &[], &["--grace-period=1s"]);
     node.ready().await;
     let (addr, _requests, _task) = dockerd().await;
@@ -217,7 +220,7 @@ async fn a_leaving_node_says_nothing_of_its_own_in_a_protocol_it_does_not_know()
 
 /// The request holds one of the endpoint's permits, which a silent client must not keep.
 #[tokio::test]
-async fn a_body_that_never_comes_before_an_upgrade_gives_its_place_back() {
+async fn missing_upgrade_body_times_out_and_releases_its_permit() {
     let node = Node::start(piko(), &[], &["--proxy.limits.per-endpoint=1"]);
     node.ready().await;
     let (addr, _requests, _task) = dockerd().await;
@@ -227,7 +230,7 @@ async fn a_body_that_never_comes_before_an_upgrade_gives_its_place_back() {
     silent.write_all(head("/exec/known/start", "tcp", "Content-Length: 10").as_bytes()).await.unwrap();
     node.routes("docker", 503).await;
     node.routes("docker", 404).await;
-    let mut told = String::new();
-    within("the client is told", silent.read_to_string(&mut told)).await.unwrap();
-    assert!(told.contains("request_timeout"), "{told}");
+    let mut reply = String::new();
+    within("the client is told", silent.read_to_string(&mut reply)).await.unwrap();
+    assert!(reply.contains("request_timeout"), "{reply}");
 }

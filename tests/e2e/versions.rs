@@ -15,7 +15,7 @@ use piko_test_support::service::Service;
 use crate::piko;
 
 #[tokio::test]
-async fn nodes_and_agents_of_the_last_release_work_with_todays() {
+async fn last_release_interoperates_with_the_current_build() {
     let Some(last) = std::env::var_os("PIKO_LAST_RELEASE").map(PathBuf::from) else {
         eprintln!("not tried: PIKO_LAST_RELEASE names no program; make versions builds one");
         return;
@@ -39,8 +39,9 @@ async fn nodes_and_agents_of_the_last_release_work_with_todays() {
         for endpoint in ["new", "old"] {
             node.routes(endpoint, 200).await;
             let body = Bytes::from(vec![b'x'; 300_000]);
-            let answer = send(node.proxy, "POST", "/", &[("x-piko-endpoint", endpoint)], body.clone()).await;
-            let seen: serde_json::Value = serde_json::from_slice(&answer.unwrap().body).unwrap();
+            let response =
+                send(node.proxy, "POST", "/", &[("x-piko-endpoint", endpoint)], body.clone()).await;
+            let seen: serde_json::Value = serde_json::from_slice(&response.unwrap().body).unwrap();
             assert_eq!(seen["body"].as_str().map(str::len), Some(body.len()), "{endpoint}");
         }
     }

@@ -37,7 +37,7 @@ pub(crate) async fn websocket_echoes(proxy: std::net::SocketAddr, endpoint: &str
 }
 
 #[tokio::test]
-async fn pikos_commands_behind_nginx() {
+async fn walkthrough_commands_work_behind_nginx() {
     let nodes = cluster(piko(), 3, &["--cluster.abort-if-join-fails=false"]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let admin = format!("http://{}", nginx.admin);
@@ -92,7 +92,7 @@ async fn websocket_through_tunnel_and_node_hop() {
 }
 
 #[tokio::test]
-async fn an_agent_falls_back_to_websocket_where_nothing_else_passes() {
+async fn agent_can_use_the_websocket_transport() {
     let nodes = cluster(piko(), 1, &[]).await;
     let service = Service::start("one").await;
     let _agent = agent(
@@ -113,31 +113,31 @@ async fn the_demo_runs_a_whole_cluster() {
     eventually("the demo says how to use it", || async { demo.log().contains("Ctrl-C").then_some(()) }).await;
     let (proxy, upstream) = (([127, 0, 0, 1], base).into(), ([127, 0, 0, 1], base + 1).into());
     for _ in 0..6 {
-        let answer = get(proxy, "/x", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
-        assert!(answer.text().contains("GET /x"), "{}", answer.text());
+        let response = get(proxy, "/x", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
+        assert!(response.text().contains("GET /x"), "{}", response.text());
     }
     // The printed command runs as is, even though the binary is not on PATH.
     let log = demo.log();
     let status =
         log.lines().find(|line| line.contains("status cluster nodes")).expect("it is printed").trim();
-    let said = Command::new("sh").args(["-c", status]).output().unwrap();
+    let output = Command::new("sh").args(["-c", status]).output().unwrap();
     assert!(
-        said.status.success() && String::from_utf8_lossy(&said.stdout).contains("status: active"),
-        "{said:?}"
+        output.status.success() && String::from_utf8_lossy(&output.stdout).contains("status: active"),
+        "{output:?}"
     );
     // A second demo reports the port conflict.
     let second = run(piko(), &["demo", &format!("--port-base={base}")]);
-    let words = String::from_utf8_lossy(&second.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&second.stderr).into_owned();
     assert_eq!(second.status.code(), Some(1));
-    assert!(words.contains(&format!("port {base}")) && words.contains("--port-base"), "{words}");
+    assert!(stderr.contains(&format!("port {base}")) && stderr.contains("--port-base"), "{stderr}");
 
     let service = Service::start("one").await;
     let _agent = agent(piko(), upstream, &format!("mine/{}", service.addr), &[]);
     eventually("the agent's endpoint is served by every node", || async {
         let mut served = 0;
         for _ in 0..3 {
-            let answer = get(proxy, "/", &[("x-piko-endpoint", "mine")]).await.ok()?;
-            served += usize::from(answer.status == 200);
+            let response = get(proxy, "/", &[("x-piko-endpoint", "mine")]).await.ok()?;
+            served += usize::from(response.status == 200);
         }
         (served == 3).then_some(())
     })

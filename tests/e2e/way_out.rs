@@ -29,11 +29,11 @@ async fn serve<F: Future<Output = ()> + Send + 'static>(
 ) -> RunningProxy {
     let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = proxy.local_addr().unwrap();
-    let (asked, seen) = unbounded_channel();
+    let (requests, seen) = unbounded_channel();
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
         let mut connections = tokio::task::JoinSet::new();
         while let Ok((stream, _)) = proxy.accept().await {
-            connections.spawn(one(stream, asked.clone()));
+            connections.spawn(one(stream, requests.clone()));
         }
     }));
     (addr, seen, task)
@@ -127,7 +127,7 @@ async fn read<const N: usize>(stream: &mut TcpStream) -> [u8; N] {
 }
 
 #[tokio::test]
-async fn an_agent_gets_through_an_http_proxy_with_a_password() {
+async fn agent_connects_through_an_http_proxy_with_a_password() {
     let (addr, mut seen, _proxy) = http_proxy(None).await;
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
@@ -139,15 +139,15 @@ async fn an_agent_gets_through_an_http_proxy_with_a_password() {
     let head = seen.recv().await.unwrap();
     assert!(head.starts_with(&format!("CONNECT {} HTTP/1.1", node.upstream)), "{head}");
     assert!(!through.log().contains("password"), "{}", through.log());
-    let wrong = format!("--connect.proxy-url=http://user:wrong@{addr}");
-    let refused = agent(piko(), node.upstream, &endpoint, &[&wrong]);
+    let bad_password = format!("--connect.proxy-url=http://user:wrong@{addr}");
+    let refused = agent(piko(), node.upstream, &endpoint, &[&bad_password]);
     eventually("the proxy refuses", || async { refused.log().contains("proxy").then_some(()) }).await;
     assert!(!refused.log().contains("wrong"), "{}", refused.log());
 }
 
 /// Installers and CI images set these variables, and the proxy is often a corporate network's only egress.
 #[tokio::test]
-async fn an_agent_takes_the_proxy_that_the_environment_names() {
+async fn agent_uses_the_proxy_from_the_environment() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -180,7 +180,7 @@ async fn an_agent_takes_the_proxy_that_the_environment_names() {
 
 /// The agent verifies the proxy against the system roots or its configured roots.
 #[tokio::test]
-async fn an_agent_gets_through_an_https_proxy_that_it_knows() {
+async fn agent_connects_through_a_trusted_https_proxy() {
     let files = Files::make();
     let (addr, mut seen, _proxy) = https_proxy(&files).await;
     let node = Node::start(piko(), &[], &[]);
@@ -193,8 +193,8 @@ async fn an_agent_gets_through_an_https_proxy_that_it_knows() {
     node.routes("my-endpoint", 200).await;
     let head = seen.recv().await.unwrap();
     assert!(head.starts_with(&format!("CONNECT {} HTTP/1.1", node.upstream)), "{head}");
-    let stranger = files.flag("connect.tls.root-cas", "stranger");
-    let refused = agent(piko(), node.upstream, &endpoint, &[&through, &stranger]);
+    let other_ca = files.flag("connect.tls.root-cas", "stranger");
+    let refused = agent(piko(), node.upstream, &endpoint, &[&through, &other_ca]);
     eventually("the agent says whose certificate it is", || async {
         refused.log().contains(&format!("proxy https://{addr}/: certificate not accepted")).then_some(())
     })
@@ -203,7 +203,7 @@ async fn an_agent_gets_through_an_https_proxy_that_it_knows() {
 }
 
 #[tokio::test]
-async fn an_agent_gets_through_a_socks_proxy_which_may_look_up_names() {
+async fn agent_connects_through_socks5_with_local_or_remote_dns() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let (addr, mut seen, _proxy) = socks_proxy(node.upstream).await;
@@ -228,7 +228,7 @@ async fn an_agent_gets_through_a_socks_proxy_which_may_look_up_names() {
     }
     let alone = start("socks5", "tunnel.example.invalid", "password");
     eventually("it says what would do", || async { alone.log().contains("socks5h://").then_some(()) }).await;
-    let wrong = start("socks5h", "tunnel.example.invalid", "pass-w0rd");
-    eventually("it is refused", || async { wrong.log().contains("credentials").then_some(()) }).await;
-    assert!(!wrong.log().contains("pass-w0rd") && seen.try_recv().is_err(), "{}", wrong.log());
+    let bad_password = start("socks5h", "tunnel.example.invalid", "pass-w0rd");
+    eventually("it is refused", || async { bad_password.log().contains("credentials").then_some(()) }).await;
+    assert!(!bad_password.log().contains("pass-w0rd") && seen.try_recv().is_err(), "{}", bad_password.log());
 }

@@ -25,7 +25,7 @@ const CLOSE: u8 = 8;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 /// The FIN bit. Without it, continuation frames (opcode 0) follow.
-const LAST: u8 = 0x80;
+const FIN: u8 = 0x80;
 
 /// Starts a WebSocket peer. `/messages` echoes messages and closes with the matching code on an error. `/bytes` echoes
 /// raw bytes, which tests arbitrary frames in the service-to-client direction.
@@ -56,8 +56,8 @@ async fn serve(stream: TcpStream) -> std::io::Result<()> {
         return stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n").await;
     }
     let accept = derive_accept_key(KEY.as_bytes());
-    let answer = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n";
-    stream.write_all(format!("{answer}Sec-WebSocket-Accept: {accept}\r\n\r\n").as_bytes()).await?;
+    let response = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n";
+    stream.write_all(format!("{response}Sec-WebSocket-Accept: {accept}\r\n\r\n").as_bytes()).await?;
     if head.starts_with("GET /bytes") {
         let (mut read, mut write) = stream.split();
         tokio::io::copy(&mut read, &mut write).await?;
@@ -109,7 +109,7 @@ fn fragments(opcode: u8, message: &[u8], size: usize, between: &[u8]) -> Vec<u8>
     let count = message.chunks(size).count();
     let one = |(n, part)| {
         let first = if n == 0 { opcode } else { 0 };
-        if n + 1 == count { frame(LAST | first, part) } else { [&frame(first, part)[..], between].concat() }
+        if n + 1 == count { frame(FIN | first, part) } else { [&frame(first, part)[..], between].concat() }
     };
     message.chunks(size).enumerate().flat_map(one).collect()
 }
@@ -119,56 +119,56 @@ fn cases() -> Vec<(String, Vec<u8>)> {
     let mut cases = Vec::new();
     let mut case = |name: String, frames: Vec<u8>| cases.push((name, frames));
     for length in [0, 1, 125, 126, 127, 128, 0xffff, 0x1_0000, 1 << 20, 16 << 20] {
-        case(format!("text of {length}"), frame(LAST | TEXT, &vec![b'*'; length]));
-        case(format!("binary of {length}"), frame(LAST | BINARY, &vec![0xfe; length]));
+        case(format!("text of {length}"), frame(FIN | TEXT, &vec![b'*'; length]));
+        case(format!("binary of {length}"), frame(FIN | BINARY, &vec![0xfe; length]));
     }
     for (size, total) in [(64, 64 << 10), (64 << 10, 16 << 20)] {
-        let ping = frame(LAST | PING, b"between");
+        let ping = frame(FIN | PING, b"between");
         case(format!("{total} in fragments of {size}"), fragments(BINARY, &vec![7; total], size, &[]));
         case(format!("the same, pings between: {size}"), fragments(TEXT, &vec![b'a'; total], size, &ping));
     }
-    let empty = [frame(TEXT, b""), frame(0, b""), frame(LAST, b"")].concat();
+    let empty = [frame(TEXT, b""), frame(0, b""), frame(FIN, b"")].concat();
     case("empty fragments".into(), empty);
     for length in [0, 1, 125, 126] {
-        case(format!("ping of {length}"), frame(LAST | PING, &vec![0xfe; length]));
-        case(format!("unasked pong of {length}"), frame(LAST | PONG, &vec![0xfe; length]));
+        case(format!("ping of {length}"), frame(FIN | PING, &vec![0xfe; length]));
+        case(format!("unasked pong of {length}"), frame(FIN | PONG, &vec![0xfe; length]));
     }
-    case("a ping in fragments".into(), [frame(PING, b"a"), frame(LAST, b"b")].concat());
-    case("a continuation of nothing".into(), frame(LAST, b"lost"));
-    case("a message inside another".into(), [frame(TEXT, b"one"), frame(LAST | TEXT, b"two")].concat());
+    case("a ping in fragments".into(), [frame(PING, b"a"), frame(FIN, b"b")].concat());
+    case("a continuation of nothing".into(), frame(FIN, b"lost"));
+    case("a message inside another".into(), [frame(TEXT, b"one"), frame(FIN | TEXT, b"two")].concat());
     for first in [0x40, 0x20, 0x10, 0x70] {
         for opcode in [TEXT, PING, CLOSE] {
-            case(format!("reserved bits {first:#x} of {opcode}"), frame(LAST | first | opcode, b""));
+            case(format!("reserved bits {first:#x} of {opcode}"), frame(FIN | first | opcode, b""));
         }
     }
     for opcode in [3, 4, 5, 6, 7, 11, 12, 13, 14, 15] {
-        let after = frame(LAST | TEXT, b"after");
-        case(format!("reserved opcode {opcode}"), [frame(LAST | opcode, b"x"), after].concat());
+        let after = frame(FIN | TEXT, b"after");
+        case(format!("reserved opcode {opcode}"), [frame(FIN | opcode, b"x"), after].concat());
     }
     let word = "κόσμε 𐍈".as_bytes();
     case("text, split inside its letters".into(), fragments(TEXT, word, 1, &[]));
     for bytes in [&b"\xc0\x80"[..], b"\xed\xa0\x80", b"\xf4\x90\x80\x80", b"ok \xff ok", b"\xce"] {
-        case(format!("no text: {bytes:x?}"), frame(LAST | TEXT, bytes));
+        case(format!("no text: {bytes:x?}"), frame(FIN | TEXT, bytes));
         case(format!("no text, in fragments: {bytes:x?}"), fragments(TEXT, bytes, 1, &[]));
     }
     for code in (0..=1016_u16).step_by(127).chain(999..=1016).chain([1100, 2999, 3000, 4999, 5000, u16::MAX])
     {
-        case(format!("close with {code}"), frame(LAST | CLOSE, &code.to_be_bytes()));
+        case(format!("close with {code}"), frame(FIN | CLOSE, &code.to_be_bytes()));
     }
-    case("close with half a code".into(), frame(LAST | CLOSE, &[3]));
+    case("close with half a code".into(), frame(FIN | CLOSE, &[3]));
     for (what, reason) in
         [("most", vec![b'*'; 123]), ("too much", vec![b'*'; 124]), ("no text", vec![0xff; 3])]
     {
         let close = [&1000_u16.to_be_bytes()[..], &reason].concat();
-        case(format!("close with a reason: {what}"), frame(LAST | CLOSE, &close));
+        case(format!("close with a reason: {what}"), frame(FIN | CLOSE, &close));
     }
-    let late = [frame(LAST | CLOSE, &[3, 232]), frame(LAST | TEXT, b"late"), frame(LAST | PING, b"late")];
+    let late = [frame(FIN | CLOSE, &[3, 232]), frame(FIN | TEXT, b"late"), frame(FIN | PING, b"late")];
     case("words after the close".into(), late.concat());
     cases
 }
 
 /// Returns the length, prefix and digest of everything the client reads after the 101.
-async fn outcome(to: SocketAddr, path: &str, frames: &[u8], pieces: usize) -> (usize, Vec<u8>, Vec<u8>) {
+async fn outcome(to: SocketAddr, path: &str, frames: &[u8], write_size: usize) -> (usize, Vec<u8>, Vec<u8>) {
     let mut stream = TcpStream::connect(to).await.unwrap();
     stream.set_nodelay(true).unwrap();
     let head = format!(
@@ -176,15 +176,15 @@ async fn outcome(to: SocketAddr, path: &str, frames: &[u8], pieces: usize) -> (u
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {KEY}\r\n\r\n"
     );
     stream.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(stream.read_u8().await.unwrap());
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(stream.read_u8().await.unwrap());
     }
-    assert!(answer.starts_with(b"HTTP/1.1 101 "), "{}", String::from_utf8_lossy(&answer));
+    assert!(response.starts_with(b"HTTP/1.1 101 "), "{}", String::from_utf8_lossy(&response));
     let (mut read, mut write) = stream.split();
     let sending = async {
-        for piece in frames.chunks(pieces) {
-            write.write_all(piece).await.unwrap();
+        for chunk in frames.chunks(write_size) {
+            write.write_all(chunk).await.unwrap();
         }
         write.shutdown().await.unwrap();
     };
@@ -195,7 +195,7 @@ async fn outcome(to: SocketAddr, path: &str, frames: &[u8], pieces: usize) -> (u
 }
 
 #[tokio::test]
-async fn each_frame_passes_as_it_is() {
+async fn every_frame_is_forwarded_unchanged() {
     let nodes = cluster(piko(), 2, &[]).await;
     let (addr, _peer) = peer().await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("peer/{addr}"), &[]);
@@ -203,17 +203,17 @@ async fn each_frame_passes_as_it_is() {
         node.routes("peer", 200).await;
     }
     for (name, mut frames) in cases() {
-        frames.extend(frame(LAST | CLOSE, &1000_u16.to_be_bytes()));
+        frames.extend(frame(FIN | CLOSE, &1000_u16.to_be_bytes()));
         // Only small cases are also sent byte by byte.
-        let pieces = if frames.len() < 2_000 { &[usize::MAX, 1][..] } else { &[usize::MAX][..] };
-        for (path, &pieces) in
-            ["/messages", "/bytes"].iter().flat_map(|path| pieces.iter().map(move |n| (path, n)))
+        let write_size = if frames.len() < 2_000 { &[usize::MAX, 1][..] } else { &[usize::MAX][..] };
+        for (path, &write_size) in
+            ["/messages", "/bytes"].iter().flat_map(|path| write_size.iter().map(move |n| (path, n)))
         {
-            let direct = within(&name, outcome(addr, path, &frames, pieces)).await;
+            let direct = within(&name, outcome(addr, path, &frames, write_size)).await;
             assert!(direct.0 > 0, "{name}: the peer says something");
             for (n, node) in nodes.iter().enumerate() {
-                let through = within(&name, outcome(node.proxy, path, &frames, pieces)).await;
-                assert_eq!(through, direct, "{name}, {path}, in pieces of {pieces}, by {} nodes", n + 1);
+                let through = within(&name, outcome(node.proxy, path, &frames, write_size)).await;
+                assert_eq!(through, direct, "{name}, {path}, in pieces of {write_size}, by {} nodes", n + 1);
             }
         }
     }

@@ -86,7 +86,7 @@ impl Service {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let counted = counted.clone();
-                let service = service_fn(move |request| answer(request, counted.clone()));
+                let service = service_fn(move |request| respond(request, counted.clone()));
                 let http2 = http2::Builder::new(TokioExecutor::new());
                 connections.spawn(http2.serve_connection(TokioIo::new(stream), service));
             }
@@ -116,7 +116,7 @@ impl Drop for Active {
     }
 }
 
-async fn answer(
+async fn respond(
     request: http::Request<Incoming>,
     active: Arc<AtomicUsize>,
 ) -> Result<http::Response<Body>, Infallible> {
@@ -125,17 +125,17 @@ async fn answer(
         "/interop.Test/Sum" => Method::Sum,
         path => return Ok(Status::unimplemented(format!("no method {path}")).into_http()),
     };
-    let heard = request.headers().clone();
+    let request_headers = request.headers().clone();
     let mut grpc = Grpc::new(Json);
     let active = Active::new(active);
-    let mut answer = grpc.streaming(Call { method, active: Some(active) }, request.map(Body::new)).await;
-    if let Some(initial) = heard.get(INITIAL) {
-        answer.headers_mut().insert(INITIAL, initial.clone());
+    let mut response = grpc.streaming(Call { method, active: Some(active) }, request.map(Body::new)).await;
+    if let Some(initial) = request_headers.get(INITIAL) {
+        response.headers_mut().insert(INITIAL, initial.clone());
     }
-    let Some(trailing) = heard.get(TRAILING).cloned() else { return Ok(answer) };
+    let Some(trailing) = request_headers.get(TRAILING).cloned() else { return Ok(response) };
     let mut trailers = HeaderMap::new();
     trailers.insert(TRAILING, trailing);
-    Ok(answer.map(|body| Body::new(body.with_trailers(std::future::ready(Some(Ok(trailers)))))))
+    Ok(response.map(|body| Body::new(body.with_trailers(std::future::ready(Some(Ok(trailers)))))))
 }
 
 enum Method {
@@ -148,50 +148,53 @@ struct Call {
     active: Option<Active>,
 }
 
-type Answers = BoxStream<'static, Result<Value, Status>>;
+type Responses = BoxStream<'static, Result<Value, Status>>;
 
 impl StreamingService<Value> for Call {
     type Response = Value;
-    type ResponseStream = Answers;
-    type Future = BoxFuture<'static, Result<Response<Answers>, Status>>;
+    type ResponseStream = Responses;
+    type Future = BoxFuture<'static, Result<Response<Responses>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Value>>) -> Self::Future {
         let (active, requests) = (self.active.take(), request.into_inner());
         match self.method {
-            Method::Call => called(requests, active).boxed(),
-            Method::Sum => summed(requests, active).boxed(),
+            Method::Call => handle_call(requests, active).boxed(),
+            Method::Sum => handle_sum(requests, active).boxed(),
         }
     }
 }
 
-async fn called(mut requests: Streaming<Value>, active: Option<Active>) -> Result<Response<Answers>, Status> {
+async fn handle_call(
+    mut requests: Streaming<Value>,
+    active: Option<Active>,
+) -> Result<Response<Responses>, Status> {
     let first = requests.message().await?;
-    if let Some(status) = first.as_ref().and_then(asked_for) {
+    if let Some(status) = first.as_ref().and_then(requested_status) {
         return Err(status);
     }
     if first.as_ref().is_some_and(|first| first["sleep"] == true) {
         // Send no headers either: tonic clients enforce their deadline only until headers arrive.
         return std::future::pending().await;
     }
-    let answers = stream::iter(first.map(Ok)).chain(requests).flat_map(move |request| {
+    let responses = stream::iter(first.map(Ok)).chain(requests).flat_map(move |request| {
         let _counted = &active;
         match request {
-            Ok(request) => answers(&request),
+            Ok(request) => responses(&request),
             Err(status) => stream::iter([Err(status)]).boxed(),
         }
     });
-    Ok(Response::new(answers.boxed()))
+    Ok(Response::new(responses.boxed()))
 }
 
 /// Returns the status that a message requests.
-fn asked_for(request: &Value) -> Option<Status> {
+fn requested_status(request: &Value) -> Option<Status> {
     let code = request["status"]["code"].as_i64()?;
     let message = request["status"]["message"].as_str().unwrap_or_default();
     Some(Status::new(Code::from(i32::try_from(code).ok()?), message))
 }
 
-fn answers(request: &Value) -> Answers {
-    if let Some(status) = asked_for(request) {
+fn responses(request: &Value) -> Responses {
+    if let Some(status) = requested_status(request) {
         return stream::iter([Err(status)]).boxed();
     }
     if request["sleep"] == true {
@@ -199,12 +202,15 @@ fn answers(request: &Value) -> Answers {
     }
     let size = |size: &Value| usize::try_from(size.as_u64().unwrap_or(0)).unwrap_or(0);
     let sizes: Vec<_> = request["sizes"].as_array().map_or(vec![0], |sizes| sizes.iter().map(size).collect());
-    let heard = request["payload"].as_str().unwrap_or_default().len();
-    let payload = move |size| Ok(json!({"payload": payload(size), "heard": heard}));
+    let received = request["payload"].as_str().unwrap_or_default().len();
+    let payload = move |size| Ok(json!({"payload": payload(size), "heard": received}));
     stream::iter(sizes).map(payload).boxed()
 }
 
-async fn summed(mut requests: Streaming<Value>, active: Option<Active>) -> Result<Response<Answers>, Status> {
+async fn handle_sum(
+    mut requests: Streaming<Value>,
+    active: Option<Active>,
+) -> Result<Response<Responses>, Status> {
     let mut sum = 0;
     while let Some(request) = requests.message().await? {
         sum += request["payload"].as_str().unwrap_or_default().len();

@@ -12,7 +12,7 @@ use proptest::sample::{Index, select};
 /// Maximum number of chunks per body.
 const MAX_CHUNKS: usize = 20_000;
 
-pub(super) type Fields = Vec<(String, String)>;
+pub(super) type Headers = Vec<(String, String)>;
 
 /// The client's HTTP version. Direct requests use HTTP/1.1 instead of HTTP/2 if the service only speaks HTTP/1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(super) enum Framing {
 pub(super) struct Chunks {
     /// Bytes per chunk.
     pub(super) size: usize,
-    pub(super) trailers: Fields,
+    pub(super) trailers: Headers,
     /// Whether a `Trailer` header announces the trailers.
     pub(super) announced: bool,
 }
@@ -55,7 +55,7 @@ impl fmt::Debug for Body {
 
 /// Client behavior beyond sending the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Manner {
+pub(super) enum Behavior {
     Plain,
     /// Waits for `100 Continue` before sending the body.
     Expect,
@@ -74,17 +74,17 @@ pub(super) struct Case {
     pub(super) relayed: bool,
     pub(super) method: &'static str,
     pub(super) target: String,
-    pub(super) fields: Fields,
+    pub(super) headers: Headers,
     /// Index of the header that `Connection` nominates.
     pub(super) nominated: Option<Index>,
     /// Whether the request has `TE: trailers` (RFC 9110, section 6.5.1).
     pub(super) te: bool,
-    pub(super) manner: Manner,
+    pub(super) behavior: Behavior,
     pub(super) framing: Framing,
     /// The request body, or the bytes sent after a protocol switch.
     pub(super) body: Body,
     pub(super) pace: Pace,
-    pub(super) answer: HttpResponse,
+    pub(super) response: HttpResponse,
 }
 
 /// A scripted response.
@@ -95,9 +95,9 @@ pub(super) struct HttpResponse {
     /// Respond with HTTP/1.0.
     pub(super) old: bool,
     /// 103 responses to send first.
-    pub(super) hints: Vec<Fields>,
+    pub(super) hints: Vec<Headers>,
     pub(super) status: u16,
-    pub(super) fields: Fields,
+    pub(super) headers: Headers,
     pub(super) nominated: Option<Index>,
     pub(super) framing: Framing,
     pub(super) body: Body,
@@ -107,27 +107,27 @@ pub(super) struct HttpResponse {
 impl Case {
     /// Returns whether the case switches protocols.
     pub(super) fn switches(&self) -> bool {
-        matches!(self.manner, Manner::Upgrade(_)) && self.answer.status == 101
+        matches!(self.behavior, Behavior::Upgrade(_)) && self.response.status == 101
     }
 
     /// Removes what HTTP/2 cannot express: upgrades and connection-specific behavior.
     fn for_h2_service(mut self) -> Case {
-        if matches!(self.manner, Manner::Upgrade(_)) {
-            self.manner = Manner::Plain;
+        if matches!(self.behavior, Behavior::Upgrade(_)) {
+            self.behavior = Behavior::Plain;
             self.body = Body::default();
         }
-        let answer = &mut self.answer;
-        if answer.status == 101 {
-            answer.status = 200;
+        let response = &mut self.response;
+        if response.status == 101 {
+            response.status = 200;
         }
-        (answer.early, answer.old, answer.nominated) = (false, false, None);
+        (response.early, response.old, response.nominated) = (false, false, None);
         self
     }
 }
 
 /// Returns the name of the header that `Connection` nominates.
-pub(super) fn nominated(fields: &Fields, index: Option<Index>) -> Option<&str> {
-    index.filter(|_| !fields.is_empty()).map(|index| index.get(fields).0.as_str())
+pub(super) fn nominated(headers: &Headers, index: Option<Index>) -> Option<&str> {
+    index.filter(|_| !headers.is_empty()).map(|index| index.get(headers).0.as_str())
 }
 
 /// Header names that no hop interprets, in mixed case.
@@ -153,9 +153,9 @@ fn value() -> impl Strategy<Value = String> {
     ]
 }
 
-fn fields() -> impl Strategy<Value = Fields> {
+fn headers() -> impl Strategy<Value = Headers> {
     // Empty cookies do not survive being joined with `; `.
-    let some = |fields: &Fields| !fields.iter().any(|(name, value)| name == "Cookie" && value.is_empty());
+    let some = |headers: &Headers| !headers.iter().any(|(name, value)| name == "Cookie" && value.is_empty());
     vec((name(), value()), 0..8).prop_filter("a cookie is not empty", some)
 }
 
@@ -199,16 +199,16 @@ fn target() -> impl Strategy<Value = String> {
     ]
 }
 
-fn answer() -> impl Strategy<Value = HttpResponse> {
+fn responses() -> impl Strategy<Value = HttpResponse> {
     let status = select(&[200u16, 201, 202, 204, 206, 301, 302, 304, 400, 404, 413, 418, 422, 500, 503][..]);
     let framing = prop_oneof![2 => Just(Framing::Length), 2 => chunked(), 1 => Just(Framing::Close)];
     let names = "X-[A-Za-z0-9]{1,10}|Etag|Vary|Set-Cookie|Content-Type|Link|Server|Location|Date";
     let hints = vec(vec(("Link|X-[A-Z]{1,3}", value()), 0..3), 0..3);
     let hints = prop_oneof![4 => Just(Vec::new()), 1 => hints];
-    let manner = (proptest::bool::weighted(0.15), proptest::bool::weighted(0.1), hints);
+    let behavior = (proptest::bool::weighted(0.15), proptest::bool::weighted(0.1), hints);
     let head = (status, vec((names, value()), 0..8), weighted(0.1, any::<Index>()));
-    (manner, head, framing, body(), pace()).prop_map(
-        |((early, old, hints), (status, fields, nominated), framing, body, pace)| {
+    (behavior, head, framing, body(), pace()).prop_map(
+        |((early, old, hints), (status, headers, nominated), framing, body, pace)| {
             let (framing, body) = match framing {
                 _ if status == 204 => (Framing::None, Body::default()),
                 // HTTP/1.0 has no chunked encoding.
@@ -217,16 +217,16 @@ fn answer() -> impl Strategy<Value = HttpResponse> {
                 framing => in_few_chunks(framing, body),
             };
             let hints = if old { Vec::new() } else { hints };
-            HttpResponse { early, old, hints, status, fields, nominated, framing, body, pace }
+            HttpResponse { early, old, hints, status, headers, nominated, framing, body, pace }
         },
     )
 }
 
-fn manner() -> impl Strategy<Value = Manner> {
+fn behavior() -> impl Strategy<Value = Behavior> {
     prop_oneof![
-        12 => Just(Manner::Plain),
-        1 => Just(Manner::Expect),
-        2 => select(&["websocket", "custom/1.0", "Foo"][..]).prop_map(Manner::Upgrade),
+        12 => Just(Behavior::Plain),
+        1 => Just(Behavior::Expect),
+        2 => select(&["websocket", "custom/1.0", "Foo"][..]).prop_map(Behavior::Upgrade),
     ]
 }
 
@@ -238,25 +238,25 @@ pub(super) fn cases() -> impl Strategy<Value = Case> {
     let version = select(&[Version::Http10, Version::Http11, Version::Http11, Version::Http2][..]);
     let method =
         select(&["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "PROPFIND", "M-SEARCH"][..]);
-    let head = (method, target(), fields(), weighted(0.1, any::<Index>()), any::<bool>());
+    let head = (method, target(), headers(), weighted(0.1, any::<Index>()), any::<bool>());
     let framing = prop_oneof![Just(Framing::None), Just(Framing::Length), chunked()];
-    let way = (version, any::<bool>(), manner(), any::<bool>());
-    (way, head, framing, body(), pace(), answer()).prop_map(
-        |(way, (method, target, fields, nominated, te), framing, body, pace, mut answer)| {
-            let (version, relayed, manner, switches) = way;
-            let manner = match manner {
-                Manner::Upgrade(_) if version != Version::Http11 || method == "HEAD" => Manner::Plain,
-                Manner::Expect if version != Version::Http11 => Manner::Plain,
-                manner => manner,
+    let client = (version, any::<bool>(), behavior(), any::<bool>());
+    (client, head, framing, body(), pace(), responses()).prop_map(
+        |(client, (method, target, headers, nominated, te), framing, body, pace, mut response)| {
+            let (version, relayed, behavior, switches) = client;
+            let behavior = match behavior {
+                Behavior::Upgrade(_) if version != Version::Http11 || method == "HEAD" => Behavior::Plain,
+                Behavior::Expect if version != Version::Http11 => Behavior::Plain,
+                behavior => behavior,
             };
-            if matches!(manner, Manner::Upgrade(_)) {
-                answer.early = false;
-                answer.status = if switches && !answer.old { 101 } else { answer.status };
+            if matches!(behavior, Behavior::Upgrade(_)) {
+                response.early = false;
+                response.status = if switches && !response.old { 101 } else { response.status };
             }
             let (framing, body) = match (framing, version) {
-                _ if answer.status == 101 => (Framing::None, body),
+                _ if response.status == 101 => (Framing::None, body),
                 (Framing::None, _) => (Framing::None, Body::default()),
-                _ if matches!(manner, Manner::Upgrade(_)) => (Framing::None, Body::default()),
+                _ if matches!(behavior, Behavior::Upgrade(_)) => (Framing::None, Body::default()),
                 // HTTP/1.0 has no chunked encoding.
                 (Framing::Chunked(_), Version::Http10) => (Framing::Length, body),
                 (framing, _) => in_few_chunks(framing, body),
@@ -268,14 +268,14 @@ pub(super) fn cases() -> impl Strategy<Value = Case> {
                 relayed,
                 method,
                 target,
-                fields,
+                headers,
                 nominated,
                 te,
-                manner,
+                behavior,
                 framing,
                 body,
                 pace,
-                answer,
+                response,
             }
         },
     )

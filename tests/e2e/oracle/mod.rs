@@ -6,8 +6,8 @@
 
 #![allow(clippy::print_stderr, reason = "a failed run can be run again by its seed")]
 
-mod ask;
 mod case;
+mod client;
 mod recorder;
 mod recorder_h2;
 mod table;
@@ -20,7 +20,7 @@ use piko_test_support::within;
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestRng, TestRunner};
 
-use case::{Body, Case, Fields, Framing, Version, nominated};
+use case::{Body, Case, Framing, Headers, Version, nominated};
 use recorder::Recorder;
 use wire::ReadMessage;
 
@@ -30,11 +30,11 @@ use crate::piko;
 const CASES: u32 = 600;
 
 /// Hop-by-hop headers (RFC 9110, section 7.6.1) and framing headers, which each hop rewrites.
-const CONNECTION: [&str; 7] =
+const HOP_BY_HOP: [&str; 7] =
     ["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade"];
 
 /// Percent-encodes a target as the tunnel does.
-fn carried(target: &str) -> String {
+fn encode_target(target: &str) -> String {
     let query = target.find('?').unwrap_or(target.len());
     let encoded = |part: &str, not_here: &[char]| {
         let utf8 = String::from_utf8(wire::bytes(part)).is_ok();
@@ -53,72 +53,73 @@ fn is_id(id: &str) -> bool {
 }
 
 /// Checks `x-request-id`: a valid client ID is kept, otherwise the node generates one, which is removed here.
-fn settle_id(seen: &mut ReadMessage, case: &Case, direct: bool) -> Result<(), String> {
+fn check_request_id(seen: &mut ReadMessage, case: &Case, direct: bool) -> Result<(), String> {
     const ID: &str = "x-request-id";
-    let of = |fields: &Fields| {
-        let ids = fields.iter().filter(|(name, _)| name.eq_ignore_ascii_case(ID));
+    let of = |headers: &Headers| {
+        let ids = headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case(ID));
         ids.map(|(_, value)| value.clone()).collect::<Vec<_>>()
     };
-    let nominated = nominated(&case.fields, case.nominated).is_some_and(|name| name.eq_ignore_ascii_case(ID));
-    if matches!(&of(&case.fields)[..], [id] if is_id(id)) && !nominated {
+    let nominated =
+        nominated(&case.headers, case.nominated).is_some_and(|name| name.eq_ignore_ascii_case(ID));
+    if matches!(&of(&case.headers)[..], [id] if is_id(id)) && !nominated {
         return Ok(());
     }
-    let read = of(&seen.fields);
+    let read = of(&seen.headers);
     if !direct && !matches!(&read[..], [id] if id.len() == 32 && is_id(id)) {
         return Err(format!("the service reads {read:?} for an x-request-id"));
     }
-    seen.fields.retain(|(name, _)| name != ID);
+    seen.headers.retain(|(name, _)| name != ID);
     Ok(())
 }
 
 /// Removes the permitted differences from a request.
-fn may_be_heard(mut seen: ReadMessage, case: &Case) -> ReadMessage {
+fn normalize_request(mut seen: ReadMessage, case: &Case) -> ReadMessage {
     seen.line = match seen.line.split_once(' ') {
-        Some((method, target)) => format!("{method} {}", carried(target)),
+        Some((method, target)) => format!("{method} {}", encode_target(target)),
         None => seen.line,
     };
-    let nominated = nominated(&case.fields, case.nominated).map(str::to_ascii_lowercase);
-    let asked = seen.field("upgrade").map(str::to_owned);
-    seen.fields.retain(|(name, _)| {
-        !CONNECTION.contains(&name.as_str())
+    let nominated = nominated(&case.headers, case.nominated).map(str::to_ascii_lowercase);
+    let upgrade = seen.header("upgrade").map(str::to_owned);
+    seen.headers.retain(|(name, _)| {
+        !HOP_BY_HOP.contains(&name.as_str())
             && !name.starts_with("x-forwarded-")
             && !matches!(name.as_str(), "x-piko-endpoint" | "x-real-ip" | "forwarded" | "expect")
             && !name.contains(['_', '"'])
             && nominated.as_ref() != Some(name)
     });
-    seen.fields.extend(asked.map(|protocol| ("upgrade".to_owned(), protocol)));
+    seen.headers.extend(upgrade.map(|protocol| ("upgrade".to_owned(), protocol)));
     let length = case.framing == Framing::Length;
-    seen.fields.retain(|(name, _)| name != "content-length" || length);
+    seen.headers.retain(|(name, _)| name != "content-length" || length);
     // Multiple `cookie` headers are joined (RFC 9113, section 8.2.3).
     let cookies: Vec<_> =
-        seen.fields.iter().filter(|(name, _)| name == "cookie").map(|(_, value)| value.clone()).collect();
-    seen.fields.retain(|(name, _)| name != "cookie");
+        seen.headers.iter().filter(|(name, _)| name == "cookie").map(|(_, value)| value.clone()).collect();
+    seen.headers.retain(|(name, _)| name != "cookie");
     if !cookies.is_empty() {
-        seen.fields.push(("cookie".into(), cookies.join("; ")));
+        seen.headers.push(("cookie".into(), cookies.join("; ")));
     }
     if !matches!(&case.framing, Framing::Chunked(chunks) if chunks.announced) {
         seen.trailers.clear();
     }
-    settled(seen)
+    sorted(seen)
 }
 
 /// Removes the permitted differences from a response.
-fn may_be_read(mut seen: ReadMessage, case: &Case) -> ReadMessage {
-    let nominated = nominated(&case.answer.fields, case.answer.nominated).map(str::to_ascii_lowercase);
+fn normalize_response(mut seen: ReadMessage, case: &Case) -> ReadMessage {
+    let nominated = nominated(&case.response.headers, case.response.nominated).map(str::to_ascii_lowercase);
     let nominated = nominated.filter(|_| !case.switches());
-    let own_id = case.answer.fields.iter().any(|(name, _)| name.eq_ignore_ascii_case("x-request-id"));
-    let dated = case.answer.fields.iter().any(|(name, _)| name == "Date");
-    let length = case.answer.framing == Framing::Length && !case.switches();
-    let switched = seen.field("upgrade").filter(|_| seen.line == "101").map(str::to_owned);
-    seen.fields.retain(|(name, _)| {
-        !CONNECTION.contains(&name.as_str())
+    let own_id = case.response.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("x-request-id"));
+    let dated = case.response.headers.iter().any(|(name, _)| name == "Date");
+    let length = case.response.framing == Framing::Length && !case.switches();
+    let switched = seen.header("upgrade").filter(|_| seen.line == "101").map(str::to_owned);
+    seen.headers.retain(|(name, _)| {
+        !HOP_BY_HOP.contains(&name.as_str())
             && (name != "date" || dated)
             && (name != "x-request-id" || own_id)
             && (name != "content-length" || length)
             && nominated.as_ref() != Some(name)
     });
-    seen.fields.extend(switched.map(|protocol| ("upgrade".to_owned(), protocol)));
-    let announced = matches!(&case.answer.framing, Framing::Chunked(chunks) if chunks.announced);
+    seen.headers.extend(switched.map(|protocol| ("upgrade".to_owned(), protocol)));
+    let announced = matches!(&case.response.framing, Framing::Chunked(chunks) if chunks.announced);
     match case.version {
         Version::Http10 => {
             seen.trailers.clear();
@@ -127,13 +128,13 @@ fn may_be_read(mut seen: ReadMessage, case: &Case) -> ReadMessage {
         Version::Http11 if !case.te && !announced => seen.trailers.clear(),
         _ => {}
     }
-    settled(seen)
+    sorted(seen)
 }
 
 /// Sorts headers by name, since the order of different names is not significant (RFC 9110, section 5.3).
-fn settled(mut seen: ReadMessage) -> ReadMessage {
-    let sort = |fields: &mut Fields| fields.sort_by(|a, b| a.0.cmp(&b.0));
-    sort(&mut seen.fields);
+fn sorted(mut seen: ReadMessage) -> ReadMessage {
+    let sort = |headers: &mut Headers| headers.sort_by(|a, b| a.0.cmp(&b.0));
+    sort(&mut seen.headers);
     sort(&mut seen.trailers);
     seen.hints.iter_mut().for_each(sort);
     seen
@@ -146,25 +147,25 @@ async fn exchange(
     recorder: &Recorder,
     direct: bool,
 ) -> Result<(ReadMessage, ReadMessage), String> {
-    recorder.order(&case.answer);
-    let by_2 = if direct { recorder.speaks_h2 } else { case.version == Version::Http2 };
-    let answered = match case.version {
-        _ if by_2 => ask::by_2(to, case).await,
+    recorder.script(&case.response);
+    let use_http2 = if direct { recorder.speaks_h2 } else { case.version == Version::Http2 };
+    let result = match case.version {
+        _ if use_http2 => client::send_http2(to, case).await,
         version => {
-            let stays = version != Version::Http10 && !case.answer.early && !direct;
-            ask::by_1(to, case, stays).await
+            let stays = version != Version::Http10 && !case.response.early && !direct;
+            client::send_http1(to, case, stays).await
         }
     };
-    let answer = answered.map_err(|error| format!("no answer: {error}"))?;
-    if let Some(code) = answer.field("x-piko-error") {
+    let response = result.map_err(|error| format!("no answer: {error}"))?;
+    if let Some(code) = response.header("x-piko-error") {
         return Err(format!("answered {code} instead of its service"));
     }
-    let mut heard = recorder.heard().ok_or("the service has read nothing")?;
-    settle_id(&mut heard, case, direct)?;
-    if case.answer.early {
-        heard.body = Body::default();
+    let mut recorded = recorder.recorded().ok_or("the service has read nothing")?;
+    check_request_id(&mut recorded, case, direct)?;
+    if case.response.early {
+        recorded.body = Body::default();
     }
-    Ok((may_be_heard(heard, case), may_be_read(answer, case)))
+    Ok((normalize_request(recorded, case), normalize_response(response, case)))
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -172,21 +173,21 @@ fn number(variable: &str) -> Option<u64> {
 }
 
 /// Returns a different seed for each run.
-fn some_seed() -> u64 {
+fn random_seed() -> u64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().subsec_nanos().into()
 }
 
 /// A recording service behind two nodes and an agent.
-struct Lab {
+struct Fixture {
     runtime: tokio::runtime::Runtime,
     nodes: Vec<Node>,
     recorder: Recorder,
     _agent: Program,
 }
 
-impl Lab {
+impl Fixture {
     /// With `h2`, the service speaks HTTP/2.
-    fn open(h2: bool) -> Lab {
+    fn open(h2: bool) -> Fixture {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let (nodes, recorder, agent) = runtime.block_on(async {
@@ -201,18 +202,18 @@ impl Lab {
             }
             (nodes, recorder, agent)
         });
-        Lab { runtime, nodes, recorder, _agent: agent }
+        Fixture { runtime, nodes, recorder, _agent: agent }
     }
 
     /// Sends a case directly and through the tunnel, and fails if the service or client sees a difference.
     fn compare(&self, case: &Case) -> Result<(), String> {
         self.runtime.block_on(within(&format!("{case:?}"), async {
             let direct = exchange(case, self.recorder.addr, &self.recorder, true).await;
-            let (heard, read) = direct.map_err(|e| format!("directly: {e}"))?;
+            let (recorded, read) = direct.map_err(|e| format!("directly: {e}"))?;
             let node = &self.nodes[usize::from(case.relayed)];
-            let (heard_through, read_through) = exchange(case, node.proxy, &self.recorder, false).await?;
-            if heard != heard_through {
-                return Err(format!("the service reads\n{heard_through:#?}\ninstead of\n{heard:#?}"));
+            let (recorded_through, read_through) = exchange(case, node.proxy, &self.recorder, false).await?;
+            if recorded != recorded_through {
+                return Err(format!("the service reads\n{recorded_through:#?}\ninstead of\n{recorded:#?}"));
             }
             if read != read_through {
                 return Err(format!("the client reads\n{read_through:#?}\ninstead of\n{read:#?}"));
@@ -224,38 +225,38 @@ impl Lab {
 
 /// Runs random cases from `strategy` against an HTTP/2 or HTTP/1 service.
 fn compare_all(h2: bool, strategy: &impl Strategy<Value = Case>) {
-    let lab = Lab::open(h2);
+    let fixture = Fixture::open(h2);
     let cases = number("PIKO_ORACLE_CASES").and_then(|n| n.try_into().ok()).unwrap_or(CASES);
-    let seed = number("PIKO_ORACLE_SEED").unwrap_or_else(some_seed);
+    let seed = number("PIKO_ORACLE_SEED").unwrap_or_else(random_seed);
     eprintln!("PIKO_ORACLE_SEED={seed} PIKO_ORACLE_CASES={cases}");
     let mut bytes = [1; 16];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
     let config = Config { cases, failure_persistence: None, max_shrink_iters: 2_000, ..Config::default() };
     // Bodies consume many random numbers and need no unpredictability, so use the fast generator.
     let mut runner = TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::XorShift, &bytes));
-    let outcome = runner.run(strategy, |case| lab.compare(&case).map_err(TestCaseError::fail));
+    let outcome = runner.run(strategy, |case| fixture.compare(&case).map_err(TestCaseError::fail));
     if let Err(failure) = outcome {
         panic!("PIKO_ORACLE_SEED={seed}: {failure}");
     }
 }
 
 #[test]
-fn a_request_through_the_tunnel_is_the_request_itself() {
+fn tunnel_is_transparent_to_an_http1_service() {
     compare_all(false, &case::cases());
 }
 
 #[test]
-fn a_request_to_an_http2_service_is_the_request_itself() {
+fn tunnel_is_transparent_to_an_http2_service() {
     compare_all(true, &case::cases_for_h2_services());
 }
 
 /// Covers every combination of method, version and framing, against both kinds of service.
 #[test]
-fn each_method_version_and_framing_passes_as_it_is() {
+fn every_method_version_and_framing_is_preserved() {
     for h2 in [false, true] {
-        let lab = Lab::open(h2);
+        let fixture = Fixture::open(h2);
         for case in table::cases() {
-            if let Err(difference) = lab.compare(&case) {
+            if let Err(difference) = fixture.compare(&case) {
                 panic!("HTTP/2 service: {h2}\n{case:#?}\n{difference}");
             }
         }

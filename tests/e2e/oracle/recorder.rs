@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::case::{Body, Fields, Framing, HttpResponse, nominated};
+use super::case::{Body, Framing, Headers, HttpResponse, nominated};
 use super::recorder_h2;
 use super::wire::{Error, ReadMessage, Reader, framed, head, paced};
 
@@ -23,19 +23,19 @@ pub(super) struct Recorder {
 
 #[derive(Default)]
 pub(super) struct Shared {
-    heard: Mutex<Option<ReadMessage>>,
+    recorded: Mutex<Option<ReadMessage>>,
     /// The response for requests with an `x-answer` header. Cases run sequentially.
-    order: Mutex<Option<HttpResponse>>,
+    script: Mutex<Option<HttpResponse>>,
 }
 
 impl Shared {
     /// Returns the scripted response if the request belongs to the current case.
-    pub(super) fn ordered(&self, seen: &ReadMessage) -> Option<HttpResponse> {
-        self.order.lock().clone().filter(|_| seen.field("x-answer").is_some())
+    pub(super) fn scripted_response(&self, seen: &ReadMessage) -> Option<HttpResponse> {
+        self.script.lock().clone().filter(|_| seen.header("x-answer").is_some())
     }
 
-    pub(super) fn hear(&self, seen: ReadMessage) {
-        *self.heard.lock() = Some(seen);
+    pub(super) fn record(&self, seen: ReadMessage) {
+        *self.recorded.lock() = Some(seen);
     }
 }
 
@@ -67,13 +67,13 @@ impl Recorder {
     }
 
     /// Clears the recorded request and sets the next response.
-    pub(super) fn order(&self, answer: &HttpResponse) {
-        *self.shared.heard.lock() = None;
-        *self.shared.order.lock() = Some(answer.clone());
+    pub(super) fn script(&self, response: &HttpResponse) {
+        *self.shared.recorded.lock() = None;
+        *self.shared.script.lock() = Some(response.clone());
     }
 
-    pub(super) fn heard(&self) -> Option<ReadMessage> {
-        self.shared.heard.lock().clone()
+    pub(super) fn recorded(&self) -> Option<ReadMessage> {
+        self.shared.recorded.lock().clone()
     }
 }
 
@@ -83,43 +83,43 @@ async fn serve(mut stream: TcpStream, shared: Arc<Shared>) -> Result<(), Error> 
     let mut reader = Reader::new(read);
     loop {
         let mut seen = reader.request().await?;
-        let Some(answer) = shared.ordered(&seen) else {
+        let Some(response) = shared.scripted_response(&seen) else {
             reader.body(&mut seen, true).await?;
             write.write_all(b"HTTP/1.1 200 Said\r\nContent-Length: 0\r\n\r\n").await?;
             continue;
         };
-        if answer.status == 101 {
-            let protocol = seen.field("upgrade").ok_or("an upgrade was ordered, and none asked for")?;
+        if response.status == 101 {
+            let protocol = seen.header("upgrade").ok_or("an upgrade was ordered, and none asked for")?;
             let switching = [("Connection", "Upgrade"), ("Upgrade", protocol)];
-            let mut fields: Fields =
+            let mut headers: Headers =
                 switching.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-            fields.extend(answer.fields);
+            headers.extend(response.headers);
             let line = "HTTP/1.1 101 Said";
-            let bytes = [head(line, &fields, &Framing::None, 0), answer.body.0].concat();
-            paced(&mut write, &bytes, &answer.pace).await?;
+            let bytes = [head(line, &headers, &Framing::None, 0), response.body.0].concat();
+            paced(&mut write, &bytes, &response.pace).await?;
             seen.body = Body(reader.rest().await?);
-            shared.hear(seen);
+            shared.record(seen);
             write.shutdown().await?;
             return Ok(());
         }
-        if seen.field("expect").is_some() && !answer.early {
+        if seen.header("expect").is_some() && !response.early {
             write.write_all(b"HTTP/1.1 100 Continue\r\n\r\n").await?;
         }
-        if answer.early {
-            shared.hear(seen.clone());
-            send(&mut write, &answer, &seen).await?;
-            if answer.framing == Framing::Close && !seen.line.starts_with("HEAD ") {
+        if response.early {
+            shared.record(seen.clone());
+            send(&mut write, &response, &seen).await?;
+            if response.framing == Framing::Close && !seen.line.starts_with("HEAD ") {
                 // Lingering close (RFC 9112, section 9.6), so that the client can read the response.
                 write.shutdown().await?;
             }
             reader.body(&mut seen, true).await?;
         } else {
             reader.body(&mut seen, true).await?;
-            shared.hear(seen.clone());
-            send(&mut write, &answer, &seen).await?;
+            shared.record(seen.clone());
+            send(&mut write, &response, &seen).await?;
         }
         // A response to HEAD has no body, so it is never close-delimited.
-        if answer.framing == Framing::Close && !seen.line.starts_with("HEAD ") || answer.old {
+        if response.framing == Framing::Close && !seen.line.starts_with("HEAD ") || response.old {
             return Ok(write.shutdown().await?);
         }
     }
@@ -127,21 +127,21 @@ async fn serve(mut stream: TcpStream, shared: Arc<Shared>) -> Result<(), Error> 
 
 async fn send(
     write: &mut (impl tokio::io::AsyncWrite + Unpin),
-    answer: &HttpResponse,
+    response: &HttpResponse,
     seen: &ReadMessage,
 ) -> Result<(), Error> {
     let mut bytes = Vec::new();
-    for hint in &answer.hints {
+    for hint in &response.hints {
         bytes.extend(head("HTTP/1.1 103 Said", hint, &Framing::None, 0));
     }
-    let mut fields = answer.fields.clone();
-    if let Some(name) = nominated(&answer.fields, answer.nominated) {
-        fields.push(("Connection".into(), name.to_owned()));
+    let mut headers = response.headers.clone();
+    if let Some(name) = nominated(&response.headers, response.nominated) {
+        headers.push(("Connection".into(), name.to_owned()));
     }
-    let line = format!("HTTP/1.{} {} Said", u8::from(!answer.old), answer.status);
-    bytes.extend(head(&line, &fields, &answer.framing, answer.body.0.len()));
-    if !seen.line.starts_with("HEAD ") && answer.status != 304 {
-        bytes.extend(framed(&answer.framing, &answer.body.0));
+    let line = format!("HTTP/1.{} {} Said", u8::from(!response.old), response.status);
+    bytes.extend(head(&line, &headers, &response.framing, response.body.0.len()));
+    if !seen.line.starts_with("HEAD ") && response.status != 304 {
+        bytes.extend(framed(&response.framing, &response.body.0));
     }
-    Ok(paced(write, &bytes, &answer.pace).await?)
+    Ok(paced(write, &bytes, &response.pace).await?)
 }

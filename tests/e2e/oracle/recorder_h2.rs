@@ -11,8 +11,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::ask::{WINDOW, list, map};
 use super::case::{Framing, HttpResponse, nominated};
+use super::client::{WINDOW, list, map};
 use super::recorder::Shared;
 use super::wire::{self, Error, ReadMessage};
 
@@ -42,25 +42,25 @@ async fn serve(stream: TcpStream, shared: Arc<Shared>) -> Result<(), Error> {
         let (request, respond) = next?;
         let shared = shared.clone();
         streams.spawn(async move {
-            let _ = answer(request, respond, &shared).await;
+            let _ = handle(request, respond, &shared).await;
         });
     }
     Ok(())
 }
 
-async fn answer(
+async fn handle(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     shared: &Shared,
 ) -> Result<(), Error> {
     let head = request.method() == "HEAD";
     let seen = read(request).await?;
-    let Some(answer) = shared.ordered(&seen) else {
+    let Some(scripted) = shared.scripted_response(&seen) else {
         respond.send_response(Response::new(()), true)?;
         return Ok(());
     };
-    shared.hear(seen);
-    send(&answer, &mut respond, head)
+    shared.record(seen);
+    send(&scripted, &mut respond, head)
 }
 
 /// Reads a request into its HTTP/1 representation.
@@ -70,9 +70,9 @@ async fn read(request: Request<RecvStream>) -> Result<ReadMessage, Error> {
     let target = wire::text(target.as_bytes());
     let mut seen = ReadMessage { line: format!("{} {target}", parts.method), ..ReadMessage::default() };
     if let Some(authority) = parts.uri.authority() {
-        seen.fields.push(("host".into(), authority.to_string()));
+        seen.headers.push(("host".into(), authority.to_string()));
     }
-    seen.fields.extend(list(&parts.headers));
+    seen.headers.extend(list(&parts.headers));
     while let Some(data) = body.data().await {
         let data = data?;
         body.flow_control().release_capacity(data.len())?;
@@ -83,33 +83,33 @@ async fn read(request: Request<RecvStream>) -> Result<ReadMessage, Error> {
 }
 
 /// Sends the scripted response with one DATA frame per chunk, then any trailers.
-fn send(answer: &HttpResponse, respond: &mut SendResponse<Bytes>, head: bool) -> Result<(), Error> {
-    for hint in &answer.hints {
+fn send(scripted: &HttpResponse, respond: &mut SendResponse<Bytes>, head: bool) -> Result<(), Error> {
+    for hint in &scripted.hints {
         let mut response = Response::builder().status(103).body(())?;
         *response.headers_mut() = map(hint)?;
         respond.send_informational(response)?;
     }
-    assert!(nominated(&answer.fields, answer.nominated).is_none(), "HTTP/2 has no `Connection`");
-    let mut response = Response::builder().status(answer.status).body(())?;
-    *response.headers_mut() = map(&answer.fields)?;
-    let (size, announced, trailers) = match &answer.framing {
+    assert!(nominated(&scripted.headers, scripted.nominated).is_none(), "HTTP/2 has no `Connection`");
+    let mut response = Response::builder().status(scripted.status).body(())?;
+    *response.headers_mut() = map(&scripted.headers)?;
+    let (size, announced, trailers) = match &scripted.framing {
         Framing::Chunked(chunks) => {
             (chunks.size, chunks.announced, Some(&chunks.trailers).filter(|all| !all.is_empty()))
         }
         _ => (10_000, false, None),
     };
-    if answer.framing == Framing::Length {
-        response.headers_mut().insert(header::CONTENT_LENGTH, answer.body.0.len().into());
+    if scripted.framing == Framing::Length {
+        response.headers_mut().insert(header::CONTENT_LENGTH, scripted.body.0.len().into());
     }
     if let Some(trailers) = trailers.filter(|_| announced) {
         response.headers_mut().insert(header::TRAILER, wire::names(trailers).parse()?);
     }
-    let bodiless = head || matches!(answer.status, 204 | 304);
+    let bodiless = head || matches!(scripted.status, 204 | 304);
     let mut stream = respond.send_response(response, bodiless)?;
     if bodiless {
         return Ok(());
     }
-    for chunk in answer.body.0.chunks(size) {
+    for chunk in scripted.body.0.chunks(size) {
         stream.send_data(Bytes::copy_from_slice(chunk), false)?;
     }
     match trailers {

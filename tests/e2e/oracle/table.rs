@@ -1,6 +1,6 @@
 //! Exhaustive cases: every method, HTTP version, request framing and response framing.
 
-use super::case::{Body, Case, Chunks, Framing, HttpResponse, Manner, Version};
+use super::case::{Behavior, Body, Case, Chunks, Framing, HttpResponse, Version};
 
 const METHODS: [&str; 10] =
     ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "PROPFIND", "BREW"];
@@ -22,7 +22,7 @@ fn framings() -> [(Framing, &'static str); 5] {
 }
 
 /// Valid combinations of response status, framing and body.
-fn answers() -> Vec<(u16, Framing, &'static str)> {
+fn responses() -> Vec<(u16, Framing, &'static str)> {
     let mut all =
         vec![(204, Framing::None, ""), (304, Framing::None, ""), (200, Framing::Close, "to the end")];
     let [_, framed @ ..] = framings();
@@ -42,28 +42,28 @@ pub(super) fn cases() -> Vec<Case> {
                 if version == Version::Http10 && matches!(framing, Framing::Chunked(_)) {
                     continue;
                 }
-                for (status, answered, answer) in answers() {
+                for (status, response_framing, response) in responses() {
                     all.push(Case {
                         version,
                         relayed: all.len() % 2 == 1,
                         method,
                         target: "/a?b".into(),
-                        fields: vec![("Accept".into(), "*/*".into())],
+                        headers: vec![("Accept".into(), "*/*".into())],
                         nominated: None,
                         te: true,
-                        manner: Manner::Plain,
+                        behavior: Behavior::Plain,
                         framing: framing.clone(),
                         body: Body(body.into()),
                         pace: Vec::new(),
-                        answer: HttpResponse {
+                        response: HttpResponse {
                             early: false,
                             old: false,
                             hints: Vec::new(),
                             status,
-                            fields: vec![("Server".into(), "a table".into())],
+                            headers: vec![("Server".into(), "a table".into())],
                             nominated: None,
-                            framing: answered,
-                            body: Body(answer.into()),
+                            framing: response_framing,
+                            body: Body(response.into()),
                             pace: Vec::new(),
                         },
                     });

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-use super::case::{Body, Fields, Framing, Pace};
+use super::case::{Body, Framing, Headers, Pace};
 
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -12,18 +12,18 @@ pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ReadMessage {
     /// Preceding 103 responses.
-    pub(super) hints: Vec<Fields>,
+    pub(super) hints: Vec<Headers>,
     /// Method and target, or the status.
     pub(super) line: String,
     /// Headers, with lowercase names.
-    pub(super) fields: Fields,
+    pub(super) headers: Headers,
     pub(super) body: Body,
-    pub(super) trailers: Fields,
+    pub(super) trailers: Headers,
 }
 
 impl ReadMessage {
-    pub(super) fn field(&self, name: &str) -> Option<&str> {
-        self.fields.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
+        self.headers.iter().find(|(n, _)| n == name).map(|(_, value)| value.as_str())
     }
 }
 
@@ -38,17 +38,17 @@ pub(super) fn text(bytes: &[u8]) -> String {
 }
 
 /// Serializes a start line, headers, and the framing headers for a body of `length` bytes.
-pub(super) fn head(line: &str, fields: &Fields, framing: &Framing, length: usize) -> Vec<u8> {
+pub(super) fn head(line: &str, headers: &Headers, framing: &Framing, length: usize) -> Vec<u8> {
     let mut head = bytes(&format!("{line}\r\n"));
-    let mut field = |name: &str, value: &str| head.extend(bytes(&format!("{name}: {value}\r\n")));
-    fields.iter().for_each(|(name, value)| field(name, value));
+    let mut header = |name: &str, value: &str| head.extend(bytes(&format!("{name}: {value}\r\n")));
+    headers.iter().for_each(|(name, value)| header(name, value));
     match framing {
         Framing::None | Framing::Close => {}
-        Framing::Length => field("Content-Length", &length.to_string()),
+        Framing::Length => header("Content-Length", &length.to_string()),
         Framing::Chunked(chunks) => {
-            field("Transfer-Encoding", "chunked");
+            header("Transfer-Encoding", "chunked");
             if chunks.announced && !chunks.trailers.is_empty() {
-                field("Trailer", &names(&chunks.trailers));
+                header("Trailer", &names(&chunks.trailers));
             }
         }
     }
@@ -57,7 +57,7 @@ pub(super) fn head(line: &str, fields: &Fields, framing: &Framing, length: usize
 }
 
 /// The value of `Trailer`.
-pub(super) fn names(trailers: &Fields) -> String {
+pub(super) fn names(trailers: &Headers) -> String {
     trailers.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
@@ -123,11 +123,11 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 
     /// Reads the start line and headers.
-    pub(super) async fn head(&mut self) -> Result<(String, Fields), Error> {
+    pub(super) async fn head(&mut self) -> Result<(String, Headers), Error> {
         loop {
-            if let Some((line, fields, end)) = parse_head(&self.bytes)? {
+            if let Some((line, headers, end)) = parse_head(&self.bytes)? {
                 self.bytes.drain(..end);
-                return Ok((line, fields));
+                return Ok((line, headers));
             }
             if !self.more().await? {
                 return Err(self.broken());
@@ -137,38 +137,38 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
     /// Reads a request head. Use [`Reader::body`] for its body.
     pub(super) async fn request(&mut self) -> Result<ReadMessage, Error> {
-        let (line, fields) = self.head().await?;
+        let (line, headers) = self.head().await?;
         let line = line.rsplit_once(' ').ok_or("a request line has three words")?.0.to_owned();
-        Ok(ReadMessage { line, fields, ..ReadMessage::default() })
+        Ok(ReadMessage { line, headers, ..ReadMessage::default() })
     }
 
     /// Returns whether the next response is `100 Continue`, without consuming it.
-    pub(super) async fn goes_on(&mut self) -> Result<bool, Error> {
-        const GO_ON: &[u8] = b"HTTP/1.1 100 ";
-        while self.bytes.len() < GO_ON.len() {
+    pub(super) async fn got_continue(&mut self) -> Result<bool, Error> {
+        const CONTINUE: &[u8] = b"HTTP/1.1 100 ";
+        while self.bytes.len() < CONTINUE.len() {
             if !self.more().await? {
                 return Err(self.broken());
             }
         }
-        Ok(self.bytes.starts_with(GO_ON))
+        Ok(self.bytes.starts_with(CONTINUE))
     }
 
     /// Reads a complete response. With `bodiless`, expects no body regardless of the headers.
-    pub(super) async fn answer(&mut self, bodiless: bool) -> Result<ReadMessage, Error> {
+    pub(super) async fn response(&mut self, bodiless: bool) -> Result<ReadMessage, Error> {
         let mut hints = Vec::new();
         loop {
-            let (line, fields) = self.head().await?;
+            let (line, headers) = self.head().await?;
             let status = line.split(' ').nth(1).ok_or("a status line has two words")?.to_owned();
             match status.as_str() {
                 "100" => continue,
                 "103" => {
-                    hints.push(fields);
+                    hints.push(headers);
                     continue;
                 }
                 _ => {}
             }
             let none = bodiless || matches!(status.as_str(), "101" | "204" | "304");
-            let mut seen = ReadMessage { hints, line: status, fields, ..ReadMessage::default() };
+            let mut seen = ReadMessage { hints, line: status, headers, ..ReadMessage::default() };
             if !none {
                 self.body(&mut seen, false).await?;
             }
@@ -178,10 +178,10 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
     /// Reads the body of a message whose head has been read.
     pub(super) async fn body(&mut self, seen: &mut ReadMessage, request: bool) -> Result<(), Error> {
-        if seen.field("transfer-encoding").is_some() {
+        if seen.header("transfer-encoding").is_some() {
             return self.chunks(seen).await;
         }
-        if let Some(length) = seen.field("content-length") {
+        if let Some(length) = seen.header("content-length") {
             seen.body = Body(self.exactly(length.parse()?).await?);
         } else if !request {
             seen.body = Body(self.rest().await?);
@@ -234,14 +234,14 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 }
 
 /// Returns the start line, the headers and the length of the head.
-fn parse_head(bytes: &[u8]) -> Result<Option<(String, Fields, usize)>, Error> {
+fn parse_head(bytes: &[u8]) -> Result<Option<(String, Headers, usize)>, Error> {
     let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") else { return Ok(None) };
     let all = text(&bytes[..end]);
     let mut lines = all.split("\r\n");
     let line = lines.next().unwrap_or_default().to_owned();
-    let field = |line: &str| {
+    let header = |line: &str| {
         let (name, value) = line.split_once(':').ok_or_else(|| format!("no field: {line:?}"))?;
         Ok::<_, Error>((name.to_ascii_lowercase(), value.trim_matches([' ', '\t']).to_owned()))
     };
-    Ok(Some((line, lines.map(field).collect::<Result<_, _>>()?, end + 4)))
+    Ok(Some((line, lines.map(header).collect::<Result<_, _>>()?, end + 4)))
 }

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Seconds per target, unless `FUZZ_SECONDS` is set.
-const SECONDS: u64 = 1;
+const DEFAULT_SECONDS: u64 = 1;
 /// Maximum input size in bytes. Larger inputs are slower and find no more bugs.
-const LARGEST: usize = 16 << 10;
+const MAX_INPUT_LEN: usize = 16 << 10;
 /// Maximum number of mutations per input.
-const CHANGES: u64 = 6;
+const MAX_MUTATIONS: u64 = 6;
 
 /// Runs `entry` on every seed of `target`, then on mutated seeds until the time is up. Does nothing if `FUZZ_TARGETS`
 /// is set and does not list `target`.
@@ -20,41 +20,42 @@ const CHANGES: u64 = 6;
 /// # Panics
 /// If `entry` panics. The input is saved in `tests/fuzz/artifacts/TARGET`.
 pub fn run(target: &str, entry: impl Fn(&[u8])) {
-    let chosen = std::env::var("FUZZ_TARGETS").unwrap_or_default();
-    if !chosen.is_empty() && !chosen.split(' ').any(|one| one == target) {
+    let selected = std::env::var("FUZZ_TARGETS").unwrap_or_default();
+    if !selected.is_empty() && !selected.split(' ').any(|one| one == target) {
         return;
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz");
     let seeds = seeds(&root.join("corpus").join(target));
     assert!(!seeds.is_empty(), "tests/fuzz/corpus/{target} has no seeds");
-    let number = |name: &str, usual| std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(usual);
-    let until = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS", SECONDS));
+    let number =
+        |name: &str, default| std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(default);
+    let deadline = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS", DEFAULT_SECONDS));
     let artifacts = root.join("artifacts").join(target);
     seeds.iter().for_each(|seed| one(&artifacts, &entry, seed));
     let words = words(&seeds);
     let mut random = Random(number("FUZZ_SEED", 1));
-    while Instant::now() < until {
+    while Instant::now() < deadline {
         // Check the clock once per batch: most inputs take microseconds.
         for _ in 0..64 {
-            one(&artifacts, &entry, &random.damaged(&seeds, &words));
+            one(&artifacts, &entry, &random.mutated(&seeds, &words));
         }
     }
 }
 
 fn one(artifacts: &Path, entry: impl Fn(&[u8]), input: &[u8]) {
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| entry(input))) {
-        let kept = keep(artifacts, input);
-        panic_said(&kept, input);
+        let saved = save(artifacts, input);
+        report_failure(&saved, input);
         resume_unwind(panic);
     }
 }
 
 #[allow(clippy::print_stderr, reason = "a failed test says which input failed it")]
-fn panic_said(kept: &Path, input: &[u8]) {
-    eprintln!("failed with the input in {}: {}", kept.display(), input.escape_ascii());
+fn report_failure(saved: &Path, input: &[u8]) {
+    eprintln!("failed with the input in {}: {}", saved.display(), input.escape_ascii());
 }
 
-fn keep(artifacts: &Path, input: &[u8]) -> PathBuf {
+fn save(artifacts: &Path, input: &[u8]) -> PathBuf {
     // FNV-1a, only used to name the file.
     let hash = input.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -65,8 +66,8 @@ fn keep(artifacts: &Path, input: &[u8]) -> PathBuf {
 }
 
 /// Reads the seeds, sorted by file name so that runs are reproducible.
-fn seeds(folder: &Path) -> Vec<Vec<u8>> {
-    let Ok(entries) = std::fs::read_dir(folder) else { return Vec::new() };
+fn seeds(dir: &Path) -> Vec<Vec<u8>> {
+    let Ok(entries) = std::fs::read_dir(dir) else { return Vec::new() };
     let mut files: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     files.sort();
     files.iter().filter_map(|file| std::fs::read(file).ok()).collect()
@@ -101,16 +102,16 @@ impl Random {
         (self.next() % n.max(1) as u64) as usize
     }
 
-    fn damaged(&mut self, seeds: &[Vec<u8>], words: &[&[u8]]) -> Vec<u8> {
+    fn mutated(&mut self, seeds: &[Vec<u8>], words: &[&[u8]]) -> Vec<u8> {
         let mut input = seeds[self.below(seeds.len())].clone();
-        for _ in 0..=self.next() % CHANGES {
-            self.change(&mut input, seeds, words);
+        for _ in 0..=self.next() % MAX_MUTATIONS {
+            self.mutate(&mut input, seeds, words);
         }
-        input.truncate(LARGEST);
+        input.truncate(MAX_INPUT_LEN);
         input
     }
 
-    fn change(&mut self, input: &mut Vec<u8>, seeds: &[Vec<u8>], words: &[&[u8]]) {
+    fn mutate(&mut self, input: &mut Vec<u8>, seeds: &[Vec<u8>], words: &[&[u8]]) {
         /// Common delimiters and boundary values.
         const BYTES: &[u8] = b"\0\x01\x7f\x80\xff\r\n\t \"'#$%&*+,-./09:;<=>?@AZ[\\]_az{|}~";
         let at = self.below(input.len());
@@ -148,12 +149,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_makes_the_same_inputs_and_each_is_another() {
+    fn inputs_are_deterministic_and_varied() {
         let seeds = [b"name: value, 12".to_vec(), b"{}".to_vec()];
         let words = words(&seeds);
         let inputs = || {
             let mut random = Random(7);
-            (0..200).map(|_| random.damaged(&seeds, &words)).collect::<Vec<_>>()
+            (0..200).map(|_| random.mutated(&seeds, &words)).collect::<Vec<_>>()
         };
         let first = inputs();
         assert_eq!(first, inputs());

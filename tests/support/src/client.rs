@@ -12,9 +12,9 @@ use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
 /// Timeout for a whole request.
-const WITHIN: Duration = Duration::from_secs(20);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Idle time after which a raw response is considered complete.
-const QUIET: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A buffered response.
 #[derive(Debug, Clone)]
@@ -74,30 +74,30 @@ pub async fn send(
         tokio::pin!(connection);
         tokio::pin!(exchange);
         tokio::select! {
-            answer = &mut exchange => answer,
+            response = &mut exchange => response,
             ended = &mut connection => {
                 ended?;
                 exchange.await
             }
         }
     };
-    tokio::time::timeout(WITHIN, exchange).await?
+    tokio::time::timeout(REQUEST_TIMEOUT, exchange).await?
 }
 
 /// Sends raw bytes and reads until the peer closes, or until a started response is idle for `IDLE_TIMEOUT`.
 pub async fn raw(addr: SocketAddr, bytes: &[u8]) -> Result<String, Error> {
     let mut stream = TcpStream::connect(addr).await?;
     stream.write_all(bytes).await?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let mut chunk = vec![0; 65_536];
     loop {
-        let patience = if answer.is_empty() { WITHIN } else { QUIET };
-        match tokio::time::timeout(patience, stream.read(&mut chunk)).await {
-            Ok(Ok(n @ 1..)) => answer.extend_from_slice(&chunk[..n]),
+        let limit = if response.is_empty() { REQUEST_TIMEOUT } else { IDLE_TIMEOUT };
+        match tokio::time::timeout(limit, stream.read(&mut chunk)).await {
+            Ok(Ok(n @ 1..)) => response.extend_from_slice(&chunk[..n]),
             _ => break,
         }
     }
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    Ok(String::from_utf8_lossy(&response).into_owned())
 }
 
 /// `GET` over HTTP/2 with prior knowledge, to the host in `url`.
@@ -119,11 +119,11 @@ pub async fn send_h2(
         let stream = TcpStream::connect(addr).await?;
         let (sender, connection) = h2::client::handshake(stream).await?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-        let (answer, mut stream) = sender.ready().await?.send_request(request, body.is_none())?;
+        let (response, mut stream) = sender.ready().await?.send_request(request, body.is_none())?;
         if let Some(body) = body {
             stream.send_data(body, true)?;
         }
-        let (mut parts, mut stream) = answer.await?.into_parts();
+        let (mut parts, mut stream) = response.await?.into_parts();
         let mut body = Vec::new();
         while let Some(data) = stream.data().await {
             let data = data?;
@@ -133,5 +133,5 @@ pub async fn send_h2(
         parts.headers.extend(stream.trailers().await?.unwrap_or_default());
         Ok(HttpResponse { status: parts.status.as_u16(), headers: parts.headers, body: body.into() })
     };
-    tokio::time::timeout(WITHIN, exchange).await?
+    tokio::time::timeout(REQUEST_TIMEOUT, exchange).await?
 }

@@ -72,9 +72,9 @@ pub fn request(method: &str, more: &[(&str, &str)]) -> Vec<u8> {
 ///
 /// # Panics
 /// If a name or value is 128 bytes or longer.
-pub fn block(fields: &[(&str, &str)]) -> Vec<u8> {
+pub fn block(headers: &[(&str, &str)]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for (name, value) in fields {
+    for (name, value) in headers {
         bytes.push(0);
         for text in [name, value] {
             let length = u8::try_from(text.len()).ok().filter(|length| *length < 128);

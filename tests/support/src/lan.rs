@@ -47,17 +47,17 @@ impl Lan {
     /// Starts a program on a host.
     pub fn start(&self, host: usize, program: &Path, args: &[&str]) -> Program {
         // `ip` execs the program, so the PID is the program's.
-        let words = self.words(host, program, args);
-        Program::start(Path::new("ip"), &words)
+        let netns_args = self.netns_args(host, program, args);
+        Program::start(Path::new("ip"), &netns_args)
     }
 
     /// Runs a program on a host to completion.
     pub fn run(&self, host: usize, program: &Path, args: &[&str]) -> Output {
-        let words = self.words(host, program, args);
-        run(Path::new("ip"), &words.iter().map(String::as_str).collect::<Vec<_>>())
+        let netns_args = self.netns_args(host, program, args);
+        run(Path::new("ip"), &netns_args.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    fn words(&self, host: usize, program: &Path, args: &[&str]) -> Vec<String> {
+    fn netns_args(&self, host: usize, program: &Path, args: &[&str]) -> Vec<String> {
         let program = program.display().to_string();
         let namespace = self.namespace(host);
         let start = ["netns", "exec", namespace.as_str(), program.as_str()];

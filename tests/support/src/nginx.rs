@@ -43,11 +43,11 @@ impl Nginx {
         let mut head = format!("daemon off; pid {0}/pid; error_log {0}/error.log;\n", at.display());
         // Under root, workers would run as another user, who cannot write to this directory.
         head.push_str("master_process off;\n");
-        let mut folders = String::new();
+        let mut temp_paths = String::new();
         for name in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"] {
-            folders.push_str(&format!("{name}_temp_path {}/{name};\n", at.display()));
+            temp_paths.push_str(&format!("{name}_temp_path {}/{name};\n", at.display()));
         }
-        text = text.replacen("http {", &format!("http {{\naccess_log off;\n{folders}"), 1);
+        text = text.replacen("http {", &format!("http {{\naccess_log off;\n{temp_paths}"), 1);
         std::fs::write(at.join("nginx.conf"), head + &text).expect("it can be written to");
         let program = if Path::new("/usr/sbin/nginx").exists() { "/usr/sbin/nginx" } else { "nginx" };
         let child = Command::new(program)

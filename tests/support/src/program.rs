@@ -15,25 +15,25 @@ use crate::{client, eventually, free_addr};
 const LOG_TAIL: usize = 40;
 
 /// A shell wrapper that runs `before` ahead of the program and appends `after` to its arguments.
-pub struct ByShell {
+pub struct ShellWrapper {
     /// The script to start.
     pub path: PathBuf,
     _dir: TempDir,
 }
 
-impl ByShell {
+impl ShellWrapper {
     /// Writes the script.
     ///
     /// # Panics
     /// If it cannot be written.
-    pub fn new(binary: &Path, before: &str, after: &str) -> ByShell {
+    pub fn new(binary: &Path, before: &str, after: &str) -> ShellWrapper {
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let path = dir.path().join("piko");
         let text = format!("#!/bin/sh\n{before} exec '{}' \"$@\" {after}\n", binary.display());
         std::fs::write(&path, text).expect("it can be written to");
-        let runs = std::fs::Permissions::from_mode(0o755);
-        std::fs::set_permissions(&path, runs).expect("a file of ours");
-        ByShell { path, _dir: dir }
+        let executable = std::fs::Permissions::from_mode(0o755);
+        std::fs::set_permissions(&path, executable).expect("a file of ours");
+        ShellWrapper { path, _dir: dir }
     }
 }
 
@@ -213,8 +213,8 @@ impl Node {
     /// Waits until `/ready` returns 200.
     pub async fn ready(&self) {
         eventually("the node is ready", || async {
-            let answer = client::get(self.admin, "/ready", &[]).await.ok()?;
-            (answer.status == 200).then_some(())
+            let response = client::get(self.admin, "/ready", &[]).await.ok()?;
+            (response.status == 200).then_some(())
         })
         .await;
     }
@@ -222,7 +222,9 @@ impl Node {
     /// Fetches a status route as JSON. Returns `Null` unless the status is 200.
     pub async fn status(&self, path: &str) -> Value {
         match client::get(self.admin, path, &[]).await {
-            Ok(answer) if answer.status == 200 => serde_json::from_slice(&answer.body).unwrap_or(Value::Null),
+            Ok(response) if response.status == 200 => {
+                serde_json::from_slice(&response.body).unwrap_or(Value::Null)
+            }
             _ => Value::Null,
         }
     }
@@ -244,8 +246,8 @@ impl Node {
     /// Waits until requests for the endpoint return `status`.
     pub async fn routes(&self, endpoint: &str, status: u16) {
         eventually(&format!("{endpoint} answers {status}"), || async {
-            let answer = client::get(self.proxy, "/", &[("x-piko-endpoint", endpoint)]).await.ok()?;
-            (answer.status == status).then_some(())
+            let response = client::get(self.proxy, "/", &[("x-piko-endpoint", endpoint)]).await.ok()?;
+            (response.status == status).then_some(())
         })
         .await;
     }
@@ -260,8 +262,8 @@ impl Node {
 
     /// A metric's value, summed over its labels.
     pub async fn metric(&self, name: &str) -> f64 {
-        let answer = client::get(self.admin, "/metrics", &[]).await;
-        let text = answer.map(|a| String::from_utf8_lossy(&a.body).into_owned()).unwrap_or_default();
+        let response = client::get(self.admin, "/metrics", &[]).await;
+        let text = response.map(|a| String::from_utf8_lossy(&a.body).into_owned()).unwrap_or_default();
         let values = text
             .lines()
             .filter(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '{'])));

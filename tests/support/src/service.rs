@@ -68,7 +68,7 @@ impl Service {
                 let service = service_fn(move |request| {
                     counts.served.fetch_add(1, SeqCst);
                     let counts = counts.clone();
-                    async move { Ok::<_, Infallible>(answer(name, request, counts).await) }
+                    async move { Ok::<_, Infallible>(respond(name, request, counts).await) }
                 });
                 connections.spawn(async move {
                     let http = hyper::server::conn::http1::Builder::new();
@@ -91,7 +91,7 @@ impl Service {
     }
 
     /// Overrides the status of all responses. 0 restores normal behavior.
-    pub fn answer_with(&self, status: u16) {
+    pub fn respond_with(&self, status: u16) {
         self.counts.status.store(status, SeqCst);
     }
 
@@ -105,7 +105,7 @@ fn body(chunks: impl Stream<Item = Result<Bytes, std::io::Error>> + Send + 'stat
     StreamBody::new(Box::pin(chunks.map(|chunk| chunk.map(Frame::data))))
 }
 
-fn whole(text: impl Into<Bytes>) -> StreamBody<Chunks> {
+fn full_body(text: impl Into<Bytes>) -> StreamBody<Chunks> {
     body(stream::iter([Ok(text.into())]))
 }
 
@@ -118,10 +118,10 @@ pub fn pattern(bytes: u64) -> impl Stream<Item = Result<Bytes, std::io::Error>> 
     })
 }
 
-async fn answer(name: &'static str, mut request: Request<Incoming>, counts: Arc<Counts>) -> Reply {
+async fn respond(name: &'static str, mut request: Request<Incoming>, counts: Arc<Counts>) -> Reply {
     let path = request.uri().path().to_owned();
     if let Some(status) = Some(counts.status.load(SeqCst)).filter(|status| *status > 0) {
-        let mut reply = Response::new(whole(name));
+        let mut reply = Response::new(full_body(name));
         *reply.status_mut() = StatusCode::from_u16(status).expect("a test knows what it asks for");
         return reply;
     }
@@ -139,7 +139,7 @@ async fn answer(name: &'static str, mut request: Request<Incoming>, counts: Arc<
     }
     if let Some(ms) = number("/slow/") {
         tokio::time::sleep(Duration::from_millis(ms)).await;
-        return Response::new(whole(name));
+        return Response::new(full_body(name));
     }
     match path.as_str() {
         "/hold" => std::future::pending().await,
@@ -168,7 +168,7 @@ async fn answer(name: &'static str, mut request: Request<Incoming>, counts: Arc<
             reply
         }
         "/huge-headers" => {
-            let mut reply = Response::new(whole("x"));
+            let mut reply = Response::new(full_body("x"));
             for n in 0..50 {
                 let header = http::HeaderName::try_from(format!("x-huge-{n}")).expect("a valid name");
                 let value = http::HeaderValue::try_from("x".repeat(4096)).expect("a valid value");
@@ -183,7 +183,7 @@ async fn answer(name: &'static str, mut request: Request<Incoming>, counts: Arc<
 async fn echo(name: &'static str, request: Request<Incoming>) -> Reply {
     let (parts, body) = request.into_parts();
     let Ok(body) = body.collect().await else {
-        let mut reply = Response::new(whole("broken request body"));
+        let mut reply = Response::new(full_body("broken request body"));
         *reply.status_mut() = StatusCode::BAD_REQUEST;
         return reply;
     };
@@ -202,7 +202,7 @@ async fn echo(name: &'static str, request: Request<Incoming>) -> Reply {
         "headers": headers,
         "body": String::from_utf8_lossy(&body.to_bytes()),
     });
-    Response::new(whole(seen.to_string()))
+    Response::new(full_body(seen.to_string()))
 }
 
 async fn upload(request: Request<Incoming>) -> Reply {
@@ -215,11 +215,11 @@ async fn upload(request: Request<Incoming>) -> Reply {
         }
     }
     let hash: String = hash.finalize().iter().map(|b| format!("{b:02x}")).collect();
-    Response::new(whole(json!({ "bytes": bytes, "sha256": hash }).to_string()))
+    Response::new(full_body(json!({ "bytes": bytes, "sha256": hash }).to_string()))
 }
 
 fn websocket(path: &str, request: &mut Request<Incoming>) -> Reply {
-    let mut reply = Response::new(whole("forbidden"));
+    let mut reply = Response::new(full_body("forbidden"));
     if path != "/ws" {
         *reply.status_mut() = StatusCode::FORBIDDEN;
         return reply;

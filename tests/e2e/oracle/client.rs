@@ -13,8 +13,8 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::carried;
-use super::case::{Body, Case, Fields, Framing, Manner, Version, nominated};
+use super::case::{Behavior, Body, Case, Framing, Headers, Version, nominated};
+use super::encode_target;
 use super::wire::{self, Error, ReadMessage, Reader, bytes, framed, head, paced, text};
 
 const HOST: &str = "oracle.example:8000";
@@ -24,42 +24,42 @@ const HOST: &str = "oracle.example:8000";
 pub(super) const WINDOW: u32 = 1 << 28;
 
 /// Returns the request headers common to all HTTP versions.
-fn named(case: &Case) -> Fields {
-    let mut fields = vec![("X-Piko-Endpoint".to_owned(), "oracle".to_owned())];
-    fields.extend(case.fields.iter().cloned());
-    fields.push(("X-Answer".into(), "as ordered".into()));
+fn common_headers(case: &Case) -> Headers {
+    let mut headers = vec![("X-Piko-Endpoint".to_owned(), "oracle".to_owned())];
+    headers.extend(case.headers.iter().cloned());
+    headers.push(("X-Answer".into(), "as ordered".into()));
     if case.te {
-        fields.push(("TE".into(), "trailers".into()));
+        headers.push(("TE".into(), "trailers".into()));
     }
-    fields
+    headers
 }
 
 /// Sends the case over HTTP/1 and reads the response. With `again`, also checks that the connection is reusable.
-pub(super) async fn by_1(to: SocketAddr, case: &Case, again: bool) -> Result<ReadMessage, Error> {
+pub(super) async fn send_http1(to: SocketAddr, case: &Case, again: bool) -> Result<ReadMessage, Error> {
     let version = u8::from(case.version != Version::Http10);
-    let mut fields = vec![("Host".to_owned(), HOST.to_owned())];
-    fields.extend(named(case));
+    let mut headers = vec![("Host".to_owned(), HOST.to_owned())];
+    headers.extend(common_headers(case));
     let mut connection = Vec::new();
     if case.version == Version::Http10 {
         connection.push("close");
     }
-    if let Manner::Upgrade(protocol) = case.manner {
+    if let Behavior::Upgrade(protocol) = case.behavior {
         connection.push("Upgrade");
-        fields.push(("Upgrade".into(), protocol.into()));
+        headers.push(("Upgrade".into(), protocol.into()));
         if protocol == "websocket" {
-            fields.push(("Sec-WebSocket-Key".into(), "dGhlIHNhbXBsZSBub25jZQ==".into()));
-            fields.push(("Sec-WebSocket-Version".into(), "13".into()));
+            headers.push(("Sec-WebSocket-Key".into(), "dGhlIHNhbXBsZSBub25jZQ==".into()));
+            headers.push(("Sec-WebSocket-Version".into(), "13".into()));
         }
     }
-    if case.manner == Manner::Expect {
-        fields.push(("Expect".into(), "100-continue".into()));
+    if case.behavior == Behavior::Expect {
+        headers.push(("Expect".into(), "100-continue".into()));
     }
-    connection.extend(nominated(&case.fields, case.nominated));
+    connection.extend(nominated(&case.headers, case.nominated));
     if !connection.is_empty() {
-        fields.push(("Connection".into(), connection.join(", ")));
+        headers.push(("Connection".into(), connection.join(", ")));
     }
     let line = format!("{} {} HTTP/1.{version}", case.method, case.target);
-    let head = head(&line, &fields, &case.framing, case.body.0.len());
+    let head = head(&line, &headers, &case.framing, case.body.0.len());
     let mut stream = TcpStream::connect(to).await?;
     stream.set_nodelay(true)?;
     let (read, mut write) = stream.split();
@@ -67,7 +67,7 @@ pub(super) async fn by_1(to: SocketAddr, case: &Case, again: bool) -> Result<Rea
     let bodiless = case.method == "HEAD";
     if case.switches() {
         paced(&mut write, &head, &case.pace).await?;
-        let mut seen = reader.answer(bodiless).await?;
+        let mut seen = reader.response(bodiless).await?;
         let sending = async {
             paced(&mut write, &case.body.0, &case.pace).await?;
             write.shutdown().await
@@ -78,10 +78,10 @@ pub(super) async fn by_1(to: SocketAddr, case: &Case, again: bool) -> Result<Rea
         return Ok(seen);
     }
     let mut whole = framed(&case.framing, &case.body.0);
-    if case.manner == Manner::Expect && case.framing != Framing::None {
+    if case.behavior == Behavior::Expect && case.framing != Framing::None {
         paced(&mut write, &head, &case.pace).await?;
-        if !reader.goes_on().await? {
-            return reader.answer(bodiless).await;
+        if !reader.got_continue().await? {
+            return reader.response(bodiless).await;
         }
     } else {
         whole = [head, whole].concat();
@@ -93,7 +93,7 @@ pub(super) async fn by_1(to: SocketAddr, case: &Case, again: bool) -> Result<Rea
             pending().await
         };
         tokio::select! {
-            seen = reader.answer(bodiless) => seen?,
+            seen = reader.response(bodiless) => seen?,
             () = sending => return Err("sending has no end of its own".into()),
         }
     };
@@ -101,7 +101,7 @@ pub(super) async fn by_1(to: SocketAddr, case: &Case, again: bool) -> Result<Rea
         let next = format!("GET /again HTTP/1.1\r\nHost: {HOST}\r\nX-Piko-Endpoint: oracle\r\n\r\n");
         let next = async {
             write.write_all(next.as_bytes()).await?;
-            reader.answer(false).await
+            reader.response(false).await
         };
         let next = next.await.map_err(|error| format!("the next request on its connection: {error}"))?;
         if next.line != "200" {
@@ -115,13 +115,13 @@ pub(super) async fn by_1(to: SocketAddr, case: &Case, again: bool) -> Result<Rea
 }
 
 /// Sends the case over HTTP/2 and reads the response.
-pub(super) async fn by_2(to: SocketAddr, case: &Case) -> Result<ReadMessage, Error> {
+pub(super) async fn send_http2(to: SocketAddr, case: &Case) -> Result<ReadMessage, Error> {
     let stream = TcpStream::connect(to).await?;
     stream.set_nodelay(true)?;
     let mut builder = h2::client::Builder::new();
     let (client, connection) = builder.initial_connection_window_size(WINDOW).handshake(stream).await?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
-    let mut headers = map(&named(case))?;
+    let mut headers = map(&common_headers(case))?;
     match &case.framing {
         Framing::Length => _ = headers.insert("content-length", case.body.0.len().into()),
         Framing::Chunked(chunks) if chunks.announced && !chunks.trailers.is_empty() => {
@@ -131,8 +131,8 @@ pub(super) async fn by_2(to: SocketAddr, case: &Case) -> Result<ReadMessage, Err
     }
     let end = case.framing == Framing::None;
     let mut client = client.ready().await?;
-    let (mut answer, send) =
-        client.send_request(request(case.method, &carried(&case.target), headers)?, end)?;
+    let (mut response, send) =
+        client.send_request(request(case.method, &encode_target(&case.target), headers)?, end)?;
     let sending = async {
         if !end {
             // A send error is followed by a response or a reset, which the reader reports.
@@ -142,15 +142,15 @@ pub(super) async fn by_2(to: SocketAddr, case: &Case) -> Result<ReadMessage, Err
     };
     let reading = async {
         let mut hints = Vec::new();
-        while let Some(hint) = poll_fn(|cx| answer.poll_informational(cx)).await {
+        while let Some(hint) = poll_fn(|cx| response.poll_informational(cx)).await {
             let hint = hint?;
             if hint.status() == 103 {
                 hints.push(list(hint.headers()));
             }
         }
-        let (parts, mut body) = answer.await?.into_parts();
+        let (parts, mut body) = response.await?.into_parts();
         let line = parts.status.as_str().to_owned();
-        let mut seen = ReadMessage { hints, line, fields: list(&parts.headers), ..ReadMessage::default() };
+        let mut seen = ReadMessage { hints, line, headers: list(&parts.headers), ..ReadMessage::default() };
         while let Some(data) = body.data().await {
             let data = data?;
             body.flow_control().release_capacity(data.len())?;
@@ -163,12 +163,12 @@ pub(super) async fn by_2(to: SocketAddr, case: &Case) -> Result<ReadMessage, Err
         seen = reading => seen?,
         () = sending => return Err("sending has no end of its own".into()),
     };
-    let next = next_by_2(client).await;
+    let next = check_http2_reuse(client).await;
     next.map_err(|error| format!("the next request on its connection: {error}"))?;
     Ok(seen)
 }
 
-async fn next_by_2(client: SendRequest<Bytes>) -> Result<(), Error> {
+async fn check_http2_reuse(client: SendRequest<Bytes>) -> Result<(), Error> {
     let headers = map(&vec![("X-Piko-Endpoint".into(), "oracle".into())])?;
     let next = client.ready().await?.send_request(request("GET", "/again", headers)?, true)?.0.await?;
     if next.status() == 200 { Ok(()) } else { Err(format!("{next:?}").into()) }
@@ -181,10 +181,10 @@ async fn send_body(mut send: SendStream<Bytes>, case: &Case) -> Result<(), Error
         send.send_data(Bytes::copy_from_slice(chunk), false)?;
         let before = sent;
         sent += chunk.len();
-        let cut = |(at, waits): &(proptest::sample::Index, bool)| {
+        let pauses = |(at, waits): &(proptest::sample::Index, bool)| {
             *waits && (before..sent).contains(&at.index(case.body.0.len()))
         };
-        if case.pace.iter().any(cut) {
+        if case.pace.iter().any(pauses) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         tokio::task::yield_now().await;
@@ -208,14 +208,14 @@ fn request(method: &str, target: &str, headers: HeaderMap) -> Result<Request<()>
     Ok(request)
 }
 
-pub(super) fn map(fields: &Fields) -> Result<HeaderMap, Error> {
+pub(super) fn map(headers: &Headers) -> Result<HeaderMap, Error> {
     let mut map = HeaderMap::new();
-    for (name, value) in fields {
+    for (name, value) in headers {
         map.append(HeaderName::try_from(name)?, HeaderValue::from_bytes(&bytes(value))?);
     }
     Ok(map)
 }
 
-pub(super) fn list(map: &HeaderMap) -> Fields {
+pub(super) fn list(map: &HeaderMap) -> Headers {
     map.iter().map(|(name, value)| (name.to_string(), text(value.as_bytes()))).collect()
 }
