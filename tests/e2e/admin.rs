@@ -30,7 +30,7 @@ async fn admin_routes_return_expected_statuses() {
 async fn node_is_not_ready_until_it_joins() {
     let nobody = piko_test_support::free_addr();
     let node = Node::start(piko(), &[nobody], &[]);
-    eventually("the admin port answers", || async { get(node.admin, "/health", &[]).await.ok() }).await;
+    eventually("the admin port responds", || async { get(node.admin, "/health", &[]).await.ok() }).await;
     assert_eq!(get(node.admin, "/ready", &[]).await.unwrap().status, 503);
 }
 
@@ -191,12 +191,12 @@ async fn endpoint_metrics_are_bounded_and_skip_unknown_names() {
     .await;
     let text = get(node.admin, "/metrics", &[]).await.unwrap().text();
     for name in ["nobody", "one.s3", "second"] {
-        assert!(!text.contains(&format!("endpoint=\"{name}")), "{name} has no place");
+        assert!(!text.contains(&format!("endpoint=\"{name}")), "{name} must have no time series");
     }
     drop(agent);
     // Failures for lack of an upstream still count against the endpoint.
     let failed = "piko_endpoint_requests_total{class=\"5xx\",endpoint=\"*.s3\"}";
-    eventually("failures are the endpoint's", || async {
+    eventually("failures count against the endpoint", || async {
         get(node.proxy, "/", &[("x-piko-endpoint", "one.s3")]).await.ok()?;
         (node.metric(failed).await >= 1.0).then_some(())
     })
@@ -235,6 +235,7 @@ async fn agent_without_a_tunnel_is_live_but_not_ready() {
     let (nobody, own) = (piko_test_support::free_addr(), piko_test_support::free_addr());
     let bind = format!("--server.bind-addr={own}");
     let _agent = agent(piko(), nobody, "my-endpoint/1", &["--server.enabled", &bind]);
-    let alive = eventually("its port answers", || async { get(own, "/health", &[]).await.ok() }).await;
+    let alive =
+        eventually("the agent's port responds", || async { get(own, "/health", &[]).await.ok() }).await;
     assert_eq!((alive.status, get(own, "/ready", &[]).await.unwrap().status), (200, 503));
 }

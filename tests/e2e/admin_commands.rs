@@ -65,7 +65,7 @@ impl Operator {
     }
 
     async fn wait_for_status(&self, node: &Node, path: &str, status: u16) {
-        eventually(&format!("{path} says {status}"), || async {
+        eventually(&format!("{path} returns {status}"), || async {
             self.get(node, path).await.ok().filter(|response| response.status == status)
         })
         .await;
@@ -137,7 +137,7 @@ async fn drain_loses_no_request_and_can_be_undone() {
     assert!(code == Some(0) && output.contains("ready again"), "{code:?} {output}");
     assert_eq!(operator.get(node, "/ready").await.unwrap().status, 200);
     let _new = agent(piko(), node.upstream, &endpoint, &["--connect.tunnels=1"]);
-    eventually("agents are let in again", || async {
+    eventually("agents are accepted again", || async {
         (operator.status(node, "/status/node").await["tunnels"] != 0).then_some(())
     })
     .await;
@@ -165,13 +165,13 @@ async fn kicked_agent_reconnects_without_failed_requests() {
         let id = number.to_string();
         let (code, output) = operator.cli(node, &["tunnels", "kick", &id]).await;
         assert_eq!(code, Some(0), "{output}");
-        eventually("it has another tunnel, and the old one is gone", || async {
+        eventually("the agent has replaced its tunnel", || async {
             let now = operator.status(node, "/status/upstream/tunnels").await;
             (now.as_array()?.len() == 1 && now[0]["id"] != *number).then_some(())
         })
         .await;
         // A tunnel leaves the list with its listeners, but stays open briefly for its last requests.
-        let (code, output) = eventually("the old one has ended", || async {
+        let (code, output) = eventually("the old tunnel has closed", || async {
             Some(operator.cli(node, &["tunnels", "kick", &id]).await).filter(|(code, _)| *code != Some(0))
         })
         .await;

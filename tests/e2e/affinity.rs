@@ -31,7 +31,12 @@ impl Clients {
             let mut got = Vec::new();
             for node in nodes.iter().chain(nodes) {
                 let response = self.request(node, client).await;
-                assert_eq!(response.header("set-cookie"), "", "{}: it is known", self.endpoint);
+                assert_eq!(
+                    response.header("set-cookie"),
+                    "",
+                    "{}: the client already has a cookie",
+                    self.endpoint
+                );
                 got.push((response.status == 200).then(|| name(&response))?);
             }
             got.dedup();
@@ -105,7 +110,12 @@ async fn clients_stick_to_one_agent_until_it_disconnects() {
             (services.contains(&"one".into()) && services.contains(&"two".into())).then_some(services)
         })
         .await;
-        assert_eq!(kind.services(&nodes).await.as_ref(), Some(&services), "{}: they stay", kind.endpoint);
+        assert_eq!(
+            kind.services(&nodes).await.as_ref(),
+            Some(&services),
+            "{}: clients are sticky",
+            kind.endpoint
+        );
         before.insert(kind.endpoint, services);
     }
 
@@ -122,7 +132,12 @@ async fn clients_stick_to_one_agent_until_it_disconnects() {
             services.contains(&"three".into()).then_some(services)
         })
         .await;
-        assert_eq!(kind.services(&nodes).await.as_ref(), Some(&after), "{}: they stay", kind.endpoint);
+        assert_eq!(
+            kind.services(&nodes).await.as_ref(),
+            Some(&after),
+            "{}: clients are sticky",
+            kind.endpoint
+        );
         assert!(after.contains(&"two".into()), "{}: some did not move", kind.endpoint);
     }
 }
@@ -145,7 +160,7 @@ async fn only_clients_of_an_ejected_agent_move() {
     })
     .await;
     services[1].respond_with(503);
-    let after = eventually("it is set aside", || async {
+    let after = eventually("the upstream is ejected", || async {
         let services = clients.services(&nodes).await?;
         (!used(&services, &["two"])).then_some(services)
     })

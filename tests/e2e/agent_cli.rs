@@ -69,7 +69,11 @@ async fn served_directory_requires_basic_auth() {
     assert_eq!(page.header("content-type"), "text/html; charset=utf-8");
     assert_eq!(fetch("/nothing", &[good]).await.status, 404);
     let parts = fetch("/", &[good, ("range", "bytes=0-1,4-5")]).await;
-    assert_eq!((parts.status, parts.text()), (200, "<h1>hello</h1>".to_owned()), "it was 416");
+    assert_eq!(
+        (parts.status, parts.text()),
+        (200, "<h1>hello</h1>".to_owned()),
+        "a multi-range request gets the whole file"
+    );
     for path in ["/../outside", "/%2e%2e/outside", "/..%2foutside", "/.env"] {
         let response = fetch(path, &[good]).await;
         assert!(
@@ -141,7 +145,7 @@ async fn agent_drains_when_its_terminal_closes() {
         Program::start(Path::new("script"), &["-q", "-c", &agent, "/dev/null"].map(str::to_owned));
     node.upstreams(1).await;
     terminal.kill();
-    eventually("it drains", || async {
+    eventually("the agent drains", || async {
         std::fs::read_to_string(&log).unwrap().contains("leaving: finishing requests").then_some(())
     })
     .await;
@@ -157,8 +161,10 @@ async fn daemonized_agent_survives_sighup() {
     let agent = Program::start(Path::new("setsid"), &args.map(str::to_owned));
     node.upstreams(1).await;
     agent.signal("HUP");
-    eventually("it says what helps", || async { agent.log().contains("restart this process").then_some(()) })
-        .await;
+    eventually("the agent logs a hint", || async {
+        agent.log().contains("restart this process").then_some(())
+    })
+    .await;
     node.upstreams(1).await;
 }
 
@@ -227,9 +233,9 @@ async fn agent_prints_the_public_url_from_its_node() {
         "{printed}"
     );
     assert!(printed.contains('\u{2588}'), "the URL as a QR code, too: {printed}");
-    assert!(printed.contains("Ctrl-C once more ends them"), "said at the first signal: {printed}");
+    assert!(printed.contains("Ctrl-C once more ends them"), "printed at the first signal: {printed}");
     let again = printed.lines().filter(|line| line.contains("INFO") && !line.contains(" request"));
-    assert_eq!(again.count(), 0, "said once, in words: {printed}");
+    assert_eq!(again.count(), 0, "not repeated as log lines: {printed}");
 
     let nobody = free_addr();
     let child =

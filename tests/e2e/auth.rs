@@ -100,7 +100,8 @@ async fn tunnel_closes_when_its_token_expires() {
     let agent = agent(piko(), node.upstream, &endpoint, &["--connect.token", &short]);
     node.routes("my-endpoint", 200).await;
     node.routes("my-endpoint", 502).await;
-    eventually("the agent says why", || async { agent.log().contains("expired token").then_some(()) }).await;
+    eventually("the agent logs the reason", || async { agent.log().contains("expired token").then_some(()) })
+        .await;
 }
 
 /// If the token file is renewed in time, the agent reconnects with the new token before the old one expires.
@@ -120,7 +121,7 @@ async fn renewed_token_replaces_the_tunnel_before_expiry() {
     let agent = agent(piko(), nginx.upstream, &endpoint, &[&token_file, "--connect.tunnels=1"]);
     nodes[0].routes("my-endpoint", 200).await;
     renew(3600);
-    eventually("it has another tunnel, and has left the first", || async {
+    eventually("the agent has replaced its tunnel", || async {
         let is_left = nodes.iter().any(|node| node.program.log().contains("agent disconnected"));
         (agent.log().matches("\"connected\"").count() == 2 && is_left).then_some(())
     })
@@ -168,7 +169,7 @@ async fn admin_auth_requires_a_token() {
     let node = Node::start(piko(), &[], &[&format!("--admin.auth.hmac-secret-key={SECRET}")]);
     let valid = token(json!({}));
     let header = format!("Bearer {valid}");
-    eventually("the admin port answers", || async {
+    eventually("the admin port responds", || async {
         let response = get(node.admin, "/ready", &[("authorization", &header)]).await.ok()?;
         (response.status == 200).then_some(())
     })
@@ -214,12 +215,16 @@ async fn verified_token_is_not_forwarded_to_the_service() {
     let (node, _agent) = start(&[&key]).await;
     assert_eq!(seen(&node, &[("authorization", &valid)]).await, serde_json::Value::Null);
     let both = [("x-piko-authorization", valid.as_str()), ("authorization", "Basic eA==")];
-    assert_eq!(seen(&node, &both).await, json!(["Basic eA=="]), "it is the service's own");
+    assert_eq!(seen(&node, &both).await, json!(["Basic eA=="]), "the service's own credentials are kept");
     let (node, _agent) = start(&[&key, "--proxy.auth.forward-authorization"]).await;
     assert_eq!(seen(&node, &[("authorization", &valid)]).await, json!([valid]));
     let (node, _agent) = start(&[]).await;
     let own = [("x-piko-authorization", valid.as_str()), ("authorization", "Bearer of-the-service")];
-    assert_eq!(seen(&node, &own).await, json!(["Bearer of-the-service"]), "an open port uses none up");
+    assert_eq!(
+        seen(&node, &own).await,
+        json!(["Bearer of-the-service"]),
+        "a port without auth consumes no token"
+    );
 }
 
 #[tokio::test]
@@ -326,7 +331,7 @@ async fn jwks_survives_an_outage_an_empty_set_and_a_rotation() {
     // While the key server hangs, requests fail fast and tokens are not reported as invalid.
     assert_eq!(request("one").await, (503, "keys_unavailable".into()));
     let ready = get(node.admin, "/ready", &[]).await.unwrap().status;
-    assert_eq!(ready, 503, "nodes that have keys are not to be replaced by it");
+    assert_eq!(ready, 503, "a node without keys must not be ready");
     keys.publish(&["one"]);
     wait_for_status("one", 200).await;
     node.ready().await;
@@ -335,9 +340,9 @@ async fn jwks_survives_an_outage_an_empty_set_and_a_rotation() {
         node.program.log().contains("none of its 0 keys is of use").then_some(())
     })
     .await;
-    assert_eq!(request("one").await.0, 200, "an empty set takes nothing away");
+    assert_eq!(request("one").await.0, 200, "an empty set keeps the cached keys");
     keys.hang();
-    eventually("the silence was seen", || async {
+    eventually("the fetch times out", || async {
         node.program.log().contains("no answer within").then_some(())
     })
     .await;
@@ -346,7 +351,7 @@ async fn jwks_survives_an_outage_an_empty_set_and_a_rotation() {
     assert_eq!(request("one").await.0, 200);
     keys.publish(&["two"]);
     wait_for_status("two", 200).await;
-    assert_eq!(request("one").await, (401, "invalid_token".into()), "it was withdrawn");
+    assert_eq!(request("one").await, (401, "invalid_token".into()), "the key was withdrawn");
     assert!(!node.program.log().contains(&signed("two")[..60]), "a token is in the log");
 }
 
@@ -356,7 +361,8 @@ async fn node_is_live_when_it_cannot_verify_the_probe_token() {
     let node = Node::start(piko(), &[], &["--admin.auth.jwks.endpoint=file:///no/such/keys.json"]);
     let bearer = format!("Bearer {}", signed("one"));
     let token = [("authorization", bearer.as_str())];
-    let alive = eventually("it answers", || async { get(node.admin, "/health", &token).await.ok() }).await;
+    let alive =
+        eventually("the node responds", || async { get(node.admin, "/health", &token).await.ok() }).await;
     assert_eq!(alive.status, 200);
     for path in ["/ready", "/metrics", "/status/node"] {
         assert_eq!(get(node.admin, path, &token).await.unwrap().status, 503, "{path}");

@@ -170,7 +170,7 @@ async fn slow_client_applies_backpressure_to_the_service() {
     let before = hop.memory();
     let (mut response, _open) =
         send_request(hop.proxy(), request_to("/bytes/1073741824").body(empty_body()).unwrap()).await;
-    let sent = wait_until_stable("the service is held back", || hop.service.sent()).await;
+    let sent = wait_until_stable("the service is blocked", || hop.service.sent()).await;
     assert!(sent < MAX_BUFFERED, "{} MiB were taken from the service", sent >> 20);
     hop.assert_memory_bounded(before);
     // Other requests on the same tunnel are not blocked.
@@ -178,7 +178,7 @@ async fn slow_client_applies_backpressure_to_the_service() {
     // The stalled response resumes once it is read.
     let mut read = 0;
     while read < 2 * MAX_BUFFERED {
-        let frame = within("the body goes on", response.body_mut().frame()).await.unwrap().unwrap();
+        let frame = within("the body resumes", response.body_mut().frame()).await.unwrap().unwrap();
         read += frame.data_ref().map_or(0, |data| data.len() as u64);
     }
 }
@@ -198,7 +198,7 @@ async fn slow_service_applies_backpressure_to_the_client() {
     let _upload =
         AbortOnDropHandle::new(tokio::spawn(async move { send_request(proxy, request).await.0.status() }));
     let count = || sent.load(std::sync::atomic::Ordering::SeqCst);
-    let taken = wait_until_stable("the client is held back", count).await;
+    let taken = wait_until_stable("the client is blocked", count).await;
     assert!(taken < MAX_BUFFERED, "{} MiB were taken from the client", taken >> 20);
     hop.assert_memory_bounded(before);
     hop.nodes[1].routes("my-endpoint", 200).await;
@@ -227,7 +227,8 @@ async fn client_disconnect_cancels_the_service_request() {
     response.body_mut().frame().await.unwrap().unwrap();
     assert_eq!(hop.service.streaming(), 1);
     drop((response, open));
-    eventually("the service hears of it", || async { (hop.service.streaming() == 0).then_some(()) }).await;
+    eventually("the service sees the disconnect", || async { (hop.service.streaming() == 0).then_some(()) })
+        .await;
 }
 
 /// 64 MiB in both directions at once. Neither direction may block the other.
@@ -253,7 +254,7 @@ async fn websocket_carries_bulk_data_in_both_directions() {
     });
     within("every message comes back", async {
         for n in 0..MESSAGES {
-            assert!(read.next().await.unwrap().unwrap() == message(n), "message {n} is another");
+            assert!(read.next().await.unwrap().unwrap() == message(n), "message {n} differs");
         }
     })
     .await;

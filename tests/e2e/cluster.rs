@@ -25,7 +25,7 @@ impl Outcomes {
     fn assert_at_most_one_truncated(&self) {
         assert_eq!(self.refused, [""; 0]);
         // The request in flight cannot be retried if its response head was already sent.
-        assert!(self.truncated <= 1, "{} requests broke off", self.truncated);
+        assert!(self.truncated <= 1, "{} responses were truncated", self.truncated);
     }
 }
 
@@ -97,7 +97,7 @@ async fn node_with_the_wrong_secret_cannot_join() {
         &[nodes[0].gossip],
         &["--cluster.secret=wrong-for-the-test", "--cluster.join-timeout=1s"],
     );
-    let ended = outsider.program.ended("the stranger gives up").await;
+    let ended = outsider.program.ended("the outsider exits").await;
     assert_eq!(ended.code(), Some(1));
     assert!(outsider.program.log().contains("join"), "{}", outsider.program.log());
     assert_eq!(nodes[0].statuses().await, ["active", "active"]);
@@ -116,7 +116,7 @@ async fn killed_node_is_detected_and_rejoins() {
     .await;
     nodes[2].restart();
     nodes[2].ready().await;
-    eventually("the cluster is whole again", || async {
+    eventually("the cluster is complete again", || async {
         let active = nodes[0].statuses().await.iter().filter(|s| *s == "active").count();
         (active == 3).then_some(())
     })
@@ -198,7 +198,7 @@ async fn one_bad_address_does_not_fail_the_join() {
     // A name may resolve to any host, so joining by name needs a secret or `cluster.insecure`.
     let second = Node::start(piko(), &[], &[&bad, "--cluster.insecure=true"]);
     second.ready().await;
-    eventually("both know both", || async {
+    eventually("the nodes know each other", || async {
         (second.statuses().await == ["active", "active"]).then_some(())
     })
     .await;
@@ -218,7 +218,7 @@ async fn node_that_cannot_join_exits_or_runs_alone() {
     let alone = Node::start(piko(), &[late.gossip], &["--cluster.abort-if-join-fails=false"]);
     alone.ready().await;
     let logged = || async { alone.program.log().contains("ready without the table of one").then_some(()) };
-    eventually("its log says that it is alone", logged).await;
+    eventually("the node logs that it runs alone", logged).await;
     late.restart();
     eventually("they find each other", || async {
         (alone.statuses().await == ["active", "active"]).then_some(())
@@ -265,14 +265,15 @@ async fn idempotent_relayed_requests_are_retried_when_their_agent_dies() {
         };
         let first = eventually("the agent's endpoint is known", || async {
             let first = spawn_request("GET");
-            let known = eventually("it is answered, or at work", || async {
+            let known = eventually("the request is finished or in flight", || async {
                 (first.is_finished() || received.load(SeqCst) > 0).then_some(received.load(SeqCst) > 0)
             });
             known.await.then_some(first)
         })
         .await;
         let (put, post) = (spawn_request("PUT"), spawn_request("POST"));
-        eventually("each is at work", || async { (received.load(SeqCst) == 3).then_some(()) }).await;
+        eventually("all requests are in flight", || async { (received.load(SeqCst) == 3).then_some(()) })
+            .await;
         let other_agent = other.map(|node| start(node, service.addr));
         near.upstreams(usize::from(endpoint == "here")).await;
         far.upstreams(if endpoint == "beside" { 2 } else { 1 }).await;
@@ -301,7 +302,7 @@ async fn requests_are_spread_over_local_and_remote_upstreams() {
     let services = [Service::start("here").await, Service::start("there").await];
     let _agents =
         [0, 1].map(|n| agent(piko(), nodes[n].upstream, &format!("my-endpoint/{}", services[n].addr), &[]));
-    eventually("both nodes know of both", || async {
+    eventually("both upstreams get requests", || async {
         for _ in 0..4 {
             get(nodes[0].proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.ok()?;
         }
@@ -325,7 +326,7 @@ async fn killed_node_fails_over_to_another_upstream() {
     let service = Service::start("one").await;
     let endpoint = format!("my-endpoint/{}", service.addr);
     let _agents = [0, 1].map(|n: usize| agent(piko(), nodes[n].upstream, &endpoint, &[]));
-    eventually("requests go both ways", || async {
+    eventually("requests go to both upstreams", || async {
         get(nodes[0].proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.ok()?;
         let there = nodes[0].metric("piko_upstreams_remote_requests_total").await;
         let here = nodes[0].metric("piko_upstreams_upstream_requests_total").await;
@@ -349,7 +350,7 @@ async fn endpoint_on_an_unreachable_node_is_not_reported_as_unknown() {
     let service = Service::start("one").await;
     let _agent = agent(piko(), far.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     far.routes("my-endpoint", 200).await;
-    eventually("the first node knows the endpoint, and no way to it", || async {
+    eventually("the first node reports node_unreachable", || async {
         let response = get(first.proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.ok()?;
         (response.status == 502 && response.header("x-piko-error") == "node_unreachable").then_some(())
     })
@@ -377,7 +378,7 @@ async fn clients_cannot_set_the_relay_header() {
 async fn joining_node_holds_requests_for_remote_endpoints() {
     let gossip = piko_test_support::free_addr();
     let starts = Node::start(piko(), &[gossip], &["--proxy.endpoint-grace=20s"]);
-    eventually("the proxy port answers", || async { get(starts.admin, "/health", &[]).await.ok() }).await;
+    eventually("the node responds", || async { get(starts.admin, "/health", &[]).await.ok() }).await;
     let waits = async { get(starts.proxy, "/", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap() };
     let other = async {
         let node = Node::start(piko(), &[], &[&format!("--cluster.gossip.bind-addr={gossip}")]);

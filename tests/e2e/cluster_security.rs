@@ -105,7 +105,7 @@ async fn truncated_frame_does_not_stop_gossip() {
         // The node closes the stalled connections.
         for mut stream in kept {
             let mut rest = Vec::new();
-            let _ = within("a stranger's connection ends", stream.read_to_end(&mut rest)).await;
+            let _ = within("the untrusted connection closes", stream.read_to_end(&mut rest)).await;
         }
     }
 }
@@ -135,7 +135,7 @@ async fn unauthenticated_gossip_bytes_are_not_buffered() {
         }
     }
     let grown = node.program.rss().saturating_sub(before);
-    assert!(grown < 32 << 20, "the node holds {} MiB of a stranger's", grown >> 20);
+    assert!(grown < 32 << 20, "the node buffered {} MiB from an untrusted peer", grown >> 20);
 }
 
 #[tokio::test]
@@ -152,9 +152,9 @@ async fn peer_port_rejects_unauthenticated_peers() {
         let _ = stream.write_all(&[front, &[7; 32], &[8; 32], preface].concat()).await;
         let _ = stream.shutdown().await;
         let mut received = Vec::new();
-        let _ = within("the stranger is cut", stream.read_to_end(&mut received)).await;
+        let _ = within("the untrusted connection closes", stream.read_to_end(&mut received)).await;
         // At most a TLS alert.
-        assert!(received.len() <= 7, "the stranger was told {received:?}");
+        assert!(received.len() <= 7, "the untrusted peer received {received:?}");
     }
     assert_eq!(service.served(), served);
 }
@@ -276,7 +276,10 @@ async fn forged_packets_cannot_evict_add_or_reflect() {
         send(forged(claimed, 5, &heartbeat("evil", 5, own.port()))).await;
     }
     let dropped = "piko_gossip_dropped_total";
-    eventually("they are counted", || async { (first.metric(dropped).await > 2.0).then_some(()) }).await;
+    eventually("the forged packets are counted", || async {
+        (first.metric(dropped).await > 2.0).then_some(())
+    })
+    .await;
     // Packets are processed in order, so once this endpoint is routable the forged ones have been handled.
     let service = Service::start("one").await;
     let _agent = agent(piko(), second.upstream, &format!("my-endpoint/{}", service.addr), &[]);
@@ -285,14 +288,14 @@ async fn forged_packets_cannot_evict_add_or_reflect() {
     let nodes = first.status("/status/cluster/nodes").await;
     assert!(!nodes.to_string().contains("evil"), "{nodes}");
     let mut buffer = [0; 2048];
-    assert!(untrusted.try_recv(&mut buffer).is_err(), "the node answers a stranger");
+    assert!(untrusted.try_recv(&mut buffer).is_err(), "the node responded to a forged packet");
 }
 
 #[tokio::test]
 async fn forward_uses_the_peer_link_without_credentials() {
     let key = |n: usize| format!("--admin.auth.hmac-secret-key=a-key-of-node-{n}-for-the-tests-of-piko");
     let first = Node::start(piko(), &[], &[SECRET, &key(1), "--cluster.node-id=first"]);
-    eventually("it listens", || async { get(first.admin, "/health", &[]).await.ok() }).await;
+    eventually("the node listens", || async { get(first.admin, "/health", &[]).await.ok() }).await;
     // Advertises the first node's admin port, so forwarding by admin address would loop forever.
     let loops = format!("--admin.advertise-addr={}", first.admin);
     let second = Node::start(piko(), &[first.gossip], &[SECRET, &key(2), "--cluster.node-id=second", &loops]);
@@ -301,7 +304,7 @@ async fn forward_uses_the_peer_link_without_credentials() {
     let token = jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &secret).unwrap();
     let bearer = format!("Bearer {token}");
     let query = async |path: &str| get(first.admin, path, &[("authorization", &bearer)]).await.unwrap();
-    let local_node = eventually("the second node answers about itself", || async {
+    let local_node = eventually("the second node returns its own status", || async {
         let response = query("/status/cluster/nodes/local?forward=second").await;
         (response.status == 200).then_some(response)
     })

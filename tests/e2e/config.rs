@@ -164,7 +164,7 @@ fn check_validates_files_ports_and_host_names() {
     let twice = at("twice.yaml");
     std::fs::write(&twice, "admin: {bind_addr: '127.0.0.1:8000'}\n").unwrap();
     let output = run(piko(), &["config", "check", &twice]);
-    assert_eq!(output.status.code(), Some(78), "two ports are one on any machine");
+    assert_eq!(output.status.code(), Some(78), "a port conflict is an error on any machine");
     assert!(
         stderr_of(&output).contains(":1:1: admin.bind_addr: 127.0.0.1:8000 is proxy.bind_addr (:8000), too")
     );
@@ -300,7 +300,7 @@ async fn port_in_use_is_reported_before_any_port_opens() {
         args.extend(others.map(|other| format!("--{other}.bind-addr=127.0.0.1:0")));
         let args: Vec<_> = args.iter().map(String::as_str).collect();
         let output = run(piko(), &args);
-        assert_eq!(output.status.code(), Some(1), "it may come free: {}", stderr_of(&output));
+        assert_eq!(output.status.code(), Some(1), "the port may become free: {}", stderr_of(&output));
         let stderr = stderr_of(&output);
         assert!(
             stderr.contains(key) && stderr.contains(&addr.to_string()) && stderr.contains("in use"),
@@ -330,7 +330,7 @@ async fn expanded_variable_is_a_single_scalar() {
             }
             String::from_utf8(head).unwrap()
         });
-        let request = request.await.unwrap_or_else(|_| panic!("it dials\n{}", agent.log()));
+        let request = request.await.unwrap_or_else(|_| panic!("the agent connects\n{}", agent.log()));
         assert!(request.contains(&format!("\r\nauthorization: Bearer {token}\r\n")), "{token}: {request}");
     }
     let lines = dir.path().join("server.yaml");
@@ -373,7 +373,7 @@ fn risky_settings_warn_at_startup() {
     }
     let typed = agent(&["--connect.url=http://127.0.0.1:1", "--connect.token=s3cret-typed"], "UNRELATED");
     assert!(typed.contains("--connect.token: every user of this machine can read arguments"), "{typed}");
-    assert!(!typed.contains("not encrypted"), "on this machine: {typed}");
+    assert!(!typed.contains("not encrypted"), "loopback needs no TLS: {typed}");
     let all = by_file + &typed;
     assert!(!all.contains("hunter2") && !all.contains("s3cret"), "{all}");
     let written = dir.path().join("agent.yaml");
@@ -479,14 +479,15 @@ async fn a_reload_reads_included_files_too() {
     node.ready().await;
     std::fs::write(&more, "log:\n  level: loud\n").unwrap();
     node.program.signal("HUP");
-    eventually("the mistake is told", || async {
+    eventually("the error is logged", || async {
         let log = node.program.log();
         log.contains("nothing changed").then(|| assert!(log.contains("more.yaml:2:3: log.level"), "{log}"))
     })
     .await;
     std::fs::write(&more, "log:\n  level: debug\n").unwrap();
     node.program.signal("HUP");
-    eventually("it is taken", || async { node.program.log().contains("\"reloaded\"").then_some(()) }).await;
+    eventually("the reload succeeds", || async { node.program.log().contains("\"reloaded\"").then_some(()) })
+        .await;
 }
 
 /// Another tool's file is recognized, and migrates to a valid configuration.

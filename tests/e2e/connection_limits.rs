@@ -43,7 +43,7 @@ async fn closed_count(node: &Node, port: &str, reason: &str) -> f64 {
 }
 
 async fn healthy(node: &Node) {
-    eventually("the admin port answers", || async {
+    eventually("the admin port responds", || async {
         let response = tokio::time::timeout(Duration::from_secs(2), get(node.admin, "/health", &[])).await;
         response.ok()?.ok().filter(|response| response.status == 200)
     })
@@ -67,7 +67,7 @@ async fn stalled_admin_clients_do_not_block_probes() {
     for path in ["/health", "/ready"].repeat(10) {
         assert_eq!(get(node.admin, path, &[]).await.unwrap().status, 200, "{path}");
     }
-    eventually("those who read nothing are cut", || async {
+    eventually("stalled clients are closed", || async {
         (closed_count(&node, "admin", "write_stall").await + closed_count(&node, "admin", "evicted").await
             > 20.0)
             .then_some(())
@@ -124,11 +124,11 @@ async fn peer_port_has_a_connection_limit() {
     node.ready().await;
     let held = flood(node.peer, 200, b"PIKO").await;
     // Connections are accepted only as fast as slots are freed.
-    eventually("most of them are cut", || async {
+    eventually("most connections are evicted", || async {
         (closed_count(&node, "peer", "evicted").await >= 100.0).then_some(())
     })
     .await;
-    eventually("most of them are gone", || async {
+    eventually("most connections are closed", || async {
         (node.metric("piko_port_connections{port=\"peer\"}").await <= 12.0).then_some(())
     })
     .await;
@@ -218,10 +218,10 @@ async fn slow_heads_time_out_when_fds_run_out() {
     for mut stream in slow {
         let mut response = Vec::new();
         let read = tokio::time::timeout(Duration::from_secs(20), stream.read_to_end(&mut response)).await;
-        assert!(read.is_ok(), "a slow head is kept for ever");
+        assert!(read.is_ok(), "a slow head never timed out");
         timed_out += usize::from(response.starts_with(b"HTTP/1.1 408 "));
     }
-    assert!(timed_out > 0, "those that were not cut for another are told 408");
+    assert!(timed_out > 0, "clients that were not evicted get 408");
     assert!(closed_count(node, "proxy", "slow_head").await >= timed_out as f64);
 }
 
@@ -238,7 +238,7 @@ async fn silent_clients_do_not_block_probes_agents_or_clients() {
     node.routes("my-endpoint", 200).await;
     let (evicted, full) =
         (closed_count(node, "proxy", "evicted").await, closed_count(node, "proxy", "full").await);
-    assert!(evicted >= 200.0, "of {} silent clients {evicted} were cut, {full} refused", silent.len());
+    assert!(evicted >= 200.0, "of {} silent clients {evicted} were evicted, {full} refused", silent.len());
     drop(silent);
 }
 
@@ -260,13 +260,13 @@ async fn full_port_returns_503() {
         })
         .await;
     }
-    eventually("a newcomer is refused", || async {
+    eventually("a new client is refused", || async {
         let response =
             raw(node.proxy, b"GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await.ok()?;
         (response.starts_with("HTTP/1.1 503 ") && response.contains("too_many_connections")).then_some(())
     })
     .await;
-    assert_eq!(node.metric("piko_proxy_requests_in_flight").await, 6.0, "none was cut for another");
+    assert_eq!(node.metric("piko_proxy_requests_in_flight").await, 6.0, "no active request was evicted");
     drop(slow);
 }
 

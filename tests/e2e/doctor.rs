@@ -28,7 +28,7 @@ fn doctor(args: &[&str]) -> (Vec<Value>, Option<i32>) {
 fn check(checks: &[Value], name: &str) -> (String, String) {
     let found: Vec<_> =
         checks.iter().filter(|check| check["name"].as_str().unwrap().starts_with(name)).collect();
-    let [one] = found[..] else { panic!("{name} is not there once: {checks:#?}") };
+    let [one] = found[..] else { panic!("expected exactly one {name} check: {checks:#?}") };
     let field = |key: &str| one[key].as_str().unwrap_or_default().to_owned();
     (field("state"), format!("{} {}", field("message"), field("cure")))
 }
@@ -141,7 +141,7 @@ async fn load_balancer_that_breaks_clients_is_detected() {
         ("client_max_body_size 0;", ""),
         ("proxy_read_timeout 1h;", "proxy_read_timeout 1s;"),
     ] {
-        assert!(text.contains(line), "{line} is not in it");
+        assert!(text.contains(line), "{line} is missing");
         text = text.replace(line, invalid);
     }
     let dir = tempfile::tempdir().unwrap();
@@ -190,7 +190,7 @@ async fn server_reports_cluster_state_and_problems() {
     let _agent = agent(piko(), nodes[1].upstream, &format!("my-endpoint/{}", service.addr), &[]);
     nodes[0].routes("my-endpoint", 200).await;
     let admin = format!("--admin.bind-addr={}", nodes[0].admin);
-    let (other, checks) = eventually("the packets of the other node have come", || async {
+    let (other, checks) = eventually("gossip from the other node has arrived", || async {
         let (checks, code) = doctor(&["server", &admin]);
         (code == Some(0)).then_some((nodes[1].id().await, checks))
     })

@@ -237,7 +237,7 @@ async fn client_disconnects_are_counted_and_not_logged_as_errors() {
         .await;
         stream.set_zero_linger().unwrap();
         drop(stream);
-        eventually("it has ended", || async {
+        eventually("the request has ended", || async {
             (node.metric("piko_proxy_requests_in_flight").await == 0.0).then_some(())
         })
         .await;
@@ -252,7 +252,7 @@ async fn client_disconnects_are_counted_and_not_logged_as_errors() {
     })
     .await;
     drop((response, client, connection));
-    eventually("three have left", || async {
+    eventually("three disconnects are counted", || async {
         let left = node.metric("piko_proxy_errors_total{code=\"client_closed\"}").await;
         (left == 3.0).then_some(())
     })

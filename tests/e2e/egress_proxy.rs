@@ -174,7 +174,10 @@ async fn agent_uses_the_proxy_from_the_environment() {
     assert!(log.contains(&addr.to_string()) && !log.contains("password"), "{log}");
     // With a matching `NO_PROXY`, the agent connects directly and fails to resolve the name.
     let alone = named("example.invalid");
-    eventually("it fails", || async { alone.log().contains("failed to connect").then_some(()) }).await;
+    eventually("the direct connection fails", || async {
+        alone.log().contains("failed to connect").then_some(())
+    })
+    .await;
     assert!(!alone.log().contains("HTTP_PROXY") && seen.try_recv().is_err(), "{}", alone.log());
 }
 
@@ -195,7 +198,7 @@ async fn agent_connects_through_a_trusted_https_proxy() {
     assert!(head.starts_with(&format!("CONNECT {} HTTP/1.1", node.upstream)), "{head}");
     let other_ca = files.flag("connect.tls.root-cas", "stranger");
     let refused = agent(piko(), node.upstream, &endpoint, &[&through, &other_ca]);
-    eventually("the agent says whose certificate it is", || async {
+    eventually("the agent names the untrusted proxy", || async {
         refused.log().contains(&format!("proxy https://{addr}/: certificate not accepted")).then_some(())
     })
     .await;
@@ -227,8 +230,12 @@ async fn agent_connects_through_socks5_with_local_or_remote_dns() {
         node.routes("my-endpoint", 502).await;
     }
     let alone = start("socks5", "tunnel.example.invalid", "password");
-    eventually("it says what would do", || async { alone.log().contains("socks5h://").then_some(()) }).await;
+    eventually("the agent suggests socks5h", || async { alone.log().contains("socks5h://").then_some(()) })
+        .await;
     let bad_password = start("socks5h", "tunnel.example.invalid", "pass-w0rd");
-    eventually("it is refused", || async { bad_password.log().contains("credentials").then_some(()) }).await;
+    eventually("the reload is refused", || async {
+        bad_password.log().contains("credentials").then_some(())
+    })
+    .await;
     assert!(!bad_password.log().contains("pass-w0rd") && seen.try_recv().is_err(), "{}", bad_password.log());
 }

@@ -42,11 +42,7 @@ async fn host_matching_is_case_insensitive() {
         }
         assert_eq!(resolve(node, "PLAIN.example.com", &[]).await, "two");
         let exact = [("x-piko-endpoint", "my-endpoint")];
-        assert_eq!(
-            resolve(node, "x", &exact).await,
-            "endpoint_unknown",
-            "a header is compared as it is written"
-        );
+        assert_eq!(resolve(node, "x", &exact).await, "endpoint_unknown", "the header is case-sensitive");
     }
 }
 
@@ -77,7 +73,7 @@ async fn most_specific_name_wins_on_every_node() {
     let status = String::from_utf8(status.stdout).unwrap();
     assert!(status.contains("'*.s3':") && status.contains("'*.eu.s3':"), "{status}");
     drop(held);
-    eventually("they go with their agent", || async {
+    eventually("the wildcards are removed with their agent", || async {
         let response = get(nodes[1].proxy, "/", &[("host", "photos.s3.example.com")]).await.ok()?;
         (response.header("x-piko-error") == "no_upstream").then_some(())
     })

@@ -34,7 +34,7 @@ async fn unknown_and_disconnected_endpoints_have_different_codes() {
     drop(held);
     for node in &nodes {
         for endpoint in ["my-endpoint", "photos.s3"] {
-            let gone = eventually("it is gone", || async {
+            let gone = eventually("the endpoint is gone", || async {
                 let response = get(node.proxy, "/", &[endpoint_header(endpoint)]).await.ok()?;
                 (response.header("x-piko-error") == "no_upstream").then_some(response)
             })
@@ -49,7 +49,7 @@ async fn unknown_and_disconnected_endpoints_have_different_codes() {
         assert_eq!((unknown.status, unknown.header("x-piko-error")), (502, "endpoint_unknown"));
         assert_eq!(json(&unknown).get("gone_s"), None);
         assert_eq!(counted().await - before, 1.0);
-        eventually("the access log says both", || async {
+        eventually("the access log has both codes", || async {
             let log = node.program.log();
             let line = |code: &str| log.lines().find(|line| line.contains(code)).map(str::to_owned);
             let (gone, unknown) = (line("no_upstream")?, line("endpoint_unknown")?);
@@ -66,7 +66,7 @@ async fn browsers_get_an_error_page_from_node_and_agent() {
     let nodes = cluster(piko(), 2, &[]).await;
     let down = agent(piko(), nodes[0].upstream, &format!("down/{}", free_addr()), &[]);
     for node in &nodes {
-        eventually("the agent answers", || async {
+        eventually("the agent responds", || async {
             let response = get(node.proxy, "/", &[endpoint_header("down")]).await.ok()?;
             (response.header("x-piko-error") == "service_refused").then_some(())
         })
@@ -88,10 +88,7 @@ async fn browsers_get_an_error_page_from_node_and_agent() {
                 let text = page.text();
                 assert!(text.contains(message) && text.contains(code) && text.contains("502"), "{text}");
                 assert!(!text.contains("{{"), "{text}");
-                assert!(
-                    text.contains(page.header("x-request-id")),
-                    "what a person quotes who asks why: {text}"
-                );
+                assert!(text.contains(page.header("x-request-id")), "the page shows the request ID: {text}");
             }
             let head = send(node.proxy, "HEAD", "/", &headers, Bytes::new()).await.unwrap();
             assert_eq!((head.status, head.body.len()), (502, 0));

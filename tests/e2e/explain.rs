@@ -85,7 +85,7 @@ async fn explanation_shows_why_a_candidate_is_skipped() {
     nodes[1].routes("my-endpoint", 200).await;
     nodes[1].upstreams(1).await;
     let named = [("x-piko-endpoint", "my-endpoint")];
-    let report = eventually("the agent without a service is set aside", || async {
+    let report = eventually("the agent without a service is ejected", || async {
         send(nodes[1].proxy, "POST", "/", &named, Bytes::from_static(b"x")).await.ok()?;
         let (report, _) = explain(&nodes[1], &["my-endpoint"]);
         (report["ways"][0]["state"] == "set_aside").then_some(report)

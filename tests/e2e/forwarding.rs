@@ -109,7 +109,7 @@ async fn early_hints_of_an_http2_service_reach_clients_of_both_versions() {
         let (mut response, _) = client.send_request(get, true).unwrap();
         let hint = within("a hint", poll_fn(|cx| response.poll_informational(cx))).await.unwrap().unwrap();
         assert_eq!((hint.status().as_u16(), hint.headers()["link"].as_bytes()), (103, &b"</a.css>"[..]));
-        assert_eq!(within("the answer", response).await.unwrap().status(), 200);
+        assert_eq!(within("the response", response).await.unwrap().status(), 200);
     }
 }
 
@@ -125,7 +125,7 @@ async fn post_with_trailers(client: &mut SendRequest<Bytes>, endpoint: &str, bod
     trailers.insert("x-piko-endpoint", "other".parse().unwrap());
     trailers.insert("content-length", "9".parse().unwrap());
     send.send_trailers(trailers).unwrap();
-    within("an answer", response).await.unwrap().status().as_u16()
+    within("a response", response).await.unwrap().status().as_u16()
 }
 
 /// Request trailers must not send a worker into a busy loop, which would hang a node that still reports ready.
@@ -168,7 +168,7 @@ async fn local_response_to_head_has_no_body() {
     let (mut client, _driver) = http2(node.proxy).await;
     let request = Request::head("http://nobody.example.com/").body(()).unwrap();
     let (response, _) = client.send_request(request, true).unwrap();
-    let response = within("an answer", response).await.unwrap();
+    let response = within("a response", response).await.unwrap();
     assert_eq!(response.status(), 502);
     assert!(within("the end", response.into_body().data()).await.is_none());
     let head = "HEAD / HTTP/1.1\r\nhost: nobody.x.y\r\n\r\n";
@@ -209,7 +209,7 @@ async fn read_response(stream: &mut TcpStream) -> (u16, String) {
             }
         }
     };
-    within("an answer", reading).await
+    within("a response", reading).await
 }
 
 /// If the node announced `keep-alive` and then closed, the next request would be lost.
@@ -246,7 +246,7 @@ async fn rejected_upload_still_receives_its_response() {
         Ok::<_, std::io::Error>(write)
     });
     let mut text = String::new();
-    within("the answer", read.read_to_string(&mut text)).await.unwrap();
+    within("the response", read.read_to_string(&mut text)).await.unwrap();
     assert!(text.starts_with("HTTP/1.1 502") && text.contains("endpoint_unknown"), "{text}");
     // The node drained the upload instead of resetting the connection.
     within("the upload", sending).await.unwrap().unwrap();
@@ -292,7 +292,7 @@ async fn a_body_on_an_upgrade_is_refused_and_the_connection_closed() {
         );
         assert_eq!(responses.matches("HTTP/1.1").count(), 1, "{responses}");
     }
-    assert_eq!(service.served(), before, "nothing of it reached the service");
+    assert_eq!(service.served(), before, "nothing reached the service");
 }
 
 /// CGI, WSGI and PHP map `X_Forwarded_For` and `X-Forwarded-For` to the same name.

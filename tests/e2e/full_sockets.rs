@@ -52,9 +52,10 @@ async fn node_keeps_reading_after_a_ping_from_a_blocked_client() {
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
     let mut client = stalled_client(&nodes[0]).await;
-    eventually("the download stands still", || async {
+    eventually("the download stalls", || async {
         let before = service.sent();
-        let moved = eventually("it moves", || async { (service.sent() > before).then_some(()) });
+        let moved =
+            eventually("the download progresses", || async { (service.sent() > before).then_some(()) });
         (timeout(STALL_TIME, moved).await.is_err() && before > 0).then_some(())
     })
     .await;
@@ -69,7 +70,7 @@ async fn a_client_that_pings_and_never_reads_loses_its_connection() {
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
     let client = stalled_client(&nodes[0]).await;
-    eventually("the connection is cut", || async { client.try_write(&frame(PING, 0, 0, &[0; 8])).err() })
+    eventually("the connection is closed", || async { client.try_write(&frame(PING, 0, 0, &[0; 8])).err() })
         .await;
 }
 
@@ -90,6 +91,6 @@ async fn agent_keeps_reading_after_a_ping_from_a_blocked_service() {
     }
     service.write_all(&ping_and_head(1, &block(&[(":status", "413")]))).await.unwrap();
     let mut status = [0; 12];
-    within("the answer comes", client.read_exact(&mut status)).await.unwrap();
+    within("the response arrives", client.read_exact(&mut status)).await.unwrap();
     assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 413");
 }

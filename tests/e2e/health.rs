@@ -65,7 +65,7 @@ impl Recovery {
         failing.respond_with(503);
         let start = |n: usize, addr| agent(piko(), nodes[n].upstream, &format!("my-endpoint/{addr}"), &[]);
         let (good, bad) = ([2, 2].map(|n| start(n, healthy.addr)), [0, 1].map(|n| start(n, failing.addr)));
-        eventually("both are set aside", || async {
+        eventually("both upstreams are ejected", || async {
             statuses(&nodes, 12).await;
             (count_ejected(&nodes).await == 2).then_some(())
         })
@@ -119,7 +119,7 @@ async fn hanging_service_is_ejected_by_relayed_timeouts() {
     let _bad = agent(piko(), nodes[1].upstream, &format!("my-endpoint/{bad}"), &[]);
     nodes[0].routes("my-endpoint", 200).await;
     nodes[1].upstreams(1).await;
-    eventually("it is set aside", || async {
+    eventually("the upstream is ejected", || async {
         statuses(&nodes[..1], 8).await;
         (ejected(&nodes[1]).await.len() == 1).then_some(())
     })
@@ -145,7 +145,7 @@ async fn eject_on_5xx_ejects_and_restores_the_upstream() {
     })
     .await;
     services[1].respond_with(500);
-    eventually("it is set aside", || async {
+    eventually("the upstream is ejected", || async {
         statuses(&nodes, 8).await;
         (ejected(&nodes[1]).await.len() == 1).then_some(())
     })
@@ -155,7 +155,7 @@ async fn eject_on_5xx_ejects_and_restores_the_upstream() {
     // The ejection takes a moment to reach the other node.
     assert!(failed.len() <= 2, "{failed:?}");
     services[1].respond_with(0);
-    eventually("it is back", || async {
+    eventually("the upstream is restored", || async {
         statuses(&nodes, 8).await;
         ejected(&nodes[1]).await.is_empty().then_some(())
     })
@@ -179,7 +179,7 @@ async fn last_upstream_is_never_ejected() {
     service.respond_with(503);
     assert_eq!(statuses(&nodes, 20).await, [503; 20]);
     service.respond_with(0);
-    assert_eq!(statuses(&nodes, 4).await, [200; 4], "at once");
+    assert_eq!(statuses(&nodes, 4).await, [200; 4], "recovery is immediate");
     let gone = get(nodes[0].proxy, "/", &[("x-piko-endpoint", "gone")]).await.unwrap();
     assert_eq!((gone.status, gone.header("x-piko-error")), (502, "service_refused"));
     assert_eq!(nodes[0].metric("piko_upstreams_ejections_total").await, 0.0);
@@ -233,7 +233,7 @@ async fn failed_health_check_diverts_requests() {
         node.routes("my-endpoint", 200).await;
     }
     services[1].respond_with(500);
-    eventually("its probe says so", || async {
+    eventually("the health check fails", || async {
         let out = ejected(&nodes[1]).await;
         (out.len() == 1 && out[0]["reason"] == "probe").then_some(())
     })
@@ -243,9 +243,13 @@ async fn failed_health_check_diverts_requests() {
     assert_eq!(statuses(&nodes, 60).await, [200; 60]);
     // With no healthy upstream, requests still go to the unhealthy ones.
     services[0].respond_with(503);
-    eventually("both are out", || async { (ejected(&nodes[0]).await.len() == 1).then_some(()) }).await;
+    eventually("both upstreams are unhealthy", || async {
+        (ejected(&nodes[0]).await.len() == 1).then_some(())
+    })
+    .await;
     services[1].respond_with(0);
-    eventually("it is back", || async { ejected(&nodes[1]).await.is_empty().then_some(()) }).await;
+    eventually("the upstream is restored", || async { ejected(&nodes[1]).await.is_empty().then_some(()) })
+        .await;
     eventually("all nodes know", || async { (statuses(&nodes, 8).await == [200; 8]).then_some(()) }).await;
     drop(agents);
 }
@@ -263,7 +267,8 @@ async fn garbage_response_fails_the_health_check() {
         }
     });
     let (agent, _dir) = probed(&node, addr);
-    eventually("it is unhealthy", || async { (ejected(&node).await.len() == 1).then_some(()) }).await;
+    eventually("the upstream is unhealthy", || async { (ejected(&node).await.len() == 1).then_some(()) })
+        .await;
     let log = agent.log();
     assert!(log.contains("does not work") && !log.contains("panicked"), "{log}");
     let response = get(node.proxy, "/", &[ENDPOINT]).await.unwrap();
@@ -279,12 +284,12 @@ async fn flapping_health_reports_are_rate_limited() {
     let reports: String = (0..1000).map(|_| report(false) + &report(true)).collect();
     let messages = [listen(1, "my-endpoint"), reports, listen(2, "last")].concat();
     let _agent = scripted_agent(node, messages).await;
-    eventually("the node has heard all of it", || async {
+    eventually("the node has processed all messages", || async {
         let endpoints = node.status("/status/upstream/endpoints").await;
         endpoints.get("last").map(drop)
     })
     .await;
-    eventually("the last word counts", || async { ejected(node).await.is_empty().then_some(()) }).await;
+    eventually("the last report wins", || async { ejected(node).await.is_empty().then_some(()) }).await;
     let changes = node.program.log().matches("upstream is set aside").count();
-    assert!(changes <= 5, "{changes} times set aside");
+    assert!(changes <= 5, "ejected {changes} times");
 }

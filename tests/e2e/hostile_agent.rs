@@ -29,7 +29,7 @@ async fn tunnel(node: &Node) -> (Connection<TcpStream, Bytes>, (RecvStream, Send
     let mut control = respond.send_response(Response::new(()), false).unwrap();
     control.send_data(Bytes::from("{\"type\":\"listen\",\"id\":1,\"endpoint\":\"evil\"}\n"), false).unwrap();
     tokio::select! {
-        _ = connection.accept() => panic!("nobody has asked for anything"),
+        _ = connection.accept() => panic!("unexpected request"),
         () = node.upstreams(1) => {}
     }
     (connection, (request.into_body(), control))
@@ -59,5 +59,5 @@ async fn informational_responses_are_bounded_for_a_stalled_client() {
             _ = agent.accept() => false,
         }
     };
-    assert!(within("the node has had enough", refused).await);
+    assert!(within("the node resets the stream", refused).await);
 }

@@ -58,7 +58,7 @@ async fn flood(addr: SocketAddr, first: Vec<u8>, next: impl Fn(u32) -> Vec<u8>) 
     let mut sent = write.write_all(&begun).await.is_ok();
     let mut n = 0;
     while sent && !ended.is_finished() {
-        assert!((n as usize) < MAX_FLOOD_FRAMES, "the flood goes on for ever");
+        assert!((n as usize) < MAX_FLOOD_FRAMES, "the flood was never stopped");
         let many: Vec<u8> = (n..n + 100).flat_map(&next).collect();
         sent = write.write_all(&many).await.is_ok();
         n += 100;
@@ -156,7 +156,7 @@ async fn idle_connection_gets_goaway() {
     client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &request].concat()).await.unwrap();
     let mut all = Vec::new();
     let read = tokio::time::timeout(Duration::from_secs(20), client.read_to_end(&mut all)).await;
-    read.expect("it is kept for ever").unwrap();
+    read.expect("the connection never closed").unwrap();
     let goaway = frame(GOAWAY, 0, 0, b"\0\0\0\x01\0\0\0\0idle");
     assert!(all.ends_with(&goaway), "{all:?}");
     assert!(closed_count(&node, "idle").await >= 1.0);
@@ -171,7 +171,7 @@ async fn incomplete_header_block_times_out() {
     let mut client = TcpStream::connect(node.proxy).await.unwrap();
     client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &whole, &half].concat()).await.unwrap();
     let read = tokio::time::timeout(Duration::from_secs(20), client.read_to_end(&mut Vec::new())).await;
-    assert!(read.is_ok(), "it is kept for ever");
+    assert!(read.is_ok(), "the connection never closed");
     assert!(closed_count(&node, "slow_head").await >= 1.0);
 }
 
@@ -252,7 +252,7 @@ async fn ordinary_cancellations_keep_the_connection_open() {
     let (node, _service, _agent) = setup(&[]).await;
     let sender = connect(node.proxy).await;
     let served = async |count: f64| {
-        eventually("so many requests are served", || async {
+        eventually("the in-flight count matches", || async {
             (node.metric("piko_proxy_requests_in_flight").await == count).then_some(())
         })
         .await;

@@ -80,7 +80,7 @@ async fn path(response: &'static str) -> Path {
 impl Path {
     /// Sends one request on a new connection.
     async fn send(&self, request: &[u8]) -> String {
-        within("an answer", raw(self.node.proxy, request)).await.unwrap()
+        within("a response", raw(self.node.proxy, request)).await.unwrap()
     }
 }
 
@@ -144,7 +144,7 @@ async fn half_closed_client_gets_its_responses() {
         stream.write_all(raw_request.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
         let mut got = String::new();
-        within("the answers", stream.read_to_string(&mut got)).await.unwrap();
+        within("the responses", stream.read_to_string(&mut got)).await.unwrap();
         assert_eq!(got.matches("HTTP/1.1 200").count(), count, "{raw_request}: {got}");
     }
 }
@@ -157,7 +157,7 @@ async fn client_disconnect_cancels_its_request() {
     let _agent = agent(piko(), node.upstream, &format!("e/{}", service.addr), &["--timeout=10m"]);
     node.routes("e", 200).await;
     let in_flight = async |count: f64| {
-        eventually("as many requests are served", || async {
+        eventually("the in-flight count matches", || async {
             (node.metric("piko_proxy_requests_in_flight").await == count).then_some(())
         })
         .await;
@@ -180,7 +180,8 @@ async fn client_disconnect_cancels_its_request() {
         }
         drop(stream);
         in_flight(0.0).await;
-        eventually("the service hears of it", || async { (service.streaming() == 0).then_some(()) }).await;
+        eventually("the service sees the disconnect", || async { (service.streaming() == 0).then_some(()) })
+            .await;
         assert!(!how.is_empty());
     }
 }
@@ -199,7 +200,7 @@ async fn disconnect_is_detected_after_a_declined_upgrade() {
     stream.write_all(raw_request).await.unwrap();
     let mut read = Vec::new();
     while !String::from_utf8_lossy(&read).contains("hello") {
-        assert!(within("the answer", stream.read_buf(&mut read)).await.unwrap() > 0);
+        assert!(within("the response", stream.read_buf(&mut read)).await.unwrap() > 0);
     }
     drop(stream);
     eventually("the request ends", || async {
@@ -239,9 +240,9 @@ async fn malformed_requests_get_an_error_code_and_a_log_line() {
         assert!(got.starts_with(&format!("HTTP/1.1 {status} ")), "{line_shown} {more:.60}: {got}");
         assert!(got.contains(&format!("x-piko-error: {code}\r\n")), "{line_shown} {more:.60}: {got}");
         assert!(got.contains("Connection: close\r\n"), "{line_shown} {more:.60}: {got}");
-        assert_eq!(got.matches("Content-Length: ").count(), 1, "nothing follows it: {got}");
+        assert_eq!(got.matches("Content-Length: ").count(), 1, "only one response is sent: {got}");
     }
-    assert_eq!(path.recorder.seen.lock().len(), before, "nothing of it reached the service");
+    assert_eq!(path.recorder.seen.lock().len(), before, "nothing reached the service");
     let count =
         async |code: &str| path.node.metric(&format!("piko_proxy_errors_total{{code=\"{code}\"}}")).await;
     assert_eq!((count("bad_request").await, count("uri_too_long").await), (8.0, 1.0));
@@ -268,7 +269,7 @@ async fn a_bare_lf_in_a_chunk_extension_is_refused() {
         path.send(&request("POST / HTTP/1.1", &format!("Transfer-Encoding: chunked\r\n\r\n{body}"))).await;
     assert!(got.starts_with("HTTP/1.1 200 "), "{got}");
     let seen = path.recorder.last();
-    assert!(seen.ends_with("\r\n\r\n3\r\nabc\r\n0\r\n\r\n"), "chunks of our own: {seen}");
+    assert!(seen.ends_with("\r\n\r\n3\r\nabc\r\n0\r\n\r\n"), "the body is re-chunked: {seen}");
 }
 
 #[tokio::test]

@@ -100,7 +100,7 @@ async fn request_is_captured_and_replayed_with_or_without_edits() {
     assert_eq!(one["request"]["text"], "{\"n\": 1}");
     assert_eq!(one["response"]["text"], response.text(), "what the client got");
     assert_eq!(value(&one["request"], "authorization"), Some("Bearer ********"));
-    assert_eq!(value(&one["request"], "x-piko-endpoint"), None, "what is ours is left out");
+    assert_eq!(value(&one["request"], "x-piko-endpoint"), None, "internal headers are omitted");
     let path = format!("/api/requests/{}/replay", one["id"]);
     let again: Value =
         serde_json::from_slice(&fixture.write("POST", &path, Bytes::new()).await.body).unwrap();
@@ -112,7 +112,7 @@ async fn request_is_captured_and_replayed_with_or_without_edits() {
     assert_eq!(
         service["headers"]["authorization"],
         json!(["Bearer real-token"]),
-        "the service got the real one"
+        "the service got the real token"
     );
     assert_eq!((&service["path"], &service["body"]), (&json!("/orders?a=1"), &json!("{\"n\": 1}")));
     let edit = json!({"method": "PUT", "path": "/edited", "text": "new", "headers": [["x-a", "b"]]});
@@ -163,7 +163,11 @@ async fn secrets_are_redacted_unless_enabled() {
     fixture.ended("").await;
     let shown = everything(&fixture).await;
     assert!(shown.contains("********") && !shown.contains("hidden"), "{shown}");
-    assert_eq!(fixture.read("/api/requests?text=hidden").await["requests"], json!([]), "nor by a search");
+    assert_eq!(
+        fixture.read("/api/requests?text=hidden").await["requests"],
+        json!([]),
+        "search does not match secrets"
+    );
     let open = Fixture::start(&["--inspect.redact=x-mine", "--inspect.show-secrets"]).await;
     visit(&open).await;
     open.ended("").await;
@@ -253,7 +257,7 @@ async fn failures_and_websocket_messages_are_captured() {
         (&json!("text 3 B: hey\n"), &json!("text 3 B: hey\n"))
     );
     let found = list_requests(fixture.at, "text=hey&path=ws").await;
-    assert_eq!(found["requests"][0]["id"], one["id"], "a client's mask hides nothing from a search");
+    assert_eq!(found["requests"][0]["id"], one["id"], "search sees unmasked frames");
     let broken = fixture.node.proxy;
     drop(fixture.service);
     let response = eventually("the service is gone", || async {
@@ -294,7 +298,7 @@ async fn inspector_runs_only_when_enabled() {
         let listening = std::process::Command::new("ss").args(["-ltnp"]).output();
         if let Ok(listening) = listening {
             let pid = format!("pid={},", agent.pid());
-            assert!(!String::from_utf8_lossy(&listening.stdout).contains(&pid), "it listens");
+            assert!(!String::from_utf8_lossy(&listening.stdout).contains(&pid), "the node listens");
         }
     }
     let open = run(piko(), &["agent", "http", "a", "1", "--inspect.bind-addr=0.0.0.0:4040"]);
@@ -375,7 +379,7 @@ async fn follow_reports_slow_requests_and_exits_on_closed_stdout() {
     drop(slow);
     assert!(next().await.contains("/hold"));
     drop(lines);
-    eventually("it ends without a reader", || {
+    eventually("the command exits on closed stdout", || {
         let ended = follow.try_wait().unwrap();
         let more = fixture.visit("GET", "/more", &[], b"");
         async move {

@@ -23,7 +23,7 @@ async fn setup() -> (Node, Service, Program) {
 async fn busy(node: &Node, requests: usize, path: &str) -> Vec<u16> {
     let sent = (0..requests)
         .map(|_| async { get(node.proxy, path, &[ENDPOINT]).await.map_or(0, |response| response.status) });
-    within("the answers", join_all(sent)).await
+    within("the responses", join_all(sent)).await
 }
 
 #[tokio::test]
@@ -59,13 +59,13 @@ async fn agent_shutdown_loses_no_request_on_its_lanes() {
     };
     let leaving = async {
         first.signal("TERM");
-        first.ended("the agent has left").await
+        first.ended("the agent exits").await
     };
     let (statuses, ended) = tokio::join!(load, leaving);
     assert!(ended.success());
     assert_eq!(statuses, [200; 800]);
     let gone = async || (node.metric("piko_upstream_tunnels").await == 1.0).then_some(());
-    eventually("it is gone", gone).await;
+    eventually("the endpoint is gone", gone).await;
 }
 
 /// The remote node counts each lane as a separate link.

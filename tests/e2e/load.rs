@@ -44,7 +44,7 @@ impl Load {
     /// Waits until `requests` more requests have completed.
     pub(crate) async fn more(&self, requests: usize) {
         let goal = self.done.load(SeqCst) + requests;
-        eventually("the load goes on", || async { (self.done.load(SeqCst) >= goal).then_some(()) }).await;
+        eventually("the load progresses", || async { (self.done.load(SeqCst) >= goal).then_some(()) }).await;
     }
 
     pub(crate) async fn assert_nothing_failed(self) {

@@ -28,7 +28,7 @@ async fn assert_forwards_all_traffic(nodes: &[Node], proxy: SocketAddr, upstream
     }
     // Services build links and check origins from the Host header, including its port.
     let host = format!("my-endpoint.localhost:{}", proxy.port());
-    let response = eventually("the balancer has its nodes", || async {
+    let response = eventually("the load balancer has its nodes", || async {
         get(proxy, "/", &[("host", &host)]).await.ok().filter(|response| response.status == 200)
     })
     .await;
@@ -120,7 +120,7 @@ async fn early_response_reaches_the_client_through_nginx() {
             write
         }));
         let mut response = [0; 12];
-        within("an answer", read.read_exact(&mut response)).await.unwrap();
+        within("a response", read.read_exact(&mut response)).await.unwrap();
         assert_eq!(&response, b"HTTP/1.1 413", "{}", String::from_utf8_lossy(&response));
         drop(sending);
     }
@@ -147,7 +147,7 @@ async fn proxy_protocol_provides_the_client_address() {
         let run = ["-db", "-f", file.to_str().unwrap()].map(str::to_owned);
         let _haproxy = Program::start_with(Path::new("/usr/sbin/haproxy"), &run, &[]);
         // All of 127.0.0.0/8 is loopback.
-        let echoed = eventually("it answers", || async {
+        let echoed = eventually("the node responds", || async {
             let socket = TcpSocket::new_v4().unwrap();
             socket.bind("127.0.0.9:0".parse().unwrap()).unwrap();
             let mut stream = socket.connect(at).await.ok()?;

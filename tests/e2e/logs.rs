@@ -64,7 +64,7 @@ async fn request_id_is_shared_by_node_agent_and_service() {
         // Error responses from both node and agent include the ID.
         for (path, endpoint) in [("/failed", "nobody"), ("/refused", "down")] {
             let path = format!("{path}-{index}");
-            let failed = eventually("it fails for good", || async {
+            let failed = eventually("the request fails with the final code", || async {
                 let response =
                     get(node.proxy, &path, &[("x-piko-endpoint", endpoint), ("x-request-id", "a\"b")])
                         .await
@@ -126,7 +126,7 @@ async fn access_log_honors_fields_and_filters() {
     node.routes("my-endpoint", 200).await;
     assert_eq!(get(node.proxy, "/good", &[ENDPOINT]).await.unwrap().status, 200);
     let agent_name = [("user-agent", "two \"words\""), ("x-piko-endpoint", "down")];
-    let failed = eventually("the agent answers for its service", || async {
+    let failed = eventually("the agent reports the service error", || async {
         let response = get(node.proxy, "/bad", &agent_name).await.ok()?;
         (response.header("x-piko-error") == "service_refused").then_some(response)
     })
@@ -146,7 +146,7 @@ async fn access_log_honors_fields_and_filters() {
         line.starts_with("ts=") && line.contains(" level=info msg=request ") && !line.contains("method"),
         "{line}"
     );
-    assert!(!node.program.log().contains("/good"), "its status is too low");
+    assert!(!node.program.log().contains("/good"), "below min_status");
     let agent_line = eventually("the agent's log has the failure", || async {
         agent.log().lines().find(|line| line.contains("request status=502")).map(str::to_owned)
     })
@@ -182,7 +182,7 @@ async fn agent_log_separates_connect_time_from_first_byte_time() {
         let [first, second] = [&lines[0], &lines[1]];
         assert!(number(first, "connect_ms") <= number(first, "first_byte_ms"), "{first}");
         assert!(number(first, "connect_ms") > Some(0.0), "{first}");
-        assert_eq!(number(second, "connect_ms"), None, "an idle connection took it: {second}");
+        assert_eq!(number(second, "connect_ms"), None, "a pooled connection was reused: {second}");
         assert!(number(second, "first_byte_ms") >= Some(30.0), "{second}");
         assert!(number(second, "first_byte_ms") <= number(second, "duration_ms"), "{second}");
     }
@@ -209,13 +209,13 @@ async fn server_timing_is_sent_when_enabled() {
     for node in &nodes {
         let times = timing(node, "/slow/20").await;
         let names: Vec<_> = times.keys().map(String::as_str).collect();
-        assert_eq!(names, ["piko-node", "piko-queue", "piko-upstream"], "said once, by the node asked");
+        assert_eq!(names, ["piko-node", "piko-queue", "piko-upstream"], "only the first node adds them");
         assert!(times["piko-upstream"] >= 20.0, "{times:?}");
     }
     assert_eq!(timing(&silent, "/").await, BTreeMap::new(), "off by default");
     // One of the two agents cannot reach its service, so requests sent to it first are retried.
     let _down = agent(piko(), nodes[1].upstream, &format!("my-endpoint/{}", free_addr()), &[]);
-    eventually("a request is tried twice", || async {
+    eventually("a request is retried", || async {
         timing(&nodes[0], "/").await.contains_key("piko-retries").then_some(())
     })
     .await;
@@ -223,7 +223,7 @@ async fn server_timing_is_sent_when_enabled() {
 
 /// Waits for the log line with this message and trace ID.
 async fn traced_line(program: &Program, message: &str, trace: &str) -> Value {
-    eventually(&format!("{message:?} is said"), || async {
+    eventually(&format!("{message:?} is logged"), || async {
         let parsed = |line: &str| serde_json::from_str::<Value>(line).ok();
         let log = program.log();
         log.lines().filter_map(parsed).find(|line| line["message"] == message && line["trace_id"] == trace)
@@ -258,7 +258,7 @@ async fn tunnel_logs_one_line_for_all_its_endpoints() {
     let service = Service::start("one").await;
     let endpoints: Vec<_> = (0..10).map(|n| format!("e{n}/{}", service.addr)).collect();
     let _agent = agent(piko(), node.upstream, &endpoints.join(","), &[]);
-    let line = eventually("the agent is named", || async {
+    let line = eventually("the agent connection is logged", || async {
         let parsed = |line: &str| serde_json::from_str::<Value>(line).ok();
         let log = node.program.log();
         log.lines().filter_map(parsed).find(|line| line["message"] == "agent connected")

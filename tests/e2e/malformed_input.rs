@@ -109,7 +109,7 @@ async fn incomplete_request_times_out_on_every_port() {
                 let _ = stream.write_all(half).await;
                 let mut response = Vec::new();
                 let read = tokio::time::timeout(DROPPED_WITHIN, stream.read_to_end(&mut response)).await;
-                assert!(read.is_ok(), "{port} keeps half a request for ever");
+                assert!(read.is_ok(), "{port} never times out a partial request");
             });
         }
     }

@@ -138,7 +138,7 @@ async fn self_signed_certificates_work_for_mutual_tls() {
         Program::start(piko(), &args)
     };
     let mut untrusted = agent("stranger");
-    assert!(!untrusted.ended("the stranger is refused").await.success());
+    assert!(!untrusted.ended("the untrusted agent is refused").await.success());
     let _agent = agent("agent");
     node.routes("agent", 200).await;
 }

@@ -29,7 +29,7 @@ async fn start(limits: &[&str]) -> (Node, Program, Service) {
 }
 
 async fn in_flight(node: &Node, count: usize) {
-    eventually("that many requests are in flight", || async {
+    eventually("the in-flight count matches", || async {
         (node.metric("piko_proxy_requests_in_flight").await == count as f64).then_some(())
     })
     .await;
@@ -63,7 +63,7 @@ async fn full_endpoint_rejects_queue_overflow_without_affecting_others() {
 
     // Disconnect the clients that hold the permits.
     held.iter().for_each(|held| held.abort());
-    assert_eq!(waiting.await.unwrap(), 200, "it got the place that became free");
+    assert_eq!(waiting.await.unwrap(), 200, "the queued request got the freed permit");
     in_flight(&node, 0).await;
     assert_eq!(get(proxy, "/", &[ENDPOINT]).await.unwrap().status, 200);
 }
@@ -79,7 +79,7 @@ async fn full_node_rejects_requests_after_the_queue_timeout() {
     assert_eq!((refused.status, refused.header("x-piko-error")), (503, "overloaded"));
     assert_eq!(refused.header("retry-after"), "1");
     held.abort();
-    eventually("the place is free again", || async {
+    eventually("the permit is released", || async {
         (get(proxy, "/", &[OTHER]).await.ok()?.status == 200).then_some(())
     })
     .await;
@@ -109,7 +109,7 @@ async fn full_tunnel_spills_over_or_rejects() {
         assert_eq!((refused.status, refused.header("x-piko-error")), (503, "tunnel_overloaded"));
         assert_eq!(refused.header("retry-after"), "1");
         let refused = get(node.proxy, "/", &[OTHER]).await.unwrap();
-        assert_eq!(refused.status, 503, "it is the tunnel that is full, not the endpoint");
+        assert_eq!(refused.status, 503, "the tunnel is full, not the endpoint");
         assert_eq!(node.metric("piko_proxy_shed_total").await, 2.0);
     }
 
@@ -125,7 +125,7 @@ async fn full_tunnel_spills_over_or_rejects() {
     }
 
     held.iter().for_each(|held| held.abort());
-    eventually("the first takes requests again", || async {
+    eventually("the first agent accepts requests again", || async {
         (get(proxy, "/", &[OTHER]).await.ok()?.status == 200).then_some(())
     })
     .await;
@@ -133,7 +133,7 @@ async fn full_tunnel_spills_over_or_rejects() {
 
 /// Waits until `count` requests are in flight on the tunnel of the node's first agent.
 async fn on_tunnel(node: &Node, count: u64) {
-    eventually("that many requests are on the tunnel", || async {
+    eventually("the tunnel's in-flight count matches", || async {
         let agents = get(node.admin, "/status/upstream/agents", &[]).await.ok()?;
         let agents: serde_json::Value = serde_json::from_slice(&agents.body).ok()?;
         (agents[0]["tunnels"][0]["inflight"] == count).then_some(())
@@ -171,7 +171,7 @@ async fn open_websockets_and_event_streams_hold_no_permit() {
     let proxy = node.proxy;
     let held = tokio::spawn(async move { get(proxy, "/hold", &[ENDPOINT]).await.is_ok() });
     in_flight(&node, 3).await;
-    assert_eq!(get(proxy, "/", &[ENDPOINT]).await.unwrap().status, 503, "one that is at work does");
+    assert_eq!(get(proxy, "/", &[ENDPOINT]).await.unwrap().status, 503, "an ordinary request holds a permit");
     held.abort();
 }
 
@@ -184,11 +184,11 @@ async fn pending_event_stream_releases_its_permit() {
     let events = [ENDPOINT, ("accept", "text/event-stream")];
     let silent = tokio::spawn(async move { get(proxy, "/hold", &events).await.is_ok() });
     in_flight(&node, 1).await;
-    eventually("its place is free", || async {
+    eventually("the permit is released", || async {
         (get(proxy, "/", &[ENDPOINT]).await.unwrap().status == 200).then_some(())
     })
     .await;
-    assert!(!silent.is_finished(), "it is open still");
+    assert!(!silent.is_finished(), "the request is still open");
     silent.abort();
 }
 
@@ -198,7 +198,7 @@ async fn draining_node_returns_503_for_disconnected_endpoints() {
     drop(agent);
     node.upstreams(0).await;
     node.program.signal("TERM");
-    eventually("it says that it leaves", || async {
+    eventually("the node reports draining", || async {
         let response = get(node.proxy, "/", &[ENDPOINT]).await.ok()?;
         (response.header("x-piko-error") == "draining").then_some(response)
     })
@@ -229,7 +229,7 @@ async fn requests_that_outlast_the_grace_period_are_rejected_or_reset() {
         match events.data().await {
             Some(Ok(data)) => events.flow_control().release_capacity(data.len()).unwrap(),
             Some(Err(reset)) => break reset,
-            None => panic!("a stream that was cut looks whole"),
+            None => panic!("an aborted stream looks complete"),
         }
     };
     assert_eq!(reset.reason(), Some(h2::Reason::CANCEL), "{reset}");

@@ -1,6 +1,6 @@
 //! Network partitions and recovery.
 
-#![allow(clippy::print_stderr, reason = "says why it cannot run")]
+#![allow(clippy::print_stderr, reason = "reports why the test is skipped")]
 
 use std::path::Path;
 
@@ -68,7 +68,7 @@ fn status_of(lan: &Lan, host: usize, endpoint: &str) -> String {
 
 /// Waits until requests for the endpoint through a host's node return `status`.
 async fn wait_for_status(lan: &Lan, host: usize, endpoint: &str, status: &str) {
-    eventually(&format!("{endpoint} answers {status} on host {host}"), || async {
+    eventually(&format!("{endpoint} returns {status} on host {host}"), || async {
         (status_of(lan, host, endpoint) == status).then_some(())
     })
     .await;
@@ -86,7 +86,7 @@ fn drop_udp(lan: &Lan, host: usize, lose: bool) {
 async fn healed_partition_merges_changes_from_both_sides() {
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
-        Err(why) => return eprintln!("not run, since hosts cannot be made here: {why}"),
+        Err(why) => return eprintln!("skipped: cannot create network namespaces: {why}"),
     };
     let nodes = nodes(&lan, 3);
     for host in 1..=3 {
@@ -125,7 +125,7 @@ async fn healed_partition_merges_changes_from_both_sides() {
 async fn requests_detour_around_a_broken_link() {
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
-        Err(why) => return eprintln!("not run, since hosts cannot be made here: {why}"),
+        Err(why) => return eprintln!("skipped: cannot create network namespaces: {why}"),
     };
     let nodes = nodes(&lan, 3);
     for host in 1..=3 {
@@ -151,7 +151,7 @@ async fn requests_detour_around_a_broken_link() {
     let metrics = String::from_utf8_lossy(&metrics.stdout).into_owned();
     let links: Vec<_> = metrics.lines().filter(|line| line.starts_with("piko_cluster_links{")).collect();
     assert!(links.len() == 2 && links.iter().any(|line| line.ends_with(" 0")), "{links:?}");
-    assert!(!metrics.contains("piko_upstreams_detours_total 0"), "nothing went round");
+    assert!(!metrics.contains("piko_upstreams_detours_total 0"), "no request took a detour");
 
     // Once fully isolated, the node detects the partition itself.
     block_between(&lan, 1, 3, true);
@@ -173,7 +173,7 @@ async fn requests_detour_around_a_broken_link() {
 async fn cluster_works_when_udp_is_blocked() {
     let lan = match Lan::make(3) {
         Ok(lan) => lan,
-        Err(why) => return eprintln!("not run, since hosts cannot be made here: {why}"),
+        Err(why) => return eprintln!("skipped: cannot create network namespaces: {why}"),
     };
     let mut nodes = nodes(&lan, 3);
     for host in 1..=3 {
@@ -221,7 +221,7 @@ async fn cluster_works_when_udp_is_blocked() {
 async fn nodes_find_each_other_without_ipv4() {
     let lan = match Lan::make(2) {
         Ok(lan) => lan,
-        Err(why) => return eprintln!("not run, since hosts cannot be made here: {why}"),
+        Err(why) => return eprintln!("skipped: cannot create network namespaces: {why}"),
     };
     for host in 1..=2 {
         let own = format!("fd00:213::{host}/64");

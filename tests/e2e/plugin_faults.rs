@@ -25,7 +25,7 @@ async fn plugin_failure_rejects_only_its_own_request() {
     for (n, (what, cause)) in causes.into_iter().enumerate() {
         let response =
             s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", what), ("x-request-id", what)]).await;
-        assert_eq!(response.header("x-request-id"), what, "the request has its fields back");
+        assert_eq!(response.header("x-request-id"), what, "the request headers are restored");
         assert_eq!((response.status, response.header("x-piko-error")), (503, "plugin_failed"), "{what}");
         assert_eq!(response.header("retry-after"), "1", "{what}");
         let errors = &s.plugin().await["errors"];
@@ -48,8 +48,13 @@ async fn plugin_failure_rejects_only_its_own_request() {
 async fn node_can_start_before_a_plugin_loads() {
     let entry = json!({ "name": "x", "path": component("chaos"), "wait_until_loaded": false });
     let s = setup(json!([entry])).await;
-    eventually("it is loaded", || async { (s.plugin().await["state"] == "active").then_some(()) }).await;
-    assert_eq!(s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "trap")]).await.status, 503, "it is asked");
+    eventually("the plugin is loaded", || async { (s.plugin().await["state"] == "active").then_some(()) })
+        .await;
+    assert_eq!(
+        s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "trap")]).await.status,
+        503,
+        "the plugin is called"
+    );
     // Errors that need no compilation still fail at startup.
     let entry = json!({ "name": "x", "path": "/nowhere.wasm", "wait_until_loaded": false });
     let config = write(&s.dir, &json!([entry]));
@@ -77,7 +82,7 @@ async fn on_error_allow_continues_without_the_plugins_edits() {
     let broken = s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "trap")]).await;
     assert_eq!(broken.status, 200);
     assert!(!broken.text().contains("x-edited"), "{}", broken.text());
-    assert!(broken.text().contains("x-chaos"), "the client's own fields go on: {}", broken.text());
+    assert!(broken.text().contains("x-chaos"), "the client's own headers are forwarded: {}", broken.text());
 }
 
 #[tokio::test]
@@ -149,7 +154,7 @@ async fn changed_file_is_reloaded_and_an_invalid_one_rejected() {
         (status["state"] == "stale").then_some(status)
     })
     .await;
-    assert_eq!((&refused["digest"], &refused["version"]), (&first, &json!(1)), "the old one stays");
+    assert_eq!((&refused["digest"], &refused["version"]), (&first, &json!(1)), "the old version stays");
     assert!(refused["refused"].as_str().unwrap().contains("no WebAssembly component"), "{refused}");
     assert_eq!(s.get("/", &chaos).await.status, 200);
 
@@ -175,8 +180,10 @@ async fn changed_file_is_reloaded_and_an_invalid_one_rejected() {
     // An invalid plugin list changes nothing.
     write(&s.dir, &json!([{ "name": "x", "path": "/nowhere.wasm" }]));
     s.node.program.signal("HUP");
-    eventually("it is refused", || async { s.node.program.log().contains("nothing changed").then_some(()) })
-        .await;
+    eventually("the reload is refused", || async {
+        s.node.program.log().contains("nothing changed").then_some(())
+    })
+    .await;
     assert_eq!(s.plugin().await["version"], 2);
     assert_eq!(s.get("/", &[("host", "127.0.0.1")]).await.status, 200);
 }
@@ -188,7 +195,7 @@ async fn reload_adds_the_first_plugin_and_rejects_an_invalid_one() {
     for n in 1..=2 {
         write(&s.dir, &json!([{ "name": "x", "path": "/nowhere.wasm" }]));
         s.node.program.signal("HUP");
-        eventually("it is refused", || async {
+        eventually("the reload is refused", || async {
             (s.node.program.log().matches("nothing changed").count() == n).then_some(())
         })
         .await;
@@ -200,8 +207,10 @@ async fn reload_adds_the_first_plugin_and_rejects_an_invalid_one() {
         .await;
     write(&s.dir, &json!([]));
     s.node.program.signal("HUP");
-    eventually("and is gone again", || async { (s.get("/", &chaos).await.text() != "first").then_some(()) })
-        .await;
+    eventually("the plugin is removed", || async {
+        (s.get("/", &chaos).await.text() != "first").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -221,7 +230,10 @@ async fn reloads_under_load_lose_no_request() {
         for n in 2..=20 {
             write(&s.dir, &json!([{ "name": "x", "path": component("chaos"), "config": n.to_string() }]));
             s.node.program.signal("HUP");
-            eventually("it is reloaded", || async { (s.plugin().await["version"] == n).then_some(()) }).await;
+            eventually("the reload is applied", || async {
+                (s.plugin().await["version"] == n).then_some(())
+            })
+            .await;
         }
         stop.cancel();
     };
@@ -296,9 +308,9 @@ async fn compiled_plugins_are_cached_and_corruption_is_detected() {
         .map(|p| format!("--{p}.bind-addr=127.0.0.1:0"));
     let args = [vec!["server".into(), config, own], any.to_vec()].concat();
     let again = Program::start(piko(), &args);
-    eventually("it starts all the same", || async { again.log().contains("node started").then_some(()) })
+    eventually("the node starts anyway", || async { again.log().contains("node started").then_some(()) })
         .await;
-    assert!(std::fs::metadata(&kept[0]).unwrap().len() > 1000, "compiled anew");
+    assert!(std::fs::metadata(&kept[0]).unwrap().len() > 1000, "the plugin is recompiled");
 }
 
 #[test]
@@ -325,7 +337,7 @@ fn check_run_and_bench_work_without_a_node() {
         "{responded}"
     );
     let refused = cli(&["run", keys], 1);
-    assert_eq!(refused.matches("missing field `keys`").count(), 1, "said once: {refused}");
+    assert_eq!(refused.matches("missing field `keys`").count(), 1, "reported once: {refused}");
     assert!(cli(&["bench", routes, "--config", config], 0).contains("pooled"));
     let broken = component("chaos");
     for command in ["run", "bench"] {

@@ -79,8 +79,8 @@ async fn api_key_authenticates_and_sets_the_tenant_header() {
     };
     let good = request("a", "k-acme").await;
     let headers = &seen(&good)["headers"];
-    assert_eq!(headers["x-tenant"], json!(["acme"]), "a client's own is replaced");
-    assert_eq!(headers["x-api-key"], Value::Null, "the key stays here");
+    assert_eq!(headers["x-tenant"], json!(["acme"]), "the client's value is replaced");
+    assert_eq!(headers["x-api-key"], Value::Null, "the key is not forwarded");
     assert_eq!(request("b", "k-acme").await.status, 403);
     assert_eq!(request("b", "k-all").await.status, 200);
     assert_eq!(request("a", "nonsense").await.status, 401);
@@ -96,7 +96,11 @@ async fn api_key_authenticates_and_sets_the_tenant_header() {
     assert_eq!(s.node.metric("piko_plugin_denials_total").await, 5.0);
     assert_eq!(s.node.metric("piko_plugin_calls_total").await, 7.0);
     assert_eq!(s.node.metric("piko_plugin_counted_total").await, 5.0);
-    assert_eq!(s.node.metric("piko_plugin_counter_total").await, 5.0, "the name of the first release");
+    assert_eq!(
+        s.node.metric("piko_plugin_counter_total").await,
+        5.0,
+        "the metric's name in the first release"
+    );
     let status = run(piko(), &["status", "plugins", "--server.url", &format!("http://{}", s.node.admin)]);
     let text = String::from_utf8_lossy(&status.stdout).into_owned();
     for part in
@@ -104,8 +108,8 @@ async fn api_key_authenticates_and_sets_the_tenant_header() {
     {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
-    assert!(!text.contains("k-acme") && !s.node.program.log().contains("k-acme"), "a key is shown");
-    eventually("the log says who refused", || async {
+    assert!(!text.contains("k-acme") && !s.node.program.log().contains("k-acme"), "a key is exposed");
+    eventually("the log names the plugin that denied the request", || async {
         let log = s.node.program.log();
         log.lines()
             .any(|line| line.contains(r#""status":403"#) && line.contains(r#""plugin":"keys""#))
@@ -168,7 +172,11 @@ async fn path_router_selects_the_endpoint() {
     let host = async |host: &str, path: &str| s.get(path, &[("host", host)]).await;
     let endpoint_of = async |response: HttpResponse| seen(&response)["headers"]["x-piko-endpoint"].clone();
     assert_eq!(host("x.test:80", "/api/1").await.status, 200);
-    assert_eq!(endpoint_of(host("x.test:80", "/api/1").await).await, Value::Null, "ours stays here");
+    assert_eq!(
+        endpoint_of(host("x.test:80", "/api/1").await).await,
+        Value::Null,
+        "internal headers are not forwarded"
+    );
     assert_eq!(host("127.0.0.1", "/gone").await.status, 200);
     assert_eq!(host("127.0.0.1", "/else").await.status, 404);
 }
@@ -335,5 +343,5 @@ async fn plugin_cannot_reroute_beyond_the_tokens_endpoints() {
     let echoed_claims: Value = serde_json::from_str(&request("claims").await.text()).unwrap();
     assert_eq!((&echoed_claims["sub"], &echoed_claims["piko"]["endpoints"][0]), (&json!("me"), &json!("a")));
     let without = s.get("/", &[("x-piko-endpoint", "a"), ("x-chaos", "claims")]).await;
-    assert_eq!(without.status, 401, "no plugin is asked about a request without a token");
+    assert_eq!(without.status, 401, "plugins do not run for a request without a token");
 }

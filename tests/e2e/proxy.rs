@@ -116,7 +116,7 @@ async fn only_hosts_under_the_configured_domains_name_endpoints() {
 }
 
 #[tokio::test]
-#[allow(clippy::print_stderr, reason = "says why it cannot run")]
+#[allow(clippy::print_stderr, reason = "reports why the test is skipped")]
 async fn dual_stack_port_reports_ipv4_clients_as_ipv4() {
     if std::net::TcpListener::bind("[::]:0").is_err() {
         return eprintln!("not run: this machine has no IPv6");
@@ -169,7 +169,7 @@ async fn hop_by_hop_headers_are_not_forwarded() {
     assert_eq!(got("x-forwarded-proto"), json!(["http"]));
     assert_eq!(got("x-forwarded-host"), json!([path.node.proxy.to_string()]));
     assert_eq!(got("forwarded"), json!(["for=9.9.9.9"]));
-    assert_eq!(response.header("content-encoding"), "", "nothing is compressed on the way");
+    assert_eq!(response.header("content-encoding"), "", "the proxy does not compress");
     for name in response.headers.keys() {
         assert!(!name.as_str().starts_with("x-piko"), "{name} reached the client");
     }
@@ -193,7 +193,7 @@ async fn http_1_0_gets_a_compatible_response() {
     let request = "GET /bytes/1000 HTTP/1.0\r\nx-piko-endpoint: my-endpoint\r\n\r\n";
     let response = raw(path.node.proxy, request.as_bytes()).await.unwrap();
     assert!(response.starts_with("HTTP/1.0 200") || response.starts_with("HTTP/1.1 200"), "{:.80}", response);
-    assert!(!response.to_lowercase().contains("transfer-encoding"), "HTTP/1.0 knows no chunks");
+    assert!(!response.to_lowercase().contains("transfer-encoding"), "HTTP/1.0 has no chunked encoding");
     assert_eq!(response.split_once("\r\n\r\n").unwrap().1.chars().count(), 1000);
     // NGINX's default for proxied requests: HTTP/1.0 with `Connection: close`. The host selects the endpoint.
     let request = "GET / HTTP/1.0\r\nHost: my-endpoint.example.com\r\nConnection: close\r\n\r\n";
@@ -244,7 +244,7 @@ async fn expect_100_continue_gets_an_immediate_100() {
 async fn truncated_response_is_visible_to_the_client() {
     let path = Path::open(&[]).await;
     let chunked = get(path.node.proxy, "/broken", &[("x-piko-endpoint", "my-endpoint")]).await;
-    assert!(chunked.is_err(), "a broken response looked whole: {chunked:?}");
+    assert!(chunked.is_err(), "a truncated response looked complete: {chunked:?}");
     let request = "GET /broken HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: my-endpoint\r\n\r\n";
     let response = raw(path.node.proxy, request.as_bytes()).await.unwrap();
     assert!(response.contains("begin") && !response.ends_with("0\r\n\r\n"), "{response}");
@@ -279,7 +279,7 @@ async fn access_log_has_the_configured_headers_and_no_secrets() {
         ("authorization", "Bearer hidden"),
     ];
     get(path.node.proxy, "/logged", &headers).await.unwrap();
-    let line = piko_test_support::eventually("the line is there", || async {
+    let line = piko_test_support::eventually("the request is logged", || async {
         let log = path.node.program.log();
         log.lines().find(|line| line.contains("/logged")).map(str::to_owned)
     })

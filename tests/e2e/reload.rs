@@ -62,7 +62,7 @@ async fn node_shuts_down_while_a_reload_compiles() {
     node.ready().await;
     std::fs::write(&file, format!("plugins: [{{name: slow, path: {}}}]\n", slow.display())).unwrap();
     node.program.signal("HUP");
-    eventually("it waits for the plugin", || async {
+    eventually("the reload waits for the plugin", || async {
         node.program.log().contains("a plugin is being compiled").then_some(())
     })
     .await;
@@ -95,11 +95,11 @@ async fn reload_applies_keys_domains_and_timeouts_atomically() {
             kept.ready().await.unwrap();
             status
         };
-        within("an answer on the kept connection", exchange).await
+        within("a response on the open connection", exchange).await
     };
     let reloaded = async |times: usize| {
         let count = || node.program.log().matches("\"message\":\"reloaded\"").count();
-        eventually("it is reloaded", || async { (count() == times).then_some(()) }).await;
+        eventually("the reload is applied", || async { (count() == times).then_some(()) }).await;
     };
     assert_eq!(
         (status_of("shop.one.example", "/").await, status_of("shop.two.example", "/").await),
@@ -122,17 +122,17 @@ async fn reload_applies_keys_domains_and_timeouts_atomically() {
 
     write("proxy: {domains: [two.example]}\nplugins: [{name: none, path: none.wasm}]\n");
     node.program.signal("HUP");
-    eventually("it is refused", || async {
+    eventually("the reload is refused", || async {
         node.program.log().contains("configuration refused, nothing changed").then_some(())
     })
     .await;
-    assert_eq!(status_of("shop.two.example", "/").await, 401, "the keys are those of before");
+    assert_eq!(status_of("shop.two.example", "/").await, 401, "the previous keys still apply");
     assert!(!node.program.log().contains("need a restart"), "{}", node.program.log());
 
     // A file truncated halfway, as by a full disk.
     write("proxy: {domains: [two.example]}\n");
     node.program.signal("HUP");
-    eventually("it is refused, too", || async {
+    eventually("the truncated file is refused", || async {
         node.program.log().contains("proxy.auth has no key any more").then_some(())
     })
     .await;
@@ -169,7 +169,7 @@ async fn reload_via_the_admin_port_needs_a_token() {
     let (key_file, token) = (key_file.to_str().unwrap(), token.to_str().unwrap());
     let made = run(piko(), &["token", "new", "--admin", "--key-file", key_file, "--out", token]);
     assert!(made.status.success(), "{made:?}");
-    eventually("the node answers", || async { get(node.proxy, "/", &[]).await.ok() }).await;
+    eventually("the node responds", || async { get(node.proxy, "/", &[]).await.ok() }).await;
     assert_eq!(reload(&node, None).0, Some(77));
     let (proxy, shop) = (node.proxy, [("host", "shop.two.example")]);
     let code_of = async || get(proxy, "/", &shop).await.unwrap().header("x-piko-error").to_owned();
@@ -207,8 +207,10 @@ async fn reload_fixes_a_wrong_jwks_endpoint() {
     };
     write("{jwks: {endpoint: 'file:///no/such/keys.json'}}");
     let node = Node::start(piko(), &[], &["--config.path", file.to_str().unwrap()]);
-    eventually("it has joined", || async { node.program.log().contains("running alone").then_some(()) })
-        .await;
+    eventually("the node has started", || async {
+        node.program.log().contains("running alone").then_some(())
+    })
+    .await;
     let bearer = format!("Bearer {}", std::fs::read_to_string(token).unwrap().trim());
     let ready = async || Some(get(node.admin, "/ready", &[("authorization", &bearer)]).await.ok()?.status);
     assert_eq!(ready().await, Some(503));
@@ -216,7 +218,7 @@ async fn reload_fixes_a_wrong_jwks_endpoint() {
     let url = format!("http://{}", node.admin);
     let done = run(piko(), &["reload", "--server.url", &url, "--token-file", token]);
     assert!(done.status.success(), "{done:?}");
-    eventually("it is ready", || async { (ready().await == Some(200)).then_some(()) }).await;
+    eventually("the node is ready", || async { (ready().await == Some(200)).then_some(()) }).await;
 }
 
 /// A leaked key must not stay valid until the cache expires, up to an hour later.
@@ -236,7 +238,7 @@ async fn reload_revokes_a_withdrawn_key() {
     let status = async || {
         get(node.proxy, "/", &[("x-piko-endpoint", "a"), ("authorization", &bearer)]).await.unwrap().status
     };
-    assert_eq!(status().await, 502, "it is good, and nobody listens");
+    assert_eq!(status().await, 502, "the token is valid, and there is no upstream");
     std::fs::copy(at("new.jwks.json"), at("set.json")).unwrap();
     node.program.signal("HUP");
     eventually("the key is refused", || async { (status().await == 401).then_some(()) }).await;

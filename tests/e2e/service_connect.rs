@@ -201,7 +201,7 @@ async fn any_permitted_protocol_can_be_upgraded_to() {
         let mut text = [0; 4096];
         let mut read = 0;
         while !String::from_utf8_lossy(&text[..read]).contains("\r\n\r\n") {
-            read += within("an answer", client.read(&mut text[read..])).await.unwrap();
+            read += within("a response", client.read(&mut text[read..])).await.unwrap();
         }
         if text.starts_with(b"HTTP/1.1 101") {
             client.write_all(b"ping").await.unwrap();

@@ -24,7 +24,7 @@ async fn send_h2(node: &Node, request: Request<()>, body: Option<&'static str>) 
     if let Some(body) = body {
         stream.send_data(Bytes::from_static(body.as_bytes()), true).unwrap();
     }
-    let mut response = within("an answer", response).await.unwrap().into_body();
+    let mut response = within("a response", response).await.unwrap().into_body();
     let mut text = Vec::new();
     while let Some(data) = within("the body", response.data()).await {
         let data = data.unwrap();
@@ -174,7 +174,7 @@ impl NtlmClient {
         self.0.get_mut().write_all(request.as_bytes()).await.unwrap();
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            let read = within("an answer", self.0.read_line(&mut head)).await.unwrap();
+            let read = within("a response", self.0.read_line(&mut head)).await.unwrap();
             assert!(read > 0, "{head:?}");
         }
         let lower = head.to_lowercase();
@@ -208,7 +208,7 @@ async fn ntlm_connection_is_pinned_to_its_client() {
             for (user, client) in &mut users {
                 assert_eq!(client.send("").await, ("200".into(), user.to_string()));
             }
-            assert_eq!(NtlmClient::connect(node).await.send("").await.0, "401", "a stranger");
+            assert_eq!(NtlmClient::connect(node).await.send("").await.0, "401", "another client");
         }
     }
 }
@@ -228,7 +228,10 @@ async fn ntlm_over_http2_requires_http1() {
         let request = Request::get(format!("http://x{setup}")).header(ENDPOINT.0, ENDPOINT.1);
         let request = request.header("authorization", credentials).body(()).unwrap();
         let (response, _) = sender.send_request(request, true).unwrap();
-        within("an answer", response).await.map(|response| response.status().as_u16()).map_err(|e| e.reason())
+        within("a response", response)
+            .await
+            .map(|response| response.status().as_u16())
+            .map_err(|e| e.reason())
     };
     let http1_required = Err(Some(h2::Reason::HTTP_1_1_REQUIRED));
     assert_eq!(send("/", "Basic YTpi").await, http1_required, "nothing else is offered");
@@ -236,7 +239,7 @@ async fn ntlm_over_http2_requires_http1() {
     for _ in 0..2 {
         assert_eq!(send("/basic", "NTLM type1").await, http1_required);
     }
-    assert_eq!(send("/basic", "Basic YTpi").await, Ok(401), "the connection serves on");
+    assert_eq!(send("/basic", "Basic YTpi").await, Ok(401), "the connection stays usable");
     let mut client = NtlmClient::connect(&node).await;
     assert_eq!(client.send("type1").await.0, "401");
     assert_eq!(client.send("type3-anna").await, ("200".into(), "anna".into()));
@@ -263,7 +266,7 @@ async fn fd_exhaustion_is_not_reported_as_a_service_failure() {
         client.write_all(request).await.unwrap();
         held.push(client);
     }
-    eventually("a client is told why", || async {
+    eventually("a client gets the error code", || async {
         let response = get(node.proxy, "/", &[ENDPOINT]).await.ok()?;
         ((response.status, response.header("x-piko-error")) == (503, "service_no_descriptors")).then_some(())
     })

@@ -230,7 +230,7 @@ async fn draining_node_closes_keep_alive_connections() {
     let (response, _) = http2.send_request(request, true).unwrap();
     assert_eq!(response.await.unwrap().status(), 200);
     node.program.signal("TERM");
-    eventually("the node says that it is not ready", || async {
+    eventually("the node reports not ready", || async {
         let response = get(node.admin, "/ready", &[]).await.ok()?;
         (response.status == 503).then_some(())
     })
@@ -290,7 +290,7 @@ async fn websocket(proxy: SocketAddr) -> Socket {
 /// Reads the close frame and returns its code.
 async fn close_code(socket: &mut Socket) -> u16 {
     let Some(Ok(Message::Close(Some(frame)))) = socket.next().await else {
-        panic!("the stream ended without a word")
+        panic!("the stream ended without a close frame")
     };
     frame.code.into()
 }
@@ -314,7 +314,7 @@ async fn idle_and_silent_clients_do_not_delay_shutdown() {
     }
     assert!(node.program.ended("the node stops").await.success());
     let log = node.program.log();
-    assert!(!log.contains("did not finish"), "none was cut: {log}");
+    assert!(!log.contains("did not finish"), "no connection was aborted: {log}");
 }
 
 #[tokio::test]
@@ -329,6 +329,6 @@ async fn partially_received_request_is_served_during_shutdown() {
     assert_eq!(silent.read(&mut [0; 9]).await.unwrap(), 0, "connections without a request have ended");
     slow.write_all(b"body.x.y\r\n\r\n").await.unwrap();
     let mut response = String::new();
-    within("the answer", slow.read_to_string(&mut response)).await.unwrap();
+    within("the response", slow.read_to_string(&mut response)).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 502"), "{response}");
 }

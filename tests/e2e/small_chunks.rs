@@ -153,7 +153,7 @@ async fn burst_of_chunks_arrives_intact_and_in_order() {
             let mut stream = TcpStream::connect(node.proxy).await.unwrap();
             stream.write_all(request.as_bytes()).await.unwrap();
             let mut read = Vec::new();
-            within("an answer", stream.read_to_end(&mut read)).await.unwrap();
+            within("a response", stream.read_to_end(&mut read)).await.unwrap();
             let head = read.windows(4).position(|four| four == b"\r\n\r\n").unwrap();
             assert_eq!(read[head + 4..], chunks().concat(), "{framing:?} over HTTP/1.0");
         }

@@ -32,9 +32,10 @@ async fn stall(proxy: SocketAddr, endpoint: &str, service: &Service) -> Vec<TcpS
         client.write_all(head.as_bytes()).await.unwrap();
         clients.push(client);
     }
-    eventually("all of them are answered", || async { (service.served() >= STALLED).then_some(()) }).await;
+    eventually("all requests reach the service", || async { (service.served() >= STALLED).then_some(()) })
+        .await;
     let mut sent = 0;
-    eventually("nothing moves any more", || {
+    eventually("the transfers stall", || {
         let before = std::mem::replace(&mut sent, service.sent());
         async move { (before == sent && sent >= STALLED as u64 * (64 << 10)).then_some(()) }
     })
@@ -47,10 +48,10 @@ async fn stall(proxy: SocketAddr, endpoint: &str, service: &Service) -> Vec<TcpS
 async fn assert_serves(proxy: SocketAddr, endpoint: &str) {
     let to = [("x-piko-endpoint", endpoint)];
     for _ in 0..3 {
-        let response = within("another client's answer", client::get(proxy, "/", &to)).await.unwrap();
+        let response = within("another client's response", client::get(proxy, "/", &to)).await.unwrap();
         assert_eq!(response.status, 200);
     }
-    let response = within("a large answer", client::get(proxy, "/bytes/8388608", &to)).await.unwrap();
+    let response = within("a large response", client::get(proxy, "/bytes/8388608", &to)).await.unwrap();
     assert_eq!(response.body.len(), 8 << 20);
     let body = Bytes::from(vec![b'x'; 8 << 20]);
     let response = within("a large upload", client::send(proxy, "POST", "/upload", &to, body)).await.unwrap();

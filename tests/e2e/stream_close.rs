@@ -46,7 +46,7 @@ impl Service {
         loop {
             let far = within("a connection", self.connections.recv()).await.unwrap();
             // Skip the empty connection that `forward` makes to check its port.
-            if within("its first byte or end", far.peek(&mut [0])).await.is_ok_and(|read| read > 0) {
+            if within("the first byte or EOF", far.peek(&mut [0])).await.is_ok_and(|read| read > 0) {
                 return far;
             }
         }
@@ -79,7 +79,7 @@ async fn upgrade(proxy: SocketAddr, service: &mut Service) -> (TcpStream, TcpStr
 /// Reads to the end. Returns the byte count and the error, if any.
 async fn read_rest(stream: &mut TcpStream) -> (usize, Result<(), ErrorKind>) {
     let mut read = Vec::new();
-    let ended = within("an end", stream.read_to_end(&mut read)).await;
+    let ended = within("EOF or a reset", stream.read_to_end(&mut read)).await;
     (read.len(), ended.map(drop).map_err(|error| error.kind()))
 }
 
@@ -150,7 +150,7 @@ async fn killed_process_resets_its_connections() {
             }
         }
         for (n, (near, far)) in connections.iter_mut().enumerate() {
-            assert_eq!((read_rest(near).await, read_rest(far).await), (RESET, RESET), "{victims}, way {n}");
+            assert_eq!((read_rest(near).await, read_rest(far).await), (RESET, RESET), "{victims}, path {n}");
         }
     }
 }
@@ -177,7 +177,7 @@ async fn final_bytes_before_a_reset_are_delivered() {
                 received
             };
             let ((), received) = within("the upload ends", async { tokio::join!(refusing, sending) }).await;
-            assert_eq!(received, "too large", "way {path}, service refuses: {service_refuses}");
+            assert_eq!(received, "too large", "path {path}, service refuses: {service_refuses}");
         }
     }
 }
@@ -193,12 +193,12 @@ async fn clean_close_propagates() {
                 first.shutdown().await.unwrap();
             };
             let ((), read) = tokio::join!(sending, read_rest(&mut second));
-            assert_eq!(read, (PAYLOAD_LEN, Ok(())), "way {path}, service first: {service_first}");
+            assert_eq!(read, (PAYLOAD_LEN, Ok(())), "path {path}, service first: {service_first}");
             drop(second);
             assert_eq!(
                 read_rest(&mut first).await,
                 (0, Ok(())),
-                "way {path}, service first: {service_first}"
+                "path {path}, service first: {service_first}"
             );
         }
     }
@@ -214,16 +214,16 @@ async fn reset_propagates() {
     let mut setup = setup(&[]).await;
     for (path, (mut near, far)) in setup.connections().await.into_iter().enumerate() {
         send_and_reset(far, &mut near).await;
-        assert_eq!(read_rest(&mut near).await, RESET, "way {path}");
+        assert_eq!(read_rest(&mut near).await, RESET, "path {path}");
     }
     for (path, (near, mut far)) in setup.connections().await.into_iter().enumerate() {
         send_and_reset(near, &mut far).await;
-        assert_eq!(read_rest(&mut far).await, RESET, "way {path}");
+        assert_eq!(read_rest(&mut far).await, RESET, "path {path}");
     }
     let mut connections = setup.connections().await;
     setup.agents.iter_mut().for_each(Program::kill);
     for (path, (near, _)) in connections.iter_mut().enumerate() {
-        assert_eq!(read_rest(near).await, RESET, "way {path}");
+        assert_eq!(read_rest(near).await, RESET, "path {path}");
     }
 }
 
@@ -233,7 +233,7 @@ async fn killed_node_resets_the_service_connection() {
     let mut connections = setup.connections().await;
     setup.nodes.iter_mut().for_each(|node| node.program.kill());
     for (path, (_, far)) in connections.iter_mut().enumerate() {
-        assert_eq!(read_rest(far).await, RESET, "way {path}");
+        assert_eq!(read_rest(far).await, RESET, "path {path}");
     }
 }
 
@@ -256,10 +256,10 @@ async fn byte_streams_have_a_longer_write_timeout_than_responses() {
         while service.write_all(&page).await.is_ok() {}
         let log =
             || async { setup.nodes[0].program.log().contains("\"error\":\"client_stalled\"").then_some(()) };
-        eventually("the log says why", log).await;
+        eventually("the reason is logged", log).await;
         read_rest(&mut near).await
     };
-    let ((), read) = within("all of it", async { tokio::join!(sending, reading) }).await;
+    let ((), read) = within("the whole transfer", async { tokio::join!(sending, reading) }).await;
     assert_eq!(read, (page.len(), Ok(())));
 }
 
@@ -267,10 +267,11 @@ async fn byte_streams_have_a_longer_write_timeout_than_responses() {
 async fn stalled_byte_stream_is_reset() {
     let mut setup = setup(&["--proxy.http.write-timeout=50ms"]).await;
     let (mut near, mut far) = upgrade(setup.nodes[0].proxy, &mut setup.http).await;
-    within("it is cut off", async { while far.write_all(&[b'x'; 65_536]).await.is_ok() {} }).await;
+    within("the connection is aborted", async { while far.write_all(&[b'x'; 65_536]).await.is_ok() {} })
+        .await;
     let (_, ended) = read_rest(&mut near).await;
     assert_eq!(ended, RESET.1);
     let log =
         || async { setup.nodes[0].program.log().contains("\"error\":\"client_stalled\"").then_some(()) };
-    eventually("the log says why", log).await;
+    eventually("the reason is logged", log).await;
 }

@@ -16,13 +16,13 @@ const NO_PINGS: [&str; 2] = ["--tunnel.ping-interval=50s", "--tunnel.ping-timeou
 async fn send_requests(node: &Node, requests: usize) -> Vec<u16> {
     let sent = (0..requests)
         .map(|_| async { get(node.proxy, "/", &[ENDPOINT]).await.map_or(0, |response| response.status) });
-    within("the answers", join_all(sent)).await
+    within("the responses", join_all(sent)).await
 }
 
 /// Waits until both services have served requests through `node`.
 async fn served_by_both(node: &Node, services: &[Service; 2]) {
     let before = [services[0].served(), services[1].served()];
-    eventually("both serve", || async {
+    eventually("both services get requests", || async {
         send_requests(node, 4).await;
         (services[0].served() > before[0] && services[1].served() > before[1]).then_some(())
     })

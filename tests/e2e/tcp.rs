@@ -68,7 +68,7 @@ pub(crate) async fn forward(proxy: SocketAddr, endpoint: &str, more: &[&str]) ->
 
 /// Waits until the endpoint accepts TCP connections.
 async fn wait_for_tcp(port: SocketAddr) {
-    eventually("the endpoint takes TCP connections", || async {
+    eventually("the endpoint accepts TCP connections", || async {
         let mut stream = TcpStream::connect(port).await.ok()?;
         stream.write_all(b"?").await.ok()?;
         (stream.read_u8().await.ok()? == b'?').then_some(())
@@ -97,7 +97,7 @@ async fn proxy_protocol_passes_the_client_address_to_the_service() {
     within("its first line", BufReader::new(&mut connection.0).read_line(&mut line)).await.unwrap();
     let fields: Vec<_> = line.split_whitespace().collect();
     assert_eq!(fields[..4], ["PROXY", "TCP4", "127.0.0.1", "0.0.0.0"], "{line:?}");
-    assert_ne!(fields[4], "0", "a client that came by no proxy has a port: {line:?}");
+    assert_ne!(fields[4], "0", "a direct client has a source port: {line:?}");
     assert_eq!(fields[5], addr.port().to_string());
 }
 
@@ -121,7 +121,7 @@ async fn a_forwarded_port_reaches_a_tcp_service_over_two_nodes() {
         // Half-close: the other direction stays open.
         stream.shutdown().await.unwrap();
         let mut rest = String::new();
-        within("the last words arrive", stream.read_to_string(&mut rest)).await.unwrap();
+        within("the final bytes arrive", stream.read_to_string(&mut rest)).await.unwrap();
         assert_eq!(rest, "done after 30");
         eventually("the service sees the end", || {
             let ended = std::iter::from_fn(|| service.ended.try_recv().ok()).any(|all| all == 30);
@@ -130,7 +130,7 @@ async fn a_forwarded_port_reaches_a_tcp_service_over_two_nodes() {
         .await;
         program.signal("TERM");
         assert!(program.ended("the forwarder stops").await.success());
-        eventually("the agent's log says how much moved", || async {
+        eventually("the agent logs the byte counts", || async {
             let moved = "\"bytes_in\":30,\"bytes_out\":43,";
             let log = agent.log();
             log.lines().any(|line| line.contains("connection closed") && line.contains(moved)).then_some(())
@@ -169,7 +169,7 @@ async fn forward_connects_stdin_and_stdout() {
     let service = echo().await;
     let _agent = tcp_agent(node.upstream, "db", service.addr);
     let url = format!("--connect.url=http://{}", node.proxy);
-    let echoed = eventually("the endpoint takes TCP connections", || async {
+    let echoed = eventually("the endpoint accepts TCP connections", || async {
         let mut forward = Command::new(piko());
         forward.args(["forward", "tcp", "-", "db", &url]).kill_on_drop(true);
         let mut forward = forward.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -267,7 +267,7 @@ async fn errors_are_returned_before_the_upgrade() {
     let (port, program) = forward(node.proxy, "down", &[]).await;
     let mut stream = TcpStream::connect(port).await.unwrap();
     assert_eq!(within("the connection is closed", stream.read(&mut [0])).await.unwrap_or(0), 0);
-    eventually("the log says why", || async {
+    eventually("the reason is logged", || async {
         program.log().contains("502: nothing listens at the service's address").then_some(())
     })
     .await;
@@ -346,7 +346,7 @@ async fn proxy_auth_applies_to_tcp_clients() {
     let (port, program) = forward(node.proxy, "my-database", &[&flag]).await;
     let mut stream = TcpStream::connect(port).await.unwrap();
     assert_eq!(within("the connection is closed", stream.read(&mut [0])).await.unwrap_or(0), 0);
-    eventually("the log says why", || async {
+    eventually("the reason is logged", || async {
         program.log().contains("403: endpoint not permitted").then_some(())
     })
     .await;

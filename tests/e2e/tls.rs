@@ -237,7 +237,7 @@ async fn agent_trusts_a_renewed_service_certificate() {
     let args = ["agent", "start", "--config.path", &config.display().to_string()];
     let _agent = Program::start(piko(), &args.map(str::to_owned));
     let wait_for_200 = || {
-        eventually("an answer", || async {
+        eventually("a response", || async {
             let headers = [("x-piko-endpoint", "my-endpoint"), ("host", "inner.example.com")];
             get(node.proxy, "/", &headers).await.ok().filter(|response| response.status == 200)
         })
@@ -318,7 +318,7 @@ async fn tls_services_are_verified_and_see_the_clients_host() {
     // The inner node selects the endpoint by the client's original host.
     let host = [("host", "inner.example.com")];
     for (endpoint, status) in [("good", 200), ("unknown", 502), ("unchecked", 200), ("typed", 200)] {
-        let response = eventually("an answer", || async {
+        let response = eventually("a response", || async {
             let headers = [("x-piko-endpoint", endpoint), host[0]];
             let response = get(node.proxy, "/", &headers).await.ok()?;
             (response.status == status).then_some(response)

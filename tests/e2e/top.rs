@@ -24,9 +24,9 @@ async fn at_terminal(before: &str, node: &Node, keys: &[u8]) -> String {
         .spawn()
         .expect("script is installed");
     let text = || String::from_utf8_lossy(&std::fs::read(&path).unwrap()).into_owned();
-    eventually("it has drawn", || async { text().contains("Endpoints").then_some(()) }).await;
+    eventually("the first frame is drawn", || async { text().contains("Endpoints").then_some(()) }).await;
     script.stdin.as_mut().unwrap().write_all(keys).unwrap();
-    eventually("the terminal is back", || async { text().contains("icanon").then_some(()) }).await;
+    eventually("the terminal is restored", || async { text().contains("icanon").then_some(()) }).await;
     let _ = script.kill();
     let _ = script.wait();
     text()
@@ -40,9 +40,9 @@ async fn top_restores_the_terminal_after_a_key_or_a_signal() {
         [("", &b"2q"[..], 0), ("", b"\x03", 0), ("timeout --foreground --preserve-status 2", b"", 0)]
     {
         let text = at_terminal(before, &node, keys).await;
-        let (taken, rest) = text.split_once("\x1b[?1049h").expect("it has a screen of its own");
+        let (taken, rest) = text.split_once("\x1b[?1049h").expect("top enters the alternate screen");
         assert!(!taken.contains("Endpoints"), "{text:?}");
-        let (drawn, after) = rest.rsplit_once("\x1b[?1049l").expect("the screen is given back");
+        let (drawn, after) = rest.rsplit_once("\x1b[?1049l").expect("top leaves the alternate screen");
         assert!(drawn.contains("listens."), "{drawn:?}");
         assert!(after.contains(&format!("ended {code}")), "{before} {keys:?}: {after:?}");
         assert!(!after.contains("-icanon") && !after.contains("-echo "), "{before} {keys:?}: {after:?}");
@@ -61,7 +61,7 @@ fn errors_are_printed_before_entering_the_alternate_screen() {
 #[tokio::test]
 async fn missing_token_is_reported() {
     let node = Node::start(piko(), &[], &["--admin.auth.hmac-secret-key=0123456789abcdef0123456789abcdef"]);
-    eventually("the port answers", || async {
+    eventually("the port responds", || async {
         piko_test_support::client::get(node.admin, "/ready", &[]).await.ok()
     })
     .await;

@@ -232,7 +232,7 @@ async fn a_failure_has_its_code_and_untraced_requests_have_no_span() {
     assert_eq!(response.status, 502);
     // Pending spans are flushed at shutdown.
     agent.signal("TERM");
-    agent.ended("the agent has said all").await;
+    agent.ended("the agent exits").await;
     let node = nodes.pop().unwrap();
     node.program.signal("TERM");
     let spans = collector.trace(&TRACEPARENT[3..35], 1).await;

@@ -64,7 +64,7 @@ async fn http1(addr: SocketAddr, version: &str, path: &str) -> (String, Option<i
     let head = format!("GET {path} HTTP/{version}\r\nHost: x\r\nx-piko-endpoint: my-endpoint\r\n");
     stream.write_all(format!("{head}Connection: close\r\n\r\n").as_bytes()).await.unwrap();
     let mut read = Vec::new();
-    let ended = within("the answer's end", stream.read_to_end(&mut read)).await;
+    let ended = within("the end of the response", stream.read_to_end(&mut read)).await;
     (String::from_utf8_lossy(&read).into_owned(), ended.err().map(|error| error.kind()))
 }
 
@@ -75,8 +75,8 @@ async fn http2(addr: SocketAddr, path: &str) -> (u16, Option<Reason>) {
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request = Request::get(format!("http://my-endpoint.example{path}")).body(()).unwrap();
     let (response, _) = client.ready().await.unwrap().send_request(request, true).unwrap();
-    let (parts, mut body) = within("the answer's head", response).await.unwrap().into_parts();
-    while let Some(data) = within("the answer's end", body.data()).await {
+    let (parts, mut body) = within("the response head", response).await.unwrap().into_parts();
+    while let Some(data) = within("the end of the response", body.data()).await {
         if let Err(error) = data {
             return (parts.status.as_u16(), error.reason());
         }
@@ -108,14 +108,14 @@ async fn truncated_body_is_visible_to_the_client() {
             let (head, body) = response.split_once("\r\n\r\n").unwrap_or((&response, ""));
             assert!(head.starts_with("HTTP/1.1 200"), "{path}: {response}");
             assert!(!body.ends_with("0\r\n\r\n") && body.len() < 20, "{path}: {response}");
-            assert_eq!(error, None, "{path}: the framing tells enough");
+            assert_eq!(error, None, "{path}: the framing already shows the truncation");
 
             let (response, error) = http1(node.proxy, "1.0", path).await;
             assert!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
             let length = response.to_lowercase().contains("content-length: 10");
             assert_eq!(length, path.contains("length"), "{path}: {response}");
             let expected = (!length).then_some(io::ErrorKind::ConnectionReset);
-            assert_eq!(error, expected, "{path}: a body that ends with its connection");
+            assert_eq!(error, expected, "{path}: a close-delimited body needs a reset");
 
             let broken = http2(node.proxy, path).await;
             assert_eq!(broken, (200, Some(Reason::INTERNAL_ERROR)), "{path}");

@@ -72,7 +72,7 @@ async fn single_node_gets_a_single_tunnel() {
     let service = Service::start("one").await;
     let agent =
         agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &["--connect.tunnels=3"]);
-    eventually("it has said so", || async {
+    eventually("the agent logs the shortfall", || async {
         agent.log().contains("fewer tunnels than wanted").then_some(())
     })
     .await;
@@ -94,7 +94,7 @@ async fn traffic_is_weighted_by_agent_not_by_tunnel() {
     eventually("three tunnels", || async { (tunnels(&nodes).await.iter().sum::<u64>() == 3).then_some(()) })
         .await;
     for node in &nodes {
-        eventually("each node knows of both", || async {
+        eventually("each node knows both agents", || async {
             get(node.proxy, "/", &[ENDPOINT]).await.ok()?;
             let known = node.status("/status/cluster/nodes").await;
             let all = known.as_array()?.iter().filter_map(|node| node["upstreams"].as_u64());
@@ -144,7 +144,7 @@ async fn listeners_per_endpoint_are_capped_per_tunnel() {
     node.ready().await;
     let messages = (0..100).map(|id| listen(id, "same")).chain([listen(100, "last")]).collect();
     let _agent = scripted_agent(&node, messages).await;
-    let endpoints = eventually("the node has heard all of it", || async {
+    let endpoints = eventually("the node has processed all messages", || async {
         Some(node.status("/status/upstream/endpoints").await).filter(|all| all.get("last").is_some())
     })
     .await;

@@ -169,7 +169,7 @@ async fn body_of_a_declined_upgrade_cannot_smuggle_a_request() {
         assert_eq!(read.len(), 7, "{protocol}: {read:?}");
         if protocol == "SPDY/3.1" {
             let again = read.iter().filter(|(number, ..)| *number == upgrade.0).count();
-            assert_eq!(again, 1, "a connection that an upgrade was tried on serves nobody else: {read:?}");
+            assert_eq!(again, 1, "a connection used for an upgrade attempt is not reused: {read:?}");
         }
     }
 }
@@ -194,7 +194,7 @@ async fn oversized_upgrade_body_is_rejected() {
         assert!(response.starts_with("HTTP/1.1 413"), "{framing}: {response}");
         assert!(response.contains("upgrade_body_too_large"), "{framing}: {response}");
     }
-    assert_eq!(requests.lock().len(), before, "nothing of it reached the service");
+    assert_eq!(requests.lock().len(), before, "nothing reached the service");
 }
 
 /// A WebSocket close frame would corrupt the command's input or output, and a clean close would look like completion.
@@ -210,11 +210,11 @@ async fn shutdown_injects_no_close_frame_into_an_unknown_protocol() {
     client.write_all(head("/exec/known/quiet", "tcp", "Content-Length: 0").as_bytes()).await.unwrap();
     let mut seen = Vec::new();
     while !seen.ends_with(b"\r\n\r\n") {
-        assert!(client.read_buf(&mut seen).await.unwrap() > 0, "it ended before it had begun");
+        assert!(client.read_buf(&mut seen).await.unwrap() > 0, "closed before the 101");
     }
     node.program.signal("TERM");
     let mut rest = Vec::new();
-    let ended = within("the node ends it", client.read_to_end(&mut rest)).await.unwrap_err();
+    let ended = within("the node closes the connection", client.read_to_end(&mut rest)).await.unwrap_err();
     assert_eq!((rest, ended.kind()), (Vec::new(), std::io::ErrorKind::ConnectionReset));
 }
 
@@ -231,6 +231,6 @@ async fn missing_upgrade_body_times_out_and_releases_its_permit() {
     node.routes("docker", 503).await;
     node.routes("docker", 404).await;
     let mut reply = String::new();
-    within("the client is told", silent.read_to_string(&mut reply)).await.unwrap();
+    within("the error response", silent.read_to_string(&mut reply)).await.unwrap();
     assert!(reply.contains("request_timeout"), "{reply}");
 }

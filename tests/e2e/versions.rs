@@ -2,7 +2,7 @@
 //!
 //! `make versions` builds each release and passes its path in `PIKO_LAST_RELEASE`.
 
-#![allow(clippy::print_stderr, reason = "says why it cannot run")]
+#![allow(clippy::print_stderr, reason = "reports why the test is skipped")]
 
 use std::path::PathBuf;
 
@@ -17,7 +17,7 @@ use crate::piko;
 #[tokio::test]
 async fn last_release_interoperates_with_the_current_build() {
     let Some(last) = std::env::var_os("PIKO_LAST_RELEASE").map(PathBuf::from) else {
-        eprintln!("not tried: PIKO_LAST_RELEASE names no program; make versions builds one");
+        eprintln!("skipped: PIKO_LAST_RELEASE is not set; `make versions` builds a release and sets it");
         return;
     };
     let old = Node::start(&last, &[], &[]);

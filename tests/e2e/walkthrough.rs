@@ -110,7 +110,8 @@ async fn agent_can_use_the_websocket_transport() {
 async fn the_demo_runs_a_whole_cluster() {
     let base = piko_test_support::free_ports(3);
     let mut demo = Program::start(piko(), &["demo".into(), format!("--port-base={base}")]);
-    eventually("the demo says how to use it", || async { demo.log().contains("Ctrl-C").then_some(()) }).await;
+    eventually("the demo prints its instructions", || async { demo.log().contains("Ctrl-C").then_some(()) })
+        .await;
     let (proxy, upstream) = (([127, 0, 0, 1], base).into(), ([127, 0, 0, 1], base + 1).into());
     for _ in 0..6 {
         let response = get(proxy, "/x", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
@@ -118,8 +119,11 @@ async fn the_demo_runs_a_whole_cluster() {
     }
     // The printed command runs as is, even though the binary is not on PATH.
     let log = demo.log();
-    let status =
-        log.lines().find(|line| line.contains("status cluster nodes")).expect("it is printed").trim();
+    let status = log
+        .lines()
+        .find(|line| line.contains("status cluster nodes"))
+        .expect("the command is printed")
+        .trim();
     let output = Command::new("sh").args(["-c", status]).output().unwrap();
     assert!(
         output.status.success() && String::from_utf8_lossy(&output.stdout).contains("status: active"),
@@ -147,7 +151,7 @@ async fn the_demo_runs_a_whole_cluster() {
     let line = format!("{} agent http typed 1 --connect.url=http://{upstream}", piko().display());
     let typed = Program::start("script".as_ref(), &["-qfc", &line, "/dev/null"].map(str::to_owned));
     let shown = format!("Try: curl http://localhost:{base} -H \"x-piko-endpoint: typed\"\r\n");
-    eventually("what to try is shown", || async { typed.log().contains(&shown).then_some(()) }).await;
+    eventually("the curl command is shown", || async { typed.log().contains(&shown).then_some(()) }).await;
 
     demo.signal("INT");
     assert!(demo.ended("the demo stops").await.success(), "{}", demo.log());

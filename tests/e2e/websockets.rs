@@ -210,10 +210,15 @@ async fn every_frame_is_forwarded_unchanged() {
             ["/messages", "/bytes"].iter().flat_map(|path| write_size.iter().map(move |n| (path, n)))
         {
             let direct = within(&name, outcome(addr, path, &frames, write_size)).await;
-            assert!(direct.0 > 0, "{name}: the peer says something");
+            assert!(direct.0 > 0, "{name}: the peer responds");
             for (n, node) in nodes.iter().enumerate() {
                 let through = within(&name, outcome(node.proxy, path, &frames, write_size)).await;
-                assert_eq!(through, direct, "{name}, {path}, in pieces of {write_size}, by {} nodes", n + 1);
+                assert_eq!(
+                    through,
+                    direct,
+                    "{name}, {path}, in writes of {write_size}, through {} nodes",
+                    n + 1
+                );
             }
         }
     }

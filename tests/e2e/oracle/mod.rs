@@ -4,7 +4,7 @@
 //!
 //! `PIKO_ORACLE_CASES` sets the number of cases and `PIKO_ORACLE_SEED` reproduces a run. Failing cases are shrunk.
 
-#![allow(clippy::print_stderr, reason = "a failed run can be run again by its seed")]
+#![allow(clippy::print_stderr, reason = "prints the seed that reproduces a failure")]
 
 mod case;
 mod client;

@@ -89,7 +89,8 @@ async fn serve(mut stream: TcpStream, shared: Arc<Shared>) -> Result<(), Error> 
             continue;
         };
         if response.status == 101 {
-            let protocol = seen.header("upgrade").ok_or("an upgrade was ordered, and none asked for")?;
+            let protocol =
+                seen.header("upgrade").ok_or("a 101 was scripted, but no upgrade was requested")?;
             let switching = [("Connection", "Upgrade"), ("Upgrade", protocol)];
             let mut headers: Headers =
                 switching.map(|(name, value)| (name.to_owned(), value.to_owned())).into();

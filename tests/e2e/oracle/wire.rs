@@ -207,7 +207,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             }
             self.bytes.drain(..end + 2);
             let data = self.exactly(size + 2).await?;
-            seen.body.0.extend_from_slice(data.strip_suffix(b"\r\n").ok_or("a chunk ends with its line")?);
+            seen.body.0.extend_from_slice(data.strip_suffix(b"\r\n").ok_or("a chunk ends with CRLF")?);
         }
     }
 

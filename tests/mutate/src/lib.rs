@@ -50,7 +50,7 @@ fn one(artifacts: &Path, entry: impl Fn(&[u8]), input: &[u8]) {
     }
 }
 
-#[allow(clippy::print_stderr, reason = "a failed test says which input failed it")]
+#[allow(clippy::print_stderr, reason = "prints the failing input")]
 fn report_failure(saved: &Path, input: &[u8]) {
     eprintln!("failed with the input in {}: {}", saved.display(), input.escape_ascii());
 }

@@ -42,9 +42,9 @@ impl Balancer {
         listen: impl Fn(SocketAddr) -> String,
         run: impl Fn(&str) -> Vec<String>,
     ) -> Balancer {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("create a temporary directory");
         let (proxy, upstream) = (free_addr(), free_addr());
-        let mut text = std::fs::read_to_string(file).expect("the shipped configuration is there");
+        let mut text = std::fs::read_to_string(file).expect("read the example configuration");
         for (n, node) in nodes.iter().enumerate() {
             for (port, addr) in [(8000, node.proxy), (8001, node.upstream)] {
                 let server = format!("piko-{}:{port}", n + 1);
@@ -57,13 +57,13 @@ impl Balancer {
             text = text.replace(from, &listen(addr));
         }
         let at = dir.path().join("file");
-        std::fs::write(&at, text).expect("it can be written to");
+        std::fs::write(&at, text).expect("write a temporary file");
         let home = dir.path().display().to_string();
         let homes = ["HOME", "XDG_DATA_HOME", "XDG_CONFIG_HOME"].map(|name| (name, home.clone()));
         assert!(Path::new(program).exists(), "{program} is missing; tools/setup test installs it");
         let running = Program::start_with(Path::new(program), &run(&at.display().to_string()), &homes);
         for addr in [proxy, upstream] {
-            eventually("the balancer listens", || async { TcpStream::connect(addr).await.ok() }).await;
+            eventually("the load balancer listens", || async { TcpStream::connect(addr).await.ok() }).await;
         }
         Balancer { _program: running, _dir: dir, proxy, upstream }
     }

@@ -1,6 +1,6 @@
 //! Raw HTTP/2 frames (RFC 9113, section 4.1), for tests that need a misbehaving peer.
 
-#![allow(missing_docs, reason = "types and flags of frames have the names of RFC 9113, section 6")]
+#![allow(missing_docs, reason = "frame types and flags are named as in RFC 9113, section 6")]
 
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
@@ -78,7 +78,7 @@ pub fn block(headers: &[(&str, &str)]) -> Vec<u8> {
         bytes.push(0);
         for text in [name, value] {
             let length = u8::try_from(text.len()).ok().filter(|length| *length < 128);
-            bytes.push(length.expect("a text below 128 bytes"));
+            bytes.push(length.expect("a string below 128 bytes"));
             bytes.extend(text.as_bytes());
         }
     }

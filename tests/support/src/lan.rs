@@ -67,14 +67,14 @@ impl Lan {
     /// Partitions a host: its packets are dropped, but no connection is closed.
     pub fn cut(&self, host: usize) {
         ip(&["-n", &self.switch(), "link", "set", &format!("port{host}"), "nomaster"])
-            .expect("a link can be cut");
+            .expect("detach the link");
     }
 
     /// Reconnects a partitioned host.
     pub fn heal(&self, host: usize) {
         let switch = self.switch();
         ip(&["-n", &switch, "link", "set", &format!("port{host}"), "master", "br0"])
-            .expect("a link can be healed");
+            .expect("reattach the link");
     }
 
     fn switch(&self) -> String {

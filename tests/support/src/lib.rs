@@ -1,6 +1,6 @@
 //! End-to-end test harness: real processes and sockets, free ports, and polling instead of sleeps.
 
-#![allow(clippy::print_stderr, reason = "a failed test shows what its processes wrote")]
+#![allow(clippy::print_stderr, reason = "a failed test prints its processes' logs")]
 
 pub mod balancer;
 pub mod client;

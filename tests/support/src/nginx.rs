@@ -25,9 +25,9 @@ pub struct Nginx {
 impl Nginx {
     /// Starts NGINX with `conf`, replacing `piko-N:800x` with the nodes' addresses and `listen 800x` with free ports.
     pub async fn start(conf: &Path, nodes: &[Node]) -> Nginx {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("create a temporary directory");
         let [proxy, upstream, admin] = std::array::from_fn(|_| free_addr());
-        let mut text = std::fs::read_to_string(conf).expect("the shipped configuration is there");
+        let mut text = std::fs::read_to_string(conf).expect("read the example configuration");
         for (n, node) in nodes.iter().enumerate() {
             for (port, addr) in [(8000, node.proxy), (8001, node.upstream), (8002, node.admin)] {
                 let server = format!("piko-{}:{port}", n + 1);
@@ -48,7 +48,7 @@ impl Nginx {
             temp_paths.push_str(&format!("{name}_temp_path {}/{name};\n", at.display()));
         }
         text = text.replacen("http {", &format!("http {{\naccess_log off;\n{temp_paths}"), 1);
-        std::fs::write(at.join("nginx.conf"), head + &text).expect("it can be written to");
+        std::fs::write(at.join("nginx.conf"), head + &text).expect("write a temporary file");
         let program = if Path::new("/usr/sbin/nginx").exists() { "/usr/sbin/nginx" } else { "nginx" };
         let child = Command::new(program)
             .arg("-c")

@@ -27,12 +27,12 @@ impl ShellWrapper {
     /// # Panics
     /// If it cannot be written.
     pub fn new(binary: &Path, before: &str, after: &str) -> ShellWrapper {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("create a temporary directory");
         let path = dir.path().join("piko");
         let text = format!("#!/bin/sh\n{before} exec '{}' \"$@\" {after}\n", binary.display());
-        std::fs::write(&path, text).expect("it can be written to");
+        std::fs::write(&path, text).expect("write a temporary file");
         let executable = std::fs::Permissions::from_mode(0o755);
-        std::fs::set_permissions(&path, executable).expect("a file of ours");
+        std::fs::set_permissions(&path, executable).expect("make the script executable");
         ShellWrapper { path, _dir: dir }
     }
 }
@@ -51,9 +51,9 @@ impl Program {
 
     /// Starts `binary` with extra environment variables.
     pub fn start_with(binary: &Path, args: &[String], variables: &[(&str, String)]) -> Program {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
-        let log = File::create(dir.path().join("log")).expect("it can be written to");
-        let both = log.try_clone().expect("a file can be shared");
+        let dir = tempfile::tempdir().expect("create a temporary directory");
+        let log = File::create(dir.path().join("log")).expect("write a temporary file");
+        let both = log.try_clone().expect("duplicate the log file handle");
         let child = Command::new(binary)
             .args(args)
             .envs(variables.iter().map(|(name, value)| (name, value)))
@@ -91,7 +91,7 @@ impl Program {
     pub async fn ended(&mut self, what: &str) -> ExitStatus {
         let child = &mut self.child;
         eventually(what, || {
-            let ended = child.try_wait().expect("a child can be waited for");
+            let ended = child.try_wait().expect("poll the child process");
             async move { ended }
         })
         .await
@@ -245,7 +245,7 @@ impl Node {
 
     /// Waits until requests for the endpoint return `status`.
     pub async fn routes(&self, endpoint: &str, status: u16) {
-        eventually(&format!("{endpoint} answers {status}"), || async {
+        eventually(&format!("{endpoint} returns {status}"), || async {
             let response = client::get(self.proxy, "/", &[("x-piko-endpoint", endpoint)]).await.ok()?;
             (response.status == status).then_some(())
         })

@@ -122,7 +122,7 @@ async fn respond(name: &'static str, mut request: Request<Incoming>, counts: Arc
     let path = request.uri().path().to_owned();
     if let Some(status) = Some(counts.status.load(SeqCst)).filter(|status| *status > 0) {
         let mut reply = Response::new(full_body(name));
-        *reply.status_mut() = StatusCode::from_u16(status).expect("a test knows what it asks for");
+        *reply.status_mut() = StatusCode::from_u16(status).expect("a valid status code");
         return reply;
     }
     let number = |prefix: &str| path.strip_prefix(prefix).and_then(|n| n.parse::<u64>().ok());
