@@ -196,8 +196,8 @@ async fn operators_can_inspect_an_agent_that_opts_in() {
     let _agents = [on("open", &["--inspect.nodes"]), on("closed", &["--inspect.bind-addr=127.0.0.1:0"])];
     nodes[0].routes("closed", 200).await;
     nodes[0].routes("open", 200).await;
-    let via = [("x-piko-endpoint", "open"), ("authorization", "Bearer hidden")];
-    get(nodes[0].proxy, "/seen?a=b", &via).await.unwrap();
+    let headers = [("x-piko-endpoint", "open"), ("authorization", "Bearer hidden")];
+    get(nodes[0].proxy, "/seen?a=b", &headers).await.unwrap();
     let tunnels = operator.status(&nodes[0], "/status/upstream/tunnels").await;
     let number = |name: &str| {
         let listens = |one: &&Value| one["endpoints"] == serde_json::json!([name]);
