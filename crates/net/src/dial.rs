@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::socket::set_keepalive;
 
 /// How long an address is tried alone, before the next one is tried beside it (RFC 8305, section 5).
-const HEAD_START: Duration = Duration::from_millis(250);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to the first of the addresses that answers; they are tried in their order. `silence`: see [`set_keepalive`]; with
 /// `None`, nobody asks.
@@ -21,35 +21,35 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// If none answers. One that is silent is waited for as long as the system does, which is minutes.
 pub async fn connect(
     addrs: impl IntoIterator<Item = SocketAddr>,
-    silence: Option<Duration>,
+    keepalive: Option<Duration>,
 ) -> Result<TcpStream> {
     let stream = first(addrs.into_iter()).await?;
     // Nagle's algorithm would hold a small frame back until the one before it is acknowledged.
     stream.set_nodelay(true)?;
-    if let Some(silence) = silence {
-        set_keepalive(&stream, silence)?;
+    if let Some(keepalive) = keepalive {
+        set_keepalive(&stream, keepalive)?;
     }
     Ok(stream)
 }
 
 async fn first(mut addrs: impl Iterator<Item = SocketAddr>) -> Result<TcpStream> {
-    let mut failed = Error::new(ErrorKind::NotFound, "the name has no address");
+    let mut last_error = Error::new(ErrorKind::NotFound, "the name has no address");
     // What is still tried when it is dropped is given up.
-    let mut tries = JoinSet::new();
+    let mut attempts = JoinSet::new();
     loop {
         let wait = match addrs.next() {
             Some(addr) => {
-                tries.spawn(TcpStream::connect(addr));
-                HEAD_START
+                attempts.spawn(TcpStream::connect(addr));
+                ATTEMPT_DELAY
             }
             None => Duration::MAX,
         };
-        match timeout(wait, tries.join_next()).await {
+        match timeout(wait, attempts.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
             // A refusal says most: there is a machine.
-            Ok(Some(Ok(Err(error)))) if failed.kind() != ErrorKind::ConnectionRefused => failed = error,
+            Ok(Some(Ok(Err(error)))) if last_error.kind() != ErrorKind::ConnectionRefused => last_error = error,
             Ok(Some(_)) | Err(_) => {}
-            Ok(None) => return Err(failed),
+            Ok(None) => return Err(last_error),
         }
     }
 }
@@ -71,7 +71,7 @@ mod tests {
         socket.listen(0).unwrap();
         let addr = socket.local_addr().unwrap().as_socket().unwrap();
         let mut queue = Vec::new();
-        while let Ok(waits) = timeout(HEAD_START, TcpStream::connect(addr)).await {
+        while let Ok(waits) = timeout(ATTEMPT_DELAY, TcpStream::connect(addr)).await {
             queue.push(waits.unwrap());
         }
         (addr, socket, queue)
@@ -79,7 +79,7 @@ mod tests {
 
     /// Such an agent never got its tunnel, though curl got through.
     #[tokio::test]
-    async fn an_address_that_does_not_answer_keeps_nobody_from_the_next() {
+    async fn an_unresponsive_address_does_not_block_the_next() {
         let (dead, _socket, _queue) = silent().await;
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let live = node.local_addr().unwrap();
@@ -89,8 +89,8 @@ mod tests {
             assert_eq!(stream.peer_addr().unwrap(), live);
             assert!(SockRef::from(&stream).keepalive().unwrap());
         }
-        let nobody = within("all refuse", connect([refuses, refuses], None)).await.unwrap_err();
-        assert_eq!(nobody.kind(), ErrorKind::ConnectionRefused);
+        let refused = within("all refuse", connect([refuses, refuses], None)).await.unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
         assert!(connect([], None).await.is_err());
     }
 }

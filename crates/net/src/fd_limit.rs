@@ -5,9 +5,9 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// More connections than that are not counted on, whatever the system would allow.
-const MOST: usize = 1 << 20;
+const MAX_FDS: usize = 1 << 20;
 /// Kept free for what is no connection of a port: runtimes, files, gossip, dials to other nodes.
-const OWN: usize = 128;
+const RESERVED: usize = 128;
 /// Below this a flood of clients is felt soon: a warning says so.
 const LOW: usize = 4096;
 
@@ -27,7 +27,7 @@ pub struct Shares {
 /// Raises the soft limit on descriptors to the hard one and returns what is allowed now. A system that does
 /// not let us leaves the limit as it was.
 pub fn raise() -> usize {
-    raise_limit().and_then(|allowed| usize::try_from(allowed).ok()).map_or(MOST, |allowed| allowed.min(MOST))
+    raise_limit().and_then(|allowed| usize::try_from(allowed).ok()).map_or(MAX_FDS, |allowed| allowed.min(MAX_FDS))
 }
 
 #[cfg(unix)]
@@ -98,7 +98,7 @@ pub fn is_low(allowed: usize) -> bool {
 /// get less: what must go on in a flood of theirs are the other ports.
 pub fn share(allowed: usize, wanted: Shares) -> Shares {
     // A process with very few keeps half of them for itself.
-    let free = allowed - OWN.min(allowed / 2);
+    let free = allowed - RESERVED.min(allowed / 2);
     // A quarter for each of three ports at most, so that clients have the last.
     let or = |wanted: usize, max: usize| if wanted == 0 { max } else { wanted.min(free / 4) };
     let admin = or(wanted.admin, (free / 8).min(256));
@@ -115,23 +115,23 @@ mod tests {
 
     #[test]
     fn no_flood_on_one_port_takes_the_descriptors_of_another() {
-        for allowed in [64, 256, 1000, 1024, 65_536, MOST] {
+        for allowed in [64, 256, 1000, 1024, 65_536, MAX_FDS] {
             let Shares { admin, peer, upstream, proxy } = share(allowed, Shares::default());
-            assert!(admin + peer + upstream + proxy <= allowed - (allowed / 2).min(OWN), "of {allowed}");
+            assert!(admin + peer + upstream + proxy <= allowed - (allowed / 2).min(RESERVED), "of {allowed}");
             assert!(admin >= 4 && peer >= 4 && upstream >= 8 && proxy >= 8, "of {allowed}");
             assert!(proxy >= upstream, "of {allowed}: clients are more than agents");
         }
     }
 
     #[test]
-    fn what_is_configured_is_given_and_clients_get_the_rest() {
+    fn configured_shares_apply_and_clients_get_the_rest() {
         let wanted = Shares { admin: 10, peer: 0, upstream: 100_000, proxy: 100_000 };
         let shares = share(1128, wanted);
         assert_eq!(shares, Shares { admin: 10, peer: 125, upstream: 250, proxy: 615 });
     }
 
     #[test]
-    fn a_file_more_is_a_descriptor_more() {
+    fn open_counts_open_files() {
         // Other tests of this process open and close some at the same time.
         let files: Vec<_> = (0..200).map(|_| std::fs::File::open("/dev/null").unwrap()).collect();
         let with = open().unwrap();

@@ -20,13 +20,13 @@ const CONTROL_BURST: u32 = 1_000;
 /// Control frames a second for nothing: pings of an idle connection and answers to ours.
 const CONTROL_PER_SECOND: u32 = 20;
 /// What a request earns: its priority, window updates, cancellation.
-const REQUEST_EARNS: u32 = 10;
+const REQUEST_CREDIT: u32 = 10;
 /// What a DATA frame to the client earns: two window updates and a ping that measures the round trip.
-const DATA_OUT_EARNS: u32 = 3;
-/// What a DATA frame from the client earns, if it carries as much as [`REAL_DATA`].
-const DATA_IN_EARNS: u32 = 1;
+const DATA_OUT_CREDIT: u32 = 3;
+/// What a DATA frame from the client earns, if it carries as much as [`MIN_CREDITED_DATA`].
+const DATA_IN_CREDIT: u32 = 1;
 /// Bytes from which on a DATA frame is worth its header.
-const REAL_DATA: u32 = 256;
+const MIN_CREDITED_DATA: u32 = 256;
 /// Requests that a client may begin and take back before an answer, at once and each second: a proxy in front
 /// of many impatient people does so, at most as often as they click (CVE-2023-44487).
 const RESET_BURST: u32 = 1_000;
@@ -50,11 +50,11 @@ pub(crate) enum Code {
 
 /// The watch on one connection.
 #[derive(Debug)]
-pub(crate) struct Watch {
-    inbound: Frames,
-    outbound: Frames,
-    control: Budget,
-    resets: Budget,
+pub(crate) struct FrameMonitor {
+    inbound: FrameScanner,
+    outbound: FrameScanner,
+    control: TokenBucket,
+    resets: TokenBucket,
     /// Streams with a request that was not answered to its end.
     open: HashSet<u32>,
     last_stream: u32,
@@ -71,14 +71,14 @@ struct Frame {
     stream: u32,
 }
 
-impl Watch {
-    pub(crate) fn new() -> Watch {
-        Watch {
+impl FrameMonitor {
+    pub(crate) fn new() -> FrameMonitor {
+        FrameMonitor {
             // The preface comes before a client's first frame, and is none.
-            inbound: Frames { skip: PREFACE.len() as u32, ..Frames::default() },
-            outbound: Frames::default(),
-            control: Budget::new(CONTROL_BURST, CONTROL_PER_SECOND),
-            resets: Budget::new(RESET_BURST, RESETS_PER_SECOND),
+            inbound: FrameScanner { skip: PREFACE.len() as u32, ..FrameScanner::default() },
+            outbound: FrameScanner::default(),
+            control: TokenBucket::new(CONTROL_BURST, CONTROL_PER_SECOND),
+            resets: TokenBucket::new(RESET_BURST, RESETS_PER_SECOND),
             open: HashSet::new(),
             last_stream: 0,
             block: None,
@@ -87,31 +87,31 @@ impl Watch {
 
     /// Takes note of bytes from the client. An error says which flood it is.
     pub(crate) fn read(&mut self, bytes: &[u8]) -> Result<(), Reason> {
-        let Watch { inbound, control, resets, open, last_stream, block, .. } = self;
-        let mut verdict = Ok(());
+        let FrameMonitor { inbound, control, resets, open, last_stream, block, .. } = self;
+        let mut result = Ok(());
         inbound.feed(bytes, |frame| {
-            let mut spend = |budget: &mut Budget, reason| {
-                if verdict.is_ok() && !budget.take() {
-                    verdict = Err(reason);
+            let mut spend = |budget: &mut TokenBucket, reason| {
+                if result.is_ok() && !budget.take() {
+                    result = Err(reason);
                 }
             };
-            let whole = frame.flags & END_HEADERS != 0;
+            let end_headers = frame.flags & END_HEADERS != 0;
             match frame.kind {
-                DATA if frame.len >= REAL_DATA => control.give(DATA_IN_EARNS),
+                DATA if frame.len >= MIN_CREDITED_DATA => control.refill(DATA_IN_CREDIT),
                 // A small piece (an event, a keystroke) is free. An empty one that ends nothing costs, below.
                 DATA if frame.len > 0 || frame.flags & END_STREAM != 0 => {}
                 HEADERS if frame.stream > *last_stream => {
                     *last_stream = frame.stream;
                     open.insert(frame.stream);
-                    control.give(REQUEST_EARNS);
-                    *block = (!whole).then(Instant::now);
+                    control.refill(REQUEST_CREDIT);
+                    *block = (!end_headers).then(Instant::now);
                 }
                 HEADERS => {
-                    *block = (!whole).then(Instant::now);
+                    *block = (!end_headers).then(Instant::now);
                     spend(control, Reason::ControlFlood);
                 }
                 CONTINUATION => {
-                    if whole {
+                    if end_headers {
                         *block = None;
                     }
                     spend(control, Reason::ControlFlood);
@@ -120,17 +120,17 @@ impl Watch {
                 _ => spend(control, Reason::ControlFlood),
             }
         });
-        verdict
+        result
     }
 
     /// Takes note of bytes to the client.
     pub(crate) fn wrote(&mut self, bytes: &[u8]) {
-        let Watch { outbound, control, resets, open, .. } = self;
+        let FrameMonitor { outbound, control, resets, open, .. } = self;
         outbound.feed(bytes, |frame| {
             match frame.kind {
-                DATA if frame.len > 0 => control.give(DATA_OUT_EARNS),
+                DATA if frame.len > 0 => control.refill(DATA_OUT_CREDIT),
                 // Answered: only requests that are taken back before their answer make the attack.
-                HEADERS => resets.give(1),
+                HEADERS => resets.refill(1),
                 _ => {}
             }
             let ends = matches!(frame.kind, DATA | HEADERS) && frame.flags & END_STREAM != 0;
@@ -141,7 +141,7 @@ impl Watch {
     }
 
     /// Has the client asked for anything yet?
-    pub(crate) fn has_begun(&self) -> bool {
+    pub(crate) fn has_request(&self) -> bool {
         self.last_stream > 0
     }
 
@@ -151,38 +151,38 @@ impl Watch {
     }
 
     /// Since when the rest of a header block is awaited. Returns `None` when none is.
-    pub(crate) fn half_a_head(&self) -> Option<Instant> {
+    pub(crate) fn partial_head_since(&self) -> Option<Instant> {
         self.block
     }
 
     /// The frame that tells the client to go. Returns `None` in the middle of another frame, where it cannot be
     /// written.
-    pub(crate) fn goaway(&self, code: Code, words: &str) -> Option<Vec<u8>> {
+    pub(crate) fn goaway(&self, code: Code, debug_data: &str) -> Option<Vec<u8>> {
         if !self.outbound.at_boundary() {
             return None;
         }
-        let len = 8 + words.len() as u32;
+        let len = 8 + debug_data.len() as u32;
         let mut frame = Vec::with_capacity(HEADER_LEN + len as usize);
         frame.extend_from_slice(&len.to_be_bytes()[1..]);
         // GOAWAY, no flags, stream 0 (RFC 9113, section 6.8).
         frame.extend_from_slice(&[7, 0, 0, 0, 0, 0]);
         frame.extend_from_slice(&self.last_stream.to_be_bytes());
         frame.extend_from_slice(&(code as u32).to_be_bytes());
-        frame.extend_from_slice(words.as_bytes());
+        frame.extend_from_slice(debug_data.as_bytes());
         Some(frame)
     }
 }
 
 /// Finds frame headers in a stream of bytes, however it is cut.
 #[derive(Debug, Default)]
-struct Frames {
+struct FrameScanner {
     /// Bytes of a payload still to come.
     skip: u32,
     header: [u8; HEADER_LEN],
     have: usize,
 }
 
-impl Frames {
+impl FrameScanner {
     fn feed(&mut self, mut bytes: &[u8], mut frame: impl FnMut(Frame)) {
         while !bytes.is_empty() {
             if self.skip > 0 {
@@ -212,19 +212,19 @@ impl Frames {
 
 /// So many at once, so many a second, and what is earned.
 #[derive(Debug)]
-struct Budget {
+struct TokenBucket {
     left: u32,
     max: u32,
     per_second: u32,
     filled: Instant,
 }
 
-impl Budget {
-    fn new(max: u32, per_second: u32) -> Budget {
-        Budget { left: max, max, per_second, filled: Instant::now() }
+impl TokenBucket {
+    fn new(max: u32, per_second: u32) -> TokenBucket {
+        TokenBucket { left: max, max, per_second, filled: Instant::now() }
     }
 
-    fn give(&mut self, earned: u32) {
+    fn refill(&mut self, earned: u32) {
         self.left = self.left.saturating_add(earned).min(self.max);
     }
 
@@ -238,7 +238,7 @@ impl Budget {
                 return false;
             }
             self.filled = now;
-            self.give(u32::try_from(earned).unwrap_or(u32::MAX));
+            self.refill(u32::try_from(earned).unwrap_or(u32::MAX));
         }
         self.left -= 1;
         true
@@ -254,104 +254,104 @@ mod tests {
 
     use super::*;
 
-    fn begun() -> Watch {
-        let mut watch = Watch::new();
-        watch.read(PREFACE).unwrap();
-        watch.read(&frame(4, 0, 0, &[])).unwrap();
-        watch
+    fn begun() -> FrameMonitor {
+        let mut monitor = FrameMonitor::new();
+        monitor.read(PREFACE).unwrap();
+        monitor.read(&frame(4, 0, 0, &[])).unwrap();
+        monitor
     }
 
-    fn first_refused(watch: &mut Watch, frame: &[u8]) -> Option<(usize, Reason)> {
-        (0..100_000).find_map(|n| watch.read(frame).err().map(|reason| (n, reason)))
+    fn first_rejected(monitor: &mut FrameMonitor, frame: &[u8]) -> Option<(usize, Reason)> {
+        (0..100_000).find_map(|n| monitor.read(frame).err().map(|reason| (n, reason)))
     }
 
     #[tokio::test(start_paused = true)]
-    async fn floods_of_every_control_frame_are_cut() {
+    async fn floods_of_every_control_frame_are_rejected() {
         for kind in [2, 4, PING, 8, 0x10, 0xfe] {
-            let cut = first_refused(&mut begun(), &frame(kind, 0, 0, &[0; 8]));
-            assert_eq!(cut, Some((CONTROL_BURST as usize - 1, Reason::ControlFlood)), "frame type {kind}");
+            let rejected = first_rejected(&mut begun(), &frame(kind, 0, 0, &[0; 8]));
+            assert_eq!(rejected, Some((CONTROL_BURST as usize - 1, Reason::ControlFlood)), "frame type {kind}");
         }
-        let mut watch = begun();
-        watch.read(&frame(HEADERS, END_HEADERS, 1, b"x")).unwrap();
-        let (n, reason) = first_refused(&mut watch, &frame(DATA, 0, 1, &[])).unwrap();
+        let mut monitor = begun();
+        monitor.read(&frame(HEADERS, END_HEADERS, 1, b"x")).unwrap();
+        let (n, reason) = first_rejected(&mut monitor, &frame(DATA, 0, 1, &[])).unwrap();
         assert!(n <= CONTROL_BURST as usize && reason == Reason::ControlFlood, "empty DATA");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_busy_client_and_a_patient_one_earn_their_control_frames() {
-        let mut watch = begun();
+    async fn traffic_and_time_refill_the_control_budget() {
+        let mut monitor = begun();
         for n in 0..10_000u32 {
-            watch.read(&frame(HEADERS, END_HEADERS | END_STREAM, 2 * n + 1, b"x")).unwrap();
+            monitor.read(&frame(HEADERS, END_HEADERS | END_STREAM, 2 * n + 1, b"x")).unwrap();
             for _ in 0..5 {
-                watch.read(&frame(8, 0, 0, &[0; 4])).unwrap();
+                monitor.read(&frame(8, 0, 0, &[0; 4])).unwrap();
             }
-            watch.wrote(&frame(HEADERS, END_HEADERS | END_STREAM, 2 * n + 1, b"x"));
+            monitor.wrote(&frame(HEADERS, END_HEADERS | END_STREAM, 2 * n + 1, b"x"));
         }
         // A large download: two window updates for each DATA frame.
         for _ in 0..10_000 {
-            watch.wrote(&frame(DATA, 0, 20_001, &[0; 64]));
-            watch.read(&frame(8, 0, 0, &[0; 4])).unwrap();
-            watch.read(&frame(8, 0, 20_001, &[0; 4])).unwrap();
+            monitor.wrote(&frame(DATA, 0, 20_001, &[0; 64]));
+            monitor.read(&frame(8, 0, 0, &[0; 4])).unwrap();
+            monitor.read(&frame(8, 0, 20_001, &[0; 4])).unwrap();
         }
-        let mut patient = begun();
+        let mut slow = begun();
         for _ in 0..10_000 {
             tokio::time::advance(Duration::from_millis(100)).await;
-            patient.read(&frame(PING, 0, 0, &[0; 8])).unwrap();
+            slow.read(&frame(PING, 0, 0, &[0; 8])).unwrap();
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn rapid_resets_are_cut_and_honest_ones_cost_nothing() {
-        let mut watch = begun();
+    async fn rapid_resets_are_rejected_and_resets_after_a_response_are_free() {
+        let mut monitor = begun();
         let pair = |n: u32| {
             let mut both = frame(HEADERS, END_HEADERS, 2 * n + 1, b"x");
             both.extend(frame(RST_STREAM, 0, 2 * n + 1, &[0; 4]));
             both
         };
-        let cut = (0..100_000).find_map(|n| watch.read(&pair(n)).err().map(|reason| (n, reason)));
-        assert_eq!(cut, Some((RESET_BURST, Reason::ResetFlood)));
+        let rejected = (0..100_000).find_map(|n| monitor.read(&pair(n)).err().map(|reason| (n, reason)));
+        assert_eq!(rejected, Some((RESET_BURST, Reason::ResetFlood)));
         // Answered to its end, or begun to be: nobody's loss.
-        let mut watch = begun();
+        let mut monitor = begun();
         for n in 0..50_000 {
-            watch.read(&frame(HEADERS, END_HEADERS, 2 * n + 1, b"x")).unwrap();
-            watch.wrote(&frame(HEADERS, END_HEADERS, 2 * n + 1, b"x"));
-            watch.read(&frame(RST_STREAM, 0, 2 * n + 1, &[0; 4])).unwrap();
+            monitor.read(&frame(HEADERS, END_HEADERS, 2 * n + 1, b"x")).unwrap();
+            monitor.wrote(&frame(HEADERS, END_HEADERS, 2 * n + 1, b"x"));
+            monitor.read(&frame(RST_STREAM, 0, 2 * n + 1, &[0; 4])).unwrap();
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn frames_are_found_however_the_bytes_are_cut() {
+    async fn frames_are_found_across_chunk_boundaries() {
         let mut bytes = PREFACE.to_vec();
         bytes.extend(frame(4, 0, 0, &[0; 6]));
         bytes.extend(frame(HEADERS, 0, 1, &[7; 300]));
         bytes.extend(frame(CONTINUATION, END_HEADERS, 1, &[7; 3]));
         for at in 1..40 {
-            let mut watch = Watch::new();
-            for piece in bytes.chunks(at) {
-                watch.read(piece).unwrap();
+            let mut monitor = FrameMonitor::new();
+            for chunk in bytes.chunks(at) {
+                monitor.read(chunk).unwrap();
             }
-            assert!(watch.has_begun() && !watch.is_idle() && watch.half_a_head().is_none());
-            assert_eq!(watch.control.left, CONTROL_BURST - 1, "in pieces of {at}");
-            watch.wrote(&frame(HEADERS, END_HEADERS, 1, b"abc"));
+            assert!(monitor.has_request() && !monitor.is_idle() && monitor.partial_head_since().is_none());
+            assert_eq!(monitor.control.left, CONTROL_BURST - 1, "in pieces of {at}");
+            monitor.wrote(&frame(HEADERS, END_HEADERS, 1, b"abc"));
             let (first, rest) = (frame(DATA, END_STREAM, 1, b"abc"), 10);
-            watch.wrote(&first[..rest]);
-            assert_eq!(watch.goaway(Code::NoError, ""), None, "in the middle of a frame");
-            watch.wrote(&first[rest..]);
-            assert!(watch.is_idle());
-            let goaway = watch.goaway(Code::EnhanceYourCalm, "calm").unwrap();
+            monitor.wrote(&first[..rest]);
+            assert_eq!(monitor.goaway(Code::NoError, ""), None, "in the middle of a frame");
+            monitor.wrote(&first[rest..]);
+            assert!(monitor.is_idle());
+            let goaway = monitor.goaway(Code::EnhanceYourCalm, "calm").unwrap();
             assert_eq!(goaway, frame(7, 0, 0, b"\0\0\0\x01\0\0\0\x0bcalm"));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn half_a_head_is_known_until_its_end() {
-        let mut watch = begun();
-        watch.read(&frame(HEADERS, 0, 1, b"x")).unwrap();
-        let since = watch.half_a_head().unwrap();
+    async fn a_partial_head_is_tracked_until_end_headers() {
+        let mut monitor = begun();
+        monitor.read(&frame(HEADERS, 0, 1, b"x")).unwrap();
+        let since = monitor.partial_head_since().unwrap();
         tokio::time::advance(Duration::from_secs(5)).await;
-        watch.read(&frame(CONTINUATION, 0, 1, b"x")).unwrap();
-        assert_eq!(watch.half_a_head(), Some(since), "more of it does not start the clock anew");
-        watch.read(&frame(CONTINUATION, END_HEADERS, 1, b"x")).unwrap();
-        assert_eq!(watch.half_a_head(), None);
+        monitor.read(&frame(CONTINUATION, 0, 1, b"x")).unwrap();
+        assert_eq!(monitor.partial_head_since(), Some(since), "more of it does not start the clock anew");
+        monitor.read(&frame(CONTINUATION, END_HEADERS, 1, b"x")).unwrap();
+        assert_eq!(monitor.partial_head_since(), None);
     }
 }

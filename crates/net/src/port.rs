@@ -19,17 +19,17 @@ use crate::limiter::{Limiter, LimiterConfig, Permit};
 use crate::stats::{Counts, Reason};
 
 /// After the system refused a connection: out of descriptors or memory, which the next moment does not change.
-const FIRST_NAP: Duration = Duration::from_millis(50);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 /// The nap doubles up to this.
-const LONGEST_NAP: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// Refused clients that are waited for, so that they read why; more are closed at once.
-const MOST_REFUSALS: usize = 64;
+const MAX_LINGERING_REJECTIONS: usize = 64;
 /// Connections taken from the kernel's queue when a port closes: as many as the queue holds.
-const MOST_LEFT_OVER: usize = 4096;
+const MAX_BACKLOG: usize = 4096;
 /// How long a refused client has to read why.
-const REFUSAL_LINGER: Duration = Duration::from_secs(1);
+const REJECTION_LINGER: Duration = Duration::from_secs(1);
 /// How many bytes it may send meanwhile: what was on its way.
-const REFUSAL_BYTES: u64 = 64 << 10;
+const REJECTION_LINGER_BYTES: u64 = 64 << 10;
 
 /// The answers to clients that get no place. On a port with TLS they get none: it would cost a handshake.
 #[derive(Debug, Clone, Copy, Default)]
@@ -79,19 +79,19 @@ impl From<Handle> for Placement {
 #[derive(Clone)]
 pub struct Port {
     limiter: Arc<Limiter>,
-    refusals: Rejections,
-    refusing: Arc<AtomicUsize>,
+    rejections: Rejections,
+    rejecting: Arc<AtomicUsize>,
     accepting: CancellationToken,
     tasks: TaskTracker,
 }
 
 impl Port {
     /// A port that accepts nothing yet.
-    pub fn new(limits: LimiterConfig, counts: Arc<Counts>, refusals: Rejections) -> Port {
+    pub fn new(limits: LimiterConfig, counts: Arc<Counts>, rejections: Rejections) -> Port {
         Port {
             limiter: Limiter::new(limits, counts),
-            refusals,
-            refusing: Arc::default(),
+            rejections,
+            rejecting: Arc::default(),
             accepting: CancellationToken::new(),
             tasks: TaskTracker::new(),
         }
@@ -149,7 +149,7 @@ impl Port {
 
     /// Cuts every connection, whatever it does. Returns how many. Each ends when its thread comes round next.
     pub fn cut(&self) -> usize {
-        self.limiter.cut_all()
+        self.limiter.abort_all()
     }
 
     /// Closes the port and waits for its connections to end, until `deadline`. Then it cuts them. Returns how
@@ -161,9 +161,9 @@ impl Port {
         if tokio::time::timeout_at(deadline, self.tasks.wait()).await.is_ok() {
             return 0;
         }
-        let cut = self.cut();
-        let _ = timeout(LONGEST_NAP, self.tasks.wait()).await;
-        cut
+        let aborted = self.cut();
+        let _ = timeout(MAX_BACKOFF, self.tasks.wait()).await;
+        aborted
     }
 
     async fn run<S, F>(&self, listener: TcpListener, at: impl Fn(IpAddr) -> Placement, serve: Arc<S>)
@@ -171,44 +171,44 @@ impl Port {
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let mut nap = FIRST_NAP;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             let next = async {
-                self.limiter.settle().await;
+                self.limiter.wait_for_evictions().await;
                 listener.accept().await
             };
             let accepted = tokio::select! {
                 accepted = next => accepted,
-                () = self.accepting.cancelled() => return self.finish(&listener, &at, &serve).await,
+                () = self.accepting.cancelled() => return self.accept_backlog(&listener, &at, &serve).await,
             };
             match accepted {
                 Ok((stream, from)) => {
-                    nap = FIRST_NAP;
+                    backoff = INITIAL_BACKOFF;
                     self.admit(stream, from, &at, &serve);
                 }
                 // The client left before it was accepted.
-                Err(e) if is_clients(&e) => {}
+                Err(e) if is_connection_error(&e) => {}
                 Err(e) => {
                     self.counts().record(Reason::AcceptFailed, &e);
                     // Most likely the process is out of descriptors: idle connections give theirs.
                     self.limiter.evict();
                     tokio::select! {
-                        () = tokio::time::sleep(nap) => {}
+                        () = tokio::time::sleep(backoff) => {}
                         () = self.accepting.cancelled() => return,
                     }
-                    nap = (2 * nap).min(LONGEST_NAP);
+                    backoff = (2 * backoff).min(MAX_BACKOFF);
                 }
             }
         }
     }
 
     /// Takes the clients that were connected before the port closed: closing the listener would reset them.
-    async fn finish<S, F>(&self, listener: &TcpListener, at: &impl Fn(IpAddr) -> Placement, serve: &Arc<S>)
+    async fn accept_backlog<S, F>(&self, listener: &TcpListener, at: &impl Fn(IpAddr) -> Placement, serve: &Arc<S>)
     where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        for _ in 0..MOST_LEFT_OVER {
+        for _ in 0..MAX_BACKLOG {
             let next = poll_fn(|cx| match listener.poll_accept(cx) {
                 Poll::Ready(Ok(accepted)) => Poll::Ready(Some(accepted)),
                 Poll::Ready(Err(_)) | Poll::Pending => Poll::Ready(None),
@@ -232,7 +232,7 @@ impl Port {
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         let permit = match self.limiter.enter(from) {
             Ok(permit) => permit,
-            Err(reason) => return self.refuse(stream, from, reason),
+            Err(reason) => return self.reject(stream, from, reason),
         };
         // It fails only on a connection that is gone already.
         let _ = stream.set_nodelay(true);
@@ -256,28 +256,28 @@ impl Port {
             };
             self.tasks.spawn_on(moved, &to)
         };
-        watch.served_by(task.abort_handle());
+        watch.set_initial_task(task.abort_handle());
     }
 
     /// Says why there is no place, and lets the client read it: with bytes of its own unread, closing at once
     /// would take the answer back (RFC 9112, section 9.6).
-    fn refuse(&self, mut stream: TcpStream, from: SocketAddr, reason: Reason) {
+    fn reject(&self, mut stream: TcpStream, from: SocketAddr, reason: Reason) {
         self.counts().record(reason, &from.ip());
-        let words = if reason == Reason::Full { self.refusals.full } else { self.refusals.share };
-        if words.is_empty() || self.refusing.load(Relaxed) >= MOST_REFUSALS {
+        let response = if reason == Reason::Full { self.rejections.full } else { self.rejections.share };
+        if response.is_empty() || self.rejecting.load(Relaxed) >= MAX_LINGERING_REJECTIONS {
             return;
         }
         // Two that come at once may both be the last: one too many does no harm.
-        self.refusing.fetch_add(1, Relaxed);
-        let refusing = self.refusing.clone();
+        self.rejecting.fetch_add(1, Relaxed);
+        let rejecting = self.rejecting.clone();
         self.tasks.spawn(async move {
-            let told = async {
-                stream.write_all(words).await?;
+            let respond = async {
+                stream.write_all(response).await?;
                 stream.shutdown().await?;
-                tokio::io::copy(&mut stream.take(REFUSAL_BYTES), &mut tokio::io::sink()).await
+                tokio::io::copy(&mut stream.take(REJECTION_LINGER_BYTES), &mut tokio::io::sink()).await
             };
-            let _ = timeout(REFUSAL_LINGER, told).await;
-            refusing.fetch_sub(1, Relaxed);
+            let _ = timeout(REJECTION_LINGER, respond).await;
+            rejecting.fetch_sub(1, Relaxed);
         });
     }
 }
@@ -290,7 +290,7 @@ pub fn is_transient(error: &std::io::Error) -> bool {
 }
 
 /// Is it an error of one connection, not of the listener (accept(2))?
-fn is_clients(e: &std::io::Error) -> bool {
+fn is_connection_error(e: &std::io::Error) -> bool {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
     matches!(e.kind(), ConnectionAborted | ConnectionReset | Interrupted)
 }
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_without_a_place_reads_why() {
+    async fn a_rejected_client_receives_the_response() {
         let (port, addr) = port(1);
         let mut served = Vec::new();
         // One more than allowed may get in: see `Limiter::enter`.
@@ -334,24 +334,24 @@ mod tests {
             served.push(client);
         }
         let mut refused = TcpStream::connect(addr).await.unwrap();
-        let mut words = String::new();
-        refused.read_to_string(&mut words).await.unwrap();
-        assert_eq!(words, "full");
+        let mut response = String::new();
+        refused.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response, "full");
         assert!(echoed(&mut served[0]).await);
         assert_eq!(port.counts().of(Reason::Full), 1);
     }
 
     #[tokio::test]
-    async fn drain_waits_for_those_who_go_and_cuts_who_stays() {
+    async fn drain_aborts_connections_still_open_at_the_deadline() {
         let (port, addr) = port(8);
-        let mut goes = TcpStream::connect(addr).await.unwrap();
+        let mut closes = TcpStream::connect(addr).await.unwrap();
         let mut stays = TcpStream::connect(addr).await.unwrap();
-        assert!(echoed(&mut goes).await && echoed(&mut stays).await);
+        assert!(echoed(&mut closes).await && echoed(&mut stays).await);
         let drained = tokio::spawn({
             let port = port.clone();
             async move { port.drain(Instant::now() + Duration::from_millis(300)).await }
         });
-        drop(goes);
+        drop(closes);
         assert_eq!(drained.await.unwrap(), 1);
         assert!(!echoed(&mut stays).await);
         assert!(TcpStream::connect(addr).await.is_err(), "nobody listens any more");

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 /// says no goodbye, and an idle WebSocket would keep its places for ever.
 pub const SILENCE: Duration = Duration::from_secs(60);
 /// How often it asks then. After nine unanswered probes (Linux) the connection has ended.
-const PROBES: Duration = Duration::from_secs(15);
+const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 /// Bytes that wait unsent after [`limit_unsent`]: what Linux sends in one go. With less, fast uploads measured slower.
 const MAX_UNSENT: u32 = 64 << 10;
 
@@ -19,11 +19,11 @@ const MAX_UNSENT: u32 = 64 << 10;
 ///
 /// # Errors
 /// If the system does not let us.
-pub fn set_keepalive<'s, S>(socket: &'s S, silence: Duration) -> Result<()>
+pub fn set_keepalive<'s, S>(socket: &'s S, idle: Duration) -> Result<()>
 where
     SockRef<'s>: From<&'s S>,
 {
-    SockRef::from(socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(silence).with_interval(PROBES))
+    SockRef::from(socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(idle).with_interval(PROBE_INTERVAL))
 }
 
 /// Has the system reset a connection that is closed before its end was said, also when this process is killed: of bytes that
@@ -51,12 +51,12 @@ mod tests {
     use crate::dial::connect;
 
     #[tokio::test]
-    async fn a_shared_connection_takes_little_that_it_cannot_send() {
-        let deaf = tokio::net::TcpSocket::new_v4().unwrap();
-        deaf.set_recv_buffer_size(4 << 10).unwrap();
-        deaf.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let deaf = deaf.listen(1).unwrap();
-        let stream = connect([deaf.local_addr().unwrap()], None).await.unwrap();
+    async fn limit_unsent_bounds_the_send_queue() {
+        let unread = tokio::net::TcpSocket::new_v4().unwrap();
+        unread.set_recv_buffer_size(4 << 10).unwrap();
+        unread.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let unread = unread.listen(1).unwrap();
+        let stream = connect([unread.local_addr().unwrap()], None).await.unwrap();
         limit_unsent(&stream);
         let taken: usize = std::iter::from_fn(|| stream.try_write(&[0; 4 << 10]).ok()).sum();
         assert!((1..=2 * MAX_UNSENT as usize).contains(&taken), "{taken} bytes");

@@ -105,9 +105,9 @@ pub struct Counts {
 struct Row {
     count: AtomicU64,
     /// The count at the last log line.
-    told: AtomicU64,
+    logged: AtomicU64,
     /// When that was, milliseconds after [`Counts::started`], plus 1. 0: never.
-    told_at: AtomicU64,
+    logged_at: AtomicU64,
 }
 
 impl Counts {
@@ -168,12 +168,12 @@ impl Counts {
             return None;
         }
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
-        let last = row.told_at.load(Relaxed);
+        let last = row.logged_at.load(Relaxed);
         let due = last == 0 || now.saturating_sub(last) >= LOG_EVERY.as_millis() as u64;
         // The loser of a race between two threads leaves the line to the winner.
-        (due && row.told_at.compare_exchange(last, now, Relaxed, Relaxed).is_ok())
+        (due && row.logged_at.compare_exchange(last, now, Relaxed, Relaxed).is_ok())
             // A later line may have told of more already.
-            .then(|| count - row.told.swap(count, Relaxed).min(count))
+            .then(|| count - row.logged.swap(count, Relaxed).min(count))
     }
 
     fn row(&self, reason: Reason) -> &Row {

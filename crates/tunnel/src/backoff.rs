@@ -8,15 +8,15 @@ use rand::Rng as _;
 /// agents which lost the same node do not come back in step.
 #[derive(Debug, Clone)]
 pub struct Backoff {
-    first: Duration,
-    longest: Duration,
+    initial: Duration,
+    max: Duration,
     bound: Duration,
 }
 
 impl Backoff {
     /// Bounds double from `first` to `longest`.
-    pub fn new(first: Duration, longest: Duration) -> Self {
-        Backoff { first, longest, bound: first }
+    pub fn new(initial: Duration, max: Duration) -> Self {
+        Backoff { initial, max, bound: initial }
     }
 
     /// An agent's: 100 ms doubling to 15 s.
@@ -27,13 +27,13 @@ impl Backoff {
     /// How long to wait now. The bound of the pause after it is twice as long, at most `longest`.
     pub fn pause(&mut self) -> Duration {
         let pause = self.bound.mul_f64(rand::rng().random());
-        self.bound = (self.bound * 2).min(self.longest);
+        self.bound = (self.bound * 2).min(self.max);
         pause
     }
 
     /// After a success: the next pause is bounded by `first` again.
     pub fn reset(&mut self) {
-        self.bound = self.first;
+        self.bound = self.initial;
     }
 }
 
@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_double_to_the_longest_and_reset() {
+    fn bound_doubles_up_to_max_and_resets() {
         let mut backoff = Backoff::agent();
         for bound in [100, 200, 400, 800, 1600, 3200, 6400, 12_800, 15_000, 15_000] {
             assert_eq!(backoff.bound, Duration::from_millis(bound));

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn where_clients_reach_an_endpoint_is_left_out_where_nobody_knows() {
+    fn listening_omits_unknown_urls() {
         let bare = Message::Listening { id: 1, url: None, proxy: None };
         let json = r#"{"type":"listening","id":1}"#;
         assert_eq!(serde_json::to_string(&bare).unwrap(), json, "as earlier versions say it");
@@ -222,16 +222,16 @@ mod tests {
     }
 
     #[test]
-    fn the_health_of_a_listener_is_news_that_earlier_versions_can_read() {
-        let news = Message::Health { inflight: 0, id: Some(1), healthy: Some(false) };
+    fn health_is_compatible_with_earlier_versions() {
+        let update = Message::Health { inflight: 0, id: Some(1), healthy: Some(false) };
         let json = r#"{"type":"health","inflight":0,"id":1,"healthy":false}"#;
-        assert_eq!(serde_json::to_string(&news).unwrap(), json);
+        assert_eq!(serde_json::to_string(&update).unwrap(), json);
         let old = Message::Health { inflight: 3, id: None, healthy: None };
         assert_eq!(serde_json::from_str::<Message>(r#"{"type":"health","inflight":3}"#).unwrap(), old);
     }
 
     #[test]
-    fn a_type_of_a_later_version_is_unknown_not_an_error() {
+    fn unknown_message_type_is_not_an_error() {
         let json = r#"{"type":"resize","by":[1,2],"more":{"x":1}}"#;
         assert_eq!(serde_json::from_str::<Message>(json).unwrap(), Message::Unknown);
     }
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_of_a_line_is_looked_at_once() {
+    fn each_byte_is_scanned_once() {
         let mut lines = Lines::default();
         for _ in 0..MAX_CONTROL_LINE {
             lines.extend(b"x");
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn no_room_is_kept_once_all_lines_are_read() {
+    fn buffer_is_freed_once_all_lines_are_read() {
         let mut lines = Lines::default();
         lines.extend(&b"{}\n".repeat(1_000));
         assert_eq!(std::iter::from_fn(|| lines.take().unwrap()).count(), 1_000);

@@ -14,13 +14,13 @@ pub fn endpoint_name(input: &[u8]) {
     let Ok(name) = std::str::from_utf8(input) else { return };
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._~-".contains(&byte);
     let itself = name.strip_prefix("*.").unwrap_or(name);
-    let right = name.len() <= 128 && !itself.is_empty() && itself.bytes().all(allowed);
+    let valid = name.len() <= 128 && !itself.is_empty() && itself.bytes().all(allowed);
     match name.parse::<EndpointId>() {
-        Ok(id) => assert!(right && id.as_str() == name, "{name:?} is no endpoint"),
-        Err(_) => assert!(!right, "{name:?} is an endpoint"),
+        Ok(id) => assert!(valid && id.as_str() == name, "{name:?} is no endpoint"),
+        Err(_) => assert!(!valid, "{name:?} is an endpoint"),
     }
     let json = serde_json::to_string(name).expect("text can be written");
-    assert_eq!(serde_json::from_str::<EndpointId>(&json).is_ok(), right, "the same from JSON");
+    assert_eq!(serde_json::from_str::<EndpointId>(&json).is_ok(), valid, "the same from JSON");
 }
 
 /// After the header rules, nothing of the hop a message came over is left, and applying them again changes nothing.
@@ -29,8 +29,8 @@ pub fn header_rules(input: &[u8]) {
     let mut clean = fields.clone();
     headers::strip(&mut clean);
     headers::join_cookies(&mut clean);
-    let gone = [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE, header::CONTENT_LENGTH];
-    for name in gone.iter().chain(&headers::PRIVATE) {
+    let stripped = [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE, header::CONTENT_LENGTH];
+    for name in stripped.iter().chain(&headers::PRIVATE) {
         assert!(!clean.contains_key(name), "{name} is left");
     }
     assert!(clean.get_all(header::TE).iter().all(|value| value == "trailers"));
@@ -44,11 +44,11 @@ pub fn header_rules(input: &[u8]) {
         assert!(connection.is_none_or(|value| value == "upgrade"));
     }
     if let Ok(Some(length)) = framing::content_length(&fields) {
-        let words =
+        let tokens =
             fields.get_all(header::CONTENT_LENGTH).iter().flat_map(|v| v.as_bytes().split(|b| *b == b','));
-        for word in words {
-            let word = std::str::from_utf8(word.trim_ascii()).expect("digits are text");
-            assert!(word.trim_start_matches('0') == length.to_string().trim_start_matches('0'), "{word}");
+        for token in tokens {
+            let token = std::str::from_utf8(token.trim_ascii()).expect("digits are text");
+            assert!(token.trim_start_matches('0') == length.to_string().trim_start_matches('0'), "{token}");
         }
     }
     if let Some(names) = headers::announced_trailers(&fields) {
@@ -65,21 +65,21 @@ pub fn header_rules(input: &[u8]) {
 /// A handshake is taken only with an upgrade asked for, and its answer names the same protocol.
 pub fn handshake(input: &[u8]) {
     let (line, rest) = input.split_at(input.iter().position(|b| *b == b'\n').unwrap_or(input.len()));
-    let mut words = line.split(|b| *b == b' ');
-    let method = Method::from_bytes(words.next().unwrap_or_default()).unwrap_or(Method::GET);
-    let Ok(uri) = http::Uri::try_from(words.next().unwrap_or_default()) else { return };
+    let mut tokens = line.split(|b| *b == b' ');
+    let method = Method::from_bytes(tokens.next().unwrap_or_default()).unwrap_or(Method::GET);
+    let Ok(uri) = http::Uri::try_from(tokens.next().unwrap_or_default()) else { return };
     let mut request = Request::new(());
     *request.method_mut() = method;
     *request.uri_mut() = uri;
     *request.headers_mut() = fields(rest);
     let Ok(kind) = handshake::requested(&request) else { return };
     assert_eq!((request.method(), request.uri().path()), (&Method::GET, handshake::TUNNEL_PATH));
-    let answer = handshake::accepted(kind, request.headers(), "node");
-    let upgrade = answer.get(header::UPGRADE).and_then(|value| value.to_str().ok());
+    let response = handshake::accepted(kind, request.headers(), "node");
+    let upgrade = response.get(header::UPGRADE).and_then(|value| value.to_str().ok());
     match kind {
         Upgrade::Tunnel => assert_eq!(upgrade, Some(handshake::UPGRADE_TOKEN)),
         Upgrade::WebSocket => {
-            assert!(upgrade == Some("websocket") && answer.contains_key("sec-websocket-accept"))
+            assert!(upgrade == Some("websocket") && response.contains_key("sec-websocket-accept"))
         }
     }
 }
@@ -87,11 +87,11 @@ pub fn handshake(input: &[u8]) {
 /// Control lines are the same however they are cut into pieces, and a message is what it was after it is written.
 pub fn control_lines(input: &[u8]) {
     let Some((&size, input)) = input.split_first() else { return };
-    let lines = |pieces: &mut dyn Iterator<Item = &[u8]>| {
+    let lines = |chunks: &mut dyn Iterator<Item = &[u8]>| {
         let mut buffer = Lines::default();
         let mut lines = Vec::new();
-        for piece in pieces {
-            buffer.extend(piece);
+        for chunk in chunks {
+            buffer.extend(chunk);
             while let Ok(Some(line)) = buffer.take() {
                 lines.push(line);
             }

@@ -159,8 +159,8 @@ pub fn lost_tunnels(request: &HeaderMap) -> impl Iterator<Item = (piko_wire::Nod
 
 /// Is `token` one of the comma-separated words of the header?
 pub fn lists(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
-    let words = headers.get_all(name).into_iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(','));
-    words.map(str::trim).any(|word| word.eq_ignore_ascii_case(token))
+    let tokens = headers.get_all(name).into_iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(','));
+    tokens.map(str::trim).any(|item| item.eq_ignore_ascii_case(token))
 }
 
 #[cfg(test)]
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn both_kinds_of_upgrade_are_recognised() {
+    fn both_kinds_of_upgrade_are_recognized() {
         let tunnel = get(&[("connection", "keep-alive, Upgrade"), ("upgrade", "piko-tunnel")]);
         assert_eq!(requested(&tunnel), Ok(Upgrade::Tunnel));
         let websocket = get(&[
@@ -187,12 +187,12 @@ mod tests {
             ("sec-websocket-protocol", "piko-tunnel.v1"),
         ]);
         assert_eq!(requested(&websocket), Ok(Upgrade::WebSocket));
-        let answer = accepted(Upgrade::WebSocket, websocket.headers(), "node");
-        assert_eq!(answer[header::SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        let response = accepted(Upgrade::WebSocket, websocket.headers(), "node");
+        assert_eq!(response[header::SEC_WEBSOCKET_ACCEPT], "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
     }
 
     #[test]
-    fn anything_else_is_refused_with_what_would_be_right() {
+    fn invalid_handshakes_are_refused_with_a_reason() {
         assert_eq!(requested(&get(&[("upgrade", "piko-tunnel")])), Err(Refusal::NoUpgrade));
         assert_eq!(
             requested(&get(&[("connection", "upgrade"), ("upgrade", "h2c")])),

@@ -28,13 +28,13 @@ pub const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
 /// them still are little.
 pub const START_WINDOW: u32 = 256 << 10;
 /// A stream's window when others hold nearly all a tunnel may, bytes: one frame still fits.
-pub const STREAM_FLOOR: u32 = 16 << 10;
+pub const MIN_STREAM_WINDOW: u32 = 16 << 10;
 /// A stream that holds bytes and whose reader took nothing for so long has stalled: it may be cut off
 /// when the tunnel needs room. Readers on the slowest links take a frame more often.
 pub const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// A stream whose reader took bytes within this time gets its share of the room, like one that holds some: if all readers
 /// stop at the same moment, all windows are full before they can be made smaller.
-pub const MOVES_WITHIN: Duration = Duration::from_secs(1);
+pub const ACTIVE_WITHIN: Duration = Duration::from_secs(1);
 /// Readers of byte streams (TCP, WebSocket) may pause this many times `tunnel.stall_timeout`, and clients this many times
 /// `proxy.http.write_timeout`: someone may sit before a pager, and no protocol above repeats what is lost.
 pub const BYTE_STREAM_TIMEOUT_FACTOR: u32 = 10;
@@ -46,7 +46,7 @@ pub const MAX_SMALL_FRAMES: usize = 64 << 20;
 /// then holds at most its window, however small its frames are. Copying larger ones would save nothing.
 pub const SMALL_FRAME: usize = 1 << 10;
 /// Bytes from which on joined frames are a piece of their own, so that a pile need not be copied as it grows.
-pub const JOINED_PIECE: usize = 16 << 10;
+pub const MERGED_CHUNK: usize = 16 << 10;
 /// What waits is gathered when this much was received since the last time: at most some 52,000 frames of single bytes,
 /// and as many as one turn of the connection brings. See [`GATHER_EVERY`] as well.
 pub const GATHER_AFTER: u64 = 512 << 10;

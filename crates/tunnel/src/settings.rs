@@ -54,10 +54,10 @@ impl ByteCounters {
     }
 
     /// Adds to `all` what came since the last time, which `told` remembers.
-    pub(crate) fn tell(&self, told: &ByteCounters, all: &ByteCounters) {
+    pub(crate) fn flush_into(&self, flushed: &ByteCounters, all: &ByteCounters) {
         let each = |count: fn(&ByteCounters) -> &AtomicU64| {
             let now = count(self).load(Relaxed);
-            count(all).fetch_add(now - count(told).swap(now, Relaxed), Relaxed);
+            count(all).fetch_add(now - count(flushed).swap(now, Relaxed), Relaxed);
         };
         each(|moved| &moved.received);
         each(|moved| &moved.sent);
@@ -82,7 +82,7 @@ impl From<&TunnelConfig> for Settings {
 impl Settings {
     /// The largest window of a stream: four of them fit into what the tunnel may hold.
     pub(crate) fn max_window(&self) -> u32 {
-        self.stream_window.min(self.connection_window / 4).max(limits::STREAM_FLOOR)
+        self.stream_window.min(self.connection_window / 4).max(limits::MIN_STREAM_WINDOW)
     }
 
     /// The h2 client a node (or a node's peer link) runs on a tunnel.

@@ -53,8 +53,8 @@ async fn flooded(streams: usize) -> (AgentSession<DuplexStream>, WriteHalf<Duple
 async fn tasks_of_streams_that_were_reset_do_not_pile_up() {
     let streams = limits::MAX_PENDING_RESETS - 1;
     let (mut session, _open) = flooded(streams).await;
-    let most = Arc::new(AtomicUsize::new(0));
-    let (running, seen) = (Arc::new(AtomicUsize::new(0)), most.clone());
+    let max = Arc::new(AtomicUsize::new(0));
+    let (running, seen) = (Arc::new(AtomicUsize::new(0)), max.clone());
     let accepting = tokio::spawn(async move {
         for _ in 0..streams {
             let mut incoming = session.accept().await.unwrap().unwrap();
@@ -67,8 +67,8 @@ async fn tasks_of_streams_that_were_reset_do_not_pile_up() {
         }
     });
     accepting.await.unwrap();
-    let most = most.load(SeqCst);
-    assert!(most <= 1_000, "{most} tasks at once");
+    let max = max.load(SeqCst);
+    assert!(max <= 1_000, "{max} tasks at once");
 }
 
 #[tokio::test]
@@ -86,7 +86,7 @@ async fn more_resets_at_once_than_streams_may_be_open_end_the_tunnel() {
 
 /// h2 reads on as long as there are frames. Others on the thread waited for half a second.
 #[tokio::test]
-async fn others_have_their_turns_while_a_node_sends_pings_without_end() {
+async fn a_ping_flood_does_not_starve_other_tasks() {
     let (mut session, mut write) = flooded(0).await;
     write.write_all(&frame(PING, 0, 0, &[0; 8]).repeat(100_000)).await.unwrap();
     write.write_all(&frame(HEADERS, END_HEADERS, 3, &head("GET", "/"))).await.unwrap();
@@ -103,7 +103,7 @@ async fn others_have_their_turns_while_a_node_sends_pings_without_end() {
 
 /// The session let others go first after each one: two turns of its task for every request.
 #[tokio::test(start_paused = true)]
-async fn streams_that_came_together_are_accepted_without_a_pause() {
+async fn a_batch_of_streams_is_accepted_without_yielding() {
     let (mut session, _open) = flooded(10).await;
     session.accept().await.unwrap().unwrap();
     for _ in 1..10 {

@@ -8,7 +8,7 @@ use piko_tunnel::control::Message;
 use piko_wire::Protocol;
 
 #[test]
-fn lines_of_the_last_release_mean_what_they_did() {
+fn messages_of_the_last_release_round_trip() {
     let listen = |id, name: &str, protocol| Message::Listen { id, endpoint: name.parse().unwrap(), protocol };
     let cases = [
         (

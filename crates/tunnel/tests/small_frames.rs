@@ -42,7 +42,7 @@ fn accepting(mut session: AgentSession<DuplexStream>) -> mpsc::Receiver<Incoming
 }
 
 #[tokio::test]
-async fn streams_of_single_bytes_that_nobody_reads_cost_nobody_the_tunnel() {
+async fn unread_single_byte_frames_do_not_close_the_tunnel() {
     // Each stream's window has room for as many. All together are far over h2's budget for the tunnel.
     const STREAMS: u32 = 4;
     const BYTES: usize = 200_000;
@@ -79,19 +79,19 @@ async fn streams_of_single_bytes_that_nobody_reads_cost_nobody_the_tunnel() {
     let other = incoming.recv().await.expect("the tunnel lives");
     assert_eq!(other.request.uri().path(), "/other");
     for (id, mut stream) in ids.zip(unread) {
-        let (mut bytes, mut pieces) = (Vec::new(), 0);
+        let (mut bytes, mut chunks) = (Vec::new(), 0);
         while bytes.len() < BYTES {
             bytes.extend_from_slice(&stream.request.body_mut().data().await.unwrap().unwrap());
-            pieces += 1;
+            chunks += 1;
         }
         let sent: Vec<u8> = (0..BYTES - 1).map(|n| n as u8).chain([id as u8]).collect();
         assert!(bytes == sent, "stream {id} is whole and in order");
-        assert!(pieces < BYTES / 2, "{pieces} pieces: most were joined while they waited");
+        assert!(chunks < BYTES / 2, "{chunks} pieces: most were joined while they waited");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_who_types_is_read_byte_by_byte_and_never_cut() {
+async fn an_interactive_stream_is_read_byte_by_byte_and_never_evicted() {
     const BYTES: u32 = 3_000;
     let (near, far) = duplex(64 << 10);
     let agents = tokio::spawn(async move {
@@ -103,10 +103,10 @@ async fn one_who_types_is_read_byte_by_byte_and_never_cut() {
     let (mut incoming, _agents_control) = agents.await.unwrap();
     let mut open = async || {
         let mut sender = opener.ready().await.unwrap();
-        let asked = sender.send_request(Request::get("http://service/").body(()).unwrap(), true).unwrap();
+        let requested = sender.send_request(Request::get("http://service/").body(()).unwrap(), true).unwrap();
         let Incoming { mut respond, .. } = incoming.recv().await.unwrap();
         let stream = respond.send_response(Response::new(()), false).unwrap();
-        (opener.windows().receive(asked.0.await.unwrap().into_body()), stream, respond)
+        (opener.windows().receive(requested.0.await.unwrap().into_body()), stream, respond)
     };
     let (mut typed, mut keys, _respond) = open().await;
     let (mut loud, noise, _respond) = open().await;
@@ -118,7 +118,7 @@ async fn one_who_types_is_read_byte_by_byte_and_never_cut() {
             sleep(Duration::from_millis(1)).await;
         }
     });
-    let hearing = tokio::spawn(async move { while let Some(Ok(_)) = loud.data().await {} });
+    let draining = tokio::spawn(async move { while let Some(Ok(_)) = loud.data().await {} });
     // It waits all the time, also while streams are gathered.
     let (send, mut read) = mpsc::channel(1);
     let reading = tokio::spawn(async move {
@@ -147,5 +147,5 @@ async fn one_who_types_is_read_byte_by_byte_and_never_cut() {
     assert_eq!(late, (0..BYTES).map(|n| n as u8).collect::<Vec<_>>());
     assert_eq!(opener.windows().stalled(), 0, "nobody was cut");
     noise.abort();
-    hearing.abort();
+    draining.abort();
 }

@@ -104,7 +104,7 @@ async fn download(opener: &Opener) -> Receiver {
 }
 
 #[tokio::test(start_paused = true)]
-async fn downloads_that_are_not_read_keep_nobody_waiting() {
+async fn stalled_downloads_do_not_block_other_streams() {
     let (near, far) = duplex(64 << 10);
     let (opener, incoming) = tunnel(near, far, &settings()).await;
     serve(incoming, 64 * MIB);
@@ -123,14 +123,14 @@ async fn downloads_that_are_not_read_keep_nobody_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_that_are_not_read_keep_nobody_waiting() {
+async fn stalled_uploads_do_not_block_other_streams() {
     let (near, far) = duplex(64 << 10);
     let (opener, mut incoming) = tunnel(near, far, &settings()).await;
-    let mut deaf = Vec::new();
+    let mut unread = Vec::new();
     for _ in 0..40 {
         let (_response, upload) = open(&opener, false).await;
         tokio::spawn(send_all(opener.sender(upload), 64 * MIB));
-        deaf.push((incoming.recv().await.unwrap(), _response));
+        unread.push((incoming.recv().await.unwrap(), _response));
         sleep(Duration::from_millis(100)).await;
     }
     let (_response, upload) = open(&opener, false).await;
@@ -142,7 +142,7 @@ async fn uploads_that_are_not_read_keep_nobody_waiting() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_stream_that_holds_most_for_longest_is_cut_off_when_the_budget_is_used_up() {
+async fn the_costliest_stalled_stream_is_evicted_when_over_budget() {
     let (near, far) = duplex(64 << 10);
     let settings = Settings { connection_window: 1 << 20, ..settings() };
     let (opener, incoming) = tunnel(near, far, &settings).await;
@@ -150,7 +150,7 @@ async fn the_stream_that_holds_most_for_longest_is_cut_off_when_the_budget_is_us
     // It holds a whole window, and has for longest.
     let mut worst = download(&opener).await;
     sleep(Duration::from_secs(60)).await;
-    let told = worst.stalled();
+    let stall_watch = worst.stalled();
     // Slow, but reading: it may hold as much.
     let mut slow = download(&opener).await;
     let reading = tokio::spawn(async move {
@@ -166,7 +166,7 @@ async fn the_stream_that_holds_most_for_longest_is_cut_off_when_the_budget_is_us
         others.push(download(&opener).await);
         sleep(Duration::from_secs(2)).await;
     }
-    timeout(Duration::from_secs(1), told.wait()).await.expect("its owner is told");
+    timeout(Duration::from_secs(1), stall_watch.wait()).await.expect("its owner is told");
     let error = worst.data().await.unwrap().unwrap_err();
     assert!(error.is_stalled() && error.reset_reason() == Reason::ENHANCE_YOUR_CALM, "{error}");
     assert!(!reading.is_finished(), "a slow reader is none that stalled");
@@ -175,12 +175,12 @@ async fn the_stream_that_holds_most_for_longest_is_cut_off_when_the_budget_is_us
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stall_has_a_limit_but_silence_has_none() {
+async fn stalled_streams_time_out_but_idle_ones_do_not() {
     let (near, far) = duplex(64 << 10);
     let settings = Settings { stall_timeout: Some(Duration::from_secs(60)), ..settings() };
     let (opener, mut incoming) = tunnel(near, far, &settings).await;
     let mut served = Vec::new();
-    let mut ask = async |bytes: usize| {
+    let mut request_bytes = async |bytes: usize| {
         let (response, _upload) = open(&opener, true).await;
         let mut respond = incoming.recv().await.unwrap().respond;
         let stream = respond.send_response(Response::new(()), false).unwrap();
@@ -190,7 +190,7 @@ async fn a_stall_has_a_limit_but_silence_has_none() {
         served.push((stream, respond));
         receiver
     };
-    let (mut stalled, mut bytes, mut events) = (ask(1000).await, ask(1000).await, ask(10).await);
+    let (mut stalled, mut bytes, mut events) = (request_bytes(1000).await, request_bytes(1000).await, request_bytes(10).await);
     bytes.extend_timeout();
     assert_eq!(events.data().await.unwrap().unwrap().len(), 10);
     let silent = timeout(Duration::from_secs(100), events.data()).await;
@@ -253,7 +253,7 @@ async fn an_upload_fills_a_link_of_100_ms_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_cannot_send_takes_no_room_that_others_need() {
+async fn a_blocked_stream_does_not_hoard_the_connection_window() {
     // The peer's connection window is the smallest there is, and one stream's window is shut.
     let (near, far) = duplex(MIB);
     let peer = tokio::spawn(async move {
@@ -296,7 +296,7 @@ async fn a_stream_that_cannot_send_takes_no_room_that_others_need() {
 
 /// Both ends took it for dead, since the answers to their PINGs waited behind all that was sent before.
 #[tokio::test(start_paused = true)]
-async fn a_tunnel_that_is_busy_on_a_slow_line_lives() {
+async fn a_busy_tunnel_on_a_slow_link_stays_alive() {
     let (near, far) = slow(256 << 10).await;
     let (opener, incoming) = tunnel(near, far, &settings()).await;
     serve(incoming, 2 * MIB);
@@ -307,7 +307,7 @@ async fn a_tunnel_that_is_busy_on_a_slow_line_lives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_answer_on_a_slow_line_waits_for_little_of_the_transfers_beside_it() {
+async fn bulk_transfers_on_a_slow_link_barely_delay_a_new_response() {
     let (near, far) = slow(16 << 10).await;
     let (opener, incoming) = tunnel(near, far, &settings()).await;
     serve(incoming, 64 * MIB);
@@ -316,47 +316,47 @@ async fn a_new_answer_on_a_slow_line_waits_for_little_of_the_transfers_beside_it
         tokio::spawn(async move { read_all(&mut transfer).await });
     }
     sleep(Duration::from_secs(30)).await;
-    let asked = Instant::now();
+    let requested = Instant::now();
     download(&opener).await.data().await.unwrap().unwrap();
     // Head and body each wait for one frame of every transfer. With frames of 64 KiB, that is 12 s of the paused clock.
-    assert!(asked.elapsed() < Duration::from_secs(3), "{:?}", asked.elapsed());
+    assert!(requested.elapsed() < Duration::from_secs(3), "{:?}", requested.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn transfers_both_ways_do_not_lock_each_other() {
-    for room in [4 << 10, 16 << 10, 64 << 10, 100_000, 256 << 10] {
-        let (near, far) = duplex(room);
+async fn bidirectional_transfers_do_not_deadlock() {
+    for capacity in [4 << 10, 16 << 10, 64 << 10, 100_000, 256 << 10] {
+        let (near, far) = duplex(capacity);
         let (opener, mut incoming) = tunnel(near, far, &settings()).await;
         let mut bodies = Vec::new();
         let mut senders = Vec::new();
         for _ in 0..4 {
             let (response, upload) = open(&opener, false).await;
             let Incoming { request, mut respond } = incoming.recv().await.unwrap();
-            let answer = respond.send_response(Response::new(()), false).unwrap();
+            let response_body = respond.send_response(Response::new(()), false).unwrap();
             senders.extend(
-                [upload, answer].map(|stream| send_all(Sender::new(stream, FrameSize::ANY), 8 * MIB)),
+                [upload, response_body].map(|stream| send_all(Sender::new(stream, FrameSize::ANY), 8 * MIB)),
             );
             bodies
                 .extend([request.into_body(), opener.windows().receive(response.await.unwrap().into_body())]);
         }
         let (_, read) = tokio::join!(join_all(senders), join_all(bodies.iter_mut().map(read_all)));
         for read in read {
-            assert_eq!(read.map_err(|e| e.to_string()), Ok(8 * MIB), "with room for {room} bytes");
+            assert_eq!(read.map_err(|e| e.to_string()), Ok(8 * MIB), "with room for {capacity} bytes");
         }
     }
 }
 
 /// Two ends of a link that takes 64 KiB a second each way, and holds so many bytes more in front of it.
-async fn slow(room: usize) -> (DuplexStream, DuplexStream) {
-    let (near, near_end) = duplex(room);
-    let (far, far_end) = duplex(room);
+async fn slow(capacity: usize) -> (DuplexStream, DuplexStream) {
+    let (near, near_end) = duplex(capacity);
+    let (far, far_end) = duplex(capacity);
     let ((from_near, to_near), (from_far, to_far)) = (split(near_end), split(far_end));
-    tokio::spawn(crawl(from_near, to_far));
-    tokio::spawn(crawl(from_far, to_near));
+    tokio::spawn(throttle(from_near, to_far));
+    tokio::spawn(throttle(from_far, to_near));
     (near, far)
 }
 
-async fn crawl(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
+async fn throttle(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
     let mut buffer = [0; 4 << 10];
     while let Ok(n @ 1..) = from.read(&mut buffer).await {
         sleep(Duration::from_secs(1) * n as u32 / (64 << 10)).await;
@@ -371,12 +371,12 @@ async fn delayed(delay: Duration) -> (DuplexStream, DuplexStream) {
     let (near, near_end) = duplex(256 << 10);
     let (far, far_end) = duplex(256 << 10);
     let ((mut from_near, mut to_near), (mut from_far, mut to_far)) = (split(near_end), split(far_end));
-    tokio::spawn(async move { carry(&mut from_near, &mut to_far, delay).await });
-    tokio::spawn(async move { carry(&mut from_far, &mut to_near, delay).await });
+    tokio::spawn(async move { copy_delayed(&mut from_near, &mut to_far, delay).await });
+    tokio::spawn(async move { copy_delayed(&mut from_far, &mut to_near, delay).await });
     (near, far)
 }
 
-async fn carry(
+async fn copy_delayed(
     from: &mut (impl tokio::io::AsyncRead + Unpin),
     to: &mut (impl tokio::io::AsyncWrite + Unpin),
     delay: Duration,
@@ -400,14 +400,14 @@ async fn carry(
 }
 
 #[test]
-fn what_an_idle_tunnel_holds_does_not_grow() {
+fn idle_tunnel_state_stays_small() {
     // Besides these: 24 KiB of h2's own buffers, and its connection in a box.
-    let most = [
+    let max = [
         (size_of::<node::Driver<DuplexStream>>(), 24),
         (size_of::<AgentSession<DuplexStream>>(), 64),
         (size_of::<Opener>(), 48),
     ];
-    assert!(most.iter().all(|(size, most)| size <= most), "{most:?}");
+    assert!(max.iter().all(|(size, max)| size <= max), "{max:?}");
     // A stream that is read.
     assert!(size_of::<Receiver>() <= 80);
     assert!(limits::START_WINDOW as usize <= MIB / 4);

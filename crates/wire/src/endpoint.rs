@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_is_all_below_a_name() {
+    fn a_wildcard_matches_all_subdomains() {
         let of = |name: &str| name.parse::<EndpointId>().unwrap().wildcards().collect::<Vec<_>>();
         assert!("*.s3".parse::<EndpointId>().unwrap().is_wildcard());
         assert!(!"s3".parse::<EndpointId>().unwrap().is_wildcard());
@@ -105,8 +105,8 @@ mod tests {
         assert_eq!(of("*.b.c"), ["*.b.c", "*.c"]);
         assert_eq!(of("a"), [""; 0]);
         assert_eq!("*.".parse::<EndpointId>(), Err(InvalidEndpoint::Empty));
-        for wrong in ["*", "a.*", "*a", "*.*.a", "**.a"] {
-            assert_eq!(wrong.parse::<EndpointId>(), Err(InvalidEndpoint::Character('*')), "{wrong}");
+        for invalid in ["*", "a.*", "*a", "*.*.a", "**.a"] {
+            assert_eq!(invalid.parse::<EndpointId>(), Err(InvalidEndpoint::Character('*')), "{invalid}");
         }
     }
 }

@@ -56,8 +56,8 @@ impl BadFraming {
 pub fn content_length(headers: &HeaderMap) -> Result<Option<u64>, BadFraming> {
     let mut length = None;
     for value in headers.get_all(header::CONTENT_LENGTH) {
-        for word in value.as_bytes().split(|byte| *byte == b',') {
-            let digits = std::str::from_utf8(word.trim_ascii()).map_err(|_| BadFraming::Length)?;
+        for item in value.as_bytes().split(|byte| *byte == b',') {
+            let digits = std::str::from_utf8(item.trim_ascii()).map_err(|_| BadFraming::Length)?;
             // `parse` would take a sign, too.
             if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
                 return Err(BadFraming::Length);
@@ -120,8 +120,8 @@ pub fn upgrades(headers: &HeaderMap) -> Option<HeaderValue> {
             |with: &str| name.get(..with.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(with));
         name.is_empty() || begins("h2") || begins("h3") || begins("http") || begins("tls")
     };
-    let words = headers.get_all(header::UPGRADE).into_iter().filter_map(|v| v.to_str().ok());
-    let passed: Vec<_> = words
+    let values = headers.get_all(header::UPGRADE).into_iter().filter_map(|v| v.to_str().ok());
+    let passed: Vec<_> = values
         .flat_map(|v| v.split(','))
         .map(str::trim)
         .filter(|protocol| !carries_requests(protocol))
@@ -138,8 +138,8 @@ mod tests {
     #[test]
     fn a_length_is_one_number_or_refused() {
         let length = |values: &[&str]| {
-            let fields: Vec<_> = values.iter().map(|value| ("content-length", *value)).collect();
-            content_length(&map(&fields))
+            let pairs: Vec<_> = values.iter().map(|value| ("content-length", *value)).collect();
+            content_length(&map(&pairs))
         };
         assert_eq!(length(&[]), Ok(None));
         for (values, one) in [(&["0"][..], 0), (&["3", "3"], 3), (&["3, 3"], 3), (&[" 7 "], 7)] {
@@ -162,39 +162,39 @@ mod tests {
 
     #[test]
     fn a_body_is_framed_by_what_was_sent() {
-        let said = |length: &str| map(&[("content-length", length)]);
+        let with_length = |length: &str| map(&[("content-length", length)]);
         assert_eq!(of_stream(&map(&[]), true), Ok(Framing::Absent));
         assert_eq!(of_stream(&map(&[]), false), Ok(Framing::Open));
-        assert_eq!(of_stream(&said("0"), true), Ok(Framing::Length(0)));
-        assert_eq!(of_stream(&said("5"), false), Ok(Framing::Length(5)));
-        assert_eq!(of_stream(&said("5"), true), Err(BadFraming::Length));
+        assert_eq!(of_stream(&with_length("0"), true), Ok(Framing::Length(0)));
+        assert_eq!(of_stream(&with_length("5"), false), Ok(Framing::Length(5)));
+        assert_eq!(of_stream(&with_length("5"), true), Err(BadFraming::Length));
     }
 
     #[test]
     fn a_websocket_has_no_body_and_other_upgrades_a_small_one() {
         let of = |protocols: &'static str, framing| of_upgrade(&HeaderValue::from_static(protocols), framing);
-        let most = MAX_UPGRADE_BODY as u64;
+        let max = MAX_UPGRADE_BODY as u64;
         for protocols in ["tcp", "websocket", "tcp, WebSocket", "piko-tcp"] {
             for none in [Framing::Absent, Framing::Length(0)] {
                 assert_eq!(of(protocols, none), Ok(none), "{protocols}");
             }
-            for some in [Framing::Length(1), Framing::Length(most), Framing::Open] {
+            for some in [Framing::Length(1), Framing::Length(max), Framing::Open] {
                 let expected = if protocols == "tcp" { Ok(some) } else { Err(BadFraming::UpgradeWithBody) };
                 assert_eq!(of(protocols, some), expected, "{protocols} {some:?}");
             }
         }
-        assert_eq!(of("tcp", Framing::Length(most + 1)), Err(BadFraming::UpgradeBodyTooLarge));
+        assert_eq!(of("tcp", Framing::Length(max + 1)), Err(BadFraming::UpgradeBodyTooLarge));
     }
 
     #[test]
-    fn only_our_own_header_gives_a_tunnelled_upgrade_a_body() {
-        let of = |protocols: &str, fields: &[(&'static str, &str)]| {
-            of_tunnelled_upgrade(&HeaderValue::from_str(protocols).unwrap(), &map(fields))
+    fn only_the_private_header_gives_a_tunneled_upgrade_a_body() {
+        let of = |protocols: &str, pairs: &[(&'static str, &str)]| {
+            of_tunnelled_upgrade(&HeaderValue::from_str(protocols).unwrap(), &map(pairs))
         };
         assert_eq!(of("tcp", &[]), Ok(Framing::Absent));
         assert_eq!(of("tcp", &[("content-length", "0")]), Ok(Framing::Length(0)));
         assert_eq!(of("tcp", &[("x-piko-upgrade-body", "30")]), Ok(Framing::Length(30)));
-        for (fields, refused) in [
+        for (pairs, refused) in [
             (&[("content-length", "30")][..], BadFraming::UpgradeWithBody),
             (&[("transfer-encoding", "chunked")], BadFraming::UpgradeWithBody),
             (&[("content-length", "0"), ("transfer-encoding", "chunked")], BadFraming::UpgradeWithBody),
@@ -203,7 +203,7 @@ mod tests {
             (&[("x-piko-upgrade-body", "-1")], BadFraming::Length),
             (&[("x-piko-upgrade-body", "65537")], BadFraming::UpgradeBodyTooLarge),
         ] {
-            assert_eq!(of("tcp", fields), Err(refused), "{fields:?}");
+            assert_eq!(of("tcp", pairs), Err(refused), "{pairs:?}");
         }
         let websocket = of("websocket", &[("x-piko-upgrade-body", "30")]);
         assert_eq!(websocket, Err(BadFraming::UpgradeWithBody));

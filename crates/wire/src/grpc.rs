@@ -72,34 +72,34 @@ pub fn content_type(headers: &HeaderMap) -> Option<&HeaderValue> {
 
 /// Is it an answer that may go on for as long as its client is there, most of that time without a word? It is no work then.
 /// Nobody can tell a gRPC watch from other calls, but the answers of those end with their beginning.
-pub fn may_stay_open(answer: &HeaderMap) -> bool {
-    headers::is_event_stream(answer) || content_type(answer).is_some()
+pub fn may_stay_open(response: &HeaderMap) -> bool {
+    headers::is_event_stream(response) || content_type(response).is_some()
 }
 
 /// The head of an answer that is a node's or an agent's own. No body follows it.
 ///
-/// `content_type` is the request's, as of [`asked`]; `error` the stable code that other clients read, too.
+/// `content_type` is the request's, as of [`requested`]; `error` the stable code that other clients read, too.
 pub fn error_response(
     content_type: &HeaderValue,
     code: Code,
-    words: &str,
+    message: &str,
     error: &'static str,
 ) -> Response<()> {
     let mut response = Response::new(());
-    let fields = response.headers_mut();
-    fields.insert(header::CONTENT_TYPE, content_type.clone());
-    fields.insert(STATUS, HeaderValue::from(u16::from(code as u8)));
-    if let Ok(words) = HeaderValue::try_from(percent_encoded(words)) {
-        fields.insert(MESSAGE, words);
+    let map = response.headers_mut();
+    map.insert(header::CONTENT_TYPE, content_type.clone());
+    map.insert(STATUS, HeaderValue::from(u16::from(code as u8)));
+    if let Ok(message) = HeaderValue::try_from(percent_encoded(message)) {
+        map.insert(MESSAGE, message);
     }
-    fields.insert(headers::ERROR, HeaderValue::from_static(error));
+    map.insert(headers::ERROR, HeaderValue::from_static(error));
     response
 }
 
 /// As `grpc-message` has it: bytes outside 0x20 to 0x7e, and `%`, are `%XX`.
-fn percent_encoded(words: &str) -> String {
-    let mut encoded = String::with_capacity(words.len());
-    for byte in words.bytes() {
+fn percent_encoded(message: &str) -> String {
+    let mut encoded = String::with_capacity(message.len());
+    for byte in message.bytes() {
         match byte {
             b'%' | 0..0x20 | 0x7f.. => {
                 let _ = write!(encoded, "%{byte:02X}");
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_is_told_by_its_content_type() {
+    fn grpc_is_detected_by_content_type() {
         for yes in ["application/grpc", "application/grpc+proto", "application/grpc-web; charset=x"] {
             assert_eq!(content_type(&with(header::CONTENT_TYPE, yes)).unwrap(), yes);
         }
@@ -153,26 +153,26 @@ mod tests {
 
     /// Open watches took all places of their endpoint, and further calls were refused.
     #[test]
-    fn streams_of_events_and_calls_may_stay_open() {
+    fn event_streams_and_grpc_calls_may_stay_open() {
         let stays = |content_type| may_stay_open(&with(header::CONTENT_TYPE, content_type));
         assert!(stays("text/event-stream; charset=utf-8") && stays("application/grpc+proto"));
         assert!(!stays("application/json") && !may_stay_open(&HeaderMap::new()));
     }
 
     #[test]
-    fn an_answer_is_trailers_only() {
-        let asked = HeaderValue::from_static("application/grpc+json");
-        let answer = error_response(&asked, Code::Unavailable, "100 % gone: ü\n", "no_upstream");
-        assert_eq!(answer.status(), 200);
-        let fields = answer.headers();
-        assert_eq!(fields["content-type"], "application/grpc+json");
-        assert_eq!(fields["grpc-status"], "14");
-        assert_eq!(fields["grpc-message"], "100 %25 gone: %C3%BC%0A");
-        assert_eq!(fields["x-piko-error"], "no_upstream");
+    fn an_error_response_is_trailers_only() {
+        let requested = HeaderValue::from_static("application/grpc+json");
+        let response = error_response(&requested, Code::Unavailable, "100 % gone: ü\n", "no_upstream");
+        assert_eq!(response.status(), 200);
+        let map = response.headers();
+        assert_eq!(map["content-type"], "application/grpc+json");
+        assert_eq!(map["grpc-status"], "14");
+        assert_eq!(map["grpc-message"], "100 %25 gone: %C3%BC%0A");
+        assert_eq!(map["x-piko-error"], "no_upstream");
     }
 
     #[test]
-    fn codes_are_those_that_grpc_makes_of_a_status() {
+    fn codes_follow_the_grpc_status_mapping() {
         let table = [(400, 13), (401, 16), (403, 7), (404, 12), (429, 14), (431, 8), (500, 13), (501, 12)];
         for (status, code) in table.into_iter().chain([(502, 14), (503, 14), (504, 4), (426, 2)]) {
             assert_eq!(Code::of(StatusCode::from_u16(status).unwrap()) as u8, code, "{status}");
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_deadline_is_a_number_and_a_unit() {
-        let said = |value: &str| deadline(&with(TIMEOUT, value));
+        let parse = |value: &str| deadline(&with(TIMEOUT, value));
         for (value, expected) in [
             ("1H", Duration::from_secs(3600)),
             ("2M", Duration::from_secs(120)),
@@ -191,10 +191,10 @@ mod tests {
             ("0n", Duration::ZERO),
             ("99999999H", Duration::from_secs(99_999_999 * 3600)),
         ] {
-            assert_eq!(said(value), Some(expected), "{value}");
+            assert_eq!(parse(value), Some(expected), "{value}");
         }
-        for wrong in ["", "S", "1", "1s", "-1S", "+1S", "1.5S", "123456789S", "1 S"] {
-            assert_eq!(said(wrong), None, "{wrong:?}");
+        for invalid in ["", "S", "1", "1s", "-1S", "+1S", "1.5S", "123456789S", "1 S"] {
+            assert_eq!(parse(invalid), None, "{invalid:?}");
         }
         assert_eq!(deadline(&HeaderMap::new()), None);
     }

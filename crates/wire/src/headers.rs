@@ -42,14 +42,14 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// What is new in each request, or nearly: its id, its place in a trace (W3C Trace Context), and the second of an answer.
-const NEW_EACH_TIME: [&str; 3] = ["x-request-id", "traceparent", "date"];
+const UNINDEXED: [&str; 3] = ["x-request-id", "traceparent", "date"];
 
 /// Keeps what is new in each request out of the tables of HPACK (RFC 7541, section 6.2.3). h2 would look through the
 /// values of all earlier requests for it, and enter it in the place of one that does come again. To be called before a
 /// head is sent on: who reads one cannot see what was kept out.
 pub fn keep_unindexed(headers: &mut HeaderMap) {
     for (name, value) in headers {
-        if NEW_EACH_TIME.contains(&name.as_str()) {
+        if UNINDEXED.contains(&name.as_str()) {
             value.set_sensitive(true);
         }
     }
@@ -78,10 +78,10 @@ pub const CONNECTION_ONLY: [&str; 3] = ["keep-alive", "proxy-connection", "http2
 /// Does a client's header end at this node? What belongs to one connection (RFC 9110, section 7.6.1), what
 /// is private to us, and what this node writes anew: `Host`, `TE` and the body's length.
 pub fn is_not_forwarded(name: &HeaderName) -> bool {
-    *name == header::HOST || is_of_hop(name)
+    *name == header::HOST || is_hop_by_hop(name)
 }
 
-fn is_of_hop(name: &HeaderName) -> bool {
+fn is_hop_by_hop(name: &HeaderName) -> bool {
     // By text: one look, where each name to compare with would be another. This is asked of each header, at each hop.
     match name.as_str() {
         "connection" | "transfer-encoding" | "content-length" | "upgrade" | "te" => true,
@@ -120,14 +120,14 @@ pub fn strip_trailers(trailers: &mut HeaderMap) {
     for name in meant_for_headers {
         trailers.remove(name);
     }
-    let edge: Vec<_> = trailers.keys().filter(|name| is_of_edge(name)).cloned().collect();
+    let edge: Vec<_> = trailers.keys().filter(|name| is_forwarding_header(name)).cloned().collect();
     for name in edge {
         trailers.remove(name);
     }
 }
 
 /// Does it say where a client came from? Proxies of the operator's write it.
-fn is_of_edge(name: &HeaderName) -> bool {
+fn is_forwarding_header(name: &HeaderName) -> bool {
     name.as_str().starts_with("x-forwarded-") || *name == REAL_IP
 }
 
@@ -137,11 +137,11 @@ fn is_of_edge(name: &HeaderName) -> bool {
 pub fn strip(headers: &mut HeaderMap) {
     // HTTP/2 knows no other value (RFC 9113, section 8.2.2), and services of gRPC insist on this one.
     let trailers = headers.get(header::TE).is_some_and(|te| has_token(te, "trailers"));
-    let ends = |name: &&HeaderName| is_of_hop(name) || **name == header::TRAILER || **name == header::EXPECT;
+    let is_dropped = |name: &&HeaderName| is_hop_by_hop(name) || **name == header::TRAILER || **name == header::EXPECT;
     // One look at each header that is there costs less than a search for each that may be.
-    let mut gone = nominated(headers);
-    gone.extend(headers.keys().filter(ends).cloned());
-    for name in gone {
+    let mut dropped = nominated(headers);
+    dropped.extend(headers.keys().filter(is_dropped).cloned());
+    for name in dropped {
         headers.remove(name);
     }
     if trailers {
@@ -173,11 +173,11 @@ fn nominated(headers: &HeaderMap) -> Vec<HeaderName> {
         header::COOKIE,
         header::FORWARDED,
     ];
-    let words = headers.get_all(header::CONNECTION).into_iter().filter_map(|v| v.to_str().ok());
-    words
+    let values = headers.get_all(header::CONNECTION).into_iter().filter_map(|v| v.to_str().ok());
+    values
         .flat_map(|v| v.split(','))
-        .filter_map(|word| HeaderName::try_from(word.trim()).ok())
-        .filter(|name| !KEPT.contains(name) && !is_of_edge(name))
+        .filter_map(|item| HeaderName::try_from(item.trim()).ok())
+        .filter(|name| !KEPT.contains(name) && !is_forwarding_header(name))
         .collect()
 }
 
@@ -190,10 +190,10 @@ pub fn announced_trailers(headers: &HeaderMap) -> Option<HeaderValue> {
         header::TRAILER,
         header::TRANSFER_ENCODING,
     ];
-    let words = headers.get_all(header::TRAILER).into_iter().filter_map(|v| v.to_str().ok());
-    let names: Vec<_> = words
+    let values = headers.get_all(header::TRAILER).into_iter().filter_map(|v| v.to_str().ok());
+    let names: Vec<_> = values
         .flat_map(|v| v.split(','))
-        .filter_map(|word| HeaderName::try_from(word.trim()).ok())
+        .filter_map(|item| HeaderName::try_from(item.trim()).ok())
         .filter(|name| !NEVER.contains(name) && !PRIVATE.contains(name))
         .collect();
     HeaderValue::from_str(&names.iter().map(HeaderName::as_str).collect::<Vec<_>>().join(", "))
@@ -219,15 +219,15 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 /// Is `token` one of the comma-separated words of the value? Parameters after `;` are ignored.
 pub fn has_token(value: &HeaderValue, token: &str) -> bool {
     let Ok(value) = value.to_str() else { return false };
-    value.split(',').any(|word| {
-        let word = word.split(';').next().unwrap_or_default();
-        word.trim().eq_ignore_ascii_case(token)
+    value.split(',').any(|item| {
+        let item = item.split(';').next().unwrap_or_default();
+        item.trim().eq_ignore_ascii_case(token)
     })
 }
 
 /// Is it an answer that goes on for as long as its client is there, most of that time without a word? It is no work then.
-pub fn is_event_stream(answer: &HeaderMap) -> bool {
-    answer.get(header::CONTENT_TYPE).is_some_and(|value| has_token(value, "text/event-stream"))
+pub fn is_event_stream(response: &HeaderMap) -> bool {
+    response.get(header::CONTENT_TYPE).is_some_and(|value| has_token(value, "text/event-stream"))
 }
 
 /// What the headers count against a header limit: names, values and 32 bytes each
@@ -244,14 +244,14 @@ mod tests {
 
     #[test]
     fn only_harmless_trailers_are_announced() {
-        let said = map(&[("trailer", "X-Sum, content-length,x-piko-error"), ("trailer", "grpc-status, a b")]);
-        assert_eq!(announced_trailers(&said).unwrap(), "x-sum, grpc-status");
+        let announced = map(&[("trailer", "X-Sum, content-length,x-piko-error"), ("trailer", "grpc-status, a b")]);
+        assert_eq!(announced_trailers(&announced).unwrap(), "x-sum, grpc-status");
         assert_eq!(announced_trailers(&map(&[("trailer", "host")])), None);
     }
 
     #[test]
-    fn trailers_that_would_deceive_as_headers_are_dropped() {
-        let mut fields = map(&[
+    fn forbidden_trailers_are_dropped() {
+        let mut headers = map(&[
             ("x-sum", "1"),
             ("grpc-status", "0"),
             ("x-forwarded-for", "1.2.3.4"),
@@ -261,8 +261,8 @@ mod tests {
             ("authorization", "Bearer t"),
             ("x-piko-endpoint", "other"),
         ]);
-        strip_trailers(&mut fields);
-        assert_eq!(fields, map(&[("x-sum", "1"), ("grpc-status", "0")]));
+        strip_trailers(&mut headers);
+        assert_eq!(headers, map(&[("x-sum", "1"), ("grpc-status", "0")]));
     }
 
     #[test]
@@ -275,29 +275,29 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_no_http1_parser_takes_goes_no_further() {
+    fn names_invalid_in_http1_are_dropped() {
         // Found by fuzzing (service_request).
-        let mut fields = map(&[("x-a", "1")]);
+        let mut headers = map(&[("x-a", "1")]);
         let quoted = HeaderName::from_lowercase(b"x-\"b").unwrap();
-        fields.insert(quoted.clone(), HeaderValue::from_static("2"));
+        headers.insert(quoted.clone(), HeaderValue::from_static("2"));
         assert!(is_not_forwarded(&quoted));
-        strip(&mut fields);
-        assert_eq!(fields, map(&[("x-a", "1")]));
+        strip(&mut headers);
+        assert_eq!(headers, map(&[("x-a", "1")]));
     }
 
     #[test]
-    fn what_is_new_in_each_request_fills_no_table() {
+    fn per_request_values_are_not_indexed() {
         let new = ["x-request-id", "traceparent", "date"];
-        let mut fields = map(&[(new[0], "1"), (new[1], "2"), ("user-agent", "3"), (new[2], "4")]);
-        keep_unindexed(&mut fields);
-        let unindexed = fields.iter().filter(|(_, value)| value.is_sensitive());
+        let mut headers = map(&[(new[0], "1"), (new[1], "2"), ("user-agent", "3"), (new[2], "4")]);
+        keep_unindexed(&mut headers);
+        let unindexed = headers.iter().filter(|(_, value)| value.is_sensitive());
         assert_eq!(unindexed.map(|(name, _)| name.as_str()).collect::<Vec<_>>(), new);
     }
 
     #[test]
-    fn a_client_cannot_nominate_away_how_long_its_body_is() {
-        let fields = map(&[("connection", "Content-Length, Transfer-Encoding, x-mine")]);
-        let (names, _) = normalize_connection(&fields).unwrap();
+    fn connection_cannot_nominate_framing_headers() {
+        let headers = map(&[("connection", "Content-Length, Transfer-Encoding, x-mine")]);
+        let (names, _) = normalize_connection(&headers).unwrap();
         assert_eq!(names, ["x-mine"]);
     }
 

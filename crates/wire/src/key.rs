@@ -61,8 +61,8 @@ impl FromStr for TenantId {
 
     fn from_str(id: &str) -> Result<Self, InvalidTenant> {
         let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'~' | b'-');
-        let good = (1..=MAX_TENANT_LEN).contains(&id.len()) && id.bytes().all(allowed);
-        if good { Ok(TenantId(id.into())) } else { Err(InvalidTenant) }
+        let valid = (1..=MAX_TENANT_LEN).contains(&id.len()) && id.bytes().all(allowed);
+        if valid { Ok(TenantId(id.into())) } else { Err(InvalidTenant) }
     }
 }
 
@@ -165,16 +165,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_name_has_one_text_and_no_name_reads_as_another() {
+    fn text_forms_round_trip_and_are_unambiguous() {
         for text in ["a", "acme/a", "tcp:a", "tcp:acme/a", "tcp"] {
             let key: RouteKey = text.parse().unwrap();
             assert_eq!((key.to_string().as_str(), key.text_len()), (text, text.len()));
         }
-        for wrong in ["", "/a", "a/", "a/b/c", "udp:a", "tcp:", "tcp:tcp:a", "acme/tcp:a", "a b/c"] {
-            assert!(wrong.parse::<RouteKey>().is_err(), "{wrong:?}");
+        for invalid in ["", "/a", "a/", "a/b/c", "udp:a", "tcp:", "tcp:tcp:a", "acme/tcp:a", "a b/c"] {
+            assert!(invalid.parse::<RouteKey>().is_err(), "{invalid:?}");
         }
-        for wrong in ["", "a/b", "a:b", "a b", &"a".repeat(65)] {
-            assert_eq!(wrong.parse::<TenantId>(), Err(InvalidTenant), "{wrong:?}");
+        for invalid in ["", "a/b", "a:b", "a b", &"a".repeat(65)] {
+            assert_eq!(invalid.parse::<TenantId>(), Err(InvalidTenant), "{invalid:?}");
         }
     }
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_says_whose_endpoint_it_is_for() {
+    fn endpoint_key_round_trips_through_headers() {
         for text in ["a", "acme/a"] {
             let key: EndpointKey = text.parse().unwrap();
             let mut headers = HeaderMap::new();

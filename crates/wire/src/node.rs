@@ -33,8 +33,8 @@ impl FromStr for NodeId {
 
     fn from_str(id: &str) -> Result<Self, InvalidNode> {
         let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_' | b'.');
-        let good = (1..=MAX_NODE_LEN).contains(&id.len()) && id.bytes().all(allowed);
-        if good { Ok(NodeId(id.into())) } else { Err(InvalidNode) }
+        let valid = (1..=MAX_NODE_LEN).contains(&id.len()) && id.bytes().all(allowed);
+        if valid { Ok(NodeId(id.into())) } else { Err(InvalidNode) }
     }
 }
 
@@ -51,12 +51,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_has_no_character_that_a_header_or_a_log_line_would_have_to_escape() {
-        for good in ["a", "node-1.example_net", &"a".repeat(96)] {
-            assert_eq!(good.parse::<NodeId>().map(|id| id.to_string()).as_deref(), Ok(good));
+    fn ids_need_no_escaping_in_headers_or_logs() {
+        for valid in ["a", "node-1.example_net", &"a".repeat(96)] {
+            assert_eq!(valid.parse::<NodeId>().map(|id| id.to_string()).as_deref(), Ok(valid));
         }
-        for wrong in ["", "a b", "a/b", "a\nb", "ä", &"a".repeat(97)] {
-            assert_eq!(wrong.parse::<NodeId>(), Err(InvalidNode), "{wrong:?}");
+        for invalid in ["", "a b", "a/b", "a\nb", "ä", &"a".repeat(97)] {
+            assert_eq!(invalid.parse::<NodeId>(), Err(InvalidNode), "{invalid:?}");
         }
     }
 }

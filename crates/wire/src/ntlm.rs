@@ -14,18 +14,18 @@ pub fn token(value: &HeaderValue) -> Option<&[u8]> {
 
 /// What a list of credentials or challenges says between its commas, each in a scheme and what follows it.
 fn schemes(value: &HeaderValue) -> impl Iterator<Item = (&[u8], &[u8])> {
-    value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).map(|word| {
-        let end = word.iter().position(u8::is_ascii_whitespace).unwrap_or(word.len());
-        let (scheme, data) = word.split_at(end);
+    value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).map(|item| {
+        let end = item.iter().position(u8::is_ascii_whitespace).unwrap_or(item.len());
+        let (scheme, data) = item.split_at(end);
         (scheme, data.trim_ascii())
     })
 }
 
 /// Does an answer ask for a login that takes several requests on one connection (NTLM), and offer no other? `Negotiate`
 /// beside it is no other: who has no Kerberos ticket says NTLM by it.
-pub fn wants_ntlm_alone(answer: &HeaderMap) -> bool {
+pub fn wants_ntlm_alone(response: &HeaderMap) -> bool {
     let offers =
-        || answer.get_all(header::WWW_AUTHENTICATE).iter().flat_map(schemes).map(|(scheme, _)| scheme);
+        || response.get_all(header::WWW_AUTHENTICATE).iter().flat_map(schemes).map(|(scheme, _)| scheme);
     let is_ntlm = |scheme: &[u8]| scheme.eq_ignore_ascii_case(b"ntlm");
     offers().any(is_ntlm)
         && offers().all(|scheme| is_ntlm(scheme) || scheme.eq_ignore_ascii_case(b"negotiate"))
@@ -45,7 +45,7 @@ mod tests {
     use crate::test_headers::map;
 
     #[test]
-    fn schemes_that_log_in_a_connection_are_known() {
+    fn connection_based_schemes_are_detected() {
         let scheme = |value: &[u8]| {
             let value = HeaderValue::from_bytes(value).unwrap();
             token(&value).map(|data| String::from_utf8_lossy(data).into_owned())
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_wants_ntlm_alone_is_known() {
+    fn ntlm_only_challenges_are_detected() {
         let wants = |offers: &[&'static str]| {
             wants_ntlm_alone(&map(&offers
                 .iter()

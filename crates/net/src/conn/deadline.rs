@@ -23,10 +23,10 @@ impl Conn {
         let idle = |since| Some((since + self.limits.idle?, Reason::Idle));
         let (state, since) = self.permit.state();
         match (&self.http2, state) {
-            (_, ConnState::Cut) => None,
-            (Some(http2), _) if http2.half_a_head().is_some() => head(http2.half_a_head()?),
+            (_, ConnState::Aborted) => None,
+            (Some(http2), _) if http2.partial_head_since().is_some() => head(http2.partial_head_since()?),
             // The preface asks for nothing: up to the first request, the limit of a head holds.
-            (Some(http2), _) if !http2.has_begun() => head(since),
+            (Some(http2), _) if !http2.has_request() => head(since),
             (Some(_), ConnState::Idle) => idle(since),
             (Some(_), _) => None,
             (None, ConnState::New | ConnState::Head) => head(since),
@@ -48,9 +48,9 @@ impl Conn {
                 self.sent += sent as u64;
             }
             let _ = Pin::new(&mut self.io).poll_flush(cx);
-            self.mute = true;
+            self.discard_writes = true;
         }
-        self.over = true;
+        self.read_ended = true;
     }
 
     /// Has bytes waited too long to be written? To be asked whenever they wait.

@@ -20,7 +20,7 @@ const LINGER_BYTES: usize = 1 << 20;
 
 impl Conn {
     pub(super) fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.note_end();
+        self.mark_clean_end();
         loop {
             match &mut self.linger {
                 Linger::Open => {
@@ -29,25 +29,25 @@ impl Conn {
                 }
                 Linger::Closing { left, until } => {
                     if poll_until(&mut self.read_timer, *until, cx).is_ready() {
-                        self.linger = Linger::Over;
+                        self.linger = Linger::Done;
                         continue;
                     }
-                    let mut waste = [0; 4096];
-                    let mut waste = ReadBuf::new(&mut waste);
+                    let mut discard = [0; 4096];
+                    let mut discard = ReadBuf::new(&mut discard);
                     // Below TLS: nobody reads these bytes, and a broken record is no matter any more.
                     let read = match &mut self.io {
-                        Io::Plain(io) => Pin::new(io).poll_read(cx, &mut waste),
-                        Io::Tls(io) => Pin::new(io.get_mut().0).poll_read(cx, &mut waste),
+                        Io::Plain(io) => Pin::new(io).poll_read(cx, &mut discard),
+                        Io::Tls(io) => Pin::new(io.get_mut().0).poll_read(cx, &mut discard),
                     };
-                    let n = waste.filled().len();
+                    let n = discard.filled().len();
                     // Each turn takes some of what is left, so that this ends whatever the client sends.
                     if ready!(read).is_err() || n == 0 || n >= *left {
-                        self.linger = Linger::Over;
+                        self.linger = Linger::Done;
                         continue;
                     }
                     *left -= n;
                 }
-                Linger::Over => return Poll::Ready(Ok(())),
+                Linger::Done => return Poll::Ready(Ok(())),
             }
         }
     }

@@ -52,20 +52,20 @@ pub struct Conn {
     permit: Permit,
     limits: ConnLimits,
     ahead: ReadAhead,
-    http2: Option<Box<http2::Watch>>,
+    http2: Option<Box<http2::FrameMonitor>>,
     /// Wakes the reader for its deadline; may be early, never late.
     read_timer: Option<Pin<Box<Sleep>>>,
     write_timer: Option<Pin<Box<Sleep>>>,
     /// Since when bytes wait to be written.
     stalled: Option<Instant>,
     /// The stream has ended for its reader: by a deadline or a flood.
-    over: bool,
+    read_ended: bool,
     /// The client sends nothing more.
     client_closed: bool,
     /// How the client's system refused what was written.
-    refused: Option<io::ErrorKind>,
+    write_error: Option<io::ErrorKind>,
     /// Nothing more is written: the connection was told to go in the middle of it.
-    mute: bool,
+    discard_writes: bool,
     /// See [`Conn::leave_unframed`].
     unframed: bool,
     linger: Linger,
@@ -90,7 +90,7 @@ enum Linger {
         until: Instant,
     },
     /// The client has closed, or has had its time.
-    Over,
+    Done,
 }
 
 impl Conn {
@@ -113,8 +113,8 @@ impl Conn {
         match tls::accept(acceptor, stream, limits.tls).await {
             Ok(io) => Some(Conn::new(io, from, permit, limits)),
             Err(e) => {
-                let late = e.kind() == io::ErrorKind::TimedOut;
-                let reason = if late { Reason::TlsTimeout } else { Reason::TlsFailed };
+                let timed_out = e.kind() == io::ErrorKind::TimedOut;
+                let reason = if timed_out { Reason::TlsTimeout } else { Reason::TlsFailed };
                 permit.counts().record(reason, &format_args!("{}: {e}", from.ip()));
                 None
             }
@@ -132,10 +132,10 @@ impl Conn {
             read_timer: None,
             write_timer: None,
             stalled: None,
-            over: false,
+            read_ended: false,
             client_closed: false,
-            refused: None,
-            mute: false,
+            write_error: None,
+            discard_writes: false,
             unframed: false,
             linger: Linger::Open,
             received: 0,
@@ -185,7 +185,7 @@ impl Conn {
 
     /// From now on its frames are watched: see [`http2`]. To be said before the first of them is read.
     pub fn watch_http2(&mut self) {
-        self.http2 = Some(Box::new(http2::Watch::new()));
+        self.http2 = Some(Box::new(http2::FrameMonitor::new()));
     }
 
     /// Drops its timers, which wake whoever polled them last. For a connection that another task takes over: they would keep
@@ -206,7 +206,7 @@ impl Conn {
     }
 
     /// To be said before the end of what the client reads.
-    fn note_end(&mut self) {
+    fn mark_clean_end(&mut self) {
         if std::mem::take(&mut self.unframed) {
             set_reset_on_close(self.io.tcp(), false);
         }
@@ -214,7 +214,7 @@ impl Conn {
 
     /// Ends the way to the client, which may still send and is read: `poll_shutdown` reads it no more.
     pub fn poll_close_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.note_end();
+        self.mark_clean_end();
         match Pin::new(&mut self.io).poll_shutdown(cx) {
             Poll::Ready(done) => Poll::Ready(done),
             Poll::Pending => self.poll_stall(cx).map(Err),
@@ -226,23 +226,23 @@ impl Conn {
     pub fn abort(&mut self) {
         // A connection that cannot be reset is closed: that is all that is left.
         let _ = self.io.tcp().set_zero_linger();
-        (self.over, self.mute, self.unframed, self.linger) = (true, true, false, Linger::Over);
+        (self.read_ended, self.discard_writes, self.unframed, self.linger) = (true, true, false, Linger::Done);
     }
 
     /// Would a close now take bytes away that were sent, because the client may still be sending? Not of a
     /// connection that was cut for another, nor where it has closed already.
     pub fn wants_linger(&self) -> bool {
-        let open = !self.client_closed && !matches!(self.linger, Linger::Over);
-        open && self.sent > 0 && self.permit.state().0 != ConnState::Cut
+        let open = !self.client_closed && !matches!(self.linger, Linger::Done);
+        open && self.sent > 0 && self.permit.state().0 != ConnState::Aborted
     }
 
     /// Takes note of what was read; a flood ends the stream.
-    fn note_read(&mut self, bytes: &[u8], cx: &mut Context<'_>) {
+    fn on_read(&mut self, bytes: &[u8], cx: &mut Context<'_>) {
         self.received += bytes.len() as u64;
         match &mut self.http2 {
             Some(http2) => {
                 let flood = http2.read(bytes).err();
-                self.note_idle();
+                self.update_idle();
                 if let Some(reason) = flood {
                     self.permit.counts().record(reason, &self.from.ip());
                     self.go_away(Code::EnhanceYourCalm, reason.as_str(), cx);
@@ -254,7 +254,7 @@ impl Conn {
     }
 
     /// Takes note of `sent` of the bytes that were to be written.
-    fn note_write<'a>(
+    fn on_write<'a>(
         &mut self,
         mut sent: usize,
         bytes: impl Iterator<Item = &'a [u8]>,
@@ -263,27 +263,27 @@ impl Conn {
         self.stalled = None;
         self.sent += sent as u64;
         let Some(http2) = &mut self.http2 else { return };
-        for piece in bytes {
-            let part = &piece[..sent.min(piece.len())];
+        for chunk in bytes {
+            let part = &chunk[..sent.min(chunk.len())];
             http2.wrote(part);
             sent -= part.len();
         }
         // The reader was polled before this, and has to come again to wait no longer than an idle connection may. Mostly a
         // timer of before has it come.
-        if self.note_idle() && self.read_timer.as_ref().is_none_or(|timer| timer.is_elapsed()) {
+        if self.update_idle() && self.read_timer.as_ref().is_none_or(|timer| timer.is_elapsed()) {
             cx.waker().wake_by_ref();
         }
     }
 
     /// Takes note of why a write failed, for the reader: the first time tells.
-    fn note_refusal(&mut self, error: io::Error) -> io::Error {
-        self.refused.get_or_insert(error.kind());
+    fn record_write_error(&mut self, error: io::Error) -> io::Error {
+        self.write_error.get_or_insert(error.kind());
         error
     }
 
     /// Returns true if the connection has become idle just now.
-    fn note_idle(&self) -> bool {
-        let Some(http2) = self.http2.as_ref().filter(|http2| http2.has_begun()) else { return false };
+    fn update_idle(&self) -> bool {
+        let Some(http2) = self.http2.as_ref().filter(|http2| http2.has_request()) else { return false };
         let state = if http2.is_idle() { ConnState::Idle } else { ConnState::Busy };
         // Only a change: `set` would begin the idle time anew.
         let changed = self.permit.state().0 != state;
@@ -294,21 +294,21 @@ impl Conn {
     }
 
     /// Ends an HTTP/2 connection: says why where it can, and reads and writes no more.
-    fn go_away(&mut self, code: Code, words: &str, cx: &mut Context<'_>) {
-        let frame = self.http2.as_ref().and_then(|http2| http2.goaway(code, words));
+    fn go_away(&mut self, code: Code, debug_data: &str, cx: &mut Context<'_>) {
+        let frame = self.http2.as_ref().and_then(|http2| http2.goaway(code, debug_data));
         if let Some(frame) = frame {
             // Tried once: a client whose socket is full does not read, and would not read this either.
             let _ = Pin::new(&mut self.io).poll_write(cx, &frame);
             let _ = Pin::new(&mut self.io).poll_flush(cx);
         }
-        self.over = true;
-        self.mute = true;
+        self.read_ended = true;
+        self.discard_writes = true;
     }
 }
 
 impl fmt::Debug for Conn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Conn").field("from", &self.from).field("over", &self.over).finish_non_exhaustive()
+        f.debug_struct("Conn").field("from", &self.from).field("over", &self.read_ended).finish_non_exhaustive()
     }
 }
 
@@ -353,25 +353,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_head_that_trickles_is_told_408_and_ended() {
+    async fn a_slow_head_gets_408_and_is_closed() {
         let (mut conn, mut client) = pair(ConnLimits { head: Some(SHORT), ..limits() }).await;
         client.write_all(b"GET / HT").await.unwrap();
         let mut read = Vec::new();
         conn.read_to_end(&mut read).await.unwrap();
         assert_eq!((&read[..], count(&conn, Reason::SlowHead)), (&b"GET / HT"[..], 1));
-        let told = tokio::spawn(async move {
-            let mut told = String::new();
-            client.read_to_string(&mut told).await.unwrap();
-            told
+        let received = tokio::spawn(async move {
+            let mut received = String::new();
+            client.read_to_string(&mut received).await.unwrap();
+            received
         });
         conn.shutdown().await.unwrap();
-        assert!(told.await.unwrap().starts_with("HTTP/1.1 408 "));
+        assert!(received.await.unwrap().starts_with("HTTP/1.1 408 "));
     }
 
     /// As h2 does, this reads before it writes. An answer that took longer than any timer of before left the reader without
     /// one.
     #[tokio::test]
-    async fn an_http2_client_that_goes_idle_after_a_long_answer_is_ended() {
+    async fn http2_idle_timeout_applies_after_a_slow_response() {
         let limits = ConnLimits { head: Some(SHORT), idle: Some(SHORT), write: None, ..limits() };
         let (mut conn, mut client) = pair(limits).await;
         conn.watch_http2();
@@ -380,16 +380,16 @@ mod tests {
         conn.read_exact(&mut [0; PREFACE.len() + 9]).await.unwrap();
         // A task of its own: nobody else's timer wakes it.
         let ended = tokio::spawn(async move {
-            let mut answer = std::pin::pin!(tokio::time::sleep(3 * SHORT));
-            let mut answered = false;
+            let mut response = std::pin::pin!(tokio::time::sleep(3 * SHORT));
+            let mut responded = false;
             std::future::poll_fn(|cx| {
                 let mut byte = [0];
                 let mut buf = tokio::io::ReadBuf::new(&mut byte);
                 if Pin::new(&mut conn).poll_read(cx, &mut buf).is_ready() {
                     return Poll::Ready(());
                 }
-                if !answered && answer.as_mut().poll(cx).is_ready() {
-                    answered = true;
+                if !responded && response.as_mut().poll(cx).is_ready() {
+                    responded = true;
                     assert!(Pin::new(&mut conn).poll_write(cx, &head).is_ready());
                 }
                 Poll::Pending
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_client_is_ended_without_a_word() {
+    async fn a_silent_client_is_closed_without_a_response() {
         let (mut conn, mut client) = pair(ConnLimits { head: Some(SHORT), ..limits() }).await;
         assert_eq!(conn.read(&mut [0; 9]).await.unwrap(), 0);
         drop(conn);
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn between_requests_only_the_idle_limit_counts_and_within_one_none() {
+    async fn read_timeout_follows_the_connection_state() {
         let limits = ConnLimits { head: Some(SHORT), idle: Some(3 * SHORT), ..limits() };
         let (mut conn, mut client) = pair(limits).await;
         client.write_all(b"GET").await.unwrap();
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_reads_nothing_is_not_written_to_for_ever() {
+    async fn a_stalled_write_times_out() {
         let (mut conn, client) = pair(ConnLimits { write: Some(SHORT), ..limits() }).await;
         let error = conn.write_all(&[0; 32 << 20]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_patient_connection_waits_longer_for_its_reader() {
+    async fn extend_timeout_extends_the_write_timeout() {
         let (mut conn, client) = pair(ConnLimits { write: Some(SHORT), ..limits() }).await;
         conn.extend_timeout(100);
         let writing = tokio::time::timeout(3 * SHORT, conn.write_all(&[0; 32 << 20])).await;
@@ -448,39 +448,39 @@ mod tests {
 
     /// The system tells of a reset once. If a write was told, the end that is read next looks like one in order.
     #[tokio::test]
-    async fn a_reset_that_a_write_was_told_of_is_no_clean_end_to_the_reader() {
+    async fn a_reset_seen_by_a_write_also_fails_the_read() {
         let (mut conn, client) = pair(limits()).await;
         client.set_zero_linger().unwrap();
         drop(client);
-        let refused = async {
+        let until_error = async {
             while conn.write_all(b"more").await.is_ok() {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(100 * SHORT, refused).await.unwrap();
+        tokio::time::timeout(100 * SHORT, until_error).await.unwrap();
         assert_eq!(conn.read(&mut [0; 9]).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }
 
     #[tokio::test]
-    async fn an_answer_is_read_though_the_client_was_still_sending() {
+    async fn lingering_close_delivers_the_response() {
         let (mut conn, mut client) = pair(limits()).await;
         client.write_all(&[7; 100_000]).await.unwrap();
-        let mut answered = tokio::spawn(async move {
+        let mut responded = tokio::spawn(async move {
             conn.write_all(b"no").await.unwrap();
             conn.shutdown().await.unwrap();
         });
         // A close at once would reset the connection, and take the answer away from who reads it later.
-        let closed = tokio::time::timeout(3 * SHORT, &mut answered).await;
+        let closed = tokio::time::timeout(3 * SHORT, &mut responded).await;
         assert!(closed.is_err(), "it waits for the client");
-        let mut answer = String::new();
-        client.read_to_string(&mut answer).await.unwrap();
-        assert_eq!(answer, "no");
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        assert_eq!(response, "no");
         drop(client);
-        answered.await.unwrap();
+        responded.await.unwrap();
     }
 
     #[tokio::test]
-    async fn http2_is_seen_by_its_preface_and_nothing_is_lost() {
+    async fn preface_detection_loses_no_bytes() {
         let (mut conn, mut client) = pair(limits()).await;
         client.write_all(PREFACE).await.unwrap();
         assert!(conn.speaks_http2().await);
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_flood_of_pings_is_told_to_calm_down() {
+    async fn a_ping_flood_gets_enhance_your_calm() {
         let (mut conn, mut client) = pair(limits()).await;
         client.write_all(PREFACE).await.unwrap();
         assert!(conn.speaks_http2().await);
@@ -511,17 +511,17 @@ mod tests {
             conn.shutdown().await.unwrap();
             count(&conn, Reason::ControlFlood)
         });
-        let mut told = Vec::new();
-        client.read_to_end(&mut told).await.unwrap();
-        assert_eq!(told[3], 7, "GOAWAY");
-        assert_eq!(&told[13..17], 11u32.to_be_bytes(), "ENHANCE_YOUR_CALM");
-        assert_eq!(&told[17..], b"control_flood", "and nothing after it");
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received[3], 7, "GOAWAY");
+        assert_eq!(&received[13..17], 11u32.to_be_bytes(), "ENHANCE_YOUR_CALM");
+        assert_eq!(&received[17..], b"control_flood", "and nothing after it");
         drop(client);
         assert_eq!(closed.await.unwrap(), 1);
     }
 
     #[tokio::test]
-    async fn http2_without_a_request_for_long_is_told_goodbye() {
+    async fn an_idle_http2_connection_gets_goaway() {
         let limits = ConnLimits { head: Some(5 * SHORT), idle: Some(SHORT), ..limits() };
         let (mut conn, mut client) = pair(limits).await;
         client.write_all(PREFACE).await.unwrap();
@@ -535,8 +535,8 @@ mod tests {
         conn.write_all(b"\0\0\x01\x01\x05\0\0\0\x01y").await.unwrap();
         assert_eq!(conn.read(&mut [0; 9]).await.unwrap(), 0);
         assert_eq!(count(&conn, Reason::Idle), 1);
-        let mut told = [0; 27];
-        client.read_exact(&mut told).await.unwrap();
-        assert_eq!((told[13], &told[19..27]), (7, &b"\0\0\0\x01\0\0\0\0"[..]), "GOAWAY, NO_ERROR");
+        let mut received = [0; 27];
+        client.read_exact(&mut received).await.unwrap();
+        assert_eq!((received[13], &received[19..27]), (7, &b"\0\0\0\x01\0\0\0\0"[..]), "GOAWAY, NO_ERROR");
     }
 }

@@ -12,7 +12,7 @@ use super::{Conn, Linger};
 impl AsyncRead for Conn {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if this.over {
+        if this.read_ended {
             return Poll::Ready(Ok(()));
         }
         let before = buf.filled().len();
@@ -30,15 +30,15 @@ impl AsyncRead for Conn {
             Poll::Ready(Ok(())) if buf.filled().len() == before => {
                 // A buffer without room reads nothing, too: that is no end.
                 this.client_closed = buf.remaining() > 0;
-                match this.refused.filter(|_| this.client_closed) {
+                match this.write_error.filter(|_| this.client_closed) {
                     // The system tells of a reset once, and a write was told. A broken pipe comes after an end in order.
                     Some(reset) if reset != io::ErrorKind::BrokenPipe => Poll::Ready(Err(reset.into())),
                     _ => Poll::Ready(Ok(())),
                 }
             }
             Poll::Ready(Ok(())) => {
-                this.note_read(&buf.filled()[before..], cx);
-                if this.over {
+                this.on_read(&buf.filled()[before..], cx);
+                if this.read_ended {
                     // What came with the flood must not cost the layers above more work.
                     buf.set_filled(before);
                 }
@@ -62,15 +62,15 @@ impl AsyncRead for Conn {
 impl AsyncWrite for Conn {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        if this.mute {
+        if this.discard_writes {
             return Poll::Ready(Ok(buf.len()));
         }
         match Pin::new(&mut this.io).poll_write(cx, buf) {
             Poll::Ready(Ok(sent)) => {
-                this.note_write(sent, std::iter::once(buf), cx);
+                this.on_write(sent, std::iter::once(buf), cx);
                 Poll::Ready(Ok(sent))
             }
-            Poll::Ready(Err(e)) => Poll::Ready(Err(this.note_refusal(e))),
+            Poll::Ready(Err(e)) => Poll::Ready(Err(this.record_write_error(e))),
             Poll::Pending => this.poll_stall(cx).map(Err),
         }
     }
@@ -81,15 +81,15 @@ impl AsyncWrite for Conn {
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        if this.mute {
+        if this.discard_writes {
             return Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()));
         }
         match Pin::new(&mut this.io).poll_write_vectored(cx, bufs) {
             Poll::Ready(Ok(sent)) => {
-                this.note_write(sent, bufs.iter().map(|buf| &**buf), cx);
+                this.on_write(sent, bufs.iter().map(|buf| &**buf), cx);
                 Poll::Ready(Ok(sent))
             }
-            Poll::Ready(Err(e)) => Poll::Ready(Err(this.note_refusal(e))),
+            Poll::Ready(Err(e)) => Poll::Ready(Err(this.record_write_error(e))),
             Poll::Pending => this.poll_stall(cx).map(Err),
         }
     }

@@ -18,11 +18,11 @@ pub enum ConnState {
     /// A request is being served, or the other end has proven that it is an agent or a node.
     Busy,
     /// It was cut, and is about to be gone.
-    Cut,
+    Aborted,
 }
 
 /// A connection that has a place.
-pub(super) struct Member {
+pub(super) struct Entry {
     pub(super) id: u64,
     /// The [`ConnState`] in the lowest three bits; above, since when: milliseconds after the gate's start.
     state: AtomicU64,
@@ -30,10 +30,10 @@ pub(super) struct Member {
     task: Mutex<Option<AbortHandle>>,
 }
 
-impl Member {
+impl Entry {
     /// A connection accepted at `now`, in milliseconds after the gate's start.
-    pub(super) fn new(id: u64, now: u64) -> Member {
-        Member { id, state: AtomicU64::new(pack(ConnState::New, now)), task: Mutex::new(None) }
+    pub(super) fn new(id: u64, now: u64) -> Entry {
+        Entry { id, state: AtomicU64::new(pack(ConnState::New, now)), task: Mutex::new(None) }
     }
 
     /// What it does, and since when.
@@ -45,7 +45,7 @@ impl Member {
     /// Says what it does from now on. One that was cut stays cut.
     pub(super) fn set(&self, state: ConnState, now: u64) {
         let old = self.state.load(Relaxed);
-        if unpack(old) != ConnState::Cut {
+        if unpack(old) != ConnState::Aborted {
             // A cut between these two lines stays: it fails the exchange.
             let _ = self.state.compare_exchange(old, pack(state, now), Release, Relaxed);
         }
@@ -57,8 +57,8 @@ impl Member {
     }
 
     /// Says that it is cut. Returns whether it was so before.
-    pub(super) fn mark_cut(&self, now: u64) -> bool {
-        unpack(self.state.swap(pack(ConnState::Cut, now), AcqRel)) == ConnState::Cut
+    pub(super) fn mark_aborted(&self, now: u64) -> bool {
+        unpack(self.state.swap(pack(ConnState::Aborted, now), AcqRel)) == ConnState::Aborted
     }
 
     /// Ends its task, if that is known.
@@ -69,20 +69,20 @@ impl Member {
     }
 
     /// The task that it begins with. It may run already, and have handed the connection on.
-    pub(super) fn served_by(&self, task: AbortHandle) {
+    pub(super) fn set_initial_task(&self, task: AbortHandle) {
         self.task.lock().get_or_insert_with(|| task.clone());
-        self.abort_if_cut(&task);
+        self.abort_if_marked(&task);
     }
 
     /// Another task that serves it from now on.
     pub(super) fn set_task(&self, task: AbortHandle) {
         *self.task.lock() = Some(task.clone());
-        self.abort_if_cut(&task);
+        self.abort_if_marked(&task);
     }
 
     /// A connection that was cut before its task was known has a task that nothing has aborted.
-    fn abort_if_cut(&self, task: &AbortHandle) {
-        if self.state().0 == ConnState::Cut {
+    fn abort_if_marked(&self, task: &AbortHandle) {
+        if self.state().0 == ConnState::Aborted {
             task.abort();
         }
     }
@@ -98,6 +98,6 @@ fn unpack(packed: u64) -> ConnState {
         1 => ConnState::Idle,
         2 => ConnState::Head,
         3 => ConnState::Busy,
-        _ => ConnState::Cut,
+        _ => ConnState::Aborted,
     }
 }

@@ -22,18 +22,18 @@ use tokio::time::{Instant, timeout};
 
 use crate::stats::{Counts, Reason};
 pub use entry::ConnState;
-use entry::Member;
-use per_address::Shares;
+use entry::Entry;
+use per_address::PerAddress;
 
 /// Locks of the tables, so that workers do not wait for each other.
 const SHARDS: usize = 16;
 /// Of a full port's places, this part is freed at once: looking for the oldest reads them all.
-const FREED_AT_ONCE: usize = 64;
+const EVICTION_DIVISOR: usize = 64;
 /// After a search for idle connections that found none, there is none for so long.
-const SEARCH_AGAIN: Duration = Duration::from_millis(100);
+const SEARCH_BACKOFF: Duration = Duration::from_millis(100);
 /// How long accepting waits for connections that were cut to be gone. One whose thread does not come round may
 /// not hold up the port.
-const LONGEST_WAIT_FOR_CUT: Duration = Duration::from_millis(100);
+const MAX_EVICTION_WAIT: Duration = Duration::from_millis(100);
 
 /// How many connections a port may have.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -54,20 +54,20 @@ pub struct Limiter {
     started: Instant,
     open: AtomicUsize,
     next: AtomicU64,
-    shares: Shares,
-    members: [Mutex<HashMap<u64, Arc<Member>>>; SHARDS],
+    per_address: PerAddress,
+    entries: [Mutex<HashMap<u64, Arc<Entry>>>; SHARDS],
     /// When it is worth while to look for idle connections again, milliseconds after `started`.
     search_at: AtomicU64,
     /// Connections that were cut for another and whose tasks have not ended yet: they hold their places and
     /// descriptors until then.
-    leaving: AtomicUsize,
-    left: Notify,
+    closing: AtomicUsize,
+    closed: Notify,
 }
 
 /// A connection's place, given back when dropped.
 pub struct Permit {
     limiter: Arc<Limiter>,
-    member: Arc<Member>,
+    entry: Arc<Entry>,
     /// The address whose share it counts to. `None` for those without a limit.
     address: Option<IpAddr>,
     reserve: bool,
@@ -77,16 +77,16 @@ impl Limiter {
     /// A gate with all places free. What it lets in or cuts is counted in `counts`.
     pub fn new(limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
         Arc::new(Limiter {
-            shares: Shares::new(limits.max, limits.address_share),
+            per_address: PerAddress::new(limits.max, limits.address_share),
             limits,
             counts,
             started: Instant::now(),
             open: AtomicUsize::new(0),
             next: AtomicU64::new(0),
-            members: Default::default(),
+            entries: Default::default(),
             search_at: AtomicU64::new(0),
-            leaving: AtomicUsize::new(0),
-            left: Notify::new(),
+            closing: AtomicUsize::new(0),
+            closed: Notify::new(),
         })
     }
 
@@ -102,47 +102,47 @@ impl Limiter {
 
     /// Waits until the connections that were cut for newcomers are gone, or few are left. Without it a quick
     /// flood is accepted faster than places come back: nothing is left to cut, and a good client in it is refused.
-    pub(crate) async fn settle(&self) {
+    pub(crate) async fn wait_for_evictions(&self) {
         if self.open.load(Relaxed) < self.limits.max {
             return;
         }
-        let few_are_leaving = async {
+        let few_are_closing = async {
             loop {
                 // Registered before looking: one that leaves in between would go unnoticed, and this wait to its end.
-                let left = self.left.notified();
-                tokio::pin!(left);
-                left.as_mut().enable();
-                if self.leaving.load(Acquire) < self.freed_at_once() {
+                let closed = self.closed.notified();
+                tokio::pin!(closed);
+                closed.as_mut().enable();
+                if self.closing.load(Acquire) < self.eviction_batch() {
                     return;
                 }
-                left.await;
+                closed.await;
             }
         };
-        let _ = timeout(LONGEST_WAIT_FOR_CUT, few_are_leaving).await;
+        let _ = timeout(MAX_EVICTION_WAIT, few_are_closing).await;
     }
 
     /// A place for a client, or why there is none.
     pub(crate) fn enter(self: &Arc<Limiter>, from: SocketAddr) -> Result<Permit, Reason> {
-        let address = self.shares.take(from.ip()).map_err(|()| Reason::AddressShare)?;
+        let address = self.per_address.take(from.ip()).map_err(|()| Reason::AddressShare)?;
         // Counted before it is compared: two that come at once must not both take the last place.
         let taken = self.open.fetch_add(1, Relaxed);
         let mut reserve = false;
         if taken >= self.limits.max {
             // What is cut gives its place back a moment later: until then the newcomer is one too many, and
             // so are a few after it.
-            let freed = self.evict() > 0 || taken < self.limits.max + self.freed_at_once();
+            let freed = self.evict() > 0 || taken < self.limits.max + self.eviction_batch();
             reserve = !freed;
             if reserve && taken >= self.limits.max + self.limits.reserve {
                 self.open.fetch_sub(1, Relaxed);
-                self.shares.give_back(address);
+                self.per_address.release(address);
                 return Err(Reason::Full);
             }
         }
         let id = self.next.fetch_add(1, Relaxed);
-        let member = Arc::new(Member::new(id, self.now()));
-        self.members[shard(id)].lock().insert(id, member.clone());
+        let entry = Arc::new(Entry::new(id, self.now()));
+        self.entries[shard(id)].lock().insert(id, entry.clone());
         self.counts.accept();
-        Ok(Permit { limiter: self.clone(), member, address, reserve })
+        Ok(Permit { limiter: self.clone(), entry, address, reserve })
     }
 
     /// Cuts the connections that have been idle longest, those without a request so far first: a client that was
@@ -152,19 +152,19 @@ impl Limiter {
         if now < self.search_at.load(Relaxed) {
             return 0;
         }
-        let mut idle: Vec<((bool, u64), Arc<Member>)> = Vec::new();
-        for members in &self.members {
-            let members = members.lock();
-            idle.extend(members.values().filter_map(|member| {
-                let (state, since) = member.state();
-                let cuttable = matches!(state, ConnState::New | ConnState::Idle | ConnState::Head);
+        let mut idle: Vec<((bool, u64), Arc<Entry>)> = Vec::new();
+        for entries in &self.entries {
+            let entries = entries.lock();
+            idle.extend(entries.values().filter_map(|entry| {
+                let (state, since) = entry.state();
+                let evictable = matches!(state, ConnState::New | ConnState::Idle | ConnState::Head);
                 let last = (state == ConnState::Idle, since);
-                (cuttable && member.has_task()).then(|| (last, member.clone()))
+                (evictable && entry.has_task()).then(|| (last, entry.clone()))
             }));
         }
-        let wanted = self.freed_at_once().min(idle.len());
+        let wanted = self.eviction_batch().min(idle.len());
         if wanted == 0 {
-            self.search_at.store(now + SEARCH_AGAIN.as_millis() as u64, Relaxed);
+            self.search_at.store(now + SEARCH_BACKOFF.as_millis() as u64, Relaxed);
             return 0;
         }
         if wanted < idle.len() {
@@ -172,33 +172,33 @@ impl Limiter {
             idle.select_nth_unstable_by_key(wanted, |(last, _)| *last);
         }
         idle.truncate(wanted);
-        for (_, member) in &idle {
-            self.cut(member);
+        for (_, entry) in &idle {
+            self.abort(entry);
             self.counts.record(Reason::Evicted, &"idle for longest when the port was full");
         }
         wanted
     }
 
     /// Cuts every connection, whatever it does. Returns how many.
-    pub(crate) fn cut_all(&self) -> usize {
+    pub(crate) fn abort_all(&self) -> usize {
         // Copied, so that no lock is held while tasks are aborted.
         let all: Vec<_> =
-            self.members.iter().flat_map(|m| m.lock().values().cloned().collect::<Vec<_>>()).collect();
-        all.iter().for_each(|member| self.cut(member));
+            self.entries.iter().flat_map(|m| m.lock().values().cloned().collect::<Vec<_>>()).collect();
+        all.iter().for_each(|entry| self.abort(entry));
         all.len()
     }
 
-    fn cut(&self, member: &Member) {
-        // Before the abort, so that the place finds `Cut` when it is dropped, and counts itself out of `leaving`.
+    fn abort(&self, entry: &Entry) {
+        // Before the abort, so that the place finds `Aborted` when it is dropped, and counts itself out of `leaving`.
         // If that happens before the next line, the count is wrong for a moment and right again after it.
-        if !member.mark_cut(self.now()) {
-            self.leaving.fetch_add(1, Release);
+        if !entry.mark_aborted(self.now()) {
+            self.closing.fetch_add(1, Release);
         }
-        member.abort();
+        entry.abort();
     }
 
-    fn freed_at_once(&self) -> usize {
-        self.limits.max / FREED_AT_ONCE + 1
+    fn eviction_batch(&self) -> usize {
+        self.limits.max / EVICTION_DIVISOR + 1
     }
 
     /// Milliseconds after its start.
@@ -221,31 +221,31 @@ impl Permit {
 
     /// A second hold on the standing, for the code that sees requests begin and end.
     pub fn watch(&self) -> StateHandle {
-        StateHandle { limiter: self.limiter.clone(), member: self.member.clone() }
+        StateHandle { limiter: self.limiter.clone(), entry: self.entry.clone() }
     }
 
     /// Says what the connection does from now on, like [`StateHandle::set`].
     pub fn set(&self, state: ConnState) {
-        self.member.set(state, self.limiter.now());
+        self.entry.set(state, self.limiter.now());
     }
 
     /// What the connection is doing, and since when.
     pub fn state(&self) -> (ConnState, Instant) {
-        let (state, since) = self.member.state();
+        let (state, since) = self.entry.state();
         (state, self.limiter.started + Duration::from_millis(since))
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let Permit { limiter, member, address, .. } = self;
-        limiter.members[shard(member.id)].lock().remove(&member.id);
-        limiter.shares.give_back(*address);
+        let Permit { limiter, entry, address, .. } = self;
+        limiter.entries[shard(entry.id)].lock().remove(&entry.id);
+        limiter.per_address.release(*address);
         limiter.open.fetch_sub(1, Relaxed);
         // Marked, so that a cut at this very moment is not counted for ever.
-        if member.mark_cut(limiter.now()) {
-            limiter.leaving.fetch_sub(1, Release);
-            limiter.left.notify_waiters();
+        if entry.mark_aborted(limiter.now()) {
+            limiter.closing.fetch_sub(1, Release);
+            limiter.closed.notify_waiters();
         }
         limiter.counts.leave();
     }
@@ -255,23 +255,23 @@ impl Drop for Permit {
 #[derive(Clone)]
 pub struct StateHandle {
     limiter: Arc<Limiter>,
-    member: Arc<Member>,
+    entry: Arc<Entry>,
 }
 
 impl StateHandle {
     /// Says what the connection does from now on. One that was cut stays cut.
     pub fn set(&self, state: ConnState) {
-        self.member.set(state, self.limiter.now());
+        self.entry.set(state, self.limiter.now());
     }
 
     /// Tells the gate of the task that a connection begins with, by which it can be cut.
-    pub(crate) fn served_by(&self, task: AbortHandle) {
-        self.member.served_by(task);
+    pub(crate) fn set_initial_task(&self, task: AbortHandle) {
+        self.entry.set_initial_task(task);
     }
 
     /// Tells the gate that another task serves the connection from now on, such as the tunnel behind an upgrade.
     pub fn set_task(&self, task: AbortHandle) {
-        self.member.set_task(task);
+        self.entry.set_task(task);
     }
 }
 
@@ -299,20 +299,20 @@ mod tests {
         permit.set(state);
         let watch = permit.watch();
         let task = tokio::spawn(async move {
-            let _place = permit;
+            let _permit = permit;
             std::future::pending::<()>().await;
         });
-        watch.served_by(task.abort_handle());
+        watch.set_initial_task(task.abort_handle());
         task
     }
 
-    async fn was_cut(task: tokio::task::JoinHandle<()>) -> bool {
+    async fn was_aborted(task: tokio::task::JoinHandle<()>) -> bool {
         let ended = tokio::time::timeout(Duration::from_secs(60), task).await;
         ended.is_ok_and(|ended| ended.is_err_and(|e| e.is_cancelled()))
     }
 
     #[test]
-    fn one_public_address_has_a_share_and_a_private_one_has_all() {
+    fn only_public_addresses_are_limited() {
         let limiter = limiter(40, 0);
         let of_one: Vec<_> = (0..40).map_while(|_| limiter.enter(from("198.51.100.7")).ok()).collect();
         assert_eq!(of_one.len(), 10, "a quarter");
@@ -322,11 +322,11 @@ mod tests {
         assert!(private.len() >= 29, "the rest of the port");
         drop((of_one, other, private));
         assert_eq!(limiter.open(), 0);
-        assert!(limiter.shares.is_empty(), "nothing is kept of who left");
+        assert!(limiter.per_address.is_empty(), "nothing is kept of who left");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_full_port_cuts_who_was_idle_longest_for_a_newcomer() {
+    async fn a_full_port_evicts_the_longest_idle_connection() {
         let limiter = limiter(3, 0);
         let busy = served(&limiter, ConnState::Busy);
         tokio::time::advance(Duration::from_secs(1)).await;
@@ -335,32 +335,32 @@ mod tests {
         let younger = served(&limiter, ConnState::Idle);
         tokio::time::advance(Duration::from_secs(1)).await;
         let newcomer = served(&limiter, ConnState::New);
-        assert!(was_cut(oldest).await);
+        assert!(was_aborted(oldest).await);
         assert!(!busy.is_finished() && !younger.is_finished() && !newcomer.is_finished());
         assert_eq!((limiter.open(), limiter.counts().of(Reason::Evicted)), (3, 1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_was_served_before_is_cut_after_who_said_nothing() {
+    async fn unused_connections_are_evicted_before_keep_alive_ones() {
         let limiter = limiter(2, 0);
         let served_before = served(&limiter, ConnState::Idle);
         tokio::time::advance(Duration::from_secs(9)).await;
         let silent = served(&limiter, ConnState::New);
         let newcomer = served(&limiter, ConnState::New);
-        assert!(was_cut(silent).await);
+        assert!(was_aborted(silent).await);
         assert!(!served_before.is_finished() && !newcomer.is_finished());
     }
 
     /// Accepting once ran ahead of the cuts: then a flood found nothing left to cut, and a good client in it
     /// was refused for 100 ms.
     #[tokio::test]
-    async fn a_quick_flood_waits_for_what_was_cut_and_is_never_refused() {
+    async fn a_fast_flood_waits_for_evictions_and_is_never_rejected() {
         let limiter = limiter(64, 0);
         let mut flood = Vec::new();
         for _ in 0..400 {
-            limiter.settle().await;
+            limiter.wait_for_evictions().await;
             flood.push(served(&limiter, ConnState::New));
-            assert!(limiter.open() <= 64 + limiter.freed_at_once(), "{} are open", limiter.open());
+            assert!(limiter.open() <= 64 + limiter.eviction_batch(), "{} are open", limiter.open());
         }
         assert_eq!(limiter.counts().of(Reason::Full), 0);
         flood.iter().for_each(tokio::task::JoinHandle::abort);
@@ -368,14 +368,14 @@ mod tests {
             let _ = task.await;
         }
         assert_eq!(
-            (limiter.open(), limiter.leaving.load(Relaxed)),
+            (limiter.open(), limiter.closing.load(Relaxed)),
             (0, 0),
             "all are gone, and none is counted as going"
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn where_nobody_is_idle_only_the_reserve_is_left() {
+    async fn only_the_reserve_is_left_when_all_connections_are_busy() {
         let limiter = limiter(2, 3);
         let _busy = [
             served(&limiter, ConnState::Busy),
@@ -389,27 +389,27 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_cut_before_its_task_is_known_is_aborted_then() {
+    async fn a_task_registered_after_an_abort_is_aborted() {
         let limiter = limiter(2, 0);
         let permit = limiter.enter(from("127.0.0.1")).unwrap();
-        assert_eq!(limiter.cut_all(), 1);
+        assert_eq!(limiter.abort_all(), 1);
         permit.set(ConnState::Busy);
-        for tell in [StateHandle::served_by, StateHandle::set_task] {
+        for register in [StateHandle::set_initial_task, StateHandle::set_task] {
             let task = tokio::spawn(std::future::pending::<()>());
-            tell(&permit.watch(), task.abort_handle());
+            register(&permit.watch(), task.abort_handle());
             assert!(task.await.unwrap_err().is_cancelled());
         }
     }
 
     #[tokio::test]
-    async fn a_connection_is_cut_at_the_task_it_was_handed_to() {
+    async fn abort_targets_the_task_that_took_over() {
         let limiter = limiter(2, 0);
         let permit = limiter.enter(from("127.0.0.1")).unwrap();
         let [first, second] = [(); 2].map(|()| tokio::spawn(std::future::pending::<()>()));
         // The port may tell of the first task only after that has handed the connection on.
         permit.watch().set_task(second.abort_handle());
-        permit.watch().served_by(first.abort_handle());
-        limiter.cut_all();
+        permit.watch().set_initial_task(first.abort_handle());
+        limiter.abort_all();
         assert!(second.await.unwrap_err().is_cancelled());
     }
 }

@@ -9,18 +9,18 @@ use parking_lot::Mutex;
 const SHARDS: usize = 16;
 
 /// Connections, by the address that they are counted for.
-pub(super) struct Shares {
+pub(super) struct PerAddress {
     /// How many one address may have. `None` where one may have all places.
     max: Option<usize>,
     taken: [Mutex<HashMap<IpAddr, usize>>; SHARDS],
 }
 
-impl Shares {
+impl PerAddress {
     /// For a port with so many places, of which one address may have that share, from 0 to 1.
-    pub(super) fn new(places: usize, share: f64) -> Shares {
+    pub(super) fn new(capacity: usize, share: f64) -> PerAddress {
         // However small the port, an address gets one connection.
-        let max = ((places as f64 * share) as usize).max(1);
-        Shares { max: (share < 1.0).then_some(max), taken: Default::default() }
+        let max = ((capacity as f64 * share) as usize).max(1);
+        PerAddress { max: (share < 1.0).then_some(max), taken: Default::default() }
     }
 
     /// Counts one more connection of that address.
@@ -28,7 +28,7 @@ impl Shares {
     /// Returns what to [give back](Shares::give_back), which is nothing for an address without a limit, and `Err` if the
     /// address has its share already.
     pub(super) fn take(&self, address: IpAddr) -> Result<Option<IpAddr>, ()> {
-        let (Some(max), Some(address)) = (self.max, counted_for(address)) else { return Ok(None) };
+        let (Some(max), Some(address)) = (self.max, limit_key(address)) else { return Ok(None) };
         let mut taken = self.taken[shard(address)].lock();
         let count = taken.entry(address).or_default();
         if *count >= max {
@@ -38,7 +38,7 @@ impl Shares {
         Ok(Some(address))
     }
 
-    pub(super) fn give_back(&self, address: Option<IpAddr>) {
+    pub(super) fn release(&self, address: Option<IpAddr>) {
         let Some(address) = address else { return };
         let mut taken = self.taken[shard(address)].lock();
         if let Some(count) = taken.get_mut(&address) {
@@ -66,17 +66,17 @@ fn shard(address: IpAddr) -> usize {
 
 /// The address that a connection is counted for: a public IPv4 address, or the /64 of a public IPv6 address, which
 /// is what one customer has at least. Returns `None` for loopback, private, link-local and carrier addresses.
-fn counted_for(address: IpAddr) -> Option<IpAddr> {
+fn limit_key(address: IpAddr) -> Option<IpAddr> {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             let carrier = v4.octets()[0] == 100 && v4.octets()[1] & 0xc0 == 64; // RFC 6598
-            let own = v4.is_loopback() || v4.is_private() || v4.is_link_local() || carrier;
-            (!own).then_some(IpAddr::V4(v4))
+            let internal = v4.is_loopback() || v4.is_private() || v4.is_link_local() || carrier;
+            (!internal).then_some(IpAddr::V4(v4))
         }
         IpAddr::V6(v6) => {
-            let own = v6.is_loopback() || v6.is_unique_local() || v6.is_unicast_link_local();
+            let internal = v6.is_loopback() || v6.is_unique_local() || v6.is_unicast_link_local();
             let [a, b, c, d, ..] = v6.segments();
-            (!own).then_some(IpAddr::V6(Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0)))
+            (!internal).then_some(IpAddr::V6(Ipv6Addr::new(a, b, c, d, 0, 0, 0, 0)))
         }
     }
 }
@@ -87,14 +87,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ipv6_neighbours_share_and_the_next_network_does_not() {
-        let own = |text: &str| counted_for(text.parse().unwrap());
-        assert_eq!(own("2001:db8:1:2::1"), own("2001:db8:1:2:ffff::9"));
-        assert_ne!(own("2001:db8:1:2::1"), own("2001:db8:1:3::1"));
+    fn ipv6_addresses_are_grouped_by_prefix() {
+        let key = |text: &str| limit_key(text.parse().unwrap());
+        assert_eq!(key("2001:db8:1:2::1"), key("2001:db8:1:2:ffff::9"));
+        assert_ne!(key("2001:db8:1:2::1"), key("2001:db8:1:3::1"));
         for private in ["::1", "fd00::1", "fe80::1", "127.0.0.1", "192.168.1.1", "100.64.0.1", "169.254.1.1"]
         {
-            assert_eq!(own(private), None, "{private}");
+            assert_eq!(key(private), None, "{private}");
         }
-        assert_eq!(own("100.128.0.1"), Some("100.128.0.1".parse().unwrap()));
+        assert_eq!(key("100.128.0.1"), Some("100.128.0.1".parse().unwrap()));
     }
 }

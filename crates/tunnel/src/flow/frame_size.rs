@@ -13,11 +13,11 @@ use tokio::time::Instant;
 use crate::limits::{MAX_FRAME, SMALL_FRAME};
 
 /// A frame may always have so many bytes. They take 3 ms at 20 Mbit/s.
-const LEAST: usize = 8 << 10;
+const MIN_FRAME: usize = 8 << 10;
 /// What is sent is counted over this time. Over a shorter one, buffers that fill at once would look like a fast line.
-const LAP: Duration = Duration::from_millis(32);
+const INTERVAL: Duration = Duration::from_millis(32);
 /// The bytes of a lap make so many frames.
-const FRAMES: usize = 16;
+const FRAMES_PER_INTERVAL: usize = 16;
 /// Bytes of a page of memory.
 const PAGE: usize = 4 << 10;
 /// From so many bytes on, a slow copy costs more than one more frame: see [`FrameSize::next`].
@@ -25,11 +25,11 @@ const LARGE: usize = 64 << 10;
 
 /// The size of one tunnel's frames. It follows the rate at which the tunnel sends.
 #[derive(Debug, Clone)]
-pub struct FrameSize(Option<Arc<Mutex<Laps>>>);
+pub struct FrameSize(Option<Arc<Mutex<SendRate>>>);
 
 /// Bytes sent in the lap that runs, and in the one before it.
 #[derive(Debug)]
-struct Laps {
+struct SendRate {
     began: Instant,
     current: usize,
     previous: usize,
@@ -39,14 +39,14 @@ impl FrameSize {
     /// As large as the other end takes: for single messages, and for connections that are no tunnels.
     pub const ANY: FrameSize = FrameSize(None);
 
-    pub(crate) fn measured() -> FrameSize {
-        FrameSize(Some(Arc::new(Mutex::new(Laps { began: Instant::now(), current: 0, previous: 0 }))))
+    pub(crate) fn adaptive() -> FrameSize {
+        FrameSize(Some(Arc::new(Mutex::new(SendRate { began: Instant::now(), current: 0, previous: 0 }))))
     }
 
     /// The connection has taken so many bytes.
     pub(crate) fn count_sent(&self, bytes: usize) {
-        if let Some(laps) = &self.0 {
-            laps.lock().count(bytes);
+        if let Some(rate) = &self.0 {
+            rate.lock().count(bytes);
         }
     }
 
@@ -62,21 +62,21 @@ impl FrameSize {
     }
 
     /// How many of the bytes that wait may go into one frame.
-    fn of(&self, waiting: usize) -> usize {
-        let Some(laps) = self.0.as_ref().filter(|_| waiting > LEAST) else { return waiting };
-        let sent = laps.lock().count(0);
-        waiting.min((sent / FRAMES).clamp(LEAST, MAX_FRAME as usize))
+    fn of(&self, pending: usize) -> usize {
+        let Some(rate) = self.0.as_ref().filter(|_| pending > MIN_FRAME) else { return pending };
+        let sent = rate.lock().count(0);
+        pending.min((sent / FRAMES_PER_INTERVAL).clamp(MIN_FRAME, MAX_FRAME as usize))
     }
 }
 
-impl Laps {
+impl SendRate {
     /// Adds bytes, and returns those of the fuller lap. So frames grow within the first lap of a fast transfer.
     fn count(&mut self, bytes: usize) -> usize {
         let now = Instant::now();
         let age = now - self.began;
-        if age >= LAP {
-            let previous = if age < 2 * LAP { self.current } else { 0 };
-            *self = Laps { began: now, current: 0, previous };
+        if age >= INTERVAL {
+            let previous = if age < 2 * INTERVAL { self.current } else { 0 };
+            *self = SendRate { began: now, current: 0, previous };
         }
         self.current = self.current.saturating_add(bytes);
         self.current.max(self.previous)
@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    const MUCH: usize = 1 << 20;
+    const BACKLOG: usize = 1 << 20;
 
     /// The size of frames after 100 ms at that rate.
     async fn at(size: &FrameSize, mbit_per_second: usize) -> usize {
@@ -97,25 +97,25 @@ mod tests {
             size.count_sent(mbit_per_second * 125);
             advance(Duration::from_millis(1)).await;
         }
-        size.of(MUCH)
+        size.of(BACKLOG)
     }
 
     #[tokio::test(start_paused = true)]
     async fn frames_follow_the_rate_up_and_down() {
-        let size = FrameSize::measured();
-        assert_eq!(at(&size, 20).await, LEAST);
+        let size = FrameSize::adaptive();
+        assert_eq!(at(&size, 20).await, MIN_FRAME);
         assert_eq!(at(&size, 2_500).await, MAX_FRAME as usize);
         assert_eq!(at(&size, 200).await, 50_000, "the bytes of 2 ms");
         assert_eq!((size.of(1), size.of(20_000)), (1, 20_000), "no more than waits");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn frames_grow_within_a_lap_and_begin_small_after_a_pause() {
-        let size = FrameSize::measured();
+    async fn frames_grow_within_an_interval_and_reset_after_a_pause() {
+        let size = FrameSize::adaptive();
         size.count_sent(8 << 20);
-        assert_eq!(size.of(MUCH), MAX_FRAME as usize);
-        advance(2 * LAP).await;
-        assert_eq!(size.of(MUCH), LEAST);
+        assert_eq!(size.of(BACKLOG), MAX_FRAME as usize);
+        advance(2 * INTERVAL).await;
+        assert_eq!(size.of(BACKLOG), MIN_FRAME);
     }
 
     #[test]

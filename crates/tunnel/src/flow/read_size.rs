@@ -15,13 +15,13 @@ use tokio_util::io::poll_read_buf;
 use crate::limits::MAX_FRAME;
 
 /// Smallest room for a read, bytes: one record of TLS.
-const LEAST: usize = 16 << 10;
+const MIN_READ: usize = 16 << 10;
 /// A read has room for so many times the bytes of the last one.
 const GROWTH: usize = 4;
-/// Largest room for a read, bytes, until the connection has brought [`LONG`] bytes.
-const EARLY: usize = MAX_FRAME as usize / 4;
+/// Largest room for a read, bytes, until the connection has brought [`LONG_TRANSFER`] bytes.
+const MAX_EARLY_READ: usize = MAX_FRAME as usize / 4;
 /// Bytes after which a transfer counts as long. If its reader takes nothing, windows and sockets are usually full before.
-const LONG: usize = 16 << 20;
+const LONG_TRANSFER: usize = 16 << 20;
 
 /// The size of one connection's reads.
 #[derive(Debug, Default)]
@@ -44,10 +44,10 @@ impl ReadSize {
         cx: &mut Context<'_>,
         buffer: &mut BytesMut,
     ) -> Poll<Result<usize>> {
-        let most = if self.total < LONG { EARLY } else { MAX_FRAME as usize };
-        let room = (self.last * GROWTH).clamp(LEAST, most);
-        buffer.reserve(room);
-        let read = poll_read_buf(Pin::new(io), cx, &mut buffer.limit(room));
+        let max = if self.total < LONG_TRANSFER { MAX_EARLY_READ } else { MAX_FRAME as usize };
+        let size = (self.last * GROWTH).clamp(MIN_READ, max);
+        buffer.reserve(size);
+        let read = poll_read_buf(Pin::new(io), cx, &mut buffer.limit(size));
         if let Poll::Ready(Ok(bytes)) = read {
             self.last = bytes;
             self.total = self.total.saturating_add(bytes);
@@ -77,13 +77,13 @@ mod tests {
     fn reads_grow_to_a_frame_in_a_long_transfer_and_shrink_for_a_trickle() {
         let (mut size, frame) = (ReadSize::default(), MAX_FRAME as usize);
         let lengths = [(); 4].map(|()| read(&mut size, repeat(0)).len());
-        assert_eq!(lengths, [16 << 10, 64 << 10, EARLY, EARLY]);
-        while size.total < LONG {
-            assert_eq!(read(&mut size, repeat(0)).len(), EARLY);
+        assert_eq!(lengths, [16 << 10, 64 << 10, MAX_EARLY_READ, MAX_EARLY_READ]);
+        while size.total < LONG_TRANSFER {
+            assert_eq!(read(&mut size, repeat(0)).len(), MAX_EARLY_READ);
         }
         assert_eq!(read(&mut size, repeat(0)).len(), frame);
-        let rooms = [(); 2].map(|()| read(&mut size, &b"x"[..]).capacity());
-        assert_eq!(rooms, [frame, LEAST]);
+        let capacities = [(); 2].map(|()| read(&mut size, &b"x"[..]).capacity());
+        assert_eq!(capacities, [frame, MIN_READ]);
     }
 
     #[test]

@@ -8,7 +8,7 @@
 //! the limit, some twenty readers that stop would use it up and everybody else on the tunnel would
 //! wait for them. So it is opened so far that it never limits ([`crate::limits::CONNECTION_WINDOW`]),
 //! and what the streams hold is bounded here instead: first new bytes get scarcer (streams get
-//! smaller windows), then the stream that has held most for longest is cut off. `upkeep.rs` decides
+//! smaller windows), then the stream that has held most for longest is cut off. `maintenance.rs` decides
 //! when to look; this file knows what is held.
 
 use std::collections::HashMap;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::frame_size::FrameSize;
 use super::recv_buffer::RecvBuffer;
-use crate::limits::{BYTE_STREAM_TIMEOUT_FACTOR, MOVES_WITHIN, STALLED_AFTER, STREAM_FLOOR};
+use crate::limits::{BYTE_STREAM_TIMEOUT_FACTOR, ACTIVE_WITHIN, STALLED_AFTER, MIN_STREAM_WINDOW};
 use crate::settings::{ByteCounters, Settings};
 
 /// What one tunnel's streams hold. Shared by the tunnel's driver and all [`crate::stream::receive::Receiver`]s.
@@ -33,11 +33,11 @@ pub struct Windows {
     moved: ByteCounters,
     /// What of them is among those of all tunnels of these settings. Threads that count in one place wait for each other, so
     /// a tunnel adds its own now and then.
-    told: ByteCounters,
+    flushed: ByteCounters,
     all_moved: Arc<ByteCounters>,
     frame_size: FrameSize,
     /// Bytes of bodies that readers have taken, or that were thrown away.
-    taken: AtomicU64,
+    consumed: AtomicU64,
     /// Streams cut off since the start.
     stalled: AtomicU64,
     /// The same on all tunnels of these settings.
@@ -50,12 +50,12 @@ pub struct Windows {
 pub(crate) struct Slot {
     /// `None` once it was cut off. Taking it out frees what it holds, whatever its reader is doing.
     stream: Mutex<Option<RecvBuffer>>,
-    was_cut: AtomicBool,
+    evicted: AtomicBool,
     /// When a reader last took bytes, milliseconds after the tunnel's start.
-    moved: AtomicU64,
+    last_read: AtomicU64,
     /// How many times as patient as with a body: see [`BYTE_STREAM_TIMEOUT_FACTOR`].
-    patience: AtomicU64,
-    cut_waker: AtomicWaker,
+    timeout_factor: AtomicU64,
+    evict_waker: AtomicWaker,
 }
 
 /// What all streams of a tunnel hold, at one look.
@@ -66,12 +66,12 @@ pub(crate) struct HeldBytes {
     /// How many streams hold at least one byte.
     pub(crate) streams: u64,
     /// How many hold none, because their readers have just taken all of it.
-    pub(crate) moving: u64,
+    pub(crate) active: u64,
 }
 
 impl Drop for Windows {
     fn drop(&mut self) {
-        self.tell_moved();
+        self.flush_counters();
     }
 }
 
@@ -80,10 +80,10 @@ impl Windows {
         Arc::new(Windows {
             start: Instant::now(),
             moved: ByteCounters::default(),
-            told: ByteCounters::default(),
+            flushed: ByteCounters::default(),
             all_moved: settings.moved.clone(),
-            frame_size: FrameSize::measured(),
-            taken: AtomicU64::new(0),
+            frame_size: FrameSize::adaptive(),
+            consumed: AtomicU64::new(0),
             stalled: AtomicU64::new(0),
             all_stalled: settings.stalled.clone(),
             streams: Mutex::default(),
@@ -104,8 +104,8 @@ impl Windows {
         &self.frame_size
     }
 
-    pub(crate) fn tell_moved(&self) {
-        self.moved.tell(&self.told, &self.all_moved);
+    pub(crate) fn flush_counters(&self) {
+        self.moved.flush_into(&self.flushed, &self.all_moved);
     }
 
     /// Bytes that the streams which arrive hold unread now. Looks at each of them.
@@ -125,7 +125,7 @@ impl Windows {
 
     /// The most that streams may hold. Framing counts as well, so it grows until the streams are looked at.
     pub(crate) fn surplus(&self) -> u64 {
-        self.received().saturating_sub(self.taken.load(Relaxed))
+        self.received().saturating_sub(self.consumed.load(Relaxed))
     }
 
     pub(crate) fn count_received(&self, bytes: usize) {
@@ -137,8 +137,8 @@ impl Windows {
         self.frame_size.count_sent(bytes);
     }
 
-    pub(crate) fn count_taken(&self, bytes: usize) {
-        self.taken.fetch_add(bytes as u64, Relaxed);
+    pub(crate) fn count_consumed(&self, bytes: usize) {
+        self.consumed.fetch_add(bytes as u64, Relaxed);
     }
 
     pub(crate) fn now(&self) -> u64 {
@@ -146,20 +146,20 @@ impl Windows {
     }
 
     /// `first`: bytes that were read from the stream already.
-    pub(crate) fn enter(&self, stream: RecvStream, first: usize) -> Arc<Slot> {
+    pub(crate) fn register(&self, stream: RecvStream, first: usize) -> Arc<Slot> {
         let id = stream.stream_id();
         let slot = Arc::new(Slot {
             stream: Mutex::new(Some(RecvBuffer::new(stream, first))),
-            was_cut: AtomicBool::new(false),
-            moved: AtomicU64::new(self.now()),
-            patience: AtomicU64::new(1),
-            cut_waker: AtomicWaker::new(),
+            evicted: AtomicBool::new(false),
+            last_read: AtomicU64::new(self.now()),
+            timeout_factor: AtomicU64::new(1),
+            evict_waker: AtomicWaker::new(),
         });
         locked(&self.streams).insert(id, slot.clone());
         slot
     }
 
-    pub(crate) fn leave(&self, id: StreamId) {
+    pub(crate) fn unregister(&self, id: StreamId) {
         locked(&self.streams).remove(&id);
     }
 
@@ -178,7 +178,7 @@ impl Windows {
     /// - above `budget`, those that have stalled, the ones that hold most for longest first, until
     ///   three quarters of it are left;
     /// - above twice the budget, which readers that do read can reach only all together, any.
-    pub(crate) fn look(&self, budget: u64, patience: Option<Duration>) -> HeldBytes {
+    pub(crate) fn scan(&self, budget: u64, stall_timeout: Option<Duration>) -> HeldBytes {
         // Copied, so that streams which begin or end meanwhile do not wait for a walk over thousands.
         let slots: Vec<Arc<Slot>> = locked(&self.streams).values().cloned().collect();
         let now = self.now();
@@ -186,13 +186,13 @@ impl Windows {
         let mut holding = Vec::new();
         for slot in slots {
             let bytes = slot.used() as u64;
-            let idle = now.saturating_sub(slot.moved.load(Relaxed));
+            let idle = now.saturating_sub(slot.last_read.load(Relaxed));
             if bytes == 0 {
-                held.moving += u64::from(idle < MOVES_WITHIN.as_millis() as u64);
+                held.active += u64::from(idle < ACTIVE_WITHIN.as_millis() as u64);
                 continue;
             }
-            if patience.is_some_and(|patience| idle >= slot.patience(patience)) {
-                self.cut(&slot);
+            if stall_timeout.is_some_and(|timeout| idle >= slot.timeout_millis(timeout)) {
+                self.evict(&slot);
                 continue;
             }
             held.bytes += bytes;
@@ -207,7 +207,7 @@ impl Windows {
                     break;
                 }
                 if idle >= STALLED_AFTER.as_millis() as u64 || held.bytes > budget * 2 {
-                    self.cut(&slot);
+                    self.evict(&slot);
                     held.bytes -= bytes;
                     held.streams -= 1;
                 }
@@ -216,15 +216,15 @@ impl Windows {
         held
     }
 
-    fn cut(&self, slot: &Slot) {
+    fn evict(&self, slot: &Slot) {
         let Some(mut stream) = slot.stream().take() else { return };
-        self.count_taken(stream.used());
+        self.count_consumed(stream.used());
         self.stalled.fetch_add(1, Relaxed);
         self.all_stalled.fetch_add(1, Relaxed);
         // h2 frees what it holds; what still arrives on it is thrown away.
         drop(stream);
-        slot.was_cut.store(true, SeqCst);
-        slot.cut_waker.wake();
+        slot.evicted.store(true, SeqCst);
+        slot.evict_waker.wake();
     }
 }
 
@@ -233,9 +233,9 @@ impl HeldBytes {
     /// room that is left stays free. Readers that stop so make windows small long before anybody has
     /// to be cut off.
     pub(crate) fn allowed(self, budget: u64) -> u32 {
-        let room = budget.saturating_sub(self.bytes);
-        let share = room / 2 / (self.streams + self.moving).max(1);
-        u32::try_from(share).unwrap_or(u32::MAX).max(STREAM_FLOOR)
+        let free = budget.saturating_sub(self.bytes);
+        let share = free / 2 / (self.streams + self.active).max(1);
+        u32::try_from(share).unwrap_or(u32::MAX).max(MIN_STREAM_WINDOW)
     }
 }
 
@@ -246,19 +246,19 @@ impl Slot {
 
     /// Says that the stream's reader took something. `now` is [`Windows::now`].
     pub(crate) fn touch(&self, now: u64) {
-        self.moved.store(now, Relaxed);
+        self.last_read.store(now, Relaxed);
     }
 
     /// A byte stream's reader may pause much longer than a body's.
     pub(crate) fn extend_timeout(&self) {
-        self.patience.store(BYTE_STREAM_TIMEOUT_FACTOR.into(), Relaxed);
+        self.timeout_factor.store(BYTE_STREAM_TIMEOUT_FACTOR.into(), Relaxed);
     }
 
     /// Ready once the stream was cut off.
-    pub(crate) fn poll_cut(&self, cx: &std::task::Context<'_>) -> std::task::Poll<()> {
+    pub(crate) fn poll_evicted(&self, cx: &std::task::Context<'_>) -> std::task::Poll<()> {
         // Registered before looking: a cut in between would be missed otherwise.
-        self.cut_waker.register(cx.waker());
-        match self.was_cut.load(SeqCst) {
+        self.evict_waker.register(cx.waker());
+        match self.evicted.load(SeqCst) {
             true => std::task::Poll::Ready(()),
             false => std::task::Poll::Pending,
         }
@@ -268,8 +268,8 @@ impl Slot {
         self.stream().as_mut().map_or(0, RecvBuffer::used)
     }
 
-    fn patience(&self, body: Duration) -> u64 {
-        (body.as_millis() as u64).saturating_mul(self.patience.load(Relaxed))
+    fn timeout_millis(&self, body: Duration) -> u64 {
+        (body.as_millis() as u64).saturating_mul(self.timeout_factor.load(Relaxed))
     }
 }
 
@@ -285,18 +285,18 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn windows_shrink_as_streams_hold_more_but_never_to_nothing() {
-        let allowed = |mib, streams| HeldBytes { bytes: mib * MIB, streams, moving: 0 }.allowed(32 * MIB);
+    fn windows_shrink_with_buffered_bytes_down_to_the_minimum() {
+        let allowed = |mib, streams| HeldBytes { bytes: mib * MIB, streams, active: 0 }.allowed(32 * MIB);
         assert_eq!(allowed(0, 0), 16 << 20);
         assert_eq!(allowed(16, 2), 4 << 20);
         assert_eq!(allowed(20, 80), (12 << 20) / 160);
-        assert_eq!(allowed(40, 3), STREAM_FLOOR);
+        assert_eq!(allowed(40, 3), MIN_STREAM_WINDOW);
     }
 
     /// Forty uploads whose service stopped reading had 8 MiB each, and were cut off at once.
     #[test]
-    fn streams_that_move_leave_room_for_the_moment_when_they_all_stop() {
-        let window = HeldBytes { bytes: 0, streams: 0, moving: 40 }.allowed(32 * MIB);
+    fn active_streams_fit_the_budget_if_they_all_stall() {
+        let window = HeldBytes { bytes: 0, streams: 0, active: 40 }.allowed(32 * MIB);
         assert!(u64::from(window) * 40 <= 16 * MIB, "{window}");
     }
 }

@@ -14,11 +14,11 @@ use tokio::time::Instant;
 
 /// Writes that would be closer to each other are joined: often enough that the other end does not wait
 /// for its work, seldom enough that most requests of a busy node share a write.
-const TOGETHER: Duration = Duration::from_micros(50);
+const COALESCE_WINDOW: Duration = Duration::from_micros(50);
 
 /// When a connection last moved its bytes, and whether it is letting others go first.
 #[derive(Debug)]
-pub(crate) struct Gather {
+pub(crate) struct Coalescer {
     moved: Instant,
     state: State,
 }
@@ -28,18 +28,18 @@ enum State {
     /// The next poll moves, unless the last one was a moment ago.
     Ready,
     /// The next poll moves whatever the time: others had their turn, or have nothing to send.
-    Due,
+    Yielded,
 }
 
-impl Gather {
+impl Coalescer {
     /// The first poll moves only after the tasks that are ready have had their turn.
     pub(crate) fn new(now: Instant) -> Self {
-        Gather { moved: now, state: State::Ready }
+        Coalescer { moved: now, state: State::Ready }
     }
 
     /// The next poll lets nobody go first.
-    pub(crate) fn skip_next_pause(&mut self) {
-        self.state = State::Due;
+    pub(crate) fn skip_next_yield(&mut self) {
+        self.state = State::Yielded;
     }
 
     /// Polls `connection`, or lets the others go first: then it is woken again at once, behind them.
@@ -49,8 +49,8 @@ impl Gather {
         now: Instant,
         connection: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
-        if self.state == State::Ready && now.duration_since(self.moved) < TOGETHER {
-            self.state = State::Due;
+        if self.state == State::Ready && now.duration_since(self.moved) < COALESCE_WINDOW {
+            self.state = State::Yielded;
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -83,23 +83,23 @@ mod tests {
         let waker = Waker::from(wakes.clone());
         let mut cx = Context::from_waker(&waker);
         let start = Instant::now();
-        let mut gather = Gather::new(start);
+        let mut coalescer = Coalescer::new(start);
         let mut poll = |micros: &u64| {
             let now = start + Duration::from_micros(*micros);
-            let moved = gather.poll(&mut cx, now, |_| Poll::Ready(())).is_ready();
+            let moved = coalescer.poll(&mut cx, now, |_| Poll::Ready(())).is_ready();
             (moved, wakes.0.load(Relaxed))
         };
         at.iter().map(&mut poll).collect()
     }
 
     #[test]
-    fn the_first_of_a_burst_moves_at_once_and_the_rest_together() {
+    fn first_write_of_a_burst_is_immediate_and_the_rest_coalesce() {
         // At 100 µs one comes alone. The next comes 10 µs later: it is woken again once, and moves then.
         assert_eq!(polls(&[100, 110, 110]), [(true, 0), (false, 1), (true, 1)]);
     }
 
     #[test]
-    fn nobody_waits_twice_however_often_the_connection_is_polled() {
+    fn never_yields_twice_in_a_row() {
         let polled = polls(&[100, 101, 102, 103, 104, 105, 106]);
         assert!(polled.windows(2).all(|pair| pair[0].0 || pair[1].0), "{polled:?}");
         let waits = polled.iter().filter(|(moved, _)| !moved).count();

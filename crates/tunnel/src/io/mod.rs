@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
 use crate::flow::windows::Windows;
-use crate::liveness::suspicion::Contact;
+use crate::liveness::suspicion::Liveness;
 
 /// Any byte stream a session can run on.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + Any {}
@@ -39,18 +39,18 @@ pub fn rewind(read: Bytes, io: BoxIo) -> BoxIo {
 pub(crate) struct MeteredIo<I> {
     pub(crate) io: I,
     pub(crate) windows: Arc<Windows>,
-    pub(crate) contact: Arc<Contact>,
+    pub(crate) liveness: Arc<Liveness>,
 }
 
 impl<I> MeteredIo<I> {
     fn wrote(&self, polled: Poll<Result<usize>>) -> Poll<Result<usize>> {
         match &polled {
             Poll::Ready(Ok(bytes)) => {
-                self.contact.set_full(false);
+                self.liveness.set_full(false);
                 self.windows.count_sent(*bytes);
             }
             Poll::Ready(Err(_)) => {}
-            Poll::Pending => self.contact.set_full(true),
+            Poll::Pending => self.liveness.set_full(true),
         }
         polled
     }

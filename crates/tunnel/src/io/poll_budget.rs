@@ -20,19 +20,19 @@ use tokio::time::Instant;
 use crate::limits::MAX_FRAME;
 
 /// Reads of one connection without a pause: some thousand small frames.
-const LONGEST: Duration = Duration::from_micros(500);
+const MAX_TIME: Duration = Duration::from_micros(500);
 /// Bytes after which a turn ends: half of the largest frame.
-const ENOUGH: usize = MAX_FRAME as usize / 2;
+const MAX_BYTES: usize = MAX_FRAME as usize / 2;
 /// What is read at once where that much takes longer, bytes: a few frames.
-const LEAST: usize = 128;
+const MIN_READ: usize = 128;
 
 /// How a connection is read, so that others on its thread have their turns.
 #[derive(Debug, Default)]
-pub(crate) struct Turn {
+pub(crate) struct PollBudget {
     /// The turn that is under way.
     reads: Option<Reads>,
     /// How many bytes are read at once. `None`: as many as there is room for.
-    most: Option<usize>,
+    max_read: Option<usize>,
 }
 
 /// The reads since the connection last waited or paused.
@@ -45,7 +45,7 @@ struct Reads {
     last: (Instant, usize),
 }
 
-impl Turn {
+impl PollBudget {
     /// Reads. A connection that has had its time or its bytes lets all others on the thread go first, and is woken after them.
     pub(crate) fn poll_read(
         &mut self,
@@ -57,7 +57,7 @@ impl Turn {
         let (began, total) = match self.reads.take() {
             Some(Reads { began, total, last: (last, bytes) }) => {
                 self.adapt(now - last, bytes);
-                if now - began >= LONGEST || total >= ENOUGH {
+                if now - began >= MAX_TIME || total >= MAX_BYTES {
                     // Not a wake-up of our own: the runtime would look for new bytes of others after 61 of those only.
                     ready!(pin!(yield_now()).poll(cx));
                 }
@@ -66,9 +66,9 @@ impl Turn {
             None => (now, 0),
         };
         let before = out.filled().len();
-        match self.most.filter(|most| *most < out.remaining()) {
-            Some(most) => {
-                let mut part = ReadBuf::new(out.initialize_unfilled_to(most));
+        match self.max_read.filter(|max_read| *max_read < out.remaining()) {
+            Some(max_read) => {
+                let mut part = ReadBuf::new(out.initialize_unfilled_to(max_read));
                 ready!(read(cx, &mut part))?;
                 let bytes = part.filled().len();
                 out.advance(bytes);
@@ -81,12 +81,12 @@ impl Turn {
     }
 
     /// So many bytes took so long.
-    fn adapt(&mut self, took: Duration, bytes: usize) {
-        if took >= LONGEST {
-            self.most = Some((bytes / 2).max(LEAST));
-        } else if took < LONGEST / 4 {
+    fn adapt(&mut self, elapsed: Duration, bytes: usize) {
+        if elapsed >= MAX_TIME {
+            self.max_read = Some((bytes / 2).max(MIN_READ));
+        } else if elapsed < MAX_TIME / 4 {
             // No buffer has room for more than the largest frame.
-            self.most = self.most.map(|most| most * 2).filter(|most| *most <= MAX_FRAME as usize);
+            self.max_read = self.max_read.map(|max_read| max_read * 2).filter(|max_read| *max_read <= MAX_FRAME as usize);
         }
     }
 }
@@ -100,16 +100,16 @@ mod tests {
 
     use super::*;
 
-    const ROOM: usize = 8 << 10;
+    const BUFFER_SIZE: usize = 8 << 10;
 
     /// Reads from a connection that has bytes, or none. Says how many, and whether there was a pause before them.
-    async fn read(turn: &mut Turn, has_bytes: bool) -> (usize, bool) {
+    async fn read(budget: &mut PollBudget, has_bytes: bool) -> (usize, bool) {
         let mut polls = 0;
-        let mut room = [0; ROOM];
-        let mut out = ReadBuf::new(&mut room);
+        let mut buffer = [0; BUFFER_SIZE];
+        let mut out = ReadBuf::new(&mut buffer);
         poll_fn(|cx| {
             polls += 1;
-            let polled = turn.poll_read(cx, &mut out, |_, out| {
+            let polled = budget.poll_read(cx, &mut out, |_, out| {
                 if !has_bytes {
                     return Poll::Pending;
                 }
@@ -124,50 +124,50 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_always_has_bytes_pauses_now_and_then() {
-        let mut turn = Turn::default();
-        assert_eq!(read(&mut turn, true).await, (ROOM, false));
+    async fn yields_when_the_time_budget_is_spent() {
+        let mut budget = PollBudget::default();
+        assert_eq!(read(&mut budget, true).await, (BUFFER_SIZE, false));
         for _ in 0..3 {
             for _ in 0..4 {
-                advance(LONGEST / 5).await;
-                assert_eq!(read(&mut turn, true).await, (ROOM, false));
+                advance(MAX_TIME / 5).await;
+                assert_eq!(read(&mut budget, true).await, (BUFFER_SIZE, false));
             }
-            advance(LONGEST / 5).await;
-            assert_eq!(read(&mut turn, true).await, (ROOM, true));
+            advance(MAX_TIME / 5).await;
+            assert_eq!(read(&mut budget, true).await, (BUFFER_SIZE, true));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_has_read_much_pauses_however_quick_that_was() {
-        let mut turn = Turn::default();
-        let reads = ENOUGH.div_ceil(ROOM);
+    async fn yields_when_the_byte_budget_is_spent() {
+        let mut budget = PollBudget::default();
+        let reads = MAX_BYTES.div_ceil(BUFFER_SIZE);
         for n in 0..=2 * reads {
-            assert_eq!(read(&mut turn, true).await, (ROOM, n == reads || n == 2 * reads), "read {n}");
+            assert_eq!(read(&mut budget, true).await, (BUFFER_SIZE, n == reads || n == 2 * reads), "read {n}");
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_that_waited_for_bytes_does_not() {
-        let mut turn = Turn::default();
-        assert_eq!(read(&mut turn, true).await, (ROOM, false));
-        assert_eq!(read(&mut turn, false).await, (0, false));
-        advance(LONGEST * 2).await;
-        assert_eq!(read(&mut turn, true).await, (ROOM, false));
+    async fn a_pending_read_resets_the_budget() {
+        let mut budget = PollBudget::default();
+        assert_eq!(read(&mut budget, true).await, (BUFFER_SIZE, false));
+        assert_eq!(read(&mut budget, false).await, (0, false));
+        advance(MAX_TIME * 2).await;
+        assert_eq!(read(&mut budget, true).await, (BUFFER_SIZE, false));
     }
 
     /// A few hundred changes of all windows of a busy tunnel took half a second.
     #[tokio::test(start_paused = true)]
-    async fn less_is_read_at_once_while_it_takes_long() {
-        let mut turn = Turn::default();
+    async fn reads_shrink_while_processing_is_slow() {
+        let mut budget = PollBudget::default();
         let mut bytes = Vec::new();
         for _ in 0..8 {
-            bytes.push(read(&mut turn, true).await.0);
-            advance(LONGEST).await;
+            bytes.push(read(&mut budget, true).await.0);
+            advance(MAX_TIME).await;
         }
-        assert_eq!(bytes, [ROOM, 4096, 2048, 1024, 512, 256, LEAST, LEAST]);
+        assert_eq!(bytes, [BUFFER_SIZE, 4096, 2048, 1024, 512, 256, MIN_READ, MIN_READ]);
         for _ in 0..8 {
-            bytes.push(read(&mut turn, true).await.0);
+            bytes.push(read(&mut budget, true).await.0);
         }
-        assert_eq!(bytes[8..], [LEAST, 256, 512, 1024, 2048, 4096, ROOM, ROOM]);
+        assert_eq!(bytes[8..], [MIN_READ, 256, 512, 1024, 2048, 4096, BUFFER_SIZE, BUFFER_SIZE]);
     }
 }

@@ -12,7 +12,7 @@ use tokio::io::ReadBuf;
 use super::Io;
 
 /// One read brings so many bytes. Who has room for more reads into it: copying would cost more than it saves.
-const MOST: usize = 16 << 10;
+const READ_SIZE: usize = 16 << 10;
 
 /// What was read of a stream and not asked for yet. Idle streams hold nothing.
 #[derive(Debug, Default)]
@@ -35,13 +35,13 @@ impl ReadAhead {
             }
             return Poll::Ready(Ok(()));
         }
-        if out.remaining() >= MOST {
+        if out.remaining() >= READ_SIZE {
             return Pin::new(io).poll_read(cx, out);
         }
-        let mut room = [MaybeUninit::uninit(); MOST];
-        let mut room = ReadBuf::uninit(&mut room);
-        ready!(Pin::new(io).poll_read(cx, &mut room))?;
-        let (now, later) = room.filled().split_at(room.filled().len().min(out.remaining()));
+        let mut space = [MaybeUninit::uninit(); READ_SIZE];
+        let mut space = ReadBuf::uninit(&mut space);
+        ready!(Pin::new(io).poll_read(cx, &mut space))?;
+        let (now, later) = space.filled().split_at(space.filled().len().min(out.remaining()));
         out.put_slice(now);
         if !later.is_empty() {
             self.0 = BytesMut::from(later);
@@ -58,8 +58,8 @@ mod tests {
     use super::*;
 
     /// Reads once, with room for so many bytes.
-    fn read(ahead: &mut ReadAhead, io: &mut impl Io, room: usize) -> Option<Vec<u8>> {
-        let mut bytes = vec![0; room];
+    fn read(ahead: &mut ReadAhead, io: &mut impl Io, space: usize) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; space];
         let mut out = ReadBuf::new(&mut bytes);
         let mut cx = Context::from_waker(std::task::Waker::noop());
         match ahead.poll_read(io, &mut cx, &mut out) {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_read_brings_what_several_ask_for_whole_and_in_order() {
+    async fn one_read_serves_several_small_reads_in_order() {
         let sent: Vec<u8> = (0..12_000_u32).map(|n| n as u8).collect();
         let (mut near, mut far) = duplex(64 << 10);
         far.write_all(&sent).await.unwrap();
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_with_room_for_much_gets_it_at_once() {
+    async fn a_large_read_bypasses_the_buffer() {
         let (mut near, mut far) = duplex(64 << 10);
         far.write_all(&[7; 40_000]).await.unwrap();
         let mut ahead = ReadAhead::default();

@@ -39,9 +39,9 @@ pub struct WebSocketIo<S> {
     /// The ends can close one direction only.
     half_close: bool,
     /// This end has said that it sends no more.
-    said_end: bool,
+    sent_end: bool,
     /// The other end has.
-    heard_end: bool,
+    received_end: bool,
     /// See [`WebSocketIo::keep_alive`].
     pings: Option<Interval>,
     /// A write or flush returned `Pending`. Sending a ping now would replace the writer's waker with the reader's.
@@ -69,8 +69,8 @@ async fn wrap<S: Io>(io: S, role: Role) -> WebSocketIo<S> {
         messages,
         unread: Bytes::new(),
         half_close: false,
-        said_end: false,
-        heard_end: false,
+        sent_end: false,
+        received_end: false,
         pings: None,
         write_pending: false,
     }
@@ -94,7 +94,7 @@ impl<S: Io> WebSocketIo<S> {
     /// Sends a ping if one is due. Best effort: the next read or write reports errors, and a full socket is not idle.
     fn poll_ping(&mut self, cx: &mut Context<'_>) {
         // After `END` the peer stops reading, and would take unread pings for a stalled stream.
-        let Some(pings) = self.pings.as_mut().filter(|_| !self.said_end) else { return };
+        let Some(pings) = self.pings.as_mut().filter(|_| !self.sent_end) else { return };
         while pings.poll_tick(cx).is_ready() {
             let mut messages = Pin::new(&mut self.messages);
             if !self.write_pending && matches!(messages.as_mut().poll_ready(cx), Poll::Ready(Ok(()))) {
@@ -124,8 +124,8 @@ impl<S: Io> AsyncRead for WebSocketIo<S> {
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         while self.unread.is_empty() {
-            if self.heard_end {
-                if self.said_end {
+            if self.received_end {
+                if self.sent_end {
                     // However that goes, nothing is lost any more.
                     let _ = ready!(self.poll_close(cx));
                 }
@@ -140,11 +140,11 @@ impl<S: Io> AsyncRead for WebSocketIo<S> {
                 // tungstenite answers PINGs by itself.
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
                 // A node that cuts a connection off, or whose agent is gone, says so to the client.
-                Some(Ok(Message::Close(Some(why)))) if why.code == CloseCode::Away => {
+                Some(Ok(Message::Close(Some(frame)))) if frame.code == CloseCode::Away => {
                     return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
                 }
-                Some(Ok(Message::Close(_))) | None => self.heard_end = true,
-                Some(Ok(Message::Text(word))) if self.half_close && word == END => self.heard_end = true,
+                Some(Ok(Message::Close(_))) | None => self.received_end = true,
+                Some(Ok(Message::Text(text))) if self.half_close && text == END => self.received_end = true,
                 Some(Ok(Message::Text(_))) => {
                     return Poll::Ready(Err(io::Error::new(
                         io::ErrorKind::InvalidData,
@@ -177,17 +177,17 @@ impl<S: Io> AsyncWrite for WebSocketIo<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.heard_end || !self.half_close {
-            self.said_end = true;
-            return match self.heard_end {
+        if self.received_end || !self.half_close {
+            self.sent_end = true;
+            return match self.received_end {
                 true => self.poll_close(cx),
                 false => Pin::new(&mut self.messages).poll_close(cx).map_err(to_io),
             };
         }
-        if !self.said_end {
+        if !self.sent_end {
             ready!(self.poll_ready(cx))?;
             Pin::new(&mut self.messages).start_send(Message::text(END)).map_err(to_io)?;
-            self.said_end = true;
+            self.sent_end = true;
         }
         self.poll_flush(cx)
     }
@@ -211,31 +211,31 @@ mod tests {
 
     /// What was said after that was lost.
     #[tokio::test]
-    async fn an_end_that_has_finished_hears_the_other_one_out() {
+    async fn reading_continues_after_a_half_close() {
         let agreed =
             HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WS_TCP_PROTOCOL))]);
         let (near, far) = tokio::io::duplex(1000);
         let (mut near, mut far) = (client(near).await.agreed(&agreed), server(far).await.agreed(&agreed));
-        let question = async {
+        let request = async {
             near.write_all(b"question").await.unwrap();
             near.shutdown().await.unwrap();
-            let mut answer = String::new();
-            near.read_to_string(&mut answer).await.unwrap();
-            answer
+            let mut response = String::new();
+            near.read_to_string(&mut response).await.unwrap();
+            response
         };
-        let answer = async {
-            let mut question = String::new();
-            far.read_to_string(&mut question).await.unwrap();
+        let response = async {
+            let mut request = String::new();
+            far.read_to_string(&mut request).await.unwrap();
             far.write_all(b"answer to ").await.unwrap();
-            far.write_all(question.as_bytes()).await.unwrap();
+            far.write_all(request.as_bytes()).await.unwrap();
             far.shutdown().await.unwrap();
         };
-        let ((), heard) = tokio::join!(answer, question);
-        assert_eq!(heard, "answer to question");
+        let ((), received) = tokio::join!(response, request);
+        assert_eq!(received, "answer to question");
     }
 
     #[tokio::test]
-    async fn a_connection_that_was_cut_off_does_not_end_well() {
+    async fn going_away_is_a_read_error() {
         let (near, mut far) = tokio::io::duplex(1000);
         let mut near = client(near).await;
         far.write_all(&[0x82, 4, b'h', b'a', b'l', b'f', 0x88, 2, 0x03, 0xe9]).await.unwrap();

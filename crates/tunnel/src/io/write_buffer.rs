@@ -28,13 +28,13 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Io;
-use super::poll_budget::Turn;
+use super::poll_budget::PollBudget;
 use super::read_ahead::ReadAhead;
 use crate::limits::MAX_OVERFLOW;
 
 /// Bytes that are joined at most. A whole DATA frame of a large body is more: copying it would cost more than the
 /// write it saves.
-const MOST: usize = 16 << 10;
+const MAX_BUFFERED: usize = 16 << 10;
 /// Slices of one write: what is joined, and a frame's header and payload.
 const SLICES: usize = 4;
 
@@ -47,7 +47,7 @@ pub struct BufferedIo<I> {
 struct State<I> {
     io: I,
     ahead: ReadAhead,
-    reading: Turn,
+    budget: PollBudget,
     /// Accepted and not written yet. Without room of its own while it is empty: idle tunnels are many.
     out: Vec<u8>,
     phase: Phase,
@@ -75,8 +75,8 @@ impl<I> Clone for BufferedIo<I> {
 impl<I: Io> BufferedIo<I> {
     /// Puts a joining stream on top of `io`. Outside of a turn it writes through.
     pub fn new(io: I) -> Self {
-        let (ahead, reading) = (ReadAhead::default(), Turn::default());
-        let state = State { io, ahead, reading, out: Vec::new(), phase: Phase::Outside, failed: None };
+        let (ahead, budget) = (ReadAhead::default(), PollBudget::default());
+        let state = State { io, ahead, budget, out: Vec::new(), phase: Phase::Outside, failed: None };
         BufferedIo { state: Arc::new(Mutex::new(state)) }
     }
 
@@ -128,22 +128,22 @@ impl<I: Io> State<I> {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>, data: &[IoSlice<'_>]) -> Poll<Result<usize>> {
-        let more: usize = data.iter().map(|slice| slice.len()).sum();
+        let len: usize = data.iter().map(|slice| slice.len()).sum();
         if self.failed.is_some() {
-            return Poll::Ready(Ok(more));
+            return Poll::Ready(Ok(len));
         }
-        if self.phase == Phase::Outside || self.out.len() + more > MOST {
-            let written = self.poll_through(cx, data, more);
-            let may_overflow = self.phase == Phase::Reading && self.out.len() + more <= MAX_OVERFLOW;
+        if self.phase == Phase::Outside || self.out.len() + len > MAX_BUFFERED {
+            let written = self.poll_through(cx, data, len);
+            let may_overflow = self.phase == Phase::Reading && self.out.len() + len <= MAX_OVERFLOW;
             if written.is_ready() || !may_overflow {
                 return written;
             }
         }
         if self.out.capacity() == 0 {
-            self.out.reserve_exact(MOST);
+            self.out.reserve_exact(MAX_BUFFERED);
         }
         data.iter().for_each(|slice| self.out.extend_from_slice(slice));
-        Poll::Ready(Ok(more))
+        Poll::Ready(Ok(len))
     }
 
     /// Writes `data`, which has `more` bytes, at once: behind what is in `out`.
@@ -151,16 +151,16 @@ impl<I: Io> State<I> {
         &mut self,
         cx: &mut Context<'_>,
         data: &[IoSlice<'_>],
-        more: usize,
+        len: usize,
     ) -> Poll<Result<usize>> {
         // Each round writes at least a byte of `out`, or is the last.
         loop {
             let before = self.out.len();
             let mut slices = [IoSlice::new(&[]); SLICES];
             let mut count = 0;
-            let joined = (before > 0).then(|| IoSlice::new(&self.out));
-            for (place, slice) in slices.iter_mut().zip(joined.into_iter().chain(data.iter().copied())) {
-                *place = slice;
+            let buffered = (before > 0).then(|| IoSlice::new(&self.out));
+            for (slot, slice) in slices.iter_mut().zip(buffered.into_iter().chain(data.iter().copied())) {
+                *slot = slice;
                 count += 1;
             }
             let slices = slices.get(..count).unwrap_or_default();
@@ -169,7 +169,7 @@ impl<I: Io> State<I> {
                 Ok(written) => written,
                 Err(error) => {
                     self.fail(error, cx);
-                    return Poll::Ready(Ok(more));
+                    return Poll::Ready(Ok(len));
                 }
             };
             self.wrote(written)?;
@@ -185,7 +185,7 @@ impl<I: Io> State<I> {
             return Poll::Ready(Err(error));
         }
         let before = out.filled().len();
-        let read = self.reading.poll_read(cx, out, |cx, out| self.ahead.poll_read(&mut self.io, cx, out));
+        let read = self.budget.poll_read(cx, out, |cx, out| self.ahead.poll_read(&mut self.io, cx, out));
         if read.is_pending() && self.phase == Phase::Reading {
             self.phase = Phase::Writing;
         }
@@ -244,18 +244,18 @@ mod tests {
 
     /// Takes `room` bytes, then nothing; keeps what each write brought.
     #[derive(Default)]
-    struct Wire {
+    struct MockIo {
         writes: Vec<Vec<u8>>,
-        room: usize,
+        space: usize,
     }
 
-    impl AsyncRead for Wire {
+    impl AsyncRead for MockIo {
         fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<Result<()>> {
             Poll::Pending
         }
     }
 
-    impl AsyncWrite for Wire {
+    impl AsyncWrite for MockIo {
         fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize>> {
             self.poll_write_vectored(cx, &[IoSlice::new(data)])
         }
@@ -266,11 +266,11 @@ mod tests {
             data: &[IoSlice<'_>],
         ) -> Poll<Result<usize>> {
             let all: Vec<u8> = data.iter().flat_map(|slice| slice.iter().copied()).collect();
-            let taken = all.len().min(self.room);
+            let taken = all.len().min(self.space);
             if taken == 0 {
                 return Poll::Pending;
             }
-            self.room -= taken;
+            self.space -= taken;
             self.writes.push(all[..taken].to_vec());
             Poll::Ready(Ok(taken))
         }
@@ -284,111 +284,111 @@ mod tests {
         }
     }
 
-    fn joined(room: usize) -> BufferedIo<Wire> {
-        BufferedIo::new(Wire { writes: Vec::new(), room })
+    fn buffered(space: usize) -> BufferedIo<MockIo> {
+        BufferedIo::new(MockIo { writes: Vec::new(), space })
     }
 
-    fn turn<T>(joined: &mut BufferedIo<Wire>, poll: impl FnOnce(&mut BufferedIo<Wire>) -> T) -> T {
-        let same = joined.clone();
-        same.turn(&mut Context::from_waker(Waker::noop()), |_| poll(joined))
+    fn turn<T>(buffered: &mut BufferedIo<MockIo>, poll: impl FnOnce(&mut BufferedIo<MockIo>) -> T) -> T {
+        let same = buffered.clone();
+        same.turn(&mut Context::from_waker(Waker::noop()), |_| poll(buffered))
     }
 
-    fn write(joined: &mut BufferedIo<Wire>, head: &[u8], payload: &[u8]) -> Poll<Result<usize>> {
+    fn write(buffered: &mut BufferedIo<MockIo>, head: &[u8], payload: &[u8]) -> Poll<Result<usize>> {
         let mut cx = Context::from_waker(Waker::noop());
-        Pin::new(joined).poll_write_vectored(&mut cx, &[IoSlice::new(head), IoSlice::new(payload)])
+        Pin::new(buffered).poll_write_vectored(&mut cx, &[IoSlice::new(head), IoSlice::new(payload)])
     }
 
-    fn flush(joined: &mut BufferedIo<Wire>) {
+    fn flush(buffered: &mut BufferedIo<MockIo>) {
         let mut cx = Context::from_waker(Waker::noop());
-        assert!(Pin::new(joined).poll_flush(&mut cx).is_ready());
+        assert!(Pin::new(buffered).poll_flush(&mut cx).is_ready());
     }
 
-    fn writes(joined: &BufferedIo<Wire>) -> Vec<usize> {
-        joined.state.lock().io.writes.iter().map(Vec::len).collect()
+    fn writes(buffered: &BufferedIo<MockIo>) -> Vec<usize> {
+        buffered.state.lock().io.writes.iter().map(Vec::len).collect()
     }
 
     #[test]
     fn the_frames_of_a_turn_are_one_write() {
-        let mut joined = joined(usize::MAX);
-        turn(&mut joined, |joined| {
+        let mut buffered = buffered(usize::MAX);
+        turn(&mut buffered, |buffered| {
             for _ in 0..3 {
-                assert!(matches!(write(joined, b"headdd", &[1; 500]), Poll::Ready(Ok(506))));
-                flush(joined);
+                assert!(matches!(write(buffered, b"headdd", &[1; 500]), Poll::Ready(Ok(506))));
+                flush(buffered);
             }
-            assert_eq!(writes(joined), [0; 0]);
+            assert_eq!(writes(buffered), [0; 0]);
         });
-        assert_eq!(writes(&joined), [3 * 506]);
-        assert_eq!(joined.state.lock().out.capacity(), 0, "an idle tunnel holds no room");
+        assert_eq!(writes(&buffered), [3 * 506]);
+        assert_eq!(buffered.state.lock().out.capacity(), 0, "an idle tunnel holds no room");
     }
 
     #[test]
-    fn a_large_piece_goes_at_once_behind_what_came_before() {
-        let mut joined = joined(usize::MAX);
-        turn(&mut joined, |joined| {
-            assert!(matches!(write(joined, b"small", b""), Poll::Ready(Ok(5))));
-            assert!(matches!(write(joined, b"head", &[1; MOST]), Poll::Ready(Ok(n)) if n == MOST + 4));
-            assert_eq!(writes(joined), [MOST + 9]);
+    fn a_large_chunk_is_written_immediately_after_buffered_data() {
+        let mut buffered = buffered(usize::MAX);
+        turn(&mut buffered, |buffered| {
+            assert!(matches!(write(buffered, b"small", b""), Poll::Ready(Ok(5))));
+            assert!(matches!(write(buffered, b"head", &[1; MAX_BUFFERED]), Poll::Ready(Ok(n)) if n == MAX_BUFFERED + 4));
+            assert_eq!(writes(buffered), [MAX_BUFFERED + 9]);
         });
-        assert_eq!(writes(&joined), [MOST + 9], "nothing is left");
+        assert_eq!(writes(&buffered), [MAX_BUFFERED + 9], "nothing is left");
     }
 
     #[test]
-    fn a_stream_that_takes_little_gets_all_in_order_and_holds_the_writer_up() {
-        let mut joined = joined(3);
-        turn(&mut joined, |joined| {
-            assert!(matches!(write(joined, b"small", b""), Poll::Ready(Ok(5))));
+    fn partial_writes_keep_order_and_apply_backpressure() {
+        let mut buffered = buffered(3);
+        turn(&mut buffered, |buffered| {
+            assert!(matches!(write(buffered, b"small", b""), Poll::Ready(Ok(5))));
         });
-        turn(&mut joined, |joined| {
+        turn(&mut buffered, |buffered| {
             let mut cx = Context::from_waker(Waker::noop());
-            assert!(Pin::new(&mut *joined).poll_read(&mut cx, &mut ReadBuf::new(&mut [0])).is_pending());
-            assert!(write(joined, b"head", &[1; MOST]).is_pending(), "there is no room for it");
-            joined.state.lock().io.room = 4;
-            assert!(matches!(write(joined, b"head", &[1; MOST]), Poll::Ready(Ok(2))));
+            assert!(Pin::new(&mut *buffered).poll_read(&mut cx, &mut ReadBuf::new(&mut [0])).is_pending());
+            assert!(write(buffered, b"head", &[1; MAX_BUFFERED]).is_pending(), "there is no room for it");
+            buffered.state.lock().io.space = 4;
+            assert!(matches!(write(buffered, b"head", &[1; MAX_BUFFERED]), Poll::Ready(Ok(2))));
         });
-        let all = joined.state.lock().io.writes.concat();
+        let all = buffered.state.lock().io.writes.concat();
         assert_eq!(all, b"smallhe");
     }
 
     #[tokio::test]
-    async fn what_came_before_the_other_end_closed_is_read_though_writing_fails() {
+    async fn received_data_is_readable_after_a_write_error() {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
         let (near, mut far) = tokio::io::duplex(64);
         far.write_all(b"last answer").await.unwrap();
         drop(far);
-        let mut joined = BufferedIo::new(near);
-        joined.write_all(b"ping").await.unwrap();
-        joined.flush().await.unwrap();
+        let mut buffered = BufferedIo::new(near);
+        buffered.write_all(b"ping").await.unwrap();
+        buffered.flush().await.unwrap();
         let mut read = [0; 32];
-        assert_eq!(joined.read(&mut read).await.unwrap(), 11);
-        assert_eq!(joined.read(&mut read).await.unwrap_err().kind(), ErrorKind::BrokenPipe);
+        assert_eq!(buffered.read(&mut read).await.unwrap(), 11);
+        assert_eq!(buffered.read(&mut read).await.unwrap_err().kind(), ErrorKind::BrokenPipe);
     }
 
     #[test]
-    fn outside_a_turn_each_flush_is_one() {
-        let mut joined = joined(usize::MAX);
-        assert!(write(&mut joined, b"preface", b"").is_ready());
-        flush(&mut joined);
-        assert_eq!(writes(&joined), [7]);
+    fn writes_outside_a_turn_are_not_buffered() {
+        let mut buffered = buffered(usize::MAX);
+        assert!(write(&mut buffered, b"preface", b"").is_ready());
+        flush(&mut buffered);
+        assert_eq!(writes(&buffered), [7]);
     }
 
     #[test]
-    fn a_full_stream_keeps_nobody_from_reading_up_to_a_limit() {
-        let mut joined = joined(0);
-        let taken = turn(&mut joined, |joined| {
-            (0..1_000).take_while(|_| write(joined, b"", &[1; MOST]).is_ready()).count()
+    fn writes_overflow_up_to_a_limit_while_h2_is_reading() {
+        let mut buffered = buffered(0);
+        let taken = turn(&mut buffered, |buffered| {
+            (0..1_000).take_while(|_| write(buffered, b"", &[1; MAX_BUFFERED]).is_ready()).count()
         });
-        assert_eq!(taken, MAX_OVERFLOW / MOST);
-        joined.state.lock().io.room = usize::MAX;
-        turn(&mut joined, |_| ());
-        assert_eq!(writes(&joined), [taken * MOST]);
+        assert_eq!(taken, MAX_OVERFLOW / MAX_BUFFERED);
+        buffered.state.lock().io.space = usize::MAX;
+        turn(&mut buffered, |_| ());
+        assert_eq!(writes(&buffered), [taken * MAX_BUFFERED]);
     }
 
     #[test]
     fn a_write_that_timed_out_ends_a_stream_that_is_still_open() {
-        let (mut joined, mut cx) = (joined(0), Context::from_waker(Waker::noop()));
-        joined.state.lock().fail(ErrorKind::TimedOut.into(), &cx);
-        let read = Pin::new(&mut joined).poll_read(&mut cx, &mut ReadBuf::new(&mut [0]));
+        let (mut buffered, mut cx) = (buffered(0), Context::from_waker(Waker::noop()));
+        buffered.state.lock().fail(ErrorKind::TimedOut.into(), &cx);
+        let read = Pin::new(&mut buffered).poll_read(&mut cx, &mut ReadBuf::new(&mut [0]));
         assert!(matches!(read, Poll::Ready(Err(error)) if error.kind() == ErrorKind::TimedOut));
     }
 }

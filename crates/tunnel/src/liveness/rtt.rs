@@ -19,9 +19,9 @@ impl RoundTrip {
         (micros > 0).then(|| Duration::from_micros(micros))
     }
 
-    pub(crate) fn measured(&self, took: Duration) {
+    pub(crate) fn record(&self, rtt: Duration) {
         // On one machine it may take less than a microsecond; 0 would say that there was none.
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
+        let micros = u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX).max(1);
         self.micros.store(micros, Relaxed);
     }
 }

@@ -21,47 +21,47 @@ use super::rtt::RoundTrip;
 /// the answer costs two small frames.
 pub const PING_AFTER: Duration = Duration::from_secs(1);
 /// How long the answer may take: more than any round trip on Earth, by satellite too.
-const DOUBT_AFTER: Duration = Duration::from_secs(1);
+const SUSPECT_AFTER: Duration = Duration::from_secs(1);
 
 /// How many requests wait on a tunnel, and whether its other end is doubted. The tunnel's openers and its upkeep
 /// share it.
 #[derive(Debug)]
-pub(crate) struct Contact {
+pub(crate) struct Liveness {
     waiting: AtomicUsize,
     /// Requests so far: a change tells that a new one waits.
-    asked: AtomicU64,
+    requests: AtomicU64,
     /// The connection below takes no more for now: what it has is still on its way.
     is_full: AtomicBool,
     /// How often it had room again after that.
     drained: AtomicU64,
     suspected: AtomicBool,
     /// Wakes those who wait for doubt.
-    doubts: Notify,
+    on_suspect: Notify,
     round_trip: RoundTrip,
 }
 
 /// A request that waits for the head of its answer, until it is dropped.
 pub struct Waiting {
-    contact: Arc<Contact>,
+    liveness: Arc<Liveness>,
 }
 
-impl Contact {
-    pub(crate) fn new() -> Arc<Contact> {
-        Arc::new(Contact {
+impl Liveness {
+    pub(crate) fn new() -> Arc<Liveness> {
+        Arc::new(Liveness {
             waiting: AtomicUsize::new(0),
-            asked: AtomicU64::new(0),
+            requests: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
             drained: AtomicU64::new(0),
             suspected: AtomicBool::new(false),
-            doubts: Notify::new(),
+            on_suspect: Notify::new(),
             round_trip: RoundTrip::default(),
         })
     }
 
     pub(crate) fn wait(self: &Arc<Self>) -> Waiting {
         self.waiting.fetch_add(1, Relaxed);
-        self.asked.fetch_add(1, Relaxed);
-        Waiting { contact: self.clone() }
+        self.requests.fetch_add(1, Relaxed);
+        Waiting { liveness: self.clone() }
     }
 
     /// Says whether the connection took no byte when it was last given some.
@@ -88,7 +88,7 @@ impl Contact {
 
     /// Ready when the other end is doubted.
     pub(crate) async fn suspected(&self) {
-        let mut suspected = std::pin::pin!(self.doubts.notified());
+        let mut suspected = std::pin::pin!(self.on_suspect.notified());
         // Registered before looking: doubt that comes in between would go unnoticed.
         suspected.as_mut().enable();
         if !self.is_suspect() {
@@ -99,20 +99,20 @@ impl Contact {
     fn set(&self, suspected: bool) {
         // This runs at each turn of the tunnel: only a change wakes those who wait for doubt.
         if self.suspected.swap(suspected, Relaxed) != suspected && suspected {
-            self.doubts.notify_waiters();
+            self.on_suspect.notify_waiters();
         }
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.contact.waiting.fetch_sub(1, Relaxed);
+        self.liveness.waiting.fetch_sub(1, Relaxed);
     }
 }
 
 /// The facts at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Facts {
+pub(crate) struct Observation {
     /// Bytes received since the tunnel's start.
     pub(crate) received: u64,
     /// When the PING that has no answer yet went out.
@@ -124,7 +124,7 @@ pub(crate) struct Facts {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Nothing before that moment. With `None`, nothing until bytes or a request come.
-    Rest(Option<Instant>),
+    Wait(Option<Instant>),
     /// Criteria the other end whether it lives.
     Ping,
 }
@@ -132,58 +132,58 @@ pub(crate) enum Step {
 /// Decides when the other end of one tunnel is asked, and when it is doubted.
 #[derive(Debug)]
 pub(crate) struct Suspicion {
-    contact: Arc<Contact>,
+    liveness: Arc<Liveness>,
     received: u64,
-    heard: Instant,
+    last_received: Instant,
     /// Since when at least one request has been waiting, without a pause.
     waiting: Option<Instant>,
-    asked: u64,
+    requests: u64,
     /// How long silence may last. It doubles as long as the same requests wait and the other end answers: a service
     /// that holds requests for minutes is not asked about each second.
-    patience: Duration,
-    longest: Duration,
+    ping_after: Duration,
+    max_ping_after: Duration,
 }
 
 impl Suspicion {
     /// `longest`: how often the other end is asked anyway.
-    pub(crate) fn new(contact: Arc<Contact>, longest: Duration, now: Instant) -> Suspicion {
-        Suspicion { contact, received: 0, heard: now, waiting: None, asked: 0, patience: PING_AFTER, longest }
+    pub(crate) fn new(liveness: Arc<Liveness>, max_ping_after: Duration, now: Instant) -> Suspicion {
+        Suspicion { liveness, received: 0, last_received: now, waiting: None, requests: 0, ping_after: PING_AFTER, max_ping_after }
     }
 
-    pub(crate) fn step(&mut self, seen: Facts) -> Step {
-        let Facts { received, pinged, now } = seen;
+    pub(crate) fn step(&mut self, observed: Observation) -> Step {
+        let Observation { received, pinged, now } = observed;
         if received != self.received {
-            (self.received, self.heard) = (received, now);
-            self.contact.set(false);
+            (self.received, self.last_received) = (received, now);
+            self.liveness.set(false);
         }
-        if self.contact.waiting.load(Relaxed) == 0 {
+        if self.liveness.waiting.load(Relaxed) == 0 {
             self.waiting = None;
-            return Step::Rest(None);
+            return Step::Wait(None);
         }
-        let asked = self.contact.asked.load(Relaxed);
-        if asked != self.asked {
-            (self.asked, self.patience) = (asked, PING_AFTER);
+        let requests = self.liveness.requests.load(Relaxed);
+        if requests != self.requests {
+            (self.requests, self.ping_after) = (requests, PING_AFTER);
         }
         // Silence counts only from where a request began to wait: before, the other end had nothing to say.
-        let silent = self.heard.max(*self.waiting.get_or_insert(now));
+        let silent_since = self.last_received.max(*self.waiting.get_or_insert(now));
         match pinged {
-            None if now >= silent + self.patience => {
-                self.patience = (self.patience * 2).min(self.longest.max(PING_AFTER));
+            None if now >= silent_since + self.ping_after => {
+                self.ping_after = (self.ping_after * 2).min(self.max_ping_after.max(PING_AFTER));
                 Step::Ping
             }
-            None => Step::Rest(Some(silent + self.patience)),
+            None => Step::Wait(Some(silent_since + self.ping_after)),
             // The PING may be older than the wait: the upkeep sends its own.
-            Some(at) if now >= at.max(silent) + DOUBT_AFTER => {
-                self.contact.set(true);
-                Step::Rest(None)
+            Some(at) if now >= at.max(silent_since) + SUSPECT_AFTER => {
+                self.liveness.set(true);
+                Step::Wait(None)
             }
-            Some(at) => Step::Rest(Some(at.max(silent) + DOUBT_AFTER)),
+            Some(at) => Step::Wait(Some(at.max(silent_since) + SUSPECT_AFTER)),
         }
     }
 
     /// Has the other end spoken while it was doubted? Then [`Suspicion::step`] has something to say.
     pub(crate) fn is_due(&self, received: u64) -> bool {
-        received != self.received && self.contact.is_suspect()
+        received != self.received && self.liveness.is_suspect()
     }
 }
 
@@ -194,80 +194,80 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// A tunnel whose other end does as the test says, second by second.
-    struct Scene {
-        doubt: Suspicion,
-        contact: Arc<Contact>,
+    struct Fixture {
+        suspicion: Suspicion,
+        liveness: Arc<Liveness>,
         start: Instant,
-        seen: Facts,
+        observed: Observation,
         pings: Vec<u64>,
     }
 
-    impl Scene {
-        fn new() -> Scene {
-            let (contact, start) = (Contact::new(), Instant::now());
-            let doubt = Suspicion::new(contact.clone(), 10 * SECOND, start);
-            let seen = Facts { received: 0, pinged: None, now: start };
-            Scene { doubt, contact, start, seen, pings: Vec::new() }
+    impl Fixture {
+        fn new() -> Fixture {
+            let (liveness, start) = (Liveness::new(), Instant::now());
+            let suspicion = Suspicion::new(liveness.clone(), 10 * SECOND, start);
+            let observed = Observation { received: 0, pinged: None, now: start };
+            Fixture { suspicion, liveness, start, observed, pings: Vec::new() }
         }
 
         /// Lets time pass, as the timer and the requests would have it polled.
-        fn until(&mut self, millis: u64, answers: bool) {
+        fn until(&mut self, millis: u64, responds: bool) {
             let end = self.start + Duration::from_millis(millis);
-            while self.seen.now < end {
-                if self.doubt.step(self.seen) == Step::Ping {
-                    self.pings.push(self.seen.now.duration_since(self.start).as_millis() as u64);
-                    self.seen.pinged = Some(self.seen.now);
+            while self.observed.now < end {
+                if self.suspicion.step(self.observed) == Step::Ping {
+                    self.pings.push(self.observed.now.duration_since(self.start).as_millis() as u64);
+                    self.observed.pinged = Some(self.observed.now);
                 }
-                if answers && self.seen.pinged.take().is_some() {
-                    self.seen.received += 17;
+                if responds && self.observed.pinged.take().is_some() {
+                    self.observed.received += 17;
                 }
-                self.seen.now += SECOND / 10;
+                self.observed.now += SECOND / 10;
             }
         }
     }
 
     #[test]
-    fn a_silent_tunnel_is_doubted_two_seconds_after_somebody_waits() {
-        let mut scene = Scene::new();
-        scene.until(5000, true);
-        assert_eq!((scene.pings.len(), scene.contact.is_suspect()), (0, false), "nobody waits");
-        let waiting = scene.contact.wait();
-        scene.until(6900, false);
-        assert_eq!((&scene.pings[..], scene.contact.is_suspect()), (&[6000][..], false));
-        scene.until(7200, false);
-        assert!(scene.contact.is_suspect());
+    fn a_silent_tunnel_is_suspect_after_a_request_waits_two_seconds() {
+        let mut fixture = Fixture::new();
+        fixture.until(5000, true);
+        assert_eq!((fixture.pings.len(), fixture.liveness.is_suspect()), (0, false), "nobody waits");
+        let waiting = fixture.liveness.wait();
+        fixture.until(6900, false);
+        assert_eq!((&fixture.pings[..], fixture.liveness.is_suspect()), (&[6000][..], false));
+        fixture.until(7200, false);
+        assert!(fixture.liveness.is_suspect());
         drop(waiting);
-        scene.until(9000, false);
-        assert!(scene.contact.is_suspect(), "it is until something comes");
-        scene.seen.received += 1;
-        assert!(scene.doubt.is_due(scene.seen.received));
-        scene.until(9200, false);
-        assert!(!scene.contact.is_suspect());
+        fixture.until(9000, false);
+        assert!(fixture.liveness.is_suspect(), "it is until something comes");
+        fixture.observed.received += 1;
+        assert!(fixture.suspicion.is_due(fixture.observed.received));
+        fixture.until(9200, false);
+        assert!(!fixture.liveness.is_suspect());
     }
 
     #[test]
-    fn a_long_wait_on_a_tunnel_that_answers_is_asked_about_less_and_less() {
-        let mut scene = Scene::new();
-        let _first = scene.contact.wait();
-        scene.until(40_000, true);
-        let gaps: Vec<_> = scene.pings.windows(2).map(|pair| (pair[1] - pair[0]).div_ceil(1000)).collect();
+    fn pings_back_off_during_a_long_wait_on_a_healthy_tunnel() {
+        let mut fixture = Fixture::new();
+        let _first = fixture.liveness.wait();
+        fixture.until(40_000, true);
+        let gaps: Vec<_> = fixture.pings.windows(2).map(|pair| (pair[1] - pair[0]).div_ceil(1000)).collect();
         assert!(gaps.starts_with(&[3, 5, 9, 11]), "{gaps:?}");
-        assert!(!scene.contact.is_suspect());
-        let before = scene.pings.len();
-        let _second = scene.contact.wait();
-        scene.until(41_500, true);
-        assert_eq!(scene.pings.len(), before + 1, "a new request is not kept waiting for as long");
+        assert!(!fixture.liveness.is_suspect());
+        let before = fixture.pings.len();
+        let _second = fixture.liveness.wait();
+        fixture.until(41_500, true);
+        assert_eq!(fixture.pings.len(), before + 1, "a new request is not kept waiting for as long");
     }
 
     #[test]
-    fn a_ping_that_was_out_already_counts() {
-        let mut scene = Scene::new();
-        scene.seen.pinged = Some(scene.start);
-        scene.until(5000, false);
-        let _waiting = scene.contact.wait();
-        scene.until(6000, false);
-        assert!(!scene.contact.is_suspect(), "whoever waits has waited for less than a second");
-        scene.until(6200, false);
-        assert!(scene.contact.is_suspect() && scene.pings.is_empty());
+    fn an_outstanding_ping_counts() {
+        let mut fixture = Fixture::new();
+        fixture.observed.pinged = Some(fixture.start);
+        fixture.until(5000, false);
+        let _waiting = fixture.liveness.wait();
+        fixture.until(6000, false);
+        assert!(!fixture.liveness.is_suspect(), "whoever waits has waited for less than a second");
+        fixture.until(6200, false);
+        assert!(fixture.liveness.is_suspect() && fixture.pings.is_empty());
     }
 }

@@ -11,15 +11,15 @@ use http::{Method, Request, Response};
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Instant, timeout};
 
-use super::maintenance::Upkeep;
+use super::maintenance::Maintenance;
 use crate::control::ControlStream;
 use crate::handshake::CONTROL_PATH;
-use crate::io::coalesce::Gather;
+use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::HANDSHAKE_TIMEOUT;
 use crate::liveness::rtt::RoundTrip;
-use crate::liveness::suspicion::Contact;
+use crate::liveness::suspicion::Liveness;
 use crate::stream::receive::Receiver;
 use crate::{SessionError, Settings, Windows};
 
@@ -27,8 +27,8 @@ use crate::{SessionError, Settings, Windows};
 pub struct AgentSession<I: Io> {
     connection: Box<Connection<BufferedIo<MeteredIo<I>>, Bytes>>,
     io: BufferedIo<MeteredIo<I>>,
-    upkeep: Box<Upkeep>,
-    gather: Gather,
+    maintenance: Box<Maintenance>,
+    coalescer: Coalescer,
     windows: Arc<Windows>,
     round_trip: RoundTrip,
 }
@@ -51,22 +51,22 @@ impl<I: Io> AgentSession<I> {
             let control = accept_control(request, respond)?;
             Ok((session, control))
         };
-        let late = |_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT);
+        let timed_out = |_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT);
         // Boxed, like the node's.
-        timeout(HANDSHAKE_TIMEOUT, Box::pin(whole)).await.map_err(late)?
+        timeout(HANDSHAKE_TIMEOUT, Box::pin(whole)).await.map_err(timed_out)?
     }
 
     async fn start(io: I, settings: &Settings) -> Result<Self, SessionError> {
         let windows = Windows::new(settings);
         // Nobody waits at this end: requests come from the other.
-        let contact = Contact::new();
-        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), contact: contact.clone() });
+        let liveness = Liveness::new();
+        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), liveness: liveness.clone() });
         let mut connection = Box::new(settings.server().handshake::<_, Bytes>(io.clone()).await?);
         let pings = connection.ping_pong().expect("nobody took them before");
-        let round_trip = contact.round_trip().clone();
-        let upkeep = Box::new(Upkeep::new(windows.clone(), contact, pings, settings));
-        let gather = Gather::new(Instant::now());
-        Ok(AgentSession { connection, io, upkeep, gather, windows, round_trip })
+        let round_trip = liveness.round_trip().clone();
+        let maintenance = Box::new(Maintenance::new(windows.clone(), liveness, pings, settings));
+        let coalescer = Coalescer::new(Instant::now());
+        Ok(AgentSession { connection, io, maintenance, coalescer, windows, round_trip })
     }
 
     /// The next stream; `None` once the tunnel has ended well. Also moves the tunnel's bytes, so it
@@ -81,21 +81,21 @@ impl<I: Io> AgentSession<I> {
     async fn next(&mut self) -> Option<Result<(Request<RecvStream>, SendResponse<Bytes>), SessionError>> {
         poll_fn(|cx| {
             let now = Instant::now();
-            if let Poll::Ready(dead) = self.upkeep.poll(cx, now, &mut *self.connection) {
+            if let Poll::Ready(dead) = self.maintenance.poll(cx, now, &mut *self.connection) {
                 return Poll::Ready(Some(Err(dead)));
             }
             // One read may bring hundreds of streams, and a node that floods keeps them coming. Without a pause
             // the tasks that serve them would never run, to see that most were reset, and would pile up.
             let turn = ready!(poll_proceed(cx));
-            let Self { gather, io, connection, .. } = self;
-            let accepted = gather.poll(cx, now, |cx| io.turn(cx, |cx| connection.poll_accept(cx)));
+            let Self { coalescer, io, connection, .. } = self;
+            let accepted = coalescer.poll(cx, now, |cx| io.turn(cx, |cx| connection.poll_accept(cx)));
             if accepted.is_ready() {
                 turn.made_progress();
                 // Streams that came together are taken together: nobody has an answer to send in between.
-                gather.skip_next_pause();
+                coalescer.skip_next_yield();
             }
             // Upkeep ran before these bytes were read. What they made due would wait for its timer otherwise.
-            if accepted.is_pending() && self.upkeep.is_due(now) {
+            if accepted.is_pending() && self.maintenance.is_due(now) {
                 cx.waker().wake_by_ref();
             }
             accepted.map_err(SessionError::Http2)

@@ -11,19 +11,19 @@ use bytes::Bytes;
 use h2::{Ping, PingPong};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::flow::bdp::Probe;
+use crate::flow::bdp::BdpEstimator;
 use crate::flow::windows::Windows;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::{GATHER_AFTER, GATHER_EVERY, START_WINDOW};
-use crate::liveness::ping_timeout::Silence;
-use crate::liveness::suspicion::{Contact, Facts, Step, Suspicion};
+use crate::liveness::ping_timeout::PingTimeout;
+use crate::liveness::suspicion::{Liveness, Observation, Step, Suspicion};
 use crate::{SessionError, Settings};
 
 /// How often streams are looked at while some hold bytes.
-const LOOK: Duration = Duration::from_secs(5);
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// The same while windows are small because of them, so that they grow again soon.
-const LOOK_PRESSED: Duration = Duration::from_secs(1);
+const SCAN_INTERVAL_UNDER_PRESSURE: Duration = Duration::from_secs(1);
 
 /// An h2 connection of either role, as far as windows go.
 pub(crate) trait Connection {
@@ -44,27 +44,27 @@ impl<I: Io> Connection for h2::server::Connection<BufferedIo<MeteredIo<I>>, Byte
 }
 
 /// The upkeep of one session. Poll it with the connection, before it.
-pub(crate) struct Upkeep {
+pub(crate) struct Maintenance {
     windows: Arc<Windows>,
     pings: PingPong,
     ping_interval: Duration,
     budget: u32,
     stall: Option<Duration>,
-    sent: Option<OpenPing>,
-    contact: Arc<Contact>,
-    silence: Silence,
-    doubt: Suspicion,
+    sent: Option<PendingPing>,
+    liveness: Arc<Liveness>,
+    ping_timeout: PingTimeout,
+    suspicion: Suspicion,
     /// When doubt has something to say next.
-    next_doubt: Option<Instant>,
+    next_suspicion_step: Option<Instant>,
     next_ping: Instant,
-    next_look: Option<Instant>,
+    next_scan: Option<Instant>,
     /// A look is due when this much may be held.
-    look_at: u64,
+    scan_at: u64,
     /// Streams that were open at the last look. It is due again when there are more than twice as many: they share one budget.
-    open_at_look: u32,
+    open_at_scan: u32,
     /// Small frames are gathered when this much was received, and not before this time.
     gather_at: (u64, Instant),
-    probe: Probe,
+    bdp: BdpEstimator,
     /// The largest window that what is held leaves room for.
     allowed: u32,
     /// The window the other end was told, or is being told.
@@ -73,40 +73,40 @@ pub(crate) struct Upkeep {
 }
 
 /// A PING without its answer.
-struct OpenPing {
+struct PendingPing {
     at: Instant,
     received: u64,
 }
 
-impl Upkeep {
+impl Maintenance {
     pub(crate) fn new(
         windows: Arc<Windows>,
-        contact: Arc<Contact>,
+        liveness: Arc<Liveness>,
         pings: PingPong,
         settings: &Settings,
     ) -> Self {
         let now = Instant::now();
-        let probe = Probe::new(START_WINDOW, settings.max_window(), now);
+        let bdp = BdpEstimator::new(START_WINDOW, settings.max_window(), now);
         let next_ping = now + settings.ping_interval;
         let budget = settings.connection_window;
-        Upkeep {
+        Maintenance {
             windows,
             pings,
             ping_interval: settings.ping_interval,
             budget,
             stall: settings.stall_timeout,
             sent: None,
-            silence: Silence::new(settings.ping_timeout, now),
-            doubt: Suspicion::new(contact.clone(), settings.ping_interval, now),
-            contact,
-            next_doubt: None,
+            ping_timeout: PingTimeout::new(settings.ping_timeout, now),
+            suspicion: Suspicion::new(liveness.clone(), settings.ping_interval, now),
+            liveness,
+            next_suspicion_step: None,
             next_ping,
-            next_look: None,
-            look_at: u64::from(budget / 8),
-            open_at_look: 0,
+            next_scan: None,
+            scan_at: u64::from(budget / 8),
+            open_at_scan: 0,
             gather_at: (GATHER_AFTER, now),
-            window: probe.window(),
-            probe,
+            window: bdp.window(),
+            bdp,
             allowed: u32::MAX,
             timer: Box::pin(sleep_until(next_ping)),
         }
@@ -119,65 +119,65 @@ impl Upkeep {
         now: Instant,
         connection: &mut impl Connection,
     ) -> Poll<SessionError> {
-        self.hear(now);
-        let needed = self.probe.window();
-        self.probe.keep_pace(self.windows.received(), now);
-        let mut grown = self.probe.window() > needed;
+        self.observe(now);
+        let needed = self.bdp.window();
+        self.bdp.grow_if_fast(self.windows.received(), now);
+        let mut grown = self.bdp.window() > needed;
         if let Some(sent) = &self.sent {
             match self.pings.poll_pong(cx) {
                 Poll::Ready(Ok(_)) => {
                     let received = self.windows.received();
-                    self.contact.round_trip().measured(now - sent.at);
-                    self.windows.tell_moved();
-                    self.probe.measured(received - sent.received, now - sent.at, received, now);
-                    grown = self.probe.window() > self.window;
+                    self.liveness.round_trip().record(now - sent.at);
+                    self.windows.flush_counters();
+                    self.bdp.record(received - sent.received, now - sent.at, received, now);
+                    grown = self.bdp.window() > self.window;
                     self.sent = None;
                     self.next_ping = now + self.ping_interval;
                 }
                 Poll::Ready(Err(e)) => return Poll::Ready(SessionError::Http2(e)),
-                Poll::Pending if now >= self.silence.ends(sent.at) => {
-                    return Poll::Ready(SessionError::Dead(self.silence.timeout));
+                Poll::Pending if now >= self.ping_timeout.deadline(sent.at) => {
+                    return Poll::Ready(SessionError::Dead(self.ping_timeout.timeout));
                 }
                 Poll::Pending => {}
             }
         }
-        let crowded = self.windows.open() > self.open_at_look.saturating_mul(2);
-        let mut look =
-            grown || crowded || self.next_look.is_some_and(|look| now >= look) || self.may_hold_more();
-        let seen =
-            Facts { received: self.windows.received(), pinged: self.sent.as_ref().map(|sent| sent.at), now };
-        let asked = match self.doubt.step(seen) {
+        let crowded = self.windows.open() > self.open_at_scan.saturating_mul(2);
+        let mut scan =
+            grown || crowded || self.next_scan.is_some_and(|scan| now >= scan) || self.may_hold_more();
+        let observed =
+            Observation { received: self.windows.received(), pinged: self.sent.as_ref().map(|sent| sent.at), now };
+        let wants_ping = match self.suspicion.step(observed) {
             Step::Ping => true,
-            Step::Rest(until) => {
-                self.next_doubt = until;
+            Step::Wait(until) => {
+                self.next_suspicion_step = until;
                 false
             }
         };
         // No timer has to see to it: only what is received while the connection is polled can add to it.
-        if seen.received >= self.gather_at.0 && now >= self.gather_at.1 {
+        if observed.received >= self.gather_at.0 && now >= self.gather_at.1 {
             self.windows.gather();
-            self.gather_at = (seen.received + GATHER_AFTER, now + GATHER_EVERY);
+            self.gather_at = (observed.received + GATHER_AFTER, now + GATHER_EVERY);
         }
         let ping_due = now >= self.next_ping;
-        if self.sent.is_none() && (ping_due || asked || self.probe.is_due(seen.received, now)) {
+        if self.sent.is_none() && (ping_due || wants_ping || self.bdp.is_due(observed.received, now)) {
             if let Err(e) = self.pings.send_ping(Ping::opaque()) {
                 return Poll::Ready(SessionError::Http2(e));
             }
-            self.sent = Some(OpenPing { at: now, received: self.windows.received() });
+            self.sent = Some(PendingPing { at: now, received: self.windows.received() });
             self.next_ping = now + self.ping_interval;
             // A little may be held for long: without a look at each PING, a reader that stalled on it stays unseen.
-            look |= ping_due;
+            scan |= ping_due;
             // Registers for the answer: nothing else would wake this task when it comes.
             let _ = self.pings.poll_pong(cx);
             // Asked again, since only now it knows when the answer will be late.
-            if let Step::Rest(until) = self.doubt.step(Facts { pinged: Some(now), ..seen }) {
-                self.next_doubt = until;
+            if let Step::Wait(until) = self.suspicion.step(Observation { pinged: Some(now), ..observed }) {
+                self.next_suspicion_step = until;
             }
         }
-        if look {
-            self.look(now);
+        if scan {
+            self.scan(now);
         }
-        let wanted = self.probe.window().min(self.allowed);
+        let wanted = self.bdp.window().min(self.allowed);
         // Small changes are not worth a frame.
         if wanted.abs_diff(self.window) > self.window / 8 && connection.resize(wanted) {
             self.window = wanted;
@@ -188,39 +188,39 @@ impl Upkeep {
 
     /// After the connection was polled: has what it brought made something due?
     pub(crate) fn is_due(&mut self, now: Instant) -> bool {
-        self.hear(now);
+        self.observe(now);
         let received = self.windows.received();
         self.may_hold_more()
-            || self.doubt.is_due(received)
-            || self.sent.is_none() && self.probe.is_due(received, now)
+            || self.suspicion.is_due(received)
+            || self.sent.is_none() && self.bdp.is_due(received, now)
     }
 
-    fn hear(&mut self, now: Instant) {
-        self.silence.hear(self.windows.received() + self.contact.drained(), now);
+    fn observe(&mut self, now: Instant) {
+        self.ping_timeout.observe(self.windows.received() + self.liveness.drained(), now);
     }
 
     /// An eighth of the budget more than at the last look?
     fn may_hold_more(&self) -> bool {
-        self.windows.surplus() >= self.look_at
+        self.windows.surplus() >= self.scan_at
     }
 
-    fn look(&mut self, now: Instant) {
+    fn scan(&mut self, now: Instant) {
         let budget = u64::from(self.budget);
-        let held = self.windows.look(budget, self.stall);
+        let held = self.windows.scan(budget, self.stall);
         self.allowed = held.allowed(budget);
-        let pressed = self.allowed < self.probe.window();
-        let again = if pressed { LOOK_PRESSED } else { LOOK };
-        self.next_look = (pressed || held.streams > 0).then(|| now + again);
-        self.look_at = self.windows.surplus() + budget / 8;
-        self.open_at_look = self.windows.open();
+        let under_pressure = self.allowed < self.bdp.window();
+        let interval = if under_pressure { SCAN_INTERVAL_UNDER_PRESSURE } else { SCAN_INTERVAL };
+        self.next_scan = (under_pressure || held.streams > 0).then(|| now + interval);
+        self.scan_at = self.windows.surplus() + budget / 8;
+        self.open_at_scan = self.windows.open();
     }
 
     fn arm(&mut self, cx: &mut Context<'_>) {
         let ping = match &self.sent {
-            Some(sent) => self.silence.ends(sent.at),
+            Some(sent) => self.ping_timeout.deadline(sent.at),
             None => self.next_ping,
         };
-        let next = [self.next_look, self.next_doubt].into_iter().flatten().fold(ping, Instant::min);
+        let next = [self.next_scan, self.next_suspicion_step].into_iter().flatten().fold(ping, Instant::min);
         if self.timer.deadline() != next {
             self.timer.as_mut().reset(next);
         }

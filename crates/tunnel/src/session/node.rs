@@ -14,14 +14,14 @@ use h2::client::{Connection, SendRequest};
 use http::{Method, Request, StatusCode, Uri};
 use tokio::time::{Instant, timeout};
 
-use super::maintenance::Upkeep;
+use super::maintenance::Maintenance;
 use crate::control::ControlStream;
 use crate::handshake::CONTROL_PATH;
-use crate::io::coalesce::Gather;
+use crate::io::coalesce::Coalescer;
 use crate::io::write_buffer::BufferedIo;
 use crate::io::{Io, MeteredIo};
 use crate::limits::HANDSHAKE_TIMEOUT;
-use crate::liveness::suspicion::{Contact, Waiting};
+use crate::liveness::suspicion::{Liveness, Waiting};
 use crate::stream::send::Sender;
 use crate::{SessionError, Settings, Windows};
 
@@ -30,7 +30,7 @@ use crate::{SessionError, Settings, Windows};
 pub struct Opener {
     sender: SendRequest<Bytes>,
     windows: Arc<Windows>,
-    contact: Arc<Contact>,
+    liveness: Arc<Liveness>,
 }
 
 /// Moves the bytes of a tunnel. Nothing happens on it unless this runs.
@@ -38,7 +38,7 @@ pub struct Driver<I: Io> {
     /// Boxed, as is the upkeep: futures that a driver passes through keep its room in each.
     connection: Box<Connection<BufferedIo<MeteredIo<I>>, Bytes>>,
     io: BufferedIo<MeteredIo<I>>,
-    upkeep: Box<Upkeep>,
+    maintenance: Box<Maintenance>,
 }
 
 /// Starts HTTP/2 as its client and opens the control stream, within [`HANDSHAKE_TIMEOUT`].
@@ -48,8 +48,8 @@ pub async fn handshake<I: Io>(
 ) -> Result<(Opener, Driver<I>, ControlStream), SessionError> {
     let whole = async {
         let windows = Windows::new(settings);
-        let contact = Contact::new();
-        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), contact: contact.clone() });
+        let liveness = Liveness::new();
+        let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), liveness: liveness.clone() });
         let (sender, connection) = settings.client().handshake::<_, Bytes>(io.clone()).await?;
         let mut connection = Box::new(connection);
         let control = tokio::select! {
@@ -58,8 +58,8 @@ pub async fn handshake<I: Io>(
             ended = &mut connection => return Err(ended.map_or_else(Into::into, |()| SessionError::Closed)),
         };
         let pings = connection.ping_pong().expect("nobody took them before");
-        let upkeep = Box::new(Upkeep::new(windows.clone(), contact.clone(), pings, settings));
-        Ok((Opener { sender, windows, contact }, Driver { connection, io, upkeep }, control))
+        let maintenance = Box::new(Maintenance::new(windows.clone(), liveness.clone(), pings, settings));
+        Ok((Opener { sender, windows, liveness }, Driver { connection, io, maintenance }, control))
     };
     // Boxed: its kilobytes would stay in the caller's future for as long as the tunnel lives.
     let whole = timeout(HANDSHAKE_TIMEOUT, Box::pin(whole));
@@ -91,22 +91,22 @@ impl Opener {
     /// Says that a request waits for the head of its answer, from before it is sent until the guard drops: silence
     /// counts while somebody waits.
     pub fn wait(&self) -> Waiting {
-        self.contact.wait()
+        self.liveness.wait()
     }
 
     /// Has the other end been silent for too long while somebody waited? See [`crate::liveness::suspicion`].
     pub fn is_suspect(&self) -> bool {
-        self.contact.is_suspect()
+        self.liveness.is_suspect()
     }
 
     /// Waits until the other end is doubted.
     pub async fn suspected(&self) {
-        self.contact.suspected().await;
+        self.liveness.suspected().await;
     }
 
     /// How long the answer to the last PING took. Returns `None` before the first one.
     pub fn round_trip(&self) -> Option<Duration> {
-        self.contact.round_trip().last()
+        self.liveness.round_trip().last()
     }
 
     /// The sending half of a request that was opened on this tunnel.
@@ -123,16 +123,16 @@ impl Opener {
 impl<I: Io> Driver<I> {
     /// Runs the tunnel until it ends, and says why. Dropping it cuts the tunnel.
     pub async fn run(mut self) -> SessionError {
-        let mut gather = Gather::new(Instant::now());
+        let mut coalescer = Coalescer::new(Instant::now());
         poll_fn(|cx| {
             let now = Instant::now();
-            if let Poll::Ready(dead) = self.upkeep.poll(cx, now, &mut *self.connection) {
+            if let Poll::Ready(dead) = self.maintenance.poll(cx, now, &mut *self.connection) {
                 return Poll::Ready(dead);
             }
             let turn = |cx: &mut Context<'_>| self.io.turn(cx, |cx| Pin::new(&mut self.connection).poll(cx));
-            let polled = gather.poll(cx, now, turn);
+            let polled = coalescer.poll(cx, now, turn);
             // Upkeep ran before these bytes were read. What they made due would wait for its timer otherwise.
-            if polled.is_pending() && self.upkeep.is_due(now) {
+            if polled.is_pending() && self.maintenance.is_due(now) {
                 cx.waker().wake_by_ref();
             }
             polled.map(|ended| ended.map_or_else(SessionError::Http2, |()| SessionError::Closed))

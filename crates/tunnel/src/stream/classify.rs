@@ -88,15 +88,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_blames_as_its_code_does() {
-        let answer = |code: &'static str| {
+    fn a_response_is_classified_by_its_error_code() {
+        let classify = |code: &'static str| {
             FailureClass::of_response(&HeaderMap::from_iter([(ERROR, HeaderValue::from_static(code))]))
         };
-        assert_eq!(answer("service_refused"), Some(FailureClass::NotReached));
-        assert_eq!(answer("service_timeout"), Some(FailureClass::Timeout));
-        assert_eq!(answer("service_closed"), Some(FailureClass::Broken));
-        assert_eq!(answer("bad_request"), Some(FailureClass::Unrelated));
-        assert_eq!(answer("of_a_later_version"), Some(FailureClass::Unrelated));
+        assert_eq!(classify("service_refused"), Some(FailureClass::NotReached));
+        assert_eq!(classify("service_timeout"), Some(FailureClass::Timeout));
+        assert_eq!(classify("service_closed"), Some(FailureClass::Broken));
+        assert_eq!(classify("bad_request"), Some(FailureClass::Unrelated));
+        assert_eq!(classify("of_a_later_version"), Some(FailureClass::Unrelated));
         assert_eq!(FailureClass::of_response(&HeaderMap::new()), None);
     }
 }

@@ -55,8 +55,8 @@ impl Progress {
     }
 
     /// Waits for `work` as long as `patience` lets it, and returns `None` when that is over.
-    pub async fn with<T>(&self, patience: ResponseTimeout, work: impl Future<Output = T>) -> Option<T> {
-        match patience {
+    pub async fn with<T>(&self, timeout: ResponseTimeout, work: impl Future<Output = T>) -> Option<T> {
+        match timeout {
             ResponseTimeout::Unlimited => Some(work.await),
             ResponseTimeout::Idle(limit) => self.within(Some(limit), work).await,
             ResponseTimeout::Deadline(limit) => timeout_at(self.start + limit, work).await.ok(),
@@ -65,7 +65,7 @@ impl Progress {
 
     /// The first moment at which one of these waits could be over, and no later than so long after the start.
     pub fn first_end(&self, limits: [ResponseTimeout; 2], latest: Duration) -> Instant {
-        let ends = limits.into_iter().filter_map(|patience| match patience {
+        let ends = limits.into_iter().filter_map(|timeout| match timeout {
             ResponseTimeout::Unlimited => None,
             ResponseTimeout::Idle(limit) => Some(self.deadline(limit)),
             ResponseTimeout::Deadline(limit) => Some(self.start + limit),
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_silence_counts() {
+    async fn progress_resets_the_idle_timeout() {
         let limit = Some(Duration::from_secs(1));
         let progress = Arc::new(Progress::default());
         let upload = async {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_calls_deadline_does_not_move() {
+    async fn progress_does_not_extend_a_deadline() {
         let second = Duration::from_secs(1);
         let progress = Arc::new(Progress::default());
         let moving = async {
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_wait_is_over_before_the_first_end() {
+    async fn first_end_is_the_earliest_expiry() {
         let (second, progress) = (Duration::from_secs(1), Progress::default());
         sleep(second).await;
         progress.touch();

@@ -39,7 +39,7 @@ pub struct Receiver {
     /// The chunk that came with the head already.
     first: Option<Bytes>,
     /// Bytes handed on whose window was not given back.
-    lent: usize,
+    unreleased: usize,
     /// The end or a failure was handed on.
     done: bool,
 }
@@ -47,9 +47,9 @@ pub struct Receiver {
 #[derive(Debug)]
 enum Source {
     /// It had arrived whole when it was opened: it can grow no more, and nobody needs to know of it.
-    Whole(RecvStream),
+    Complete(RecvStream),
     /// It is known to its tunnel.
-    Growing(StreamId, Arc<Slot>),
+    Streaming(StreamId, Arc<Slot>),
 }
 
 /// Why a stream ended before its message was whole.
@@ -90,9 +90,9 @@ impl Windows {
     /// Takes a stream that arrives on this tunnel, and from now on knows what it holds.
     pub fn receive(self: &Arc<Self>, mut stream: RecvStream) -> Receiver {
         let receiver =
-            |source, first| Receiver { source, windows: self.clone(), first, lent: 0, done: false };
+            |source, first| Receiver { source, windows: self.clone(), first, unreleased: 0, done: false };
         if stream.is_end_stream() {
-            return receiver(Source::Whole(stream), None);
+            return receiver(Source::Complete(stream), None);
         }
         // Small answers are there whole with their head: then they cost no place among the others.
         let first = match stream.poll_data(&mut Context::from_waker(Waker::noop())) {
@@ -101,11 +101,11 @@ impl Windows {
             Poll::Ready(Some(Err(_)) | None) | Poll::Pending => None,
         };
         if stream.is_end_stream() {
-            return receiver(Source::Whole(stream), first);
+            return receiver(Source::Complete(stream), first);
         }
         let id = stream.stream_id();
-        let slot = self.enter(stream, first.as_ref().map_or(0, Bytes::len));
-        receiver(Source::Growing(id, slot), first)
+        let slot = self.register(stream, first.as_ref().map_or(0, Bytes::len));
+        receiver(Source::Streaming(id, slot), first)
     }
 }
 
@@ -117,22 +117,22 @@ impl Receiver {
 
     /// [`Receiver::data`] for callers that poll.
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReceiveError>>> {
-        let lent = std::mem::take(&mut self.lent);
+        let unreleased = std::mem::take(&mut self.unreleased);
         let first = self.first.take();
         let polled = match &mut self.source {
-            Source::Whole(stream) => {
-                if lent > 0 {
-                    self.windows.count_taken(lent);
+            Source::Complete(stream) => {
+                if unreleased > 0 {
+                    self.windows.count_consumed(unreleased);
                     // It fails only for more than is held.
-                    let _ = stream.flow_control().release_capacity(lent);
+                    let _ = stream.flow_control().release_capacity(unreleased);
                 }
                 first.map_or_else(|| stream.poll_data(cx), |first| Poll::Ready(Some(Ok(first))))
             }
-            Source::Growing(_, slot) => match slot.stream().as_mut() {
+            Source::Streaming(_, slot) => match slot.stream().as_mut() {
                 Some(stream) => {
-                    if lent > 0 {
-                        self.windows.count_taken(lent);
-                        stream.release(lent);
+                    if unreleased > 0 {
+                        self.windows.count_consumed(unreleased);
+                        stream.release(unreleased);
                     }
                     first.map_or_else(|| stream.poll_data(cx), |first| Poll::Ready(Some(Ok(first))))
                 }
@@ -143,8 +143,8 @@ impl Receiver {
         .map_err(ReceiveError::Stream);
         match &polled {
             Poll::Ready(Some(Ok(data))) => {
-                self.lent = data.len();
-                if let Source::Growing(_, slot) = &self.source {
+                self.unreleased = data.len();
+                if let Source::Streaming(_, slot) = &self.source {
                     slot.touch(self.windows.now());
                 }
             }
@@ -162,8 +162,8 @@ impl Receiver {
     /// See [`Receiver::trailers`]. Waits until all chunks have been taken.
     pub fn poll_trailers(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<HeaderMap>, ReceiveError>> {
         match &mut self.source {
-            Source::Whole(stream) => Poll::Ready(Ok(ready!(stream.poll_trailers(cx))?)),
-            Source::Growing(_, slot) => match slot.stream().as_mut() {
+            Source::Complete(stream) => Poll::Ready(Ok(ready!(stream.poll_trailers(cx))?)),
+            Source::Streaming(_, slot) => match slot.stream().as_mut() {
                 Some(stream) => Poll::Ready(Ok(ready!(stream.poll_trailers(cx))?)),
                 None => Poll::Ready(Err(ReceiveError::Stalled)),
             },
@@ -174,8 +174,8 @@ impl Receiver {
     pub fn is_end_stream(&self) -> bool {
         self.first.is_none()
             && match &self.source {
-                Source::Whole(stream) => stream.is_end_stream(),
-                Source::Growing(_, slot) => slot.stream().as_ref().is_some_and(RecvBuffer::is_end_stream),
+                Source::Complete(stream) => stream.is_end_stream(),
+                Source::Streaming(_, slot) => slot.stream().as_ref().is_some_and(RecvBuffer::is_end_stream),
             }
     }
 
@@ -187,7 +187,7 @@ impl Receiver {
     /// From now on it is a byte stream (TCP, WebSocket): its reader may pause for
     /// [`BYTE_STREAM_TIMEOUT_FACTOR`](crate::limits::BYTES_PATIENCE) times as long.
     pub fn extend_timeout(&self) {
-        if let Source::Growing(_, slot) = &self.source {
+        if let Source::Streaming(_, slot) = &self.source {
             slot.extend_timeout();
         }
     }
@@ -195,24 +195,24 @@ impl Receiver {
     /// Tells when the tunnel cuts this stream off, to an owner that is busy writing what came before.
     pub fn stalled(&self) -> StallWatch {
         match &self.source {
-            Source::Whole(_) => StallWatch(None),
-            Source::Growing(_, slot) => StallWatch(Some(slot.clone())),
+            Source::Complete(_) => StallWatch(None),
+            Source::Streaming(_, slot) => StallWatch(Some(slot.clone())),
         }
     }
 }
 
 impl Drop for Receiver {
     fn drop(&mut self) {
-        let Source::Growing(id, slot) = &self.source else {
-            return self.windows.count_taken(self.lent + self.first.as_ref().map_or(0, Bytes::len));
+        let Source::Streaming(id, slot) = &self.source else {
+            return self.windows.count_consumed(self.unreleased + self.first.as_ref().map_or(0, Bytes::len));
         };
-        self.windows.leave(*id);
+        self.windows.unregister(*id);
         // A `StallWatch` may outlive this: what the stream holds must not.
         let stream = slot.stream().take();
         // Read to its end and given back, it holds nothing.
-        if let Some(mut stream) = stream.filter(|_| !self.done || self.lent > 0) {
+        if let Some(mut stream) = stream.filter(|_| !self.done || self.unreleased > 0) {
             // Lent bytes are among them.
-            self.windows.count_taken(stream.used());
+            self.windows.count_consumed(stream.used());
         }
     }
 }
@@ -225,7 +225,7 @@ impl StallWatch {
     /// Waits until the tunnel cuts the stream off; for ever if it never does. Cancel safe.
     pub async fn wait(&self) {
         match &self.0 {
-            Some(slot) => poll_fn(|cx| slot.poll_cut(cx)).await,
+            Some(slot) => poll_fn(|cx| slot.poll_evicted(cx)).await,
             None => std::future::pending().await,
         }
     }

@@ -151,9 +151,9 @@ impl Sender {
 /// Sends an answer that is there whole.
 pub async fn send_response(
     mut respond: SendResponse<Bytes>,
-    answer: Response<Full<Bytes>>,
+    response: Response<Full<Bytes>>,
 ) -> Result<(), SendBodyError<Infallible>> {
-    let (parts, body) = answer.into_parts();
+    let (parts, body) = response.into_parts();
     let stream = respond.send_response(Response::from_parts(parts, ()), false).map_err(SendError::from)?;
     Sender::new(stream, FrameSize::ANY).body(body).await
 }

@@ -22,14 +22,14 @@ pub enum ResponseTimeout {
 }
 
 /// The patience with a request. `usual` is the configured one; `None` there is no limit.
-pub fn with(headers: &HeaderMap, usual: Option<Duration>) -> ResponseTimeout {
+pub fn with(headers: &HeaderMap, configured: Option<Duration>) -> ResponseTimeout {
     if grpc::content_type(headers).is_some() {
         let deadline = grpc::deadline(headers).filter(|deadline| *deadline <= MAX_DEADLINE);
         return deadline.map_or(ResponseTimeout::Unlimited, ResponseTimeout::Deadline);
     }
     let mut accepted = headers.get_all(header::ACCEPT).into_iter();
     let events = accepted.any(|value| headers::has_token(value, "text/event-stream"));
-    usual.filter(|_| !events).map_or(ResponseTimeout::Unlimited, ResponseTimeout::Idle)
+    configured.filter(|_| !events).map_or(ResponseTimeout::Unlimited, ResponseTimeout::Idle)
 }
 
 #[cfg(test)]
@@ -40,26 +40,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_and_calls_have_their_own_time() {
-        let usual = Duration::from_secs(60);
-        let patience = |fields: &[(&'static str, &str)]| {
+    fn event_streams_and_grpc_override_the_configured_timeout() {
+        let configured = Duration::from_secs(60);
+        let timeout = |pairs: &[(&'static str, &str)]| {
             let field = |(name, value): &(&'static str, &str)| {
                 (HeaderName::from_static(name), value.parse().unwrap())
             };
-            with(&fields.iter().map(field).collect(), Some(usual))
+            with(&pairs.iter().map(field).collect(), Some(configured))
         };
         let grpc = ("content-type", "application/grpc+proto");
-        assert_eq!(patience(&[]), ResponseTimeout::Idle(usual));
-        assert_eq!(patience(&[("accept", "text/html, */*")]), ResponseTimeout::Idle(usual));
-        assert_eq!(patience(&[("accept", "text/event-stream")]), ResponseTimeout::Unlimited);
-        assert_eq!(patience(&[("accept", "text/html, text/event-stream;q=0.9")]), ResponseTimeout::Unlimited);
-        assert_eq!(patience(&[grpc]), ResponseTimeout::Unlimited);
+        assert_eq!(timeout(&[]), ResponseTimeout::Idle(configured));
+        assert_eq!(timeout(&[("accept", "text/html, */*")]), ResponseTimeout::Idle(configured));
+        assert_eq!(timeout(&[("accept", "text/event-stream")]), ResponseTimeout::Unlimited);
+        assert_eq!(timeout(&[("accept", "text/html, text/event-stream;q=0.9")]), ResponseTimeout::Unlimited);
+        assert_eq!(timeout(&[grpc]), ResponseTimeout::Unlimited);
         assert_eq!(
-            patience(&[grpc, ("grpc-timeout", "5S")]),
+            timeout(&[grpc, ("grpc-timeout", "5S")]),
             ResponseTimeout::Deadline(Duration::from_secs(5))
         );
-        assert_eq!(patience(&[grpc, ("grpc-timeout", "99999999H")]), ResponseTimeout::Unlimited);
-        assert_eq!(patience(&[("grpc-timeout", "5S")]), ResponseTimeout::Idle(usual), "not a call");
+        assert_eq!(timeout(&[grpc, ("grpc-timeout", "99999999H")]), ResponseTimeout::Unlimited);
+        assert_eq!(timeout(&[("grpc-timeout", "5S")]), ResponseTimeout::Idle(configured), "not a call");
         assert_eq!(with(&HeaderMap::new(), None), ResponseTimeout::Unlimited);
     }
 }
