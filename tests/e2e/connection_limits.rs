@@ -197,7 +197,7 @@ async fn low_fd_limit_is_logged_and_split_between_ports() {
     let service = Service::start("one").await;
     let _agent = agent(piko(), limited.node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     limited.node.routes("my-endpoint", 200).await;
-    let lines = limited.node.program.log().lines().filter(|line| line.contains("cut or refused")).count();
+    let lines = limited.node.program.log().lines().filter(|line| line.contains("closed or rejected")).count();
     assert!(lines <= 8, "one line a minute for each port and reason, not {lines}");
     drop((upstream, peer));
 }

@@ -1,5 +1,5 @@
-//! Connects to a name: by whichever of its addresses answers. One may be of a machine that is off, or of a network that
-//! leads nowhere, and says nothing.
+//! Outbound TCP connections with staggered attempts across a host's addresses, so that an unreachable address does not
+//! block the others.
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::SocketAddr;
@@ -11,14 +11,14 @@ use tokio::time::timeout;
 
 use crate::socket::set_keepalive;
 
-/// How long an address is tried alone, before the next one is tried beside it (RFC 8305, section 5).
+/// Delay before the next address is tried in parallel (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Connects to the first of the addresses that answers; they are tried in their order. `silence`: see [`set_keepalive`]; with
-/// `None`, nobody asks.
+/// Tries the addresses in order and returns the first connection established. `keepalive` is the idle time for
+/// [`set_keepalive`]; `None` disables TCP keepalive.
 ///
 /// # Errors
-/// If none answers. One that is silent is waited for as long as the system does, which is minutes.
+/// Fails if every attempt fails. An unresponsive address takes the OS connect timeout, which is minutes.
 pub async fn connect(
     addrs: impl IntoIterator<Item = SocketAddr>,
     keepalive: Option<Duration>,
@@ -34,7 +34,7 @@ pub async fn connect(
 
 async fn first(mut addrs: impl Iterator<Item = SocketAddr>) -> Result<TcpStream> {
     let mut last_error = Error::new(ErrorKind::NotFound, "the name has no address");
-    // What is still tried when it is dropped is given up.
+    // Dropping the set cancels the remaining attempts.
     let mut attempts = JoinSet::new();
     loop {
         let wait = match addrs.next() {
@@ -46,8 +46,10 @@ async fn first(mut addrs: impl Iterator<Item = SocketAddr>) -> Result<TcpStream>
         };
         match timeout(wait, attempts.join_next()).await {
             Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
-            // A refusal says most: there is a machine.
-            Ok(Some(Ok(Err(error)))) if last_error.kind() != ErrorKind::ConnectionRefused => last_error = error,
+            // Prefer "connection refused": it shows that the host is up.
+            Ok(Some(Ok(Err(error)))) if last_error.kind() != ErrorKind::ConnectionRefused => {
+                last_error = error;
+            }
             Ok(Some(_)) | Err(_) => {}
             Ok(None) => return Err(last_error),
         }
@@ -64,7 +66,7 @@ mod tests {
     use super::*;
     use crate::socket::SILENCE;
 
-    /// An address that does not answer: its queue is full. It lasts as long as what comes with it.
+    /// Returns an address that is unresponsive because its accept queue is full. Keep the other values alive.
     async fn silent() -> (SocketAddr, Socket, Vec<TcpStream>) {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
@@ -77,7 +79,6 @@ mod tests {
         (addr, socket, queue)
     }
 
-    /// Such an agent never got its tunnel, though curl got through.
     #[tokio::test]
     async fn an_unresponsive_address_does_not_block_the_next() {
         let (dead, _socket, _queue) = silent().await;
@@ -85,7 +86,7 @@ mod tests {
         let live = node.local_addr().unwrap();
         let refuses = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
         for addrs in [vec![live], vec![dead, live], vec![refuses, dead, live], vec![live, dead]] {
-            let stream = within("one of them answers", connect(addrs, Some(SILENCE))).await.unwrap();
+            let stream = within("one of them connects", connect(addrs, Some(SILENCE))).await.unwrap();
             assert_eq!(stream.peer_addr().unwrap(), live);
             assert!(SockRef::from(&stream).keepalive().unwrap());
         }

@@ -1,33 +1,34 @@
-//! The process's descriptors, shared out between a node's ports, so that a flood on one leaves the others
-//! theirs.
+//! The file descriptor limit and its division among a node's ports, so that a flood on one cannot starve the others.
 
 #[cfg(unix)]
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// More connections than that are not counted on, whatever the system would allow.
+/// Upper bound on the file descriptors to plan for, whatever the system allows.
 const MAX_FDS: usize = 1 << 20;
-/// Kept free for what is no connection of a port: runtimes, files, gossip, dials to other nodes.
+/// Reserved for uses other than accepted connections: runtimes, files, gossip and dials to other nodes.
 const RESERVED: usize = 128;
-/// Below this a flood of clients is felt soon: a warning says so.
+/// A limit below this is easily exhausted by a flood and triggers a warning.
 const LOW: usize = 4096;
 
-/// Descriptors for the connections of each port.
+/// File descriptors allotted to each port's connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Shares {
-    /// Probes and people are few; they come first.
+    /// Health probes and operators. They need few, and are allotted first.
     pub admin: usize,
-    /// Other nodes: some links each.
+    /// Other nodes, with a few links each.
     pub peer: usize,
     /// Agents, with up to one connection for each lane.
     pub upstream: usize,
-    /// Clients: all that the others leave.
+    /// Clients, which get the remainder.
     pub proxy: usize,
 }
 
-/// Raises the soft limit on descriptors to the hard one and returns what is allowed now. A system that does
-/// not let us leaves the limit as it was.
+/// Raises the soft file descriptor limit to the hard limit and returns the resulting limit. If the system refuses, the
+/// limit is unchanged.
 pub fn raise() -> usize {
-    raise_limit().and_then(|allowed| usize::try_from(allowed).ok()).map_or(MAX_FDS, |allowed| allowed.min(MAX_FDS))
+    raise_limit()
+        .and_then(|allowed| usize::try_from(allowed).ok())
+        .map_or(MAX_FDS, |allowed| allowed.min(MAX_FDS))
 }
 
 #[cfg(unix)]
@@ -45,61 +46,61 @@ fn raise_limit() -> Option<u64> {
     None
 }
 
-/// Descriptors that the process has open. `None`: the system does not say.
+/// The number of open file descriptors, or `None` if the system does not report it.
 pub fn open() -> Option<u64> {
     let open = std::fs::read_dir("/proc/self/fd").ok()?.count();
-    // One of them is this folder's.
+    // Exclude the one used to read this directory.
     Some(open.saturating_sub(1) as u64)
 }
 
-/// Descriptors that it may have open. `None`: as many as it wants.
+/// The soft file descriptor limit, or `None` if unlimited.
 #[cfg(unix)]
 pub fn limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 
-/// Descriptors that it may have open. `None`: as many as it wants.
+/// The soft file descriptor limit, or `None` if unlimited.
 #[cfg(not(unix))]
 pub fn limit() -> Option<u64> {
     None
 }
 
-/// Descriptors that it may have open when it has raised its limit: see [`raise`].
+/// The hard file descriptor limit, or `None` if unlimited. See [`raise`].
 #[cfg(unix)]
 pub fn hard_limit() -> Option<u64> {
     getrlimit(Resource::Nofile).maximum
 }
 
-/// Descriptors that it may have open when it has raised its limit: see [`raise`].
+/// The hard file descriptor limit, or `None` if unlimited. See [`raise`].
 #[cfg(not(unix))]
 pub fn hard_limit() -> Option<u64> {
     None
 }
 
-/// Does this error say that none is left, for the process or on the whole machine?
+/// Whether the error means that the process or the system is out of file descriptors.
 #[cfg(unix)]
 pub fn is_exhausted(error: &std::io::Error) -> bool {
     use rustix::io::Errno;
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// Does this error say that none is left, for the process or on the whole machine?
+/// Whether the error means that the process or the system is out of file descriptors.
 #[cfg(not(unix))]
 pub fn is_exhausted(_: &std::io::Error) -> bool {
     false
 }
 
-/// Is the limit so low that it should be raised where the node is started?
+/// Whether the limit is low enough that the operator should raise it.
 pub fn is_low(allowed: usize) -> bool {
     allowed < LOW
 }
 
-/// Shares `allowed` descriptors out, as `wanted` where that says more than 0. Where it is too much, clients
-/// get less: what must go on in a flood of theirs are the other ports.
+/// Divides `allowed` file descriptors among the ports. Nonzero values in `wanted` override the defaults. If there are
+/// too few, the proxy port gets less, because the other ports must keep working during a client flood.
 pub fn share(allowed: usize, wanted: Shares) -> Shares {
-    // A process with very few keeps half of them for itself.
+    // With a very low limit, reserve half.
     let free = allowed - RESERVED.min(allowed / 2);
-    // A quarter for each of three ports at most, so that clients have the last.
+    // The other three ports get at most a quarter each, which leaves at least a quarter for clients.
     let or = |wanted: usize, max: usize| if wanted == 0 { max } else { wanted.min(free / 4) };
     let admin = or(wanted.admin, (free / 8).min(256));
     let peer = or(wanted.peer, (free / 8).min(4096));
@@ -119,7 +120,7 @@ mod tests {
             let Shares { admin, peer, upstream, proxy } = share(allowed, Shares::default());
             assert!(admin + peer + upstream + proxy <= allowed - (allowed / 2).min(RESERVED), "of {allowed}");
             assert!(admin >= 4 && peer >= 4 && upstream >= 8 && proxy >= 8, "of {allowed}");
-            assert!(proxy >= upstream, "of {allowed}: clients are more than agents");
+            assert!(proxy >= upstream, "of {allowed}: clients outnumber agents");
         }
     }
 
@@ -132,7 +133,7 @@ mod tests {
 
     #[test]
     fn open_counts_open_files() {
-        // Other tests of this process open and close some at the same time.
+        // Other tests in this process open and close files concurrently.
         let files: Vec<_> = (0..200).map(|_| std::fs::File::open("/dev/null").unwrap()).collect();
         let with = open().unwrap();
         drop(files);

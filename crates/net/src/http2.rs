@@ -1,9 +1,9 @@
-//! A watch on an HTTP/2 connection of a client: what its frames cost, and whether it is idle.
+//! Flood protection and idle detection for HTTP/2 client connections.
 //!
-//! h2 bounds what one frame can do, and counts resets; it does not count frames that ask for nothing. A client
-//! that sends PING, SETTINGS, PRIORITY, WINDOW_UPDATE, empty DATA or unknown frames without end keeps a core
-//! busy for ever (RFC 9113, section 10.5). Here each of them costs one of a budget, which requests, bodies and
-//! time fill up again. Only the nine bytes of frame headers are read, both ways; payloads are passed over.
+//! h2 bounds the cost of each frame and counts resets, but does not limit frames that carry no request. An endless
+//! stream of PING, SETTINGS, PRIORITY, WINDOW_UPDATE, empty DATA or unknown frames would keep a core busy (RFC 9113,
+//! section 10.5). Here each such frame takes a token from a bucket that requests, body data and time refill. Only the
+//! 9-byte frame headers are parsed, in both directions; payloads are skipped.
 
 use std::collections::HashSet;
 
@@ -11,26 +11,26 @@ use tokio::time::Instant;
 
 use crate::stats::Reason;
 
-/// The client's connection preface (RFC 9113, section 3.4), and how it is told from HTTP/1.
+/// The client connection preface (RFC 9113, section 3.4), which distinguishes HTTP/2 from HTTP/1.
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Control frames that a client may send at once, bytes of each at most a frame header and some words: a
-/// browser sends some ten, then about one for each response.
+/// Burst limit for control frames, each of which is only a few bytes. A browser sends about ten at the start, then
+/// about one per response.
 const CONTROL_BURST: u32 = 1_000;
-/// Control frames a second for nothing: pings of an idle connection and answers to ours.
+/// Control frames allowed per second without any traffic, for keepalive PINGs and acknowledgments.
 const CONTROL_PER_SECOND: u32 = 20;
-/// What a request earns: its priority, window updates, cancellation.
+/// Control frames credited per request, for its priority, window updates and cancellation.
 const REQUEST_CREDIT: u32 = 10;
-/// What a DATA frame to the client earns: two window updates and a ping that measures the round trip.
+/// Control frames credited per DATA frame sent: two window updates and a PING that measures the round trip.
 const DATA_OUT_CREDIT: u32 = 3;
-/// What a DATA frame from the client earns, if it carries as much as [`MIN_CREDITED_DATA`].
+/// Control frames credited per DATA frame received with at least [`MIN_CREDITED_DATA`] bytes.
 const DATA_IN_CREDIT: u32 = 1;
-/// Bytes from which on a DATA frame is worth its header.
+/// Minimum payload of a received DATA frame that earns credit, in bytes.
 const MIN_CREDITED_DATA: u32 = 256;
-/// Requests that a client may begin and take back before an answer, at once and each second: a proxy in front
-/// of many impatient people does so, at most as often as they click (CVE-2023-44487).
+/// Burst limit for requests reset before their response (CVE-2023-44487). A proxy in front of many users resets
+/// requests legitimately, but only as fast as they click.
 const RESET_BURST: u32 = 1_000;
-/// Requests of that kind a second, in the long run: see [`RESET_BURST`].
+/// Sustained rate of such resets. See [`RESET_BURST`].
 const RESETS_PER_SECOND: u32 = 100;
 
 const HEADER_LEN: usize = 9;
@@ -41,28 +41,28 @@ const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// Why a connection is told to go (RFC 9113, section 7).
+/// GOAWAY error codes (RFC 9113, section 7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
     NoError = 0,
     EnhanceYourCalm = 11,
 }
 
-/// The watch on one connection.
+/// Tracks the frames of one connection.
 #[derive(Debug)]
 pub(crate) struct FrameMonitor {
     inbound: FrameScanner,
     outbound: FrameScanner,
     control: TokenBucket,
     resets: TokenBucket,
-    /// Streams with a request that was not answered to its end.
+    /// Streams whose response is not complete.
     open: HashSet<u32>,
     last_stream: u32,
-    /// Since when the rest of a header block is awaited.
+    /// When the current incomplete header block started.
     block: Option<Instant>,
 }
 
-/// The nine bytes before a payload (RFC 9113, section 4.1).
+/// A frame header (RFC 9113, section 4.1).
 #[derive(Debug, Clone, Copy)]
 struct Frame {
     len: u32,
@@ -74,7 +74,7 @@ struct Frame {
 impl FrameMonitor {
     pub(crate) fn new() -> FrameMonitor {
         FrameMonitor {
-            // The preface comes before a client's first frame, and is none.
+            // Skip the preface, which precedes the client's first frame.
             inbound: FrameScanner { skip: PREFACE.len() as u32, ..FrameScanner::default() },
             outbound: FrameScanner::default(),
             control: TokenBucket::new(CONTROL_BURST, CONTROL_PER_SECOND),
@@ -85,7 +85,7 @@ impl FrameMonitor {
         }
     }
 
-    /// Takes note of bytes from the client. An error says which flood it is.
+    /// Processes bytes received from the client. Returns the kind of flood if a limit is exceeded.
     pub(crate) fn read(&mut self, bytes: &[u8]) -> Result<(), Reason> {
         let FrameMonitor { inbound, control, resets, open, last_stream, block, .. } = self;
         let mut result = Ok(());
@@ -98,7 +98,7 @@ impl FrameMonitor {
             let end_headers = frame.flags & END_HEADERS != 0;
             match frame.kind {
                 DATA if frame.len >= MIN_CREDITED_DATA => control.refill(DATA_IN_CREDIT),
-                // A small piece (an event, a keystroke) is free. An empty one that ends nothing costs, below.
+                // Small chunks (events, keystrokes) are free. An empty frame without END_STREAM is charged below.
                 DATA if frame.len > 0 || frame.flags & END_STREAM != 0 => {}
                 HEADERS if frame.stream > *last_stream => {
                     *last_stream = frame.stream;
@@ -123,13 +123,13 @@ impl FrameMonitor {
         result
     }
 
-    /// Takes note of bytes to the client.
+    /// Processes bytes sent to the client.
     pub(crate) fn wrote(&mut self, bytes: &[u8]) {
         let FrameMonitor { outbound, control, resets, open, .. } = self;
         outbound.feed(bytes, |frame| {
             match frame.kind {
                 DATA if frame.len > 0 => control.refill(DATA_OUT_CREDIT),
-                // Answered: only requests that are taken back before their answer make the attack.
+                // A response refunds one reset: the attack relies on resetting requests before their response.
                 HEADERS => resets.refill(1),
                 _ => {}
             }
@@ -140,23 +140,22 @@ impl FrameMonitor {
         });
     }
 
-    /// Has the client asked for anything yet?
+    /// Whether the client has sent any request.
     pub(crate) fn has_request(&self) -> bool {
         self.last_stream > 0
     }
 
-    /// Is no request under way?
+    /// Whether no request is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Since when the rest of a header block is awaited. Returns `None` when none is.
+    /// When the current incomplete header block started, or `None` if there is none.
     pub(crate) fn partial_head_since(&self) -> Option<Instant> {
         self.block
     }
 
-    /// The frame that tells the client to go. Returns `None` in the middle of another frame, where it cannot be
-    /// written.
+    /// Encodes a GOAWAY frame. Returns `None` if another frame is partly written, since it cannot be sent then.
     pub(crate) fn goaway(&self, code: Code, debug_data: &str) -> Option<Vec<u8>> {
         if !self.outbound.at_boundary() {
             return None;
@@ -173,10 +172,10 @@ impl FrameMonitor {
     }
 }
 
-/// Finds frame headers in a stream of bytes, however it is cut.
+/// Finds frame headers in a byte stream, across chunk boundaries.
 #[derive(Debug, Default)]
 struct FrameScanner {
-    /// Bytes of a payload still to come.
+    /// Remaining bytes of the current payload.
     skip: u32,
     header: [u8; HEADER_LEN],
     have: usize,
@@ -210,7 +209,7 @@ impl FrameScanner {
     }
 }
 
-/// So many at once, so many a second, and what is earned.
+/// A token bucket, refilled by time and by explicit credits.
 #[derive(Debug)]
 struct TokenBucket {
     left: u32,
@@ -228,12 +227,12 @@ impl TokenBucket {
         self.left = self.left.saturating_add(earned).min(self.max);
     }
 
-    /// Takes one. The clock is read only when nothing is left.
+    /// Takes one token, if available. Reads the clock only when the bucket is empty.
     fn take(&mut self) -> bool {
         if self.left == 0 {
             let now = Instant::now();
             let earned = now.duration_since(self.filled).as_millis() * u128::from(self.per_second) / 1000;
-            // `filled` stays as it is, so that fractions of a frame add up.
+            // Leave `filled` unchanged so that fractional tokens accumulate.
             if earned == 0 {
                 return false;
             }
@@ -269,7 +268,11 @@ mod tests {
     async fn floods_of_every_control_frame_are_rejected() {
         for kind in [2, 4, PING, 8, 0x10, 0xfe] {
             let rejected = first_rejected(&mut begun(), &frame(kind, 0, 0, &[0; 8]));
-            assert_eq!(rejected, Some((CONTROL_BURST as usize - 1, Reason::ControlFlood)), "frame type {kind}");
+            assert_eq!(
+                rejected,
+                Some((CONTROL_BURST as usize - 1, Reason::ControlFlood)),
+                "frame type {kind}"
+            );
         }
         let mut monitor = begun();
         monitor.read(&frame(HEADERS, END_HEADERS, 1, b"x")).unwrap();
@@ -310,7 +313,7 @@ mod tests {
         };
         let rejected = (0..100_000).find_map(|n| monitor.read(&pair(n)).err().map(|reason| (n, reason)));
         assert_eq!(rejected, Some((RESET_BURST, Reason::ResetFlood)));
-        // Answered to its end, or begun to be: nobody's loss.
+        // Resets after the response has started are free.
         let mut monitor = begun();
         for n in 0..50_000 {
             monitor.read(&frame(HEADERS, END_HEADERS, 2 * n + 1, b"x")).unwrap();
@@ -331,7 +334,7 @@ mod tests {
                 monitor.read(chunk).unwrap();
             }
             assert!(monitor.has_request() && !monitor.is_idle() && monitor.partial_head_since().is_none());
-            assert_eq!(monitor.control.left, CONTROL_BURST - 1, "in pieces of {at}");
+            assert_eq!(monitor.control.left, CONTROL_BURST - 1, "in chunks of {at}");
             monitor.wrote(&frame(HEADERS, END_HEADERS, 1, b"abc"));
             let (first, rest) = (frame(DATA, END_STREAM, 1, b"abc"), 10);
             monitor.wrote(&first[..rest]);
@@ -350,7 +353,7 @@ mod tests {
         let since = monitor.partial_head_since().unwrap();
         tokio::time::advance(Duration::from_secs(5)).await;
         monitor.read(&frame(CONTINUATION, 0, 1, b"x")).unwrap();
-        assert_eq!(monitor.partial_head_since(), Some(since), "more of it does not start the clock anew");
+        assert_eq!(monitor.partial_head_since(), Some(since), "a CONTINUATION does not restart the timeout");
         monitor.read(&frame(CONTINUATION, END_HEADERS, 1, b"x")).unwrap();
         assert_eq!(monitor.partial_head_since(), None);
     }

@@ -1,11 +1,17 @@
-//! Connections below HTTP: what every TCP port of a node and an agent does before a protocol begins.
+//! The connection layer below HTTP, shared by every TCP port of a node or an agent.
 //!
-//! A [`Port`] accepts connections and asks its [`Limiter`] for a place for each: the gate knows how many the
-//! port may have, how many of one address, and which may be cut when it is full. What was accepted becomes a
-//! [`Conn`] after its first byte and its TLS handshake: a byte stream with deadlines for heads and writes,
-//! a lingering close, and a budget for HTTP/2 control frames ([`http2`]). [`files`] shares the process's
-//! descriptors out between the ports. [`Counts`] says what was cut, by reason. [`dial`] is the other way round: it connects.
-//! [`socket`] sets the options of both kinds of connection, and [`loopback`] those of one to a service on this machine.
+//! A [`Port`] accepts connections and gets a [`Permit`] for each from its [`Limiter`], which enforces the total and
+//! per-address limits and evicts idle connections when the port is full. After its first byte and TLS handshake, a
+//! connection becomes a [`Conn`]: a byte stream with read and write timeouts and a lingering close.
+//!
+//! - [`http2`]: flood protection for HTTP/2 clients.
+//! - [`tls`]: server and client TLS, with certificate reloading.
+//! - [`proxy_protocol`]: client addresses from a load balancer.
+//! - [`fd_limit`]: division of the file descriptor limit among the ports.
+//! - [`stats`]: counters of rejected and closed connections, by reason.
+//! - [`dial`]: outbound TCP connections.
+//! - `http_client`: outbound HTTP requests, with the `https` feature.
+//! - [`socket`] and [`loopback`]: socket options, in general and for local services.
 
 #![forbid(unsafe_code)]
 

@@ -1,37 +1,37 @@
-//! Options of a TCP connection to a service on this machine. Linux's defaults are made for networks, and slow loopback down.
-//! These functions do nothing to other connections, or on other systems.
+//! TCP tuning for connections to a local service. Linux's defaults suit real networks and slow loopback down. These
+//! functions have no effect on other connections or other systems.
 
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
 /// A receive buffer of this many bytes has grown at least once: Linux starts with 128 KiB.
 const GROWN: usize = 256 << 10;
-/// The receive buffer that [`cap_receive_buffer`] asks for, bytes. Linux doubles it, which makes room for three of an agent's reads.
-/// With a third of it, downloads measured slower than before.
+/// Receive buffer size that [`cap_receive_buffer`] requests, in bytes. Linux doubles it, which fits three of the
+/// agent's reads. A third of this size slows downloads.
 const BUFFER: usize = 384 << 10;
 
 fn applies(socket: &TcpStream) -> bool {
     cfg!(target_os = "linux") && socket.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
 }
 
-/// Switches the connection to Reno congestion control, which needs no privileges. BBR, the default of some systems, paces
-/// packets with timers: uploads measured 6 to 10 % slower with it.
+/// Switches the connection to Reno congestion control, which needs no privileges. BBR, the default on some systems,
+/// paces packets with timers and makes uploads 6 to 10% slower.
 pub fn send_unpaced(socket: &TcpStream) {
     if applies(socket) {
-        // Without it, the connection works all the same.
+        // Best effort: this is only an optimization.
         #[cfg(target_os = "linux")]
         let _ = SockRef::from(socket).set_tcp_congestion(b"reno");
     }
 }
 
-/// Stops the growth of the receive buffer, and with it that of the window. Returns false if it is too early for that: call it
-/// again after the next large read.
+/// Stops the receive buffer, and thus the window, from growing. Returns false if it is too early; call it again after
+/// the next large read.
 ///
-/// Linux lets both grow to 10 MiB and more, and a quick service keeps them full. Bytes then wait until they have left the
-/// processor's cache, and a download that stalls holds all of that memory.
+/// Linux lets both grow to 10 MiB or more, and a fast service keeps them full. Data then falls out of the CPU cache
+/// before it is read, and a stalled download pins all that memory.
 ///
-/// The window keeps about the size that it has at this call. So this waits until the buffer has grown once: the initial
-/// window holds about one loopback packet of 64 KiB.
+/// The window stays at about its size at the time of this call, so the cap waits until the buffer has grown once. The
+/// initial window holds only about one 64 KiB loopback packet.
 pub fn cap_receive_buffer(socket: &TcpStream) -> bool {
     if !applies(socket) {
         return true;
@@ -40,7 +40,7 @@ pub fn cap_receive_buffer(socket: &TcpStream) -> bool {
     if socket.recv_buffer_size().is_ok_and(|size| size < GROWN) {
         return false;
     }
-    // Without it, the connection works all the same.
+    // Best effort: this is only an optimization.
     let _ = socket.set_recv_buffer_size(BUFFER);
     true
 }
@@ -74,7 +74,7 @@ mod tests {
         assert_eq!(socket.recv_buffer_size().unwrap(), GROWN / 2);
         socket.set_recv_buffer_size(GROWN / 2).unwrap();
         assert!(cap_receive_buffer(&stream));
-        // `net.core.rmem_max` may allow less than was asked for.
+        // `net.core.rmem_max` may allow less than was requested.
         assert!((GROWN + 1..=2 * BUFFER).contains(&socket.recv_buffer_size().unwrap()));
     }
 }

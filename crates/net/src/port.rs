@@ -1,4 +1,4 @@
-//! The one accept loop: of every TCP port, on every thread that serves it.
+//! The accept loop shared by all TCP ports.
 
 use std::future::{Future, poll_fn};
 use std::net::{IpAddr, SocketAddr, TcpListener as StdListener};
@@ -18,39 +18,39 @@ use tokio_util::task::TaskTracker;
 use crate::limiter::{Limiter, LimiterConfig, Permit};
 use crate::stats::{Counts, Reason};
 
-/// After the system refused a connection: out of descriptors or memory, which the next moment does not change.
+/// Initial delay after `accept` fails for lack of file descriptors or memory, when an immediate retry would fail too.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-/// The nap doubles up to this.
+/// The delay doubles up to this.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
-/// Refused clients that are waited for, so that they read why; more are closed at once.
+/// Maximum rejected connections kept open so that they can read the response. Any more are closed immediately.
 const MAX_LINGERING_REJECTIONS: usize = 64;
-/// Connections taken from the kernel's queue when a port closes: as many as the queue holds.
+/// Maximum connections accepted from the kernel's backlog when a port closes: the size of that backlog.
 const MAX_BACKLOG: usize = 4096;
-/// How long a refused client has to read why.
+/// How long a rejected client has to read the response.
 const REJECTION_LINGER: Duration = Duration::from_secs(1);
-/// How many bytes it may send meanwhile: what was on its way.
+/// Maximum bytes to drain from a rejected client: enough for what was in flight.
 const REJECTION_LINGER_BYTES: u64 = 64 << 10;
 
-/// The answers to clients that get no place. On a port with TLS they get none: it would cost a handshake.
+/// Responses for clients that get no permit. TLS ports send none, since that would cost a handshake.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rejections {
-    /// The answer when the port is full. Empty to close without a word.
+    /// The response when the port is full. If empty, the connection is just closed.
     pub full: &'static [u8],
-    /// The answer when the client's address has its share. Empty to close without a word.
+    /// The response when the client's address is at its limit. If empty, the connection is just closed.
     pub share: &'static [u8],
 }
 
-/// A connection that was accepted and has a place.
+/// An accepted connection with its permit.
 pub struct AcceptedConnection {
-    /// The connection. Nothing was read from it.
+    /// The connection. Nothing has been read from it.
     pub stream: TcpStream,
-    /// The other end: as the system has it, or the client that its balancer names ([`AcceptedConnection::read_proxy_header`]).
+    /// The socket's peer address, or the client address from [`AcceptedConnection::read_proxy_header`].
     pub from: SocketAddr,
-    /// To be held as long as the connection.
+    /// Must be held for the lifetime of the connection.
     pub permit: Permit,
 }
 
-/// Where a connection is served. Made from a runtime's handle where nothing else matters.
+/// The runtime that serves a connection, with an optional guard. A runtime [`Handle`] converts into it.
 pub struct Placement {
     on: Handle,
     /// Dropped when the connection has ended.
@@ -58,12 +58,12 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// On that runtime; `held` is kept as long as the connection.
+    /// Serves the connection on the runtime `on`, and keeps `held` alive until the connection ends.
     pub fn new(on: Handle, held: impl Send + 'static) -> Placement {
         Placement { on, held: Some(Box::new(held)) }
     }
 
-    /// On the runtime that accepted the connection, wherever it comes from.
+    /// Serves the connection on the runtime that accepted it, whatever the client's address.
     pub fn here(_from: IpAddr) -> Placement {
         Handle::current().into()
     }
@@ -75,7 +75,7 @@ impl From<Handle> for Placement {
     }
 }
 
-/// A port: its accept loops and all connections that came from them.
+/// A listening port: its accept loops and their connections.
 #[derive(Clone)]
 pub struct Port {
     limiter: Arc<Limiter>,
@@ -86,7 +86,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// A port that accepts nothing yet.
+    /// Creates a port with no listeners yet.
     pub fn new(limits: LimiterConfig, counts: Arc<Counts>, rejections: Rejections) -> Port {
         Port {
             limiter: Limiter::new(limits, counts),
@@ -97,11 +97,11 @@ impl Port {
         }
     }
 
-    /// Accepts from `listener` on the runtime `on`, until [`Port::close`]. `serve` runs as a task of its own
-    /// for each connection, where `at` says for its address: on the same runtime, the next in turn, or the one with fewest.
+    /// Accepts from `listener` on the runtime `on` until [`Port::close`]. Each connection runs `serve` in its own task,
+    /// on the runtime that `at` picks for its address: for example the current one, round robin, or the least loaded.
     ///
     /// # Errors
-    /// If the runtime cannot watch the listener.
+    /// Fails if the listener cannot be registered with the runtime.
     pub fn accept<S, F, A>(
         &self,
         listener: StdListener,
@@ -116,7 +116,7 @@ impl Port {
     {
         listener.set_nonblocking(true)?;
         let listener = {
-            // A listener belongs to the runtime in whose context it is made.
+            // A listener registers with the runtime that is current when it is created.
             let _inside = on.enter();
             TcpListener::from_std(listener)?
         };
@@ -126,36 +126,37 @@ impl Port {
         Ok(())
     }
 
-    /// How many were accepted, and why others were refused or cut.
+    /// The port's connection counters.
     pub fn counts(&self) -> &Arc<Counts> {
         self.limiter.counts()
     }
 
-    /// Connections open now, over all accept loops of the port.
+    /// The number of open connections, across all accept loops of the port.
     pub fn open(&self) -> usize {
         self.limiter.open()
     }
 
-    /// The tasks of the port: what it waits for when it is closed.
+    /// The tasks that [`Port::drain`] waits for.
     pub fn tasks(&self) -> &TaskTracker {
         &self.tasks
     }
 
-    /// Takes no more connections. Those open go on.
+    /// Stops accepting. Open connections continue.
     pub fn close(&self) {
         self.accepting.cancel();
         self.tasks.close();
     }
 
-    /// Cuts every connection, whatever it does. Returns how many. Each ends when its thread comes round next.
+    /// Aborts every connection and returns their number. Each closes when its thread next polls it.
     pub fn cut(&self) -> usize {
         self.limiter.abort_all()
     }
 
-    /// Closes the port and waits for its connections to end, until `deadline`. Then it cuts them. Returns how
-    /// many it cut.
+    /// Closes the port, waits until `deadline` for its connections to end, and aborts the rest. Returns the number
+    /// aborted.
     ///
-    /// A cut connection ends when its thread comes round next; a thread that never does is not waited for.
+    /// An aborted connection closes when its thread next polls it. The wait for that is bounded, in case a thread has
+    /// stalled.
     pub async fn drain(&self, deadline: Instant) -> usize {
         self.close();
         if tokio::time::timeout_at(deadline, self.tasks.wait()).await.is_ok() {
@@ -186,11 +187,11 @@ impl Port {
                     backoff = INITIAL_BACKOFF;
                     self.admit(stream, from, &at, &serve);
                 }
-                // The client left before it was accepted.
+                // The client disconnected before it was accepted.
                 Err(e) if is_connection_error(&e) => {}
                 Err(e) => {
                     self.counts().record(Reason::AcceptFailed, &e);
-                    // Most likely the process is out of descriptors: idle connections give theirs.
+                    // The process is probably out of file descriptors, so free those of idle connections.
                     self.limiter.evict();
                     tokio::select! {
                         () = tokio::time::sleep(backoff) => {}
@@ -202,9 +203,13 @@ impl Port {
         }
     }
 
-    /// Takes the clients that were connected before the port closed: closing the listener would reset them.
-    async fn accept_backlog<S, F>(&self, listener: &TcpListener, at: &impl Fn(IpAddr) -> Placement, serve: &Arc<S>)
-    where
+    /// Accepts the connections already in the backlog, which closing the listener would reset.
+    async fn accept_backlog<S, F>(
+        &self,
+        listener: &TcpListener,
+        at: &impl Fn(IpAddr) -> Placement,
+        serve: &Arc<S>,
+    ) where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
@@ -228,13 +233,13 @@ impl Port {
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        // On a socket for both families, Linux shows an IPv4 client as `::ffff:a.b.c.d`.
+        // On a dual-stack socket, Linux reports an IPv4 client as `::ffff:a.b.c.d`.
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         let permit = match self.limiter.enter(from) {
             Ok(permit) => permit,
             Err(reason) => return self.reject(stream, from, reason),
         };
-        // It fails only on a connection that is gone already.
+        // Fails only if the connection is already closed.
         let _ = stream.set_nodelay(true);
         let watch = permit.watch();
         let (serve, Placement { on: to, held }) = (serve.clone(), at(from.ip()));
@@ -244,7 +249,7 @@ impl Port {
                 serve(AcceptedConnection { stream, from, permit }).await;
             })
         } else {
-            // Taken out of this thread's reactor: only the runtime that serves it may watch it.
+            // Deregister from this thread's reactor, so that only the serving runtime polls the socket.
             let stream = stream.into_std();
             let counts = self.counts().clone();
             let moved = async move {
@@ -259,15 +264,15 @@ impl Port {
         watch.set_initial_task(task.abort_handle());
     }
 
-    /// Says why there is no place, and lets the client read it: with bytes of its own unread, closing at once
-    /// would take the answer back (RFC 9112, section 9.6).
+    /// Sends the rejection response and lingers. Closing with unread data would reset the connection and could discard
+    /// the response (RFC 9112, section 9.6).
     fn reject(&self, mut stream: TcpStream, from: SocketAddr, reason: Reason) {
         self.counts().record(reason, &from.ip());
         let response = if reason == Reason::Full { self.rejections.full } else { self.rejections.share };
         if response.is_empty() || self.rejecting.load(Relaxed) >= MAX_LINGERING_REJECTIONS {
             return;
         }
-        // Two that come at once may both be the last: one too many does no harm.
+        // Concurrent callers may slightly exceed the limit, which is harmless.
         self.rejecting.fetch_add(1, Relaxed);
         let rejecting = self.rejecting.clone();
         self.tasks.spawn(async move {
@@ -282,14 +287,14 @@ impl Port {
     }
 }
 
-/// A port could not be bound: may it be bound later? Who has it may let go, and an address that moves between two machines
-/// may come to this one.
+/// Whether a failed bind may succeed later: another process may release the port, or a floating address may move to
+/// this machine.
 pub fn is_transient(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{AddrInUse, AddrNotAvailable};
     matches!(error.kind(), AddrInUse | AddrNotAvailable)
 }
 
-/// Is it an error of one connection, not of the listener (accept(2))?
+/// Whether an `accept(2)` error affects only one connection, rather than the listener.
 fn is_connection_error(e: &std::io::Error) -> bool {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
     matches!(e.kind(), ConnectionAborted | ConnectionReset | Interrupted)
@@ -354,7 +359,7 @@ mod tests {
         drop(closes);
         assert_eq!(drained.await.unwrap(), 1);
         assert!(!echoed(&mut stays).await);
-        assert!(TcpStream::connect(addr).await.is_err(), "nobody listens any more");
+        assert!(TcpStream::connect(addr).await.is_err(), "the listener is closed");
         assert_eq!(port.open(), 0);
     }
 

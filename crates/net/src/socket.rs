@@ -1,4 +1,4 @@
-//! Options of TCP sockets, accepted or dialled: keepalive, reset on close, and a short send queue.
+//! TCP socket options for accepted and dialed connections: keepalive, reset on close, and a short send queue.
 
 use std::io::Result;
 use std::time::Duration;
@@ -6,37 +6,37 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-/// After so much silence the system asks whether the other end is still there. One that lost its power or its network
-/// says no goodbye, and an idle WebSocket would keep its places for ever.
+/// Idle time before TCP keepalive probes start. A peer that loses power or its network sends no FIN, and its idle
+/// WebSocket would otherwise hold its permits forever.
 pub const SILENCE: Duration = Duration::from_secs(60);
-/// How often it asks then. After nine unanswered probes (Linux) the connection has ended.
+/// Interval between keepalive probes. Linux closes the connection after nine unacknowledged probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
-/// Bytes that wait unsent after [`limit_unsent`]: what Linux sends in one go. With less, fast uploads measured slower.
+/// Unsent bytes allowed by [`limit_unsent`]: what Linux sends at a time. A lower limit slows fast uploads.
 const MAX_UNSENT: u32 = 64 << 10;
 
-/// Has the system ask after the other end of a connection that has been silent for so long. Of a listener, all that it
-/// accepts inherit it.
+/// Enables TCP keepalive, with probes starting after `idle`. Connections accepted from a listener inherit it.
 ///
 /// # Errors
-/// If the system does not let us.
+/// Fails if the system rejects the option.
 pub fn set_keepalive<'s, S>(socket: &'s S, idle: Duration) -> Result<()>
 where
     SockRef<'s>: From<&'s S>,
 {
-    SockRef::from(socket).set_tcp_keepalive(&TcpKeepalive::new().with_time(idle).with_interval(PROBE_INTERVAL))
+    SockRef::from(socket)
+        .set_tcp_keepalive(&TcpKeepalive::new().with_time(idle).with_interval(PROBE_INTERVAL))
 }
 
-/// Has the system reset a connection that is closed before its end was said, also when this process is killed: of bytes that
-/// nothing frames, the other end would take half for the whole. To be taken back before that end is said.
+/// Makes the kernel reset the connection on close, even if this process is killed. Otherwise the peer could mistake
+/// truncated unframed data for a complete message. Disable it before a clean close.
 pub fn set_reset_on_close(socket: &TcpStream, reset: bool) {
-    // One that cannot be reset is closed: that is all that is left.
+    // If this fails, a normal close is the only option.
     let _ = SockRef::from(socket).set_linger(reset.then_some(Duration::ZERO));
 }
 
-/// Limits the unsent bytes that Linux queues for a connection which streams share (`TCP_NOTSENT_LOWAT`). Otherwise it queues
-/// megabytes of one transfer, and on a slow line all other streams wait behind them. Does nothing on other systems.
+/// Limits the unsent bytes that Linux queues on a multiplexed connection (`TCP_NOTSENT_LOWAT`). Otherwise it queues
+/// megabytes of one transfer, and on a slow link all other streams wait behind them. No effect on other systems.
 pub fn limit_unsent(socket: &TcpStream) {
-    // Without it, the connection works all the same.
+    // Best effort: this is only an optimization.
     #[cfg(target_os = "linux")]
     let _ = SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT);
     #[cfg(not(target_os = "linux"))]

@@ -1,4 +1,4 @@
-//! What became of a port's connections, counted by reason, and logged once a minute for each.
+//! Connection counters of a port, with rate-limited logging of rejections and closes by reason.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,41 +7,41 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// A reason is logged at most this often, with how many times it happened since.
+/// Minimum time between log lines for one reason. Each line has the count since the previous one.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// Why a port refused a connection, or ended it before its time.
+/// The reason a port rejected or closed a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
-    /// The port had no place, and nobody idle to take one from.
+    /// The port was full, with no idle connection to evict.
     Full,
-    /// One client address had its share of the port.
+    /// The client's address was at its limit.
     AddressShare,
-    /// The port was full, and this was the connection that had been idle longest.
+    /// The port was full, and this connection had been idle longest.
     Evicted,
-    /// No first byte in time.
+    /// The first byte timed out.
     NoFirstByte,
-    /// A balancer did not say who its client is.
+    /// A load balancer sent no valid PROXY protocol header.
     NoProxyHeader,
-    /// TLS did not get through: another protocol, no common version, no certificate.
+    /// The TLS handshake failed: wrong protocol, no common version, or no certificate.
     TlsFailed,
-    /// The TLS handshake took too long.
+    /// The TLS handshake timed out.
     TlsTimeout,
-    /// A request's head took too long.
+    /// A request head timed out.
     SlowHead,
-    /// No next request in time.
+    /// The idle timeout expired between requests.
     Idle,
-    /// Bytes waited, and the client read none.
+    /// A write timed out because the client was not reading.
     WriteStall,
-    /// The connection had lived as long as one may.
+    /// The connection reached its maximum lifetime.
     Lifetime,
     /// HTTP/2: more control frames than its requests account for.
     ControlFlood,
-    /// HTTP/2: more requests begun and reset than one client needs.
+    /// HTTP/2: too many requests reset before their response.
     ResetFlood,
-    /// The other end did not prove that it may connect.
+    /// The peer did not authenticate.
     Unproven,
-    /// The system did not give the connection to us.
+    /// The `accept` call failed.
     AcceptFailed,
 }
 
@@ -65,7 +65,7 @@ impl Reason {
         Reason::AcceptFailed,
     ];
 
-    /// The label of the metric.
+    /// The metric label value.
     pub const fn as_str(self) -> &'static str {
         match self {
             Reason::Full => "full",
@@ -86,13 +86,13 @@ impl Reason {
         }
     }
 
-    /// Is it the ordinary end of a connection, of which nobody needs a line?
+    /// Whether this is a routine close, which is not logged.
     const fn is_ordinary(self) -> bool {
         matches!(self, Reason::Idle | Reason::Lifetime)
     }
 }
 
-/// The counts of one port.
+/// The connection counters of one port.
 pub struct Counts {
     port: &'static str,
     started: Instant,
@@ -106,12 +106,12 @@ struct Row {
     count: AtomicU64,
     /// The count at the last log line.
     logged: AtomicU64,
-    /// When that was, milliseconds after [`Counts::started`], plus 1. 0: never.
+    /// Time of that line, in milliseconds since [`Counts::started`] plus 1, or 0 if there was none.
     logged_at: AtomicU64,
 }
 
 impl Counts {
-    /// All at zero. `port` is the name in log lines and metrics.
+    /// Creates zeroed counters. `port` is the name used in logs and metrics.
     pub fn new(port: &'static str) -> Counts {
         Counts {
             port,
@@ -122,22 +122,22 @@ impl Counts {
         }
     }
 
-    /// The port's name, as log lines and metrics have it.
+    /// The port's name in logs and metrics.
     pub fn port(&self) -> &'static str {
         self.port
     }
 
-    /// Connections that got a place.
+    /// The number of connections that got a permit.
     pub fn accepted(&self) -> u64 {
         self.accepted.load(Relaxed)
     }
 
-    /// How many connections were refused or ended for that reason.
+    /// The number of connections rejected or closed for `reason`.
     pub fn of(&self, reason: Reason) -> u64 {
         self.row(reason).count.load(Relaxed)
     }
 
-    /// Of those, the ones that are open now.
+    /// The number of open connections.
     pub fn open(&self) -> u64 {
         // `left` first: `accepted` can only have grown by the time it is read, so the difference is never negative.
         let left = self.left.load(Relaxed);
@@ -152,15 +152,15 @@ impl Counts {
         self.left.fetch_add(1, Relaxed);
     }
 
-    /// Counts one, and logs it unless that reason was logged within the last minute. `detail` says what no
-    /// reason can, for example the client's address or the system's error.
+    /// Counts an event, and logs it unless the same reason was logged in the last minute. `detail` adds context, such
+    /// as the client's address or the OS error.
     pub fn record(&self, reason: Reason, detail: &dyn std::fmt::Display) {
         if let Some(count) = self.count(reason) {
-            warn!(port = self.port, reason = reason.as_str(), count, last = %detail, "connections cut or refused");
+            warn!(port = self.port, reason = reason.as_str(), count, last = %detail, "connections closed or rejected");
         }
     }
 
-    /// Counts one. Returns how many to tell of, if this one is to be logged.
+    /// Counts an event. If a log line is due, returns the number of events to report.
     fn count(&self, reason: Reason) -> Option<u64> {
         let row = self.row(reason);
         let count = row.count.fetch_add(1, Relaxed) + 1;
@@ -170,9 +170,9 @@ impl Counts {
         let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
         let last = row.logged_at.load(Relaxed);
         let due = last == 0 || now.saturating_sub(last) >= LOG_EVERY.as_millis() as u64;
-        // The loser of a race between two threads leaves the line to the winner.
+        // If two threads race, only the winner logs.
         (due && row.logged_at.compare_exchange(last, now, Relaxed, Relaxed).is_ok())
-            // A later line may have told of more already.
+            // A later line may already have reported a higher count.
             .then(|| count - row.logged.swap(count, Relaxed).min(count))
     }
 
@@ -192,7 +192,7 @@ mod tests {
         for _ in 0..999 {
             assert_eq!(counts.count(Reason::Full), None);
         }
-        assert_eq!(counts.count(Reason::SlowHead), Some(1), "each reason has a minute of its own");
+        assert_eq!(counts.count(Reason::SlowHead), Some(1), "each reason is rate-limited separately");
         tokio::time::advance(LOG_EVERY).await;
         assert_eq!(counts.count(Reason::Full), Some(1000));
         assert_eq!(counts.of(Reason::Full), 1001);

@@ -1,11 +1,11 @@
-//! How long to wait before the next try: doubling, with full jitter.
+//! Exponential backoff with full jitter.
 
 use std::time::Duration;
 
 use rand::Rng as _;
 
-/// Pauses between tries. Full jitter: each is anywhere between nothing and the current bound, so that
-/// agents which lost the same node do not come back in step.
+/// Delays between retries. Each delay is random between zero and the current bound (full jitter), so agents that lost
+/// the same node do not reconnect in lockstep.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     initial: Duration,
@@ -14,24 +14,24 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Bounds double from `first` to `longest`.
+    /// Creates a backoff whose bound doubles from `initial` up to `max`.
     pub fn new(initial: Duration, max: Duration) -> Self {
         Backoff { initial, max, bound: initial }
     }
 
-    /// An agent's: 100 ms doubling to 15 s.
+    /// The agent's reconnect backoff: 100 ms, doubling up to 15 s.
     pub fn agent() -> Self {
         Backoff::new(Duration::from_millis(100), Duration::from_secs(15))
     }
 
-    /// How long to wait now. The bound of the pause after it is twice as long, at most `longest`.
+    /// Returns the next delay and doubles the bound, up to `max`.
     pub fn pause(&mut self) -> Duration {
         let pause = self.bound.mul_f64(rand::rng().random());
         self.bound = (self.bound * 2).min(self.max);
         pause
     }
 
-    /// After a success: the next pause is bounded by `first` again.
+    /// Resets the bound to `initial`. Call it after a success.
     pub fn reset(&mut self) {
         self.bound = self.initial;
     }

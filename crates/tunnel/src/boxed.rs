@@ -1,9 +1,9 @@
-//! Futures of requests, made where they stay.
+//! In-place boxing of large request futures.
 
 use std::pin::Pin;
 
-/// A future on the heap, made there. `Box::pin` makes it on the stack, and moves all the room that it will ever need:
-/// kilobytes for a request, of which its arguments alone are written by then.
+/// Constructs a future directly on the heap. `Box::pin` builds it on the stack and then copies its full size: kilobytes
+/// for a request, although only the arguments are initialized at that point.
 pub fn boxed<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(Box::new_uninit(), make()))
 }

@@ -1,4 +1,4 @@
-//! Paths that release f304093 exported, kept so that its users still compile.
+//! Deprecated aliases for paths that release f304093 exported.
 
 /// Former path of [`piko_wire::EndpointId`].
 #[deprecated(note = "use `piko_wire::EndpointId`")]

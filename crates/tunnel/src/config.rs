@@ -1,4 +1,4 @@
-//! The keys of `tunnel`, the same for node and agent.
+//! The `tunnel` configuration section, shared by node and agent.
 
 use std::ops::RangeInclusive;
 
@@ -7,26 +7,27 @@ use serde::{Deserialize, Serialize};
 
 use piko_units::{ByteSize, HumanDuration, Invalid};
 
-/// What a window may be, bytes: at most 2^31-1 (RFC 9113, section 6.9.1); below 64 KiB not one frame fits.
+/// Valid window sizes, in bytes. The maximum is 2^31-1 (RFC 9113, section 6.9.1); below 64 KiB, a full frame does not
+/// fit.
 const WINDOW: RangeInclusive<u64> = 64 << 10..=(1 << 31) - 1;
 
-/// Windows and liveness of tunnels and peer links. Each end uses its own; they need not be equal.
+/// Flow control and liveness of tunnels and peer links. Each end uses its own values; they need not match.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TunnelConfig {
-    /// Largest HTTP/2 window of one stream. It begins with 256KiB and grows up to here as the measured
-    /// round trip needs; it caps one transfer at window / round-trip time (8MiB: 640 Mbit/s over 100 ms).
+    /// Maximum HTTP/2 window of one stream. The window starts at 256KiB and grows with the measured
+    /// round-trip time. It caps one transfer at window / round-trip time (8MiB: 640 Mbit/s over 100 ms).
     pub stream_window: ByteSize,
-    /// What all streams of one tunnel may hold in memory while their readers take nothing. The nearer
-    /// it comes, the smaller windows get; beyond it, the streams that hold most for longest are reset.
+    /// Memory budget for the unread data of all streams on one tunnel. Windows shrink as it fills up.
+    /// Above it, the streams that have buffered the most data for the longest time are reset.
     pub connection_window: ByteSize,
-    /// A stream that holds bytes of which its reader takes none for so long is reset. A stream that is
-    /// only idle lives. Readers of TCP connections and WebSockets get ten times as long. 0: no limit.
+    /// A stream is reset if its buffered data is not read for this long. Idle streams are not affected.
+    /// TCP connections and WebSockets get ten times as long. 0: no limit.
     pub stall_timeout: HumanDuration,
-    /// How often the other end is asked whether it lives.
+    /// Interval between keepalive PINGs.
     pub ping_interval: HumanDuration,
-    /// How long nothing may move on a tunnel that waits for that answer, before it is taken for dead.
-    /// The answer itself may take twelve times as long: on a slow line it waits behind all that was sent.
+    /// A tunnel is closed if a PING is outstanding and no data moves for this long. While data moves,
+    /// the acknowledgment may take twelve times as long: on a slow link it queues behind earlier data.
     pub ping_timeout: HumanDuration,
 }
 
@@ -43,10 +44,10 @@ impl Default for TunnelConfig {
 }
 
 impl TunnelConfig {
-    /// Checks the values of the section `tunnel`.
+    /// Validates the `tunnel` section.
     ///
     /// # Errors
-    /// Names the key, and what it may be.
+    /// Returns the invalid key and its allowed range.
     pub fn validate(&self) -> Result<(), Invalid> {
         for (key, size) in [
             ("tunnel.stream_window", self.stream_window),

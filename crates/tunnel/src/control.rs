@@ -1,7 +1,7 @@
 //! The control stream: newline-delimited JSON, the same in both directions.
 //!
-//! A message whose `type` this version does not know is read as [`Message::Unknown`] and ignored,
-//! so both ends of one major version work together.
+//! A message with an unrecognized `type` is parsed as [`Message::Unknown`] and ignored, so all releases of one major
+//! version interoperate.
 
 use bytes::{Bytes, BytesMut};
 use h2::{RecvStream, SendStream};
@@ -18,64 +18,64 @@ use crate::stream::send::{SendError, Sender};
 /// The code of [`Message::Refused`] for an endpoint that the agent's token does not permit.
 pub const NOT_PERMITTED: &str = "endpoint_not_permitted";
 
-/// One line of the control stream. Each variant's comment begins with the end that sends it.
+/// One line of the control stream. Each variant's comment starts with its sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum Message {
-    /// Agent: listen on an endpoint. `id` is the agent's, new for each listener of the tunnel.
+    /// Agent: listen on an endpoint.
     Listen {
-        /// The agent's number for this listener.
+        /// Listener ID, chosen by the agent and unique within the tunnel.
         id: u64,
         /// The endpoint, within the tenant of the agent's token.
         endpoint: EndpointId,
-        /// Does the service take HTTP requests or plain bytes? HTTP if it is missing.
+        /// Whether the service accepts HTTP requests or raw bytes. Defaults to HTTP.
         #[serde(default)]
         protocol: Protocol,
     },
     /// Node: the listener is registered and routable on this node.
     Listening {
-        /// The number that [`Message::Listen`] gave.
+        /// The listener ID from [`Message::Listen`].
         id: u64,
-        /// Where clients reach the endpoint (`proxy.public_url`). For people.
+        /// The endpoint's public URL (`proxy.public_url`). For display only.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         url: Option<String>,
-        /// Where they reach all endpoints, and name this one.
+        /// The proxy address shared by all endpoints, where clients must name the endpoint.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         proxy: Option<String>,
     },
     /// Node: the listener is refused.
     Refused {
-        /// The number that [`Message::Listen`] gave.
+        /// The listener ID from [`Message::Listen`].
         id: u64,
         /// Stable code, which agents may act on ([`NOT_PERMITTED`]).
         code: String,
-        /// The reason in words, for the agent's log.
+        /// Human-readable reason, for the agent's log.
         message: String,
     },
-    /// Agent: stop routing to a listener. Streams in flight go on.
+    /// Agent: stop routing to a listener. Streams in flight continue.
     Unlisten {
-        /// The number that [`Message::Listen`] gave.
+        /// The listener ID from [`Message::Listen`].
         id: u64,
     },
-    /// Agent: whether a listener's service works, by its probe. Without a listener, how busy the sender is:
-    /// information only.
+    /// Agent: the health check result of a listener's service. Without `id`, it only reports the sender's load and is
+    /// informational.
     Health {
-        /// Requests in flight. Earlier versions insist on it.
+        /// Requests in flight. Earlier versions require this field.
         #[serde(default)]
         inflight: u64,
-        /// The number that [`Message::Listen`] gave. Earlier agents leave it out.
+        /// The listener ID from [`Message::Listen`]. Earlier agents omit it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
-        /// What the probe found. A message without `id` has none.
+        /// The health check result. Absent if `id` is.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         healthy: Option<bool>,
     },
-    /// Node: this node is leaving; connect elsewhere, then close this tunnel.
+    /// Node: this node is shutting down; connect elsewhere, then close this tunnel.
     Drain {
-        /// How long the node will wait, milliseconds.
+        /// How long the node will wait, in milliseconds.
         grace_ms: u64,
     },
-    /// A type of a later version: ignored.
+    /// A message type from a later version. Ignored.
     #[serde(other)]
     Unknown,
 }
@@ -86,7 +86,7 @@ pub struct ControlStream {
     receiver: ControlReceiver,
 }
 
-/// The writing half. [`ControlSender::finish`] ends it well.
+/// The writing half. [`ControlSender::finish`] closes it cleanly.
 pub struct ControlSender(Sender);
 
 /// The reading half.
@@ -95,12 +95,12 @@ pub struct ControlReceiver {
     lines: Lines,
 }
 
-/// What has come of a peer's lines, the last of them perhaps in part.
+/// Buffer of received lines, the last of which may be incomplete.
 #[derive(Default)]
 pub(crate) struct Lines {
     buffer: BytesMut,
-    /// So many bytes of it have no newline. A peer may send a line byte by byte: to look at all of them again for each
-    /// would hold up everybody on this thread.
+    /// Length of the prefix known to contain no newline. A peer may send a line byte by byte, and rescanning the buffer
+    /// each time would stall the thread.
     searched: usize,
 }
 
@@ -110,7 +110,7 @@ impl ControlStream {
         ControlStream { sender: ControlSender(Sender::new(send, FrameSize::ANY)), receiver }
     }
 
-    /// Two owners, one for each direction.
+    /// Splits the stream into its writing and reading halves.
     pub fn split(self) -> (ControlSender, ControlReceiver) {
         (self.sender, self.receiver)
     }
@@ -120,7 +120,7 @@ impl ControlStream {
         self.sender.send(message).await
     }
 
-    /// The next message, like [`ControlReceiver::recv`].
+    /// Receives the next message, like [`ControlReceiver::recv`].
     pub async fn recv(&mut self) -> Result<Option<Message>, SessionError> {
         self.receiver.recv().await
     }
@@ -139,16 +139,16 @@ impl ControlSender {
         }
     }
 
-    /// Ends this direction: nothing more will be said. A tunnel can end well only once both ends did,
-    /// since HTTP/2 waits for its open streams.
+    /// Closes this direction. HTTP/2 waits for open streams, so a tunnel can shut down gracefully only after both ends
+    /// have called this.
     pub fn finish(&mut self) {
-        // It fails only on a stream that has ended anyway.
+        // Fails only if the stream has already ended.
         let _ = self.0.finish();
     }
 }
 
 impl ControlReceiver {
-    /// The next message; `None` once the peer has ended its side. Cancel safe.
+    /// Receives the next message, or `None` once the peer has closed its side. Cancel safe.
     pub async fn recv(&mut self) -> Result<Option<Message>, SessionError> {
         loop {
             if let Some(line) = self.lines.take()? {
@@ -158,7 +158,7 @@ impl ControlReceiver {
                 Some(data) => {
                     let data = data?;
                     self.lines.extend(&data);
-                    // Given back at once: `Lines::take` bounds what is kept, so that window need not.
+                    // Release the window immediately: `Lines::take` already bounds the buffer.
                     self.stream.flow_control().release_capacity(data.len())?;
                 }
                 None => return Ok(None),
@@ -172,11 +172,11 @@ impl Lines {
         self.buffer.extend_from_slice(data);
     }
 
-    /// Takes one line off, without its newline. Empty lines are skipped.
+    /// Removes and returns the next line, without its newline. Skips empty lines.
     pub(crate) fn take(&mut self) -> Result<Option<BytesMut>, SessionError> {
         while let Some(found) = self.buffer[self.searched..].iter().position(|&b| b == b'\n') {
             let end = self.searched + found;
-            // Whole, and yet too long: refused below, like a line whose end has not come.
+            // Complete but too long: rejected below, like an overlong partial line.
             if end > MAX_CONTROL_LINE {
                 break;
             }
@@ -188,7 +188,7 @@ impl Lines {
             }
         }
         if self.buffer.is_empty() {
-            // An idle tunnel would keep room for all the listeners that its agent once registered.
+            // Free the buffer, or an idle tunnel would keep the capacity needed to register all its listeners.
             self.buffer = BytesMut::new();
         }
         self.searched = self.buffer.len();
@@ -217,7 +217,7 @@ mod tests {
     fn listening_omits_unknown_urls() {
         let bare = Message::Listening { id: 1, url: None, proxy: None };
         let json = r#"{"type":"listening","id":1}"#;
-        assert_eq!(serde_json::to_string(&bare).unwrap(), json, "as earlier versions say it");
+        assert_eq!(serde_json::to_string(&bare).unwrap(), json, "same as in earlier versions");
         assert_eq!(serde_json::from_str::<Message>(json).unwrap(), bare);
     }
 

@@ -1,5 +1,5 @@
-//! What has to hold for any bytes from outside: names, header rules, handshakes, control lines. Run by the tests
-//! below and by `make fuzz` (tests/fuzz).
+//! Fuzz targets for untrusted input: names, header rules, handshakes and control lines. Run by the tests below and by
+//! `make fuzz` (tests/fuzz).
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request};
@@ -8,22 +8,22 @@ use piko_wire::{EndpointId, framing, headers};
 use crate::control::{Lines, Message};
 use crate::handshake::{self, Upgrade};
 
-/// A name is an endpoint exactly if it has 1 to 128 unreserved characters, `*.` before them or not, and is then
-/// what was written.
+/// An endpoint name parses, unchanged, if and only if it is at most 128 bytes of unreserved characters with an optional
+/// `*.` prefix.
 pub fn endpoint_name(input: &[u8]) {
     let Ok(name) = std::str::from_utf8(input) else { return };
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._~-".contains(&byte);
     let itself = name.strip_prefix("*.").unwrap_or(name);
     let valid = name.len() <= 128 && !itself.is_empty() && itself.bytes().all(allowed);
     match name.parse::<EndpointId>() {
-        Ok(id) => assert!(valid && id.as_str() == name, "{name:?} is no endpoint"),
-        Err(_) => assert!(!valid, "{name:?} is an endpoint"),
+        Ok(id) => assert!(valid && id.as_str() == name, "{name:?} was wrongly accepted"),
+        Err(_) => assert!(!valid, "{name:?} was wrongly rejected"),
     }
-    let json = serde_json::to_string(name).expect("text can be written");
-    assert_eq!(serde_json::from_str::<EndpointId>(&json).is_ok(), valid, "the same from JSON");
+    let json = serde_json::to_string(name).expect("a string serializes");
+    assert_eq!(serde_json::from_str::<EndpointId>(&json).is_ok(), valid, "JSON parsing agrees");
 }
 
-/// After the header rules, nothing of the hop a message came over is left, and applying them again changes nothing.
+/// The header rules remove every hop-by-hop header and are idempotent.
 pub fn header_rules(input: &[u8]) {
     let fields = fields(input);
     let mut clean = fields.clone();
@@ -31,7 +31,7 @@ pub fn header_rules(input: &[u8]) {
     headers::join_cookies(&mut clean);
     let stripped = [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE, header::CONTENT_LENGTH];
     for name in stripped.iter().chain(&headers::PRIVATE) {
-        assert!(!clean.contains_key(name), "{name} is left");
+        assert!(!clean.contains_key(name), "{name} was not removed");
     }
     assert!(clean.get_all(header::TE).iter().all(|value| value == "trailers"));
     assert!(clean.get_all(header::COOKIE).iter().count() <= 1);
@@ -62,7 +62,7 @@ pub fn header_rules(input: &[u8]) {
     assert_eq!(headers::list_size(&fields), size);
 }
 
-/// A handshake is taken only with an upgrade asked for, and its answer names the same protocol.
+/// A handshake is accepted only if it requests an upgrade, and the response names the same protocol.
 pub fn handshake(input: &[u8]) {
     let (line, rest) = input.split_at(input.iter().position(|b| *b == b'\n').unwrap_or(input.len()));
     let mut tokens = line.split(|b| *b == b' ');
@@ -84,7 +84,7 @@ pub fn handshake(input: &[u8]) {
     }
 }
 
-/// Control lines are the same however they are cut into pieces, and a message is what it was after it is written.
+/// Line splitting does not depend on chunk boundaries, and every message survives a round trip.
 pub fn control_lines(input: &[u8]) {
     let Some((&size, input)) = input.split_first() else { return };
     let lines = |chunks: &mut dyn Iterator<Item = &[u8]>| {
@@ -102,12 +102,12 @@ pub fn control_lines(input: &[u8]) {
     assert_eq!(whole, lines(&mut input.chunks(usize::from(size).max(1))));
     for line in whole {
         let Ok(message) = serde_json::from_slice::<Message>(&line) else { continue };
-        let written = serde_json::to_vec(&message).expect("a message can be written");
-        assert_eq!(serde_json::from_slice::<Message>(&written).expect("and read"), message);
+        let written = serde_json::to_vec(&message).expect("a message serializes");
+        assert_eq!(serde_json::from_slice::<Message>(&written).expect("it parses again"), message);
     }
 }
 
-/// The header fields of an input, one `name: value` a line. What no parser would take is left out.
+/// Parses one `name: value` header per line, skipping invalid ones.
 fn fields(input: &[u8]) -> HeaderMap {
     let mut map = HeaderMap::new();
     for line in input.split(|byte| *byte == b'\n').take(200) {

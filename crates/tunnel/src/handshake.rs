@@ -1,4 +1,4 @@
-//! What an agent and a node say before HTTP/2 starts: names on the wire, and the node's check.
+//! The HTTP/1.1 upgrade that precedes HTTP/2: paths, header names and the node's validation.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,44 +6,43 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, StatusCode};
 use ring::digest;
 
-/// Where agents ask for a tunnel, on the upstream port.
+/// The path on the upstream port where agents request a tunnel.
 pub const TUNNEL_PATH: &str = "/piko/v1/tunnel";
 /// The path of the control stream, inside a tunnel.
 pub const CONTROL_PATH: &str = "/piko/v1/control";
-/// What the path of a question about the requests that an agent keeps begins with, inside a tunnel.
+/// The path prefix of inspector queries for an agent's captured requests, inside a tunnel.
 pub const INSPECT_PATH: &str = "/piko/v1/inspect/";
 /// The protocol named in `Upgrade` (RFC 9110, section 7.8).
 pub const UPGRADE_TOKEN: &str = "piko-tunnel";
-/// Where clients ask for a TCP connection, on the proxy port; the endpoint follows.
+/// The path prefix on the proxy port where clients request a TCP connection. The endpoint follows.
 pub const TCP_PATH: &str = "/_piko/v1/tcp/";
-/// The protocol named in `Sec-WebSocket-Protocol` where only WebSocket passes.
+/// The `Sec-WebSocket-Protocol` of a tunnel over WebSocket.
 pub const WS_PROTOCOL: &str = "piko-tunnel.v1";
-/// The same for a TCP connection whose ends can close one direction only. Piko's clients name none, and cannot.
+/// The `Sec-WebSocket-Protocol` of a TCP connection with half-close. Piko's clients send none and cannot half-close.
 pub const WS_TCP_PROTOCOL: &str = "piko-tcp.v1";
-/// In the 101: the node that answered.
+/// In the 101: the node's ID.
 pub const NODE_ID: HeaderName = HeaderName::from_static("x-piko-node-id");
-/// The version of the node that answered.
+/// In the 101: the node's version.
 pub const NODE_VERSION: HeaderName = HeaderName::from_static("x-piko-node-version");
-/// In the request: the agent's id, for logs and status only.
+/// In the request: the agent's ID, for logs and status only.
 pub const AGENT_ID: HeaderName = HeaderName::from_static("x-piko-agent-id");
 /// In the request: the agent's version, for logs and status only.
 pub const AGENT_VERSION: HeaderName = HeaderName::from_static("x-piko-agent-version");
 
-/// In the request: ids of nodes that the agent has tunnels to, and wants no other from. Such a node answers 409.
+/// In the request: IDs of the nodes that the agent already has tunnels to. A listed node responds with 409.
 pub const KNOWN_NODES: HeaderName = HeaderName::from_static("x-piko-known-nodes");
 /// In the request: tunnels that the agent has lost, each as `BUNDLE@NODE`. Their nodes may not have noticed yet.
 pub const LOST_TUNNELS: HeaderName = HeaderName::from_static("x-piko-lost-tunnels");
-/// Entries of [`LOST_TUNNELS`] that a node acts on.
+/// Maximum number of [`LOST_TUNNELS`] entries that a node processes.
 pub const MAX_LOST_TUNNELS: usize = 16;
-/// In the 101: the name of the tunnel's bundle, which only its two ends know. In a request: the bundle that one
-/// more lane is for.
+/// In the 101: the name of the tunnel's bundle, known only to its two ends. In a request: the bundle to add a lane to.
 pub const BUNDLE: HeaderName = HeaderName::from_static("x-piko-bundle");
-/// In the 101: how many lanes the bundle may have, one for each thread of the node that carries traffic.
+/// In the 101: the maximum number of lanes in the bundle, one per worker thread of the node.
 pub const LANES: HeaderName = HeaderName::from_static("x-piko-lanes");
-/// In the 101 of a node that traces requests: it is decided for each of them, and one without `traceparent` is not traced.
+/// In the 101: the node makes the sampling decision for every request, so one without `traceparent` is not traced.
 pub const TRACES: HeaderName = HeaderName::from_static("x-piko-traces");
 
-/// How an agent asked for its tunnel.
+/// The kind of upgrade that an agent requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Upgrade {
     /// `Upgrade: piko-tunnel`: raw bytes follow the 101.
@@ -52,7 +51,7 @@ pub enum Upgrade {
     WebSocket,
 }
 
-/// Why a handshake is refused, before any upgrade.
+/// The reason a handshake is refused, before any upgrade.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The path is not [`TUNNEL_PATH`].
@@ -61,7 +60,7 @@ pub enum Refusal {
     /// The method is not GET.
     #[error("agents connect with GET")]
     Method,
-    /// No upgrade was asked for, or something on the way dropped it.
+    /// The request has no upgrade, or an intermediary removed it.
     #[error("expected Upgrade: {UPGRADE_TOKEN}, or a WebSocket with Sec-WebSocket-Protocol: {WS_PROTOCOL}")]
     NoUpgrade,
 }
@@ -86,7 +85,7 @@ impl Refusal {
     }
 }
 
-/// Checks an agent's request: which kind of tunnel does it ask for?
+/// Validates an agent's request and returns the kind of upgrade.
 pub fn requested<B>(request: &Request<B>) -> Result<Upgrade, Refusal> {
     if request.uri().path() != TUNNEL_PATH {
         return Err(Refusal::NotFound);
@@ -95,7 +94,7 @@ pub fn requested<B>(request: &Request<B>) -> Result<Upgrade, Refusal> {
         return Err(Refusal::Method);
     }
     let headers = request.headers();
-    // `Upgrade` without this option was passed on by something that will not upgrade (RFC 9110, section 7.8).
+    // Without this option, `Upgrade` was forwarded by an intermediary that will not upgrade (RFC 9110, section 7.8).
     if !lists(headers, header::CONNECTION, "upgrade") {
         return Err(Refusal::NoUpgrade);
     }
@@ -108,7 +107,7 @@ pub fn requested<B>(request: &Request<B>) -> Result<Upgrade, Refusal> {
     if websocket { Ok(Upgrade::WebSocket) } else { Err(Refusal::NoUpgrade) }
 }
 
-/// The headers of the node's 101, for the kind of tunnel that was asked for.
+/// Builds the headers of the node's 101 response.
 pub fn accepted(kind: Upgrade, request: &HeaderMap, node_id: &str) -> HeaderMap {
     let mut headers = HeaderMap::new();
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
@@ -136,16 +135,16 @@ pub fn websocket_key() -> String {
     STANDARD.encode(rand::random::<[u8; 16]>())
 }
 
-/// The `Sec-WebSocket-Accept` that answers a key (RFC 6455, section 4.2.2).
+/// Computes the `Sec-WebSocket-Accept` for a key (RFC 6455, section 4.2.2).
 pub fn websocket_accept(key: &HeaderValue) -> Option<HeaderValue> {
-    // It shows that somebody read the key, and protects nothing: SHA-1 will do.
+    // The hash only proves that the key was read. It has no security role, so SHA-1 is fine.
     let mut hash = digest::Context::new(&digest::SHA1_FOR_LEGACY_USE_ONLY);
     hash.update(key.as_bytes());
     hash.update(b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11");
     HeaderValue::from_str(&STANDARD.encode(hash.finish())).ok()
 }
 
-/// Does the agent have a tunnel to this node?
+/// Whether the agent reports that it already has a tunnel to this node.
 pub fn is_known(request: &HeaderMap, node_id: &str) -> bool {
     lists(request, KNOWN_NODES, node_id)
 }
@@ -157,7 +156,7 @@ pub fn lost_tunnels(request: &HeaderMap) -> impl Iterator<Item = (piko_wire::Nod
     entries.filter_map(|(bundle, node)| Some((node.parse().ok()?, bundle)))
 }
 
-/// Is `token` one of the comma-separated words of the header?
+/// Whether the header's comma-separated list contains `token`, ignoring case.
 pub fn lists(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
     let tokens = headers.get_all(name).into_iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(','));
     tokens.map(str::trim).any(|item| item.eq_ignore_ascii_case(token))

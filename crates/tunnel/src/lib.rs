@@ -1,14 +1,20 @@
-//! The tunnel protocol, and nothing else: handshake, session, streams, control messages.
+//! The tunnel protocol: handshake, sessions, streams and control messages.
 //!
-//! An agent dials a node and asks for `GET /piko/v1/tunnel` with `Upgrade: piko-tunnel`
-//! ([`handshake`]). After the `101` both ends speak HTTP/2 with the roles turned: the node is the
-//! h2 client ([`node_session`]), the agent the h2 server ([`agent_session`]). The first stream the
-//! node opens is the control stream ([`control`]); each later one is a request, a WebSocket or a
-//! TCP connection. What arrives on a stream is read by a [`stream::receive::Receiver`], which keeps one
-//! stream from holding what others need. What goes out is written by a [`stream::send::Sender`].
-//! `docs/protocol.md` has the whole of it.
+//! An agent dials a node and sends `GET /piko/v1/tunnel` with `Upgrade: piko-tunnel`. After the `101`, both ends speak
+//! HTTP/2 with the roles reversed: the node is the client and the agent is the server. The node's first stream is the
+//! control stream. Each later stream carries a request, a WebSocket or a TCP connection. `docs/internals/protocol.md`
+//! has the full specification.
 //!
-//! This crate knows no routing, no configuration files and no metrics.
+//! - [`handshake`]: the upgrade request and response.
+//! - [`session`]: the two ends of a tunnel, [`session::node`] and [`session::agent`].
+//! - [`control`]: the control stream and its messages.
+//! - [`stream`]: the receiving and sending halves of a stream, response timeouts and failure classes.
+//! - [`flow`]: window and frame sizing, and the memory budget that keeps a stalled stream from blocking others.
+//! - [`liveness`]: failure detection by PING.
+//! - [`io`]: write batching, the poll budget and the WebSocket transport.
+//! - [`limits`]: protocol limits and their reasons.
+//!
+//! Routing, configuration loading and metrics are outside this crate.
 
 pub mod backoff;
 pub mod boxed;

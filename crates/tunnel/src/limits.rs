@@ -1,82 +1,81 @@
-//! Every limit on what the other end of a tunnel can make us hold or wait for, with its reason.
+//! Limits on the memory and time that a tunnel's peer can consume, with their reasons.
 
 use std::time::Duration;
 
-/// Longest control message, bytes: an endpoint name and a sentence fit many times over.
+/// Maximum control message size, in bytes. Far more than an endpoint name and an error message need.
 pub const MAX_CONTROL_LINE: usize = 64 << 10;
-/// Most listeners on one tunnel: far above any agent seen, far below what hurts a node.
+/// Maximum listeners per tunnel. Far above any realistic agent, and far below what would strain a node.
 pub const MAX_LISTENERS: usize = 10_000;
-/// Header list of one message, bytes. h2 ends the *connection* when a block is over four times its
-/// limit, so nodes refuse larger requests (431) and agents larger responses (502) before they get here.
+/// Maximum header list size, in bytes. h2 closes the *connection* when a header block exceeds four times this limit, so
+/// nodes reject oversized requests (431) and agents oversized responses (502) before they enter a tunnel.
 pub const MAX_HEADER_LIST: u32 = 256 << 10;
-/// Headers of one message that a node or agent passes on: what leaves room under [`MAX_HEADER_LIST`].
+/// Maximum header size of a message that a node or agent forwards, in bytes. Leaves headroom under [`MAX_HEADER_LIST`].
 pub const MAX_MESSAGE_HEADERS: usize = 128 << 10;
-/// Largest HTTP/2 frame we accept, bytes. Each is a write and two reads, so fast lines need large ones. Linux sends a little
-/// less than 64 KiB in one go: with 512 KiB, a few bytes would go by themselves. Lines below 2 Gbit/s get smaller frames:
-/// see `frame_size.rs`.
+/// Maximum accepted HTTP/2 frame size, in bytes. Each frame costs a write and two reads, so fast links need large
+/// frames. Linux sends slightly less than 64 KiB at a time, so 512 KiB would leave a few bytes to be sent alone. Links
+/// below 2 Gbit/s get smaller frames: see `flow/frame_size.rs`.
 pub const MAX_FRAME: u32 = 508 << 10;
-/// Bytes one stream may queue in h2 before its sender waits: one frame is written while the next waits. No more,
-/// since on a tunnel that stands still every upload holds as much, if its window allows.
+/// Bytes that a stream may queue in h2 before its sender blocks: one frame being written and one waiting. Kept small
+/// because on a stalled tunnel every upload buffers this much, if its window allows.
 pub const MAX_SEND_BUFFER: usize = 2 * MAX_FRAME as usize;
-/// Bytes buffered while the connection is full, so that h2 keeps reading (see `joined.rs`). Each control frame (PING, SETTINGS,
-/// their answers, GOAWAY) may wait behind one DATA frame. Beyond this limit, we stop reading until the peer reads.
+/// Bytes buffered while the socket is full, so that h2 keeps reading (see `io/write_buffer.rs`). Each control frame
+/// (PING, SETTINGS, their acknowledgments, GOAWAY) may wait behind one DATA frame. Beyond this limit, reading stops
+/// until the peer reads.
 pub const MAX_OVERFLOW: usize = 8 * MAX_FRAME as usize;
-/// Window of the connection, bytes: the most HTTP/2 knows (RFC 9113, section 6.9.1), so that it is
-/// never the limit. What streams hold is bounded by `tunnel.connection_window` (see `windows.rs`).
+/// The connection window, in bytes: the HTTP/2 maximum (RFC 9113, section 6.9.1), so that it is never the bottleneck.
+/// `tunnel.connection_window` bounds the buffered data instead (see `flow/windows.rs`).
 pub const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
-/// A stream's window before anything was measured, bytes: no limit in one data centre, and twenty of
-/// them still are little.
+/// Initial stream window, in bytes. Enough within a data center, and twenty of them still use little memory.
 pub const START_WINDOW: u32 = 256 << 10;
-/// A stream's window when others hold nearly all a tunnel may, bytes: one frame still fits.
+/// Minimum stream window when the tunnel's budget is nearly exhausted, in bytes. One frame still fits.
 pub const MIN_STREAM_WINDOW: u32 = 16 << 10;
-/// A stream that holds bytes and whose reader took nothing for so long has stalled: it may be cut off
-/// when the tunnel needs room. Readers on the slowest links take a frame more often.
+/// A stream whose buffered data has not been read for this long is stalled, and may be evicted when the tunnel is over
+/// budget. Readers on even the slowest links consume a frame more often.
 pub const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// A stream whose reader took bytes within this time gets its share of the room, like one that holds some: if all readers
-/// stop at the same moment, all windows are full before they can be made smaller.
+/// A stream that was read within this time counts toward the budget split even if it buffers nothing. If all readers
+/// stop at once, their windows fill before they can shrink.
 pub const ACTIVE_WITHIN: Duration = Duration::from_secs(1);
-/// Readers of byte streams (TCP, WebSocket) may pause this many times `tunnel.stall_timeout`, and clients this many times
-/// `proxy.http.write_timeout`: someone may sit before a pager, and no protocol above repeats what is lost.
+/// Multiplier applied to `tunnel.stall_timeout` and `proxy.http.write_timeout` for byte streams (TCP, WebSocket). A
+/// user may be paused in a pager, and no higher protocol retransmits lost data.
 pub const BYTE_STREAM_TIMEOUT_FACTOR: u32 = 10;
-/// Overhead of small DATA frames that wait in h2, bytes, as h2 counts it (256 less the frame's own): beyond it h2
-/// ends the whole tunnel. Its default is half the connection's window, a GiB here. Some 260,000 single bytes reach it,
-/// 2.6 MB with their frame headers; [`GATHER_AFTER`] is far less, so no sender gets there.
+/// Budget for the overhead of small DATA frames buffered in h2, in bytes (h2 counts 256 minus the frame's length).
+/// Beyond it, h2 closes the tunnel. Its default is half the connection window, which would be 1 GiB. About 260,000
+/// single-byte frames (2.6 MB on the wire) reach this limit; [`GATHER_AFTER`] is far lower, so no sender can.
 pub const MAX_SMALL_FRAMES: usize = 64 << 20;
-/// Frames below this, bytes, are joined with their neighbours when they wait for a reader: a stream that nobody reads
-/// then holds at most its window, however small its frames are. Copying larger ones would save nothing.
+/// Buffered frames below this size, in bytes, are merged with their neighbors, so an unread stream holds at most its
+/// window however small its frames are. Copying larger frames would save nothing.
 pub const SMALL_FRAME: usize = 1 << 10;
-/// Bytes from which on joined frames are a piece of their own, so that a pile need not be copied as it grows.
+/// Size at which merged frames become a separate chunk, in bytes, so that a growing buffer is not copied repeatedly.
 pub const MERGED_CHUNK: usize = 16 << 10;
-/// What waits is gathered when this much was received since the last time: at most some 52,000 frames of single bytes,
-/// and as many as one turn of the connection brings. See [`GATHER_EVERY`] as well.
+/// Bytes received between two passes that merge small frames: at most about 52,000 single-byte frames, plus those of
+/// one poll of the connection. See also [`GATHER_EVERY`].
 pub const GATHER_AFTER: u64 = 512 << 10;
-/// What waits is gathered at most this often. A pass looks at each stream: on a busy tunnel, every half MiB
-/// would be thousands of passes a second. h2 reads far less than a quarter of [`MAX_SMALL_FRAMES`] in this time.
+/// Minimum time between merge passes. A pass visits every stream, and [`GATHER_AFTER`] alone would cause thousands per
+/// second on a busy tunnel. h2 reads far less than a quarter of [`MAX_SMALL_FRAMES`] in this time.
 pub const GATHER_EVERY: Duration = Duration::from_millis(10);
-/// Streams open at once on one tunnel.
+/// Maximum concurrent streams per tunnel.
 pub const MAX_STREAMS: u32 = 10_000;
-/// Requests that a node sends on one tunnel at once, at most. Streams beyond [`MAX_STREAMS`] wait in h2, without a word and
-/// without an end. The tenth between the two is for the control stream, for nodes' questions, and for requests that
-/// come at the same moment and all take the last place.
+/// Maximum concurrent requests that a node sends on one tunnel. h2 queues streams beyond [`MAX_STREAMS`] silently and
+/// indefinitely. The 10% margin covers the control stream, node queries, and requests that race for the last slot.
 pub const MAX_REQUESTS: u32 = MAX_STREAMS / 10 * 9;
-/// Streams reset before they were accepted. A node resets one for each client that hangs up: all that were
-/// open may be, at once.
+/// Maximum streams reset before they were accepted. A node resets a stream whenever a client disconnects, and all
+/// clients may disconnect at once.
 pub const MAX_PENDING_RESETS: usize = MAX_STREAMS as usize;
-/// Reset streams remembered so that frames already on the way are not an error.
+/// Number of reset streams to remember, so that frames still in flight are not treated as errors.
 pub const MAX_REMEMBERED_RESETS: usize = 1_000;
-/// Handshake, from the first byte to the control stream.
+/// Timeout for the handshake, from the first byte until the control stream is open.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Request head of a handshake, bytes.
+/// Maximum size of a handshake's request head, in bytes.
 pub const MAX_HANDSHAKE_HEAD: usize = 32 << 10;
-/// Writing one control message: a peer that does not read for this long is dead.
+/// Timeout for writing one control message. A peer that does not read for this long is considered dead.
 pub const CONTROL_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Lanes of one bundle: each costs a node some 25 KiB, and the largest machines have no use for more.
+/// Maximum lanes per bundle. Each costs a node about 25 KiB, and even the largest machines gain nothing from more.
 pub const MAX_LANES: usize = 16;
-/// Requests in flight above which more lanes are worth what they cost.
+/// Requests in flight above which additional lanes are worth their cost.
 pub const BUSY: usize = 8;
-/// How long a stream whose body broke off lives on, so that what was sent before can leave: h2 drops data that waits
-/// when a stream is reset. A connection's task writes at its next turn.
+/// Delay before resetting a stream whose body failed, so that queued data is sent first: h2 drops it on reset. The
+/// connection's task writes it on its next poll.
 pub const FLUSH_DELAY: Duration = Duration::from_millis(20);
-/// Informational heads passed before the final one. Heads have no flow control, and each begins the wait for the
-/// next anew: a service that sends them without end would hold its request for ever. One or two are usual.
+/// Maximum informational (1xx) responses forwarded before the final one. They are not flow-controlled and each restarts
+/// the response timeout, so an endless series would hold a request forever. One or two are typical.
 pub const MAX_INFORMATIONAL: usize = 16;

@@ -1,4 +1,4 @@
-//! What both ends of a tunnel agree on by configuration: windows and liveness.
+//! Runtime settings of a tunnel, and the h2 builders derived from them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -8,27 +8,27 @@ use crate::TunnelConfig;
 
 use crate::limits;
 
-/// Windows and liveness of one tunnel. Each end uses its own; they need not be equal.
+/// Flow control and liveness settings of a tunnel. Each end uses its own values; they need not match.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Largest HTTP/2 window of one stream, bytes: it grows up to here as the measured round trip
-    /// needs. Caps one stream at window / round-trip time.
+    /// Maximum HTTP/2 window of one stream, in bytes. The window grows with the measured round-trip time, and caps one
+    /// stream at window / round-trip time.
     pub stream_window: u32,
-    /// How much the streams of one tunnel may hold unread together, bytes.
+    /// Budget for the unread data of all streams on one tunnel, in bytes.
     pub connection_window: u32,
-    /// How long a stream may hold bytes of which its reader takes none. With `None`, as long as there is room.
+    /// How long a stream's buffered data may go unread. With `None`, streams are evicted only when over budget.
     pub stall_timeout: Option<Duration>,
     /// How often a PING is sent on a tunnel.
     pub ping_interval: Duration,
-    /// How long nothing may move on a tunnel that waits for that answer, before it is taken for dead.
+    /// A tunnel is closed if a PING is outstanding and no data moves for this long.
     pub ping_timeout: Duration,
-    /// Counts the streams that were cut off on all tunnels of these settings, because they held bytes that nobody read.
+    /// Counts the stalled streams evicted on all tunnels that share these settings.
     pub stalled: Arc<AtomicU64>,
-    /// Counts the bytes of all tunnels of these settings.
+    /// Counts the bytes of all tunnels that share these settings.
     pub moved: Arc<ByteCounters>,
 }
 
-/// Bytes that went over connections below tunnels: frames and all, before TLS.
+/// Bytes transferred over tunnels, including HTTP/2 framing and excluding TLS overhead.
 #[derive(Debug, Default)]
 pub struct ByteCounters {
     received: AtomicU64,
@@ -36,7 +36,7 @@ pub struct ByteCounters {
 }
 
 impl ByteCounters {
-    /// How many came in and went out, as metrics call the directions.
+    /// Returns the received and sent totals with their metric labels.
     pub fn by_direction(&self) -> [(&'static str, u64); 2] {
         [("in", self.received.load(Relaxed)), ("out", self.sent.load(Relaxed))]
     }
@@ -53,7 +53,7 @@ impl ByteCounters {
         self.received.load(Relaxed)
     }
 
-    /// Adds to `all` what came since the last time, which `told` remembers.
+    /// Adds the growth since the last call to `all`. `flushed` holds the totals at that call.
     pub(crate) fn flush_into(&self, flushed: &ByteCounters, all: &ByteCounters) {
         let each = |count: fn(&ByteCounters) -> &AtomicU64| {
             let now = count(self).load(Relaxed);
@@ -67,7 +67,7 @@ impl ByteCounters {
 impl From<&TunnelConfig> for Settings {
     fn from(config: &TunnelConfig) -> Self {
         Settings {
-            // The configuration's check keeps both below 2^31.
+            // Validation keeps both below 2^31.
             stream_window: config.stream_window.0 as u32,
             connection_window: config.connection_window.0 as u32,
             stall_timeout: config.stall_timeout.limit(),
@@ -80,22 +80,22 @@ impl From<&TunnelConfig> for Settings {
 }
 
 impl Settings {
-    /// The largest window of a stream: four of them fit into what the tunnel may hold.
+    /// The maximum stream window, capped at a quarter of the tunnel's budget.
     pub(crate) fn max_window(&self) -> u32 {
         self.stream_window.min(self.connection_window / 4).max(limits::MIN_STREAM_WINDOW)
     }
 
     /// The h2 client a node (or a node's peer link) runs on a tunnel.
     ///
-    /// A node resets a stream whenever a client hangs up, and what the agent had sent of the answer still arrives. h2
-    /// counts each such frame as an error of ours once it has forgotten the stream, and would end the whole tunnel
-    /// at 1,024 of them: so it remembers more streams, and the count has no end.
+    /// A node resets a stream whenever a client disconnects, and response frames already in flight still arrive. Once
+    /// h2 has forgotten the stream, it counts each such frame as a local error and closes the tunnel after 1,024. So it
+    /// remembers more streams here, and the error limit is disabled.
     pub(crate) fn client(&self) -> h2::client::Builder {
         let mut builder = h2::client::Builder::new();
         builder
             .enable_push(false)
             .max_concurrent_streams(0)
-            // Until the other end's SETTINGS say how many it takes.
+            // Applies until the peer's SETTINGS arrive.
             .initial_max_send_streams(limits::MAX_STREAMS as usize)
             .max_concurrent_reset_streams(limits::MAX_REMEMBERED_RESETS)
             .max_local_error_reset_streams(None)
@@ -110,8 +110,8 @@ impl Settings {
 
     /// The h2 server an agent (or a node's peer port) runs on a tunnel.
     ///
-    /// The peer is a node, which resets a stream whenever a client hangs up: the rapid-reset guard
-    /// meant for browsers would let a few impatient clients end the whole tunnel, so it is off.
+    /// The peer is a node, which resets a stream whenever a client disconnects. The rapid-reset protection meant for
+    /// browsers would let a few such clients close the whole tunnel, so it is disabled.
     pub(crate) fn server(&self) -> h2::server::Builder {
         let mut builder = h2::server::Builder::new();
         builder

@@ -1,4 +1,4 @@
-//! A node that opens and resets streams without end: the agent's tasks come to run in between.
+//! Frame floods from a node, which must not starve the agent's other tasks.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -19,7 +19,7 @@ fn head(method: &str, path: &str) -> Vec<u8> {
     block(&[(":method", method), (":scheme", "http"), (":authority", "a"), (":path", path)])
 }
 
-/// The agent's end of a tunnel whose node has opened and reset so many streams, all at once.
+/// Returns an agent session whose node has opened and reset `streams` streams in one burst.
 async fn flooded(streams: usize) -> (AgentSession<DuplexStream>, WriteHalf<DuplexStream>) {
     let settings = Settings {
         stream_window: 1 << 20,
@@ -29,7 +29,7 @@ async fn flooded(streams: usize) -> (AgentSession<DuplexStream>, WriteHalf<Duple
         ping_timeout: Duration::from_secs(5),
         ..Settings::from(&TunnelConfig::default())
     };
-    // The pipe holds the whole flood, as a socket's buffers on both sides hold megabytes of it.
+    // The pipe holds the whole flood, as real socket buffers can hold megabytes.
     let (near, far) = duplex(8 << 20);
     let (mut read, mut write) = split(near);
     tokio::spawn(async move { while read.read(&mut [0; 65_536]).await.is_ok_and(|n| n > 0) {} });
@@ -48,7 +48,7 @@ async fn flooded(streams: usize) -> (AgentSession<DuplexStream>, WriteHalf<Duple
     (session, write)
 }
 
-/// One thread, so that a loop that never pauses is seen: nothing else would run.
+/// Single-threaded, so a loop that never yields starves the other tasks and fails the test.
 #[tokio::test]
 async fn tasks_of_streams_that_were_reset_do_not_pile_up() {
     let streams = limits::MAX_PENDING_RESETS - 1;
@@ -84,7 +84,7 @@ async fn more_resets_at_once_than_streams_may_be_open_end_the_tunnel() {
     assert!(matches!(ended, Some(Err(_))));
 }
 
-/// h2 reads on as long as there are frames. Others on the thread waited for half a second.
+/// h2 reads for as long as frames are available, which could block the thread for half a second.
 #[tokio::test]
 async fn a_ping_flood_does_not_starve_other_tasks() {
     let (mut session, mut write) = flooded(0).await;
@@ -101,7 +101,7 @@ async fn a_ping_flood_does_not_starve_other_tasks() {
     assert!(turns > 20, "{turns} turns");
 }
 
-/// The session let others go first after each one: two turns of its task for every request.
+/// Yielding after each stream would cost two polls of the session task per request.
 #[tokio::test(start_paused = true)]
 async fn a_batch_of_streams_is_accepted_without_yielding() {
     let (mut session, _open) = flooded(10).await;

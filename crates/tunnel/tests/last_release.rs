@@ -1,6 +1,6 @@
-//! What agents and nodes of the last release say on the control stream is understood, and what is said to them they know.
+//! Control stream compatibility with the last release, in both directions.
 //!
-//! The lines are 0.2.0's. They change with a release, not with the code: docs/operations.md, "Upgrades", has the promise.
+//! The lines are from 0.2.0. Update them only at a release; docs/guides/upgrades.md states the guarantee.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -33,7 +33,7 @@ fn messages_of_the_last_release_round_trip() {
         (r#"{"type":"drain","grace_ms":60000}"#, Message::Drain { grace_ms: 60_000 }),
     ];
     for (line, message) in cases {
-        assert_eq!(serde_json::from_str::<Message>(line).unwrap(), message, "it is read as it was meant");
-        assert_eq!(serde_json::to_string(&message).unwrap(), line, "and said so that the release reads it");
+        assert_eq!(serde_json::from_str::<Message>(line).unwrap(), message, "parses to the same message");
+        assert_eq!(serde_json::to_string(&message).unwrap(), line, "serializes to the same line");
     }
 }

@@ -1,5 +1,5 @@
-//! Single bytes on a tunnel: a sender that trickles them to nobody costs nobody the tunnel, and one that types is read
-//! byte by byte, whatever else is on the tunnel.
+//! Single-byte frames on a tunnel. Unread ones must not close the tunnel, and interactive ones are delivered promptly
+//! despite other traffic.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -43,7 +43,7 @@ fn accepting(mut session: AgentSession<DuplexStream>) -> mpsc::Receiver<Incoming
 
 #[tokio::test]
 async fn unread_single_byte_frames_do_not_close_the_tunnel() {
-    // Each stream's window has room for as many. All together are far over h2's budget for the tunnel.
+    // Each stream fits in its window, but together they far exceed h2's small-frame budget.
     const STREAMS: u32 = 4;
     const BYTES: usize = 200_000;
     assert!(BYTES < limits::START_WINDOW as usize);
@@ -59,7 +59,7 @@ async fn unread_single_byte_frames_do_not_close_the_tunnel() {
     write.write_all(&begun.concat()).await.unwrap();
     let (session, _control) = AgentSession::handshake(far, &settings()).await.unwrap();
     let mut incoming = accepting(session);
-    // Its window counts once its settings are acknowledged.
+    // The agent's window applies once its SETTINGS are acknowledged.
     write.write_all(&frame(SETTINGS, ACK, 0, &[])).await.unwrap();
 
     let ids = (0..STREAMS).map(|n| 3 + 2 * n);
@@ -68,15 +68,15 @@ async fn unread_single_byte_frames_do_not_close_the_tunnel() {
         write.write_all(&frame(HEADERS, END_HEADERS, id, &head("POST", "/"))).await.unwrap();
         unread.push(incoming.recv().await.unwrap());
     }
-    // In turn, so that no stream's frames come together. The last of each says which stream it is.
+    // Interleave the streams so that no stream's frames are adjacent. The last byte identifies the stream.
     for n in 0..BYTES {
         let byte = |id: u32| if n == BYTES - 1 { id as u8 } else { n as u8 };
         let round: Vec<u8> = ids.clone().flat_map(|id| frame(DATA, 0, id, &[byte(id)])).collect();
         write.write_all(&round).await.unwrap();
     }
-    // The tunnel is there for others, and nothing of what was sent is lost.
+    // The tunnel still serves other streams, and no data is lost.
     write.write_all(&frame(HEADERS, END_HEADERS | END_STREAM, 99, &head("GET", "/other"))).await.unwrap();
-    let other = incoming.recv().await.expect("the tunnel lives");
+    let other = incoming.recv().await.expect("the tunnel is still open");
     assert_eq!(other.request.uri().path(), "/other");
     for (id, mut stream) in ids.zip(unread) {
         let (mut bytes, mut chunks) = (Vec::new(), 0);
@@ -85,8 +85,8 @@ async fn unread_single_byte_frames_do_not_close_the_tunnel() {
             chunks += 1;
         }
         let sent: Vec<u8> = (0..BYTES - 1).map(|n| n as u8).chain([id as u8]).collect();
-        assert!(bytes == sent, "stream {id} is whole and in order");
-        assert!(chunks < BYTES / 2, "{chunks} pieces: most were joined while they waited");
+        assert!(bytes == sent, "stream {id} is complete and in order");
+        assert!(chunks < BYTES / 2, "{chunks} chunks: most should have been merged");
     }
 }
 
@@ -110,7 +110,7 @@ async fn an_interactive_stream_is_read_byte_by_byte_and_never_evicted() {
     };
     let (mut typed, mut keys, _respond) = open().await;
     let (mut loud, noise, _respond) = open().await;
-    // What else is on the tunnel has it gather small frames all the time, between two bytes as well.
+    // Bulk traffic keeps triggering merge passes, including between keystrokes.
     let noise = tokio::spawn(async move {
         let chunk = Bytes::from(vec![0; 64 << 10]);
         let mut noise = Sender::new(noise, FrameSize::ANY);
@@ -119,7 +119,7 @@ async fn an_interactive_stream_is_read_byte_by_byte_and_never_evicted() {
         }
     });
     let draining = tokio::spawn(async move { while let Some(Ok(_)) = loud.data().await {} });
-    // It waits all the time, also while streams are gathered.
+    // This reader is always waiting, including during merge passes.
     let (send, mut read) = mpsc::channel(1);
     let reading = tokio::spawn(async move {
         for _ in 0..BYTES {
@@ -131,11 +131,11 @@ async fn an_interactive_stream_is_read_byte_by_byte_and_never_evicted() {
         keys.send_data(vec![n as u8].into(), false).unwrap();
         let read = timeout(Duration::from_secs(1), read.recv()).await;
         assert_eq!(read.expect("its reader is woken").unwrap(), [n as u8][..]);
-        // Longer than it is between two rounds of gathering.
+        // Some gaps are longer than the interval between merge passes.
         sleep(Duration::from_millis(if n % 2 == 0 { 5 } else { 25 })).await;
     }
     let mut typed = reading.await.unwrap();
-    // A reader that pauses for minutes gets what was typed meanwhile.
+    // A reader that pauses for minutes still gets everything typed in the meantime.
     for n in 0..BYTES {
         keys.send_data(vec![n as u8].into(), false).unwrap();
         sleep(Duration::from_millis(50)).await;
@@ -145,7 +145,7 @@ async fn an_interactive_stream_is_read_byte_by_byte_and_never_evicted() {
         late.extend_from_slice(&typed.data().await.unwrap().unwrap());
     }
     assert_eq!(late, (0..BYTES).map(|n| n as u8).collect::<Vec<_>>());
-    assert_eq!(opener.windows().stalled(), 0, "nobody was cut");
+    assert_eq!(opener.windows().stalled(), 0, "no stream was evicted");
     noise.abort();
     draining.abort();
 }

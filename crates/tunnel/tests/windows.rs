@@ -1,5 +1,5 @@
-//! Readers that stop: whoever reads on is served, memory stays bounded, and long links are filled.
-//! Both ends of a tunnel, over a pipe in memory; time is paused where it matters.
+//! Flow control tests: stalled readers do not block others, memory stays bounded, and high-latency links are saturated.
+//! Both ends run over an in-memory pipe, with the clock paused where timing matters.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -34,7 +34,7 @@ fn settings() -> Settings {
     }
 }
 
-/// A tunnel whose two ends run in tasks: streams are opened with the first, and arrive at the second.
+/// Starts both ends of a tunnel. Streams opened with the returned opener arrive on the returned channel.
 async fn tunnel(
     near: DuplexStream,
     far: DuplexStream,
@@ -63,7 +63,7 @@ async fn open(opener: &Opener, end: bool) -> (h2::client::ResponseFuture, SendSt
     sender.send_request(request, end).unwrap()
 }
 
-/// Sends until the stream ends or nothing more is wanted, and says how much it was.
+/// Sends `bytes` bytes, stopping early if the stream closes. Returns the number sent.
 async fn send_all(mut stream: Sender, mut bytes: usize) -> usize {
     let chunk = Bytes::from(vec![b'x'; 64 << 10]);
     let all = bytes;
@@ -86,7 +86,7 @@ async fn read_all(receiver: &mut Receiver) -> Result<usize, ReceiveError> {
     Ok(read)
 }
 
-/// Answers every request with so many bytes.
+/// Responds to every request with a body of `bytes` bytes.
 fn serve(mut incoming: mpsc::Receiver<Incoming>, bytes: usize) {
     tokio::spawn(async move {
         while let Some(Incoming { request, mut respond }) = incoming.recv().await {
@@ -147,11 +147,11 @@ async fn the_costliest_stalled_stream_is_evicted_when_over_budget() {
     let settings = Settings { connection_window: 1 << 20, ..settings() };
     let (opener, incoming) = tunnel(near, far, &settings).await;
     serve(incoming, 64 * MIB);
-    // It holds a whole window, and has for longest.
+    // This stream buffers a full window, and for the longest time.
     let mut worst = download(&opener).await;
     sleep(Duration::from_secs(60)).await;
     let stall_watch = worst.stalled();
-    // Slow, but reading: it may hold as much.
+    // A slow but active reader may buffer just as much.
     let mut slow = download(&opener).await;
     let reading = tokio::spawn(async move {
         while let Some(chunk) = slow.data().await {
@@ -162,15 +162,15 @@ async fn the_costliest_stalled_stream_is_evicted_when_over_budget() {
     });
     let mut others = Vec::new();
     while opener.windows().stalled() == 0 {
-        assert!(others.len() < 200, "nobody was ever cut off");
+        assert!(others.len() < 200, "no stream was evicted");
         others.push(download(&opener).await);
         sleep(Duration::from_secs(2)).await;
     }
-    timeout(Duration::from_secs(1), stall_watch.wait()).await.expect("its owner is told");
+    timeout(Duration::from_secs(1), stall_watch.wait()).await.expect("its owner is notified");
     let error = worst.data().await.unwrap().unwrap_err();
     assert!(error.is_stalled() && error.reset_reason() == Reason::ENHANCE_YOUR_CALM, "{error}");
-    assert!(!reading.is_finished(), "a slow reader is none that stalled");
-    // Not everybody: three quarters of the budget may be held.
+    assert!(!reading.is_finished(), "a slow reader is not stalled");
+    // Eviction stops at three quarters of the budget.
     assert!(opener.windows().stalled() < others.len() as u64 / 2);
 }
 
@@ -190,14 +190,15 @@ async fn stalled_streams_time_out_but_idle_ones_do_not() {
         served.push((stream, respond));
         receiver
     };
-    let (mut stalled, mut bytes, mut events) = (request_bytes(1000).await, request_bytes(1000).await, request_bytes(10).await);
+    let (mut stalled, mut bytes, mut events) =
+        (request_bytes(1000).await, request_bytes(1000).await, request_bytes(10).await);
     bytes.extend_timeout();
     assert_eq!(events.data().await.unwrap().unwrap().len(), 10);
     let silent = timeout(Duration::from_secs(100), events.data()).await;
-    assert!(silent.is_err(), "an idle event stream lives");
+    assert!(silent.is_err(), "an idle event stream stays open");
     assert!(stalled.data().await.unwrap().unwrap_err().is_stalled());
     assert_eq!(bytes.data().await.unwrap().unwrap().len(), 1000, "a pager may pause for ten minutes");
-    // The sender learns of it as soon as the owner lets go.
+    // The sender sees the reset as soon as the receiver is dropped.
     drop(stalled);
     let (stream, _respond) = &mut served[0];
     let reset = timeout(Duration::from_secs(1), poll_fn(|cx| stream.poll_reset(cx))).await;
@@ -205,7 +206,7 @@ async fn stalled_streams_time_out_but_idle_ones_do_not() {
     let _ = timeout(Duration::from_millis(1), bytes.data()).await;
 }
 
-/// h2 counted what was on its way to each of them as an error, and ended the tunnel after 1,024.
+/// By default, h2 counts in-flight frames for reset streams as errors and closes the connection after 1,024.
 #[tokio::test(start_paused = true)]
 async fn clients_that_abort_their_downloads_together_do_not_end_the_tunnel() {
     let (near, far) = delayed(Duration::from_millis(50)).await;
@@ -214,7 +215,7 @@ async fn clients_that_abort_their_downloads_together_do_not_end_the_tunnel() {
         while let Some(Incoming { mut respond, .. }) = incoming.recv().await {
             let mut stream = respond.send_response(Response::new(()), false).unwrap();
             tokio::spawn(async move {
-                // All before the agent hears that the clients hung up, which they do when they have the heads.
+                // All of this is sent before the agent sees the resets, which the clients send on receiving the head.
                 for last in (0..20).rev() {
                     sleep(Duration::from_millis(2)).await;
                     stream.send_data(Bytes::from_static(b"piece"), last == 0).unwrap();
@@ -223,9 +224,9 @@ async fn clients_that_abort_their_downloads_together_do_not_end_the_tunnel() {
         }
     });
     drop(join_all((0..200).map(|_| download(&opener))).await);
-    // What it brings comes behind all that was on its way.
+    // This response arrives after all the frames that were in flight.
     let read = timeout(Duration::from_secs(5), async { read_all(&mut download(&opener).await).await });
-    assert_eq!(read.await.expect("the tunnel lives").unwrap(), 100);
+    assert_eq!(read.await.expect("the tunnel is still open").unwrap(), 100);
 }
 
 #[tokio::test(start_paused = true)]
@@ -254,7 +255,7 @@ async fn an_upload_fills_a_link_of_100_ms_too() {
 
 #[tokio::test(start_paused = true)]
 async fn a_blocked_stream_does_not_hoard_the_connection_window() {
-    // The peer's connection window is the smallest there is, and one stream's window is shut.
+    // The peer's connection window is tiny, and one stream's window is exhausted.
     let (near, far) = duplex(MIB);
     let peer = tokio::spawn(async move {
         let mut server = h2::server::Builder::new();
@@ -288,13 +289,13 @@ async fn a_blocked_stream_does_not_hoard_the_connection_window() {
     let shut = (shut.await.unwrap(), tokio::spawn(send_all(opener.sender(upload), 4 * MIB)));
     let (response, upload) = open(&opener, false).await;
     let sent = timeout(Duration::from_secs(10), send_all(opener.sender(upload), 4 * MIB)).await;
-    assert_eq!(sent.expect("the other stream's upload goes on"), 4 * MIB);
+    assert_eq!(sent.expect("the other stream's upload continues"), 4 * MIB);
     assert_eq!(response.await.unwrap().status(), 200);
     assert!(!shut.1.is_finished());
     peer.abort();
 }
 
-/// Both ends took it for dead, since the answers to their PINGs waited behind all that was sent before.
+/// PING acknowledgments queue behind earlier data, which must not make either end consider the tunnel dead.
 #[tokio::test(start_paused = true)]
 async fn a_busy_tunnel_on_a_slow_link_stays_alive() {
     let (near, far) = slow(256 << 10).await;
@@ -341,12 +342,12 @@ async fn bidirectional_transfers_do_not_deadlock() {
         }
         let (_, read) = tokio::join!(join_all(senders), join_all(bodies.iter_mut().map(read_all)));
         for read in read {
-            assert_eq!(read.map_err(|e| e.to_string()), Ok(8 * MIB), "with room for {capacity} bytes");
+            assert_eq!(read.map_err(|e| e.to_string()), Ok(8 * MIB), "with a pipe of {capacity} bytes");
         }
     }
 }
 
-/// Two ends of a link that takes 64 KiB a second each way, and holds so many bytes more in front of it.
+/// Returns the ends of a link that carries 64 KiB/s each way, behind a buffer of `capacity` bytes.
 async fn slow(capacity: usize) -> (DuplexStream, DuplexStream) {
     let (near, near_end) = duplex(capacity);
     let (far, far_end) = duplex(capacity);
@@ -366,7 +367,7 @@ async fn throttle(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStre
     }
 }
 
-/// Two ends of a link whose bytes arrive so much later, each way; it holds any amount.
+/// Returns the ends of a link with a one-way latency of `delay` and unlimited buffering.
 async fn delayed(delay: Duration) -> (DuplexStream, DuplexStream) {
     let (near, near_end) = duplex(256 << 10);
     let (far, far_end) = duplex(256 << 10);
@@ -401,14 +402,14 @@ async fn copy_delayed(
 
 #[test]
 fn idle_tunnel_state_stays_small() {
-    // Besides these: 24 KiB of h2's own buffers, and its connection in a box.
+    // Not counted here: 24 KiB of h2's buffers, and the boxed connection.
     let max = [
         (size_of::<node::Driver<DuplexStream>>(), 24),
         (size_of::<AgentSession<DuplexStream>>(), 64),
         (size_of::<Opener>(), 48),
     ];
     assert!(max.iter().all(|(size, max)| size <= max), "{max:?}");
-    // A stream that is read.
+    // Per-stream state.
     assert!(size_of::<Receiver>() <= 80);
     assert!(limits::START_WINDOW as usize <= MIB / 4);
 }

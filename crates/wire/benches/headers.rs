@@ -1,4 +1,4 @@
-//! What every request and answer goes through: headers that are for one connection only are taken out.
+//! Benchmarks of the header processing applied to every request and response.
 
 use std::hint::black_box;
 
@@ -6,7 +6,7 @@ use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_wire::{framing, headers};
 
-/// A browser's request, as it comes over HTTP/1.1.
+/// A typical HTTP/1.1 browser request.
 const BROWSER: &[(&str, &str)] = &[
     ("host", "orders.tunnel.example.com"),
     ("connection", "keep-alive"),
@@ -28,18 +28,18 @@ fn request() -> HeaderMap {
 }
 
 fn headers(criterion: &mut Criterion) {
-    criterion.bench_function("what Connection names", |bench| {
+    criterion.bench_function("normalize Connection", |bench| {
         let request = request();
         bench.iter(|| headers::normalize_connection(black_box(&request)));
     });
-    criterion.bench_function("what is not for the far end, taken out", |bench| {
+    criterion.bench_function("strip hop-by-hop headers", |bench| {
         bench.iter_batched_ref(request, headers::strip, BatchSize::SmallInput);
     });
-    criterion.bench_function("how the body is framed", |bench| {
+    criterion.bench_function("determine body framing", |bench| {
         let request = request();
         bench.iter(|| framing::of_stream(black_box(&request), false));
     });
-    criterion.bench_function("bytes of the list", |bench| {
+    criterion.bench_function("header list size", |bench| {
         let request = request();
         bench.iter(|| headers::list_size(black_box(&request)));
     });

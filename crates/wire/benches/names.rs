@@ -1,4 +1,4 @@
-//! Names as they come off the wire: each request has one, and a table of another node has thousands.
+//! Benchmarks of name parsing. Each request has one name, and a peer's routing table has thousands.
 
 use std::hint::black_box;
 
@@ -16,10 +16,10 @@ fn names(criterion: &mut Criterion) {
     criterion.bench_function("node id, from text", |bench| {
         bench.iter(|| black_box("node-eu-west-1-x7k2p9q").parse::<NodeId>());
     });
-    let key: EndpointKey = "acme/orders.eu-west-1".parse().expect("a good name");
+    let key: EndpointKey = "acme/orders.eu-west-1".parse().expect("a valid name");
     let mut headers = HeaderMap::new();
     for (name, value) in key.headers() {
-        headers.insert(name, value.parse().expect("a name is a good value"));
+        headers.insert(name, value.parse().expect("a name is a valid header value"));
     }
     criterion.bench_function("endpoint, from a stream's headers", |bench| {
         bench.iter(|| EndpointKey::of_stream(black_box(&headers)));

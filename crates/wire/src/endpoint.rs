@@ -1,46 +1,45 @@
-//! The name traffic is addressed to, checked once and cheap to pass around.
+//! Endpoint names, validated once and cheap to clone.
 
 use std::borrow::Borrow;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Longest endpoint name, bytes: two DNS labels.
+/// Maximum length of an endpoint name, in bytes: two DNS labels.
 pub const MAX_ENDPOINT_LEN: usize = 128;
 
-/// An endpoint's name: 1 to 128 bytes of `A-Z a-z 0-9 . _ ~ -` (RFC 3986 unreserved). Case matters. A listener's may
-/// be a wildcard, `*.name`: it takes what is below that name and has no listener of its own.
+/// A case-sensitive endpoint name: 1 to 128 bytes of `A-Z a-z 0-9 . _ ~ -` (RFC 3986 unreserved). A listener may use a
+/// wildcard, `*.name`, which matches any name below `name` that has no listener of its own.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct EndpointId(Arc<str>);
 
-/// Why a name is no endpoint.
+/// The reason an endpoint name is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidEndpoint {
-    /// Nothing is there, or nothing after `*.`.
+    /// The name is empty, or has nothing after `*.`.
     #[error("an endpoint name cannot be empty")]
     Empty,
-    /// The name has that many bytes, more than [`MAX_ENDPOINT_LEN`].
+    /// The name's length in bytes, which exceeds [`MAX_ENDPOINT_LEN`].
     #[error("an endpoint name has at most {MAX_ENDPOINT_LEN} bytes, this one has {0}")]
     TooLong(usize),
     /// A character that is not allowed.
     #[error(
-        "an endpoint name has only letters, digits and . _ ~ - (or *. before it, for all below), not {0:?}"
+        "an endpoint name has only letters, digits and . _ ~ - (with an optional *. wildcard prefix), not {0:?}"
     )]
     Character(char),
 }
 
 impl EndpointId {
-    /// The name as it was given, `*.` included.
+    /// The name, including any `*.` prefix.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Does it stand for all names below one?
+    /// Whether the name is a wildcard.
     pub fn is_wildcard(&self) -> bool {
         self.0.starts_with("*.")
     }
 
-    /// The wildcards that take this name, the longest first: `*.b.c` and `*.c` for `a.b.c`. At most as many as a
-    /// name has dots.
+    /// Returns the wildcards that match this name, longest first and one per dot: `*.b.c` and `*.c` for `a.b.c`.
     pub fn wildcards(&self) -> impl Iterator<Item = String> {
         self.0.match_indices('.').map(|(dot, _)| format!("*{}", &self.0[dot..]))
     }

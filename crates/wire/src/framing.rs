@@ -1,4 +1,4 @@
-//! What a request's head says about its body, and about the protocol that may follow it.
+//! Request body framing and upgrade validation.
 
 use std::time::Duration;
 
@@ -7,41 +7,41 @@ use http::header::{self, HeaderValue};
 
 use crate::headers::{TCP_UPGRADE_TOKEN, UPGRADE_BODY, has_token};
 
-/// Body of a request for an upgrade, bytes. Node and agent each hold it whole before they act on it. `docker exec`
-/// announces a command's options in some hundred; an environment or a long command line fits.
+/// Maximum body size of an upgrade request, in bytes. Node and agent each buffer the whole body before acting on it.
+/// `docker exec` sends a few hundred bytes of options; this leaves room for an environment or a long command line.
 pub const MAX_UPGRADE_BODY: usize = 64 << 10;
-/// How long all of it may take. Whoever waits for it holds a place that others would have.
+/// Timeout for receiving that body, since the request holds a permit while it waits.
 pub const UPGRADE_BODY_TIME: Duration = Duration::from_secs(10);
 
-/// How long a request's body is. Each hop writes it anew from this and never passes on the headers it came
-/// in: a service that reads them otherwise than we do would take one client's bytes for another's request.
+/// The framing of a request body. Each hop regenerates the framing headers from this instead of forwarding them. A
+/// service that interpreted them differently would be open to request smuggling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Framing {
-    /// There is none, and the head does not mention it.
+    /// No body, and no framing header.
     #[default]
     Absent,
-    /// This many bytes, as its `content-length` says.
+    /// A body with this `content-length`.
     Length(u64),
-    /// Up to its end mark: the last chunk, or the end of the stream.
+    /// A body of unknown length, ended by the last chunk or the end of the stream.
     Open,
 }
 
-/// Why a request is refused (400) for what its head says about its body.
+/// The reason a request is rejected (400) for its body framing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum BadFraming {
-    /// No number, two that differ, or not what was sent.
-    #[error("content-length is not one number, or not the length of the body")]
+    /// `content-length` is not a number, has conflicting values, or does not match the body.
+    #[error("content-length is invalid or does not match the body")]
     Length,
-    /// WebSockets and TCP connections are asked for without a body.
-    #[error("a request for a WebSocket must have no body")]
+    /// A WebSocket or TCP upgrade request has a body.
+    #[error("a WebSocket request must not have a body")]
     UpgradeWithBody,
-    /// The body of a request for an upgrade is longer than [`MAX_UPGRADE_BODY`].
-    #[error("the body of a request for an upgrade is too large")]
+    /// The body of an upgrade request exceeds [`MAX_UPGRADE_BODY`].
+    #[error("upgrade request body is too large")]
     UpgradeBodyTooLarge,
 }
 
 impl BadFraming {
-    /// Stable code of the answer.
+    /// The stable error code of the response.
     pub fn code(self) -> &'static str {
         match self {
             BadFraming::Length => "bad_request",
@@ -51,14 +51,14 @@ impl BadFraming {
     }
 }
 
-/// The one length a head gives its body. Equal repetitions, in one line or several, count as one
-/// (RFC 9112, section 6.3).
+/// Parses `content-length`. Identical repeated values, in one header line or several, count as one (RFC 9112, section
+/// 6.3).
 pub fn content_length(headers: &HeaderMap) -> Result<Option<u64>, BadFraming> {
     let mut length = None;
     for value in headers.get_all(header::CONTENT_LENGTH) {
         for item in value.as_bytes().split(|byte| *byte == b',') {
             let digits = std::str::from_utf8(item.trim_ascii()).map_err(|_| BadFraming::Length)?;
-            // `parse` would take a sign, too.
+            // `parse` alone would accept a sign.
             if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
                 return Err(BadFraming::Length);
             }
@@ -72,10 +72,10 @@ pub fn content_length(headers: &HeaderMap) -> Result<Option<u64>, BadFraming> {
     Ok(length)
 }
 
-/// The framing of a request that came over HTTP/2. `ended`: its head ended the stream.
+/// Returns the framing of an HTTP/2 request. `ended` is whether its head had END_STREAM set.
 pub fn of_stream(headers: &HeaderMap, ended: bool) -> Result<Framing, BadFraming> {
     match (content_length(headers)?, ended) {
-        // A body was announced and none comes: malformed (RFC 9113, section 8.1.1).
+        // A declared body that never arrives is malformed (RFC 9113, section 8.1.1).
         (Some(length), true) if length > 0 => Err(BadFraming::Length),
         (Some(length), _) => Ok(Framing::Length(length)),
         (None, true) => Ok(Framing::Absent),
@@ -83,10 +83,11 @@ pub fn of_stream(headers: &HeaderMap, ended: bool) -> Result<Framing, BadFraming
     }
 }
 
-/// May a request for an upgrade to `protocols` be framed so? A WebSocket is asked for by GET, which has no body
-/// (RFC 6455, section 4.1), and so is a TCP connection. `docker exec` and others announce their options in a small
-/// body. It is known whole before anybody acts on it: a service that declines the upgrade would otherwise read what
-/// is missing of an announced length from its connection, and with it the next client's request.
+/// Validates the framing of a request to upgrade to `protocols`.
+///
+/// WebSocket (RFC 6455, section 4.1) and TCP upgrades use GET and have no body. Others, such as `docker exec`, send
+/// their options in a small body, which is fully buffered before it is forwarded. Otherwise a service that declines the
+/// upgrade could read the next client's request as the rest of an incomplete body.
 pub fn of_upgrade(protocols: &HeaderValue, framing: Framing) -> Result<Framing, BadFraming> {
     let bodiless = || has_token(protocols, "websocket") || has_token(protocols, TCP_UPGRADE_TOKEN);
     match framing {
@@ -97,8 +98,8 @@ pub fn of_upgrade(protocols: &HeaderValue, framing: Framing) -> Result<Framing, 
     }
 }
 
-/// The framing of a request for an upgrade that came over a tunnel. Its stream never ends with its body, so that it
-/// has no `content-length`: [`UPGRADE_BODY`] says how long that is.
+/// Returns the framing of an upgrade request received over a tunnel. Its stream continues after the body, so the length
+/// is in [`UPGRADE_BODY`] rather than `content-length`.
 pub fn of_tunnelled_upgrade(protocols: &HeaderValue, headers: &HeaderMap) -> Result<Framing, BadFraming> {
     let length = content_length(headers)?;
     if length.is_some_and(|length| length > 0) || headers.contains_key(header::TRANSFER_ENCODING) {
@@ -111,8 +112,8 @@ pub fn of_tunnelled_upgrade(protocols: &HeaderValue, headers: &HeaderMap) -> Res
     of_upgrade(protocols, Framing::Length(announced.ok_or(BadFraming::Length)?))
 }
 
-/// The protocols that a request may switch to, in its own order. Not among them: protocols that carry requests, which
-/// would reach the service past all that a node asks of requests (`h2c`, `HTTP/2.0`; `TLS/1.2`, RFC 2817).
+/// Returns the protocols that a request may upgrade to, in their original order. Omits protocols that carry HTTP
+/// requests (`h2c`, `HTTP/2.0`, and `TLS/1.2` from RFC 2817), since those requests would bypass the node's checks.
 pub fn upgrades(headers: &HeaderMap) -> Option<HeaderValue> {
     let carries_requests = |protocol: &str| {
         let name = protocol.split('/').next().unwrap_or_default();

@@ -1,8 +1,8 @@
-//! The names routing goes by: a tenant, an endpoint of a tenant, and that endpoint by one of its protocols.
+//! Routing keys: a tenant, a tenant's endpoint, and that endpoint with a protocol.
 //!
-//! Each has one text form, the same in gossip, status, logs and plugins: `my-endpoint`, or `acme/my-endpoint`
-//! where it is a tenant's; gossip puts `tcp:` before the listeners of bytes. Neither `/` nor `:` can be in a
-//! name, so no name can be read as another.
+//! Each has one text form, used in gossip, status, logs and plugins: `my-endpoint`, or `acme/my-endpoint` for a
+//! tenant's endpoint. Gossip prefixes TCP listeners with `tcp:`. Names cannot contain `/` or `:`, so the forms are
+//! unambiguous.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,16 +17,16 @@ pub const LISTENER: HeaderName = HeaderName::from_static("x-piko-listener");
 /// The tenant whose endpoint a stream is for; in a handshake, the tenant whose keys verify the token.
 pub const TENANT_ID: HeaderName = HeaderName::from_static("x-piko-tenant-id");
 
-/// Longest tenant id, bytes: it is part of every name of the tenant's in gossip.
+/// Maximum length of a tenant ID, in bytes. Gossip repeats it in each of the tenant's endpoint names.
 const MAX_TENANT_LEN: usize = 64;
-/// Before the text of a listener of bytes.
+/// Prefix of a TCP route's text form.
 const TCP: &str = "tcp:";
 
-/// The id of an owner of endpoints: 1 to 64 bytes of `A-Z a-z 0-9 . _ ~ -`. Case matters.
+/// A case-sensitive tenant ID: 1 to 64 bytes of `A-Z a-z 0-9 . _ ~ -`.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TenantId(Arc<str>);
 
-/// Why a name is no tenant.
+/// The error for an invalid tenant ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a tenant id has 1 to {MAX_TENANT_LEN} letters, digits and . _ ~ -")]
 pub struct InvalidTenant;
@@ -34,23 +34,23 @@ pub struct InvalidTenant;
 /// An endpoint of a tenant. The same name in two tenants is two endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct EndpointKey {
-    /// The owner. `None` is the default tenant, which has no name.
+    /// The owning tenant, or `None` for the unnamed default tenant.
     pub tenant: Option<TenantId>,
-    /// The owner's name for it.
+    /// The endpoint's name within the tenant.
     pub endpoint: EndpointId,
 }
 
 /// The key that requests are routed by: an endpoint and the protocol the request needs.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RouteKey {
-    /// The endpoint with its owner.
+    /// The endpoint and its tenant.
     pub endpoint: EndpointKey,
-    /// Requests go to listeners of requests, bytes to listeners of bytes.
+    /// HTTP requests go to HTTP listeners, and TCP connections to TCP listeners.
     pub protocol: Protocol,
 }
 
 impl TenantId {
-    /// The id as it was given.
+    /// The ID as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -67,30 +67,30 @@ impl FromStr for TenantId {
 }
 
 impl EndpointKey {
-    /// Reads `endpoint` as one of this tenant's, `tenant/endpoint` as it stands.
+    /// Parses `tenant/endpoint`, or a bare `endpoint` as belonging to `tenant`.
     pub fn within(tenant: Option<&TenantId>, text: &str) -> Result<Self, InvalidEndpoint> {
         match text.split_once('/') {
             None => Ok(EndpointKey { tenant: tenant.cloned(), endpoint: text.parse()? }),
             Some((owner, name)) => {
-                // Without a good tenant before it, the text is to its author an endpoint with a wrong character.
+                // If the prefix is not a valid tenant, the user probably meant an endpoint name, so report the slash.
                 let owner = owner.parse().map_err(|InvalidTenant| InvalidEndpoint::Character('/'))?;
                 Ok(EndpointKey { tenant: Some(owner), endpoint: name.parse()? })
             }
         }
     }
 
-    /// The same endpoint by one protocol.
+    /// Returns the route key for this endpoint and `protocol`.
     pub fn by(&self, protocol: Protocol) -> RouteKey {
         RouteKey { endpoint: self.clone(), protocol }
     }
 
-    /// How a stream to an agent or another node says what it is for.
+    /// Returns the headers that identify this endpoint on a stream to an agent or another node.
     pub fn headers(&self) -> impl Iterator<Item = (HeaderName, &str)> {
         let tenant = self.tenant.as_ref().map(|tenant| (TENANT_ID, tenant.as_str()));
         std::iter::once((LISTENER, self.endpoint.as_str())).chain(tenant)
     }
 
-    /// What another node's stream is for. Returns `None` where the headers do not say it, or not well.
+    /// Parses the endpoint from the headers of a peer's stream. Returns `None` if they are missing or invalid.
     pub fn of_stream(headers: &HeaderMap) -> Option<Self> {
         let endpoint = headers.get(LISTENER)?.to_str().ok()?.parse().ok()?;
         let tenant = match headers.get(TENANT_ID) {
@@ -102,7 +102,7 @@ impl EndpointKey {
 }
 
 impl RouteKey {
-    /// The same endpoint by the other protocol.
+    /// Returns the key for the same endpoint with the other protocol.
     pub fn other_protocol(&self) -> RouteKey {
         self.endpoint.by(match self.protocol {
             Protocol::Http => Protocol::Tcp,
@@ -110,7 +110,7 @@ impl RouteKey {
         })
     }
 
-    /// Bytes of the text form.
+    /// The length of the text form, in bytes.
     pub fn text_len(&self) -> usize {
         let tenant = self.endpoint.tenant.as_ref().map_or(0, |tenant| tenant.as_str().len() + 1);
         let protocol = if self.protocol == Protocol::Tcp { TCP.len() } else { 0 };
@@ -198,6 +198,6 @@ mod tests {
         assert_eq!(EndpointKey::of_stream(&headers), None);
         headers.insert(LISTENER, "a".parse().unwrap());
         headers.insert(TENANT_ID, "no tenant".parse().unwrap());
-        assert_eq!(EndpointKey::of_stream(&headers), None, "not the default tenant's either");
+        assert_eq!(EndpointKey::of_stream(&headers), None, "no fallback to the default tenant");
     }
 }

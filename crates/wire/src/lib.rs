@@ -1,8 +1,14 @@
-//! What both ends of a tunnel, and nodes among themselves, say: names of endpoints, tenants, nodes and protocols, which
-//! [`headers`] pass, why an agent answers instead of its service ([`failure`]), and what [`grpc`] asks of such answers.
+//! Wire types and rules shared by nodes and agents.
 //!
-//! Names are checked where they are parsed, so that a value of these types is always a good name. This crate does
-//! no I/O and knows no runtime.
+//! - [`EndpointId`], [`TenantId`], [`NodeId`] and [`Protocol`], and the routing keys built from them.
+//! - [`headers`]: hop-by-hop rules and the private `x-piko-*` headers.
+//! - [`framing`]: request body framing and upgrade validation.
+//! - [`failure`]: the errors that an agent reports in place of a service's response.
+//! - [`grpc`]: gRPC detection, deadlines and error responses.
+//! - [`ntlm`]: detection of connection-based authentication.
+//!
+//! Names are validated when parsed, so a value of these types is always valid. This crate does no I/O and needs no
+//! runtime.
 
 mod endpoint;
 pub mod failure;

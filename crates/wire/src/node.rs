@@ -1,28 +1,27 @@
-//! The name of a node in its cluster.
+//! Node IDs.
 
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// Longest node id, bytes: a prefix of 64 and seven random characters, and some to spare.
+/// Maximum length of a node ID, in bytes: a 64-byte prefix, seven random characters, and some headroom.
 const MAX_NODE_LEN: usize = 96;
 
-/// A node of a cluster: 1 to 96 bytes of `A-Z a-z 0-9 . _ -`. It is shown, logged, compared and written into headers,
-/// and needs no escape in any of them.
+/// A node's ID in its cluster: 1 to 96 bytes of `A-Z a-z 0-9 . _ -`. It needs no escaping in pages, logs or headers.
 #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(Arc<str>);
 
-/// Why a text is no node id.
+/// The error for an invalid node ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a node id has 1 to {MAX_NODE_LEN} letters, digits and . _ -")]
 pub struct InvalidNode;
 
 impl NodeId {
-    /// A node of which nobody said the id.
+    /// The placeholder for a node whose ID is unknown.
     pub fn unnamed() -> NodeId {
         NodeId("unnamed".into())
     }
 
-    /// Its text.
+    /// The ID as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -1,18 +1,19 @@
-//! Logins that count for a whole connection, not for one request: NTLM and Negotiate.
+//! Detection of connection-based authentication: NTLM and Negotiate.
 
 use http::header::{self, HeaderMap, HeaderValue};
 
-/// What follows `NTLM` or `Negotiate` in credentials or a challenge. These schemes log in the connection, not the
-/// request (RFC 4559, section 6): what comes next on it counts as that user's. As HAProxy knows them.
+/// Returns the data after `NTLM` or `Negotiate` in credentials or a challenge. These schemes authenticate the
+/// connection rather than the request (RFC 4559, section 6), so later requests on it run as the same user. HAProxy
+/// recognizes the same schemes.
 pub fn token(value: &HeaderValue) -> Option<&[u8]> {
-    // One field may list several schemes, and what follows a scheme (base64) has no comma in it.
+    // One header may list several schemes. Their base64 data contains no commas.
     schemes(value).find_map(|(scheme, data)| {
         let known = scheme.eq_ignore_ascii_case(b"ntlm") || scheme.eq_ignore_ascii_case(b"negotiate");
         known.then_some(data)
     })
 }
 
-/// What a list of credentials or challenges says between its commas, each in a scheme and what follows it.
+/// Splits a comma-separated list of credentials or challenges into (scheme, data) pairs.
 fn schemes(value: &HeaderValue) -> impl Iterator<Item = (&[u8], &[u8])> {
     value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).map(|item| {
         let end = item.iter().position(u8::is_ascii_whitespace).unwrap_or(item.len());
@@ -21,8 +22,8 @@ fn schemes(value: &HeaderValue) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// Does an answer ask for a login that takes several requests on one connection (NTLM), and offer no other? `Negotiate`
-/// beside it is no other: who has no Kerberos ticket says NTLM by it.
+/// Whether a response offers only NTLM, which needs several requests on one connection. `Negotiate` does not count as
+/// an alternative, since clients without a Kerberos ticket use it to carry NTLM.
 pub fn wants_ntlm_alone(response: &HeaderMap) -> bool {
     let offers =
         || response.get_all(header::WWW_AUTHENTICATE).iter().flat_map(schemes).map(|(scheme, _)| scheme);
@@ -31,7 +32,7 @@ pub fn wants_ntlm_alone(response: &HeaderMap) -> bool {
         && offers().all(|scheme| is_ntlm(scheme) || scheme.eq_ignore_ascii_case(b"negotiate"))
 }
 
-/// Does a request carry credentials that log in the connection it goes on?
+/// Whether a request carries credentials that authenticate its connection.
 pub fn logs_in_connection(request: &HeaderMap) -> bool {
     let credentials = [header::AUTHORIZATION, header::PROXY_AUTHORIZATION];
     let all = credentials.iter().flat_map(|name| request.get_all(name));
@@ -54,7 +55,7 @@ mod tests {
         assert_eq!(scheme(b"negotiate YII="), Some("YII=".into()));
         assert_eq!(scheme(b"NTLM\tTlRM"), Some("TlRM".into()));
         assert_eq!(scheme(b"Basic realm=\"a\", NTLM"), Some(String::new()));
-        // Services take bytes beyond ASCII, so it is one here, too.
+        // Services accept non-ASCII bytes, so this must be detected too.
         assert!(scheme(b"NTLM \xff").is_some());
         assert_eq!(scheme(b"Basic TlRMTQ=="), None);
         assert_eq!(scheme(b"Bearer ntlm"), None);

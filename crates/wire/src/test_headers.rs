@@ -1,8 +1,8 @@
-//! Headers as tests write them.
+//! Header map builder for tests.
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
-/// Names in lower case.
+/// Builds a header map. Names must be lowercase.
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 pub(crate) fn map(fields: &[(&'static str, &str)]) -> HeaderMap {
     let field = |(name, value): &(&'static str, &str)| {

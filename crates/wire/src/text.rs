@@ -1,7 +1,7 @@
-//! What types that are text on the wire have in common: `name!` for a checked name, `serde_as_text!` for any type
-//! with a text form. Reading goes through `FromStr`, so nothing unchecked comes in by way of JSON or YAML.
+//! Macros for types that are strings on the wire: `name!` for a validated name, and `serde_as_text!` for any type with
+//! a text form. Deserialization goes through `FromStr`, so JSON and YAML input is validated too.
 
-/// `Display` and `Debug` of a name that wraps its text, and serde by that text.
+/// Implements `Display`, `Debug` and serde for a newtype around a string.
 macro_rules! name {
     ($name:ident) => {
         impl std::fmt::Display for $name {
@@ -20,7 +20,7 @@ macro_rules! name {
     };
 }
 
-/// serde by `Display` and `FromStr`.
+/// Implements serde through `Display` and `FromStr`.
 macro_rules! serde_as_text {
     ($name:ident) => {
         impl serde::Serialize for $name {

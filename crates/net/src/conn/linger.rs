@@ -1,5 +1,5 @@
-//! Waits a little for the client to stop sending before a connection is closed, as RFC 9112, section 9.6 asks: a close
-//! with bytes unread makes the client's system throw the answer away.
+//! Lingering close (RFC 9112, section 9.6). Closing a socket with unread data sends a reset, which can make the client
+//! discard the response, so the connection is drained briefly first.
 
 use std::io;
 use std::pin::Pin;
@@ -13,9 +13,9 @@ use super::deadline::poll_until;
 use super::{Conn, Linger};
 use crate::tls::Io;
 
-/// After the last byte was sent, the client has so long to stop sending and close.
+/// How long the client has to stop sending and close, after the last byte was sent to it.
 const LINGER: Duration = Duration::from_secs(2);
-/// And may send so much meanwhile: what was on its way when it read the answer.
+/// Maximum bytes to drain: enough for what was in flight when the client read the response.
 const LINGER_BYTES: usize = 1 << 20;
 
 impl Conn {
@@ -34,13 +34,13 @@ impl Conn {
                     }
                     let mut discard = [0; 4096];
                     let mut discard = ReadBuf::new(&mut discard);
-                    // Below TLS: nobody reads these bytes, and a broken record is no matter any more.
+                    // Read below TLS: the bytes are discarded, so invalid records do not matter.
                     let read = match &mut self.io {
                         Io::Plain(io) => Pin::new(io).poll_read(cx, &mut discard),
                         Io::Tls(io) => Pin::new(io.get_mut().0).poll_read(cx, &mut discard),
                     };
                     let n = discard.filled().len();
-                    // Each turn takes some of what is left, so that this ends whatever the client sends.
+                    // Every iteration reduces `left`, so the loop ends whatever the client sends.
                     if ready!(read).is_err() || n == 0 || n >= *left {
                         self.linger = Linger::Done;
                         continue;

@@ -1,9 +1,9 @@
-//! A client's connection after its first bytes: a byte stream that keeps its own deadlines.
+//! An established client connection: a byte stream that enforces its own timeouts.
 //!
-//! A head has to come whole within a limit, counted from the connection or from the head's first byte; between
-//! two requests there is a limit of its own; bytes that wait to be written are not waited for without end. What
-//! the connection is doing is its [`ConnState`], set by the code that sees requests begin and end. When a deadline
-//! passes, the stream ends as if the client had left; a client in the middle of a head is told 408 first.
+//! The head timeout runs from the accept, or from the first byte of a later request. The idle timeout runs between
+//! requests, and the write timeout while a write is blocked. The [`ConnState`] selects the read timeout, and is set by
+//! the code that sees requests start and end. When a read times out, the reader sees EOF, as if the client had closed.
+//! A client that is partway through a head gets a 408 first.
 
 mod deadline;
 mod linger;
@@ -27,25 +27,25 @@ use crate::socket::set_reset_on_close;
 use crate::stats::Reason;
 use crate::tls::{self, Io};
 
-/// How long a connection waits for what. `None` is no limit.
+/// Timeouts of a connection. `None` means no limit.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnLimits {
     /// For the first byte, before TLS.
     pub first_byte: Option<Duration>,
     /// For a whole TLS handshake, from its first byte.
     pub tls: Duration,
-    /// For a whole head: of the first request from the accept on, first byte and TLS included; of later ones
-    /// from their first byte on.
+    /// For a complete request head. Measured from the accept for the first request, so it includes TLS, and from the
+    /// first byte for later requests.
     pub head: Option<Duration>,
     /// For the first byte of the next request.
     pub idle: Option<Duration>,
-    /// For any progress of bytes that wait to be written.
+    /// For a blocked write to make progress.
     pub write: Option<Duration>,
-    /// Does the port speak HTTP/1? Then a late head is told 408.
+    /// Whether the port speaks HTTP/1, so that a head timeout gets a 408.
     pub http: bool,
 }
 
-/// A client's connection: the byte stream, its place in the port, and what it is waiting for.
+/// A client connection: the byte stream, its limiter permit and its timers.
 pub struct Conn {
     io: Io,
     from: SocketAddr,
@@ -53,18 +53,18 @@ pub struct Conn {
     limits: ConnLimits,
     ahead: ReadAhead,
     http2: Option<Box<http2::FrameMonitor>>,
-    /// Wakes the reader for its deadline; may be early, never late.
+    /// Wakes the reader at its deadline. May fire early, but never late.
     read_timer: Option<Pin<Box<Sleep>>>,
     write_timer: Option<Pin<Box<Sleep>>>,
-    /// Since when bytes wait to be written.
+    /// When the current write became blocked.
     stalled: Option<Instant>,
-    /// The stream has ended for its reader: by a deadline or a flood.
+    /// Reads return EOF, after a timeout or a flood.
     read_ended: bool,
-    /// The client sends nothing more.
+    /// The client has closed its side.
     client_closed: bool,
-    /// How the client's system refused what was written.
+    /// The first write error.
     write_error: Option<io::ErrorKind>,
-    /// Nothing more is written: the connection was told to go in the middle of it.
+    /// Writes are discarded, after a 408, a GOAWAY or an abort.
     discard_writes: bool,
     /// See [`Conn::leave_unframed`].
     unframed: bool,
@@ -73,7 +73,7 @@ pub struct Conn {
     sent: u64,
 }
 
-/// Bytes read to see which protocol it is, which the protocol reads again.
+/// Bytes read for protocol detection, to be replayed to the protocol.
 #[derive(Default)]
 struct ReadAhead {
     bytes: [u8; PREFACE.len()],
@@ -81,21 +81,21 @@ struct ReadAhead {
     read: u8,
 }
 
-/// How far the close of a connection is.
+/// State of the lingering close.
 enum Linger {
     Open,
-    /// The write side is shut down; bytes of the client are thrown away.
+    /// The write side is shut down, and incoming bytes are discarded.
     Closing {
         left: usize,
         until: Instant,
     },
-    /// The client has closed, or has had its time.
+    /// The client has closed, or the linger limits were reached.
     Done,
 }
 
 impl Conn {
-    /// Makes a connection of what was accepted, after its first byte and TLS. Returns `None` if they did not come in
-    /// time, or were no TLS; that was counted.
+    /// Waits for the first byte and performs the TLS handshake. On a timeout or a TLS failure, records the reason and
+    /// returns `None`.
     pub async fn open(
         accepted: AcceptedConnection,
         acceptor: Option<&TlsAcceptor>,
@@ -148,23 +148,23 @@ impl Conn {
         self.from
     }
 
-    /// The stream below: its socket, and its TLS if it has any.
+    /// The underlying TCP or TLS stream.
     pub fn io(&self) -> &Io {
         &self.io
     }
 
-    /// Its place in the port.
+    /// The connection's limiter permit.
     pub fn permit(&self) -> &Permit {
         &self.permit
     }
 
-    /// A hold on its standing, for the code that sees requests begin and end.
+    /// Returns a handle for updating the connection's state as requests start and end.
     pub fn watch(&self) -> StateHandle {
         self.permit.watch()
     }
 
-    /// Reads so much as shows whether the client speaks HTTP/2 with prior knowledge (RFC 9113, section 3.3).
-    /// What was read comes again. False also where the client left or was too late.
+    /// Reads just enough to detect HTTP/2 with prior knowledge (RFC 9113, section 3.3). Later reads replay those bytes.
+    /// Also returns false if the client closed or timed out.
     pub async fn speaks_http2(&mut self) -> bool {
         let mut bytes = [0; PREFACE.len()];
         let mut len = 0;
@@ -178,41 +178,41 @@ impl Conn {
         len == bytes.len() && bytes == *PREFACE
     }
 
-    /// The bytes that [`Conn::speaks_http2`] has read and nobody else has yet.
+    /// The bytes read by [`Conn::speaks_http2`] that have not been replayed yet.
     pub fn ahead(&self) -> &[u8] {
         &self.ahead.bytes[usize::from(self.ahead.read)..usize::from(self.ahead.len)]
     }
 
-    /// From now on its frames are watched: see [`http2`]. To be said before the first of them is read.
+    /// Starts monitoring HTTP/2 frames (see [`http2`]). Call it before the first frame is read.
     pub fn watch_http2(&mut self) {
         self.http2 = Some(Box::new(http2::FrameMonitor::new()));
     }
 
-    /// Drops its timers, which wake whoever polled them last. For a connection that another task takes over: they would keep
-    /// the memory of the first task until they fire.
+    /// Drops the timers. Call it when another task takes over the connection: their wakers would keep the previous
+    /// task's memory alive until they fire.
     pub fn drop_timers(&mut self) {
         (self.read_timer, self.write_timer) = (None, None);
     }
 
-    /// Whoever reads these bytes may pause for longer from now on: so many times the limit on bytes that wait to be written.
+    /// Multiplies the write timeout by `times`, for a client that may pause reading for longer.
     pub fn extend_timeout(&mut self, times: u32) {
         self.limits.write = self.limits.write.map(|limit| limit.saturating_mul(times));
     }
 
-    /// Nothing frames what the client reads from now on: see [`set_reset_on_close`].
+    /// Marks the remaining output as delimited only by the close. See [`set_reset_on_close`].
     pub fn leave_unframed(&mut self) {
         self.unframed = true;
         set_reset_on_close(self.io.tcp(), true);
     }
 
-    /// To be said before the end of what the client reads.
+    /// Disables reset-on-close. Call it before shutting down the write side.
     fn mark_clean_end(&mut self) {
         if std::mem::take(&mut self.unframed) {
             set_reset_on_close(self.io.tcp(), false);
         }
     }
 
-    /// Ends the way to the client, which may still send and is read: `poll_shutdown` reads it no more.
+    /// Half-closes the connection. Unlike with `poll_shutdown`, the client's data can still be read.
     pub fn poll_close_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.mark_clean_end();
         match Pin::new(&mut self.io).poll_shutdown(cx) {
@@ -221,22 +221,23 @@ impl Conn {
         }
     }
 
-    /// Nothing more is read or written, and the connection is reset as it is dropped: the client sees that it did not
-    /// end well. What the client's system has not taken yet is lost.
+    /// Stops all reads and writes, and resets the connection on drop so that the client sees the failure. Unsent data
+    /// is lost.
     pub fn abort(&mut self) {
-        // A connection that cannot be reset is closed: that is all that is left.
+        // If this fails, a normal close is the only option.
         let _ = self.io.tcp().set_zero_linger();
-        (self.read_ended, self.discard_writes, self.unframed, self.linger) = (true, true, false, Linger::Done);
+        (self.read_ended, self.discard_writes, self.unframed, self.linger) =
+            (true, true, false, Linger::Done);
     }
 
-    /// Would a close now take bytes away that were sent, because the client may still be sending? Not of a
-    /// connection that was cut for another, nor where it has closed already.
+    /// Whether closing now could lose sent data because the client may still be sending. False if the connection was
+    /// evicted or aborted, or if the client has already closed.
     pub fn wants_linger(&self) -> bool {
         let open = !self.client_closed && !matches!(self.linger, Linger::Done);
         open && self.sent > 0 && self.permit.state().0 != ConnState::Aborted
     }
 
-    /// Takes note of what was read; a flood ends the stream.
+    /// Accounts for bytes read, and ends the connection if they are part of a flood.
     fn on_read(&mut self, bytes: &[u8], cx: &mut Context<'_>) {
         self.received += bytes.len() as u64;
         match &mut self.http2 {
@@ -253,13 +254,8 @@ impl Conn {
         }
     }
 
-    /// Takes note of `sent` of the bytes that were to be written.
-    fn on_write<'a>(
-        &mut self,
-        mut sent: usize,
-        bytes: impl Iterator<Item = &'a [u8]>,
-        cx: &mut Context<'_>,
-    ) {
+    /// Accounts for a write of the first `sent` bytes of `bytes`.
+    fn on_write<'a>(&mut self, mut sent: usize, bytes: impl Iterator<Item = &'a [u8]>, cx: &mut Context<'_>) {
         self.stalled = None;
         self.sent += sent as u64;
         let Some(http2) = &mut self.http2 else { return };
@@ -268,24 +264,24 @@ impl Conn {
             http2.wrote(part);
             sent -= part.len();
         }
-        // The reader was polled before this, and has to come again to wait no longer than an idle connection may. Mostly a
-        // timer of before has it come.
+        // The reader was polled before this write and must be polled again to arm the idle timeout. Usually an existing
+        // timer takes care of that.
         if self.update_idle() && self.read_timer.as_ref().is_none_or(|timer| timer.is_elapsed()) {
             cx.waker().wake_by_ref();
         }
     }
 
-    /// Takes note of why a write failed, for the reader: the first time tells.
+    /// Saves the first write error for the reader.
     fn record_write_error(&mut self, error: io::Error) -> io::Error {
         self.write_error.get_or_insert(error.kind());
         error
     }
 
-    /// Returns true if the connection has become idle just now.
+    /// Updates the state of an HTTP/2 connection. Returns true if it has just become idle.
     fn update_idle(&self) -> bool {
         let Some(http2) = self.http2.as_ref().filter(|http2| http2.has_request()) else { return false };
         let state = if http2.is_idle() { ConnState::Idle } else { ConnState::Busy };
-        // Only a change: `set` would begin the idle time anew.
+        // Set only on a change, since `set` restarts the idle timeout.
         let changed = self.permit.state().0 != state;
         if changed {
             self.permit.set(state);
@@ -293,11 +289,11 @@ impl Conn {
         changed && state == ConnState::Idle
     }
 
-    /// Ends an HTTP/2 connection: says why where it can, and reads and writes no more.
+    /// Sends GOAWAY if possible, then stops reading and writing.
     fn go_away(&mut self, code: Code, debug_data: &str, cx: &mut Context<'_>) {
         let frame = self.http2.as_ref().and_then(|http2| http2.goaway(code, debug_data));
         if let Some(frame) = frame {
-            // Tried once: a client whose socket is full does not read, and would not read this either.
+            // One attempt only: a client whose socket is full would not read this frame either.
             let _ = Pin::new(&mut self.io).poll_write(cx, &frame);
             let _ = Pin::new(&mut self.io).poll_flush(cx);
         }
@@ -308,7 +304,10 @@ impl Conn {
 
 impl fmt::Debug for Conn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Conn").field("from", &self.from).field("over", &self.read_ended).finish_non_exhaustive()
+        f.debug_struct("Conn")
+            .field("from", &self.from)
+            .field("read_ended", &self.read_ended)
+            .finish_non_exhaustive()
     }
 }
 
@@ -368,8 +367,8 @@ mod tests {
         assert!(received.await.unwrap().starts_with("HTTP/1.1 408 "));
     }
 
-    /// As h2 does, this reads before it writes. An answer that took longer than any timer of before left the reader without
-    /// one.
+    /// Reads before writing, as h2 does. The idle timeout must be armed even if the response outlasts all earlier
+    /// timers.
     #[tokio::test]
     async fn http2_idle_timeout_applies_after_a_slow_response() {
         let limits = ConnLimits { head: Some(SHORT), idle: Some(SHORT), write: None, ..limits() };
@@ -378,7 +377,7 @@ mod tests {
         let head = [0, 0, 0, 1, 5, 0, 0, 0, 1];
         client.write_all(&[&PREFACE[..], &head].concat()).await.unwrap();
         conn.read_exact(&mut [0; PREFACE.len() + 9]).await.unwrap();
-        // A task of its own: nobody else's timer wakes it.
+        // A separate task, so that no other timer wakes it.
         let ended = tokio::spawn(async move {
             let mut response = std::pin::pin!(tokio::time::sleep(3 * SHORT));
             let mut responded = false;
@@ -397,7 +396,7 @@ mod tests {
             .await;
             conn
         });
-        let conn = within("its idle time is over", ended).await.unwrap();
+        let conn = within("the idle timeout expires", ended).await.unwrap();
         assert_eq!(count(&conn, Reason::Idle), 1);
     }
 
@@ -417,10 +416,10 @@ mod tests {
         assert_eq!(conn.read(&mut [0; 9]).await.unwrap(), 3);
         conn.permit().set(ConnState::Busy);
         let during = tokio::time::timeout(2 * SHORT, conn.read(&mut [0; 9])).await;
-        assert!(during.is_err(), "a body may take its time");
+        assert!(during.is_err(), "no timeout applies while busy");
         conn.permit().set(ConnState::Idle);
         let between = tokio::time::timeout(2 * SHORT, conn.read(&mut [0; 9])).await;
-        assert!(between.is_err(), "the head's limit does not count before its first byte");
+        assert!(between.is_err(), "the head timeout starts at the first byte");
         client.write_all(b"G").await.unwrap();
         assert_eq!(conn.read(&mut [0; 9]).await.unwrap(), 1);
         assert_eq!(conn.permit().state().0, ConnState::Head);
@@ -446,7 +445,7 @@ mod tests {
         drop(client);
     }
 
-    /// The system tells of a reset once. If a write was told, the end that is read next looks like one in order.
+    /// The kernel reports a reset only once. If a write consumes it, the next read would look like a clean EOF.
     #[tokio::test]
     async fn a_reset_seen_by_a_write_also_fails_the_read() {
         let (mut conn, client) = pair(limits()).await;
@@ -469,7 +468,7 @@ mod tests {
             conn.write_all(b"no").await.unwrap();
             conn.shutdown().await.unwrap();
         });
-        // A close at once would reset the connection, and take the answer away from who reads it later.
+        // An immediate close would reset the connection and discard the unread response.
         let closed = tokio::time::timeout(3 * SHORT, &mut responded).await;
         assert!(closed.is_err(), "it waits for the client");
         let mut response = String::new();
@@ -531,7 +530,7 @@ mod tests {
         let mut request = vec![0; PREFACE.len() + 10];
         conn.read_exact(&mut request).await.unwrap();
         let open = tokio::time::timeout(3 * SHORT, conn.read(&mut [0; 9])).await;
-        assert!(open.is_err(), "a request under way may be quiet");
+        assert!(open.is_err(), "no timeout applies while a request is in flight");
         conn.write_all(b"\0\0\x01\x01\x05\0\0\0\x01y").await.unwrap();
         assert_eq!(conn.read(&mut [0; 9]).await.unwrap(), 0);
         assert_eq!(count(&conn, Reason::Idle), 1);

@@ -1,4 +1,4 @@
-//! The connection as a byte stream. Whoever waits for the client waits until a deadline at most.
+//! `AsyncRead` and `AsyncWrite` for [`Conn`], with its timeouts applied.
 
 use std::io;
 use std::pin::Pin;
@@ -17,21 +17,22 @@ impl AsyncRead for Conn {
         }
         let before = buf.filled().len();
         if this.ahead.read < this.ahead.len {
-            // Counted and noted when they were read for the first time.
+            // These bytes were counted when they were first read.
             let n = this.ahead().len().min(buf.remaining());
             buf.put_slice(&this.ahead()[..n]);
             this.ahead.read += n as u8;
             if let Some(http2) = &mut this.http2 {
-                let _ = http2.read(&buf.filled()[before..]); // the preface: no frame
+                let _ = http2.read(&buf.filled()[before..]); // only the preface, which cannot be a flood
             }
             return Poll::Ready(Ok(()));
         }
         match Pin::new(&mut this.io).poll_read(cx, buf) {
             Poll::Ready(Ok(())) if buf.filled().len() == before => {
-                // A buffer without room reads nothing, too: that is no end.
+                // A read into a full buffer also returns no bytes, but is not EOF.
                 this.client_closed = buf.remaining() > 0;
                 match this.write_error.filter(|_| this.client_closed) {
-                    // The system tells of a reset once, and a write was told. A broken pipe comes after an end in order.
+                    // The kernel reports a reset only once, and a write consumed it. A broken pipe follows a clean
+                    // close.
                     Some(reset) if reset != io::ErrorKind::BrokenPipe => Poll::Ready(Err(reset.into())),
                     _ => Poll::Ready(Ok(())),
                 }
@@ -39,7 +40,7 @@ impl AsyncRead for Conn {
             Poll::Ready(Ok(())) => {
                 this.on_read(&buf.filled()[before..], cx);
                 if this.read_ended {
-                    // What came with the flood must not cost the layers above more work.
+                    // Drop the flood's bytes so that upper layers spend no work on them.
                     buf.set_filled(before);
                 }
                 Poll::Ready(Ok(()))
@@ -51,7 +52,7 @@ impl AsyncRead for Conn {
             Poll::Pending => {
                 let Some((until, reason)) = this.read_deadline() else { return Poll::Pending };
                 ready!(poll_until(&mut this.read_timer, until, cx));
-                // To its reader, a client that is late is one that has left.
+                // The reader sees a timeout as EOF.
                 this.end(reason, cx);
                 Poll::Ready(Ok(()))
             }
@@ -110,7 +111,7 @@ impl AsyncWrite for Conn {
         let this = self.get_mut();
         match this.poll_linger(cx) {
             Poll::Ready(done) => Poll::Ready(done),
-            // Bytes still wait to be written. Lingering after that has a limit of its own.
+            // The shutdown is blocked on unsent data. The lingering phase has its own timeout.
             Poll::Pending if matches!(this.linger, Linger::Open) => this.poll_stall(cx).map(Err),
             Poll::Pending => Poll::Pending,
         }

@@ -1,4 +1,4 @@
-//! One connection, as its port's gate sees it: what it is doing, since when, and the task by which it is cut.
+//! The limiter's record of one connection: its state, when that was set, and the task that serves it.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
@@ -6,81 +6,81 @@ use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-/// What a connection is doing, as far as its deadlines and its place are concerned.
+/// A connection's state, which determines its read timeout and whether it can be evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConnState {
-    /// Accepted; its first request is awaited.
+    /// Accepted, and waiting for its first request.
     New,
-    /// Between two requests. It may be cut when the port is full, after those that never had one.
+    /// Between requests. It can be evicted when the port is full, after connections in the `New` or `Head` state.
     Idle,
-    /// The next request has begun: the rest of its head is awaited.
+    /// Partway through the next request's head.
     Head,
-    /// A request is being served, or the other end has proven that it is an agent or a node.
+    /// Serving a request, or authenticated as an agent or a node.
     Busy,
-    /// It was cut, and is about to be gone.
+    /// Evicted or aborted, and about to close.
     Aborted,
 }
 
-/// A connection that has a place.
+/// A connection that holds a permit.
 pub(super) struct Entry {
     pub(super) id: u64,
-    /// The [`ConnState`] in the lowest three bits; above, since when: milliseconds after the gate's start.
+    /// The [`ConnState`] in the low three bits. The rest is when it was set, in milliseconds since the limiter started.
     state: AtomicU64,
-    /// What serves it, by which it is cut. A handle keeps the memory of its task, ended or not.
+    /// Aborts the task that serves the connection. The handle keeps the task's memory alive even after it ends.
     task: Mutex<Option<AbortHandle>>,
 }
 
 impl Entry {
-    /// A connection accepted at `now`, in milliseconds after the gate's start.
+    /// A connection accepted at `now`, in milliseconds since the limiter started.
     pub(super) fn new(id: u64, now: u64) -> Entry {
         Entry { id, state: AtomicU64::new(pack(ConnState::New, now)), task: Mutex::new(None) }
     }
 
-    /// What it does, and since when.
+    /// Returns the state and the time it was set.
     pub(super) fn state(&self) -> (ConnState, u64) {
         let packed = self.state.load(Acquire);
         (unpack(packed), packed >> 3)
     }
 
-    /// Says what it does from now on. One that was cut stays cut.
+    /// Sets the state, unless the connection has been aborted.
     pub(super) fn set(&self, state: ConnState, now: u64) {
         let old = self.state.load(Relaxed);
         if unpack(old) != ConnState::Aborted {
-            // A cut between these two lines stays: it fails the exchange.
+            // A concurrent abort wins, because it makes the exchange fail.
             let _ = self.state.compare_exchange(old, pack(state, now), Release, Relaxed);
         }
     }
 
-    /// Is its task known? Without one there is nothing to abort yet.
+    /// Whether a task is registered. Until then there is nothing to abort.
     pub(super) fn has_task(&self) -> bool {
         self.task.lock().is_some()
     }
 
-    /// Says that it is cut. Returns whether it was so before.
+    /// Marks the connection as aborted. Returns whether it already was.
     pub(super) fn mark_aborted(&self, now: u64) -> bool {
         unpack(self.state.swap(pack(ConnState::Aborted, now), AcqRel)) == ConnState::Aborted
     }
 
-    /// Ends its task, if that is known.
+    /// Aborts the task, if one is registered.
     pub(super) fn abort(&self) {
         if let Some(task) = &*self.task.lock() {
             task.abort();
         }
     }
 
-    /// The task that it begins with. It may run already, and have handed the connection on.
+    /// Registers the first task, unless that task has already handed the connection to another one.
     pub(super) fn set_initial_task(&self, task: AbortHandle) {
         self.task.lock().get_or_insert_with(|| task.clone());
         self.abort_if_marked(&task);
     }
 
-    /// Another task that serves it from now on.
+    /// Registers the task that takes over the connection.
     pub(super) fn set_task(&self, task: AbortHandle) {
         *self.task.lock() = Some(task.clone());
         self.abort_if_marked(&task);
     }
 
-    /// A connection that was cut before its task was known has a task that nothing has aborted.
+    /// Aborts `task` if the connection was aborted before the task was registered.
     fn abort_if_marked(&self, task: &AbortHandle) {
         if self.state().0 == ConnState::Aborted {
             task.abort();

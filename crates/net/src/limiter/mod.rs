@@ -1,9 +1,7 @@
-//! Which connections a port may have: so many in all, so many of one address, and a place for a newcomer
-//! where others are idle.
+//! Connection limiter of a port: a total limit, a per-address limit, and eviction of idle connections.
 //!
-//! A port that is full cuts the connections that have been idle longest, not the newcomer: then no number of
-//! silent clients keeps a good one out. A connection with a request under way, or one that has proven whose it
-//! is, is never cut for another.
+//! A full port evicts its longest-idle connections instead of rejecting the new one, so silent clients cannot lock out
+//! legitimate ones. A connection that is serving a request or has authenticated is never evicted.
 
 mod entry;
 mod per_address;
@@ -25,29 +23,28 @@ pub use entry::ConnState;
 use entry::Entry;
 use per_address::PerAddress;
 
-/// Locks of the tables, so that workers do not wait for each other.
+/// Number of table shards, to reduce lock contention between workers.
 const SHARDS: usize = 16;
-/// Of a full port's places, this part is freed at once: looking for the oldest reads them all.
+/// A full port evicts one in this many connections per batch, because finding the oldest scans them all.
 const EVICTION_DIVISOR: usize = 64;
-/// After a search for idle connections that found none, there is none for so long.
+/// Delay before searching again after a search found no idle connection.
 const SEARCH_BACKOFF: Duration = Duration::from_millis(100);
-/// How long accepting waits for connections that were cut to be gone. One whose thread does not come round may
-/// not hold up the port.
+/// Maximum time that accepting waits for evicted connections to close, so a stalled thread cannot block the port.
 const MAX_EVICTION_WAIT: Duration = Duration::from_millis(100);
 
-/// How many connections a port may have.
+/// Connection limits of a port.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct LimiterConfig {
-    /// Connections open at once, of all addresses together.
+    /// Maximum concurrent connections from all addresses.
     pub max: usize,
-    /// Of those, one public address's share, from 0 to 1. Loopback and private addresses have no such limit:
-    /// behind a balancer on the same network all clients come from one.
+    /// Fraction of `max` that one public address may use, from 0 to 1. Loopback and private addresses are exempt, since
+    /// all clients behind a load balancer on the same network share one address.
     pub address_share: f64,
-    /// Beyond `most`, for what must get through: see [`Permit::is_reserve`].
+    /// Extra connections beyond `max`, for essential requests. See [`Permit::is_reserve`].
     pub reserve: usize,
 }
 
-/// The places of one port.
+/// Issues the connection permits of one port.
 pub struct Limiter {
     limits: LimiterConfig,
     counts: Arc<Counts>,
@@ -56,25 +53,24 @@ pub struct Limiter {
     next: AtomicU64,
     per_address: PerAddress,
     entries: [Mutex<HashMap<u64, Arc<Entry>>>; SHARDS],
-    /// When it is worth while to look for idle connections again, milliseconds after `started`.
+    /// Earliest time of the next search for idle connections, in milliseconds since `started`.
     search_at: AtomicU64,
-    /// Connections that were cut for another and whose tasks have not ended yet: they hold their places and
-    /// descriptors until then.
+    /// Aborted connections whose tasks have not ended yet. They still hold their permits and file descriptors.
     closing: AtomicUsize,
     closed: Notify,
 }
 
-/// A connection's place, given back when dropped.
+/// A connection's slot in the limiter, released on drop.
 pub struct Permit {
     limiter: Arc<Limiter>,
     entry: Arc<Entry>,
-    /// The address whose share it counts to. `None` for those without a limit.
+    /// The key for the per-address limit, or `None` if the address is exempt.
     address: Option<IpAddr>,
     reserve: bool,
 }
 
 impl Limiter {
-    /// A gate with all places free. What it lets in or cuts is counted in `counts`.
+    /// Creates an empty limiter that records admissions and evictions in `counts`.
     pub fn new(limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
         Arc::new(Limiter {
             per_address: PerAddress::new(limits.max, limits.address_share),
@@ -90,25 +86,25 @@ impl Limiter {
         })
     }
 
-    /// Connections open now, the reserve and those that are being cut included.
+    /// The number of open connections, including reserve connections and those being evicted.
     pub fn open(&self) -> usize {
         self.open.load(Relaxed)
     }
 
-    /// How many were let in, and why others were not.
+    /// The port's connection counters.
     pub fn counts(&self) -> &Arc<Counts> {
         &self.counts
     }
 
-    /// Waits until the connections that were cut for newcomers are gone, or few are left. Without it a quick
-    /// flood is accepted faster than places come back: nothing is left to cut, and a good client in it is refused.
+    /// Waits until most evicted connections have closed. Otherwise a fast flood is accepted faster than permits are
+    /// released, nothing is left to evict, and legitimate clients are rejected.
     pub(crate) async fn wait_for_evictions(&self) {
         if self.open.load(Relaxed) < self.limits.max {
             return;
         }
         let few_are_closing = async {
             loop {
-                // Registered before looking: one that leaves in between would go unnoticed, and this wait to its end.
+                // Register before checking, or a close in between would be missed and the wait would time out.
                 let closed = self.closed.notified();
                 tokio::pin!(closed);
                 closed.as_mut().enable();
@@ -121,15 +117,15 @@ impl Limiter {
         let _ = timeout(MAX_EVICTION_WAIT, few_are_closing).await;
     }
 
-    /// A place for a client, or why there is none.
+    /// Acquires a permit for a client, or returns the reason for rejecting it.
     pub(crate) fn enter(self: &Arc<Limiter>, from: SocketAddr) -> Result<Permit, Reason> {
         let address = self.per_address.take(from.ip()).map_err(|()| Reason::AddressShare)?;
-        // Counted before it is compared: two that come at once must not both take the last place.
+        // Increment before comparing, so that two concurrent callers cannot both take the last permit.
         let taken = self.open.fetch_add(1, Relaxed);
         let mut reserve = false;
         if taken >= self.limits.max {
-            // What is cut gives its place back a moment later: until then the newcomer is one too many, and
-            // so are a few after it.
+            // Evicted connections release their permits shortly afterward. Until then, the limit may be exceeded by a
+            // few.
             let freed = self.evict() > 0 || taken < self.limits.max + self.eviction_batch();
             reserve = !freed;
             if reserve && taken >= self.limits.max + self.limits.reserve {
@@ -145,8 +141,8 @@ impl Limiter {
         Ok(Permit { limiter: self.clone(), entry, address, reserve })
     }
 
-    /// Cuts the connections that have been idle longest, those without a request so far first: a client that was
-    /// served keeps its connection in a flood of silent ones. Returns how many.
+    /// Evicts a batch of the longest-idle connections and returns their number. Those that have not sent a complete
+    /// request go first, so keep-alive connections survive a flood of silent ones.
     pub(crate) fn evict(&self) -> usize {
         let now = self.now();
         if now < self.search_at.load(Relaxed) {
@@ -168,18 +164,18 @@ impl Limiter {
             return 0;
         }
         if wanted < idle.len() {
-            // Which ones have been idle longest matters, not their order.
+            // A partial sort is enough, since the order within the batch does not matter.
             idle.select_nth_unstable_by_key(wanted, |(last, _)| *last);
         }
         idle.truncate(wanted);
         for (_, entry) in &idle {
             self.abort(entry);
-            self.counts.record(Reason::Evicted, &"idle for longest when the port was full");
+            self.counts.record(Reason::Evicted, &"longest idle connection on a full port");
         }
         wanted
     }
 
-    /// Cuts every connection, whatever it does. Returns how many.
+    /// Aborts every connection, whatever its state, and returns their number.
     pub(crate) fn abort_all(&self) -> usize {
         // Copied, so that no lock is held while tasks are aborted.
         let all: Vec<_> =
@@ -189,8 +185,8 @@ impl Limiter {
     }
 
     fn abort(&self, entry: &Entry) {
-        // Before the abort, so that the place finds `Aborted` when it is dropped, and counts itself out of `leaving`.
-        // If that happens before the next line, the count is wrong for a moment and right again after it.
+        // Mark before aborting, so that the permit sees `Aborted` on drop and decrements `closing`. If the drop comes
+        // before the increment below, the count is only briefly wrong.
         if !entry.mark_aborted(self.now()) {
             self.closing.fetch_add(1, Release);
         }
@@ -201,35 +197,35 @@ impl Limiter {
         self.limits.max / EVICTION_DIVISOR + 1
     }
 
-    /// Milliseconds after its start.
+    /// Milliseconds since the limiter started.
     fn now(&self) -> u64 {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX >> 3)
     }
 }
 
 impl Permit {
-    /// Is it one of the reserve, given out when the port was full and nobody idle? Only what must get
-    /// through is to be served then.
+    /// Whether this permit came from the reserve, because the port was full and no connection was idle. Such a
+    /// connection should serve only essential requests.
     pub fn is_reserve(&self) -> bool {
         self.reserve
     }
 
-    /// The port's counts, for what happens to the connection later.
+    /// The port's connection counters.
     pub fn counts(&self) -> &Arc<Counts> {
         self.limiter.counts()
     }
 
-    /// A second hold on the standing, for the code that sees requests begin and end.
+    /// Returns a handle for updating the connection's state as requests start and end.
     pub fn watch(&self) -> StateHandle {
         StateHandle { limiter: self.limiter.clone(), entry: self.entry.clone() }
     }
 
-    /// Says what the connection does from now on, like [`StateHandle::set`].
+    /// Sets the connection's state, like [`StateHandle::set`].
     pub fn set(&self, state: ConnState) {
         self.entry.set(state, self.limiter.now());
     }
 
-    /// What the connection is doing, and since when.
+    /// Returns the connection's state and the time it was set.
     pub fn state(&self) -> (ConnState, Instant) {
         let (state, since) = self.entry.state();
         (state, self.limiter.started + Duration::from_millis(since))
@@ -242,7 +238,7 @@ impl Drop for Permit {
         limiter.entries[shard(entry.id)].lock().remove(&entry.id);
         limiter.per_address.release(*address);
         limiter.open.fetch_sub(1, Relaxed);
-        // Marked, so that a cut at this very moment is not counted for ever.
+        // Mark it, so that a concurrent abort does not leave `closing` incremented forever.
         if entry.mark_aborted(limiter.now()) {
             limiter.closing.fetch_sub(1, Release);
             limiter.closed.notify_waiters();
@@ -251,7 +247,7 @@ impl Drop for Permit {
     }
 }
 
-/// A hold on a connection's standing.
+/// A cloneable handle for updating a connection's state.
 #[derive(Clone)]
 pub struct StateHandle {
     limiter: Arc<Limiter>,
@@ -259,17 +255,17 @@ pub struct StateHandle {
 }
 
 impl StateHandle {
-    /// Says what the connection does from now on. One that was cut stays cut.
+    /// Sets the connection's state, unless it has been aborted.
     pub fn set(&self, state: ConnState) {
         self.entry.set(state, self.limiter.now());
     }
 
-    /// Tells the gate of the task that a connection begins with, by which it can be cut.
+    /// Registers the connection's first task, so that the limiter can abort it.
     pub(crate) fn set_initial_task(&self, task: AbortHandle) {
         self.entry.set_initial_task(task);
     }
 
-    /// Tells the gate that another task serves the connection from now on, such as the tunnel behind an upgrade.
+    /// Registers the task that takes over the connection, such as a tunnel after an upgrade.
     pub fn set_task(&self, task: AbortHandle) {
         self.entry.set_task(task);
     }
@@ -293,7 +289,7 @@ mod tests {
         SocketAddr::new(address.parse().unwrap(), 4000)
     }
 
-    /// A place whose connection never ends by itself; its task drops the place when it is cut.
+    /// Spawns a task that holds a permit until it is aborted.
     fn served(limiter: &Arc<Limiter>, state: ConnState) -> tokio::task::JoinHandle<()> {
         let permit = limiter.enter(from("127.0.0.1")).unwrap();
         permit.set(state);
@@ -322,7 +318,7 @@ mod tests {
         assert!(private.len() >= 29, "the rest of the port");
         drop((of_one, other, private));
         assert_eq!(limiter.open(), 0);
-        assert!(limiter.per_address.is_empty(), "nothing is kept of who left");
+        assert!(limiter.per_address.is_empty(), "closed connections leave no entry");
     }
 
     #[tokio::test(start_paused = true)]
@@ -351,8 +347,7 @@ mod tests {
         assert!(!served_before.is_finished() && !newcomer.is_finished());
     }
 
-    /// Accepting once ran ahead of the cuts: then a flood found nothing left to cut, and a good client in it
-    /// was refused for 100 ms.
+    /// If accepting outruns evictions, a flood leaves nothing to evict and legitimate clients are rejected for 100 ms.
     #[tokio::test]
     async fn a_fast_flood_waits_for_evictions_and_is_never_rejected() {
         let limiter = limiter(64, 0);
@@ -370,7 +365,7 @@ mod tests {
         assert_eq!(
             (limiter.open(), limiter.closing.load(Relaxed)),
             (0, 0),
-            "all are gone, and none is counted as going"
+            "none is open or counted as closing"
         );
     }
 
@@ -406,7 +401,7 @@ mod tests {
         let limiter = limiter(2, 0);
         let permit = limiter.enter(from("127.0.0.1")).unwrap();
         let [first, second] = [(); 2].map(|()| tokio::spawn(std::future::pending::<()>()));
-        // The port may tell of the first task only after that has handed the connection on.
+        // The port may register the first task after that task has already handed the connection over.
         permit.watch().set_task(second.abort_handle());
         permit.watch().set_initial_task(first.abort_handle());
         limiter.abort_all();

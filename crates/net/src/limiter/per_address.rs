@@ -1,32 +1,32 @@
-//! How many connections each public address has at a port: one may not take all places.
+//! Per-address connection limit, so that one public address cannot fill a port.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use parking_lot::Mutex;
 
-/// Locks of the table, so that workers do not wait for each other.
+/// Number of table shards, to reduce lock contention between workers.
 const SHARDS: usize = 16;
 
-/// Connections, by the address that they are counted for.
+/// Connection counts by [`limit_key`].
 pub(super) struct PerAddress {
-    /// How many one address may have. `None` where one may have all places.
+    /// Maximum connections per address, or `None` for no limit.
     max: Option<usize>,
     taken: [Mutex<HashMap<IpAddr, usize>>; SHARDS],
 }
 
 impl PerAddress {
-    /// For a port with so many places, of which one address may have that share, from 0 to 1.
+    /// Limits each address to the fraction `share` (0 to 1) of `capacity` connections.
     pub(super) fn new(capacity: usize, share: f64) -> PerAddress {
         // However small the port, an address gets one connection.
         let max = ((capacity as f64 * share) as usize).max(1);
         PerAddress { max: (share < 1.0).then_some(max), taken: Default::default() }
     }
 
-    /// Counts one more connection of that address.
+    /// Counts a new connection from `address`.
     ///
-    /// Returns what to [give back](Shares::give_back), which is nothing for an address without a limit, and `Err` if the
-    /// address has its share already.
+    /// Returns the key to pass to [`PerAddress::release`], which is `None` for an exempt address. Fails if the address
+    /// is at its limit.
     pub(super) fn take(&self, address: IpAddr) -> Result<Option<IpAddr>, ()> {
         let (Some(max), Some(address)) = (self.max, limit_key(address)) else { return Ok(None) };
         let mut taken = self.taken[shard(address)].lock();
@@ -58,14 +58,15 @@ impl PerAddress {
 fn shard(address: IpAddr) -> usize {
     let last = match address {
         IpAddr::V4(v4) => v4.octets()[3],
-        // The last byte of the /64: behind it, shares have zeros.
+        // The last byte of the /64 prefix. The rest of the key is zero.
         IpAddr::V6(v6) => v6.octets()[7],
     };
     usize::from(last) % SHARDS
 }
 
-/// The address that a connection is counted for: a public IPv4 address, or the /64 of a public IPv6 address, which
-/// is what one customer has at least. Returns `None` for loopback, private, link-local and carrier addresses.
+/// Returns the key that a connection counts against: a public IPv4 address, or the /64 of a public IPv6 address, which
+/// is the smallest allocation to one customer. Returns `None` for loopback, private, link-local and carrier-grade NAT
+/// addresses.
 fn limit_key(address: IpAddr) -> Option<IpAddr> {
     match address.to_canonical() {
         IpAddr::V4(v4) => {

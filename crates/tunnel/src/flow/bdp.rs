@@ -1,19 +1,19 @@
-//! How large a stream's window has to be on this connection: measured, like TCP's own, by round trip.
+//! Stream window sizing from the connection's bandwidth-delay product (BDP).
 //!
-//! One stream moves at most a window a round trip. A PING goes out when about half a window has
-//! arrived; what else arrives until its answer is what the connection carries in a round trip. If that
-//! is close to the window, the window may be what holds the stream back, so it becomes twice as large:
+//! A stream transfers at most one window per round trip. A PING is sent once about half a window has arrived, and the
+//! bytes received until its acknowledgment are a sample of the BDP. If the sample is close to the window, the window
+//! may be the bottleneck and is doubled:
 //!
 //! ```text
-//!  bytes ≥ 2/3 window, and faster than before ──► window × 2, at most `max`; measured again at once
-//!  else                                       ──► as it is; measured again after 100 ms, 200 ms, … 10 s
+//!  bytes ≥ 2/3 window, and faster than before ──► window × 2, up to `max`; sample again immediately
+//!  otherwise                                  ──► unchanged; sample again after 100 ms, 200 ms, … 10 s
 //! ```
-//! A slow line brings a whole window in each round trip, however large it is: the answer waits behind it. More would only
-//! make a longer queue, in which everybody's bytes wait. So the last doubling must have made a stream faster.
-//! hyper does much the same for its connections. A link of 100 ms gets from 256 KiB to 8 MiB in less than a second.
+//! On a slow link every sample is a full window, whatever its size, because the acknowledgment queues behind the data.
+//! A larger window would only add queueing delay for all streams, so the window keeps growing only if the last doubling
+//! raised throughput. hyper uses a similar algorithm. A 100 ms link grows from 256 KiB to 8 MiB in under a second.
 //!
-//! Within a data centre, a round trip says little: the window waits for threads, not for the line. So a window that is used
-//! up within [`FAST_WINDOW_TIME`] doubles, too, up to [`MAX_FAST_WINDOW`]. A queue of that length holds nobody up.
+//! Within a data center, thread scheduling dominates and the round-trip time means little. A window that is consumed
+//! within [`FAST_WINDOW_TIME`] therefore also doubles, up to [`MAX_FAST_WINDOW`]. Such a queue adds negligible delay.
 
 use std::time::Duration;
 
@@ -21,52 +21,60 @@ use tokio::time::Instant;
 
 use crate::limits::MAX_FRAME;
 
-/// First rest after a measurement that changed nothing. Each costs one small frame each way, so rests double.
+/// Initial delay after a sample that changed nothing. Each sample costs a small frame each way, so the delay doubles.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-/// Longest rest.
+/// Maximum delay between samples.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// A window has to last for so long. On a busy machine, the thread at each end waits some 2 ms for its core.
+/// A window should last at least this long. On a busy machine, the thread at each end waits about 2 ms for a core.
 const FAST_WINDOW_TIME: Duration = Duration::from_millis(4);
-/// Largest window for that reason, bytes: a client that stops reading holds all of it. It is a whole number of the largest
-/// frames. Otherwise the end of each window would cut a frame in two, at the cost of one more write at each hop.
+/// Limit on growth by [`FAST_WINDOW_TIME`], in bytes: a client that stops reading pins a full window. It is a multiple
+/// of the maximum frame size; otherwise each window would end in a split frame, costing an extra write per hop.
 const MAX_FAST_WINDOW: u32 = 8 * MAX_FRAME;
-/// The pace is taken over so many windows: a single one may come at once on any line.
+/// Throughput is measured over this many windows, since a single window can arrive in one burst on any link.
 const WINDOWS_PER_INTERVAL: u32 = 8;
 
-/// The window as measured so far, and when to measure again.
+/// The current window estimate and the sampling schedule.
 #[derive(Debug)]
 pub(crate) struct BdpEstimator {
     window: u32,
     max: u32,
-    /// What a stream could have when the window last grew, bytes a second.
+    /// Per-stream throughput when the window last grew, in bytes per second.
     rate: u64,
-    /// Bytes received when the last measurement ended.
+    /// Total bytes received at the end of the last sample.
     seen: u64,
     backoff: Duration,
     next_sample_at: Instant,
-    /// When the pace was last taken, and the bytes received by then.
+    /// Start of the current throughput interval, and the total bytes received by then.
     interval: (Instant, u64),
 }
 
 impl BdpEstimator {
-    /// Begins with `window` and never goes beyond `max`.
+    /// Starts at `window` and never exceeds `max`.
     pub(crate) fn new(window: u32, max: u32, now: Instant) -> Self {
-        BdpEstimator { window: window.min(max), max, rate: 0, seen: 0, backoff: INITIAL_BACKOFF, next_sample_at: now, interval: (now, 0) }
+        BdpEstimator {
+            window: window.min(max),
+            max,
+            rate: 0,
+            seen: 0,
+            backoff: INITIAL_BACKOFF,
+            next_sample_at: now,
+            interval: (now, 0),
+        }
     }
 
-    /// The window a stream needs, as far as known.
+    /// The estimated window that a stream needs.
     pub(crate) fn window(&self) -> u32 {
         self.window
     }
 
-    /// Has enough arrived for a measurement to tell something?
+    /// Whether to take a new sample: the backoff has passed and enough data has arrived.
     pub(crate) fn is_due(&self, received: u64, now: Instant) -> bool {
         self.window < self.max
             && received.saturating_sub(self.seen) >= u64::from(self.window / 2)
             && now >= self.next_sample_at
     }
 
-    /// Takes the pace, if enough has arrived for that. `received`: bytes in all.
+    /// Doubles the window if the last few windows were consumed quickly. `received` is the total byte count.
     pub(crate) fn grow_if_fast(&mut self, received: u64, now: Instant) {
         let (began, before) = self.interval;
         let limit = self.max.min(MAX_FAST_WINDOW);
@@ -79,13 +87,13 @@ impl BdpEstimator {
         self.interval = (now, received);
     }
 
-    /// A PING was answered after `took`, and `bytes` came meanwhile; `received` in all.
+    /// Records a sample: `bytes` arrived during a PING round trip of `rtt`. `received` is the total byte count.
     pub(crate) fn record(&mut self, bytes: u64, rtt: Duration, received: u64, now: Instant) {
         self.seen = received;
-        // Several streams bring more, but none more than a window.
+        // Several streams may deliver more together, but each is limited to one window.
         let bytes = bytes.min(self.window.into());
         let rate = bytes * 1_000_000 / (rtt.as_micros() as u64).max(1);
-        // While the window is the limit, twice as much makes a stream twice as fast. Half of that is no accident.
+        // If the window is the bottleneck, doubling it doubles throughput. Require half that gain, to rule out noise.
         if bytes >= u64::from(self.window) / 3 * 2 && rate >= self.rate / 2 * 3 {
             self.window = self.window.saturating_mul(2).min(self.max);
             self.rate = rate;
@@ -112,12 +120,18 @@ mod tests {
         assert!(!bdp.is_due(100 * KIB, start) && bdp.is_due(128 * KIB, start));
         bdp.record(250 * KIB, ROUND_TRIP, 250 * KIB, start);
         assert_eq!(bdp.window(), 512 << 10);
-        // Much less than a window in a round trip: something else is the limit. It rests, longer each time.
+        // Far less than a window per round trip: the bottleneck is elsewhere, so sampling backs off.
         bdp.record(300 * KIB, ROUND_TRIP, 600 * KIB, start);
         assert_eq!(bdp.window(), 512 << 10);
-        assert!(!bdp.is_due(10_000 * KIB, start + INITIAL_BACKOFF / 2) && bdp.is_due(10_000 * KIB, start + INITIAL_BACKOFF));
+        assert!(
+            !bdp.is_due(10_000 * KIB, start + INITIAL_BACKOFF / 2)
+                && bdp.is_due(10_000 * KIB, start + INITIAL_BACKOFF)
+        );
         bdp.record(0, ROUND_TRIP, 10_000 * KIB, start);
-        assert!(!bdp.is_due(20_000 * KIB, start + INITIAL_BACKOFF) && bdp.is_due(20_000 * KIB, start + INITIAL_BACKOFF * 2));
+        assert!(
+            !bdp.is_due(20_000 * KIB, start + INITIAL_BACKOFF)
+                && bdp.is_due(20_000 * KIB, start + INITIAL_BACKOFF * 2)
+        );
     }
 
     #[test]
@@ -125,7 +139,7 @@ mod tests {
         let start = Instant::now();
         let mut bdp = BdpEstimator::new(256 << 10, 8 << 20, start);
         for _ in 0..100 {
-            // 64 KiB/s, and all of the window of each of three streams is in front of the answer.
+            // At 64 KiB/s, the acknowledgment queues behind the full windows of three streams.
             let window = u64::from(bdp.window());
             bdp.record(3 * window, Duration::from_secs(3 * window / (64 * KIB)), 0, start);
         }
@@ -142,7 +156,7 @@ mod tests {
         assert_eq!(BdpEstimator::new(256 << 10, 64 << 10, start).window(), 64 << 10);
     }
 
-    /// The window after 64 MiB, of which each 64 KiB took so long.
+    /// Returns the window after receiving 64 MiB, at 64 KiB per `each`.
     fn window_at_rate(max: u32, each: Duration) -> u32 {
         let start = Instant::now();
         let mut bdp = BdpEstimator::new(256 << 10, max, start);
@@ -150,7 +164,7 @@ mod tests {
         bdp.window()
     }
 
-    /// Node and agent in one data centre waited for each other half of the time.
+    /// Guards against a node and an agent in one data center waiting on each other's window updates.
     #[test]
     fn a_window_that_is_used_up_quickly_grows_without_a_ping() {
         assert_eq!(window_at_rate(8 << 20, Duration::from_micros(50)), MAX_FAST_WINDOW);

@@ -1,8 +1,8 @@
-//! How large the DATA frames are that a tunnel sends: small on a slow line, large on a fast one.
+//! Adaptive DATA frame size: small on a slow link, large on a fast one.
 //!
-//! Streams take turns frame by frame, so a small answer waits for frames of every transfer beside it. The largest frame
-//! takes 200 ms on a line of 20 Mbit/s. But each frame costs a write at the next hop, and fast lines need large ones. So a
-//! frame has as many bytes as the tunnel has lately sent in 2 ms.
+//! Streams are interleaved frame by frame, so a small response waits for a frame of every concurrent transfer, and a
+//! maximum-size frame takes 200 ms at 20 Mbit/s. Fast links still need large frames, because each frame costs a write
+//! at the next hop. A frame therefore carries about 2 ms of data at the tunnel's recent send rate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,22 +12,22 @@ use tokio::time::Instant;
 
 use crate::limits::{MAX_FRAME, SMALL_FRAME};
 
-/// A frame may always have so many bytes. They take 3 ms at 20 Mbit/s.
+/// Lower bound of the frame size limit, in bytes: 3 ms at 20 Mbit/s.
 const MIN_FRAME: usize = 8 << 10;
-/// What is sent is counted over this time. Over a shorter one, buffers that fill at once would look like a fast line.
+/// Interval for measuring the send rate. With a shorter one, filling the socket buffers would look like a fast link.
 const INTERVAL: Duration = Duration::from_millis(32);
-/// The bytes of a lap make so many frames.
+/// The frame size is the bytes sent in one interval divided by this.
 const FRAMES_PER_INTERVAL: usize = 16;
-/// Bytes of a page of memory.
+/// Memory page size, in bytes.
 const PAGE: usize = 4 << 10;
-/// From so many bytes on, a slow copy costs more than one more frame: see [`FrameSize::next`].
+/// From this size on, a slow copy costs more than an extra frame. See [`FrameSize::next`].
 const LARGE: usize = 64 << 10;
 
-/// The size of one tunnel's frames. It follows the rate at which the tunnel sends.
+/// The frame size of one tunnel, which follows its send rate.
 #[derive(Debug, Clone)]
 pub struct FrameSize(Option<Arc<Mutex<SendRate>>>);
 
-/// Bytes sent in the lap that runs, and in the one before it.
+/// Bytes sent in the current and the previous interval.
 #[derive(Debug)]
 struct SendRate {
     began: Instant,
@@ -36,32 +36,32 @@ struct SendRate {
 }
 
 impl FrameSize {
-    /// As large as the other end takes: for single messages, and for connections that are no tunnels.
+    /// No limit other than the peer's. For single messages, and for connections that are not tunnels.
     pub const ANY: FrameSize = FrameSize(None);
 
     pub(crate) fn adaptive() -> FrameSize {
         FrameSize(Some(Arc::new(Mutex::new(SendRate { began: Instant::now(), current: 0, previous: 0 }))))
     }
 
-    /// The connection has taken so many bytes.
+    /// Records bytes written to the connection.
     pub(crate) fn count_sent(&self, bytes: usize) {
         if let Some(rate) = &self.0 {
             rate.lock().count(bytes);
         }
     }
 
-    /// How many bytes of `data` go into its next frame.
+    /// Returns how many bytes of `data` to put in the next frame.
     ///
-    /// Large data that starts at a page boundary gets a small frame first. Otherwise Linux often copies it to offset 9 of a
-    /// page, behind the frame's header. AMD's Zen 4 copies some 15 times slower if the destination's offset in its page is 1
-    /// to 15 bytes more than the source's. Large buffers do start at a page boundary: transfers lost a tenth of their rate.
+    /// Large page-aligned data gets a small frame first. Otherwise Linux often copies it to offset 9 of a page, after
+    /// the frame header. AMD Zen 4 copies about 15 times slower when the destination's page offset is 1 to 15 bytes
+    /// above the source's. Large buffers are usually page-aligned, so this would cost a tenth of the throughput.
     pub(crate) fn next(&self, data: &[u8]) -> usize {
         let size = self.of(data.len());
         let aligned = data.as_ptr().addr().is_multiple_of(PAGE);
         if aligned && size >= LARGE { SMALL_FRAME } else { size }
     }
 
-    /// How many of the bytes that wait may go into one frame.
+    /// Returns how many of the `pending` bytes fit in one frame.
     fn of(&self, pending: usize) -> usize {
         let Some(rate) = self.0.as_ref().filter(|_| pending > MIN_FRAME) else { return pending };
         let sent = rate.lock().count(0);
@@ -70,7 +70,8 @@ impl FrameSize {
 }
 
 impl SendRate {
-    /// Adds bytes, and returns those of the fuller lap. So frames grow within the first lap of a fast transfer.
+    /// Adds `bytes` and returns the larger of the two intervals' totals, so frames grow during the first interval of a
+    /// fast transfer.
     fn count(&mut self, bytes: usize) -> usize {
         let now = Instant::now();
         let age = now - self.began;
@@ -91,7 +92,7 @@ mod tests {
 
     const BACKLOG: usize = 1 << 20;
 
-    /// The size of frames after 100 ms at that rate.
+    /// Returns the frame size after sending at the given rate for 100 ms.
     async fn at(size: &FrameSize, mbit_per_second: usize) -> usize {
         for _ in 0..100 {
             size.count_sent(mbit_per_second * 125);
@@ -106,7 +107,7 @@ mod tests {
         assert_eq!(at(&size, 20).await, MIN_FRAME);
         assert_eq!(at(&size, 2_500).await, MAX_FRAME as usize);
         assert_eq!(at(&size, 200).await, 50_000, "the bytes of 2 ms");
-        assert_eq!((size.of(1), size.of(20_000)), (1, 20_000), "no more than waits");
+        assert_eq!((size.of(1), size.of(20_000)), (1, 20_000), "capped at the pending bytes");
     }
 
     #[tokio::test(start_paused = true)]

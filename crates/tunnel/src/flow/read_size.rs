@@ -1,8 +1,8 @@
-//! How much is read at once of a connection whose bytes go into a tunnel.
+//! Adaptive read size for connections that feed a tunnel.
 //!
-//! Each read becomes a frame, and a write at the next hop: large ones make a transfer fast. But a piece keeps all the
-//! memory that it was read into. So the room for a read follows what the last one brought, and only a long transfer gets
-//! room for a whole frame: thousands of uploads that stall at once would hold as much each.
+//! Each read becomes a frame and a write at the next hop, so large reads are faster. But a chunk pins the whole buffer
+//! that it was read into. The buffer size therefore follows the previous read, and only long transfers get a full
+//! frame: otherwise thousands of stalled uploads would each pin that much.
 
 use std::io::Result;
 use std::pin::Pin;
@@ -14,30 +14,30 @@ use tokio_util::io::poll_read_buf;
 
 use crate::limits::MAX_FRAME;
 
-/// Smallest room for a read, bytes: one record of TLS.
+/// Minimum read buffer, in bytes: one TLS record.
 const MIN_READ: usize = 16 << 10;
-/// A read has room for so many times the bytes of the last one.
+/// The read buffer is this multiple of the previous read.
 const GROWTH: usize = 4;
-/// Largest room for a read, bytes, until the connection has brought [`LONG_TRANSFER`] bytes.
+/// Maximum read buffer, in bytes, until [`LONG_TRANSFER`] bytes have been read.
 const MAX_EARLY_READ: usize = MAX_FRAME as usize / 4;
-/// Bytes after which a transfer counts as long. If its reader takes nothing, windows and sockets are usually full before.
+/// Bytes after which a transfer counts as long. A stalled transfer usually fills its windows and sockets earlier.
 const LONG_TRANSFER: usize = 16 << 20;
 
 /// The size of one connection's reads.
 #[derive(Debug, Default)]
 pub struct ReadSize {
-    /// Bytes that the last read brought.
+    /// Bytes returned by the last read.
     last: usize,
-    /// Bytes that all reads brought.
+    /// Bytes returned by all reads.
     total: usize,
 }
 
 impl ReadSize {
-    /// Adds what has come to `buffer`, a frame at most, and returns how many bytes that is: 0 at the end. A buffer that stays
-    /// empty keeps no memory, since it may be long until something comes.
+    /// Reads at most one frame into `buffer` and returns the byte count, or 0 at EOF. Frees the buffer if it stays
+    /// empty, since the connection may be idle for a long time.
     ///
     /// # Errors
-    /// Those of `io`.
+    /// Returns any error from `io`.
     pub fn poll_read(
         &mut self,
         io: &mut (impl AsyncRead + Unpin),

@@ -1,12 +1,12 @@
-//! What a stream holds until its reader asks: small frames are joined, so that single bytes cost bytes.
+//! Per-stream receive buffer that merges small frames to avoid their per-frame overhead.
 //!
 //! ```text
 //!  h2 ── [x] [x] [x] [64 KiB] [x] ──► gather ──► [xxx] [64 KiB] [x] ──► reader
 //! ```
-//! h2 keeps each DATA frame by itself, at some 256 bytes apiece, and has one budget for the whole connection
-//! ([`MAX_SMALL_FRAMES`](crate::limits::MAX_SMALL_FRAMES)): a stream of single bytes that nobody reads would use it up
-//! and end the tunnel for everybody. `maintenance.rs` has all streams gathered long before. A node does the same with what its
-//! HTTP/2 clients send.
+//! h2 stores each DATA frame separately, at about 256 bytes of overhead, against one budget for the whole connection
+//! ([`MAX_SMALL_FRAMES`](crate::limits::MAX_SMALL_FRAMES)). An unread stream of single-byte frames would exhaust that
+//! budget and close the tunnel, so `session/maintenance.rs` gathers all streams well before that. A node does the same
+//! for its HTTP/2 clients.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
@@ -16,34 +16,34 @@ use h2::RecvStream;
 
 use crate::limits::{MERGED_CHUNK, SMALL_FRAME};
 
-/// A stream that has not arrived whole, and what was taken out of h2 for its reader in advance.
+/// A stream that is still arriving, with the data already taken out of h2 for its reader.
 #[derive(Debug)]
 pub struct RecvBuffer {
     stream: RecvStream,
-    /// Bytes taken out of h2 whose window was not given back: those in `pile`, and those the reader has.
+    /// Bytes taken out of h2 whose window has not been released: those in `queue` and those the reader holds.
     unreleased: usize,
     queue: ChunkQueue,
 }
 
 impl RecvBuffer {
-    /// `out`: bytes that were read from it already, and not released.
+    /// Wraps `stream`. `unreleased` is the number of bytes already read from it but not yet released.
     pub fn new(stream: RecvStream, unreleased: usize) -> Self {
         RecvBuffer { stream, unreleased, queue: ChunkQueue::default() }
     }
 
-    /// Bytes that arrived and whose window was not given back.
+    /// Bytes received whose window has not been released.
     pub fn used(&mut self) -> usize {
         self.stream.flow_control().used_capacity()
     }
 
-    /// Gives the window of bytes back that the reader is done with.
+    /// Releases the window of bytes that the reader has consumed.
     pub fn release(&mut self, bytes: usize) {
         self.unreleased = self.unreleased.saturating_sub(bytes);
-        // It fails only for more than is held.
+        // Fails only when releasing more than is held.
         let _ = self.stream.flow_control().release_capacity(bytes);
     }
 
-    /// The next piece. Its window is given back by [`RecvBuffer::release`].
+    /// Polls for the next chunk. The caller releases its window with [`RecvBuffer::release`].
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, h2::Error>>> {
         if let Some(chunk) = self.queue.pop() {
             return Poll::Ready(Some(Ok(chunk)));
@@ -55,7 +55,7 @@ impl RecvBuffer {
         polled
     }
 
-    /// The trailers, after the last piece.
+    /// Polls for the trailers, after the last chunk.
     pub fn poll_trailers(
         &mut self,
         cx: &mut Context<'_>,
@@ -63,18 +63,17 @@ impl RecvBuffer {
         self.stream.poll_trailers(cx)
     }
 
-    /// Was everything taken, trailers included?
+    /// Whether everything has been read, including trailers.
     pub fn is_end_stream(&self) -> bool {
         self.queue.is_empty() && self.stream.is_end_stream()
     }
 
-    /// Takes all that waits out of h2. Windows stay as they are: the reader gives them back.
+    /// Moves all pending data out of h2, merging small frames. Does not release any window; the reader does that.
     pub fn gather(&mut self) {
         let mut cx = Context::from_waker(Waker::noop());
-        // h2 is asked only while it has bytes: a poll that finds none would take the place of the reader's waker, and
-        // the reader would wait for ever.
+        // Poll h2 only while it has data. A pending poll would replace the reader's waker, and the reader would hang.
         while self.used() > self.unreleased {
-            // An end or a failure comes again when the reader asks.
+            // The reader sees EOF or the error again on its own poll.
             let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut cx) else { return };
             self.unreleased += data.len();
             self.queue.push(data);
@@ -82,7 +81,7 @@ impl RecvBuffer {
     }
 }
 
-/// Pieces in order. The last ones, while they are small, are in one buffer behind the others.
+/// A FIFO of chunks. Consecutive small chunks at the tail are merged into one buffer.
 #[derive(Debug, Default)]
 struct ChunkQueue {
     chunks: VecDeque<Bytes>,
@@ -106,7 +105,7 @@ impl ChunkQueue {
         }
     }
 
-    /// Keeps no room once it is empty: streams are many.
+    /// Frees the queue's memory once it is empty, since there can be many streams.
     fn pop(&mut self) -> Option<Bytes> {
         let chunk = self.chunks.pop_front();
         if self.chunks.is_empty() {
@@ -120,7 +119,7 @@ impl ChunkQueue {
 mod tests {
     use super::*;
 
-    /// What comes out after these lengths went in, as lengths; the bytes themselves are compared here.
+    /// Pushes chunks of the given lengths, checks the bytes that come out, and returns the output chunk lengths.
     fn through(lengths: &[usize]) -> Vec<usize> {
         let mut queue = ChunkQueue::default();
         let mut whole = Vec::new();
@@ -130,7 +129,7 @@ mod tests {
             queue.push(data.into());
         }
         let chunks: Vec<Bytes> = std::iter::from_fn(|| queue.pop()).collect();
-        assert_eq!(chunks.concat(), whole, "in order, and whole");
+        assert_eq!(chunks.concat(), whole, "complete and in order");
         assert!(queue.is_empty());
         chunks.iter().map(Bytes::len).collect()
     }

@@ -1,15 +1,14 @@
-//! What the streams of one tunnel hold unread, and which of them gives way when that is too much.
+//! Accounting of a tunnel's unread data, and eviction of stalled streams.
 //!
 //! ```text
 //!  socket ──► Metered ──► h2 ──► Receiver ──► reader
-//!             received           taken            received - taken = held, and some framing
+//!             received          consumed          received - consumed = buffered, plus framing
 //! ```
-//! Flow control of HTTP/2 has a window a stream and one for the connection. With the connection's as
-//! the limit, some twenty readers that stop would use it up and everybody else on the tunnel would
-//! wait for them. So it is opened so far that it never limits ([`crate::limits::CONNECTION_WINDOW`]),
-//! and what the streams hold is bounded here instead: first new bytes get scarcer (streams get
-//! smaller windows), then the stream that has held most for longest is cut off. `maintenance.rs` decides
-//! when to look; this file knows what is held.
+//! HTTP/2 has one window per stream and one for the connection. If the connection window were the limit, about twenty
+//! stalled readers would exhaust it and block every other stream. It is therefore set to the maximum
+//! ([`crate::limits::CONNECTION_WINDOW`]), and memory is bounded here instead: first stream windows shrink, then the
+//! stream that has buffered the most data for the longest time is evicted. `session/maintenance.rs` schedules the
+//! scans.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
@@ -22,50 +21,50 @@ use tokio::time::Instant;
 
 use super::frame_size::FrameSize;
 use super::recv_buffer::RecvBuffer;
-use crate::limits::{BYTE_STREAM_TIMEOUT_FACTOR, ACTIVE_WITHIN, STALLED_AFTER, MIN_STREAM_WINDOW};
+use crate::limits::{ACTIVE_WITHIN, BYTE_STREAM_TIMEOUT_FACTOR, MIN_STREAM_WINDOW, STALLED_AFTER};
 use crate::settings::{ByteCounters, Settings};
 
-/// What one tunnel's streams hold. Shared by the tunnel's driver and all [`crate::stream::receive::Receiver`]s.
+/// Tracks the unread data of one tunnel's streams. Shared by its driver and every [`crate::stream::receive::Receiver`].
 #[derive(Debug)]
 pub struct Windows {
     start: Instant,
-    /// Bytes of the connection below, framing included.
+    /// Bytes on the underlying connection, including framing.
     moved: ByteCounters,
-    /// What of them is among those of all tunnels of these settings. Threads that count in one place wait for each other, so
-    /// a tunnel adds its own now and then.
+    /// The part of `moved` already added to `all_moved`. Flushing periodically avoids contention on the shared
+    /// counters.
     flushed: ByteCounters,
     all_moved: Arc<ByteCounters>,
     frame_size: FrameSize,
-    /// Bytes of bodies that readers have taken, or that were thrown away.
+    /// Body bytes that were read or discarded.
     consumed: AtomicU64,
-    /// Streams cut off since the start.
+    /// Streams evicted on this tunnel.
     stalled: AtomicU64,
-    /// The same on all tunnels of these settings.
+    /// Streams evicted on all tunnels that share these settings.
     all_stalled: Arc<AtomicU64>,
     streams: Mutex<HashMap<StreamId, Arc<Slot>>>,
 }
 
-/// One stream that has not arrived whole.
+/// A stream that is still arriving.
 #[derive(Debug)]
 pub(crate) struct Slot {
-    /// `None` once it was cut off. Taking it out frees what it holds, whatever its reader is doing.
+    /// `None` after eviction. Taking the stream out frees its data, whatever its reader is doing.
     stream: Mutex<Option<RecvBuffer>>,
     evicted: AtomicBool,
-    /// When a reader last took bytes, milliseconds after the tunnel's start.
+    /// Time of the last read, in milliseconds since the tunnel started.
     last_read: AtomicU64,
-    /// How many times as patient as with a body: see [`BYTE_STREAM_TIMEOUT_FACTOR`].
+    /// Multiplier for the stall timeout. See [`BYTE_STREAM_TIMEOUT_FACTOR`].
     timeout_factor: AtomicU64,
     evict_waker: AtomicWaker,
 }
 
-/// What all streams of a tunnel hold, at one look.
+/// The result of one scan of a tunnel's streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct HeldBytes {
-    /// Bytes held unread by all streams.
+    /// Unread bytes in all streams.
     pub(crate) bytes: u64,
-    /// How many streams hold at least one byte.
+    /// Streams with at least one unread byte.
     pub(crate) streams: u64,
-    /// How many hold none, because their readers have just taken all of it.
+    /// Streams with no unread bytes that were read recently.
     pub(crate) active: u64,
 }
 
@@ -90,12 +89,12 @@ impl Windows {
         })
     }
 
-    /// Streams cut off since the tunnel's start, because they held bytes that their readers did not take.
+    /// The number of stalled streams evicted since the tunnel started.
     pub fn stalled(&self) -> u64 {
         self.stalled.load(Relaxed)
     }
 
-    /// Bytes of this tunnel and all others of its settings, as of each one's last PING.
+    /// Byte totals of all tunnels that share these settings, as of each tunnel's last PING.
     pub fn moved(&self) -> &Arc<ByteCounters> {
         &self.all_moved
     }
@@ -108,12 +107,12 @@ impl Windows {
         self.moved.flush_into(&self.flushed, &self.all_moved);
     }
 
-    /// Bytes that the streams which arrive hold unread now. Looks at each of them.
+    /// Unread bytes in all streams that are still arriving. Visits every stream.
     pub fn held(&self) -> u64 {
         locked(&self.streams).values().map(|slot| slot.used() as u64).sum()
     }
 
-    /// Streams that have not arrived whole.
+    /// The number of streams that are still arriving.
     pub(crate) fn open(&self) -> u32 {
         // `MAX_STREAMS` bounds them.
         locked(&self.streams).len() as u32
@@ -123,7 +122,7 @@ impl Windows {
         self.moved.received()
     }
 
-    /// The most that streams may hold. Framing counts as well, so it grows until the streams are looked at.
+    /// An upper bound on the unread bytes. It includes framing, so it keeps growing; callers compare it between scans.
     pub(crate) fn surplus(&self) -> u64 {
         self.received().saturating_sub(self.consumed.load(Relaxed))
     }
@@ -145,7 +144,7 @@ impl Windows {
         self.start.elapsed().as_millis() as u64
     }
 
-    /// `first`: bytes that were read from the stream already.
+    /// Starts tracking a stream. `first` is the number of bytes already read from it.
     pub(crate) fn register(&self, stream: RecvStream, first: usize) -> Arc<Slot> {
         let id = stream.stream_id();
         let slot = Arc::new(Slot {
@@ -163,7 +162,7 @@ impl Windows {
         locked(&self.streams).remove(&id);
     }
 
-    /// Joins the small frames that wait for readers, on every stream.
+    /// Merges the pending small frames of every stream.
     pub(crate) fn gather(&self) {
         let slots: Vec<Arc<Slot>> = locked(&self.streams).values().cloned().collect();
         for slot in slots {
@@ -173,13 +172,12 @@ impl Windows {
         }
     }
 
-    /// Counts what is held, and cuts off:
-    /// - streams whose readers took nothing for `patience`; with `None`, none for that alone;
-    /// - above `budget`, those that have stalled, the ones that hold most for longest first, until
-    ///   three quarters of it are left;
-    /// - above twice the budget, which readers that do read can reach only all together, any.
+    /// Totals the unread data, and evicts:
+    /// - streams that were not read for `stall_timeout`, if it is set;
+    /// - above `budget`, stalled streams in order of bytes × idle time, until usage is down to three quarters of it;
+    /// - above twice the budget, any stream. Active readers can reach that only collectively.
     pub(crate) fn scan(&self, budget: u64, stall_timeout: Option<Duration>) -> HeldBytes {
-        // Copied, so that streams which begin or end meanwhile do not wait for a walk over thousands.
+        // Copy the list so that opening and closing streams does not wait for a scan over thousands.
         let slots: Vec<Arc<Slot>> = locked(&self.streams).values().cloned().collect();
         let now = self.now();
         let mut held = HeldBytes::default();
@@ -197,7 +195,7 @@ impl Windows {
             }
             held.bytes += bytes;
             held.streams += 1;
-            // At least 1: those that moved just now are told apart by their bytes.
+            // At least 1, so that streams read just now are still ranked by size.
             holding.push((bytes * idle.max(1), idle, bytes, slot));
         }
         if held.bytes > budget {
@@ -221,7 +219,7 @@ impl Windows {
         self.count_consumed(stream.used());
         self.stalled.fetch_add(1, Relaxed);
         self.all_stalled.fetch_add(1, Relaxed);
-        // h2 frees what it holds; what still arrives on it is thrown away.
+        // h2 frees the stream's data and discards any that arrives later.
         drop(stream);
         slot.evicted.store(true, SeqCst);
         slot.evict_waker.wake();
@@ -229,9 +227,8 @@ impl Windows {
 }
 
 impl HeldBytes {
-    /// The largest window a stream may have: if all that hold bytes or move take that much more, half of the
-    /// room that is left stays free. Readers that stop so make windows small long before anybody has
-    /// to be cut off.
+    /// Returns the maximum stream window, such that half of the free budget remains if every buffering or active stream
+    /// fills it. Stalled readers thus shrink the windows long before an eviction is needed.
     pub(crate) fn allowed(self, budget: u64) -> u32 {
         let free = budget.saturating_sub(self.bytes);
         let share = free / 2 / (self.streams + self.active).max(1);
@@ -244,19 +241,19 @@ impl Slot {
         locked(&self.stream)
     }
 
-    /// Says that the stream's reader took something. `now` is [`Windows::now`].
+    /// Records a read. `now` comes from [`Windows::now`].
     pub(crate) fn touch(&self, now: u64) {
         self.last_read.store(now, Relaxed);
     }
 
-    /// A byte stream's reader may pause much longer than a body's.
+    /// Applies the longer stall timeout for byte streams.
     pub(crate) fn extend_timeout(&self) {
         self.timeout_factor.store(BYTE_STREAM_TIMEOUT_FACTOR.into(), Relaxed);
     }
 
-    /// Ready once the stream was cut off.
+    /// Ready once the stream has been evicted.
     pub(crate) fn poll_evicted(&self, cx: &std::task::Context<'_>) -> std::task::Poll<()> {
-        // Registered before looking: a cut in between would be missed otherwise.
+        // Register before checking, so that an eviction in between is not missed.
         self.evict_waker.register(cx.waker());
         match self.evicted.load(SeqCst) {
             true => std::task::Poll::Ready(()),
@@ -273,7 +270,7 @@ impl Slot {
     }
 }
 
-/// Nothing that runs under these locks panics; if it did, what they guard would still be whole.
+/// Ignores poisoning: nothing panics under these locks, and the data would stay consistent if it did.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -293,7 +290,7 @@ mod tests {
         assert_eq!(allowed(40, 3), MIN_STREAM_WINDOW);
     }
 
-    /// Forty uploads whose service stopped reading had 8 MiB each, and were cut off at once.
+    /// Guards against mass eviction when a service stops reading forty uploads at once.
     #[test]
     fn active_streams_fit_the_budget_if_they_all_stall() {
         let window = HeldBytes { bytes: 0, streams: 0, active: 40 }.allowed(32 * MIB);

@@ -1,22 +1,22 @@
-//! Joins the writes of a tunnel: what many tasks send within a moment goes out in one write.
+//! Write coalescing across tasks: frames sent at nearly the same time share one write.
 //!
 //! ```text
-//!  a task sends ─► wakes the connection ─┬─ moved longer ago than TOGETHER: moves at once
-//!                                        └─ moved just now: goes to the end of the queue once, behind
-//!                                           the tasks that are ready, and moves what they all sent
+//!  a task sends ─► wakes the connection ─┬─ last poll before COALESCE_WINDOW: write immediately
+//!                                        └─ last poll within it: yield once to the tasks that are
+//!                                           ready, then write what they all sent
 //! ```
-//! So the first of a burst is never kept waiting, the others wait for no timer, and nobody waits twice.
+//! The first write of a burst is never delayed. Later ones need no timer and are deferred at most once.
 
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Writes that would be closer to each other are joined: often enough that the other end does not wait
-/// for its work, seldom enough that most requests of a busy node share a write.
+/// Writes closer together than this are coalesced. Short enough to keep the peer busy, and long enough that most
+/// requests on a busy node share a write.
 const COALESCE_WINDOW: Duration = Duration::from_micros(50);
 
-/// When a connection last moved its bytes, and whether it is letting others go first.
+/// Decides whether a connection is polled now or yields first.
 #[derive(Debug)]
 pub(crate) struct Coalescer {
     moved: Instant,
@@ -25,24 +25,24 @@ pub(crate) struct Coalescer {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// The next poll moves, unless the last one was a moment ago.
+    /// The next poll proceeds, unless the last one was within [`COALESCE_WINDOW`].
     Ready,
-    /// The next poll moves whatever the time: others had their turn, or have nothing to send.
+    /// The next poll always proceeds: other tasks have already run, or have nothing to send.
     Yielded,
 }
 
 impl Coalescer {
-    /// The first poll moves only after the tasks that are ready have had their turn.
+    /// Counts `now` as the last poll, so an immediate first poll yields.
     pub(crate) fn new(now: Instant) -> Self {
         Coalescer { moved: now, state: State::Ready }
     }
 
-    /// The next poll lets nobody go first.
+    /// Makes the next poll proceed without yielding.
     pub(crate) fn skip_next_yield(&mut self) {
         self.state = State::Yielded;
     }
 
-    /// Polls `connection`, or lets the others go first: then it is woken again at once, behind them.
+    /// Polls `connection`, or yields and reschedules the task behind those that are ready.
     pub(crate) fn poll<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -77,7 +77,7 @@ mod tests {
         }
     }
 
-    /// A poll at each time: did it move, and how often was the task woken by then?
+    /// Polls at each time, in microseconds. Returns whether each poll proceeded, and the wakeups so far.
     fn polls(at: &[u64]) -> Vec<(bool, usize)> {
         let wakes = Arc::new(Wakes::default());
         let waker = Waker::from(wakes.clone());
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn first_write_of_a_burst_is_immediate_and_the_rest_coalesce() {
-        // At 100 µs one comes alone. The next comes 10 µs later: it is woken again once, and moves then.
+        // The poll at 100 µs proceeds. The one 10 µs later yields once and proceeds after its wakeup.
         assert_eq!(polls(&[100, 110, 110]), [(true, 0), (false, 1), (true, 1)]);
     }
 
@@ -103,7 +103,7 @@ mod tests {
         let polled = polls(&[100, 101, 102, 103, 104, 105, 106]);
         assert!(polled.windows(2).all(|pair| pair[0].0 || pair[1].0), "{polled:?}");
         let waits = polled.iter().filter(|(moved, _)| !moved).count();
-        assert_eq!(polled.last().map(|(_, wakes)| *wakes), Some(waits), "every wait has its wake");
+        assert_eq!(polled.last().map(|(_, wakes)| *wakes), Some(waits), "every yield schedules a wakeup");
     }
 
     #[test]

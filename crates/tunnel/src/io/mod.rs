@@ -23,10 +23,10 @@ pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + Any {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Any> Io for T {}
 
-/// A byte stream whose kind does not matter any more.
+/// A type-erased byte stream.
 pub type BoxIo = Box<dyn Io>;
 
-/// A stream of which some bytes were read already, and are to be read again.
+/// Returns a stream that replays the already consumed bytes `read` before reading from `io`.
 pub fn rewind(read: Bytes, io: BoxIo) -> BoxIo {
     if read.is_empty() {
         return io;
@@ -35,7 +35,7 @@ pub fn rewind(read: Bytes, io: BoxIo) -> BoxIo {
     Box::new(tokio::io::join(Cursor::new(read).chain(rest), write))
 }
 
-/// A byte stream whose bytes are counted.
+/// A byte stream that counts its bytes and reports write backpressure.
 pub(crate) struct MeteredIo<I> {
     pub(crate) io: I,
     pub(crate) windows: Arc<Windows>,

@@ -1,11 +1,11 @@
-//! How long one connection may keep its thread.
+//! Poll budget that keeps one connection from monopolizing its thread.
 //!
-//! A peer that sends small frames without end always has bytes to read. h2 reads on until there are none, and tokio stops it
-//! after 128 reads only: a hundred thousand frames later, for which everybody else on the thread would wait. Some frames
-//! cost more than others: one that changes the windows of all streams takes as long as there are streams.
+//! A peer that floods small frames is always readable. h2 reads until the socket is empty, and tokio preempts it only
+//! after 128 reads, or about 100,000 frames, while every other task on the thread waits. Frames also differ in cost:
+//! one that changes all stream windows takes time proportional to the number of streams.
 //!
-//! A turn also ends after a large frame. Its stream then passes it on while it is in the processor's cache. h2 alone would read a
-//! whole window first, and the sender would get none of that window back meanwhile.
+//! The budget also ends after a large frame, so that its stream forwards the data while it is still in the CPU cache.
+//! Otherwise h2 would read a whole window first, and the sender would get no window update in the meantime.
 
 use std::future::Future as _;
 use std::io::Result;
@@ -19,34 +19,34 @@ use tokio::time::Instant;
 
 use crate::limits::MAX_FRAME;
 
-/// Reads of one connection without a pause: some thousand small frames.
+/// Maximum time spent reading without yielding: a few thousand small frames.
 const MAX_TIME: Duration = Duration::from_micros(500);
-/// Bytes after which a turn ends: half of the largest frame.
+/// Bytes after which the connection yields: half of the maximum frame size.
 const MAX_BYTES: usize = MAX_FRAME as usize / 2;
-/// What is read at once where that much takes longer, bytes: a few frames.
+/// Minimum read size when frames are slow to process, in bytes: a few frames.
 const MIN_READ: usize = 128;
 
-/// How a connection is read, so that others on its thread have their turns.
+/// Limits a connection's consecutive reads so that other tasks on its thread can run.
 #[derive(Debug, Default)]
 pub(crate) struct PollBudget {
-    /// The turn that is under way.
+    /// The current run of reads.
     reads: Option<Reads>,
-    /// How many bytes are read at once. `None`: as many as there is room for.
+    /// Maximum bytes per read. `None`: limited only by the buffer.
     max_read: Option<usize>,
 }
 
-/// The reads since the connection last waited or paused.
+/// The reads since the connection last returned `Pending`.
 #[derive(Debug)]
 struct Reads {
     began: Instant,
-    /// Bytes of all of them.
+    /// Total bytes read.
     total: usize,
-    /// When the last one began, and its bytes.
+    /// Start time and size of the last read.
     last: (Instant, usize),
 }
 
 impl PollBudget {
-    /// Reads. A connection that has had its time or its bytes lets all others on the thread go first, and is woken after them.
+    /// Calls `read`, or yields to the other tasks on the thread if the time or byte budget is spent.
     pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -58,7 +58,7 @@ impl PollBudget {
             Some(Reads { began, total, last: (last, bytes) }) => {
                 self.adapt(now - last, bytes);
                 if now - began >= MAX_TIME || total >= MAX_BYTES {
-                    // Not a wake-up of our own: the runtime would look for new bytes of others after 61 of those only.
+                    // Not `wake_by_ref`: the runtime would then poll for I/O events only once in 61 wakeups.
                     ready!(pin!(yield_now()).poll(cx));
                 }
                 (began, total)
@@ -80,13 +80,14 @@ impl PollBudget {
         Poll::Ready(Ok(()))
     }
 
-    /// So many bytes took so long.
+    /// Adjusts the read size, given that processing `bytes` took `elapsed`.
     fn adapt(&mut self, elapsed: Duration, bytes: usize) {
         if elapsed >= MAX_TIME {
             self.max_read = Some((bytes / 2).max(MIN_READ));
         } else if elapsed < MAX_TIME / 4 {
-            // No buffer has room for more than the largest frame.
-            self.max_read = self.max_read.map(|max_read| max_read * 2).filter(|max_read| *max_read <= MAX_FRAME as usize);
+            // No buffer is larger than the maximum frame size.
+            self.max_read =
+                self.max_read.map(|max_read| max_read * 2).filter(|max_read| *max_read <= MAX_FRAME as usize);
         }
     }
 }
@@ -102,7 +103,7 @@ mod tests {
 
     const BUFFER_SIZE: usize = 8 << 10;
 
-    /// Reads from a connection that has bytes, or none. Says how many, and whether there was a pause before them.
+    /// Reads from a mock connection. Returns the byte count and whether the read yielded first.
     async fn read(budget: &mut PollBudget, has_bytes: bool) -> (usize, bool) {
         let mut polls = 0;
         let mut buffer = [0; BUFFER_SIZE];
@@ -142,7 +143,11 @@ mod tests {
         let mut budget = PollBudget::default();
         let reads = MAX_BYTES.div_ceil(BUFFER_SIZE);
         for n in 0..=2 * reads {
-            assert_eq!(read(&mut budget, true).await, (BUFFER_SIZE, n == reads || n == 2 * reads), "read {n}");
+            assert_eq!(
+                read(&mut budget, true).await,
+                (BUFFER_SIZE, n == reads || n == 2 * reads),
+                "read {n}"
+            );
         }
     }
 
@@ -155,7 +160,7 @@ mod tests {
         assert_eq!(read(&mut budget, true).await, (BUFFER_SIZE, false));
     }
 
-    /// A few hundred changes of all windows of a busy tunnel took half a second.
+    /// Guards against bursts of window changes, a few hundred of which take half a second on a busy tunnel.
     #[tokio::test(start_paused = true)]
     async fn reads_shrink_while_processing_is_slow() {
         let mut budget = PollBudget::default();

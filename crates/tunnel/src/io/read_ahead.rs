@@ -1,5 +1,7 @@
-//! Reads more than h2 asks for: its first read of a turn has room for 8 KiB, so that a request with a body of 10 kB
-//! would cost a second system call. What came beyond the room waits here, for h2's next read in the same turn.
+//! Read-ahead buffer below h2.
+//!
+//! h2's first read in a poll has only 8 KiB of space, so a request with a 10 kB body would need a second system call.
+//! This layer reads more and keeps the excess for h2's next read in the same poll.
 
 use std::io::Result;
 use std::mem::MaybeUninit;
@@ -11,15 +13,15 @@ use tokio::io::ReadBuf;
 
 use super::Io;
 
-/// One read brings so many bytes. Who has room for more reads into it: copying would cost more than it saves.
+/// Bytes per read. A caller with at least this much space reads directly, since copying would cost more than it saves.
 const READ_SIZE: usize = 16 << 10;
 
-/// What was read of a stream and not asked for yet. Idle streams hold nothing.
+/// Bytes read but not yet consumed. Holds no memory while the stream is idle.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead(BytesMut);
 
 impl ReadAhead {
-    /// Reads into `out`: what waits here, else what `io` has.
+    /// Fills `out` from the buffer, or from `io` if the buffer is empty.
     pub(crate) fn poll_read(
         &mut self,
         io: &mut impl Io,
@@ -57,7 +59,7 @@ mod tests {
 
     use super::*;
 
-    /// Reads once, with room for so many bytes.
+    /// Reads once into a buffer of `space` bytes.
     fn read(ahead: &mut ReadAhead, io: &mut impl Io, space: usize) -> Option<Vec<u8>> {
         let mut bytes = vec![0; space];
         let mut out = ReadBuf::new(&mut bytes);
@@ -76,16 +78,16 @@ mod tests {
         let mut ahead = ReadAhead::default();
         let mut got = read(&mut ahead, &mut near, 8_192).unwrap();
         assert_eq!(got.len(), 8_192);
-        // All of it was taken: the stream below has nothing left.
+        // The first read drained the underlying stream.
         far.write_all(b"next").await.unwrap();
         got.extend(read(&mut ahead, &mut near, 1_000).unwrap());
         got.extend(read(&mut ahead, &mut near, 8_192).unwrap());
         assert_eq!(got, sent);
-        assert_eq!(ahead.0.capacity(), 0, "nothing is held while nothing waits");
+        assert_eq!(ahead.0.capacity(), 0, "an empty buffer is freed");
         assert_eq!(read(&mut ahead, &mut near, 8_192).unwrap(), b"next");
         assert_eq!(read(&mut ahead, &mut near, 8_192), None, "it waits for more");
         drop(far);
-        assert_eq!(read(&mut ahead, &mut near, 8_192).unwrap(), b"", "the end");
+        assert_eq!(read(&mut ahead, &mut near, 8_192).unwrap(), b"", "EOF");
     }
 
     #[tokio::test]

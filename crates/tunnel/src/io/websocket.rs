@@ -1,6 +1,7 @@
-//! Bytes in binary WebSocket messages, for balancers that pass nothing else. Message boundaries mean
-//! nothing. A close frame ends both directions (RFC 6455, section 5.5.1). Where both ends agreed on [`WS_TCP_PROTOCOL`], a
-//! text message ends its sender's alone.
+//! A byte stream over binary WebSocket messages, for load balancers that pass no other upgrade.
+//!
+//! Message boundaries carry no meaning. A close frame ends both directions (RFC 6455, section 5.5.1). If both ends
+//! negotiated [`WS_TCP_PROTOCOL`], a text message closes only the sender's direction.
 
 use std::io;
 use std::pin::Pin;
@@ -21,11 +22,11 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use super::Io;
 use crate::handshake::{WS_TCP_PROTOCOL, lists};
 
-/// Largest message taken or made, bytes.
+/// Maximum size of a sent or received message, in bytes.
 const MAX_MESSAGE: usize = 1 << 20;
-/// Room for a read, bytes: one record of TLS. tungstenite clears all of it before each read, and its own is 128 KiB.
+/// Read buffer size, in bytes: one TLS record. tungstenite zeroes it before each read, and its default is 128 KiB.
 const READ_BUFFER: usize = 16 << 10;
-/// Messages are joined up to so many bytes. tungstenite's own 128 KiB would be one more queue on a slow line.
+/// Write buffer size, in bytes. tungstenite's default of 128 KiB would add queueing delay on a slow link.
 const WRITE_BUFFER: usize = 4 << 10;
 /// The text message that ends its sender's direction.
 const END: &str = "end";
@@ -36,11 +37,11 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 pub struct WebSocketIo<S> {
     messages: WebSocketStream<S>,
     unread: Bytes,
-    /// The ends can close one direction only.
+    /// Whether half-close was negotiated.
     half_close: bool,
-    /// This end has said that it sends no more.
+    /// This end has closed its direction.
     sent_end: bool,
-    /// The other end has.
+    /// The peer has closed its direction.
     received_end: bool,
     /// See [`WebSocketIo::keep_alive`].
     pings: Option<Interval>,
@@ -77,7 +78,7 @@ async fn wrap<S: Io>(io: S, role: Role) -> WebSocketIo<S> {
 }
 
 impl<S: Io> WebSocketIo<S> {
-    /// `headers`: what the other end asked for or agreed to. With [`WS_TCP_PROTOCOL`] among it, each direction ends by itself.
+    /// Enables half-close if the peer's handshake `headers` list [`WS_TCP_PROTOCOL`].
     #[must_use]
     pub fn agreed(self, headers: &HeaderMap) -> WebSocketIo<S> {
         WebSocketIo { half_close: lists(headers, SEC_WEBSOCKET_PROTOCOL, WS_TCP_PROTOCOL), ..self }
@@ -93,7 +94,7 @@ impl<S: Io> WebSocketIo<S> {
 
     /// Sends a ping if one is due. Best effort: the next read or write reports errors, and a full socket is not idle.
     fn poll_ping(&mut self, cx: &mut Context<'_>) {
-        // After `END` the peer stops reading, and would take unread pings for a stalled stream.
+        // After `END` the peer stops reading, and unread pings would look like a stalled stream.
         let Some(pings) = self.pings.as_mut().filter(|_| !self.sent_end) else { return };
         while pings.poll_tick(cx).is_ready() {
             let mut messages = Pin::new(&mut self.messages);
@@ -110,7 +111,8 @@ impl<S: Io> WebSocketIo<S> {
         polled.map_err(to_io)
     }
 
-    /// Closes the connection, once both directions have ended. Before, a balancer may take the end of one for that of both.
+    /// Closes the connection. Call it only after both directions have ended: a load balancer may treat a half-close as
+    /// a full close.
     fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.messages).poll_close(cx)).map_err(to_io)?;
         Pin::new(self.messages.get_mut()).poll_shutdown(cx)
@@ -126,7 +128,7 @@ impl<S: Io> AsyncRead for WebSocketIo<S> {
         while self.unread.is_empty() {
             if self.received_end {
                 if self.sent_end {
-                    // However that goes, nothing is lost any more.
+                    // Both directions are complete, so an error here loses no data.
                     let _ = ready!(self.poll_close(cx));
                 }
                 return Poll::Ready(Ok(()));
@@ -137,9 +139,9 @@ impl<S: Io> AsyncRead for WebSocketIo<S> {
             };
             match message {
                 Some(Ok(Message::Binary(data))) => self.unread = data,
-                // tungstenite answers PINGs by itself.
+                // tungstenite responds to pings automatically.
                 Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Frame(_))) => {}
-                // A node that cuts a connection off, or whose agent is gone, says so to the client.
+                // A node sends this code when it aborts the connection or loses the agent.
                 Some(Ok(Message::Close(Some(frame)))) if frame.code == CloseCode::Away => {
                     return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
                 }
@@ -148,7 +150,7 @@ impl<S: Io> AsyncRead for WebSocketIo<S> {
                 Some(Ok(Message::Text(_))) => {
                     return Poll::Ready(Err(io::Error::new(
                         io::ErrorKind::InvalidData,
-                        "text message on a tunnel; its bytes travel in binary ones",
+                        "unexpected text message; a tunnel uses binary messages",
                     )));
                 }
                 Some(Err(e)) => return Poll::Ready(Err(to_io(e))),
@@ -209,7 +211,7 @@ mod tests {
 
     use super::*;
 
-    /// What was said after that was lost.
+    /// Guards against losing data that the peer sends after this end has half-closed.
     #[tokio::test]
     async fn reading_continues_after_a_half_close() {
         let agreed =
@@ -217,7 +219,7 @@ mod tests {
         let (near, far) = tokio::io::duplex(1000);
         let (mut near, mut far) = (client(near).await.agreed(&agreed), server(far).await.agreed(&agreed));
         let request = async {
-            near.write_all(b"question").await.unwrap();
+            near.write_all(b"request").await.unwrap();
             near.shutdown().await.unwrap();
             let mut response = String::new();
             near.read_to_string(&mut response).await.unwrap();
@@ -226,12 +228,12 @@ mod tests {
         let response = async {
             let mut request = String::new();
             far.read_to_string(&mut request).await.unwrap();
-            far.write_all(b"answer to ").await.unwrap();
+            far.write_all(b"response to ").await.unwrap();
             far.write_all(request.as_bytes()).await.unwrap();
             far.shutdown().await.unwrap();
         };
         let ((), received) = tokio::join!(response, request);
-        assert_eq!(received, "answer to question");
+        assert_eq!(received, "response to request");
     }
 
     #[tokio::test]

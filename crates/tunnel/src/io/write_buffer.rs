@@ -1,23 +1,23 @@
-//! Joins the writes of one turn of a connection: what h2 writes while it is polled goes out in one write after it.
+//! Write buffer below h2: everything written during one poll of the connection (a turn) goes out in a single write.
 //!
 //! ```text
 //!  h2 ── HEADERS ──┐
-//!     ── DATA ─────┼─► out ── at the end of JoinedStream::turn ─► one write
+//!     ── DATA ─────┼─► out ── at the end of BufferedIo::turn ─► one write
 //!     ── HEADERS ──┘
-//!     ── a piece larger than the room left ─► written at once, behind what is in `out`
+//!     ── a chunk that does not fit ─► written immediately, after the contents of `out`
 //! ```
-//! h2 itself joins small frames only: each DATA frame of more than 255 bytes is a write of its own, a system call
-//! for every body. A body of some kilobytes is cheaper to copy than to write by itself.
+//! h2 only batches small frames. Each DATA frame over 255 bytes is a separate write, which means a system call per
+//! body. Copying a body of a few kilobytes is cheaper.
 //!
-//! h2 reads nothing while a PING, a SETTINGS or an answer to either waits behind a frame that is half written. With transfers
-//! both ways, each end could wait for the other to read. So what h2 writes before it has read all is kept in `out` if the
-//! connection is full.
+//! h2 stops reading while a PING, a SETTINGS or an acknowledgment is queued behind a partly written frame. With
+//! transfers in both directions, the two ends could deadlock. So if the socket is full, writes made before h2 has
+//! finished reading overflow into `out`.
 //!
-//! A write that fails is told by the next read that brings nothing: the other end may have sent its last answers, closed,
-//! and left them here to be read. h2 would end every stream at the first write that fails. A write that timed out is told
-//! at once: that end has not closed, and may go on sending for ever.
+//! A write error is deferred until a read returns no data. The peer may have sent its final responses and closed, and
+//! h2 would fail every stream on the first write error without reading them. A write timeout is reported immediately,
+//! because that peer has not closed and could keep sending forever.
 //!
-//! Every HTTP/2 connection runs on it: tunnels, links, and those of clients and to services.
+//! All HTTP/2 connections use this layer: tunnels, peer links, clients and services.
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -32,15 +32,15 @@ use super::poll_budget::PollBudget;
 use super::read_ahead::ReadAhead;
 use crate::limits::MAX_OVERFLOW;
 
-/// Bytes that are joined at most. A whole DATA frame of a large body is more: copying it would cost more than the
-/// write it saves.
+/// Maximum bytes to batch. A full DATA frame of a large body exceeds this, as copying it would cost more than the write
+/// that it saves.
 const MAX_BUFFERED: usize = 16 << 10;
-/// Slices of one write: what is joined, and a frame's header and payload.
+/// Slices per vectored write: the buffered bytes, plus a frame's header and payload.
 const SLICES: usize = 4;
 
-/// A byte stream whose writes within a [`BufferedIo::turn`] are joined. Clones are the same stream.
+/// A byte stream that batches the writes made within a [`BufferedIo::turn`]. Clones share the stream.
 pub struct BufferedIo<I> {
-    // One task uses it at a time: the lock is never waited for.
+    // Only one task uses it at a time, so the lock is uncontended.
     state: Arc<Mutex<State<I>>>,
 }
 
@@ -48,21 +48,21 @@ struct State<I> {
     io: I,
     ahead: ReadAhead,
     budget: PollBudget,
-    /// Accepted and not written yet. Without room of its own while it is empty: idle tunnels are many.
+    /// Bytes accepted but not yet written. Freed when empty, since there can be many idle tunnels.
     out: Vec<u8>,
     phase: Phase,
-    /// Why writing failed. What is written from then on is dropped.
+    /// The deferred write error. Later writes are discarded.
     failed: Option<Error>,
 }
 
-/// Where in its turn h2 is. It reads first, and then writes what streams have queued.
+/// h2's progress within a turn. It reads first, then writes what the streams have queued.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// No turn is under way: writes go through.
+    /// Not in a turn: writes pass through.
     Outside,
-    /// It has not read all yet: a write that waits would keep it from reading.
+    /// h2 has not finished reading. A pending write would stop it from reading.
     Reading,
-    /// It is woken when there is more to read, so writes may wait.
+    /// h2 is registered for read readiness, so writes may return `Pending`.
     Writing,
 }
 
@@ -73,18 +73,18 @@ impl<I> Clone for BufferedIo<I> {
 }
 
 impl<I: Io> BufferedIo<I> {
-    /// Puts a joining stream on top of `io`. Outside of a turn it writes through.
+    /// Wraps `io`. Writes outside a turn pass through.
     pub fn new(io: I) -> Self {
         let (ahead, budget) = (ReadAhead::default(), PollBudget::default());
         let state = State { io, ahead, budget, out: Vec::new(), phase: Phase::Outside, failed: None };
         BufferedIo { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// One turn: polls the connection on this stream, then writes what that has left. What the stream does not take
-    /// now is written as soon as it does, by a later turn, for which the task is woken.
+    /// Runs one turn: calls `poll`, then flushes what it wrote. If the stream is full, the task is woken when it
+    /// becomes writable, and a later turn writes the rest.
     pub fn turn<T>(&self, cx: &mut Context<'_>, poll: impl FnOnce(&mut Context<'_>) -> T) -> T {
         self.state.lock().phase = Phase::Reading;
-        // Without the lock: h2 writes to this same stream, through it.
+        // The lock must not be held here: h2 takes it to write to this stream.
         let polled = poll(cx);
         let state = &mut *self.state.lock();
         state.phase = Phase::Outside;
@@ -99,7 +99,7 @@ impl<I: Io> State<I> {
     fn fail(&mut self, error: Error, cx: &Context<'_>) {
         self.failed = Some(error);
         self.out = Vec::new();
-        // Nothing else may wake the reader of a stream that is broken.
+        // Nothing else is guaranteed to wake the reader of a broken stream.
         cx.waker().wake_by_ref();
     }
 
@@ -107,7 +107,7 @@ impl<I: Io> State<I> {
         if self.failed.is_some() {
             return Poll::Ready(Ok(()));
         }
-        // Each round writes at least a byte: `wrote` fails on none.
+        // Terminates because `wrote` fails on a zero-length write.
         while !self.out.is_empty() {
             let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))?;
             self.wrote(written)?;
@@ -146,14 +146,14 @@ impl<I: Io> State<I> {
         Poll::Ready(Ok(len))
     }
 
-    /// Writes `data`, which has `more` bytes, at once: behind what is in `out`.
+    /// Writes the contents of `out` and then `data`, whose total length is `len`, without buffering.
     fn poll_through(
         &mut self,
         cx: &mut Context<'_>,
         data: &[IoSlice<'_>],
         len: usize,
     ) -> Poll<Result<usize>> {
-        // Each round writes at least a byte of `out`, or is the last.
+        // Each iteration either writes at least one byte of `out` or returns.
         loop {
             let before = self.out.len();
             let mut slices = [IoSlice::new(&[]); SLICES];
@@ -173,7 +173,7 @@ impl<I: Io> State<I> {
                 }
             };
             self.wrote(written)?;
-            // Only what went out beyond `out` is of `data`; the caller offers the rest again.
+            // Only bytes beyond `out` belong to `data`. The caller retries the rest.
             if written > before {
                 return Poll::Ready(Ok(written - before));
             }
@@ -189,7 +189,7 @@ impl<I: Io> State<I> {
         if read.is_pending() && self.phase == Phase::Reading {
             self.phase = Phase::Writing;
         }
-        // What has arrived may not be known to the runtime yet: `Pending` is no end.
+        // `Pending` is not EOF: the runtime may not have seen data that has already arrived.
         let read = ready!(read);
         if read.is_ok() && out.filled().len() > before {
             return Poll::Ready(read);
@@ -217,14 +217,14 @@ impl<I: Io> AsyncWrite for BufferedIo<I> {
         self.state.lock().poll_write(cx, data)
     }
 
-    /// True whatever the stream below does: h2 hands over a frame's header and payload together then.
+    /// Always true, so that h2 passes a frame's header and payload in one call.
     fn is_write_vectored(&self) -> bool {
         true
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let state = &mut *self.state.lock();
-        // h2 flushes within its turn. Nothing would be joined then; the end of the turn flushes.
+        // Flushing within a turn would defeat batching. The end of the turn flushes.
         if state.phase == Phase::Outside { state.poll_out(cx) } else { Poll::Ready(Ok(())) }
     }
 
@@ -242,7 +242,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes `room` bytes, then nothing; keeps what each write brought.
+    /// Accepts `space` bytes and then blocks. Records each write.
     #[derive(Default)]
     struct MockIo {
         writes: Vec<Vec<u8>>,
@@ -318,7 +318,7 @@ mod tests {
             assert_eq!(writes(buffered), [0; 0]);
         });
         assert_eq!(writes(&buffered), [3 * 506]);
-        assert_eq!(buffered.state.lock().out.capacity(), 0, "an idle tunnel holds no room");
+        assert_eq!(buffered.state.lock().out.capacity(), 0, "an idle tunnel holds no buffer");
     }
 
     #[test]
@@ -326,7 +326,9 @@ mod tests {
         let mut buffered = buffered(usize::MAX);
         turn(&mut buffered, |buffered| {
             assert!(matches!(write(buffered, b"small", b""), Poll::Ready(Ok(5))));
-            assert!(matches!(write(buffered, b"head", &[1; MAX_BUFFERED]), Poll::Ready(Ok(n)) if n == MAX_BUFFERED + 4));
+            assert!(
+                matches!(write(buffered, b"head", &[1; MAX_BUFFERED]), Poll::Ready(Ok(n)) if n == MAX_BUFFERED + 4)
+            );
             assert_eq!(writes(buffered), [MAX_BUFFERED + 9]);
         });
         assert_eq!(writes(&buffered), [MAX_BUFFERED + 9], "nothing is left");
@@ -341,7 +343,7 @@ mod tests {
         turn(&mut buffered, |buffered| {
             let mut cx = Context::from_waker(Waker::noop());
             assert!(Pin::new(&mut *buffered).poll_read(&mut cx, &mut ReadBuf::new(&mut [0])).is_pending());
-            assert!(write(buffered, b"head", &[1; MAX_BUFFERED]).is_pending(), "there is no room for it");
+            assert!(write(buffered, b"head", &[1; MAX_BUFFERED]).is_pending(), "the stream is full");
             buffered.state.lock().io.space = 4;
             assert!(matches!(write(buffered, b"head", &[1; MAX_BUFFERED]), Poll::Ready(Ok(2))));
         });

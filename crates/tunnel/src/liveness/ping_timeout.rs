@@ -1,17 +1,18 @@
-//! When the other end of a tunnel is taken for dead: a PING has no answer, and nothing has moved for `ping_timeout`.
+//! PING timeout: the peer is dead once a PING is outstanding and no data has moved for `ping_timeout`.
 //!
-//! On a slow line the answer waits behind all that was sent before it, much longer than that. Bytes that come meanwhile, or
-//! that the full connection takes at last, show as well that somebody is there, for [`MAX_TIMEOUT_FACTOR`].
+//! On a slow link the acknowledgment queues behind earlier data and can take much longer. Received bytes, or a full
+//! socket becoming writable, also show that the peer is alive. They extend the deadline up to [`MAX_TIMEOUT_FACTOR`]
+//! times the timeout.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How many times `ping_timeout` the answer to a PING may take while bytes move. By default that is a minute, in which 4 MiB
-/// pass at 70 KiB/s; Linux holds no more for one connection.
+/// Multiple of `ping_timeout` that an acknowledgment may take while data moves. By default that is one minute, enough
+/// for 4 MiB at 70 KiB/s; Linux buffers no more than that per connection.
 const MAX_TIMEOUT_FACTOR: u32 = 12;
 
-/// Since when nothing has moved.
+/// Tracks the last activity on a tunnel to compute the PING deadline.
 #[derive(Debug)]
 pub(crate) struct PingTimeout {
     since: Instant,
@@ -24,14 +25,14 @@ impl PingTimeout {
         PingTimeout { since: now, activity: 0, timeout }
     }
 
-    /// `signs`: a count that grows with each sign of life.
+    /// Records activity. `activity` is a counter that increases with every sign of life.
     pub(crate) fn observe(&mut self, activity: u64, now: Instant) {
         if activity != self.activity {
             (self.activity, self.since) = (activity, now);
         }
     }
 
-    /// When the other end is dead, if no answer comes to the PING of that time, nor anything else.
+    /// Returns the deadline for a PING sent at `pinged`, assuming no further activity.
     pub(crate) fn deadline(&self, pinged: Instant) -> Instant {
         let quiet = self.since.max(pinged) + self.timeout;
         quiet.min(pinged + self.timeout * MAX_TIMEOUT_FACTOR)
@@ -49,7 +50,7 @@ mod tests {
         let start = Instant::now();
         let mut timeout = PingTimeout::new(5 * SECOND, start);
         let pinged = start + SECOND;
-        assert_eq!(timeout.deadline(pinged), start + 6 * SECOND, "only what came after the PING counts");
+        assert_eq!(timeout.deadline(pinged), start + 6 * SECOND, "only activity after the PING counts");
         timeout.observe(1, start + 3 * SECOND);
         timeout.observe(1, start + 4 * SECOND);
         assert_eq!(timeout.deadline(pinged), start + 8 * SECOND);

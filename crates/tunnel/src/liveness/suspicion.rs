@@ -1,12 +1,12 @@
-//! Doubt about the other end of a tunnel, long before it is certain that it is gone.
+//! Early suspicion that a tunnel's peer has failed, well before the PING timeout.
 //!
 //! ```text
-//!  a request waits, nothing has come for ASK_AFTER ──► PING
-//!  nothing has come for DOUBT_AFTER since          ──► doubted: new requests go elsewhere, as do
-//!                                                      those that may be repeated
-//!  anything comes                                  ──► no doubt any more
+//!  a request is waiting, nothing received for PING_AFTER ──► PING
+//!  still nothing received after SUSPECT_AFTER            ──► suspect: new and retryable requests
+//!                                                            go elsewhere
+//!  anything received                                     ──► no longer suspect
 //! ```
-//! A tunnel on which nobody waits is left in peace: its own interval finds out soon enough.
+//! A tunnel with no waiting request is not probed here. The regular PING interval covers it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -17,30 +17,29 @@ use tokio::time::Instant;
 
 use super::rtt::RoundTrip;
 
-/// How long a request waits in silence before the other end is asked whether it lives. Services take that long, too:
-/// the answer costs two small frames.
+/// How long a request waits on a silent tunnel before a PING is sent. Healthy services can be this slow too, but the
+/// check costs only two small frames.
 pub const PING_AFTER: Duration = Duration::from_secs(1);
-/// How long the answer may take: more than any round trip on Earth, by satellite too.
+/// How long the acknowledgment may take. Longer than any round trip on Earth, including satellite links.
 const SUSPECT_AFTER: Duration = Duration::from_secs(1);
 
-/// How many requests wait on a tunnel, and whether its other end is doubted. The tunnel's openers and its upkeep
-/// share it.
+/// A tunnel's count of waiting requests and its suspect flag. Shared by its openers and its maintenance.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     waiting: AtomicUsize,
-    /// Requests so far: a change tells that a new one waits.
+    /// Total requests so far. A change means that a new one is waiting.
     requests: AtomicU64,
-    /// The connection below takes no more for now: what it has is still on its way.
+    /// Whether the underlying connection is blocking writes.
     is_full: AtomicBool,
-    /// How often it had room again after that.
+    /// How often the connection became writable again after being full.
     drained: AtomicU64,
     suspected: AtomicBool,
-    /// Wakes those who wait for doubt.
+    /// Notified when the peer becomes suspect.
     on_suspect: Notify,
     round_trip: RoundTrip,
 }
 
-/// A request that waits for the head of its answer, until it is dropped.
+/// Guard that counts a request as waiting for its response head until dropped.
 pub struct Waiting {
     liveness: Arc<Liveness>,
 }
@@ -64,7 +63,7 @@ impl Liveness {
         Waiting { liveness: self.clone() }
     }
 
-    /// Says whether the connection took no byte when it was last given some.
+    /// Records whether the last write returned `Pending`.
     pub(crate) fn set_full(&self, full: bool) {
         if self.is_full.load(Relaxed) != full {
             self.is_full.store(full, Relaxed);
@@ -72,8 +71,8 @@ impl Liveness {
         }
     }
 
-    /// How often a full connection has taken bytes again. Only the other end makes room, while bytes that fit tell
-    /// nothing: this machine's own buffers take them.
+    /// How often the connection became writable after being full. Only that shows that the peer is alive: other
+    /// successful writes may just fill the local socket buffer.
     pub(crate) fn drained(&self) -> u64 {
         self.drained.load(Relaxed)
     }
@@ -86,10 +85,10 @@ impl Liveness {
         &self.round_trip
     }
 
-    /// Ready when the other end is doubted.
+    /// Waits until the peer is suspect.
     pub(crate) async fn suspected(&self) {
         let mut suspected = std::pin::pin!(self.on_suspect.notified());
-        // Registered before looking: doubt that comes in between would go unnoticed.
+        // Register before checking, so that a notification in between is not missed.
         suspected.as_mut().enable();
         if !self.is_suspect() {
             suspected.await;
@@ -97,7 +96,7 @@ impl Liveness {
     }
 
     fn set(&self, suspected: bool) {
-        // This runs at each turn of the tunnel: only a change wakes those who wait for doubt.
+        // This runs on every poll of the tunnel, so notify only on a change.
         if self.suspected.swap(suspected, Relaxed) != suspected && suspected {
             self.on_suspect.notify_waiters();
         }
@@ -110,44 +109,52 @@ impl Drop for Waiting {
     }
 }
 
-/// The facts at one moment.
+/// The inputs to one [`Suspicion::step`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Observation {
     /// Bytes received since the tunnel's start.
     pub(crate) received: u64,
-    /// When the PING that has no answer yet went out.
+    /// When the outstanding PING, if any, was sent.
     pub(crate) pinged: Option<Instant>,
     pub(crate) now: Instant,
 }
 
-/// What the upkeep of a tunnel has to do after a look at it.
+/// The next action for the tunnel's maintenance.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Nothing before that moment. With `None`, nothing until bytes or a request come.
+    /// Nothing to do until this time or, with `None`, until data or a request arrives.
     Wait(Option<Instant>),
-    /// Criteria the other end whether it lives.
+    /// Send a PING.
     Ping,
 }
 
-/// Decides when the other end of one tunnel is asked, and when it is doubted.
+/// Decides when to ping a tunnel's peer and when to mark it suspect.
 #[derive(Debug)]
 pub(crate) struct Suspicion {
     liveness: Arc<Liveness>,
     received: u64,
     last_received: Instant,
-    /// Since when at least one request has been waiting, without a pause.
+    /// Start of the current period in which at least one request has been waiting.
     waiting: Option<Instant>,
     requests: u64,
-    /// How long silence may last. It doubles as long as the same requests wait and the other end answers: a service
-    /// that holds requests for minutes is not asked about each second.
+    /// Silence allowed before the next PING. It doubles while the same requests wait and the peer responds, so a
+    /// service that holds requests for minutes does not cause a PING every second.
     ping_after: Duration,
     max_ping_after: Duration,
 }
 
 impl Suspicion {
-    /// `longest`: how often the other end is asked anyway.
+    /// `max_ping_after` is the regular PING interval.
     pub(crate) fn new(liveness: Arc<Liveness>, max_ping_after: Duration, now: Instant) -> Suspicion {
-        Suspicion { liveness, received: 0, last_received: now, waiting: None, requests: 0, ping_after: PING_AFTER, max_ping_after }
+        Suspicion {
+            liveness,
+            received: 0,
+            last_received: now,
+            waiting: None,
+            requests: 0,
+            ping_after: PING_AFTER,
+            max_ping_after,
+        }
     }
 
     pub(crate) fn step(&mut self, observed: Observation) -> Step {
@@ -164,7 +171,7 @@ impl Suspicion {
         if requests != self.requests {
             (self.requests, self.ping_after) = (requests, PING_AFTER);
         }
-        // Silence counts only from where a request began to wait: before, the other end had nothing to say.
+        // Count silence only since a request started waiting. Before that, the peer had no reason to send.
         let silent_since = self.last_received.max(*self.waiting.get_or_insert(now));
         match pinged {
             None if now >= silent_since + self.ping_after => {
@@ -172,7 +179,7 @@ impl Suspicion {
                 Step::Ping
             }
             None => Step::Wait(Some(silent_since + self.ping_after)),
-            // The PING may be older than the wait: the upkeep sends its own.
+            // A regular PING may predate the wait.
             Some(at) if now >= at.max(silent_since) + SUSPECT_AFTER => {
                 self.liveness.set(true);
                 Step::Wait(None)
@@ -181,7 +188,7 @@ impl Suspicion {
         }
     }
 
-    /// Has the other end spoken while it was doubted? Then [`Suspicion::step`] has something to say.
+    /// Whether a suspect peer has sent data, in which case [`Suspicion::step`] must run to clear the flag.
     pub(crate) fn is_due(&self, received: u64) -> bool {
         received != self.received && self.liveness.is_suspect()
     }
@@ -193,7 +200,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// A tunnel whose other end does as the test says, second by second.
+    /// A simulated tunnel whose peer the test controls.
     struct Fixture {
         suspicion: Suspicion,
         liveness: Arc<Liveness>,
@@ -210,7 +217,7 @@ mod tests {
             Fixture { suspicion, liveness, start, observed, pings: Vec::new() }
         }
 
-        /// Lets time pass, as the timer and the requests would have it polled.
+        /// Advances time to `millis`, stepping every 100 ms.
         fn until(&mut self, millis: u64, responds: bool) {
             let end = self.start + Duration::from_millis(millis);
             while self.observed.now < end {
@@ -230,7 +237,7 @@ mod tests {
     fn a_silent_tunnel_is_suspect_after_a_request_waits_two_seconds() {
         let mut fixture = Fixture::new();
         fixture.until(5000, true);
-        assert_eq!((fixture.pings.len(), fixture.liveness.is_suspect()), (0, false), "nobody waits");
+        assert_eq!((fixture.pings.len(), fixture.liveness.is_suspect()), (0, false), "no request is waiting");
         let waiting = fixture.liveness.wait();
         fixture.until(6900, false);
         assert_eq!((&fixture.pings[..], fixture.liveness.is_suspect()), (&[6000][..], false));
@@ -238,7 +245,7 @@ mod tests {
         assert!(fixture.liveness.is_suspect());
         drop(waiting);
         fixture.until(9000, false);
-        assert!(fixture.liveness.is_suspect(), "it is until something comes");
+        assert!(fixture.liveness.is_suspect(), "suspect until data arrives");
         fixture.observed.received += 1;
         assert!(fixture.suspicion.is_due(fixture.observed.received));
         fixture.until(9200, false);
@@ -256,7 +263,7 @@ mod tests {
         let before = fixture.pings.len();
         let _second = fixture.liveness.wait();
         fixture.until(41_500, true);
-        assert_eq!(fixture.pings.len(), before + 1, "a new request is not kept waiting for as long");
+        assert_eq!(fixture.pings.len(), before + 1, "a new request resets the backoff");
     }
 
     #[test]
@@ -266,7 +273,7 @@ mod tests {
         fixture.until(5000, false);
         let _waiting = fixture.liveness.wait();
         fixture.until(6000, false);
-        assert!(!fixture.liveness.is_suspect(), "whoever waits has waited for less than a second");
+        assert!(!fixture.liveness.is_suspect(), "the request has waited for less than a second");
         fixture.until(6200, false);
         assert!(fixture.liveness.is_suspect() && fixture.pings.is_empty());
     }

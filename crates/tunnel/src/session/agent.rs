@@ -1,4 +1,4 @@
-//! The agent's end of a tunnel: the h2 server, on the connection it dialled.
+//! The agent's end of a tunnel: an h2 server on the connection that the agent dialed.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::liveness::suspicion::Liveness;
 use crate::stream::receive::Receiver;
 use crate::{SessionError, Settings, Windows};
 
-/// One tunnel, as its h2 server. [`AgentSession::accept`] must be polled until it ends.
+/// The server end of one tunnel. [`AgentSession::accept`] must be polled until it ends.
 pub struct AgentSession<I: Io> {
     connection: Box<Connection<BufferedIo<MeteredIo<I>>, Bytes>>,
     io: BufferedIo<MeteredIo<I>>,
@@ -35,9 +35,9 @@ pub struct AgentSession<I: Io> {
 
 /// A stream the node opened: a request, a WebSocket or (method CONNECT) a TCP connection.
 pub struct Incoming {
-    /// The request, its body still arriving.
+    /// The request. Its body may still be arriving.
     pub request: Request<Receiver>,
-    /// Sends the answer's head; what that returns sends its body.
+    /// Handle for sending the response.
     pub respond: SendResponse<Bytes>,
 }
 
@@ -52,25 +52,25 @@ impl<I: Io> AgentSession<I> {
             Ok((session, control))
         };
         let timed_out = |_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT);
-        // Boxed, like the node's.
+        // Boxed to keep the caller's future small.
         timeout(HANDSHAKE_TIMEOUT, Box::pin(whole)).await.map_err(timed_out)?
     }
 
     async fn start(io: I, settings: &Settings) -> Result<Self, SessionError> {
         let windows = Windows::new(settings);
-        // Nobody waits at this end: requests come from the other.
+        // No request ever waits at this end, since only the node sends them.
         let liveness = Liveness::new();
         let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), liveness: liveness.clone() });
         let mut connection = Box::new(settings.server().handshake::<_, Bytes>(io.clone()).await?);
-        let pings = connection.ping_pong().expect("nobody took them before");
+        let pings = connection.ping_pong().expect("ping_pong is called only once");
         let round_trip = liveness.round_trip().clone();
         let maintenance = Box::new(Maintenance::new(windows.clone(), liveness, pings, settings));
         let coalescer = Coalescer::new(Instant::now());
         Ok(AgentSession { connection, io, maintenance, coalescer, windows, round_trip })
     }
 
-    /// The next stream; `None` once the tunnel has ended well. Also moves the tunnel's bytes, so it
-    /// has to be polled all the time. Cancel safe.
+    /// Returns the next stream, or `None` after a clean shutdown. This also drives the connection, so it must be polled
+    /// continuously. Cancel safe.
     pub async fn accept(&mut self) -> Option<Result<Incoming, SessionError>> {
         Some(self.next().await?.map(|(request, respond)| {
             let request = request.map(|body| self.windows.receive(body));
@@ -84,17 +84,18 @@ impl<I: Io> AgentSession<I> {
             if let Poll::Ready(dead) = self.maintenance.poll(cx, now, &mut *self.connection) {
                 return Poll::Ready(Some(Err(dead)));
             }
-            // One read may bring hundreds of streams, and a node that floods keeps them coming. Without a pause
-            // the tasks that serve them would never run, to see that most were reset, and would pile up.
+            // One read can deliver hundreds of streams, and a flood never lets up. Without yielding, their tasks would
+            // never run to see that most were reset, and would accumulate.
             let turn = ready!(poll_proceed(cx));
             let Self { coalescer, io, connection, .. } = self;
             let accepted = coalescer.poll(cx, now, |cx| io.turn(cx, |cx| connection.poll_accept(cx)));
             if accepted.is_ready() {
                 turn.made_progress();
-                // Streams that came together are taken together: nobody has an answer to send in between.
+                // Accept a batch of streams without yielding: no response can be ready in between.
                 coalescer.skip_next_yield();
             }
-            // Upkeep ran before these bytes were read. What they made due would wait for its timer otherwise.
+            // Maintenance ran before this read. Poll again if the new data made work due, rather than wait for the
+            // timer.
             if accepted.is_pending() && self.maintenance.is_due(now) {
                 cx.waker().wake_by_ref();
             }
@@ -103,12 +104,12 @@ impl<I: Io> AgentSession<I> {
         .await
     }
 
-    /// How long the answer to the last PING took, as long as anybody looks.
+    /// Returns a handle to the tunnel's latest round-trip time.
     pub fn round_trip(&self) -> RoundTrip {
         self.round_trip.clone()
     }
 
-    /// Tells the node to open no more streams (GOAWAY); those open finish, then `accept` ends.
+    /// Sends GOAWAY so that the node opens no more streams. Open streams finish, then `accept` returns `None`.
     pub fn graceful_shutdown(&mut self) {
         self.connection.graceful_shutdown();
     }

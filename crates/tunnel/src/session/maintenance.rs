@@ -1,5 +1,5 @@
-//! What a session does beside moving bytes: is the other end still there, how large may windows be,
-//! and does any stream hold more than its share? One timer and one PING at a time for all of it.
+//! Periodic work of a session: liveness checks, window sizing and the memory budget. All of it shares one timer and one
+//! outstanding PING.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -20,12 +20,12 @@ use crate::liveness::ping_timeout::PingTimeout;
 use crate::liveness::suspicion::{Liveness, Observation, Step, Suspicion};
 use crate::{SessionError, Settings};
 
-/// How often streams are looked at while some hold bytes.
+/// Interval between scans while any stream has unread data.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
-/// The same while windows are small because of them, so that they grow again soon.
+/// Interval between scans while unread data is limiting the windows, so that they recover quickly.
 const SCAN_INTERVAL_UNDER_PRESSURE: Duration = Duration::from_secs(1);
 
-/// An h2 connection of either role, as far as windows go.
+/// Window control of an h2 client or server connection.
 pub(crate) trait Connection {
     /// Changes the window of all streams. Returns `false` while the other end has not acknowledged the last change.
     fn resize(&mut self, window: u32) -> bool;
@@ -43,7 +43,7 @@ impl<I: Io> Connection for h2::server::Connection<BufferedIo<MeteredIo<I>>, Byte
     }
 }
 
-/// The upkeep of one session. Poll it with the connection, before it.
+/// Maintenance state of one session. Poll it before every poll of the connection.
 pub(crate) struct Maintenance {
     windows: Arc<Windows>,
     pings: PingPong,
@@ -54,25 +54,25 @@ pub(crate) struct Maintenance {
     liveness: Arc<Liveness>,
     ping_timeout: PingTimeout,
     suspicion: Suspicion,
-    /// When doubt has something to say next.
+    /// When `suspicion` needs its next step.
     next_suspicion_step: Option<Instant>,
     next_ping: Instant,
     next_scan: Option<Instant>,
-    /// A look is due when this much may be held.
+    /// A scan is due when [`Windows::surplus`] reaches this value.
     scan_at: u64,
-    /// Streams that were open at the last look. It is due again when there are more than twice as many: they share one budget.
+    /// Open streams at the last scan. A scan is due when their number more than doubles, since they share one budget.
     open_at_scan: u32,
-    /// Small frames are gathered when this much was received, and not before this time.
+    /// Small frames are merged once both this received byte count and this time are reached.
     gather_at: (u64, Instant),
     bdp: BdpEstimator,
-    /// The largest window that what is held leaves room for.
+    /// The largest window that the remaining budget allows.
     allowed: u32,
-    /// The window the other end was told, or is being told.
+    /// The window last advertised to the peer.
     window: u32,
     timer: Pin<Box<Sleep>>,
 }
 
-/// A PING without its answer.
+/// A PING that has not been acknowledged.
 struct PendingPing {
     at: Instant,
     received: u64,
@@ -112,7 +112,7 @@ impl Maintenance {
         }
     }
 
-    /// Does what is due. Ready when the other end is gone.
+    /// Runs any work that is due. Ready when the tunnel has failed.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -144,8 +144,11 @@ impl Maintenance {
         let crowded = self.windows.open() > self.open_at_scan.saturating_mul(2);
         let mut scan =
             grown || crowded || self.next_scan.is_some_and(|scan| now >= scan) || self.may_hold_more();
-        let observed =
-            Observation { received: self.windows.received(), pinged: self.sent.as_ref().map(|sent| sent.at), now };
+        let observed = Observation {
+            received: self.windows.received(),
+            pinged: self.sent.as_ref().map(|sent| sent.at),
+            now,
+        };
         let wants_ping = match self.suspicion.step(observed) {
             Step::Ping => true,
             Step::Wait(until) => {
@@ -153,7 +156,7 @@ impl Maintenance {
                 false
             }
         };
-        // No timer has to see to it: only what is received while the connection is polled can add to it.
+        // Needs no timer: frames accumulate only while the connection is being polled.
         if observed.received >= self.gather_at.0 && now >= self.gather_at.1 {
             self.windows.gather();
             self.gather_at = (observed.received + GATHER_AFTER, now + GATHER_EVERY);
@@ -165,11 +168,11 @@ impl Maintenance {
             }
             self.sent = Some(PendingPing { at: now, received: self.windows.received() });
             self.next_ping = now + self.ping_interval;
-            // A little may be held for long: without a look at each PING, a reader that stalled on it stays unseen.
+            // Scan on every regular PING, or a reader stalled on a small amount of data would go unnoticed.
             scan |= ping_due;
-            // Registers for the answer: nothing else would wake this task when it comes.
+            // Register the waker: nothing else wakes this task when the acknowledgment arrives.
             let _ = self.pings.poll_pong(cx);
-            // Asked again, since only now it knows when the answer will be late.
+            // Step again to get the deadline for this PING.
             if let Step::Wait(until) = self.suspicion.step(Observation { pinged: Some(now), ..observed }) {
                 self.next_suspicion_step = until;
             }
@@ -186,7 +189,7 @@ impl Maintenance {
         Poll::Pending
     }
 
-    /// After the connection was polled: has what it brought made something due?
+    /// Whether the data just read has made any work due. Call it after polling the connection.
     pub(crate) fn is_due(&mut self, now: Instant) -> bool {
         self.observe(now);
         let received = self.windows.received();
@@ -199,7 +202,7 @@ impl Maintenance {
         self.ping_timeout.observe(self.windows.received() + self.liveness.drained(), now);
     }
 
-    /// An eighth of the budget more than at the last look?
+    /// Whether unread data may have grown by an eighth of the budget since the last scan.
     fn may_hold_more(&self) -> bool {
         self.windows.surplus() >= self.scan_at
     }
@@ -225,7 +228,7 @@ impl Maintenance {
             self.timer.as_mut().reset(next);
         }
         if self.timer.as_mut().poll(cx).is_ready() {
-            // It passed while this ran, and a timer that is ready wakes nobody again.
+            // The deadline has already passed, and an elapsed timer does not wake the task.
             cx.waker().wake_by_ref();
         }
     }

@@ -1,6 +1,6 @@
-//! The node's end of a tunnel: the h2 client, on a connection the agent dialled.
+//! The node's end of a tunnel: an h2 client on the connection that the agent dialed.
 //!
-//! A peer link uses it too: to a node, another node is one more agent.
+//! Peer links use it too, with the other node in the agent's role.
 
 use std::future::{Future as _, poll_fn};
 use std::pin::Pin;
@@ -33,9 +33,9 @@ pub struct Opener {
     liveness: Arc<Liveness>,
 }
 
-/// Moves the bytes of a tunnel. Nothing happens on it unless this runs.
+/// Drives a tunnel's I/O. The tunnel makes progress only while this runs.
 pub struct Driver<I: Io> {
-    /// Boxed, as is the upkeep: futures that a driver passes through keep its room in each.
+    /// Boxed, like `maintenance`, because every future that a driver passes through reserves space for it.
     connection: Box<Connection<BufferedIo<MeteredIo<I>>, Bytes>>,
     io: BufferedIo<MeteredIo<I>>,
     maintenance: Box<Maintenance>,
@@ -53,15 +53,15 @@ pub async fn handshake<I: Io>(
         let (sender, connection) = settings.client().handshake::<_, Bytes>(io.clone()).await?;
         let mut connection = Box::new(connection);
         let control = tokio::select! {
-            // The connection moves bytes only while it is polled: alone, the control stream would wait for ever.
+            // The control stream cannot open unless the connection is polled too.
             control = open_control(sender.clone()) => control?,
             ended = &mut connection => return Err(ended.map_or_else(Into::into, |()| SessionError::Closed)),
         };
-        let pings = connection.ping_pong().expect("nobody took them before");
+        let pings = connection.ping_pong().expect("ping_pong is called only once");
         let maintenance = Box::new(Maintenance::new(windows.clone(), liveness.clone(), pings, settings));
         Ok((Opener { sender, windows, liveness }, Driver { connection, io, maintenance }, control))
     };
-    // Boxed: its kilobytes would stay in the caller's future for as long as the tunnel lives.
+    // Boxed, or its kilobytes would stay in the caller's future for the tunnel's lifetime.
     let whole = timeout(HANDSHAKE_TIMEOUT, Box::pin(whole));
     whole.await.map_err(|_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT))?
 }
@@ -69,8 +69,8 @@ pub async fn handshake<I: Io>(
 async fn open_control(sender: SendRequest<Bytes>) -> Result<ControlStream, SessionError> {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
-    // Without an authority (RFC 9113, section 8.3.1). h2 would make a header table for it: 600 bytes for each tunnel that
-    // never gets a request.
+    // No authority (RFC 9113, section 8.3.1). h2 would allocate a header table for it, costing 600 bytes on every
+    // tunnel that never gets a request.
     *request.uri_mut() = Uri::from_static(CONTROL_PATH);
     let (response, send) = sender.ready().await?.clone().send_request(request, false)?;
     let response = response.await?;
@@ -81,30 +81,31 @@ async fn open_control(sender: SendRequest<Bytes>) -> Result<ControlStream, Sessi
 }
 
 impl Opener {
-    /// A handle that opens one stream. Fails if the tunnel has ended: nothing was sent. It does not wait for a stream to be
-    /// free, since h2 tells a new handle nothing of those it keeps waiting: whoever opens streams counts them, and stops at
-    /// [`MAX_REQUESTS`](crate::limits::MAX_REQUESTS).
+    /// Returns a handle that opens one stream. Fails, with nothing sent, if the tunnel has ended.
+    ///
+    /// It does not wait for a free stream slot, because a new h2 handle does not see the queued streams. Callers must
+    /// count their streams and stop at [`MAX_REQUESTS`](crate::limits::MAX_REQUESTS).
     pub async fn ready(&self) -> Result<SendRequest<Bytes>, h2::Error> {
         self.sender.clone().ready().await
     }
 
-    /// Says that a request waits for the head of its answer, from before it is sent until the guard drops: silence
-    /// counts while somebody waits.
+    /// Marks a request as waiting for its response head until the guard drops. Call it before sending. Silence raises
+    /// suspicion only while a request waits.
     pub fn wait(&self) -> Waiting {
         self.liveness.wait()
     }
 
-    /// Has the other end been silent for too long while somebody waited? See [`crate::liveness::suspicion`].
+    /// Whether the peer has been silent for too long while a request waited. See [`crate::liveness::suspicion`].
     pub fn is_suspect(&self) -> bool {
         self.liveness.is_suspect()
     }
 
-    /// Waits until the other end is doubted.
+    /// Waits until the peer is suspect.
     pub async fn suspected(&self) {
         self.liveness.suspected().await;
     }
 
-    /// How long the answer to the last PING took. Returns `None` before the first one.
+    /// The round-trip time of the last PING, or `None` before the first one is acknowledged.
     pub fn round_trip(&self) -> Option<Duration> {
         self.liveness.round_trip().last()
     }
@@ -114,14 +115,14 @@ impl Opener {
         Sender::new(stream, self.windows.frame_size().clone())
     }
 
-    /// Where responses on this tunnel are received: [`Windows::receive`] takes the body of one.
+    /// The tunnel's receive accounting. Pass each response body to [`Windows::receive`].
     pub fn windows(&self) -> &Arc<Windows> {
         &self.windows
     }
 }
 
 impl<I: Io> Driver<I> {
-    /// Runs the tunnel until it ends, and says why. Dropping it cuts the tunnel.
+    /// Runs the tunnel until it ends and returns the reason. Dropping the future closes the tunnel.
     pub async fn run(mut self) -> SessionError {
         let mut coalescer = Coalescer::new(Instant::now());
         poll_fn(|cx| {
@@ -131,7 +132,8 @@ impl<I: Io> Driver<I> {
             }
             let turn = |cx: &mut Context<'_>| self.io.turn(cx, |cx| Pin::new(&mut self.connection).poll(cx));
             let polled = coalescer.poll(cx, now, turn);
-            // Upkeep ran before these bytes were read. What they made due would wait for its timer otherwise.
+            // Maintenance ran before this read. Poll again if the new data made work due, rather than wait for the
+            // timer.
             if polled.is_pending() && self.maintenance.is_due(now) {
                 cx.waker().wake_by_ref();
             }

@@ -1,4 +1,4 @@
-//! What arrives on a stream as an HTTP body, with back-pressure kept from end to end.
+//! The receiving half of a stream as an HTTP body, with end-to-end backpressure.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use http_body::{Body, Frame, SizeHint};
 use super::progress::Progress;
 use super::receive::{ReceiveError, Receiver, StallWatch};
 
-/// What arrives on a stream, as a body.
+/// An HTTP body that reads from a [`Receiver`].
 pub struct RecvBody {
     stream: Receiver,
     data_done: bool,
@@ -24,12 +24,12 @@ impl RecvBody {
         RecvBody { stream, data_done: false, length, progress: Arc::default() }
     }
 
-    /// Counts each chunk that is handed on.
+    /// Returns the progress tracker, which counts every chunk that is read.
     pub fn progress(&self) -> Arc<Progress> {
         self.progress.clone()
     }
 
-    /// Tells when the tunnel cuts the stream off, also while nobody reads the body. See [`Receiver::stalled`].
+    /// Returns a watch that fires on eviction, even while the body is not being read. See [`Receiver::stalled`].
     pub fn stalled(&self) -> StallWatch {
         self.stream.stalled()
     }

@@ -14,10 +14,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::receive::{ReceiveError, Receiver};
 use super::send::{SendError, Sender};
 
-/// An h2 stream read and written as bytes. Half-close is kept: shutting down the write side sends
-/// END_STREAM, and reading goes on. Dropping it unfinished resets the stream.
+/// An h2 stream read and written as bytes. It supports half-close: shutting down the write side sends END_STREAM, and
+/// reading continues. Dropping it before that resets the stream.
 pub struct TunnelStream {
-    /// Shared with those who wait for its end: see [`TunnelStream::reset`].
+    /// Shared with the futures returned by [`TunnelStream::reset`].
     send: Arc<Mutex<Sender>>,
     recv: Receiver,
     unread: Bytes,
@@ -25,15 +25,15 @@ pub struct TunnelStream {
 }
 
 impl TunnelStream {
-    /// Both halves of one stream. `unread`: what was read of it already and is to be read again.
+    /// Joins the halves of a stream. `unread` holds bytes already taken from `recv`, which are replayed first.
     pub fn new(send: SendStream<Bytes>, recv: Receiver, unread: Bytes) -> Self {
         recv.extend_timeout();
         let send = Arc::new(Mutex::new(Sender::new(send, recv.frame_size().clone())));
         TunnelStream { send, recv, unread, finished: false }
     }
 
-    /// Waits until the other end resets the stream, or the tunnel breaks. Reads tell of that until the other end has
-    /// finished its side, writes only when there is something to write. To be awaited in the task that writes.
+    /// Waits until the peer resets the stream or the tunnel fails. Reads report that only until the peer has closed its
+    /// side, and writes only when there is data to send. Await it in the writing task.
     pub fn reset(&self) -> impl Future<Output = ()> + use<> {
         let send = self.send.clone();
         poll_fn(move |cx| send.lock().poll_reset(cx))
@@ -84,13 +84,13 @@ impl AsyncWrite for TunnelStream {
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The tunnel's driver writes what is queued at its next turn: there is nothing to wait for here.
+        // The tunnel's driver writes queued data on its next poll, so there is nothing to wait for.
         Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.finished {
-            // Also if the next line fails: the stream has ended then, and has nothing to reset.
+            // Set even if `finish` fails: the stream has then ended and needs no reset.
             self.finished = true;
             self.send.lock().finish()?;
         }
@@ -112,7 +112,7 @@ fn to_io(error: h2::Error) -> io::Error {
         return error.into_io().unwrap_or_else(|| io::ErrorKind::BrokenPipe.into());
     }
     match error.reason() {
-        // This is how a peer hangs up: no failure of the tunnel.
+        // The peer closed the stream; the tunnel itself is healthy.
         Some(Reason::CANCEL | Reason::NO_ERROR | Reason::STREAM_CLOSED) => {
             io::Error::new(io::ErrorKind::ConnectionReset, error)
         }

@@ -1,5 +1,4 @@
-//! What an agent's own answer (`x-piko-error`) says about the service behind it. What follows from each
-//! failure is decided here, once.
+//! Classification of agent-generated errors (`x-piko-error`), and the stream reset codes used between nodes.
 
 use h2::Reason;
 use http::HeaderMap;
@@ -7,45 +6,44 @@ use http::HeaderMap;
 use piko_wire::failure::Failure;
 use piko_wire::headers::ERROR;
 
-/// An error code in no registry: a node that does not know it takes it for a reset like any other (RFC 9113, section 7).
+/// An unregistered error code. A node that does not know it treats it as an ordinary reset (RFC 9113, section 7).
 const TIMEOUT: u32 = 0x7069_6b6f;
-/// The next ones.
 const OVERLOAD: u32 = TIMEOUT + 1;
 const TUNNEL_LOST: u32 = TIMEOUT + 2;
 
-/// How a node resets a stream to another node when its service is late. That node, where the agent is, then judges the
-/// service: it may have more patience itself, and could not tell this from a client that went away.
+/// Reset code sent to a peer node when the response timed out. The peer, which has the agent, records the timeout
+/// against the service. Its own timeout may be longer, and it could not otherwise tell this from a client disconnect.
 pub fn timeout_reason() -> Reason {
     Reason::from(TIMEOUT)
 }
 
-/// How a node refuses a stream of another node when the tunnels of its agents have as many requests as they may: it was
-/// not begun, and its client may be told why.
+/// Reset code sent to a peer node when the agents' tunnels are at their request limit. The request was not started, and
+/// the peer can report the overload to its client.
 pub fn overload_reason() -> Reason {
     Reason::from(OVERLOAD)
 }
 
-/// How a node resets a stream of another node when the tunnel to its agent broke before the answer began: the service may
-/// have acted on the request, as where the tunnel to a node's own agent breaks.
+/// Reset code sent to a peer node when the agent's tunnel failed before the response started. The service may have
+/// processed the request, as when a local tunnel fails.
 pub fn tunnel_lost_reason() -> Reason {
     Reason::from(TUNNEL_LOST)
 }
 
-/// How much is known of a service when its agent answers instead.
+/// What an agent-generated error implies about the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureClass {
-    /// No service got anything of the request: another upstream may take it, whatever its method.
+    /// The request never reached the service. It can be retried on another upstream, whatever its method.
     NotReached,
-    /// The service did not answer in time. It may have acted on the request.
+    /// The service timed out. It may have processed the request.
     Timeout,
-    /// The service broke off, or what it said is no answer. It may have acted on the request.
+    /// The service closed the connection or sent an invalid response. It may have processed the request.
     Broken,
-    /// The service is not to blame.
+    /// The failure was not caused by the service.
     Unrelated,
 }
 
 impl FailureClass {
-    /// By the failure that an agent answers.
+    /// Classifies a failure reported by an agent.
     pub fn of(failure: Failure) -> FailureClass {
         match failure {
             Failure::Refused
@@ -72,11 +70,11 @@ impl FailureClass {
         }
     }
 
-    /// By the headers of an answer that came through a tunnel or a peer link. `None` where the service itself has
-    /// answered: agents let none of its answers carry that header.
+    /// Classifies a response from a tunnel or peer link by its headers. Returns `None` if the service itself responded:
+    /// agents strip the error header from service responses.
     pub fn of_response(headers: &HeaderMap) -> Option<FailureClass> {
         let code = headers.get(ERROR)?;
-        // Codes of later versions blame nobody.
+        // Unknown codes from later versions do not count against the service.
         Some(Failure::of(code.as_bytes()).map_or(FailureClass::Unrelated, FailureClass::of))
     }
 }

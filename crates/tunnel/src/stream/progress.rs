@@ -1,4 +1,4 @@
-//! A deadline that moves as long as bytes do: an upload that goes on is not a late response.
+//! Idle timeout that restarts on progress, so that a long upload does not count as a slow response.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -8,11 +8,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::timeout::ResponseTimeout;
 
-/// When a byte of a message last moved. Its mover touches it; the task that waits for an answer reads it.
+/// The time a message last made progress. Updated by the task that transfers it, and read by the task that awaits the
+/// response.
 #[derive(Debug)]
 pub struct Progress {
     start: Instant,
-    /// Milliseconds from `start` to the last move.
+    /// Milliseconds from `start` to the last progress.
     moved: AtomicU64,
     bytes: AtomicU64,
 }
@@ -24,37 +25,38 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// Says that something moved just now, which begins the wait anew.
+    /// Records progress, which restarts the idle timeout.
     pub fn touch(&self) {
         self.moved.store(self.start.elapsed().as_millis() as u64, Relaxed);
     }
 
-    /// The same of so many bytes.
+    /// Records progress and adds `bytes` to the total.
     pub fn count(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Relaxed);
         self.touch();
     }
 
-    /// All bytes that were counted.
+    /// The total bytes counted.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
 
-    /// Waits for `work` until nothing has moved for `limit`, and returns `None` then. Without a limit it only waits.
+    /// Awaits `work`. Returns `None` if there is no progress for `limit`; without a limit, waits indefinitely.
     pub async fn within<T>(&self, limit: Option<Duration>, work: impl Future<Output = T>) -> Option<T> {
         let Some(limit) = limit else { return Some(work.await) };
         let mut work = std::pin::pin!(work);
         loop {
             match timeout_at(self.deadline(limit), &mut work).await {
                 Ok(done) => return Some(done),
-                // Something moved since the timer was set: it is set again. So moving costs a store, and no timer.
+                // There was progress since the timer was set, so rearm it. This way progress costs only an atomic
+                // store.
                 Err(_) if self.deadline(limit) > Instant::now() => {}
                 Err(_) => return None,
             }
         }
     }
 
-    /// Waits for `work` as long as `patience` lets it, and returns `None` when that is over.
+    /// Awaits `work`. Returns `None` if `timeout` expires first.
     pub async fn with<T>(&self, timeout: ResponseTimeout, work: impl Future<Output = T>) -> Option<T> {
         match timeout {
             ResponseTimeout::Unlimited => Some(work.await),
@@ -63,7 +65,7 @@ impl Progress {
         }
     }
 
-    /// The first moment at which one of these waits could be over, and no later than so long after the start.
+    /// Returns the earliest time at which either timeout could expire, capped at `latest` after the start.
     pub fn first_end(&self, limits: [ResponseTimeout; 2], latest: Duration) -> Instant {
         let ends = limits.into_iter().filter_map(|timeout| match timeout {
             ResponseTimeout::Unlimited => None,

@@ -1,7 +1,7 @@
-//! What arrives on a stream: the one type that gives window back, for every reader.
+//! The receiving half of a stream, which releases flow-control window on behalf of its reader.
 //!
-//! The window of a chunk is given back when the next one is asked for: by then the reader has done
-//! with it. So a reader need not think of windows: one that stops asking stops the sender.
+//! A chunk's window is released when the next chunk is requested, since the reader has consumed it by then. Readers
+//! need not manage windows: one that stops reading applies backpressure to the sender.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -15,14 +15,13 @@ use crate::flow::frame_size::FrameSize;
 use crate::flow::recv_buffer::RecvBuffer;
 use crate::flow::windows::{Slot, Windows};
 
-/// The receiving half of a stream. Made by [`Windows::receive`]; a node asks its
-/// [`Opener`](crate::session::node::Opener) for the tunnel's `Windows`, an agent gets requests with
-/// the receiver in them ([`Incoming`](crate::session::agent::Incoming)).
+/// The receiving half of a stream, created by [`Windows::receive`]. A node gets the tunnel's `Windows` from its
+/// [`Opener`](crate::session::node::Opener); an agent gets a receiver with each
+/// [`Incoming`](crate::session::agent::Incoming) request.
 ///
-/// While it is held, the tunnel knows what the stream holds unread. One whose reader takes nothing
-/// for too long, or that holds most when the tunnel's budget is used up, is cut off: what it holds is
-/// freed at once, the next read fails with [`ReceiveError::Stalled`], and [`StallWatch`] tells an owner
-/// that is busy with something else. Its owner then resets the stream with
+/// The tunnel tracks the stream's unread data. It evicts a stream that goes unread for too long, or that buffers the
+/// most when the tunnel is over budget. Eviction frees the data immediately, fails the next read with
+/// [`ReceiveError::Stalled`], and notifies any [`StallWatch`]. The owner then resets the stream with
 /// [`ReceiveError::reset_reason`].
 ///
 /// ```text
@@ -36,35 +35,35 @@ use crate::flow::windows::{Slot, Windows};
 pub struct Receiver {
     source: Source,
     windows: Arc<Windows>,
-    /// The chunk that came with the head already.
+    /// The chunk that arrived together with the head.
     first: Option<Bytes>,
-    /// Bytes handed on whose window was not given back.
+    /// Bytes returned to the reader whose window has not been released.
     unreleased: usize,
-    /// The end or a failure was handed on.
+    /// Whether EOF or an error has been returned.
     done: bool,
 }
 
 #[derive(Debug)]
 enum Source {
-    /// It had arrived whole when it was opened: it can grow no more, and nobody needs to know of it.
+    /// The stream had fully arrived when it was opened. It cannot grow, so it is not tracked.
     Complete(RecvStream),
-    /// It is known to its tunnel.
+    /// The stream is still arriving, and the tunnel tracks it.
     Streaming(StreamId, Arc<Slot>),
 }
 
-/// Why a stream ended before its message was whole.
+/// The reason a stream ended before its message was complete.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The tunnel cut the stream off.
-    #[error("stream stalled: its reader took nothing while bytes waited, and the tunnel needed the room")]
+    /// The tunnel evicted the stream.
+    #[error("stream stalled: evicted from the tunnel because its buffered data was not read")]
     Stalled,
-    /// The other end reset the stream, or the tunnel broke.
+    /// The peer reset the stream, or the tunnel failed.
     #[error(transparent)]
     Stream(#[from] h2::Error),
 }
 
 impl ReceiveError {
-    /// HTTP/2's reason, where it has one.
+    /// The HTTP/2 error code, if there is one.
     pub fn reason(&self) -> Option<Reason> {
         match self {
             ReceiveError::Stalled => Some(Reason::ENHANCE_YOUR_CALM),
@@ -72,7 +71,7 @@ impl ReceiveError {
         }
     }
 
-    /// The reason to tell the sender of what was being received.
+    /// The error code to reset the stream with.
     pub fn reset_reason(&self) -> Reason {
         match self {
             ReceiveError::Stalled => Reason::ENHANCE_YOUR_CALM,
@@ -80,24 +79,24 @@ impl ReceiveError {
         }
     }
 
-    /// Did the tunnel cut the stream off, as against the other end?
+    /// Whether the stream was evicted locally, rather than ended by the peer.
     pub fn is_stalled(&self) -> bool {
         matches!(self, ReceiveError::Stalled)
     }
 }
 
 impl Windows {
-    /// Takes a stream that arrives on this tunnel, and from now on knows what it holds.
+    /// Wraps a stream of this tunnel and starts tracking its unread data.
     pub fn receive(self: &Arc<Self>, mut stream: RecvStream) -> Receiver {
         let receiver =
             |source, first| Receiver { source, windows: self.clone(), first, unreleased: 0, done: false };
         if stream.is_end_stream() {
             return receiver(Source::Complete(stream), None);
         }
-        // Small answers are there whole with their head: then they cost no place among the others.
+        // Small responses arrive complete with their head and need no slot.
         let first = match stream.poll_data(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(Some(Ok(data))) => Some(data),
-            // An end or a failure comes again at the next poll.
+            // The next poll returns EOF or the error again.
             Poll::Ready(Some(Err(_)) | None) | Poll::Pending => None,
         };
         if stream.is_end_stream() {
@@ -110,7 +109,7 @@ impl Windows {
 }
 
 impl Receiver {
-    /// The next chunk; `None` at the end, before the trailers. Gives back the window of the one before.
+    /// Returns the next chunk, or `None` at the end of the data. Releases the previous chunk's window.
     pub async fn data(&mut self) -> Option<Result<Bytes, ReceiveError>> {
         poll_fn(|cx| self.poll_data(cx)).await
     }
@@ -123,7 +122,7 @@ impl Receiver {
             Source::Complete(stream) => {
                 if unreleased > 0 {
                     self.windows.count_consumed(unreleased);
-                    // It fails only for more than is held.
+                    // Fails only when releasing more than is held.
                     let _ = stream.flow_control().release_capacity(unreleased);
                 }
                 first.map_or_else(|| stream.poll_data(cx), |first| Poll::Ready(Some(Ok(first))))
@@ -136,7 +135,7 @@ impl Receiver {
                     }
                     first.map_or_else(|| stream.poll_data(cx), |first| Poll::Ready(Some(Ok(first))))
                 }
-                // Lent bytes need not be counted: whatever cut the stream off counted all that it held.
+                // Eviction has already counted all of the stream's bytes, including unreleased ones.
                 None => return Poll::Ready(Some(Err(ReceiveError::Stalled))),
             },
         }
@@ -170,7 +169,7 @@ impl Receiver {
         }
     }
 
-    /// Has everything been handed on, trailers included? A stream that broke off says no: the next read tells.
+    /// Whether everything has been read, including trailers. False for a truncated stream: the next read fails.
     pub fn is_end_stream(&self) -> bool {
         self.first.is_none()
             && match &self.source {
@@ -179,20 +178,20 @@ impl Receiver {
             }
     }
 
-    /// How large the frames are that go the other way on this stream.
+    /// The frame size for sending in the opposite direction on this stream.
     pub fn frame_size(&self) -> &FrameSize {
         self.windows.frame_size()
     }
 
-    /// From now on it is a byte stream (TCP, WebSocket): its reader may pause for
-    /// [`BYTE_STREAM_TIMEOUT_FACTOR`](crate::limits::BYTES_PATIENCE) times as long.
+    /// Marks this as a byte stream (TCP, WebSocket), which multiplies its stall timeout by
+    /// [`BYTE_STREAM_TIMEOUT_FACTOR`](crate::limits::BYTE_STREAM_TIMEOUT_FACTOR).
     pub fn extend_timeout(&self) {
         if let Source::Streaming(_, slot) = &self.source {
             slot.extend_timeout();
         }
     }
 
-    /// Tells when the tunnel cuts this stream off, to an owner that is busy writing what came before.
+    /// Returns a watch that fires on eviction, for an owner that is blocked writing an earlier chunk.
     pub fn stalled(&self) -> StallWatch {
         match &self.source {
             Source::Complete(_) => StallWatch(None),
@@ -207,22 +206,22 @@ impl Drop for Receiver {
             return self.windows.count_consumed(self.unreleased + self.first.as_ref().map_or(0, Bytes::len));
         };
         self.windows.unregister(*id);
-        // A `StallWatch` may outlive this: what the stream holds must not.
+        // A `StallWatch` may keep the slot alive, so free the stream's data now.
         let stream = slot.stream().take();
-        // Read to its end and given back, it holds nothing.
+        // A stream that was fully read and released holds nothing.
         if let Some(mut stream) = stream.filter(|_| !self.done || self.unreleased > 0) {
-            // Lent bytes are among them.
+            // This includes the unreleased bytes.
             self.windows.count_consumed(stream.used());
         }
     }
 }
 
-/// See [`Receiver::stalled`]. For one waiting task at a time.
+/// Eviction notification from [`Receiver::stalled`]. Supports one waiting task at a time.
 #[derive(Debug)]
 pub struct StallWatch(Option<Arc<Slot>>);
 
 impl StallWatch {
-    /// Waits until the tunnel cuts the stream off; for ever if it never does. Cancel safe.
+    /// Waits until the stream is evicted, which may never happen. Cancel safe.
     pub async fn wait(&self) {
         match &self.0 {
             Some(slot) => poll_fn(|cx| slot.poll_evicted(cx)).await,

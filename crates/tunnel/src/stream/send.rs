@@ -1,4 +1,4 @@
-//! The sending half of a stream: it waits for window, and cuts data into frames that suit the line.
+//! The sending half of a stream, which waits for window and splits data into frames sized for the link.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -15,60 +15,62 @@ use tokio::time::sleep;
 use crate::flow::frame_size::FrameSize;
 use crate::limits::FLUSH_DELAY;
 
-/// Sends what follows a head. A [`Receiver`](super::receive::Receiver) reads it at the other end.
+/// Sends a message's body and trailers. A [`Receiver`](super::receive::Receiver) reads them at the other end.
 pub struct Sender {
     stream: SendStream<Bytes>,
     size: FrameSize,
 }
 
-/// Why a body was not sent whole.
+/// The reason a body was not sent completely.
 #[derive(Debug, thiserror::Error)]
 pub enum SendBodyError<E> {
-    /// Its source broke off. The stream is reset with its last owner, so that the peer sees a broken body.
-    #[error("body broke off at its source")]
+    /// The source failed. The stream is reset when its last handle drops, so the peer sees a truncated body.
+    #[error("body truncated at its source")]
     Source(#[source] E),
-    /// The stream takes nothing more.
+    /// The stream accepts no more data.
     #[error(transparent)]
     Stream(#[from] SendError),
 }
 
-/// Why a stream takes nothing more.
+/// The reason a stream accepts no more data.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
     /// The tunnel or the peer ended it.
     #[error("stream ended by the peer: {0}")]
     Ended(#[from] h2::Error),
-    /// The peer wants no more of it.
+    /// The peer closed the stream.
     #[error("stream closed by the peer")]
     Closed,
 }
 
 impl Sender {
-    /// `size` is that of the tunnel which carries the stream.
+    /// Wraps `stream`. `size` is the frame size of the tunnel that carries it.
     pub fn new(stream: SendStream<Bytes>, size: FrameSize) -> Sender {
         Sender { stream, size }
     }
 
-    /// Sends a whole body, trailers included. A body that broke off never looks like one that ended: its stream is dropped
-    /// unfinished. h2 then sends what is queued of heads and a reset behind them, where a reset of ours would take its place
-    /// and the answer would never have begun, or not, by chance.
+    /// Sends a whole body, including trailers.
+    ///
+    /// If the source fails, the stream is dropped unfinished, so a truncated body never looks complete. h2 then sends
+    /// any queued head followed by a reset. An explicit reset would discard a queued head, and whether the peer saw the
+    /// response start would depend on timing.
     pub async fn body<B: Body<Data = Bytes>>(mut self, body: B) -> Result<(), SendBodyError<B::Error>> {
         let mut body = std::pin::pin!(body);
         loop {
             let frame = tokio::select! {
                 frame = body.frame() => frame,
-                // Without this, a source that is silent for an hour keeps an abandoned stream for an hour.
+                // Otherwise an idle source would keep an abandoned stream alive indefinitely.
                 _ = poll_fn(|cx| self.poll_reset(cx)) => return Err(SendError::Closed.into()),
             };
             let frame = match frame {
                 Some(Ok(frame)) => frame,
                 Some(Err(e)) => {
-                    // Of data, h2 sends nothing more once the stream is dropped.
+                    // h2 discards queued data once the stream is dropped.
                     sleep(FLUSH_DELAY).await;
                     return Err(SendBodyError::Source(e));
                 }
                 None => {
-                    // The source did not say with its last chunk that it was the last: the end is a frame of its own.
+                    // The source did not mark its last chunk, so END_STREAM needs its own frame.
                     return Ok(self.finish()?);
                 }
             };
@@ -89,7 +91,7 @@ impl Sender {
         }
     }
 
-    /// Sends one chunk, waiting for window as often as it takes. `end`: it is the last, and no trailers follow.
+    /// Sends one chunk, waiting for window as needed. Set `end` if it is the last chunk and no trailers follow.
     pub async fn data(&mut self, mut data: Bytes, end: bool) -> Result<(), SendError> {
         if data.is_empty() && end {
             return self.finish();
@@ -112,24 +114,25 @@ impl Sender {
         Ok(self.stream.send_data(Bytes::new(), true)?)
     }
 
-    /// Breaks off both directions. What is still queued is lost.
+    /// Resets both directions, discarding queued data.
     pub fn reset(&mut self, reason: Reason) {
         self.stream.send_reset(reason);
     }
 
-    /// Ready when the other end has reset the stream, or the tunnel has broken.
+    /// Ready when the peer has reset the stream or the tunnel has failed.
     pub(crate) fn poll_reset(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.stream.poll_reset(cx).map(drop)
     }
 
-    /// How many of the `wanted` bytes may be queued now: at least one. With `wanted` 0 it is never ready.
+    /// Polls for window and returns how many of the `wanted` bytes may be queued, at least one. Never ready if `wanted`
+    /// is 0.
     pub(crate) fn poll_window(
         &mut self,
         cx: &mut Context<'_>,
         wanted: usize,
     ) -> Poll<Result<usize, SendError>> {
         self.stream.reserve_capacity(wanted);
-        // h2 reports each grant once. After a grant that has shrunk to nothing, the next round waits.
+        // h2 reports each grant once. If a grant has shrunk to zero, the next iteration waits.
         loop {
             let granted = ready!(self.stream.poll_capacity(cx)).ok_or(SendError::Closed)??.min(wanted);
             if granted > 0 {
@@ -138,7 +141,7 @@ impl Sender {
         }
     }
 
-    /// Hands bytes to h2 that it has window for. Each piece becomes a frame, and other streams have their turn after it.
+    /// Queues data that already has window, split into frames so that other streams can interleave.
     pub(crate) fn queue(&mut self, mut data: Bytes, end: bool) -> Result<(), SendError> {
         while !data.is_empty() {
             let frame = data.split_to(self.size.next(&data));
@@ -148,7 +151,7 @@ impl Sender {
     }
 }
 
-/// Sends an answer that is there whole.
+/// Sends a fully buffered response.
 pub async fn send_response(
     mut respond: SendResponse<Bytes>,
     response: Response<Full<Bytes>>,

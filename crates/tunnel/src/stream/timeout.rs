@@ -1,4 +1,4 @@
-//! How long a node or an agent waits for the head of an answer: one rule for both.
+//! The timeout for a response head, chosen the same way by node and agent.
 
 use std::time::Duration;
 
@@ -6,22 +6,21 @@ use http::{HeaderMap, header};
 
 use piko_wire::{grpc, headers};
 
-/// Longest deadline of a gRPC call that is kept here. A longer one is the client's and the service's to keep: a
-/// timer of years is none.
+/// Longest gRPC deadline enforced here. Longer ones are effectively unlimited and are left to the client and service.
 const MAX_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
-/// How long an answer's head may take.
+/// How long to wait for a response head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResponseTimeout {
-    /// As long as the client waits: events, and calls of gRPC without a deadline, come when they come.
+    /// No timeout. For event streams and gRPC calls without a deadline.
     Unlimited,
-    /// So long after the last byte of the request that moved.
+    /// Measured from the last request byte transferred.
     Idle(Duration),
-    /// So long after the request's head, however its body moves: the call's own deadline.
+    /// Measured from the request head, regardless of body progress. This is a gRPC call's own deadline.
     Deadline(Duration),
 }
 
-/// The patience with a request. `usual` is the configured one; `None` there is no limit.
+/// Returns the response timeout for a request with these headers. A `configured` timeout of `None` means no limit.
 pub fn with(headers: &HeaderMap, configured: Option<Duration>) -> ResponseTimeout {
     if grpc::content_type(headers).is_some() {
         let deadline = grpc::deadline(headers).filter(|deadline| *deadline <= MAX_DEADLINE);
@@ -59,7 +58,7 @@ mod tests {
             ResponseTimeout::Deadline(Duration::from_secs(5))
         );
         assert_eq!(timeout(&[grpc, ("grpc-timeout", "99999999H")]), ResponseTimeout::Unlimited);
-        assert_eq!(timeout(&[("grpc-timeout", "5S")]), ResponseTimeout::Idle(configured), "not a call");
+        assert_eq!(timeout(&[("grpc-timeout", "5S")]), ResponseTimeout::Idle(configured), "not gRPC");
         assert_eq!(with(&HeaderMap::new(), None), ResponseTimeout::Unlimited);
     }
 }
