@@ -23,14 +23,14 @@ pub struct Claims {
 /// The endpoints that a token is good for: these, and all below those that are wildcards (`*.s3`).
 #[derive(Debug, Clone)]
 enum Endpoints {
-    These(HashSet<String>),
+    Named(HashSet<String>),
     /// It names none, and `allow_all_endpoints` is set for its key.
     All,
 }
 
 impl Default for Endpoints {
     fn default() -> Self {
-        Endpoints::These(HashSet::new())
+        Endpoints::Named(HashSet::new())
     }
 }
 
@@ -77,7 +77,7 @@ impl Payload {
         let endpoints = match (endpoints.is_empty(), allow_all) {
             (true, true) => Endpoints::All,
             (false, _) if unknown.is_empty() || allow_all => {
-                Endpoints::These(endpoints.into_iter().collect())
+                Endpoints::Named(endpoints.into_iter().collect())
             }
             // No endpoint is named; or there is something unknown, which may have been meant to restrict the token.
             _ => Endpoints::default(),
@@ -91,17 +91,17 @@ impl Claims {
     /// Is the token good for this endpoint of this tenant?
     pub fn permits(&self, key: &EndpointKey) -> bool {
         let named = match &self.endpoints {
-            Endpoints::These(names) => {
+            Endpoints::Named(names) => {
                 names.contains(key.endpoint.as_str())
                     || key.endpoint.wildcards().any(|wildcard| names.contains(&wildcard))
             }
             Endpoints::All => true,
         };
-        named && self.is_of(key.tenant.as_ref())
+        named && self.allows_tenant(key.tenant.as_ref())
     }
 
     /// May its requests be this tenant's?
-    pub(super) fn is_of(&self, tenant: Option<&TenantId>) -> bool {
+    pub(super) fn allows_tenant(&self, tenant: Option<&TenantId>) -> bool {
         tenant == self.tenant.as_ref() || tenant.is_some_and(|tenant| self.tenants.contains(tenant))
     }
 
@@ -113,7 +113,7 @@ impl Claims {
     /// The claims of a token made with a tenant's own key: it speaks for that tenant and no other. `None` if
     /// it says that it is another's.
     pub fn by_key_of(mut self, tenant: &TenantId) -> Option<Self> {
-        if self.tenant.as_ref().is_some_and(|said| said != tenant) {
+        if self.tenant.as_ref().is_some_and(|claimed| claimed != tenant) {
             return None;
         }
         self.tenant = Some(tenant.clone());
@@ -123,7 +123,7 @@ impl Claims {
 
     /// The claims of a token made with the port's own key, which speaks for no tenant that has `keys` of its own. `None`
     /// if it says that it is such a one's.
-    pub(super) fn by_common_key(mut self, has_keys: impl Fn(&TenantId) -> bool) -> Option<Self> {
+    pub(super) fn for_shared_key(mut self, has_keys: impl Fn(&TenantId) -> bool) -> Option<Self> {
         self.tenants.retain(|tenant| !has_keys(tenant));
         (!self.tenant.as_ref().is_some_and(has_keys)).then_some(self)
     }
@@ -134,7 +134,7 @@ impl Claims {
     }
 
     /// The same claims, but nothing ends when they do.
-    pub(super) fn without_end(mut self) -> Self {
+    pub(super) fn without_expiry(mut self) -> Self {
         self.expires = None;
         self
     }

@@ -52,10 +52,10 @@ pub fn key_set(input: &[u8]) {
     assert!(!keys.0.is_empty(), "an empty set is a failure");
     for key in keys.0 {
         for symmetric in [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512] {
-            assert!(!key.fits(symmetric), "a published secret");
+            assert!(!key.supports(symmetric), "a published secret");
         }
         for rsa in [Algorithm::RS256, Algorithm::PS512] {
-            assert!(!key.fits(rsa) || rsa_bits(&key.key) >= MIN_RSA_BITS, "a short key");
+            assert!(!key.supports(rsa) || rsa_bits(&key.key) >= MIN_RSA_BITS, "a short key");
         }
     }
 }

@@ -15,7 +15,7 @@ use super::{AuthConfig, Claims, Denied, KeyError, Verifier};
 
 /// Decides which requests a port takes.
 pub struct Guard {
-    everyone: Option<Verifier>,
+    default_verifier: Option<Verifier>,
     tenants: HashMap<TenantId, Verifier>,
     /// Every request has to be a tenant's that has keys.
     tenants_only: bool,
@@ -44,7 +44,7 @@ impl Guard {
     /// # Errors
     /// If a key cannot be used. The configuration's check says so before.
     pub fn new(auth: &AuthConfig) -> Result<Guard, KeyError> {
-        Ok(Guard { everyone: Verifier::new(auth)?, tenants: HashMap::new(), tenants_only: false })
+        Ok(Guard { default_verifier: Verifier::new(auth)?, tenants: HashMap::new(), tenants_only: false })
     }
 
     /// The clients' port: tenants may have keys of their own.
@@ -74,7 +74,7 @@ impl Guard {
     ) -> Result<Guard, KeyError> {
         let mut guard = Guard::for_clients(auth, tenants)?;
         if !guard.tenants.is_empty() {
-            guard.everyone = None;
+            guard.default_verifier = None;
             guard.tenants_only = true;
         }
         Ok(guard)
@@ -82,7 +82,7 @@ impl Guard {
 
     /// Does it ask for tokens?
     pub fn asks(&self) -> bool {
-        self.everyone.is_some() || self.tenants_only
+        self.default_verifier.is_some() || self.tenants_only
     }
 
     /// Would it let somebody in without a token who needed one `before`?
@@ -93,21 +93,21 @@ impl Guard {
 
     /// The key sets it uses. Each has to be kept fresh: [`Jwks::keep`].
     pub fn key_sets(&self) -> impl Iterator<Item = Arc<Jwks>> {
-        self.everyone.iter().chain(self.tenants.values()).filter_map(Verifier::key_set)
+        self.default_verifier.iter().chain(self.tenants.values()).filter_map(Verifier::key_set)
     }
 
     /// Waits until it has keys for everyone's tokens. Those of a tenant are not waited for: its key server is its own, and
     /// holds up nobody else.
     pub async fn has_keys(&self) {
-        if let Some(keys) = self.everyone.as_ref().and_then(Verifier::key_set) {
-            keys.first_keys().await;
+        if let Some(keys) = self.default_verifier.as_ref().and_then(Verifier::key_set) {
+            keys.wait_for_keys().await;
         }
     }
 
     /// Uses known key sets, whose keys are there, in place of its own, which are new and empty. Those have to be kept fresh
     /// already.
     pub fn take_over(&mut self, known: &[Arc<Jwks>]) {
-        let verifiers = self.everyone.iter_mut().chain(self.tenants.values_mut());
+        let verifiers = self.default_verifier.iter_mut().chain(self.tenants.values_mut());
         verifiers.for_each(|verifier| verifier.take_over(known));
     }
 
@@ -126,7 +126,7 @@ impl Guard {
         };
         let wanted = named.as_ref().or(domain);
         let own = wanted.and_then(|tenant| Some((tenant, self.tenants.get(tenant)?)));
-        let Some(verifier) = own.map(|(_, verifier)| verifier).or(self.everyone.as_ref()) else {
+        let Some(verifier) = own.map(|(_, verifier)| verifier).or(self.default_verifier.as_ref()) else {
             // Nobody vouches for a name that anyone can write.
             if self.tenants_only || named.is_some() {
                 return Err(Denied::UnknownTenant);
@@ -137,10 +137,10 @@ impl Guard {
         let claims = verifier.verify(token).await?;
         let claims = match own {
             Some((tenant, _)) => claims.by_key_of(tenant),
-            None => claims.by_common_key(|tenant| self.tenants.contains_key(tenant)),
+            None => claims.for_shared_key(|tenant| self.tenants.contains_key(tenant)),
         };
         let claims = claims.ok_or(Denied::Invalid)?;
-        if named.is_some() && !claims.is_of(named.as_ref()) {
+        if named.is_some() && !claims.allows_tenant(named.as_ref()) {
             return Err(Denied::UnknownTenant);
         }
         let tenant = wanted.or(claims.tenant()).cloned();

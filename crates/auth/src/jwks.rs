@@ -19,18 +19,18 @@ use super::jwks_source::Source;
 use super::key_set::{JwksKey, Keys, parse};
 
 /// No fetch begins sooner after the one before: anyone can make up a `kid` and ask for another.
-pub(super) const FLOOR: Duration = Duration::from_secs(2);
-/// Longest pause while fetching fails. Each failure doubles it, from [`FLOOR`] on.
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+pub(super) const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
+/// Longest pause while fetching fails. Each failure doubles it, from [`MIN_FETCH_INTERVAL`] on.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// How long a request with an unknown `kid` waits for the fetch it has asked for: the floor and a second, so
 /// that a good token with a new key is not refused, whatever others make up meanwhile.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REFETCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// While fetching fails, a line is logged this often.
-const WARN_AGAIN: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state of the task that fetches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fetch {
+pub(super) enum FetchState {
     /// A fetch is under way, or the first is about to be.
     Running,
     /// The last one succeeded, and the keys are not old yet.
@@ -55,14 +55,14 @@ pub struct Jwks {
     stale_ttl: Option<Duration>,
     timeout: Duration,
     fetched: ArcSwapOption<FetchedKeys>,
-    state: watch::Sender<Fetch>,
+    state: watch::Sender<FetchState>,
     /// A request has an unknown `kid`.
     wanted: Notify,
 }
 
-impl Fetch {
+impl FetchState {
     fn has_ended(self) -> bool {
-        self != Fetch::Running
+        self != FetchState::Running
     }
 }
 
@@ -78,14 +78,14 @@ impl Jwks {
             stale_ttl: config.stale_ttl.limit(),
             timeout: config.timeout.into(),
             fetched: ArcSwapOption::empty(),
-            state: watch::Sender::new(Fetch::Running),
+            state: watch::Sender::new(FetchState::Running),
             wanted: Notify::new(),
         }))
     }
 
     /// Returns the one of the known sets that is configured the same, else this one. If only times differ, this one begins
     /// with the keys of the other, so that raising `stale_ttl` helps while they cannot be fetched.
-    pub(super) fn or_known(self: Arc<Self>, known: &[Arc<Jwks>]) -> Arc<Jwks> {
+    pub(super) fn reuse_from(self: Arc<Self>, known: &[Arc<Jwks>]) -> Arc<Jwks> {
         let mut same = known.iter().filter(|known| known.config.endpoint == self.config.endpoint);
         if let Some(known) = same.clone().find(|known| known.config == self.config) {
             return known.clone();
@@ -97,13 +97,13 @@ impl Jwks {
     }
 
     /// Keeps the keys fresh until stopped: when they are old, when a fetch has failed, and when a request has
-    /// an unknown `kid`; never sooner than `FLOOR` after the fetch before.
+    /// an unknown `kid`; never sooner than `MIN_FETCH_INTERVAL` after the fetch before.
     pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
-        let floor = FLOOR.min(self.ttl);
+        let min_interval = MIN_FETCH_INTERVAL.min(self.ttl);
         let mut failed = 0;
         let mut warned: Option<Instant> = None;
         loop {
-            self.state.send_replace(Fetch::Running);
+            self.state.send_replace(FetchState::Running);
             let Some(fetched) = stop.run_until_cancelled(self.fetch()).await else { return };
             let at = Instant::now();
             let state = match fetched {
@@ -111,29 +111,29 @@ impl Jwks {
                     let name = &self.name;
                     info!(source = name, keys, "fetched the key set of auth.jwks");
                     (failed, warned) = (0, None);
-                    Fetch::Done
+                    FetchState::Done
                 }
                 Err(error) => {
                     failed += 1;
-                    if warned.is_none_or(|last| last.elapsed() >= WARN_AGAIN) {
+                    if warned.is_none_or(|last| last.elapsed() >= WARN_INTERVAL) {
                         let name = &self.name;
-                        let words = match self.known() {
+                        let message = match self.known() {
                             Ok(_) => "failed to fetch the key set of auth.jwks; known keys stay good",
                             Err(_) => {
                                 "failed to fetch the key set of auth.jwks; until there is one, no token is taken"
                             }
                         };
-                        warn!(source = name, error, failed, "{words}");
+                        warn!(source = name, error, failed, "{message}");
                         warned = Some(at);
                     }
-                    Fetch::Failed { times: failed }
+                    FetchState::Failed { times: failed }
                 }
             };
             self.state.send_replace(state);
-            let rest = pause(state, floor, self.ttl).saturating_sub(floor);
+            let rest = next_fetch_delay(state, min_interval, self.ttl).saturating_sub(min_interval);
             let due = async {
                 // Whatever is wanted, no sooner: anyone can make up a `kid`.
-                sleep(floor).await;
+                sleep(min_interval).await;
                 tokio::select! {
                     () = sleep(rest) => {}
                     () = self.wanted.notified() => {}
@@ -158,7 +158,7 @@ impl Jwks {
     }
 
     /// Waits until there are keys.
-    pub(super) async fn first_keys(&self) {
+    pub(super) async fn wait_for_keys(&self) {
         let mut state = self.state.subscribe();
         while self.known().is_err() && state.changed().await.is_ok() {}
     }
@@ -183,7 +183,7 @@ impl Jwks {
         if let Some(keys) = known.keys.find(kid) {
             return Ok(keys);
         }
-        Box::pin(self.fetched_again()).await;
+        Box::pin(self.refetch()).await;
         self.known()?.keys.find(kid).ok_or(Denied::Invalid)
     }
 
@@ -193,7 +193,7 @@ impl Jwks {
     }
 
     #[cfg(test)]
-    pub(super) fn fetches(&self) -> watch::Receiver<Fetch> {
+    pub(super) fn fetches(&self) -> watch::Receiver<FetchState> {
         self.state.subscribe()
     }
 
@@ -202,20 +202,20 @@ impl Jwks {
         let fetched = self.fetched.load_full().ok_or(Denied::KeysUnavailable)?;
         let stale = fetched.at.elapsed().saturating_sub(self.ttl);
         match self.stale_ttl {
-            Some(most) if stale > most => Err(Denied::KeysUnavailable),
+            Some(max) if stale > max => Err(Denied::KeysUnavailable),
             _ => Ok(fetched),
         }
     }
 
     /// Asks for a fetch and waits for its end, but not for long.
-    async fn fetched_again(&self) {
+    async fn refetch(&self) {
         let mut state = self.state.subscribe();
         // Subscribed first: the fetch might end before this listens.
         self.wanted.notify_one();
         let ended =
             async { while state.changed().await.is_ok() && !state.borrow_and_update().has_ended() {} };
         // Whatever came of it, the caller looks again.
-        let _ = timeout(PATIENCE, ended).await;
+        let _ = timeout(REFETCH_TIMEOUT, ended).await;
     }
 
     /// Fetches the set once, and says how many keys it has.
@@ -232,9 +232,9 @@ impl Jwks {
 }
 
 /// How long after a fetch the next one is due.
-fn pause(state: Fetch, floor: Duration, ttl: Duration) -> Duration {
+fn next_fetch_delay(state: FetchState, min_interval: Duration, ttl: Duration) -> Duration {
     match state {
-        Fetch::Failed { times } => floor.saturating_mul(1 << (times - 1).min(10)).min(MAX_PAUSE),
-        Fetch::Running | Fetch::Done => ttl,
+        FetchState::Failed { times } => min_interval.saturating_mul(1 << (times - 1).min(10)).min(MAX_BACKOFF),
+        FetchState::Running | FetchState::Done => ttl,
     }
 }

@@ -44,7 +44,7 @@ struct KeySetFile {
     _dir: tempfile::TempDir,
     path: PathBuf,
     verifier: Arc<Verifier>,
-    _keeping: AbortOnDropHandle<()>,
+    _refresh_task: AbortOnDropHandle<()>,
 }
 
 fn config(path: &Path) -> AuthConfig {
@@ -57,8 +57,8 @@ impl KeySetFile {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("jwks.json");
         let verifier = Arc::new(Verifier::new(&config(&path)).unwrap().unwrap());
-        let keeping = tokio::spawn(verifier.key_set().unwrap().keep(CancellationToken::new()));
-        let published = KeySetFile { _dir: dir, path, verifier, _keeping: AbortOnDropHandle::new(keeping) };
+        let refresh_task = tokio::spawn(verifier.key_set().unwrap().keep(CancellationToken::new()));
+        let published = KeySetFile { _dir: dir, path, verifier, _refresh_task: AbortOnDropHandle::new(refresh_task) };
         if !keys.is_null() {
             published.publish(keys);
         }
@@ -74,14 +74,14 @@ impl KeySetFile {
     }
 
     /// Until what a token gets is `wanted`. Time is paused: it passes only while all tasks wait.
-    async fn becomes(&self, token: &str, wanted: Result<(), Denied>, within: Duration) {
-        let becomes = async {
-            while self.verify(token).await != wanted {
+    async fn wait_for(&self, token: &str, expected: Result<(), Denied>, within: Duration) {
+        let wait_for = async {
+            while self.verify(token).await != expected {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         };
-        let became = tokio::time::timeout(within, becomes).await;
-        assert!(became.is_ok(), "not {wanted:?} within {within:?}");
+        let became = tokio::time::timeout(within, wait_for).await;
+        assert!(became.is_ok(), "not {expected:?} within {within:?}");
     }
 }
 
@@ -94,9 +94,9 @@ async fn wait(seconds: u64) {
 }
 
 #[test]
-fn only_public_keys_of_good_size_are_taken_from_a_set() {
+fn only_strong_public_keys_are_accepted() {
     let oct = |k: &str| json!({ "kty": "oct", "kid": "oct", "k": k });
-    let taken = |key: Value| {
+    let accepted_in_set = |key: Value| {
         let set = json!({ "keys": [jwk("ec", "always", json!({})), key] }).to_string();
         key_set::parse(set.as_bytes()).unwrap().len() == 2
     };
@@ -106,7 +106,7 @@ fn only_public_keys_of_good_size_are_taken_from_a_set() {
         jwk("rsa", "k", json!({ "alg": "RS384", "use": "sig" })),
         jwk("ec", "k", json!({ "alg": "ES256", "key_ops": ["verify"] })),
     ] {
-        assert!(taken(good.clone()), "{good}");
+        assert!(accepted_in_set(good.clone()), "{good}");
     }
     for bad in [
         // Whoever reads a published secret could make tokens.
@@ -123,12 +123,12 @@ fn only_public_keys_of_good_size_are_taken_from_a_set() {
         json!({ "kty": "of a later time", "kid": "x" }),
         json!(7),
     ] {
-        assert!(!taken(bad.clone()), "{bad}");
+        assert!(!accepted_in_set(bad.clone()), "{bad}");
     }
 }
 
 #[test]
-fn a_set_without_a_key_of_use_is_a_failure() {
+fn set_without_usable_keys_is_an_error() {
     for set in
         [json!({ "keys": [] }), json!({ "keys": [jwk("rsa-1024", "k", json!({}))] }), json!({}), json!([])]
     {
@@ -138,10 +138,10 @@ fn a_set_without_a_key_of_use_is_a_failure() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_token_names_its_key_and_the_key_its_algorithms() {
+async fn kid_selects_key_and_key_restricts_algorithms() {
     let keys = json!([jwk("ec", "ec", json!({})), jwk("rsa", "rsa", json!({ "alg": "RS384" }))]);
     let published = KeySetFile::start(keys);
-    published.becomes(&ec("ec"), Ok(()), Duration::from_secs(1)).await;
+    published.wait_for(&ec("ec"), Ok(()), Duration::from_secs(1)).await;
     assert_eq!(published.verify(&rsa("rsa", Algorithm::RS384)).await, Ok(()));
     assert_eq!(published.verify(&rsa("rsa", Algorithm::RS256)).await, Err(Denied::Invalid));
     assert_eq!(published.verify(&rsa("ec", Algorithm::RS256)).await, Err(Denied::Invalid));
@@ -157,7 +157,7 @@ async fn a_token_names_its_key_and_the_key_its_algorithms() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn before_the_first_set_requests_are_answered_at_once_and_tried_again_soon() {
+async fn requests_fail_fast_until_first_fetch_succeeds() {
     let published = KeySetFile::start(Value::Null);
     for _ in 0..3 {
         let before = tokio::time::Instant::now();
@@ -166,13 +166,13 @@ async fn before_the_first_set_requests_are_answered_at_once_and_tried_again_soon
         wait(1).await;
     }
     published.publish(json!([jwk("ec", "one", json!({}))]));
-    published.becomes(&ec("one"), Ok(()), 2 * jwks::FLOOR).await;
+    published.wait_for(&ec("one"), Ok(()), 2 * jwks::MIN_FETCH_INTERVAL).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outage_and_an_emptied_set_do_no_harm_until_the_keys_are_stale() {
+async fn cached_keys_survive_outage_until_stale() {
     let published = KeySetFile::start(json!([jwk("ec", "one", json!({}))]));
-    published.becomes(&ec("one"), Ok(()), Duration::from_secs(1)).await;
+    published.wait_for(&ec("one"), Ok(()), Duration::from_secs(1)).await;
     published.publish(json!([]));
     wait(2 * 3600).await;
     assert_eq!(published.verify(&ec("one")).await, Ok(()), "an empty set is none");
@@ -184,14 +184,14 @@ async fn an_outage_and_an_emptied_set_do_no_harm_until_the_keys_are_stale() {
     tokio::time::sleep(Duration::from_secs(71 * 3600)).await;
     assert_eq!(published.verify(&ec("one")).await, Err(Denied::KeysUnavailable), "but not for ever");
     published.publish(json!([jwk("ec", "one", json!({}))]));
-    published.becomes(&ec("one"), Ok(()), 2 * jwks::FLOOR).await;
+    published.wait_for(&ec("one"), Ok(()), 2 * jwks::MIN_FETCH_INTERVAL).await;
 }
 
 /// Ports get new guards at each reload, whatever has changed.
 #[tokio::test(start_paused = true)]
 async fn a_reload_while_the_source_is_down_loses_no_keys() {
     let published = KeySetFile::start(json!([jwk("ec", "one", json!({}))]));
-    published.becomes(&ec("one"), Ok(()), Duration::from_secs(1)).await;
+    published.wait_for(&ec("one"), Ok(()), Duration::from_secs(1)).await;
     std::fs::remove_file(&published.path).unwrap();
     let known = published.verifier.key_set().unwrap();
     let same = config(&published.path);
@@ -207,13 +207,13 @@ async fn a_reload_while_the_source_is_down_loses_no_keys() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_made_up_kid_does_not_keep_a_rotated_key_out() {
+async fn bogus_kid_does_not_block_key_rotation() {
     let published = KeySetFile::start(json!([jwk("ec", "one", json!({}))]));
-    published.becomes(&ec("one"), Ok(()), Duration::from_secs(1)).await;
+    published.wait_for(&ec("one"), Ok(()), Duration::from_secs(1)).await;
     wait(60).await;
     // Rotated long after the last fetch: the first token with the new key is good.
     published.publish(json!([jwk("ec", "two", json!({}))]));
-    published.becomes(&ec("two"), Ok(()), Duration::from_millis(1)).await;
+    published.wait_for(&ec("two"), Ok(()), Duration::from_millis(1)).await;
     assert_eq!(published.verify(&ec("one")).await, Err(Denied::Invalid), "withdrawn");
     // Made-up names fetch no more often than the floor allows; what they fetch is good for all. A token with a
     // key that is new right after a fetch waits until then.
@@ -223,28 +223,28 @@ async fn a_made_up_kid_does_not_keep_a_rotated_key_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn fetches_are_no_closer_than_the_floor_whoever_asks() {
+async fn fetches_respect_min_interval() {
     let published = KeySetFile::start(json!([jwk("ec", "one", json!({}))]));
-    published.becomes(&ec("one"), Ok(()), Duration::from_secs(1)).await;
+    published.wait_for(&ec("one"), Ok(()), Duration::from_secs(1)).await;
     let set = published.verifier.key_set().unwrap();
     let mut fetches = set.fetches();
     fetches.borrow_and_update();
-    let made_up = ec("made-up");
+    let bogus = ec("made-up");
     let (start, mut seen) = (tokio::time::Instant::now(), 0);
     for _ in 0..20 {
-        let requests = (0..10).map(|_| published.verify(&made_up));
-        let answers = futures_util::future::join_all(requests).await;
-        assert!(answers.iter().all(|answer| *answer == Err(Denied::Invalid)));
+        let requests = (0..10).map(|_| published.verify(&bogus));
+        let results = futures_util::future::join_all(requests).await;
+        assert!(results.iter().all(|result| *result == Err(Denied::Invalid)));
         seen += u128::from(fetches.has_changed().unwrap());
         fetches.borrow_and_update();
     }
     // A round is over when a fetch is.
-    let most = start.elapsed().as_millis() / jwks::FLOOR.as_millis() + 1;
-    assert!((1..=most).contains(&seen), "{seen} fetches in {:?}", start.elapsed());
+    let max = start.elapsed().as_millis() / jwks::MIN_FETCH_INTERVAL.as_millis() + 1;
+    assert!((1..=max).contains(&seen), "{seen} fetches in {:?}", start.elapsed());
 }
 
 #[test]
-fn what_is_secret_in_a_url_is_not_logged() {
+fn url_credentials_are_not_logged() {
     let endpoint = "https://user:password@keys.example.com/set.json?token=secret".to_owned();
     let config = JwksConfig { endpoint, ..JwksConfig::default() };
     assert_eq!(jwks::Jwks::new(&config).unwrap().name(), "https://keys.example.com/set.json");

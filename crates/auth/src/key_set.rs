@@ -102,7 +102,7 @@ impl JwksKey {
             AlgorithmParameters::OctetKey(_) | AlgorithmParameters::OctetKeyPair(_) => return None,
         };
         if let Some(only) = jwk.common.key_algorithm {
-            algorithms.retain(|algorithm| same(only, *algorithm));
+            algorithms.retain(|algorithm| same_algorithm(only, *algorithm));
         }
         let key = DecodingKey::from_jwk(jwk).ok()?;
         let short = matches!(jwk.algorithm, AlgorithmParameters::RSA(_)) && rsa_bits(&key) < MIN_RSA_BITS;
@@ -111,13 +111,13 @@ impl JwksKey {
     }
 
     /// Is the key good for tokens of that algorithm?
-    pub(super) fn fits(&self, algorithm: Algorithm) -> bool {
+    pub(super) fn supports(&self, algorithm: Algorithm) -> bool {
         self.algorithms.contains(&algorithm)
     }
 }
 
 /// `alg` of a key and of a token are two types of one list of names (RFC 7518, section 3.1).
-fn same(key: KeyAlgorithm, token: Algorithm) -> bool {
+fn same_algorithm(key: KeyAlgorithm, token: Algorithm) -> bool {
     key.to_string() == format!("{token:?}")
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::key_set::{MIN_RSA_BITS, rsa_bits_of_jwk};
 use super::token::Token;
-use super::verifier::MIN_SECRET;
+use super::verifier::MIN_SECRET_LEN;
 
 /// Algorithms of tokens that a node takes, with what each is signed with.
 pub const ALGORITHMS: [&str; 9] =
@@ -20,12 +20,12 @@ pub const ALGORITHMS: [&str; 9] =
 pub enum SignError {
     /// What was given is no key.
     #[error(
-        "no key of use: expected a secret of {MIN_SECRET} bytes or more, or a private key in PEM text \
+        "no key of use: expected a secret of {MIN_SECRET_LEN} bytes or more, or a private key in PEM text \
          (-----BEGIN PRIVATE KEY-----): RSA, P-256, P-384 or Ed25519"
     )]
     NoKey,
     /// Whoever has one token could guess it.
-    #[error("the secret has {0} bytes, at least {MIN_SECRET} are needed; `piko token key FILE` makes one")]
+    #[error("the secret has {0} bytes, at least {MIN_SECRET_LEN} are needed; `piko token key FILE` makes one")]
     ShortSecret(usize),
     /// As above.
     #[error("the RSA key has {0} bits, at least {MIN_RSA_BITS} are needed")]
@@ -65,7 +65,7 @@ impl Signer {
         // A PEM key behind a comment must not be mistaken for an HMAC secret.
         if !text.contains("-----BEGIN") {
             return match text.len() {
-                short if short < MIN_SECRET => Err(SignError::ShortSecret(short)),
+                short if short < MIN_SECRET_LEN => Err(SignError::ShortSecret(short)),
                 _ => {
                     let key = EncodingKey::from_secret(text.as_bytes());
                     Ok(signer(key, &[HS256, HS384, HS512], None))
@@ -204,7 +204,7 @@ mod tests {
 
     /// What is signed here is what a node takes, by each kind of key and by the key set that goes with it.
     #[tokio::test]
-    async fn a_node_takes_what_is_signed_with_each_kind_of_key() {
+    async fn signed_tokens_verify_with_every_key_type() {
         let secret = "0123456789abcdef0123456789abcdef";
         let token = Signer::from_text(secret).unwrap().sign(&claims(), None).unwrap();
         let auth = AuthConfig {
@@ -226,7 +226,7 @@ mod tests {
                 super::super::key_set::parse(signer.key_set().unwrap().to_string().as_bytes()).unwrap();
             let kid = read(&token).unwrap().header["kid"].as_str().unwrap().to_owned();
             let header = jsonwebtoken::decode_header(&token).unwrap();
-            assert!(keys.find(Some(&kid)).unwrap()[0].fits(header.alg), "{algorithm}");
+            assert!(keys.find(Some(&kid)).unwrap()[0].supports(header.alg), "{algorithm}");
             let validation = jsonwebtoken::Validation::new(header.alg);
             assert!(
                 jsonwebtoken::decode::<Value>(&token, &keys.find(Some(&kid)).unwrap()[0].key, &validation)
@@ -243,10 +243,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_told() {
-        let told = |text: &str| Signer::from_text(text).err().unwrap().to_string();
-        assert!(told("short\n").contains("has 5 bytes"), "{}", told("short\n"));
-        assert!(told("-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----").contains("private key"));
+    fn invalid_keys_are_reported() {
+        let error_for = |text: &str| Signer::from_text(text).err().unwrap().to_string();
+        assert!(error_for("short\n").contains("has 5 bytes"), "{}", error_for("short\n"));
+        assert!(error_for("-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----").contains("private key"));
         let signer = Signer::from_text("0123456789abcdef0123456789abcdef").unwrap();
         assert_eq!(
             signer.with_algorithm("ES256").err().unwrap().to_string(),

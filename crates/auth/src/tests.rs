@@ -57,23 +57,23 @@ async fn hmac_tokens_of_all_sizes() {
 
 #[tokio::test]
 async fn expired_early_and_foreign_tokens() {
-    let say = async |config: AuthConfig, claims| {
+    let verify = async |config: AuthConfig, claims| {
         verifier(config).verify(&token(Algorithm::HS256, SECRET, claims)).await.map(drop)
     };
-    assert_eq!(say(hmac(), json!({ "exp": now() - 1 })).await, Err(Denied::Expired));
+    assert_eq!(verify(hmac(), json!({ "exp": now() - 1 })).await, Err(Denied::Expired));
     assert_eq!(
-        say(hmac(), json!({ "exp": now() })).await,
+        verify(hmac(), json!({ "exp": now() })).await,
         Err(Denied::Expired),
         "what it opens would end at once"
     );
-    assert_eq!(say(hmac(), json!({ "nbf": now() + 60 })).await, Err(Denied::Invalid));
+    assert_eq!(verify(hmac(), json!({ "nbf": now() + 60 })).await, Err(Denied::Invalid));
     let strict = || AuthConfig { audience: "us".into(), issuer: "them".into(), ..hmac() };
-    assert_eq!(say(strict(), json!({ "aud": "us", "iss": "them" })).await, Ok(()));
+    assert_eq!(verify(strict(), json!({ "aud": "us", "iss": "them" })).await, Ok(()));
     for claims in [json!({}), json!({ "aud": "us" }), json!({ "aud": "x", "iss": "them" })] {
-        assert_eq!(say(strict(), claims).await, Err(Denied::Invalid));
+        assert_eq!(verify(strict(), claims).await, Err(Denied::Invalid));
     }
     // Whoever does not say `aud` takes any.
-    assert_eq!(say(hmac(), json!({ "aud": "us" })).await, Ok(()));
+    assert_eq!(verify(hmac(), json!({ "aud": "us" })).await, Ok(()));
 }
 
 #[tokio::test]
@@ -103,7 +103,7 @@ fn headers(pairs: &[(&'static str, &str)]) -> HeaderMap {
 }
 
 #[tokio::test]
-async fn where_the_token_is() {
+async fn token_header_precedence() {
     let guard = Guard::new(&hmac()).unwrap();
     let good = format!("bearer {}", token(Algorithm::HS256, SECRET, json!({})));
     let check = async |pairs: &[(&'static str, &str)]| guard.admit(&headers(pairs), None).await.map(drop);
@@ -118,8 +118,8 @@ async fn where_the_token_is() {
 }
 
 #[tokio::test]
-async fn what_a_token_does_not_say_is_not_permitted() {
-    let says = async |claims: Value, allow_all_endpoints| {
+async fn endpoints_are_denied_by_default() {
+    let check = async |claims: Value, allow_all_endpoints| {
         let verifier = verifier(AuthConfig { allow_all_endpoints, ..hmac() });
         let claims = verifier.verify(&token(Algorithm::HS256, SECRET, claims)).await?;
         Ok(["a", "b"].map(|name| claims.permits(&endpoint(name))))
@@ -135,7 +135,7 @@ async fn what_a_token_does_not_say_is_not_permitted() {
         json!({ "endpoints": ["a"] }),
         json!({ "Piko": { "endpoints": ["a"] } }),
     ] {
-        assert_eq!(says(nothing.clone(), false).await, Ok([false, false]), "{nothing}");
+        assert_eq!(check(nothing.clone(), false).await, Ok([false, false]), "{nothing}");
     }
     for malformed in [
         json!({ "piko": null }),
@@ -145,17 +145,17 @@ async fn what_a_token_does_not_say_is_not_permitted() {
         json!({ "piko": { "endpoints": ["a"], "tenant": null } }),
         json!({ "piko": { "endpoints": ["a"], "tenant": "a/b" } }),
     ] {
-        assert_eq!(says(malformed.clone(), true).await, Err(Denied::Invalid), "{malformed}");
+        assert_eq!(check(malformed.clone(), true).await, Err(Denied::Invalid), "{malformed}");
     }
     // As Piko has it, where the key says so. What a token names it still restricts.
     for all in [json!({}), json!({ "piko": {} }), json!({ "piko": { "endpoint": ["a"] } })] {
-        assert_eq!(says(all.clone(), true).await, Ok([true, true]), "{all}");
+        assert_eq!(check(all.clone(), true).await, Ok([true, true]), "{all}");
     }
-    assert_eq!(says(json!({ "piko": { "endpoints": ["a"] } }), true).await, Ok([true, false]));
+    assert_eq!(check(json!({ "piko": { "endpoints": ["a"] } }), true).await, Ok([true, false]));
 }
 
 #[tokio::test]
-async fn a_token_is_good_in_its_tenant_alone() {
+async fn token_is_scoped_to_its_tenant() {
     let verifier = verifier(AuthConfig { allow_all_endpoints: true, ..hmac() });
     let good = async |claims: Value| {
         let claims = verifier.verify(&token(Algorithm::HS256, SECRET, claims)).await.unwrap();
@@ -171,7 +171,7 @@ async fn a_token_is_good_in_its_tenant_alone() {
 }
 
 #[tokio::test]
-async fn each_tenants_agents_have_keys_of_their_own() {
+async fn agents_authenticate_with_tenant_keys() {
     let auth =
         |secret: &str| AuthConfig { hmac_secret_key: secret.to_owned().into(), ..AuthConfig::default() };
     let (of_a, of_b) = (auth("the-secret-of-tenant-a-0000000000"), auth("the-secret-of-tenant-b-0000000000"));
@@ -200,10 +200,10 @@ async fn each_tenants_agents_have_keys_of_their_own() {
 }
 
 #[tokio::test]
-async fn a_clients_tenant_is_the_headers_the_domains_or_the_tokens() {
+async fn client_tenant_comes_from_header_domain_or_token() {
     let own = AuthConfig { hmac_secret_key: OTHER.to_owned().into(), ..AuthConfig::default() };
     let guard = Guard::for_clients(&hmac(), [(tenant("own"), &own)]).unwrap();
-    let ask = async |secret: &str, piko: Value, header: Option<&str>, domain: Option<&str>| {
+    let admit = async |secret: &str, piko: Value, header: Option<&str>, domain: Option<&str>| {
         let token = format!("Bearer {}", token(Algorithm::HS256, secret, json!({ "piko": piko })));
         let mut pairs = vec![("authorization", token.as_str())];
         pairs.extend(header.map(|id| ("x-piko-tenant-id", id)));
@@ -211,23 +211,23 @@ async fn a_clients_tenant_is_the_headers_the_domains_or_the_tokens() {
         let key = EndpointKey { tenant: admitted.tenant.clone(), endpoint: "x".parse().unwrap() };
         Ok((key.to_string(), admitted.permits(&key)))
     };
-    let went = |to: &str, permitted| Ok((to.to_owned(), permitted));
+    let routed = |to: &str, permitted| Ok((to.to_owned(), permitted));
     let plain = || json!({ "endpoints": ["x"] });
-    assert_eq!(ask(SECRET, plain(), None, None).await, went("x", true));
-    assert_eq!(ask(SECRET, plain(), None, Some("acme")).await, went("acme/x", false));
-    assert_eq!(ask(SECRET, plain(), Some("acme"), None).await, Err(Denied::UnknownTenant));
+    assert_eq!(admit(SECRET, plain(), None, None).await, routed("x", true));
+    assert_eq!(admit(SECRET, plain(), None, Some("acme")).await, routed("acme/x", false));
+    assert_eq!(admit(SECRET, plain(), Some("acme"), None).await, Err(Denied::UnknownTenant));
     let acme = || json!({ "endpoints": ["x"], "tenant": "acme", "tenants": ["other"] });
-    assert_eq!(ask(SECRET, acme(), None, None).await, went("acme/x", true));
-    assert_eq!(ask(SECRET, acme(), None, Some("other")).await, went("other/x", true));
-    assert_eq!(ask(SECRET, acme(), Some("acme"), Some("other")).await, went("acme/x", true));
-    assert_eq!(ask(SECRET, acme(), Some("third"), None).await, Err(Denied::UnknownTenant));
+    assert_eq!(admit(SECRET, acme(), None, None).await, routed("acme/x", true));
+    assert_eq!(admit(SECRET, acme(), None, Some("other")).await, routed("other/x", true));
+    assert_eq!(admit(SECRET, acme(), Some("acme"), Some("other")).await, routed("acme/x", true));
+    assert_eq!(admit(SECRET, acme(), Some("third"), None).await, Err(Denied::UnknownTenant));
     // A tenant with keys of its own takes no other tokens, and its own are good for nobody else.
-    assert_eq!(ask(OTHER, plain(), None, Some("own")).await, went("own/x", true));
-    assert_eq!(ask(OTHER, plain(), Some("own"), None).await, went("own/x", true));
+    assert_eq!(admit(OTHER, plain(), None, Some("own")).await, routed("own/x", true));
+    assert_eq!(admit(OTHER, plain(), Some("own"), None).await, routed("own/x", true));
     let claimed = json!({ "endpoints": ["x"], "tenant": "own" });
-    assert_eq!(ask(SECRET, claimed.clone(), None, Some("own")).await, Err(Denied::Invalid));
-    assert_eq!(ask(SECRET, claimed, None, None).await, Err(Denied::Invalid), "nor one that only says so");
-    assert_eq!(ask(OTHER, plain(), None, None).await, Err(Denied::Invalid));
+    assert_eq!(admit(SECRET, claimed.clone(), None, Some("own")).await, Err(Denied::Invalid));
+    assert_eq!(admit(SECRET, claimed, None, None).await, Err(Denied::Invalid), "nor one that only says so");
+    assert_eq!(admit(OTHER, plain(), None, None).await, Err(Denied::Invalid));
     let further = token(
         Algorithm::HS256,
         SECRET,
@@ -242,15 +242,15 @@ async fn a_clients_tenant_is_the_headers_the_domains_or_the_tokens() {
     let open = Guard::for_clients(&AuthConfig::default(), [(tenant("own"), &own)]).unwrap();
     let named = open.admit(&headers(&[("x-piko-tenant-id", "acme")]), None).await;
     assert_eq!(named.map(drop), Err(Denied::UnknownTenant));
-    let came = open.admit(&HeaderMap::new(), Some(&tenant("acme"))).await.unwrap();
-    assert!(came.permits(&endpoint("acme/x")) && !came.permits(&endpoint("x")));
-    assert!(!came.permits(&endpoint("own/x")), "a plugin cannot route past a tenant's keys");
+    let by_domain = open.admit(&HeaderMap::new(), Some(&tenant("acme"))).await.unwrap();
+    assert!(by_domain.permits(&endpoint("acme/x")) && !by_domain.permits(&endpoint("x")));
+    assert!(!by_domain.permits(&endpoint("own/x")), "a plugin cannot route past a tenant's keys");
     let own = open.admit(&HeaderMap::new(), Some(&tenant("own"))).await;
     assert_eq!(own.map(drop), Err(Denied::Missing));
 }
 
 #[tokio::test]
-async fn the_header_whose_token_was_used_up_is_named() {
+async fn consumed_token_header_is_reported() {
     let good = format!("Bearer {}", token(Algorithm::HS256, SECRET, json!({})));
     let spent = async |auth: AuthConfig, pairs: &[(&'static str, &str)]| {
         let admitted = Guard::new(&auth).unwrap().admit(&headers(pairs), None).await.unwrap();
@@ -265,21 +265,21 @@ async fn the_header_whose_token_was_used_up_is_named() {
 }
 
 #[test]
-fn wrong_keys_are_named() {
-    let says = |auth: AuthConfig| auth.validate("proxy.auth").unwrap_err();
+fn invalid_key_errors_name_the_config_key() {
+    let check = |auth: AuthConfig| auth.validate("proxy.auth").unwrap_err();
     let jwks = |endpoint: &str| JwksConfig { endpoint: endpoint.to_owned(), ..JwksConfig::default() };
-    let ftp = says(AuthConfig { jwks: jwks("ftp://host/jwks"), ..AuthConfig::default() });
+    let ftp = check(AuthConfig { jwks: jwks("ftp://host/jwks"), ..AuthConfig::default() });
     assert_eq!(ftp.key, "proxy.auth.jwks.endpoint");
     assert!(ftp.message.contains("unsupported scheme: ftp"), "{ftp:?}");
-    let both = says(AuthConfig { jwks: jwks("file:///keys"), ..hmac() });
+    let both = check(AuthConfig { jwks: jwks("file:///keys"), ..hmac() });
     assert!(both.message.contains("another key"), "{both:?}");
-    let pem = says(AuthConfig { rsa_public_key: "no key".into(), ..AuthConfig::default() });
+    let pem = check(AuthConfig { rsa_public_key: "no key".into(), ..AuthConfig::default() });
     assert!(pem.key.ends_with("rsa_public_key") && pem.message.contains("PEM"), "{pem:?}");
-    let short = says(AuthConfig { hmac_secret_key: "a".repeat(31).into(), ..AuthConfig::default() });
+    let short = check(AuthConfig { hmac_secret_key: "a".repeat(31).into(), ..AuthConfig::default() });
     assert!(short.key.ends_with("hmac_secret_key") && short.message.contains("32"), "{short:?}");
     assert!(!short.message.contains("aaa"), "{short:?}");
     let rsa = |pem: &str| AuthConfig { rsa_public_key: pem.to_owned(), ..AuthConfig::default() };
-    let short = says(rsa(include_str!("testdata/rsa-1024-public.pem")));
+    let short = check(rsa(include_str!("testdata/rsa-1024-public.pem")));
     assert!(short.key.ends_with("rsa_public_key") && short.message.contains("1024 bits"), "{short:?}");
     assert_eq!(rsa(include_str!("testdata/rsa-public.pem")).validate("x"), Ok(()));
 }
@@ -295,6 +295,6 @@ async fn leeway_tolerates_clock_skew() {
     assert!(verify(Some(600), json!({ "nbf": now() + 300 })).await.is_ok());
     assert_eq!(verify(Some(600), json!({ "nbf": now() + 1200 })).await.unwrap_err(), Denied::Invalid);
     assert_eq!(verify(Some(600), json!({ "exp": now() - 601 })).await.unwrap_err(), Denied::Expired);
-    let late = verify(Some(600), json!({ "exp": now() - 10 })).await.unwrap();
-    assert!(late.remaining().unwrap() > Duration::ZERO, "its tunnel would close at once");
+    let within_leeway = verify(Some(600), json!({ "exp": now() - 10 })).await.unwrap();
+    assert!(within_leeway.remaining().unwrap() > Duration::ZERO, "its tunnel would close at once");
 }

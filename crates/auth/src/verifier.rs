@@ -12,7 +12,7 @@ use super::config::{AuthConfig, KeyError};
 use super::denied::Denied;
 use super::jwks::Jwks;
 use super::jwks_source::parse_endpoint;
-use super::key_set::{JwksKey, KeySetError, Keys as KeysByName, MIN_RSA_BITS, parse, rsa_bits};
+use super::key_set::{JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, parse, rsa_bits};
 use super::token::{Header, Token, Validation};
 
 /// Tolerance for `nbf` unless `leeway` is set.
@@ -22,17 +22,17 @@ const DEFAULT_NBF_LEEWAY: Duration = Duration::from_secs(10);
 const MAX_CANDIDATES: usize = 4;
 
 /// Longest token looked at, bytes: above it, a header holds no token but an attack.
-const MAX_TOKEN: usize = 16 << 10;
+const MAX_TOKEN_LEN: usize = 16 << 10;
 
 /// Shortest HMAC secret, bytes: as long as the output of SHA-256 (RFC 7518, section 3.2). Shorter ones can be
 /// guessed from a single token, offline.
-pub(super) const MIN_SECRET: usize = 32;
+pub(super) const MIN_SECRET_LEN: usize = 32;
 
 /// Verifies the tokens of one port or tenant.
 pub struct Verifier {
     keys: Keys,
     validation: Validation,
-    ends_with_token: bool,
+    disconnect_on_expiry: bool,
     allow_all_endpoints: bool,
     forward_authorization: bool,
 }
@@ -56,7 +56,7 @@ pub enum Flaw {
     #[error("is signed by {0:?}, for which the key of its kid is not")]
     Misfit(Algorithm),
     /// Signature, time, audience or issuer.
-    #[error("{}", words(.0))]
+    #[error("{}", describe(.0))]
     Wrong(jsonwebtoken::errors::Error),
 }
 
@@ -75,7 +75,7 @@ impl Flaw {
     }
 }
 
-fn words(error: &jsonwebtoken::errors::Error) -> String {
+fn describe(error: &jsonwebtoken::errors::Error) -> String {
     match error.kind() {
         ErrorKind::ExpiredSignature => "has expired (exp)".into(),
         ErrorKind::ImmatureSignature => "is not valid yet (nbf)".into(),
@@ -95,7 +95,7 @@ enum Keys {
     /// The issuer of the tokens, which publishes them.
     Jwks(Arc<Jwks>),
     /// A key set in hand.
-    Set(KeysByName),
+    Set(KeySet),
 }
 
 impl AuthConfig {
@@ -124,9 +124,9 @@ impl Keys {
             })
         };
         let secret = config.hmac_secret_key.expose();
-        if !secret.is_empty() && secret.len() < MIN_SECRET {
+        if !secret.is_empty() && secret.len() < MIN_SECRET_LEN {
             let message = format!(
-                "has {} bytes, at least {MIN_SECRET} are needed; make one with `openssl rand -base64 32`",
+                "has {} bytes, at least {MIN_SECRET_LEN} are needed; make one with `openssl rand -base64 32`",
                 secret.len()
             );
             return Err(KeyError::new("hmac_secret_key", message));
@@ -178,7 +178,7 @@ impl Verifier {
                 exp_leeway: config.leeway.map_or(Duration::ZERO, Duration::from),
                 nbf_leeway: config.leeway.map_or(DEFAULT_NBF_LEEWAY, Duration::from),
             },
-            ends_with_token: !config.disable_disconnect_on_expiry,
+            disconnect_on_expiry: !config.disable_disconnect_on_expiry,
             allow_all_endpoints: config.allow_all_endpoints,
             forward_authorization: config.forward_authorization,
         }
@@ -195,7 +195,7 @@ impl Verifier {
     /// See [`Guard::take_over`](super::Guard::take_over).
     pub(super) fn take_over(&mut self, known: &[Arc<Jwks>]) {
         if let Keys::Jwks(jwks) = &mut self.keys {
-            *jwks = jwks.clone().or_known(known);
+            *jwks = jwks.clone().reuse_from(known);
         }
     }
 
@@ -214,7 +214,7 @@ impl Verifier {
     /// # Errors
     /// What is wrong with the token.
     pub async fn check(&self, token: &str) -> Result<Claims, Flaw> {
-        if token.len() > MAX_TOKEN {
+        if token.len() > MAX_TOKEN_LEN {
             return Err(Flaw::Malformed);
         }
         let token = &Token::split(token).map_err(|_| Flaw::Malformed)?;
@@ -233,7 +233,7 @@ impl Verifier {
                 self.decode(token, header.alg, key.as_ref().ok_or(Flaw::NoKey(header.alg))?)
             }
             Keys::Jwks(jwks) => {
-                let decoded = self.decode_by(token, &header, &jwks.keys(kid).await.map_err(Flaw::Key)?);
+                let decoded = self.decode_with_any(token, &header, &jwks.keys(kid).await.map_err(Flaw::Key)?);
                 // Without a `kid`, a rotated key shows only as a bad signature.
                 decoded.inspect_err(|flaw| {
                     if kid.is_none() && flaw.is_bad_signature() {
@@ -242,13 +242,13 @@ impl Verifier {
                 })
             }
             Keys::Set(keys) => {
-                self.decode_by(token, &header, &keys.find(kid).ok_or(Flaw::Key(Denied::Invalid))?)
+                self.decode_with_any(token, &header, &keys.find(kid).ok_or(Flaw::Key(Denied::Invalid))?)
             }
         }
     }
 
-    fn decode_by(&self, token: &Token<'_>, header: &Header, keys: &[Arc<JwksKey>]) -> Result<Claims, Flaw> {
-        let candidates = keys.iter().filter(|key| key.fits(header.alg));
+    fn decode_with_any(&self, token: &Token<'_>, header: &Header, keys: &[Arc<JwksKey>]) -> Result<Claims, Flaw> {
+        let candidates = keys.iter().filter(|key| key.supports(header.alg));
         if header.kid.is_none() && candidates.clone().count() > MAX_CANDIDATES {
             return Err(Flaw::NoKid);
         }
@@ -267,6 +267,6 @@ impl Verifier {
         let claims = payload.claims(self.allow_all_endpoints, self.validation.exp_leeway);
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
         self.validation.check(claims.json(), now).map_err(Flaw::Wrong)?;
-        Ok(if self.ends_with_token { claims } else { claims.without_end() })
+        Ok(if self.disconnect_on_expiry { claims } else { claims.without_expiry() })
     }
 }

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_that_answers_every_number_makes_few_series() {
+    fn status_label_cardinality_is_bounded() {
         let all: Vec<_> = (100..1000).filter_map(|code| StatusCode::from_u16(code).ok()).collect();
         let labels: std::collections::BTreeSet<_> = all.iter().map(status_label).collect();
         assert!(all.len() == 900 && labels.len() < 80, "{}", labels.len());

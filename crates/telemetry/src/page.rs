@@ -35,28 +35,28 @@ mod tests {
     use super::*;
 
     /// How bright a colour is (WCAG 2.2, "relative luminance").
-    fn luminance(colour: &str) -> f64 {
+    fn luminance(color: &str) -> f64 {
         let part = |at: usize| {
-            let value = f64::from(u8::from_str_radix(&colour[at..at + 2], 16).unwrap()) / 255.0;
+            let value = f64::from(u8::from_str_radix(&color[at..at + 2], 16).unwrap()) / 255.0;
             if value <= 0.04045 { value / 12.92 } else { ((value + 0.055) / 1.055).powf(2.4) }
         };
         0.2126 * part(1) + 0.7152 * part(3) + 0.0722 * part(5)
     }
 
     #[test]
-    fn every_text_can_be_read_on_every_ground_in_light_and_dark() {
+    fn text_contrast_meets_wcag_in_both_themes() {
         let (light, dark) = STYLE.split_once("prefers-color-scheme: dark").unwrap();
-        let mut colours = HashMap::new();
+        let mut colors = HashMap::new();
         for theme in [light, dark] {
             // What the dark theme leaves out stays as it is in the light one.
             for (name, rest) in theme.split("--").skip(1).filter_map(|part| part.split_once(": #")) {
-                colours.insert(name, format!("#{}", &rest[..6]));
+                colors.insert(name, format!("#{}", &rest[..6]));
             }
-            for ground in ["back", "near", "chosen"] {
+            for background in ["back", "near", "chosen"] {
                 for text in ["text", "soft", "key", "good", "move", "bad", "worst"] {
-                    let (a, b) = (luminance(&colours[ground]), luminance(&colours[text]));
+                    let (a, b) = (luminance(&colors[background]), luminance(&colors[text]));
                     let contrast = (a.max(b) + 0.05) / (a.min(b) + 0.05);
-                    assert!(contrast >= 4.5, "{text} on {ground}: {contrast:.2}");
+                    assert!(contrast >= 4.5, "{text} on {background}: {contrast:.2}");
                 }
             }
         }

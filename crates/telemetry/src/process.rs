@@ -22,7 +22,7 @@ pub struct ProcessMetrics {
     cpu: Counter,
     memory: IntGauge,
     open: IntGauge,
-    most: IntGauge,
+    max_fds: IntGauge,
     workers: IntGauge,
     tasks: IntGaugeVec,
     queued: IntGaugeVec,
@@ -39,7 +39,7 @@ impl ProcessMetrics {
             cpu: add(r, Counter::new("process_cpu_seconds_total", "CPU time that the process has used")),
             memory: gauge(r, "process_resident_memory_bytes", "Memory of the process that is in RAM"),
             open: gauge(r, "process_open_fds", "Descriptors that the process has open"),
-            most: gauge(r, "process_max_fds", "Descriptors that it may have open"),
+            max_fds: gauge(r, "process_max_fds", "Descriptors that it may have open"),
             workers: gauge(r, "piko_runtime_workers", "Threads that carry traffic"),
             tasks: gauges(r, "piko_runtime_tasks", "Tasks of a runtime that have not ended", &["runtime"]),
             queued: gauges(
@@ -59,7 +59,7 @@ impl ProcessMetrics {
         self.memory.set(memory().map_or(0, value));
         self.open.set(fd_limit::open().map_or(0, value));
         // Without a limit, none is reached.
-        self.most.set(fd_limit::limit().map_or(i64::MAX, value));
+        self.max_fds.set(fd_limit::limit().map_or(i64::MAX, value));
         let mut workers = 0;
         for (number, runtime) in runtimes.enumerate() {
             let (number, runtime) = (number.to_string(), runtime.metrics());
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_works_is_seen_to_have_taken_time_and_memory() {
+    fn cpu_time_and_memory_are_measured() {
         let before = cpu_ticks().unwrap();
         let busy = Instant::now();
         while cpu_ticks().unwrap() < before + 5 {

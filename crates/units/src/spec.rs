@@ -39,15 +39,15 @@ impl Invalid {
 
 /// A text that is not what a value's type takes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no {wanted}; write it like {examples}")]
+#[error("{text:?} is no {expected}; write it like {examples}")]
 pub struct InvalidValue {
     text: String,
-    wanted: &'static str,
+    expected: &'static str,
     examples: &'static str,
 }
 
 impl InvalidValue {
-    pub(crate) fn new(text: &str, wanted: &'static str, examples: &'static str) -> Self {
-        InvalidValue { text: text.to_owned(), wanted, examples }
+    pub(crate) fn new(text: &str, expected: &'static str, examples: &'static str) -> Self {
+        InvalidValue { text: text.to_owned(), expected, examples }
     }
 }

@@ -22,9 +22,9 @@ impl FromStr for ByteSize {
     type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let wrong = || InvalidValue::new(text, "size", "65536, 64KiB or 16MiB");
+        let invalid = || InvalidValue::new(text, "size", "65536, 64KiB or 16MiB");
         if let Some(hex) = text.strip_prefix("0x") {
-            return u64::from_str_radix(hex, 16).map(ByteSize).map_err(|_| wrong());
+            return u64::from_str_radix(hex, 16).map(ByteSize).map_err(|_| invalid());
         }
         let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = text.split_at(digits);
@@ -33,10 +33,10 @@ impl FromStr for ByteSize {
             "KiB" | "K" => 1 << 10,
             "MiB" | "M" => 1 << 20,
             "GiB" | "G" => 1 << 30,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        number.checked_mul(scale).map(ByteSize).ok_or_else(wrong)
+        let number: u64 = number.parse().map_err(|_| invalid())?;
+        number.checked_mul(scale).map(ByteSize).ok_or_else(invalid)
     }
 }
 
@@ -51,11 +51,11 @@ impl fmt::Display for ByteSize {
 }
 
 /// Every address of this machine: one socket takes IPv6 and IPv4, where the system has both.
-static EVERY: LazyLock<IpAddr> = LazyLock::new(|| {
+static WILDCARD_IP: LazyLock<IpAddr> = LazyLock::new(|| {
     // Nothing is sent. Where sockets for IPv6 take IPv6 alone (`net.ipv6.bindv6only`), this address leads nowhere.
-    let takes_both =
+    let dual_stack =
         UdpSocket::bind("[::]:0").is_ok_and(|socket| socket.connect("[::ffff:127.0.0.1]:9").is_ok());
-    if takes_both { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
+    if dual_stack { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
 });
 
 /// Where to listen: `:8000` (every address), `127.0.0.1:8000`, `[::1]:8000`. Port 0: any free one.
@@ -70,10 +70,10 @@ impl BindAddr {
 }
 
 fn parse_bind(text: &str) -> Result<SocketAddr, InvalidValue> {
-    let wrong = || InvalidValue::new(text, "address to listen on", ":8000 or 127.0.0.1:8000");
+    let invalid = || InvalidValue::new(text, "address to listen on", ":8000 or 127.0.0.1:8000");
     match text.strip_prefix(':') {
-        Some(port) => Ok(SocketAddr::new(*EVERY, port.parse().map_err(|_| wrong())?)),
-        None => text.replace("localhost:", "127.0.0.1:").parse().map_err(|_| wrong()),
+        Some(port) => Ok(SocketAddr::new(*WILDCARD_IP, port.parse().map_err(|_| invalid())?)),
+        None => text.replace("localhost:", "127.0.0.1:").parse().map_err(|_| invalid()),
     }
 }
 
@@ -254,7 +254,7 @@ mod tests {
 
     /// On a Kubernetes that gives pods IPv6 addresses, no probe reached a node, and no node another one.
     #[test]
-    fn every_address_is_ipv6_and_ipv4() {
+    fn wildcard_address_is_dual_stack() {
         let port = std::net::TcpListener::bind(":0".parse::<BindAddr>().unwrap().socket()).unwrap();
         let at = port.local_addr().unwrap().port();
         std::net::TcpStream::connect(("127.0.0.1", at)).unwrap();
@@ -265,7 +265,7 @@ mod tests {
 
     /// A node without `--config.expand-env` took `${PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY}` itself for its secret.
     #[test]
-    fn the_name_of_a_variable_is_no_secret() {
+    fn unexpanded_variable_is_rejected_as_secret() {
         for text in ["${KEY}", "Bearer ${KEY}", "${}${KEY:a default}"] {
             assert_eq!(text.parse::<Secret>(), Err(UnfilledSecret), "{text}");
         }

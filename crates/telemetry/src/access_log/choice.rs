@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_of_good_requests_is_logged_and_every_failed_one() {
+    fn successes_are_sampled_and_failures_always_logged() {
         let log = log(|config| config.sample_one_in = 10);
         let ids: Vec<_> = (0..10_000).map(|n: u32| format!("{n:032x}")).collect();
         let chosen = ids.iter().filter(|id| log.wants(200, false, Some(id.as_bytes()))).count();
@@ -83,23 +83,23 @@ mod tests {
     }
 
     #[test]
-    fn low_statuses_are_left_out_and_failures_never() {
+    fn min_status_does_not_filter_failures() {
         let log = log(|config| config.min_status = 500);
         assert!(!log.wants(200, false, None) && !log.wants(404, false, None) && log.wants(500, false, None));
         assert!(log.wants(200, true, None), "an answer that broke off");
     }
 
     #[test]
-    fn a_line_has_the_fields_asked_for() {
-        let usual = log(|_| ());
-        assert_eq!(usual.show(Field::Method, || 1), Some(1));
-        assert_eq!(usual.show(Field::UserAgent, || 1), None);
+    fn only_configured_fields_are_logged() {
+        let default_log = log(|_| ());
+        assert_eq!(default_log.show(Field::Method, || 1), Some(1));
+        assert_eq!(default_log.show(Field::UserAgent, || 1), None);
         let chosen = log(|config| config.fields = vec!["user_agent".into()]);
         assert_eq!(chosen.show(Field::Method, || 1), None);
         assert_eq!(chosen.show(Field::UserAgent, || 1), Some(1));
-        let wrong = AccessLogConfig { fields: vec!["tries".into()], ..AccessLogConfig::default() };
-        assert!(wrong.validate("access_log", Side::Node).is_ok());
-        let refused = wrong.validate("access_log", Side::Agent).expect_err("an agent does not know them");
+        let invalid = AccessLogConfig { fields: vec!["tries".into()], ..AccessLogConfig::default() };
+        assert!(invalid.validate("access_log", Side::Node).is_ok());
+        let refused = invalid.validate("access_log", Side::Agent).expect_err("an agent does not know them");
         assert_eq!(refused.key, "access_log.fields");
         assert!(refused.message.contains("duration_ms"), "{}", refused.message);
     }

@@ -69,7 +69,7 @@ impl AccessLogConfig {
     /// Checks level, fields and lists. `key`: where this stands in the file.
     pub fn validate(&self, key: &str, side: Side) -> Result<(), Invalid> {
         check_level(&format!("{key}.level"), &self.level)?;
-        side.mask(&self.fields).map_err(|wrong| Invalid::new(format!("{key}.fields"), wrong))?;
+        side.mask(&self.fields).map_err(|invalid| Invalid::new(format!("{key}.fields"), invalid))?;
         if self.min_status > 599 {
             return Err(Invalid::new(format!("{key}.min_status"), "has to be 0, or a status up to 599"));
         }

@@ -123,7 +123,7 @@ impl Side {
     }
 
     /// Is it in a line where nobody has chosen?
-    const fn is_usual(self, field: Field) -> bool {
+    const fn is_default(self, field: Field) -> bool {
         use Field::*;
         match self {
             Side::Node => !matches!(field, QueueMs | FirstByteMs | Scheme | Protocol | UserAgent),
@@ -135,7 +135,7 @@ impl Side {
     pub(super) fn mask(self, names: &[String]) -> Result<u32, String> {
         let all = self.fields().iter();
         if names.is_empty() {
-            return Ok(all.filter(|field| self.is_usual(**field)).fold(0, |mask, field| mask | field.bit()));
+            return Ok(all.filter(|field| self.is_default(**field)).fold(0, |mask, field| mask | field.bit()));
         }
         names.iter().try_fold(0, |mask, name| match all.clone().find(|field| field.name() == name) {
             Some(field) => Ok(mask | field.bit()),

@@ -60,11 +60,11 @@ impl TracesConfig {
             let message = format!("must be from 0 to 1, not {}", self.sample_ratio);
             return Err(Invalid::new("traces.sample_ratio", message));
         }
-        let good = |uri: &Uri| {
+        let is_valid = |uri: &Uri| {
             let scheme = uri.scheme();
             uri.authority().is_some() && (scheme == Some(&Scheme::HTTP) || scheme == Some(&Scheme::HTTPS))
         };
-        if !self.endpoint.is_empty() && !self.endpoint.parse().as_ref().is_ok_and(good) {
+        if !self.endpoint.is_empty() && !self.endpoint.parse().as_ref().is_ok_and(is_valid) {
             let message = format!("{:?} is no URL of a collector, like http://localhost:4317", self.endpoint);
             return Err(Invalid::new("traces.endpoint", message));
         }

@@ -42,13 +42,13 @@ impl Context {
     fn read(value: &[u8]) -> Option<Context> {
         let (version, rest) = (value.get(..2)?, value.get(LENGTH..)?);
         // A later version may say more behind what is known of it.
-        let good = match version {
+        let valid = match version {
             b"00" => rest.is_empty(),
             b"ff" => false,
             _ => number(version).is_some() && matches!(rest, [] | [b'-', ..]),
         };
         let dashes = [2, 35, 52].iter().all(|at| value[*at] == b'-');
-        if !good || !dashes {
+        if !valid || !dashes {
             return None;
         }
         let trace = u128::from(number(&value[3..19])?) << 64 | u128::from(number(&value[19..35])?);
@@ -59,10 +59,10 @@ impl Context {
     /// As `traceparent` has it.
     pub fn write(&self) -> HeaderValue {
         let mut text = *b"00-TTTTTTTTTTTTTTTTTTTTTTTTTTTTTTTT-SSSSSSSSSSSSSSSS-00";
-        digits(&mut text[3..19], (self.trace >> 64) as u64);
-        digits(&mut text[19..35], self.trace as u64);
-        digits(&mut text[36..52], self.span);
-        digits(&mut text[53..], if self.sampled { SAMPLED } else { 0 });
+        hex(&mut text[3..19], (self.trace >> 64) as u64);
+        hex(&mut text[19..35], self.trace as u64);
+        hex(&mut text[36..52], self.span);
+        hex(&mut text[53..], if self.sampled { SAMPLED } else { 0 });
         HeaderValue::from_bytes(&text).expect("hexadecimal digits are a header's value")
     }
 
@@ -84,8 +84,8 @@ fn id() -> u64 {
 // Not `from_str_radix` and `format!`: where traces are on, these run for each request, and those took several times as long.
 
 /// Reads up to 16 hexadecimal digits, all in lower case.
-fn number(digits: &[u8]) -> Option<u64> {
-    digits.iter().try_fold(0, |number, digit| {
+fn number(hex: &[u8]) -> Option<u64> {
+    hex.iter().try_fold(0, |number, digit| {
         let value = match digit {
             b'0'..=b'9' => digit - b'0',
             b'a'..=b'f' => digit - b'a' + 10,
@@ -96,7 +96,7 @@ fn number(digits: &[u8]) -> Option<u64> {
 }
 
 /// Fills `text` with the last digits of a number.
-fn digits(text: &mut [u8], mut number: u64) {
+fn hex(text: &mut [u8], mut number: u64) {
     for digit in text.iter_mut().rev() {
         *digit = b"0123456789abcdef"[(number & 15) as usize];
         number >>= 4;
@@ -107,13 +107,13 @@ fn digits(text: &mut [u8], mut number: u64) {
 mod tests {
     use super::*;
 
-    const GOOD: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
+    const VALID: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
     #[test]
-    fn what_is_written_is_read() {
-        let context = Context::read(GOOD.as_bytes()).expect("it is W3C's own example");
+    fn traceparent_round_trips() {
+        let context = Context::read(VALID.as_bytes()).expect("it is W3C's own example");
         assert_eq!((context.trace, context.sampled), (0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736, true));
-        assert_eq!(context.write(), GOOD);
+        assert_eq!(context.write(), VALID);
         let child = context.child();
         assert_eq!((child.trace, child.sampled), (context.trace, true));
         assert_ne!(child.span, context.span);
@@ -123,33 +123,33 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_read_as_far_as_it_is_known() {
-        let later = GOOD.replacen("00", "01", 1);
+    fn future_version_is_parsed_by_known_prefix() {
+        let later = VALID.replacen("00", "01", 1);
         assert!(Context::read(later.as_bytes()).is_some());
         assert!(Context::read(format!("{later}-more").as_bytes()).is_some());
         assert_eq!(Context::read(format!("{later}more").as_bytes()), None);
     }
 
     #[test]
-    fn what_is_no_traceparent_is_none() {
-        assert_eq!(Context::read(format!("{GOOD}-").as_bytes()), None);
-        assert_eq!(Context::read(GOOD.to_uppercase().as_bytes()), None);
-        assert_eq!(Context::read(GOOD.replacen("00", "ff", 1).as_bytes()), None);
+    fn invalid_traceparent_is_ignored() {
+        assert_eq!(Context::read(format!("{VALID}-").as_bytes()), None);
+        assert_eq!(Context::read(VALID.to_uppercase().as_bytes()), None);
+        assert_eq!(Context::read(VALID.replacen("00", "ff", 1).as_bytes()), None);
         assert_eq!(Context::read(b"00-00000000000000000000000000000000-00f067aa0ba902b7-01"), None);
         assert_eq!(Context::read(b"00-4bf92f3577b34da6a3ce929d0e0e4736-0000000000000000-01"), None);
-        for end in 0..GOOD.len() {
-            assert_eq!(Context::read(&GOOD.as_bytes()[..end]), None, "{end} bytes");
+        for end in 0..VALID.len() {
+            assert_eq!(Context::read(&VALID.as_bytes()[..end]), None, "{end} bytes");
         }
-        for at in 0..GOOD.len() {
-            let mut bytes = GOOD.as_bytes().to_vec();
+        for at in 0..VALID.len() {
+            let mut bytes = VALID.as_bytes().to_vec();
             bytes[at] = b'_';
             assert_eq!(Context::read(&bytes), None, "byte {at}");
         }
         let mut two = HeaderMap::new();
-        two.append(TRACEPARENT, HeaderValue::from_static(GOOD));
+        two.append(TRACEPARENT, HeaderValue::from_static(VALID));
         assert!(Context::of(&two).is_some());
         assert_eq!(Context::trace_id(&two), Some("4bf92f3577b34da6a3ce929d0e0e4736"));
-        two.append(TRACEPARENT, HeaderValue::from_static(GOOD));
+        two.append(TRACEPARENT, HeaderValue::from_static(VALID));
         assert_eq!((Context::of(&two), Context::trace_id(&two)), (None, None));
     }
 }

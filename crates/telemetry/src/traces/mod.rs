@@ -24,46 +24,46 @@ pub use span::{Attribute, Event, Kind, Parent, Span, Value};
 
 /// Spans that wait for the exporter. A client may ask for each of its requests to be traced: what this and the exporter
 /// do not take is lost, and costs no memory. About 1 KiB each.
-const WAITING: usize = 4_096;
+const QUEUE_CAPACITY: usize = 4_096;
 
 /// Facts of a client that are kept of a span, bytes each.
-const MAX_TEXT: usize = 1_024;
+const MAX_ATTRIBUTE_LEN: usize = 1_024;
 
 /// Facts of most spans, at most: room for them is made at once.
-const FACTS: usize = 12;
+const ATTRIBUTE_CAPACITY: usize = 12;
 
 /// Where spans go. Cheap to clone; by default nowhere.
 #[derive(Debug, Clone, Default)]
-pub struct Traces(Option<Arc<Out>>);
+pub struct Traces(Option<Arc<Sink>>);
 
 #[derive(Debug)]
-struct Out {
+struct Sink {
     /// Trace ids whose lower half is below this are sampled: all programs with the same ratio choose the same.
-    below: AtomicU64,
-    to: mpsc::Sender<Span>,
+    threshold: AtomicU64,
+    sender: mpsc::Sender<Span>,
     lost: AtomicU64,
 }
 
 impl Traces {
     /// Traces `ratio` (0 to 1) of the requests that nobody has decided on. The receiver gets their spans.
     pub fn new(ratio: f64) -> (Traces, mpsc::Receiver<Span>) {
-        let (to, spans) = mpsc::channel(WAITING);
-        let traces = Traces(Some(Arc::new(Out { below: AtomicU64::new(0), to, lost: AtomicU64::new(0) })));
+        let (sender, spans) = mpsc::channel(QUEUE_CAPACITY);
+        let traces = Traces(Some(Arc::new(Sink { threshold: AtomicU64::new(0), sender, lost: AtomicU64::new(0) })));
         traces.set_ratio(ratio);
         (traces, spans)
     }
 
     /// Traces another part of them from now on.
     pub fn set_ratio(&self, ratio: f64) {
-        if let Some(out) = &self.0 {
+        if let Some(sink) = &self.0 {
             // A float that is too large becomes the largest number there is.
-            out.below.store((ratio * u64::MAX as f64) as u64, Relaxed);
+            sink.threshold.store((ratio * u64::MAX as f64) as u64, Relaxed);
         }
     }
 
     /// Spans that were lost since this was asked last.
     pub fn take_lost(&self) -> u64 {
-        self.0.as_ref().map_or(0, |out| out.lost.swap(0, Relaxed))
+        self.0.as_ref().map_or(0, |sink| sink.lost.swap(0, Relaxed))
     }
 
     /// Is anything traced at all?
@@ -77,29 +77,29 @@ impl Traces {
         if caller.is_some() {
             return self.join(caller, name);
         }
-        let out = self.0.as_ref()?;
+        let sink = self.0.as_ref()?;
         let low = rand::random::<u64>();
-        (low < out.below.load(Relaxed))
-            .then(|| Recording::new(out, Context::root(low), None, Kind::Server, name()))
+        (low < sink.threshold.load(Relaxed))
+            .then(|| Recording::new(sink, Context::root(low), None, Kind::Server, name()))
     }
 
     /// The same where a node before this program has decided on each request: one without a trace has none.
     pub fn join(&self, caller: Option<Context>, name: impl FnOnce() -> SmolStr) -> Option<Recording> {
-        let (out, caller) = (self.0.as_ref()?, caller.filter(|caller| caller.sampled)?);
+        let (sink, caller) = (self.0.as_ref()?, caller.filter(|caller| caller.sampled)?);
         let parent = Parent { span: caller.span, remote: true };
-        Some(Recording::new(out, caller.child(), Some(parent), Kind::Server, name()))
+        Some(Recording::new(sink, caller.child(), Some(parent), Kind::Server, name()))
     }
 }
 
 /// A span that goes on. It ends when this is dropped, also with its task.
 #[derive(Debug)]
 pub struct Recording {
-    out: Arc<Out>,
+    sink: Arc<Sink>,
     span: Box<Span>,
 }
 
 impl Recording {
-    fn new(out: &Arc<Out>, context: Context, parent: Option<Parent>, kind: Kind, name: SmolStr) -> Recording {
+    fn new(sink: &Arc<Sink>, context: Context, parent: Option<Parent>, kind: Kind, name: SmolStr) -> Recording {
         let now = SystemTime::now();
         let span = Span {
             context,
@@ -108,18 +108,18 @@ impl Recording {
             name,
             start: now,
             end: now,
-            attributes: Vec::with_capacity(FACTS),
+            attributes: Vec::with_capacity(ATTRIBUTE_CAPACITY),
             events: Vec::new(),
             failure: None,
         };
-        Recording { out: out.clone(), span: Box::new(span) }
+        Recording { sink: sink.clone(), span: Box::new(span) }
     }
 
     /// A part of this span, in which another program is asked.
     pub fn ask(&self, name: &str) -> Recording {
         let context = self.span.context.child();
         let parent = Parent { span: self.span.context.span, remote: false };
-        Recording::new(&self.out, context, Some(parent), Kind::Client, name.into())
+        Recording::new(&self.sink, context, Some(parent), Kind::Client, name.into())
     }
 
     /// What the program that is asked has to read.
@@ -132,9 +132,9 @@ impl Recording {
         let Some(value) = value else { return };
         let mut value = value.into();
         if let Value::Text(text) = &mut value
-            && text.len() > MAX_TEXT
+            && text.len() > MAX_ATTRIBUTE_LEN
         {
-            *text = text[..text.floor_char_boundary(MAX_TEXT)].into();
+            *text = text[..text.floor_char_boundary(MAX_ATTRIBUTE_LEN)].into();
         }
         self.span.attributes.push((name, value));
     }
@@ -170,8 +170,8 @@ impl Drop for Recording {
             events: std::mem::take(&mut span.events),
             ..*span
         };
-        if self.out.to.try_send(ended).is_err() {
-            self.out.lost.fetch_add(1, Relaxed);
+        if self.sink.sender.try_send(ended).is_err() {
+            self.sink.lost.fetch_add(1, Relaxed);
         }
     }
 }
@@ -185,16 +185,16 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_decides_and_else_the_ratio_does() {
+    fn caller_decision_overrides_sample_ratio() {
         let (traces, mut spans) = Traces::new(0.0);
         let name = || "GET".into();
         let sampled = with("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01");
         for begin in [Traces::begin, Traces::join] {
             let recording = begin(&traces, sampled, name).expect("the caller wants it");
-            let said = [(TRACEPARENT, recording.traceparent())].into_iter().collect();
+            let propagated = [(TRACEPARENT, recording.traceparent())].into_iter().collect();
             drop(recording);
             let span = spans.try_recv().expect("it has ended");
-            assert_eq!(Some(span.context), Context::of(&said));
+            assert_eq!(Some(span.context), Context::of(&propagated));
             assert_eq!(span.context.trace, 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736);
             assert_eq!(span.parent, Some(Parent { span: 0x00f0_67aa_0ba9_02b7, remote: true }));
         }
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ratio_is_about_what_is_traced() {
+    fn sampled_fraction_matches_ratio() {
         let (traces, _spans) = Traces::new(0.25);
         let is_traced = |_: &u32| traces.begin(None, || "GET".into()).is_some();
         let traced = (0..4_000).filter(is_traced).count();
@@ -218,25 +218,25 @@ mod tests {
     }
 
     #[test]
-    fn parts_belong_to_their_span_and_a_full_channel_costs_spans() {
+    fn child_spans_link_to_parent_and_full_queue_drops_spans() {
         let (traces, mut spans) = Traces::new(1.0);
-        let mut whole = traces.begin(None, || "GET".into()).expect("all are traced");
-        let mut part = whole.ask("tunnel");
-        part.fail("no_upstream");
-        let long = "ä".repeat(MAX_TEXT);
-        whole.set("user_agent.original", Some(long.as_str()));
-        whole.set("none", None::<&str>);
-        whole.event("plugin", Duration::from_millis(3), Vec::new());
-        drop(part);
-        drop(whole);
-        let (part, whole) = (spans.try_recv().expect("ended"), spans.try_recv().expect("ended"));
-        assert_eq!(part.parent, Some(Parent { span: whole.context.span, remote: false }));
-        assert_eq!((part.kind, part.failure), (Kind::Client, Some("no_upstream")));
-        assert_eq!((whole.kind, whole.failure, whole.parent), (Kind::Server, None, None));
-        assert_eq!(whole.events[0].at, whole.start + Duration::from_millis(3));
-        assert_eq!(whole.attributes, [("user_agent.original", "ä".repeat(MAX_TEXT / 2).as_str().into())]);
+        let mut root = traces.begin(None, || "GET".into()).expect("all are traced");
+        let mut child = root.ask("tunnel");
+        child.fail("no_upstream");
+        let long = "ä".repeat(MAX_ATTRIBUTE_LEN);
+        root.set("user_agent.original", Some(long.as_str()));
+        root.set("none", None::<&str>);
+        root.event("plugin", Duration::from_millis(3), Vec::new());
+        drop(child);
+        drop(root);
+        let (child, root) = (spans.try_recv().expect("ended"), spans.try_recv().expect("ended"));
+        assert_eq!(child.parent, Some(Parent { span: root.context.span, remote: false }));
+        assert_eq!((child.kind, child.failure), (Kind::Client, Some("no_upstream")));
+        assert_eq!((root.kind, root.failure, root.parent), (Kind::Server, None, None));
+        assert_eq!(root.events[0].at, root.start + Duration::from_millis(3));
+        assert_eq!(root.attributes, [("user_agent.original", "ä".repeat(MAX_ATTRIBUTE_LEN / 2).as_str().into())]);
 
-        for _ in 0..WAITING + 5 {
+        for _ in 0..QUEUE_CAPACITY + 5 {
             drop(traces.begin(None, || "GET".into()));
         }
         assert_eq!((traces.take_lost(), traces.take_lost()), (5, 0));

@@ -34,7 +34,7 @@ impl Fingerprint {
         let Some(meta) = std::fs::metadata(&path).ok().filter(Metadata::is_file) else {
             return Fingerprint::default();
         };
-        let inode = settled_inode(&meta);
+        let inode = stable_inode(&meta);
         if inode.is_some() && inode == self.inode {
             return self.clone();
         }
@@ -60,7 +60,7 @@ impl Eq for Fingerprint {}
 
 /// `None` while the last change is so recent that another write could get the same change time.
 #[cfg(unix)]
-fn settled_inode(meta: &Metadata) -> Option<Inode> {
+fn stable_inode(meta: &Metadata) -> Option<Inode> {
     use std::os::unix::fs::MetadataExt as _;
     /// The coarsest timestamp resolution in use (FAT), in seconds.
     const RESOLUTION: i64 = 2;
@@ -70,7 +70,7 @@ fn settled_inode(meta: &Metadata) -> Option<Inode> {
 }
 
 #[cfg(not(unix))]
-fn settled_inode(_: &Metadata) -> Option<Inode> {
+fn stable_inode(_: &Metadata) -> Option<Inode> {
     None
 }
 
