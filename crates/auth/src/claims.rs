@@ -1,4 +1,4 @@
-//! What a verified token says.
+//! Claims of a verified token.
 
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,23 +8,23 @@ use serde_json::{Map, Value};
 
 use piko_wire::{EndpointKey, TenantId};
 
-/// What a verified token says. What it does not say, it does not permit.
+/// The claims of a verified token. Anything they do not grant is denied.
 #[derive(Debug, Clone, Default)]
 pub struct Claims {
     endpoints: Endpoints,
-    /// The tenant it belongs to. `None` is the default tenant.
+    /// The token's tenant. `None` is the default tenant.
     tenant: Option<TenantId>,
-    /// Further tenants that its requests may ask for.
+    /// Additional tenants that its requests may select.
     tenants: Vec<TenantId>,
     expires: Option<SystemTime>,
     all: Map<String, Value>,
 }
 
-/// The endpoints that a token is good for: these, and all below those that are wildcards (`*.s3`).
+/// The endpoints that a token permits. A wildcard (`*.s3`) covers every endpoint below it.
 #[derive(Debug, Clone)]
 enum Endpoints {
     Named(HashSet<String>),
-    /// It names none, and `allow_all_endpoints` is set for its key.
+    /// The token lists no endpoints, and `allow_all_endpoints` is set for its key.
     All,
 }
 
@@ -38,7 +38,7 @@ impl Default for Endpoints {
 pub(super) struct Payload {
     #[serde(default, deserialize_with = "present")]
     exp: Option<f64>,
-    /// Absent is one thing, `null` another: a token that says `"piko": null` is malformed.
+    /// May be absent, but `"piko": null` is malformed.
     #[serde(default, deserialize_with = "present")]
     piko: Option<Piko>,
     #[serde(flatten)]
@@ -53,7 +53,7 @@ struct Piko {
     tenant: Option<TenantId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tenants: Vec<TenantId>,
-    /// Misspelt, or of a later version: they may restrict what this node does not understand.
+    /// Misspelled or newer claims. They may be restrictions that this node does not understand.
     #[serde(flatten)]
     unknown: Map<String, Value>,
 }
@@ -63,7 +63,7 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> R
 }
 
 impl Payload {
-    /// `allow_all`: a token that names no endpoints is good for all of them. `leeway` extends its lifetime.
+    /// With `allow_all`, a token that lists no endpoints permits all of them. `leeway` extends its lifetime.
     pub(super) fn claims(self, allow_all: bool, leeway: Duration) -> Claims {
         let Payload { exp, piko, rest: mut all } = self;
         let seconds = exp.and_then(|exp| Duration::try_from_secs_f64(exp).ok());
@@ -79,7 +79,7 @@ impl Payload {
             (false, _) if unknown.is_empty() || allow_all => {
                 Endpoints::Named(endpoints.into_iter().collect())
             }
-            // No endpoint is named; or there is something unknown, which may have been meant to restrict the token.
+            // No endpoints are listed, or an unknown claim may have been meant to restrict the token.
             _ => Endpoints::default(),
         };
         let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds.saturating_add(leeway)));
@@ -88,7 +88,7 @@ impl Payload {
 }
 
 impl Claims {
-    /// Is the token good for this endpoint of this tenant?
+    /// Whether the token permits this tenant's endpoint.
     pub fn permits(&self, key: &EndpointKey) -> bool {
         let named = match &self.endpoints {
             Endpoints::Named(names) => {
@@ -100,18 +100,17 @@ impl Claims {
         named && self.allows_tenant(key.tenant.as_ref())
     }
 
-    /// May its requests be this tenant's?
+    /// Whether the token may act for `tenant`.
     pub(super) fn allows_tenant(&self, tenant: Option<&TenantId>) -> bool {
         tenant == self.tenant.as_ref() || tenant.is_some_and(|tenant| self.tenants.contains(tenant))
     }
 
-    /// The tenant it belongs to. `None` is the default tenant.
+    /// The token's tenant. `None` is the default tenant.
     pub fn tenant(&self) -> Option<&TenantId> {
         self.tenant.as_ref()
     }
 
-    /// The claims of a token made with a tenant's own key: it speaks for that tenant and no other. `None` if
-    /// it says that it is another's.
+    /// Restricts a token signed with a tenant's own key to that tenant. Returns `None` if it claims another tenant.
     pub fn by_key_of(mut self, tenant: &TenantId) -> Option<Self> {
         if self.tenant.as_ref().is_some_and(|claimed| claimed != tenant) {
             return None;
@@ -121,25 +120,25 @@ impl Claims {
         Some(self)
     }
 
-    /// The claims of a token made with the port's own key, which speaks for no tenant that has `keys` of its own. `None`
-    /// if it says that it is such a one's.
+    /// Excludes tenants that have their own keys from a token signed with the port's shared key. Returns `None` if the
+    /// token claims to belong to such a tenant.
     pub(super) fn for_shared_key(mut self, has_keys: impl Fn(&TenantId) -> bool) -> Option<Self> {
         self.tenants.retain(|tenant| !has_keys(tenant));
         (!self.tenant.as_ref().is_some_and(has_keys)).then_some(self)
     }
 
-    /// How long what the token opened may last. `None` is for ever.
+    /// Time until connections opened with the token must close. `None` means no limit.
     pub fn remaining(&self) -> Option<Duration> {
         self.expires.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default())
     }
 
-    /// The same claims, but nothing ends when they do.
+    /// Removes the expiry, so connections outlive the token.
     pub(super) fn without_expiry(mut self) -> Self {
         self.expires = None;
         self
     }
 
-    /// Everything the token says, as it was signed, for plugins.
+    /// All claims as signed, for plugins.
     pub fn json(&self) -> &Map<String, Value> {
         &self.all
     }

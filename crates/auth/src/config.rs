@@ -1,4 +1,4 @@
-//! The keys of `proxy.auth`, `upstream.auth`, `admin.auth` and of each tenant.
+//! Configuration of `proxy.auth`, `upstream.auth`, `admin.auth` and each tenant's `auth`.
 
 use std::path::PathBuf;
 
@@ -7,32 +7,32 @@ use piko_units::{HumanDuration, Secret};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Whose tokens a port takes. Without a key it takes everyone.
+/// Token authentication for a port. Without a key, the port is open to everyone.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuthConfig {
-    /// Secret of HS256, HS384 and HS512 tokens: 32 bytes or more.
+    /// Secret for HS256, HS384 and HS512 tokens: at least 32 bytes.
     pub hmac_secret_key: Secret,
-    /// PEM text of the public key of RS256, RS384 and RS512 tokens: 2048 bits or more.
+    /// PEM-encoded public key for RS256, RS384 and RS512 tokens: at least 2048 bits.
     pub rsa_public_key: String,
-    /// PEM text of the public key of ES256 and ES384 tokens.
+    /// PEM-encoded public key for ES256 and ES384 tokens.
     pub ecdsa_public_key: String,
-    /// What `aud` has to contain. Empty: anything.
+    /// Value that `aud` must contain. Empty: not checked.
     pub audience: String,
-    /// What `iss` has to be. Empty: anything.
+    /// Value that `iss` must equal. Empty: not checked.
     pub issuer: String,
-    /// Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh token
-    /// passes where the issuer's clock is slightly ahead.
+    /// Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh
+    /// token is accepted if the issuer's clock is slightly ahead.
     pub leeway: Option<HumanDuration>,
-    /// Let tunnels live on when the token that opened them expires.
+    /// Keep tunnels open after the token that opened them expires.
     pub disable_disconnect_on_expiry: bool,
-    /// Take tokens that name no endpoints (`piko.endpoints`) for all endpoints of their tenant, as Piko does.
-    /// Off, they are good for none.
+    /// Let a token without `piko.endpoints` access every endpoint of its tenant, as Piko does. If disabled, such a
+    /// token can access none.
     pub allow_all_endpoints: bool,
-    /// Pass the `Authorization` that was checked here on to the service, which could then use the token itself.
-    /// For clients' ports. Off, it is removed; one that was not checked always passes.
+    /// Forward the verified `Authorization` header to the service, which could then reuse the token. Applies to client
+    /// ports. If disabled, it is removed. A header that was not verified here is always forwarded.
     pub forward_authorization: bool,
-    /// Keys published by whoever makes the tokens, instead of the keys above.
+    /// Keys published by the token issuer, as an alternative to the keys above.
     pub jwks: JwksConfig,
 }
 
@@ -40,18 +40,18 @@ pub struct AuthConfig {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct JwksConfig {
-    /// `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: none.
+    /// `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: disabled.
     pub endpoint: String,
-    /// How old the keys may get before they are fetched again, beside the requests. A token with an unknown
-    /// `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure. 0: one hour.
+    /// Interval between background refreshes. A token with an unknown `kid` triggers an early refresh, at most once
+    /// every two seconds. A set without a usable key counts as a failed fetch. 0: one hour.
     pub cache_ttl: HumanDuration,
-    /// How long the old keys stay good beyond `cache_ttl` while fetching fails. 0: for ever.
+    /// How long cached keys stay valid beyond `cache_ttl` while fetches fail. 0: forever.
     pub stale_ttl: HumanDuration,
-    /// How long fetching may take.
+    /// Timeout for one fetch.
     pub timeout: HumanDuration,
     /// File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
     pub token_file: Option<PathBuf>,
-    /// TLS to the endpoint, such as a private CA.
+    /// TLS settings for the endpoint, such as a private CA.
     pub tls: ClientTlsConfig,
 }
 
@@ -60,7 +60,7 @@ impl Default for JwksConfig {
         JwksConfig {
             endpoint: String::new(),
             cache_ttl: HumanDuration::secs(3600),
-            // Over a weekend.
+            // Long enough to ride out a weekend outage.
             stale_ttl: HumanDuration::secs(72 * 3600),
             timeout: HumanDuration::secs(5),
             token_file: None,
@@ -69,11 +69,11 @@ impl Default for JwksConfig {
     }
 }
 
-/// A configured key that cannot be used: unreadable, too weak, or at odds with another.
+/// An unusable configured key: unreadable, too weak, or in conflict with another.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct KeyError {
-    /// The key below `auth`: `rsa_public_key`, `jwks.endpoint`.
+    /// The configuration key relative to `auth`, such as `rsa_public_key` or `jwks.endpoint`.
     pub key: &'static str,
     message: String,
 }
@@ -85,7 +85,7 @@ impl KeyError {
 }
 
 impl AuthConfig {
-    /// Does the port ask for tokens?
+    /// Whether the port requires tokens.
     pub fn is_enabled(&self) -> bool {
         let texts = [&self.rsa_public_key, &self.ecdsa_public_key, &self.jwks.endpoint];
         !self.hmac_secret_key.is_empty() || texts.iter().any(|text| !text.is_empty())

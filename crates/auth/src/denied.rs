@@ -1,32 +1,32 @@
-//! Why a request may not pass, and what it is told: words, code and status.
+//! Authentication failures, with their message, error code and status.
 
 use http::StatusCode;
 
-/// Why a request may not pass.
+/// The reason a request was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// Neither header has a token.
     #[error("{}", self.message())]
     Missing,
-    /// `Authorization` of another kind than `Bearer`.
+    /// The `Authorization` scheme is not `Bearer`.
     #[error("{}", self.message())]
     Unsupported,
-    /// Not a token, of another key, for another audience, or not yet valid.
+    /// The token is malformed, signed with another key, for another audience, or not yet valid.
     #[error("{}", self.message())]
     Invalid,
-    /// A good token of the past.
+    /// The token is otherwise valid but has expired.
     #[error("{}", self.message())]
     Expired,
-    /// A tenant this port does not know, one the token is not good for, or none where each has keys of its own.
+    /// The tenant is unknown, not permitted by the token, or missing on a port that requires one.
     #[error("{}", self.message())]
     UnknownTenant,
-    /// The keys that tokens are checked with could not be fetched yet, or not for long.
+    /// The verification keys have not been fetched yet, or are too stale.
     #[error("{}", self.message())]
     KeysUnavailable,
 }
 
 impl Denied {
-    /// The JSON's `error`, for people. It does not say what is wrong with an invalid token.
+    /// The `error` field of the JSON response. Does not reveal why a token is invalid.
     pub const fn message(self) -> &'static str {
         match self {
             Denied::Missing => "missing authorization",
@@ -38,7 +38,7 @@ impl Denied {
         }
     }
 
-    /// Stable code: `x-piko-error`, the JSON's `code`, the label of metrics.
+    /// The stable code used in `x-piko-error`, the JSON `code` field and metric labels.
     pub const fn code(self) -> &'static str {
         match self {
             Denied::Missing => "missing_authorization",
@@ -50,7 +50,7 @@ impl Denied {
         }
     }
 
-    /// 401, but 503 where the fault is not the token's: the client should keep it and try again.
+    /// 401, or 503 if the token is not at fault and the client should retry with it.
     pub const fn status(self) -> StatusCode {
         match self {
             Denied::KeysUnavailable => StatusCode::SERVICE_UNAVAILABLE,

@@ -1,4 +1,4 @@
-//! What has to hold for any token and any published key set. Run by the tests below and by `make fuzz` (tests/fuzz).
+//! Fuzz targets for tokens and key sets. Run by the tests below and by `make fuzz` (tests/fuzz).
 
 use std::sync::LazyLock;
 
@@ -16,15 +16,15 @@ const SECRET: &str = "a secret of thirty-two bytes, and some";
 static VERIFIER: LazyLock<Verifier> = LazyLock::new(|| {
     let secret = Secret::from(SECRET.to_owned());
     let config = AuthConfig { hmac_secret_key: secret, ..AuthConfig::default() };
-    Verifier::new(&config).expect("a good key").expect("there is a key")
+    Verifier::new(&config).expect("the key is valid").expect("a key is configured")
 });
 
-/// A token passes only with our signature by our algorithm, before it ends; and it is good for what it names.
+/// Checks that a token is accepted only with the right key and algorithm, and permits only the endpoints it lists.
 ///
-/// The input is its header, a line's end, its payload: both are signed here, well and badly.
+/// The input is a header and a payload, separated by a newline. It is signed here with right and wrong keys.
 pub fn token(input: &[u8]) {
     let raw = std::str::from_utf8(input).unwrap_or_default();
-    assert!(verify(raw).is_err(), "a token that nobody signed");
+    assert!(verify(raw).is_err(), "accepted an unsigned token");
     let (header, payload) =
         input.split_at(input.iter().position(|byte| *byte == b'\n').unwrap_or(input.len()));
     let message = format!("{}.{}", encoded(header), encoded(payload));
@@ -34,9 +34,9 @@ pub fn token(input: &[u8]) {
         let Ok(claims) = verify(&format!("{message}.{signature}")) else { continue };
         assert!(ours, "signed by another key");
         let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes.trim_ascii_start()).ok();
-        let header = read(header).expect("a header that passed is JSON");
-        assert_eq!(header["alg"], "HS256", "the key says which algorithm is good");
-        // A name that is there twice is read once, by us and by serde alike: the last one counts.
+        let header = read(header).expect("an accepted header is JSON");
+        assert_eq!(header["alg"], "HS256", "the key determines the algorithm");
+        // For duplicate names, the verifier and serde_json both use the last value.
         let Some(payload) = read(payload) else { continue };
         let names = payload["piko"]["endpoints"].as_array().cloned().unwrap_or_default();
         for endpoint in ["a", "b", "any-other"] {
@@ -46,10 +46,10 @@ pub fn token(input: &[u8]) {
     }
 }
 
-/// A set has public keys alone, none of them short.
+/// Checks that a parsed set holds only public keys of sufficient size.
 pub fn key_set(input: &[u8]) {
     let Ok(keys) = key_set::parse(input) else { return };
-    assert!(!keys.0.is_empty(), "an empty set is a failure");
+    assert!(!keys.0.is_empty(), "an empty set is an error");
     for key in keys.0 {
         for symmetric in [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512] {
             assert!(!key.supports(symmetric), "a published secret");
@@ -61,7 +61,7 @@ pub fn key_set(input: &[u8]) {
 }
 
 fn verify(token: &str) -> Result<Claims, Denied> {
-    VERIFIER.verify(token).now_or_never().expect("a static key is there at once")
+    VERIFIER.verify(token).now_or_never().expect("static keys never wait")
 }
 
 fn permits(claims: &Claims, endpoint: &str) -> bool {
@@ -69,7 +69,7 @@ fn permits(claims: &Claims, endpoint: &str) -> bool {
     claims.permits(&EndpointKey { tenant: None, endpoint })
 }
 
-/// As JWT has it: base64url without padding (RFC 7515, section 2).
+/// Encodes as base64url without padding (RFC 7515, section 2).
 fn encoded(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let sextets = |chunk: &[u8]| {
@@ -86,12 +86,12 @@ mod tests {
 
     #[test]
     fn any_token() {
-        // One that passes, or the test would say nothing.
+        // Make sure that a valid token is accepted; otherwise the fuzz target proves nothing.
         let (header, payload) = (br#"{"alg":"HS256"}"#, br#"{"piko":{"endpoints":["a"]}}"#);
         let message = format!("{}.{}", super::encoded(header), super::encoded(payload));
         let key = jsonwebtoken::EncodingKey::from_secret(super::SECRET.as_bytes());
         let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &key, jsonwebtoken::Algorithm::HS256);
-        let claims = super::verify(&format!("{message}.{}", signature.expect("signed"))).expect("it is good");
+        let claims = super::verify(&format!("{message}.{}", signature.expect("signed"))).expect("valid token");
         assert!(super::permits(&claims, "a") && !super::permits(&claims, "b"));
         run("token", super::token);
     }

@@ -1,8 +1,7 @@
-//! Which requests a port takes: which key checks the token, which tenant the request is, what it may reach.
+//! Request admission for one port: key selection, tenant resolution and endpoint authorization.
 //!
-//! A request is the tenant's that it names (`x-piko-tenant-id`), else the one whose domain it came to, else the
-//! one the token belongs to, else the default tenant's. Then it has to be permitted: a tenant with keys of its
-//! own takes no other tokens, and any other token has to say that it is that tenant's.
+//! A request's tenant comes from `x-piko-tenant-id`, then the domain, then the token, and otherwise is the default
+//! tenant. A tenant with its own keys accepts only tokens signed with them. Any other token must claim the tenant.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,22 +12,22 @@ use piko_wire::{EndpointKey, TENANT_ID, TenantId, headers};
 use super::jwks::Jwks;
 use super::{AuthConfig, Claims, Denied, KeyError, Verifier};
 
-/// Decides which requests a port takes.
+/// Authenticates the requests of one port.
 pub struct Guard {
     default_verifier: Option<Verifier>,
     tenants: HashMap<TenantId, Verifier>,
-    /// Every request has to be a tenant's that has keys.
+    /// Every request must belong to a tenant that has its own keys.
     tenants_only: bool,
 }
 
-/// A request that may pass.
+/// An authenticated request.
 #[derive(Debug)]
 pub struct AdmittedRequest {
-    /// The tenant whose endpoints it means. `None` is the default tenant.
+    /// The tenant whose endpoints it addresses. `None` is the default tenant.
     pub tenant: Option<TenantId>,
-    /// What its token says. `None` on an open port. In a box, since idle tunnels keep it.
+    /// The token's claims, or `None` on an open port. Boxed because idle tunnels retain them.
     pub claims: Option<Box<Claims>>,
-    /// The header whose token was used up here: it is not for the service.
+    /// The header whose token was consumed here and must not reach the service.
     pub spent: Option<HeaderName>,
 }
 
@@ -39,15 +38,15 @@ struct Bearer<'h> {
 }
 
 impl Guard {
-    /// One key for all, or none.
+    /// Creates a guard without per-tenant keys.
     ///
     /// # Errors
-    /// If a key cannot be used. The configuration's check says so before.
+    /// If a key is unusable. Configuration validation normally reports this first.
     pub fn new(auth: &AuthConfig) -> Result<Guard, KeyError> {
         Ok(Guard { default_verifier: Verifier::new(auth)?, tenants: HashMap::new(), tenants_only: false })
     }
 
-    /// The clients' port: tenants may have keys of their own.
+    /// Creates the guard of the proxy port, where tenants may have their own keys.
     ///
     /// # Errors
     /// As [`Guard::new`].
@@ -64,7 +63,7 @@ impl Guard {
         Ok(guard)
     }
 
-    /// The agents' port: once there are tenants, every agent has to be one's.
+    /// Creates the guard of the upstream port. If any tenant has keys, every agent must belong to such a tenant.
     ///
     /// # Errors
     /// As [`Guard::new`].
@@ -80,41 +79,40 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Does it ask for tokens?
+    /// Whether the port requires tokens.
     pub fn asks(&self) -> bool {
         self.default_verifier.is_some() || self.tenants_only
     }
 
-    /// Would it let somebody in without a token who needed one `before`?
+    /// Whether this guard admits requests without a token that needed one under `before`.
     pub fn opens(&self, before: &Guard) -> bool {
         let freed = |tenant| !self.tenants.contains_key(tenant);
         !self.asks() && (before.asks() || before.tenants.keys().any(freed))
     }
 
-    /// The key sets it uses. Each has to be kept fresh: [`Jwks::keep`].
+    /// The key sets in use. The caller must run [`Jwks::keep`] for each.
     pub fn key_sets(&self) -> impl Iterator<Item = Arc<Jwks>> {
         self.default_verifier.iter().chain(self.tenants.values()).filter_map(Verifier::key_set)
     }
 
-    /// Waits until it has keys for everyone's tokens. Those of a tenant are not waited for: its key server is its own, and
-    /// holds up nobody else.
+    /// Waits until the port's shared keys are available. Tenant keys are not awaited, so one tenant's key server cannot
+    /// block the others.
     pub async fn has_keys(&self) {
         if let Some(keys) = self.default_verifier.as_ref().and_then(Verifier::key_set) {
             keys.wait_for_keys().await;
         }
     }
 
-    /// Uses known key sets, whose keys are there, in place of its own, which are new and empty. Those have to be kept fresh
-    /// already.
+    /// Replaces its new, empty key sets with matching ones from `known`, whose refresh tasks must already be running.
     pub fn take_over(&mut self, known: &[Arc<Jwks>]) {
         let verifiers = self.default_verifier.iter_mut().chain(self.tenants.values_mut());
         verifiers.for_each(|verifier| verifier.take_over(known));
     }
 
-    /// Lets a request pass, or says why not. `domain`: the tenant whose domain it came to.
+    /// Authenticates a request. `domain` is the tenant that owns the requested domain.
     ///
     /// # Errors
-    /// Why it may not pass.
+    /// If the request is denied.
     pub async fn admit(
         &self,
         headers: &HeaderMap,
@@ -127,7 +125,7 @@ impl Guard {
         let wanted = named.as_ref().or(domain);
         let own = wanted.and_then(|tenant| Some((tenant, self.tenants.get(tenant)?)));
         let Some(verifier) = own.map(|(_, verifier)| verifier).or(self.default_verifier.as_ref()) else {
-            // Nobody vouches for a name that anyone can write.
+            // Without a token, the tenant header cannot be trusted.
             if self.tenants_only || named.is_some() {
                 return Err(Denied::UnknownTenant);
             }
@@ -144,31 +142,30 @@ impl Guard {
             return Err(Denied::UnknownTenant);
         }
         let tenant = wanted.or(claims.tenant()).cloned();
-        // `x-piko-authorization` never goes on, whatever is decided here.
+        // `x-piko-authorization` is never forwarded, regardless of this setting.
         let spent = (!verifier.forwards_token()).then_some(header);
         Ok(AdmittedRequest { tenant, claims: Some(Box::new(claims)), spent })
     }
 }
 
 impl AdmittedRequest {
-    /// May the request reach this endpoint? Asked about the one it is routed to, after the last plugin.
+    /// Whether the request may reach this endpoint. Call it with the final endpoint, after all plugins have run.
     pub fn permits(&self, key: &EndpointKey) -> bool {
         match &self.claims {
             Some(claims) => claims.permits(key),
-            // Without a token it is the tenant's it came to, and no plugin can make it another's.
+            // Without a token, the request stays in its domain's tenant; plugins cannot move it to another.
             None => key.tenant == self.tenant,
         }
     }
 }
 
-/// The bearer token of a request: `x-piko-authorization` first, so that `Authorization` stays the
-/// service's.
+/// Extracts the bearer token. `x-piko-authorization` takes precedence, which leaves `Authorization` to the service.
 fn bearer(headers: &HeaderMap) -> Result<Bearer<'_>, Denied> {
     let of = |name: HeaderName| headers.get(&name).map(|value| (value, name));
     let (value, header) =
         of(headers::AUTHORIZATION).or_else(|| of(header::AUTHORIZATION)).ok_or(Denied::Missing)?;
     let value = value.to_str().map_err(|_| Denied::Invalid)?;
-    // RFC 9110, section 11.1: the scheme's case does not matter.
+    // The scheme is case-insensitive (RFC 9110, section 11.1).
     match value.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
             Ok(Bearer { token: token.trim(), header })

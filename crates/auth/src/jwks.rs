@@ -1,8 +1,7 @@
-//! Keys published as a JSON Web Key Set (RFC 7517): fetched by a task beside the requests, and kept while they
-//! are good.
+//! Cached JSON Web Key Set (RFC 7517), refreshed by a background task.
 //!
-//! A request with a key that is known waits for nothing. One with an unknown `kid`, which may be a new key or
-//! made up, asks the task for another fetch and waits a moment for it.
+//! A request with a known key never waits. An unknown `kid`, which may be a new key or bogus, triggers a refresh and
+//! waits briefly for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,45 +17,45 @@ use super::config::{JwksConfig, KeyError};
 use super::jwks_source::Source;
 use super::key_set::{JwksKey, Keys, parse};
 
-/// No fetch begins sooner after the one before: anyone can make up a `kid` and ask for another.
+/// Minimum time between fetches, since anyone can trigger one with a bogus `kid`.
 pub(super) const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
-/// Longest pause while fetching fails. Each failure doubles it, from [`MIN_FETCH_INTERVAL`] on.
+/// Maximum backoff after failed fetches. It starts at [`MIN_FETCH_INTERVAL`] and doubles with each failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// How long a request with an unknown `kid` waits for the fetch it has asked for: the floor and a second, so
-/// that a good token with a new key is not refused, whatever others make up meanwhile.
+/// How long a request with an unknown `kid` waits for its refresh. One second more than the minimum interval, so bogus
+/// `kid`s from other clients cannot get a valid token with a new key rejected.
 const REFETCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// While fetching fails, a line is logged this often.
+/// Interval between warnings while fetches fail.
 const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The state of the task that fetches.
+/// State of the refresh task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FetchState {
-    /// A fetch is under way, or the first is about to be.
+    /// A fetch is in flight, or the first is about to start.
     Running,
-    /// The last one succeeded, and the keys are not old yet.
+    /// The last fetch succeeded, and the keys are still fresh.
     Done,
-    /// That many have failed in a row.
+    /// The last `times` fetches failed.
     Failed { times: u32 },
 }
 
-/// Keys as they were fetched.
+/// The result of a successful fetch.
 struct FetchedKeys {
     keys: Keys,
     at: Instant,
 }
 
-/// A key set, as it was last fetched, and the task that fetches it.
+/// A cached key set and the state of its refresh task.
 pub struct Jwks {
     config: JwksConfig,
     source: Source,
-    /// The source as it is logged: what may be secret in a URL is left out.
+    /// The source's name in logs, without the parts of a URL that may be secret.
     name: String,
     ttl: Duration,
     stale_ttl: Option<Duration>,
     timeout: Duration,
     fetched: ArcSwapOption<FetchedKeys>,
     state: watch::Sender<FetchState>,
-    /// A request has an unknown `kid`.
+    /// Signaled to request an early refresh.
     wanted: Notify,
 }
 
@@ -83,8 +82,8 @@ impl Jwks {
         }))
     }
 
-    /// Returns the one of the known sets that is configured the same, else this one. If only times differ, this one begins
-    /// with the keys of the other, so that raising `stale_ttl` helps while they cannot be fetched.
+    /// Returns the known set with an identical configuration, or else `self`. If a known set has the same endpoint,
+    /// `self` inherits its keys, so raising `stale_ttl` helps during an outage.
     pub(super) fn reuse_from(self: Arc<Self>, known: &[Arc<Jwks>]) -> Arc<Jwks> {
         let mut same = known.iter().filter(|known| known.config.endpoint == self.config.endpoint);
         if let Some(known) = same.clone().find(|known| known.config == self.config) {
@@ -96,8 +95,8 @@ impl Jwks {
         self
     }
 
-    /// Keeps the keys fresh until stopped: when they are old, when a fetch has failed, and when a request has
-    /// an unknown `kid`; never sooner than `MIN_FETCH_INTERVAL` after the fetch before.
+    /// Refreshes the keys until stopped: when they expire, after a failed fetch, and on an unknown `kid`. Fetches are
+    /// at least `MIN_FETCH_INTERVAL` apart.
     pub async fn keep(self: Arc<Self>, stop: CancellationToken) {
         let min_interval = MIN_FETCH_INTERVAL.min(self.ttl);
         let mut failed = 0;
@@ -118,9 +117,9 @@ impl Jwks {
                     if warned.is_none_or(|last| last.elapsed() >= WARN_INTERVAL) {
                         let name = &self.name;
                         let message = match self.known() {
-                            Ok(_) => "failed to fetch the key set of auth.jwks; known keys stay good",
+                            Ok(_) => "failed to fetch the key set of auth.jwks; using cached keys",
                             Err(_) => {
-                                "failed to fetch the key set of auth.jwks; until there is one, no token is taken"
+                                "failed to fetch the key set of auth.jwks; rejecting all tokens until a fetch succeeds"
                             }
                         };
                         warn!(source = name, error, failed, "{message}");
@@ -132,44 +131,44 @@ impl Jwks {
             self.state.send_replace(state);
             let rest = next_fetch_delay(state, min_interval, self.ttl).saturating_sub(min_interval);
             let due = async {
-                // Whatever is wanted, no sooner: anyone can make up a `kid`.
+                // Rate-limit early refreshes: anyone can send a bogus `kid`.
                 sleep(min_interval).await;
                 tokio::select! {
                     () = sleep(rest) => {}
                     () = self.wanted.notified() => {}
                 }
             };
-            // Nobody asks any more: the port has other keys.
+            // The last reference means that no port uses this set anymore.
             if stop.run_until_cancelled(due).await.is_none() || Arc::strong_count(&self) == 1 {
                 return;
             }
         }
     }
 
-    /// Has the set fetched again soon: a key may have been withdrawn.
+    /// Requests an early refresh, for example because a key may have been revoked.
     pub fn renew(&self) {
         self.wanted.notify_one();
     }
 
-    /// Waits until the first fetch has ended, well or not.
+    /// Waits until the first fetch has succeeded or failed.
     pub async fn fetched_once(&self) {
-        // The sender is ours: it cannot be gone.
+        // Cannot fail: `self` owns the sender.
         let _ = self.state.subscribe().wait_for(|state| state.has_ended()).await;
     }
 
-    /// Waits until there are keys.
+    /// Waits until keys are available.
     pub(super) async fn wait_for_keys(&self) {
         let mut state = self.state.subscribe();
         while self.known().is_err() && state.changed().await.is_ok() {}
     }
 
-    /// Are there keys?
+    /// Checks that keys are available.
     ///
     /// # Errors
-    /// If there are none (any more): each token would be refused.
+    /// If there are none, so every token would be rejected.
     pub fn check(&self) -> Result<(), KeyError> {
         let none =
-            |_| KeyError::new("jwks.endpoint", format!("no keys come from {}; see the log", self.name));
+            |_| KeyError::new("jwks.endpoint", format!("no keys could be fetched from {}; see the log", self.name));
         self.known().map(drop).map_err(none)
     }
 
@@ -178,7 +177,7 @@ impl Jwks {
     /// # Errors
     /// If there is no such key, or there are no keys at all.
     pub(super) async fn keys(&self, kid: Option<&str>) -> Result<Vec<Arc<JwksKey>>, Denied> {
-        // Without good keys the request fails at once, and has the next fetch come early. Only an unknown name waits.
+        // Without valid keys, fail fast and request an early fetch. Only an unknown `kid` waits.
         let known = self.known().inspect_err(|_| self.wanted.notify_one())?;
         if let Some(keys) = known.keys.find(kid) {
             return Ok(keys);
@@ -197,7 +196,7 @@ impl Jwks {
         self.state.subscribe()
     }
 
-    /// The keys, unless fetching has failed for too long.
+    /// The cached keys, unless they are past `stale_ttl`.
     fn known(&self) -> Result<Arc<FetchedKeys>, Denied> {
         let fetched = self.fetched.load_full().ok_or(Denied::KeysUnavailable)?;
         let stale = fetched.at.elapsed().saturating_sub(self.ttl);
@@ -207,18 +206,18 @@ impl Jwks {
         }
     }
 
-    /// Asks for a fetch and waits for its end, but not for long.
+    /// Requests a fetch and waits for it, up to [`REFETCH_TIMEOUT`].
     async fn refetch(&self) {
         let mut state = self.state.subscribe();
-        // Subscribed first: the fetch might end before this listens.
+        // Subscribe before notifying, or the result could be missed.
         self.wanted.notify_one();
         let ended =
             async { while state.changed().await.is_ok() && !state.borrow_and_update().has_ended() {} };
-        // Whatever came of it, the caller looks again.
+        // The caller looks up the key again whatever the outcome.
         let _ = timeout(REFETCH_TIMEOUT, ended).await;
     }
 
-    /// Fetches the set once, and says how many keys it has.
+    /// Fetches the set once and returns the number of usable keys.
     async fn fetch(&self) -> Result<usize, String> {
         let text = match timeout(self.timeout, self.source.fetch()).await {
             Ok(text) => text,
@@ -231,7 +230,7 @@ impl Jwks {
     }
 }
 
-/// How long after a fetch the next one is due.
+/// The delay until the next scheduled fetch.
 fn next_fetch_delay(state: FetchState, min_interval: Duration, ttl: Duration) -> Duration {
     match state {
         FetchState::Failed { times } => min_interval.saturating_mul(1 << (times - 1).min(10)).min(MAX_BACKOFF),

@@ -11,7 +11,7 @@ use url::Url;
 
 use super::config::{JwksConfig, KeyError};
 
-/// Largest key set, in bytes.
+/// Maximum size of a key set, in bytes.
 const MAX_SIZE: usize = 1 << 20;
 
 pub(super) enum Source {
@@ -21,15 +21,15 @@ pub(super) enum Source {
 
 /// Checks `jwks.endpoint` without opening a file.
 pub(super) fn parse_endpoint(endpoint: &str) -> Result<Url, KeyError> {
-    // The text is not quoted: it may hold a password.
+    // Never quote the URL: it may contain a password.
     let invalid = |problem: String| {
         let message = format!("{problem}; write it like https://host/jwks.json or file:///path/jwks.json");
         KeyError::new("jwks.endpoint", message)
     };
-    let url = Url::parse(endpoint).map_err(|e| invalid(format!("is no URL ({e})")))?;
+    let url = Url::parse(endpoint).map_err(|e| invalid(format!("invalid URL ({e})")))?;
     match url.scheme() {
-        "file" if url.to_file_path().is_err() => Err(invalid("names no file".into())),
-        "http" | "https" if url.as_str().parse::<Uri>().is_err() => Err(invalid("is no URL".into())),
+        "file" if url.to_file_path().is_err() => Err(invalid("invalid file path".into())),
+        "http" | "https" if url.as_str().parse::<Uri>().is_err() => Err(invalid("invalid URL".into())),
         "file" | "http" | "https" => Ok(url),
         scheme => Err(invalid(format!("unsupported scheme: {scheme}"))),
     }
@@ -47,7 +47,7 @@ impl Source {
         let client =
             Box::new(HttpClient::new(tls, Limits { timeout: config.timeout.get(), max_body: MAX_SIZE }));
         let name = format!("{}{}", url.origin().ascii_serialization(), url.path());
-        let url = url.as_str().parse().map_err(|_| KeyError::new("jwks.endpoint", "is no URL"))?;
+        let url = url.as_str().parse().map_err(|_| KeyError::new("jwks.endpoint", "invalid URL"))?;
         Ok((Source::Http { url, token_file: config.token_file.clone(), client }, name))
     }
 

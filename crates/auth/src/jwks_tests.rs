@@ -1,4 +1,4 @@
-//! Key sets that are good, bad, late, or gone.
+//! Tests of key set parsing, refresh and outages.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -17,7 +17,7 @@ use super::*;
 const EC: &[u8] = include_bytes!("testdata/ec-private.pem");
 const RSA: &[u8] = include_bytes!("testdata/rsa-private.pem");
 
-/// A published key: `ec`, `rsa`, `rsa-1024`, with what is to differ.
+/// The test key `ec`, `rsa` or `rsa-1024` as a JWK, with the overrides in `more`.
 fn jwk(name: &str, kid: &str, more: Value) -> Value {
     let all: Value = serde_json::from_str(include_str!("testdata/keys.json")).unwrap();
     let mut key = all[name].clone();
@@ -39,7 +39,7 @@ fn rsa(kid: &str, algorithm: Algorithm) -> String {
     signed(kid, algorithm, &EncodingKey::from_rsa_pem(RSA).unwrap())
 }
 
-/// A set in a file, a port that takes its keys, and the task that fetches them.
+/// A key set file, a verifier that uses it, and its refresh task.
 struct KeySetFile {
     _dir: tempfile::TempDir,
     path: PathBuf,
@@ -73,7 +73,7 @@ impl KeySetFile {
         self.verifier.verify(token).await.map(drop)
     }
 
-    /// Until what a token gets is `wanted`. Time is paused: it passes only while all tasks wait.
+    /// Waits until verifying `token` gives `expected`. The paused clock advances only while all tasks are idle.
     async fn wait_for(&self, token: &str, expected: Result<(), Denied>, within: Duration) {
         let wait_for = async {
             while self.verify(token).await != expected {
@@ -85,7 +85,7 @@ impl KeySetFile {
     }
 }
 
-/// Time passes, second by second, so that the task gets its turns; file reads are real.
+/// Advances time one second at a time, so the refresh task can run its real file reads.
 async fn wait(seconds: u64) {
     for _ in 0..seconds {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -109,7 +109,7 @@ fn only_strong_public_keys_are_accepted() {
         assert!(accepted_in_set(good.clone()), "{good}");
     }
     for bad in [
-        // Whoever reads a published secret could make tokens.
+        // Anyone who reads a published secret could forge tokens.
         oct("MDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDA"),
         oct(""),
         jwk("rsa-1024", "k", json!({})),
@@ -175,19 +175,19 @@ async fn cached_keys_survive_outage_until_stale() {
     published.wait_for(&ec("one"), Ok(()), Duration::from_secs(1)).await;
     published.publish(json!([]));
     wait(2 * 3600).await;
-    assert_eq!(published.verify(&ec("one")).await, Ok(()), "an empty set is none");
+    assert_eq!(published.verify(&ec("one")).await, Ok(()), "an empty set is ignored");
     std::fs::remove_file(&published.path).unwrap();
     wait(3600).await;
     let before = tokio::time::Instant::now();
-    assert_eq!(published.verify(&ec("one")).await, Ok(()), "what was good stays good");
-    assert_eq!(before.elapsed(), Duration::ZERO, "and nobody waits for the source");
+    assert_eq!(published.verify(&ec("one")).await, Ok(()), "cached keys stay valid");
+    assert_eq!(before.elapsed(), Duration::ZERO, "requests do not wait for the source");
     tokio::time::sleep(Duration::from_secs(71 * 3600)).await;
-    assert_eq!(published.verify(&ec("one")).await, Err(Denied::KeysUnavailable), "but not for ever");
+    assert_eq!(published.verify(&ec("one")).await, Err(Denied::KeysUnavailable), "stale keys expire");
     published.publish(json!([jwk("ec", "one", json!({}))]));
     published.wait_for(&ec("one"), Ok(()), 2 * jwks::MIN_FETCH_INTERVAL).await;
 }
 
-/// Ports get new guards at each reload, whatever has changed.
+/// Every reload creates new guards, whether or not their configuration changed.
 #[tokio::test(start_paused = true)]
 async fn a_reload_while_the_source_is_down_loses_no_keys() {
     let published = KeySetFile::start(json!([jwk("ec", "one", json!({}))]));
@@ -211,12 +211,12 @@ async fn bogus_kid_does_not_block_key_rotation() {
     let published = KeySetFile::start(json!([jwk("ec", "one", json!({}))]));
     published.wait_for(&ec("one"), Ok(()), Duration::from_secs(1)).await;
     wait(60).await;
-    // Rotated long after the last fetch: the first token with the new key is good.
+    // Long after the last fetch, the first token with a rotated key is accepted.
     published.publish(json!([jwk("ec", "two", json!({}))]));
     published.wait_for(&ec("two"), Ok(()), Duration::from_millis(1)).await;
     assert_eq!(published.verify(&ec("one")).await, Err(Denied::Invalid), "withdrawn");
-    // Made-up names fetch no more often than the floor allows; what they fetch is good for all. A token with a
-    // key that is new right after a fetch waits until then.
+    // A bogus `kid` triggers a rate-limited fetch. A key published right after it is found by the next fetch, which the
+    // request waits for.
     assert_eq!(published.verify(&ec("made-up")).await, Err(Denied::Invalid));
     published.publish(json!([jwk("ec", "three", json!({}))]));
     assert_eq!(published.verify(&ec("three")).await, Ok(()));
@@ -238,7 +238,7 @@ async fn fetches_respect_min_interval() {
         seen += u128::from(fetches.has_changed().unwrap());
         fetches.borrow_and_update();
     }
-    // A round is over when a fetch is.
+    // Each round ends with a fetch.
     let max = start.elapsed().as_millis() / jwks::MIN_FETCH_INTERVAL.as_millis() + 1;
     assert!((1..=max).contains(&seen), "{seen} fetches in {:?}", start.elapsed());
 }

@@ -1,11 +1,11 @@
-//! A JSON Web Key Set (RFC 7517) as it is published, to the keys that this node takes.
+//! JSON Web Key Set parsing (RFC 7517).
 
 use std::sync::Arc;
 
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
 
-/// Smallest RSA key, bits (RFC 7518, sections 3.3 and 3.5).
+/// Minimum RSA key size in bits (RFC 7518, sections 3.3 and 3.5).
 pub(super) const MIN_RSA_BITS: usize = 2048;
 
 /// A public key, and the algorithms it may be used with (RFC 8725, section 3.1).
@@ -33,27 +33,27 @@ impl Keys {
     }
 }
 
-/// Why a text is not taken for a key set.
+/// The reason a key set was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum KeySetError {
-    /// It is something else, such as a page of a login.
+    /// The input is something else, such as a login page.
     #[error("not a key set: {0}")]
     Json(#[from] serde_json::Error),
-    /// A set that was emptied by mistake must not take the place of good keys.
+    /// No key is usable. An accidentally emptied set must not replace valid keys.
     #[error(
-        "none of its {published} keys is of use: wanted are public keys: RSA of {MIN_RSA_BITS} bits or more, \
+        "none of its {published} keys is usable; expected public keys: RSA of {MIN_RSA_BITS} bits or more, \
          P-256, P-384 or Ed25519"
     )]
     NoneOfUse {
-        /// How many there are.
+        /// The number of keys in the set.
         published: usize,
     },
 }
 
-/// The keys of a set that are of use here. Others are left out: they may be for somebody else.
+/// Parses a set and skips unusable keys, which may be meant for other consumers.
 ///
 /// # Errors
-/// If it is no set, or none of its keys is of use.
+/// If the input is not a key set or has no usable key.
 pub(super) fn parse(text: &[u8]) -> Result<Keys, KeySetError> {
     #[derive(serde::Deserialize)]
     struct Set {
@@ -98,7 +98,7 @@ impl JwksKey {
             AlgorithmParameters::OctetKeyPair(params) if params.curve == EllipticCurve::Ed25519 => {
                 vec![EdDSA]
             }
-            // A secret that is published is none: every reader of the set could make tokens.
+            // Reject published secrets: anyone who can read the set could forge tokens.
             AlgorithmParameters::OctetKey(_) | AlgorithmParameters::OctetKeyPair(_) => return None,
         };
         if let Some(only) = jwk.common.key_algorithm {
@@ -110,13 +110,13 @@ impl JwksKey {
         (!short && !algorithms.is_empty()).then_some(JwksKey { key, kid, algorithms })
     }
 
-    /// Is the key good for tokens of that algorithm?
+    /// Whether the key may verify tokens signed with `algorithm`.
     pub(super) fn supports(&self, algorithm: Algorithm) -> bool {
         self.algorithms.contains(&algorithm)
     }
 }
 
-/// `alg` of a key and of a token are two types of one list of names (RFC 7518, section 3.1).
+/// Compares by name: jsonwebtoken has separate types for the `alg` of keys and tokens (RFC 7518, section 3.1).
 fn same_algorithm(key: KeyAlgorithm, token: Algorithm) -> bool {
     key.to_string() == format!("{token:?}")
 }
@@ -133,7 +133,7 @@ pub(super) fn rsa_bits(key: &DecodingKey) -> usize {
     significant.first().map_or(0, |first| significant.len() * 8 - first.leading_zeros() as usize)
 }
 
-/// The same of a published key.
+/// Like [`rsa_bits`], for a JWK.
 pub(super) fn rsa_bits_of_jwk(jwk: &Jwk) -> usize {
     DecodingKey::from_jwk(jwk).map_or(0, |key| rsa_bits(&key))
 }
@@ -153,7 +153,7 @@ fn element(der: &[u8]) -> Option<(u8, &[u8])> {
         return Some((tag, rest.get(..length.into())?));
     }
     let (digits, rest) = rest.split_at_checked((length & 0x7f).into())?;
-    // No key is that long, and the length below must not overflow.
+    // No key is this long, and the length below must not overflow.
     if digits.len() > 4 {
         return None;
     }

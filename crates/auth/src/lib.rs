@@ -1,8 +1,8 @@
-//! Who may pass, and as which tenant's: bearer tokens (JWT, RFC 7519), port by port.
+//! Bearer token authentication (JWT, RFC 7519) and tenant resolution.
 //!
-//! A port has a [`Guard`]: open, one [`Verifier`] for all, or one for each tenant. What a token is good for it
-//! says itself: `{"piko": {"endpoints": ["a", "b"], "tenant": "acme"}}`. What it does not say is not permitted,
-//! unless `allow_all_endpoints` is set for its key.
+//! Each port has a [`Guard`], which is open, has one shared [`Verifier`], or has one per tenant. A token lists what it
+//! may access: `{"piko": {"endpoints": ["a", "b"], "tenant": "acme"}}`. Everything else is denied, unless
+//! `allow_all_endpoints` is set for its key.
 
 mod claims;
 mod config;

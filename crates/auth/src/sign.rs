@@ -1,4 +1,4 @@
-//! The other side of a verifier, for `piko token`: keys are made here, and tokens signed with them.
+//! Key generation and token signing, for `piko token`.
 
 use jsonwebtoken::jwk::{
     AlgorithmParameters, EllipticCurve, Jwk, OctetKeyPairParameters, OctetKeyPairType, ThumbprintHash,
@@ -11,34 +11,34 @@ use super::key_set::{MIN_RSA_BITS, rsa_bits_of_jwk};
 use super::token::Token;
 use super::verifier::MIN_SECRET_LEN;
 
-/// Algorithms of tokens that a node takes, with what each is signed with.
+/// The supported signing algorithms.
 pub const ALGORITHMS: [&str; 9] =
     ["HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "ES256", "ES384", "EdDSA"];
 
-/// Why a key signs nothing.
+/// A failure to load a key or sign with it.
 #[derive(Debug, thiserror::Error)]
 pub enum SignError {
-    /// What was given is no key.
+    /// The input is not a supported key.
     #[error(
-        "no key of use: expected a secret of {MIN_SECRET_LEN} bytes or more, or a private key in PEM text \
+        "no usable key: expected a secret of {MIN_SECRET_LEN} bytes or more, or a PEM-encoded private key \
          (-----BEGIN PRIVATE KEY-----): RSA, P-256, P-384 or Ed25519"
     )]
     NoKey,
-    /// Whoever has one token could guess it.
-    #[error("the secret has {0} bytes, at least {MIN_SECRET_LEN} are needed; `piko token key FILE` makes one")]
+    /// The secret is short enough to brute-force from a single token.
+    #[error("the secret has {0} bytes, at least {MIN_SECRET_LEN} are needed; `piko token key FILE` generates one")]
     ShortSecret(usize),
-    /// As above.
+    /// The RSA key is too short.
     #[error("the RSA key has {0} bits, at least {MIN_RSA_BITS} are needed")]
     ShortRsa(usize),
-    /// The key and the algorithm are of two kinds.
-    #[error("{asked} does not go with this key; it is good for {}", .good.join(", "))]
+    /// The key does not support the algorithm.
+    #[error("{asked} cannot be used with this key, which supports {}", .good.join(", "))]
     Misfit {
-        /// What was asked for.
+        /// The requested algorithm.
         asked: String,
-        /// What the key can do.
+        /// The algorithms that the key supports.
         good: Vec<&'static str>,
     },
-    /// Neither above.
+    /// Any other failure.
     #[error("sign: {0}")]
     Sign(String),
 }
@@ -48,15 +48,15 @@ pub struct Signer {
     key: EncodingKey,
     algorithm: Algorithm,
     good: &'static [Algorithm],
-    /// Its public half; a secret has none.
+    /// The public key. `None` for an HMAC secret.
     public: Option<Jwk>,
 }
 
 impl Signer {
-    /// The key of a text: PEM, or else a secret. Space around it does not count.
+    /// Parses a PEM private key, or else an HMAC secret. Surrounding whitespace is ignored.
     ///
     /// # Errors
-    /// If it is no key, or a weak one.
+    /// If the key is invalid or too weak.
     pub fn from_text(text: &str) -> Result<Signer, SignError> {
         use Algorithm::{ES256, ES384, EdDSA, HS256, HS384, HS512, RS256, RS384, RS512};
         let text = text.trim();
@@ -81,7 +81,7 @@ impl Signer {
             };
         }
         if let Ok(key) = EncodingKey::from_ec_pem(pem) {
-            // The curve decides (RFC 7518, section 3.4): the wrong one gives no coordinates.
+            // The curve determines the algorithm (RFC 7518, section 3.4); conversion fails for the wrong one.
             let of_curve =
                 |one: &'static [Algorithm]| Some((one, Jwk::from_encoding_key(&key, one[0]).ok()?));
             let (good, public) = of_curve(&[ES256]).or_else(|| of_curve(&[ES384])).ok_or(SignError::NoKey)?;
@@ -92,10 +92,10 @@ impl Signer {
         Ok(signer(key, &[EdDSA], Some(ed25519(pair.der_bytes())?)))
     }
 
-    /// Another algorithm of the same key.
+    /// Selects another algorithm for the same key.
     ///
     /// # Errors
-    /// If the key is of another kind.
+    /// If the key does not support it.
     pub fn with_algorithm(mut self, name: &str) -> Result<Signer, SignError> {
         let found = self.good.iter().find(|algorithm| format!("{algorithm:?}") == name);
         self.algorithm = *found.ok_or_else(|| {
@@ -106,22 +106,22 @@ impl Signer {
         Ok(self)
     }
 
-    /// Signs claims. `kid`: which key of a set it is; by default the thumbprint of its public half (RFC 7638).
+    /// Signs claims. `kid` defaults to the thumbprint of the public key (RFC 7638).
     ///
     /// # Errors
-    /// If the key does not do what its kind does.
+    /// If signing fails.
     pub fn sign(&self, claims: &Map<String, Value>, kid: Option<String>) -> Result<String, SignError> {
         let mut header = Header::new(self.algorithm);
         header.kid = kid.or_else(|| self.thumbprint());
         jsonwebtoken::encode(&header, claims, &self.key).map_err(|e| SignError::Sign(e.to_string()))
     }
 
-    /// Its public half as a key set that a node takes (`….auth.jwks.endpoint`). `None`: it is a secret.
+    /// The public key as a key set for `….auth.jwks.endpoint`. Returns `None` for an HMAC secret.
     pub fn key_set(&self) -> Option<Value> {
         let mut key = serde_json::to_value(self.public.as_ref()?).ok()?;
         key["kid"] = self.thumbprint()?.into();
         key["use"] = "sig".into();
-        // RSA keys are good for three: the token says which.
+        // An RSA key supports three algorithms; the token selects one.
         if self.good.len() > 1 {
             key.as_object_mut()?.remove("alg");
         }
@@ -133,7 +133,7 @@ impl Signer {
     }
 }
 
-/// The public half of an Ed25519 key (RFC 8037, section 2), which jsonwebtoken does not make.
+/// Builds the JWK of an Ed25519 public key (RFC 8037, section 2), which jsonwebtoken cannot do.
 fn ed25519(public: &[u8]) -> Result<Jwk, SignError> {
     use base64::Engine as _;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -145,18 +145,18 @@ fn ed25519(public: &[u8]) -> Result<Jwk, SignError> {
     Ok(Jwk { common: Default::default(), algorithm: AlgorithmParameters::OctetKeyPair(parameters) })
 }
 
-/// A key pair in PEM text.
+/// A PEM-encoded key pair.
 pub struct NewPair {
-    /// For whoever makes tokens.
+    /// For the token issuer.
     pub private: String,
     /// For the nodes.
     pub public: String,
 }
 
-/// Makes a key pair for `ES256`, `ES384` or `EdDSA`.
+/// Generates a key pair for `ES256`, `ES384` or `EdDSA`.
 ///
 /// # Errors
-/// If the algorithm is another, or the system gives no random bytes.
+/// If the algorithm is unsupported or the system's random number generator fails.
 pub fn new_pair(algorithm: &str) -> Result<NewPair, SignError> {
     let kind = match algorithm {
         "ES256" => &rcgen::PKCS_ECDSA_P256_SHA256,
@@ -168,24 +168,24 @@ pub fn new_pair(algorithm: &str) -> Result<NewPair, SignError> {
     Ok(NewPair { private: pair.serialize_pem(), public: pair.public_key_pem() })
 }
 
-/// A token's two readable parts. **Nothing of it is checked.**
+/// The decoded header and claims of a token. **Nothing is verified.**
 #[derive(Debug)]
 pub struct Read {
     /// `alg`, `kid`, …
     pub header: Value,
-    /// What it says.
+    /// The payload.
     pub claims: Map<String, Value>,
 }
 
-/// A text that is no token.
+/// The input is not a JWT.
 #[derive(Debug, thiserror::Error)]
-#[error("not a token (three parts with dots between them): {0}")]
+#[error("not a token (expected three dot-separated parts): {0}")]
 pub struct NoToken(#[from] jsonwebtoken::errors::Error);
 
-/// Reads a token without checking anything.
+/// Decodes a token without verifying it.
 ///
 /// # Errors
-/// If it is no token.
+/// If the input is not a JWT.
 pub fn read(token: &str) -> Result<Read, NoToken> {
     let token = Token::split(token.trim())?;
     Ok(Read { header: token.header()?, claims: token.unverified_payload()? })
@@ -202,7 +202,7 @@ mod tests {
         claims.as_object().unwrap().clone()
     }
 
-    /// What is signed here is what a node takes, by each kind of key and by the key set that goes with it.
+    /// Covers both inline keys and the generated key set.
     #[tokio::test]
     async fn signed_tokens_verify_with_every_key_type() {
         let secret = "0123456789abcdef0123456789abcdef";
@@ -250,7 +250,7 @@ mod tests {
         let signer = Signer::from_text("0123456789abcdef0123456789abcdef").unwrap();
         assert_eq!(
             signer.with_algorithm("ES256").err().unwrap().to_string(),
-            "ES256 does not go with this key; it is good for HS256, HS384, HS512"
+            "ES256 cannot be used with this key, which supports HS256, HS384, HS512"
         );
         assert!(read("a.b").is_err());
     }

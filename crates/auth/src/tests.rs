@@ -64,7 +64,7 @@ async fn expired_early_and_foreign_tokens() {
     assert_eq!(
         verify(hmac(), json!({ "exp": now() })).await,
         Err(Denied::Expired),
-        "what it opens would end at once"
+        "its tunnel would close immediately"
     );
     assert_eq!(verify(hmac(), json!({ "nbf": now() + 60 })).await, Err(Denied::Invalid));
     let strict = || AuthConfig { audience: "us".into(), issuer: "them".into(), ..hmac() };
@@ -72,7 +72,7 @@ async fn expired_early_and_foreign_tokens() {
     for claims in [json!({}), json!({ "aud": "us" }), json!({ "aud": "x", "iss": "them" })] {
         assert_eq!(verify(strict(), claims).await, Err(Denied::Invalid));
     }
-    // Whoever does not say `aud` takes any.
+    // Without a configured audience, any `aud` is accepted.
     assert_eq!(verify(hmac(), json!({ "aud": "us" })).await, Ok(()));
 }
 
@@ -88,7 +88,7 @@ async fn a_token_does_not_choose_its_algorithm() {
     let public = include_str!("testdata/ec-public.pem");
     let config = AuthConfig { ecdsa_public_key: public.to_owned(), ..AuthConfig::default() };
     let verifier = verifier(config);
-    // The public key used as an HMAC secret: CVE-2015-9235 and its like.
+    // The public key used as an HMAC secret (CVE-2015-9235 and similar).
     let forged = token(Algorithm::HS256, public, json!({}));
     assert_eq!(verifier.verify(&forged).await.unwrap_err(), Denied::Invalid);
     let none = "eyJhbGciOiJub25lIn0.e30.";
@@ -147,7 +147,7 @@ async fn endpoints_are_denied_by_default() {
     ] {
         assert_eq!(check(malformed.clone(), true).await, Err(Denied::Invalid), "{malformed}");
     }
-    // As Piko has it, where the key says so. What a token names it still restricts.
+    // `allow_all_endpoints` matches Piko's behavior. An explicit list still restricts the token.
     for all in [json!({}), json!({ "piko": {} }), json!({ "piko": { "endpoint": ["a"] } })] {
         assert_eq!(check(all.clone(), true).await, Ok([true, true]), "{all}");
     }
@@ -190,9 +190,9 @@ async fn agents_authenticate_with_tenant_keys() {
     assert_eq!(check(Some("a"), &of_b, x()).await, Err(Denied::Invalid));
     assert_eq!(check(Some("c"), &of_a, x()).await, Err(Denied::UnknownTenant));
     assert_eq!(check(Some("a/b"), &of_a, x()).await, Err(Denied::UnknownTenant));
-    // Once there are tenants, the port's own key is nobody's.
+    // Once there are tenants, the port's shared key is not accepted.
     assert_eq!(check(None, &hmac(), x()).await, Err(Denied::UnknownTenant));
-    // A tenant's key speaks for that tenant, whatever it says.
+    // A tenant's key is valid only for that tenant, whatever the token claims.
     let foreign = json!({ "piko": { "endpoints": ["x"], "tenant": "b" } });
     assert_eq!(check(Some("a"), &of_a, foreign).await, Err(Denied::Invalid));
     let further = json!({ "piko": { "endpoints": ["x"], "tenants": ["b"] } });
@@ -221,12 +221,12 @@ async fn client_tenant_comes_from_header_domain_or_token() {
     assert_eq!(admit(SECRET, acme(), None, Some("other")).await, routed("other/x", true));
     assert_eq!(admit(SECRET, acme(), Some("acme"), Some("other")).await, routed("acme/x", true));
     assert_eq!(admit(SECRET, acme(), Some("third"), None).await, Err(Denied::UnknownTenant));
-    // A tenant with keys of its own takes no other tokens, and its own are good for nobody else.
+    // A tenant with its own keys accepts no other tokens, and its tokens are valid nowhere else.
     assert_eq!(admit(OTHER, plain(), None, Some("own")).await, routed("own/x", true));
     assert_eq!(admit(OTHER, plain(), Some("own"), None).await, routed("own/x", true));
     let claimed = json!({ "endpoints": ["x"], "tenant": "own" });
     assert_eq!(admit(SECRET, claimed.clone(), None, Some("own")).await, Err(Denied::Invalid));
-    assert_eq!(admit(SECRET, claimed, None, None).await, Err(Denied::Invalid), "nor one that only says so");
+    assert_eq!(admit(SECRET, claimed, None, None).await, Err(Denied::Invalid), "claiming the tenant is not enough");
     assert_eq!(admit(OTHER, plain(), None, None).await, Err(Denied::Invalid));
     let further = token(
         Algorithm::HS256,
@@ -238,7 +238,7 @@ async fn client_tenant_comes_from_header_domain_or_token() {
     let permitted = ["x", "acme/x", "own/x"].map(|name| admitted.permits(&endpoint(name)));
     assert_eq!(permitted, [true, true, false], "a plugin cannot route past a tenant's keys");
 
-    // On an open port nobody vouches for a name; the domain is where the request came to.
+    // An open port does not trust the tenant header; only the domain selects the tenant.
     let open = Guard::for_clients(&AuthConfig::default(), [(tenant("own"), &own)]).unwrap();
     let named = open.admit(&headers(&[("x-piko-tenant-id", "acme")]), None).await;
     assert_eq!(named.map(drop), Err(Denied::UnknownTenant));

@@ -1,4 +1,4 @@
-//! From the keys of a configuration to what checks a token: signature, time, audience, issuer.
+//! Token verification: signature, validity period, audience and issuer.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,14 +18,14 @@ use super::token::{Header, Token, Validation};
 /// Tolerance for `nbf` unless `leeway` is set.
 const DEFAULT_NBF_LEEWAY: Duration = Duration::from_secs(10);
 
-/// Most keys tried for one token: a forged token costs one signature check for each.
+/// Maximum keys tried per token. A forged token costs one signature check for each.
 const MAX_CANDIDATES: usize = 4;
 
-/// Longest token looked at, bytes: above it, a header holds no token but an attack.
+/// Maximum token length in bytes. Longer ones are rejected without parsing.
 const MAX_TOKEN_LEN: usize = 16 << 10;
 
-/// Shortest HMAC secret, bytes: as long as the output of SHA-256 (RFC 7518, section 3.2). Shorter ones can be
-/// guessed from a single token, offline.
+/// Minimum HMAC secret length in bytes: the output size of SHA-256 (RFC 7518, section 3.2). Shorter secrets can be
+/// brute-forced offline from a single token.
 pub(super) const MIN_SECRET_LEN: usize = 32;
 
 /// Verifies the tokens of one port or tenant.
@@ -37,25 +37,25 @@ pub struct Verifier {
     forward_authorization: bool,
 }
 
-/// What is wrong with a token: more than its bearer is told, for those who made it (`piko token verify`).
+/// The detailed reason a token is invalid. Shown by `piko token verify`, never to clients.
 #[derive(Debug, thiserror::Error)]
 pub enum Flaw {
-    /// Not three parts with dots, or too long.
-    #[error("is no token")]
+    /// Not three dot-separated parts, or too long.
+    #[error("is malformed")]
     Malformed,
     /// The configuration has no key for that algorithm.
-    #[error("is signed by {0:?}, for which no key is configured")]
+    #[error("is signed with {0:?}, for which no key is configured")]
     NoKey(Algorithm),
-    /// It names no key, and the set has too many to try.
+    /// The token has no `kid`, and the set has too many keys to try.
     #[error("has no kid, and the set has more than {MAX_CANDIDATES} keys for its algorithm")]
     NoKid,
-    /// The key of that `kid` cannot be had.
+    /// The key for the token's `kid` is unavailable.
     #[error("is signed with a key (kid) that the set does not have: {0}")]
     Key(#[source] Denied),
-    /// The key of that `kid` is for other algorithms.
-    #[error("is signed by {0:?}, for which the key of its kid is not")]
+    /// The key for the token's `kid` does not support the algorithm.
+    #[error("is signed with {0:?}, which the key for its kid does not support")]
     Misfit(Algorithm),
-    /// Signature, time, audience or issuer.
+    /// The signature, validity period, audience or issuer is invalid.
     #[error("{}", describe(.0))]
     Wrong(jsonwebtoken::errors::Error),
 }
@@ -65,7 +65,7 @@ impl Flaw {
         matches!(self, Flaw::Wrong(e) if matches!(e.kind(), ErrorKind::InvalidSignature))
     }
 
-    /// What its bearer is told.
+    /// The error reported to the client.
     fn denied(&self) -> Denied {
         match self {
             Flaw::Key(denied) => *denied,
@@ -81,25 +81,25 @@ fn describe(error: &jsonwebtoken::errors::Error) -> String {
         ErrorKind::ImmatureSignature => "is not valid yet (nbf)".into(),
         ErrorKind::InvalidSignature => "is not signed with this key".into(),
         ErrorKind::InvalidAudience => "is for another audience (aud)".into(),
-        ErrorKind::InvalidIssuer => "is of another issuer (iss)".into(),
-        ErrorKind::MissingRequiredClaim(claim) => format!("has no {claim}, which is asked for"),
-        ErrorKind::Json(e) => format!("says what no node understands: {e}"),
-        _ => format!("is wrong: {error}"),
+        ErrorKind::InvalidIssuer => "is from another issuer (iss)".into(),
+        ErrorKind::MissingRequiredClaim(claim) => format!("has no {claim}, which is required"),
+        ErrorKind::Json(e) => format!("has malformed claims: {e}"),
+        _ => format!("is invalid: {error}"),
     }
 }
 
-/// Where the keys come from.
+/// The source of verification keys.
 enum Keys {
-    /// The configuration: one of each kind.
+    /// Inline keys from the configuration, at most one per type.
     Static { hmac: Option<DecodingKey>, rsa: Option<DecodingKey>, ecdsa: Option<DecodingKey> },
-    /// The issuer of the tokens, which publishes them.
+    /// A key set published by the issuer.
     Jwks(Arc<Jwks>),
-    /// A key set in hand.
+    /// A fixed key set.
     Set(KeySet),
 }
 
 impl AuthConfig {
-    /// Checks the keys without opening a file. `key`: where this stands in the file.
+    /// Validates the keys without opening files. `key` is this section's path in the configuration.
     pub fn validate(&self, key: &str) -> Result<(), Invalid> {
         self.jwks.tls.validate(&format!("{key}.jwks.tls"))?;
         Keys::inline(self).map(drop).map_err(|e| Invalid::new(format!("{key}.{}", e.key), e.to_string()))
@@ -119,14 +119,14 @@ impl Keys {
         let pem = |key, text: &str, parse: fn(&[u8]) -> jsonwebtoken::errors::Result<DecodingKey>| {
             let given = (!text.is_empty()).then(|| parse(text.as_bytes()));
             given.transpose().map_err(|e| {
-                let wanted = "expected a public key in PEM text (-----BEGIN PUBLIC KEY-----)";
+                let wanted = "expected a PEM-encoded public key (-----BEGIN PUBLIC KEY-----)";
                 KeyError::new(key, format!("{wanted}: {e}"))
             })
         };
         let secret = config.hmac_secret_key.expose();
         if !secret.is_empty() && secret.len() < MIN_SECRET_LEN {
             let message = format!(
-                "has {} bytes, at least {MIN_SECRET_LEN} are needed; make one with `openssl rand -base64 32`",
+                "has {} bytes, at least {MIN_SECRET_LEN} are needed; generate one with `openssl rand -base64 32`",
                 secret.len()
             );
             return Err(KeyError::new("hmac_secret_key", message));
@@ -153,7 +153,7 @@ impl Keys {
 }
 
 impl Verifier {
-    /// The verifier of a port or tenant. `None` for an open port.
+    /// Creates the verifier of a port or tenant. Returns `None` if no key is configured.
     ///
     /// # Errors
     /// If a key cannot be used.
@@ -161,10 +161,10 @@ impl Verifier {
         Ok(Keys::new(config)?.map(|keys| Verifier::with(keys, config)))
     }
 
-    /// A verifier by the keys of a set that is at hand, as published ones are used. `config`: all but the keys.
+    /// Creates a verifier from a key set in memory. The keys in `config` are ignored.
     ///
     /// # Errors
-    /// If it is no set, or none of its keys is of use.
+    /// If the input is not a key set or has no usable key.
     pub fn of_set(set: &[u8], config: &AuthConfig) -> Result<Verifier, KeySetError> {
         Ok(Verifier::with(Keys::Set(parse(set)?), config))
     }
@@ -184,7 +184,7 @@ impl Verifier {
         }
     }
 
-    /// The set its keys are from, if they are published.
+    /// The published key set, if it uses one.
     pub fn key_set(&self) -> Option<Arc<Jwks>> {
         match &self.keys {
             Keys::Static { .. } | Keys::Set(_) => None,
@@ -199,20 +199,20 @@ impl Verifier {
         }
     }
 
-    /// Does the service get the token, too?
+    /// Whether the token is forwarded to the service.
     pub(super) fn forwards_token(&self) -> bool {
         self.forward_authorization
     }
 
-    /// Checks one token. Waits only where its key is not known, and not for long.
+    /// Verifies a token. Waits briefly only if its key is unknown.
     pub async fn verify(&self, token: &str) -> Result<Claims, Denied> {
         self.check(token).await.map_err(|flaw| flaw.denied())
     }
 
-    /// The same, and says what is wrong.
+    /// Like [`Verifier::verify`], with a detailed error.
     ///
     /// # Errors
-    /// What is wrong with the token.
+    /// If the token is invalid.
     pub async fn check(&self, token: &str) -> Result<Claims, Flaw> {
         if token.len() > MAX_TOKEN_LEN {
             return Err(Flaw::Malformed);
@@ -221,7 +221,7 @@ impl Verifier {
         let header =
             token.header::<Header>().ok().filter(|header| header.crit.is_none()).ok_or(Flaw::Malformed)?;
         let kid = header.kid.as_deref().filter(|kid| !kid.is_empty());
-        // The key decides which algorithms are good, never the token: RFC 8725, section 3.1.
+        // The key determines the allowed algorithms, never the token (RFC 8725, section 3.1).
         match &self.keys {
             Keys::Static { hmac, rsa, ecdsa } => {
                 let key = match header.alg {

@@ -1,4 +1,4 @@
-//! What a node and an agent say about themselves: log, access log, metrics, traces, pages.
+//! Observability shared by node and agent: logs, access logs, metrics, traces and web page assets.
 
 pub mod access_log;
 pub mod log;

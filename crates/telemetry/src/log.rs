@@ -1,4 +1,4 @@
-//! The keys of the log, and how many of its lines were lost. The program that has one sets it up.
+//! Log configuration and the count of dropped lines. The binary installs the subscriber.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use piko_units::Invalid;
 
-/// The subsystems of Piko in Go, and the targets that log the same here.
+/// Subsystem names of Piko in Go, and the equivalent log targets.
 const GO_SUBSYSTEMS: [(&[&str], &[&str]); 7] = [
     (&["proxy.access", "proxy.http.access", "proxy.tcp.access"], &["piko::access"]),
     (&["proxy", "proxy.http", "proxy.tcp"], &["piko_gateway::proxy", "piko_agent"]),
@@ -18,42 +18,42 @@ const GO_SUBSYSTEMS: [(&[&str], &[&str]); 7] = [
     (&["main", "server"], &["piko::commands", "piko_gateway::node"]),
 ];
 
-/// Log lines.
+/// Logging.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
     /// `debug`, `info`, `warn` or `error`.
     pub level: String,
-    /// `text` for people, `json` or `logfmt` for machines; `auto`: text at a terminal, else JSON.
+    /// `text`, `json`, `logfmt`, or `auto`: text on a terminal, otherwise JSON.
     pub format: LogFormat,
-    /// Modules to log from `debug` on, whatever `level` says.
+    /// Modules to log at `debug` level, regardless of `level`.
     pub subsystems: Vec<String>,
 }
 
-/// How lines are written.
+/// The log output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum LogFormat {
-    /// Text at a terminal, else JSON.
+    /// Text on a terminal, otherwise JSON.
     #[default]
     Auto,
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// An object a line.
+    /// One JSON object per line.
     Json,
     /// `key=value`.
     Logfmt,
 }
 
-/// One a process, as stderr is: the log belongs to no node.
+/// Process-wide, like stderr.
 static LOST: AtomicU64 = AtomicU64::new(0);
 
-/// Log lines of this process that were lost: whoever reads them was too slow, or they could not be written.
+/// The number of log lines that this process dropped because the reader was too slow or a write failed.
 pub fn lost() -> u64 {
     LOST.load(Relaxed)
 }
 
-/// Counts lines that were lost.
+/// Records dropped log lines.
 pub fn count_lost(lines: u64) {
     LOST.fetch_add(lines, Relaxed);
 }
@@ -73,7 +73,7 @@ impl LogConfig {
         })
     }
 
-    /// Is the level one of four, and each subsystem a module's path?
+    /// Checks the level, and that each subsystem is a module path.
     pub fn validate(&self) -> Result<(), Invalid> {
         check_level("log.level", &self.level)?;
         let is_word =
@@ -83,7 +83,7 @@ impl LogConfig {
             None => Ok(()),
             Some(i) => {
                 let message = format!(
-                    "{:?} is no module; write it like piko_gateway::proxy, without a level",
+                    "{:?} is not a module path; write it like piko_gateway::proxy, without a level",
                     self.subsystems[i]
                 );
                 Err(Invalid::new(format!("log.subsystems[{i}]"), message))
@@ -92,7 +92,7 @@ impl LogConfig {
     }
 }
 
-/// Is `level`, the value of `key`, one of four?
+/// Checks that `level`, the value of `key`, is a supported log level.
 pub fn check_level(key: &str, level: &str) -> Result<(), Invalid> {
     match level {
         "debug" | "info" | "warn" | "error" => Ok(()),

@@ -1,4 +1,4 @@
-//! Declaring metrics: what a node and an agent share, so that the same words mean the same in both.
+//! Metric constructors and label values shared by node and agent.
 
 use http::{Method, StatusCode};
 use prometheus::core::Collector;
@@ -6,19 +6,19 @@ use prometheus::{
     GaugeVec, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
 };
 
-/// Buckets of latencies, seconds. From 5 ms on as Piko's, so that dashboards fit; below, as a service beside its agent
-/// answers in less than one.
+/// Latency buckets in seconds. From 5 ms up they match Piko's, so its dashboards work. The lower ones cover a service
+/// next to its agent, which responds in under a millisecond.
 pub const LATENCY: &[f64] =
     &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// The label of a method. Methods are the client's choice: those of no standard share one.
+/// The label for a method. Clients choose the method, so uncommon ones share a label to bound cardinality.
 pub fn method_label(method: &Method) -> &'static str {
     const KNOWN: [&str; 8] = ["GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "CONNECT"];
     KNOWN.into_iter().find(|known| *known == method.as_str()).unwrap_or("OTHER")
 }
 
-/// The label of a status. Services may answer each number up to 999, and each would have time series of its own: those of
-/// no standard share their class, `5xx`, which `status=~"5.."` finds, too.
+/// The label for a status. Services may send any code up to 999, so nonstandard codes are grouped by class to bound
+/// cardinality. `status=~"5.."` also matches `5xx`.
 pub fn status_label(status: &StatusCode) -> &str {
     match status.as_u16() / 100 {
         _ if status.canonical_reason().is_some() => status.as_str(),
@@ -26,7 +26,7 @@ pub fn status_label(status: &StatusCode) -> &str {
         2 => "2xx",
         3 => "3xx",
         4 => "4xx",
-        // RFC 9110, section 15: so is one above 599 to be taken.
+        // Codes above 599 are treated as 5xx (RFC 9110, section 15).
         _ => "5xx",
     }
 }
@@ -41,7 +41,7 @@ pub fn gauges(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> I
     add(registry, IntGaugeVec::new(Opts::new(name, help), labels))
 }
 
-/// A registered gauge of fractions, with labels.
+/// A registered floating-point gauge with labels.
 pub fn fractions(registry: &Registry, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
     add(registry, GaugeVec::new(Opts::new(name, help), labels))
 }
@@ -61,15 +61,15 @@ pub fn latencies(registry: &Registry, name: &str, help: &str, labels: &[&str]) -
     add(registry, HistogramVec::new(HistogramOpts::new(name, help).buckets(LATENCY.to_vec()), labels))
 }
 
-/// Takes a counter up to what was counted elsewhere.
+/// Raises a counter to a total that is tracked elsewhere.
 pub fn raise(counter: &IntCounter, to: u64) {
     counter.inc_by(to.saturating_sub(counter.get()));
 }
 
-/// Registers what was declared.
+/// Registers a metric.
 ///
 /// # Panics
-/// If a name or label is no name, or is declared twice: they are constants, so every test finds it.
+/// If a name or label is invalid or registered twice. They are constants, so any test catches this.
 pub fn add<C: Collector + Clone + 'static>(registry: &Registry, metric: prometheus::Result<C>) -> C {
     let metric = metric.expect("names and labels are constants");
     registry.register(Box::new(metric.clone())).expect("each name is declared once");

@@ -1,13 +1,13 @@
-//! What our pages have in common: the headers that keep them to themselves, colours and elements, and a few lines of script.
+//! Security headers, style sheet and script shared by the built-in web pages.
 
 use http::{HeaderMap, HeaderValue, header};
 
 /// The style sheet of all pages.
 pub const STYLE: &str = include_str!("page/base.css");
-/// The functions that their scripts share.
+/// The script helpers of all pages.
 pub const SCRIPT: &str = include_str!("page/base.js");
 
-/// What every answer says.
+/// Adds the security headers that every response carries.
 pub fn harden(headers: &mut HeaderMap) {
     let all = [
         (header::CACHE_CONTROL, "no-store"),
@@ -23,7 +23,7 @@ pub fn harden(headers: &mut HeaderMap) {
     headers.insert("cross-origin-opener-policy", HeaderValue::from_static("same-origin"));
 }
 
-/// Its own script and style, pictures that its script has made, and nothing else.
+/// Allows only same-origin scripts, styles and requests, and images that the script creates.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src blob:; \
                       form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
 
@@ -34,7 +34,7 @@ mod tests {
 
     use super::*;
 
-    /// How bright a colour is (WCAG 2.2, "relative luminance").
+    /// Relative luminance as defined by WCAG 2.2.
     fn luminance(color: &str) -> f64 {
         let part = |at: usize| {
             let value = f64::from(u8::from_str_radix(&color[at..at + 2], 16).unwrap()) / 255.0;
@@ -48,7 +48,7 @@ mod tests {
         let (light, dark) = STYLE.split_once("prefers-color-scheme: dark").unwrap();
         let mut colors = HashMap::new();
         for theme in [light, dark] {
-            // What the dark theme leaves out stays as it is in the light one.
+            // The dark theme inherits any color that it does not override.
             for (name, rest) in theme.split("--").skip(1).filter_map(|part| part.split_once(": #")) {
                 colors.insert(name, format!("#{}", &rest[..6]));
             }

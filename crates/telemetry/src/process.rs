@@ -1,8 +1,7 @@
-//! What the process takes of its machine, under the names that Prometheus' own clients have for it, and what the runtimes
-//! have to do that carry its traffic.
+//! Process metrics, named as in the official Prometheus clients, and metrics of the runtimes that carry traffic.
 //!
-//! It is read from `/proc`: a system without one shows zeros. The `prometheus` crate has a collector that counts whole
-//! seconds of CPU, and brings four packages to every program that embeds an agent.
+//! Values come from `/proc` and are zero without it. The `prometheus` crate's collector is not used: it counts CPU time
+//! in whole seconds and adds four dependencies to every program that embeds an agent.
 
 use std::fs::read_to_string;
 use std::time::UNIX_EPOCH;
@@ -13,7 +12,7 @@ use tokio::runtime::Handle;
 
 use crate::metrics::{add, gauge, gauges};
 
-/// Ticks a second in `/proc` (`USER_HZ`), the same on every Linux that Rust compiles for.
+/// Clock ticks per second in `/proc` (`USER_HZ`). The same on every Linux target that Rust supports.
 const TICKS: u64 = 100;
 
 /// The metrics of a process and its runtimes.
@@ -29,36 +28,35 @@ pub struct ProcessMetrics {
 }
 
 impl ProcessMetrics {
-    /// Declares them.
+    /// Registers the metrics.
     pub fn new(r: &Registry) -> ProcessMetrics {
-        let started = gauge(r, "process_start_time_seconds", "When the process began, in seconds since 1970");
+        let started = gauge(r, "process_start_time_seconds", "Process start time, in Unix seconds");
         // systemd's `ProcSubset=pid` hides the boot time. Metrics are declared at startup, so the clock is close enough.
         let now = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
         started.set(value(started_at().unwrap_or_else(now)));
         ProcessMetrics {
-            cpu: add(r, Counter::new("process_cpu_seconds_total", "CPU time that the process has used")),
-            memory: gauge(r, "process_resident_memory_bytes", "Memory of the process that is in RAM"),
-            open: gauge(r, "process_open_fds", "Descriptors that the process has open"),
-            max_fds: gauge(r, "process_max_fds", "Descriptors that it may have open"),
-            workers: gauge(r, "piko_runtime_workers", "Threads that carry traffic"),
-            tasks: gauges(r, "piko_runtime_tasks", "Tasks of a runtime that have not ended", &["runtime"]),
+            cpu: add(r, Counter::new("process_cpu_seconds_total", "CPU time used by the process")),
+            memory: gauge(r, "process_resident_memory_bytes", "Resident memory of the process"),
+            open: gauge(r, "process_open_fds", "Open file descriptors"),
+            max_fds: gauge(r, "process_max_fds", "Maximum number of open file descriptors"),
+            workers: gauge(r, "piko_runtime_workers", "Worker threads that carry traffic"),
+            tasks: gauges(r, "piko_runtime_tasks", "Live tasks per runtime", &["runtime"]),
             queued: gauges(
                 r,
                 "piko_runtime_queued_tasks",
-                "Tasks of a runtime that other threads have woken, and that wait for their turn",
+                "Tasks woken by other threads and waiting in the runtime's global queue",
                 &["runtime"],
             ),
         }
     }
 
-    /// Sets them as they are. `runtimes`: those that carry traffic, in their order.
+    /// Updates the metrics. `runtimes` are those that carry traffic, labeled by index.
     pub fn read<'r>(&self, runtimes: impl Iterator<Item = &'r Handle>) {
         let cpu = cpu_ticks().unwrap_or_default() as f64 / TICKS as f64;
-        // A counter that is told to fall panics.
+        // A negative increment would panic.
         self.cpu.inc_by((cpu - self.cpu.get()).max(0.0));
         self.memory.set(memory().map_or(0, value));
         self.open.set(fd_limit::open().map_or(0, value));
-        // Without a limit, none is reached.
         self.max_fds.set(fd_limit::limit().map_or(i64::MAX, value));
         let mut workers = 0;
         for (number, runtime) in runtimes.enumerate() {
@@ -75,18 +73,18 @@ fn value(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// CPU time that all threads have used, in programs and in the kernel.
+/// User and system CPU time of all threads.
 fn cpu_ticks() -> Option<u64> {
     Some(stat(14)? + stat(15)?)
 }
 
-/// Seconds since 1970.
+/// Process start time, in Unix seconds.
 fn started_at() -> Option<u64> {
-    // That of the process counts from the machine's start.
+    // The process's start time is relative to boot.
     Some(number("/proc/stat", "btime")? + stat(22)? / TICKS)
 }
 
-/// Bytes.
+/// Resident memory in bytes.
 fn memory() -> Option<u64> {
     Some(number("/proc/self/status", "VmRSS:")? * 1024)
 }
@@ -94,12 +92,12 @@ fn memory() -> Option<u64> {
 /// A field of `/proc/self/stat`, by its number in proc_pid_stat(5).
 fn stat(field: usize) -> Option<u64> {
     let text = read_to_string("/proc/self/stat").ok()?;
-    // The second one is the program's name in parentheses, which may have spaces.
+    // The second field is the program name in parentheses, which may contain spaces.
     let (_, from_third) = text.rsplit_once(')')?;
     from_third.split_whitespace().nth(field.checked_sub(3)?)?.parse().ok()
 }
 
-/// The number behind a word that a line of the file begins with.
+/// The number that follows `word` at the start of a line in `file`.
 fn number(file: &str, word: &str) -> Option<u64> {
     let text = read_to_string(file).ok()?;
     text.lines().find_map(|line| line.strip_prefix(word))?.split_whitespace().next()?.parse().ok()

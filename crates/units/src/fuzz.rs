@@ -1,12 +1,12 @@
-//! What has to hold for any text of a value. Run by the test below and by `make fuzz` (tests/fuzz).
+//! Fuzz target for configuration values. Run by the test below and by `make fuzz` (tests/fuzz).
 
 use crate::{BindAddr, ByteSize, HumanDuration};
 
-/// Durations, sizes and addresses: what is taken can be written and read again, and is then the same.
+/// Checks that parsed durations and sizes round-trip, and that parsed addresses resolve.
 pub fn config_values(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     if let Ok(duration) = text.parse::<HumanDuration>() {
-        let again: HumanDuration = duration.to_string().parse().expect("as written by us");
+        let again: HumanDuration = duration.to_string().parse().expect("formatted durations parse");
         let apart = again.get().abs_diff(duration.get());
         assert!(apart.as_secs_f64() <= duration.get().as_secs_f64() * 1e-9 + 1e-9, "{duration} is {again}");
     }

@@ -1,5 +1,5 @@
-//! Values of a configuration, the same wherever a key takes one. A file becomes a configuration in `piko-config`;
-//! a program that embeds an agent fills one in without it.
+//! Configuration value types. Loading from files lives in `piko-config`, so a program that embeds an agent can build a
+//! configuration without it.
 
 mod duration;
 pub mod file;

@@ -1,45 +1,45 @@
-//! What a whole configuration is, and what is said of a value that makes no sense.
+//! The top-level configuration trait and validation errors.
 
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A whole configuration: one of `server`, `agent`, `forward`.
+/// A top-level configuration: `server`, `agent` or `forward`.
 pub trait ConfigSpec: Serialize + DeserializeOwned + JsonSchema + Default {
-    /// Other spellings of keys, older first: `("proxy.gateway_timeout", "proxy.timeout")`.
+    /// Alternative key names, as `(old, new)`: `("proxy.gateway_timeout", "proxy.timeout")`.
     const ALIASES: &'static [(&'static str, &'static str)] = &[];
 
     /// Keys that are accepted but have no effect, each with a hint that names its replacement.
     const REMOVED: &'static [(&'static str, &'static str)] = &[];
 
-    /// What serde cannot check: values that make no sense, alone or together.
+    /// Checks the constraints that serde cannot, on single values and their combinations.
     fn validate(&self) -> Result<(), Invalid>;
 
-    /// What makes sense, but ought to be known to its owner.
+    /// Warnings about settings that are valid but questionable.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
 }
 
-/// A value that makes no sense.
+/// A configuration validation error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Invalid {
-    /// The key, with dots.
+    /// The dotted key path.
     pub key: String,
-    /// What is wrong and what would be right.
+    /// The problem and how to fix it.
     pub message: String,
 }
 
 impl Invalid {
-    /// `key` is wrong because of `message`.
+    /// Creates an error for `key`.
     pub fn new(key: impl Into<String>, message: impl Into<String>) -> Self {
         Invalid { key: key.into(), message: message.into() }
     }
 }
 
-/// A text that is not what a value's type takes.
+/// Text that cannot be parsed as the expected value type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no {expected}; write it like {examples}")]
+#[error("{text:?} is not a valid {expected}; write it like {examples}")]
 pub struct InvalidValue {
     text: String,
     expected: &'static str,

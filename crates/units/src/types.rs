@@ -1,4 +1,4 @@
-//! Types of values: sizes, addresses to listen on, secrets. Also how these, and durations, are read from a document.
+//! Sizes, bind addresses and secrets, and the serde implementations for these and for durations.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -50,22 +50,22 @@ impl fmt::Display for ByteSize {
     }
 }
 
-/// Every address of this machine: one socket takes IPv6 and IPv4, where the system has both.
+/// The wildcard address: dual-stack `[::]` if the system supports it, otherwise `0.0.0.0`.
 static WILDCARD_IP: LazyLock<IpAddr> = LazyLock::new(|| {
-    // Nothing is sent. Where sockets for IPv6 take IPv6 alone (`net.ipv6.bindv6only`), this address leads nowhere.
+    // Sends nothing. Connecting to a mapped address fails if IPv6 sockets are IPv6-only (`net.ipv6.bindv6only`).
     let dual_stack =
         UdpSocket::bind("[::]:0").is_ok_and(|socket| socket.connect("[::ffff:127.0.0.1]:9").is_ok());
     if dual_stack { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
 });
 
-/// Where to listen: `:8000` (every address), `127.0.0.1:8000`, `[::1]:8000`. Port 0: any free one.
+/// A listen address: `:8000` (all interfaces), `127.0.0.1:8000` or `[::1]:8000`. Port 0 picks a free port.
 #[derive(Clone, PartialEq, Eq)]
 pub struct BindAddr(String);
 
 impl BindAddr {
     /// The socket address. `:8000` is `[::]:8000`, or `0.0.0.0:8000` where there is no IPv6.
     pub fn socket(&self) -> SocketAddr {
-        parse_bind(&self.0).expect("checked when it was made")
+        parse_bind(&self.0).expect("validated on construction")
     }
 }
 
@@ -97,12 +97,12 @@ impl fmt::Debug for BindAddr {
     }
 }
 
-/// Text that never shows in logs, status or printed configuration.
+/// Text that is redacted in logs, status output and printed configuration.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// What is shown instead of the text.
+    /// The placeholder shown instead of the text.
     pub const SHOWN: &'static str = "********";
 
     /// The text itself.
@@ -110,7 +110,7 @@ impl Secret {
         &self.0
     }
 
-    /// Was none given?
+    /// Whether the secret is unset.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -133,15 +133,15 @@ impl FromStr for Secret {
     }
 }
 
-/// A secret that reads `${NAME}`. Taken as it is, the name of a variable would open a port, and anybody can guess that.
+/// A secret with an unexpanded `${NAME}`. Used literally, it would be a guessable credential.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "is written as ${{…}}, and what the variable holds was not put in; for a file, --config.expand-env or \
-     PIKO_CONFIG_EXPAND_ENV=true does that"
+    "contains an unexpanded ${{…}} variable; to expand variables in a file, use --config.expand-env or \
+     PIKO_CONFIG_EXPAND_ENV=true"
 )]
 pub struct UnfilledSecret;
 
-/// The first reference to a variable in a text, such as `${NAME}` or `${NAME:default}`.
+/// The first variable reference in `text`, such as `${NAME}` or `${NAME:default}`.
 pub fn reference_in(text: &str) -> Option<&str> {
     let (at, _) = text.match_indices("${").find(|(at, open)| {
         let rest = &text[at + open.len()..];
@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(format!("{:?}", Secret::from("hunter2".to_owned())), "\"********\"");
     }
 
-    /// On a Kubernetes that gives pods IPv6 addresses, no probe reached a node, and no node another one.
+    /// Probes and peers must be able to reach a node in an IPv6 Kubernetes cluster.
     #[test]
     fn wildcard_address_is_dual_stack() {
         let port = std::net::TcpListener::bind(":0".parse::<BindAddr>().unwrap().socket()).unwrap();
@@ -263,7 +263,7 @@ mod tests {
         }
     }
 
-    /// A node without `--config.expand-env` took `${PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY}` itself for its secret.
+    /// Without `--config.expand-env`, the literal text `${NAME}` must not become the secret.
     #[test]
     fn unexpanded_variable_is_rejected_as_secret() {
         for text in ["${KEY}", "Bearer ${KEY}", "${}${KEY:a default}"] {

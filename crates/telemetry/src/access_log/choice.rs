@@ -1,4 +1,4 @@
-//! Which requests have a line in an access log, and what of them is in it.
+//! Request sampling and field selection for the access log.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher as _;
@@ -7,23 +7,23 @@ use std::time::Duration;
 use super::config::AccessLogConfig;
 use super::fields::{Field, Side};
 
-/// An access log, as it is configured.
+/// A configured access log.
 #[derive(Debug, Clone)]
 pub struct AccessLog {
-    /// Its keys.
+    /// Its configuration.
     pub config: AccessLogConfig,
-    /// A set of [`Field`]s.
+    /// A bit set of [`Field`]s.
     fields: u32,
 }
 
 impl AccessLog {
-    /// By a configuration that was checked; what it would refuse is left out.
+    /// Creates an access log from a validated configuration. An invalid field list selects no fields.
     pub fn new(config: &AccessLogConfig, side: Side) -> AccessLog {
         AccessLog { fields: side.mask(&config.fields).unwrap_or_default(), config: config.clone() }
     }
 
-    /// Has this request a line? `status` 0: there was no answer. `failed`: a node or an agent could not serve it. `id`
-    /// decides where some of many are chosen, so node and agent choose the same ones.
+    /// Whether to log a request. `status` is 0 if there was no response, and `failed` means that a node or agent could
+    /// not serve it. Sampling hashes `id`, so node and agent log the same requests.
     pub fn wants(&self, status: u16, failed: bool, id: Option<&[u8]>) -> bool {
         let AccessLogConfig { min_status, sample_one_in, disable, .. } = self.config;
         if disable || failed {
@@ -34,26 +34,25 @@ impl AccessLog {
         }
         let chosen = || match id {
             Some(id) => fnv(id).is_multiple_of(sample_one_in),
-            // Nothing names the request (`proxy.request_id: pass`): by chance.
+            // Without a request ID (`proxy.request_id: pass`), sample randomly.
             None => RandomState::new().hash_one(()).is_multiple_of(u64::from(sample_one_in)),
         };
         sample_one_in <= 1 || status >= 400 || chosen()
     }
 
-    /// The value of a field, if lines have it. It is not made where they have not.
+    /// Evaluates `value` only if `field` is logged.
     pub fn show<T>(&self, field: Field, value: impl FnOnce() -> T) -> Option<T> {
         (self.fields & field.bit() != 0).then(value)
     }
 }
 
-/// A duration as lines have it: milliseconds, to the microsecond.
+/// Converts a duration to milliseconds with microsecond precision.
 pub fn ms(duration: Duration) -> f64 {
     duration.as_micros() as f64 / 1e3
 }
 
-/// FNV-1a, with its high bits mixed into the low ones. It has to be the same in all versions of both programs, which the
-/// standard library's hash is not. A client that chooses its ids may choose whether it is logged: no more than a sample is
-/// at stake.
+/// FNV-1a, with the high bits mixed into the low ones. Unlike the standard library's hash, it is stable across versions
+/// of node and agent. A client that picks its request IDs can avoid being sampled, which is acceptable.
 fn fnv(bytes: &[u8]) -> u32 {
     let hash =
         bytes.iter().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193));
@@ -86,7 +85,7 @@ mod tests {
     fn min_status_does_not_filter_failures() {
         let log = log(|config| config.min_status = 500);
         assert!(!log.wants(200, false, None) && !log.wants(404, false, None) && log.wants(500, false, None));
-        assert!(log.wants(200, true, None), "an answer that broke off");
+        assert!(log.wants(200, true, None), "a truncated response");
     }
 
     #[test]
@@ -99,7 +98,7 @@ mod tests {
         assert_eq!(chosen.show(Field::UserAgent, || 1), Some(1));
         let invalid = AccessLogConfig { fields: vec!["tries".into()], ..AccessLogConfig::default() };
         assert!(invalid.validate("access_log", Side::Node).is_ok());
-        let refused = invalid.validate("access_log", Side::Agent).expect_err("an agent does not know them");
+        let refused = invalid.validate("access_log", Side::Agent).expect_err("agents have no such field");
         assert_eq!(refused.key, "access_log.fields");
         assert!(refused.message.contains("duration_ms"), "{}", refused.message);
     }

@@ -1,4 +1,4 @@
-//! The access log's keys, and which headers a line shows.
+//! Access log configuration and header filtering.
 
 use http::{HeaderMap, HeaderName, header};
 use piko_units::Invalid;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::fields::Side;
 use crate::log::check_level;
 
-/// Never logged, not even by a block list that forgets them.
+/// Headers that are never logged, regardless of the allow and block lists.
 const SECRET: [HeaderName; 7] = [
     header::AUTHORIZATION,
     header::PROXY_AUTHORIZATION,
@@ -25,29 +25,29 @@ const SECRET: [HeaderName; 7] = [
 pub struct AccessLogConfig {
     /// `debug`, `info`, `warn` or `error`.
     pub level: String,
-    /// What a line says, by the names in docs/observability.md. Default: what most people look for.
+    /// Fields to log; see docs/reference/access-log.md. Default: the most commonly used fields.
     pub fields: Vec<String>,
-    /// Only requests that were answered with this status or a higher one are logged. 0: all. What a node or an agent
-    /// could not serve always is.
+    /// Log only responses with this status or higher. 0: all. Requests that a node or agent failed to serve are always
+    /// logged.
     pub min_status: u16,
-    /// One line for so many requests that were answered with a status below 400; the others are logged all. Node and
-    /// agent choose the same requests where both have the same number here. 1: each has its line.
+    /// Log one in this many requests with a status below 400; all others are logged. Node and agent sample the same
+    /// requests if they use the same value. 1: log every request.
     pub sample_one_in: u32,
-    /// Which headers of requests are logged. Default: none. Tokens and cookies never are.
+    /// Request headers to log. Default: none. Tokens and cookies are never logged.
     pub request_headers: HeaderLists,
-    /// Which headers of responses are logged.
+    /// Response headers to log.
     pub response_headers: HeaderLists,
-    /// Write no access log.
+    /// Disable the access log.
     pub disable: bool,
 }
 
-/// Which headers are logged: those of one list, or all but those of the other.
+/// Headers to log, as either an allow list or a block list.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HeaderLists {
-    /// Only these.
+    /// Log only these headers.
     pub allow_list: Vec<String>,
-    /// All but these.
+    /// Log all headers except these.
     pub block_list: Vec<String>,
 }
 
@@ -66,15 +66,15 @@ impl Default for AccessLogConfig {
 }
 
 impl AccessLogConfig {
-    /// Checks level, fields and lists. `key`: where this stands in the file.
+    /// Validates the settings. `key` is this section's path in the configuration.
     pub fn validate(&self, key: &str, side: Side) -> Result<(), Invalid> {
         check_level(&format!("{key}.level"), &self.level)?;
         side.mask(&self.fields).map_err(|invalid| Invalid::new(format!("{key}.fields"), invalid))?;
         if self.min_status > 599 {
-            return Err(Invalid::new(format!("{key}.min_status"), "has to be 0, or a status up to 599"));
+            return Err(Invalid::new(format!("{key}.min_status"), "must be 0 or a status up to 599"));
         }
         if self.sample_one_in == 0 {
-            return Err(Invalid::new(format!("{key}.sample_one_in"), "has to be 1 or more"));
+            return Err(Invalid::new(format!("{key}.sample_one_in"), "must be 1 or more"));
         }
         for (side, lists) in
             [("request_headers", &self.request_headers), ("response_headers", &self.response_headers)]
@@ -89,7 +89,7 @@ impl AccessLogConfig {
 }
 
 impl HeaderLists {
-    /// The headers to log, as JSON: a list of values by name. `None` where no list is set.
+    /// The headers to log, as a JSON object of value lists. Returns `None` if neither list is set.
     pub fn show(&self, headers: &HeaderMap) -> Option<String> {
         if self.allow_list.is_empty() && self.block_list.is_empty() {
             return None;

@@ -1,8 +1,8 @@
-//! What a line of an access log can say, and what it says where nobody has chosen.
+//! Access log fields and their defaults.
 
-/// One thing that a line can say of its request.
+/// A field of an access log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(missing_docs, reason = "docs/observability.md has a row for each")]
+#[expect(missing_docs, reason = "documented in docs/reference/access-log.md")]
 pub enum Field {
     Method,
     Host,
@@ -29,7 +29,7 @@ pub enum Field {
     UserAgent,
 }
 
-/// Whose log it is: a node knows other things of a request than an agent.
+/// The program that writes the log. Nodes and agents have different fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     /// A node.
@@ -39,7 +39,7 @@ pub enum Side {
 }
 
 impl Field {
-    /// As it stands in a line and in a configuration.
+    /// The field's name in log lines and in the configuration.
     pub const fn name(self) -> &'static str {
         match self {
             Field::Method => "method",
@@ -68,14 +68,14 @@ impl Field {
         }
     }
 
-    /// Its place in a set of fields.
+    /// The field's bit in a field set.
     pub(super) const fn bit(self) -> u32 {
         1 << self as u32
     }
 }
 
 impl Side {
-    /// Every field of this side's lines.
+    /// All fields available on this side.
     pub const fn fields(self) -> &'static [Field] {
         use Field::*;
         match self {
@@ -122,7 +122,7 @@ impl Side {
         }
     }
 
-    /// Is it in a line where nobody has chosen?
+    /// Whether `field` is logged by default.
     const fn is_default(self, field: Field) -> bool {
         use Field::*;
         match self {
@@ -131,7 +131,7 @@ impl Side {
         }
     }
 
-    /// The fields of these names as a set; the usual ones where there are none. The error names the known ones.
+    /// Converts field names to a bit set; an empty list selects the defaults. The error lists the valid names.
     pub(super) fn mask(self, names: &[String]) -> Result<u32, String> {
         let all = self.fields().iter();
         if names.is_empty() {
@@ -141,7 +141,7 @@ impl Side {
             Some(field) => Ok(mask | field.bit()),
             None => {
                 let known = all.clone().map(|field| field.name()).collect::<Vec<_>>().join(", ");
-                Err(format!("there is no field {name:?}; use {known}"))
+                Err(format!("unknown field {name:?}; use {known}"))
             }
         })
     }

@@ -1,4 +1,4 @@
-//! The access log of node and agent: which requests have a line, and what it says.
+//! Access log shared by node and agent.
 
 mod choice;
 mod config;
@@ -8,7 +8,7 @@ pub use choice::{AccessLog, ms};
 pub use config::{AccessLogConfig, HeaderLists};
 pub use fields::{Field, Side};
 
-/// Writes one line of an access log at a configured level: tracing's levels are fixed where they are written.
+/// Writes an access log line at a level chosen at run time. `tracing` needs a constant level per call site.
 #[macro_export]
 macro_rules! access_line {
     ($level:expr, $($fields:tt)*) => {

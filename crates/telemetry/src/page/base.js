@@ -1,4 +1,4 @@
-// What the scripts of our pages share. Text gets in by textContent: nothing that comes from outside is ever markup.
+// Helpers shared by the built-in pages. Text is set through textContent, so external data is never parsed as markup.
 
 export const $ = (id) => document.getElementById(id);
 
@@ -20,8 +20,8 @@ export function say(words) {
 }
 
 /**
- * Has `list` show `all`, in this order. What is shown already keeps its element: focus, a selection and a click that has
- * begun belong to one. `make` makes an element, `write` brings it up to date.
+ * Renders `all` into `list`, in order. Existing rows keep their element, which preserves focus, selection and a click
+ * in progress. `make` creates an element and `write` updates it.
  */
 export function fill(list, all, key, make, write) {
   const names = new Set(all.map((one) => String(key(one))));
@@ -39,15 +39,15 @@ export function fill(list, all, key, make, write) {
   });
 }
 
-// Until when somebody may be about to click, or be at it: what moves under the pointer then gets another's click, or none.
+// Time until which a click may be in progress. Moving rows before then could misdirect or lose the click.
 let aimed = 0;
 const aims = (ms) => () => { aimed = performance.now() + ms; };
 addEventListener("pointermove", aims(300), true);
 addEventListener("pointerdown", aims(1000), true);
-// By touch, the click comes a little later.
+// On touch screens, the click event fires slightly later.
 addEventListener("pointerup", aims(50), true);
 
-/** Waits for a click to be over before anything moves: for a second at most. */
+/** Waits up to one second for a click in progress to finish. */
 export async function still() {
   for (const end = performance.now() + 1000; performance.now() < Math.min(aimed, end);) {
     await new Promise((done) => setTimeout(done, 20));

@@ -1,4 +1,4 @@
-//! The keys of traces.
+//! Tracing configuration.
 
 use std::collections::BTreeMap;
 
@@ -9,27 +9,27 @@ use serde::{Deserialize, Serialize};
 use piko_net::tls::ClientTlsConfig;
 use piko_units::{Invalid, Secret};
 
-/// Spans of requests, for OpenTelemetry.
+/// Request tracing with OpenTelemetry.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct TracesConfig {
-    /// The collector that spans are sent to by OTLP: `http://localhost:4317`. Over HTTP, `/v1/traces` is appended.
-    /// Empty: `OTEL_EXPORTER_OTLP_ENDPOINT`; without that, tracing is off and `traceparent` passes unchanged.
+    /// OTLP collector, such as `http://localhost:4317`. Over HTTP, `/v1/traces` is appended. Empty:
+    /// `OTEL_EXPORTER_OTLP_ENDPOINT`; if that is unset, tracing is off and `traceparent` is forwarded unchanged.
     pub endpoint: String,
     /// `grpc`, on port 4317 of most collectors, or `http` (protobuf, on port 4318).
     pub protocol: TracesProtocol,
-    /// The part of requests that is traced, from 0 to 1, where nobody before this program has decided. A service reads
-    /// in `traceparent` that its request is traced; other requests pass unchanged.
+    /// Fraction of requests to trace, from 0 to 1, if the caller made no sampling decision. The service sees a sampled
+    /// request in `traceparent`; other requests are forwarded unchanged.
     pub sample_ratio: f64,
-    /// Who the spans are from. Empty: `OTEL_SERVICE_NAME`, else `piko-server` or `piko-agent`.
+    /// Service name of the spans. Empty: `OTEL_SERVICE_NAME`, or else `piko-server` or `piko-agent`.
     pub service_name: String,
-    /// Headers for the collector, such as a key that it asks for. In the file only.
+    /// Headers to send to the collector, such as an API key. Can only be set in the file.
     pub headers: BTreeMap<String, Secret>,
-    /// TLS to the collector, where the endpoint is `https://`.
+    /// TLS settings for an `https://` collector.
     pub tls: ClientTlsConfig,
 }
 
-/// How spans are sent.
+/// The span export protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TracesProtocol {
@@ -54,7 +54,7 @@ impl Default for TracesConfig {
 }
 
 impl TracesConfig {
-    /// Checks what can be checked without asking the collector.
+    /// Validates the settings without contacting the collector.
     pub fn validate(&self) -> Result<(), Invalid> {
         if !(0.0..=1.0).contains(&self.sample_ratio) {
             let message = format!("must be from 0 to 1, not {}", self.sample_ratio);
@@ -65,12 +65,12 @@ impl TracesConfig {
             uri.authority().is_some() && (scheme == Some(&Scheme::HTTP) || scheme == Some(&Scheme::HTTPS))
         };
         if !self.endpoint.is_empty() && !self.endpoint.parse().as_ref().is_ok_and(is_valid) {
-            let message = format!("{:?} is no URL of a collector, like http://localhost:4317", self.endpoint);
+            let message = format!("{:?} is not a collector URL like http://localhost:4317", self.endpoint);
             return Err(Invalid::new("traces.endpoint", message));
         }
         for (name, value) in &self.headers {
             if name.parse::<HeaderName>().is_err() || HeaderValue::from_str(value.expose()).is_err() {
-                return Err(Invalid::new("traces.headers", format!("{name:?} or its value is no header")));
+                return Err(Invalid::new("traces.headers", format!("invalid header name or value: {name:?}")));
             }
         }
         self.tls.validate("traces.tls")

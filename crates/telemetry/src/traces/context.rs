@@ -1,30 +1,30 @@
-//! Who a span is, and whose part: `traceparent` of W3C Trace Context (<https://www.w3.org/TR/trace-context/>, section 3).
+//! The `traceparent` header of W3C Trace Context (<https://www.w3.org/TR/trace-context/>, section 3).
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use rand::Rng as _;
 
-/// Carries the caller's span from program to program.
+/// The header that propagates the caller's span.
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
-/// `VERSION-TRACE-PARENT-FLAGS`, bytes.
+/// Length of `VERSION-TRACE-PARENT-FLAGS` in bytes.
 const LENGTH: usize = 55;
 
-/// The one flag that has a meaning.
+/// The only flag in use.
 const SAMPLED: u64 = 1;
 
-/// A span of a trace.
+/// The identity of a span within a trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Context {
-    /// All spans of one request have it. Not 0.
+    /// The trace ID, shared by all spans of a request. Never 0.
     pub trace: u128,
-    /// This span. Not 0.
+    /// The span ID. Never 0.
     pub span: u64,
-    /// Is the trace recorded? Whoever begins it decides for all.
+    /// Whether the trace is recorded, as decided at its root.
     pub sampled: bool,
 }
 
 impl Context {
-    /// The caller's span, if the request names one. What cannot be read is none, and so are two.
+    /// The caller's span. Returns `None` if `traceparent` is missing, invalid or repeated.
     pub fn of(headers: &HeaderMap) -> Option<Context> {
         let mut all = headers.get_all(TRACEPARENT).into_iter();
         match (all.next(), all.next()) {
@@ -33,7 +33,7 @@ impl Context {
         }
     }
 
-    /// The id of the request's trace as it stands there, 32 hexadecimal digits: for logs.
+    /// The request's trace ID as 32 hexadecimal digits, for logs.
     pub fn trace_id(headers: &HeaderMap) -> Option<&str> {
         Context::of(headers)?;
         headers.get(TRACEPARENT)?.to_str().ok()?.get(3..35)
@@ -41,7 +41,7 @@ impl Context {
 
     fn read(value: &[u8]) -> Option<Context> {
         let (version, rest) = (value.get(..2)?, value.get(LENGTH..)?);
-        // A later version may say more behind what is known of it.
+        // Future versions may append fields.
         let valid = match version {
             b"00" => rest.is_empty(),
             b"ff" => false,
@@ -56,17 +56,17 @@ impl Context {
         (trace != 0 && span != 0).then_some(Context { trace, span, sampled: flags & SAMPLED != 0 })
     }
 
-    /// As `traceparent` has it.
+    /// Formats the context as a `traceparent` value.
     pub fn write(&self) -> HeaderValue {
         let mut text = *b"00-TTTTTTTTTTTTTTTTTTTTTTTTTTTTTTTT-SSSSSSSSSSSSSSSS-00";
         hex(&mut text[3..19], (self.trace >> 64) as u64);
         hex(&mut text[19..35], self.trace as u64);
         hex(&mut text[36..52], self.span);
         hex(&mut text[53..], if self.sampled { SAMPLED } else { 0 });
-        HeaderValue::from_bytes(&text).expect("hexadecimal digits are a header's value")
+        HeaderValue::from_bytes(&text).expect("hexadecimal digits are a valid header value")
     }
 
-    /// The first span of a new trace that is recorded. `low`: half of the trace's id.
+    /// The root span of a new sampled trace. `low` is the lower half of the trace ID.
     pub(super) fn root(low: u64) -> Context {
         Context { trace: u128::from(id()) << 64 | u128::from(low), span: id(), sampled: true }
     }
@@ -81,9 +81,10 @@ fn id() -> u64 {
     rand::rng().random_range(1..=u64::MAX)
 }
 
-// Not `from_str_radix` and `format!`: where traces are on, these run for each request, and those took several times as long.
+// Handwritten because these run on every request when tracing is on. `from_str_radix` and `format!` are several times
+// slower.
 
-/// Reads up to 16 hexadecimal digits, all in lower case.
+/// Parses up to 16 lowercase hexadecimal digits.
 fn number(hex: &[u8]) -> Option<u64> {
     hex.iter().try_fold(0, |number, digit| {
         let value = match digit {
@@ -95,7 +96,7 @@ fn number(hex: &[u8]) -> Option<u64> {
     })
 }
 
-/// Fills `text` with the last digits of a number.
+/// Fills `text` with the low hexadecimal digits of `number`.
 fn hex(text: &mut [u8], mut number: u64) {
     for digit in text.iter_mut().rev() {
         *digit = b"0123456789abcdef"[(number & 15) as usize];
@@ -111,7 +112,7 @@ mod tests {
 
     #[test]
     fn traceparent_round_trips() {
-        let context = Context::read(VALID.as_bytes()).expect("it is W3C's own example");
+        let context = Context::read(VALID.as_bytes()).expect("the W3C example is valid");
         assert_eq!((context.trace, context.sampled), (0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736, true));
         assert_eq!(context.write(), VALID);
         let child = context.child();

@@ -1,10 +1,10 @@
-//! Traces: which requests are traced, and the spans of those, on their way to whoever exports them.
+//! Trace sampling and span recording.
 //!
 //! ```text
 //!  request ──[`Traces::begin`]──► [`Recording`] ──ends──► bounded channel ──► the program's exporter
 //! ```
-//! Nothing here waits: a span that finds the channel full is dropped and counted. Who embeds an agent may read the
-//! channel with a library of his own.
+//! Recording never blocks: if the channel is full, the span is dropped and counted. A program that embeds an agent can
+//! drain the channel with its own exporter.
 
 mod config;
 mod context;
@@ -22,30 +22,30 @@ pub use config::{TracesConfig, TracesProtocol};
 pub use context::{Context, TRACEPARENT};
 pub use span::{Attribute, Event, Kind, Parent, Span, Value};
 
-/// Spans that wait for the exporter. A client may ask for each of its requests to be traced: what this and the exporter
-/// do not take is lost, and costs no memory. About 1 KiB each.
+/// Maximum spans queued for the exporter, about 1 KiB each. Bounds memory use, since a client can request tracing for
+/// every request.
 const QUEUE_CAPACITY: usize = 4_096;
 
-/// Facts of a client that are kept of a span, bytes each.
+/// Maximum length of a text attribute in bytes. Clients control some of them.
 const MAX_ATTRIBUTE_LEN: usize = 1_024;
 
-/// Facts of most spans, at most: room for them is made at once.
+/// Preallocated attributes, enough for most spans.
 const ATTRIBUTE_CAPACITY: usize = 12;
 
-/// Where spans go. Cheap to clone; by default nowhere.
+/// A handle for recording spans. Cheap to clone, and disabled by default.
 #[derive(Debug, Clone, Default)]
 pub struct Traces(Option<Arc<Sink>>);
 
 #[derive(Debug)]
 struct Sink {
-    /// Trace ids whose lower half is below this are sampled: all programs with the same ratio choose the same.
+    /// A trace is sampled if the lower half of its ID is below this, so programs with the same ratio agree.
     threshold: AtomicU64,
     sender: mpsc::Sender<Span>,
     lost: AtomicU64,
 }
 
 impl Traces {
-    /// Traces `ratio` (0 to 1) of the requests that nobody has decided on. The receiver gets their spans.
+    /// Samples `ratio` (0 to 1) of the requests without a sampling decision. The receiver gets the finished spans.
     pub fn new(ratio: f64) -> (Traces, mpsc::Receiver<Span>) {
         let (sender, spans) = mpsc::channel(QUEUE_CAPACITY);
         let traces = Traces(Some(Arc::new(Sink { threshold: AtomicU64::new(0), sender, lost: AtomicU64::new(0) })));
@@ -53,26 +53,26 @@ impl Traces {
         (traces, spans)
     }
 
-    /// Traces another part of them from now on.
+    /// Changes the sampling ratio.
     pub fn set_ratio(&self, ratio: f64) {
         if let Some(sink) = &self.0 {
-            // A float that is too large becomes the largest number there is.
+            // The cast saturates.
             sink.threshold.store((ratio * u64::MAX as f64) as u64, Relaxed);
         }
     }
 
-    /// Spans that were lost since this was asked last.
+    /// The number of spans dropped since the last call.
     pub fn take_lost(&self) -> u64 {
         self.0.as_ref().map_or(0, |sink| sink.lost.swap(0, Relaxed))
     }
 
-    /// Is anything traced at all?
+    /// Whether tracing is enabled.
     pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Begins a span for a request of this caller ([`Context::of`]). Returns `None` if it is not traced: its caller has said
-    /// so, or nobody has decided, and this program says no. `name` is asked only for what is recorded.
+    /// Starts a server span under `caller` ([`Context::of`]), or a new trace without one. Returns `None` if the request
+    /// is not sampled; `name` is then not called.
     pub fn begin(&self, caller: Option<Context>, name: impl FnOnce() -> SmolStr) -> Option<Recording> {
         if caller.is_some() {
             return self.join(caller, name);
@@ -83,7 +83,7 @@ impl Traces {
             .then(|| Recording::new(sink, Context::root(low), None, Kind::Server, name()))
     }
 
-    /// The same where a node before this program has decided on each request: one without a trace has none.
+    /// Like [`Traces::begin`], but never starts a new trace. For requests whose sampling a node has already decided.
     pub fn join(&self, caller: Option<Context>, name: impl FnOnce() -> SmolStr) -> Option<Recording> {
         let (sink, caller) = (self.0.as_ref()?, caller.filter(|caller| caller.sampled)?);
         let parent = Parent { span: caller.span, remote: true };
@@ -91,7 +91,7 @@ impl Traces {
     }
 }
 
-/// A span that goes on. It ends when this is dropped, also with its task.
+/// A span in progress. It ends when dropped, including when its task is canceled.
 #[derive(Debug)]
 pub struct Recording {
     sink: Arc<Sink>,
@@ -115,19 +115,19 @@ impl Recording {
         Recording { sink: sink.clone(), span: Box::new(span) }
     }
 
-    /// A part of this span, in which another program is asked.
+    /// Starts a child span for an outgoing request.
     pub fn ask(&self, name: &str) -> Recording {
         let context = self.span.context.child();
         let parent = Parent { span: self.span.context.span, remote: false };
         Recording::new(&self.sink, context, Some(parent), Kind::Client, name.into())
     }
 
-    /// What the program that is asked has to read.
+    /// The `traceparent` value to send to the next hop.
     pub fn traceparent(&self) -> HeaderValue {
         self.span.context.write()
     }
 
-    /// Adds a fact, if there is one. Long ones are cut.
+    /// Adds an attribute if `value` is `Some`. Long text is truncated.
     pub fn set(&mut self, name: &'static str, value: Option<impl Into<Value>>) {
         let Some(value) = value else { return };
         let mut value = value.into();
@@ -148,13 +148,13 @@ impl Recording {
         self.set(port, number);
     }
 
-    /// Something happened `after` its start.
+    /// Records an event at the offset `after` from the span's start.
     pub fn event(&mut self, name: &'static str, after: Duration, attributes: Vec<Attribute>) {
         let at = self.span.start + after;
         self.span.events.push(Event { name, at, attributes });
     }
 
-    /// It ends with a failure of this code.
+    /// Marks the span as failed with this error code.
     pub fn fail(&mut self, code: &'static str) {
         self.span.failure = Some(code);
     }
@@ -204,7 +204,7 @@ mod tests {
         let unsampled = with("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00");
         assert!(all.begin(unsampled, name).is_none(), "the caller does not want it");
         assert!(all.begin(None, name).is_some());
-        assert!(all.join(None, name).is_none(), "another has said no");
+        assert!(all.join(None, name).is_none(), "join never starts a trace");
         assert!(Traces::default().begin(sampled, name).is_none());
     }
 

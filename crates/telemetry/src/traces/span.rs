@@ -1,4 +1,4 @@
-//! What is told of one step of a request: kept while it goes on, handed over when it has ended.
+//! Finished spans, as passed to the exporter.
 
 use std::time::SystemTime;
 
@@ -9,51 +9,51 @@ use super::context::Context;
 /// A span that has ended.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Span {
-    /// Who it is.
+    /// The trace and span IDs.
     pub context: Context,
-    /// The span it is a part of.
+    /// The parent span.
     pub parent: Option<Parent>,
-    /// Which side of the step this is.
+    /// The span kind.
     pub kind: Kind,
-    /// What is done: a method, or `tunnel`.
+    /// The operation: an HTTP method, or `tunnel`.
     pub name: SmolStr,
-    /// When it began.
+    /// The start time.
     pub start: SystemTime,
-    /// When it ended.
+    /// The end time.
     pub end: SystemTime,
-    /// By the names of OpenTelemetry's semantic conventions, where they have one.
+    /// Attributes, named after OpenTelemetry's semantic conventions where possible.
     pub attributes: Vec<Attribute>,
-    /// What happened in between.
+    /// Events during the span.
     pub events: Vec<Event>,
-    /// The code of the failure it ended with (docs/errors.md).
+    /// The error code, if it failed (docs/reference/errors.md).
     pub failure: Option<&'static str>,
 }
 
-/// The span that another one is a part of.
+/// The parent of a span.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Parent {
-    /// Its id.
+    /// The span ID.
     pub span: u64,
-    /// Another program's.
+    /// Whether the parent belongs to another process.
     pub remote: bool,
 }
 
-/// Which side of a step a span tells of.
+/// The OpenTelemetry span kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// It was asked.
+    /// An incoming request.
     Server,
-    /// It asks.
+    /// An outgoing request.
     Client,
 }
 
-/// A fact about a span.
+/// A span attribute: name and value.
 pub type Attribute = (&'static str, Value);
 
-/// The value of a fact.
+/// An attribute value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Value {
-    /// A word. Short ones need no allocation, which a worker would make and the exporter free in another thread.
+    /// Text. Short values are inline, which avoids allocating on a worker and freeing on the exporter's thread.
     Text(SmolStr),
     /// A number.
     Number(i64),
@@ -83,13 +83,13 @@ impl From<usize> for Value {
     }
 }
 
-/// Something that happened in a span.
+/// An event within a span.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What.
+    /// The event name.
     pub name: &'static str,
-    /// When.
+    /// The timestamp.
     pub at: SystemTime,
-    /// What else is known of it.
+    /// The event's attributes.
     pub attributes: Vec<Attribute>,
 }
