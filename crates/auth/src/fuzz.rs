@@ -8,7 +8,7 @@ use piko_units::Secret;
 use piko_wire::EndpointKey;
 use serde_json::Value;
 
-use super::key_set::{self, MIN_RSA_BITS, rsa_bits};
+use super::jwks::key_set::{self, MIN_RSA_BITS, rsa_bits};
 use super::{AuthConfig, Claims, Denied, Verifier};
 
 const SECRET: &str = "a secret of thirty-two bytes, and some";
@@ -91,7 +91,8 @@ mod tests {
         let message = format!("{}.{}", super::encoded(header), super::encoded(payload));
         let key = jsonwebtoken::EncodingKey::from_secret(super::SECRET.as_bytes());
         let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &key, jsonwebtoken::Algorithm::HS256);
-        let claims = super::verify(&format!("{message}.{}", signature.expect("signed"))).expect("valid token");
+        let claims =
+            super::verify(&format!("{message}.{}", signature.expect("signed"))).expect("valid token");
         assert!(super::permits(&claims, "a") && !super::permits(&claims, "b"));
         run("token", super::token);
     }

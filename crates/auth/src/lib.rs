@@ -11,8 +11,6 @@ mod denied;
 pub mod fuzz;
 mod guard;
 mod jwks;
-mod jwks_source;
-mod key_set;
 pub mod sign;
 mod token;
 mod verifier;
@@ -22,10 +20,8 @@ pub use config::{AuthConfig, JwksConfig, KeyError};
 pub use denied::Denied;
 pub use guard::{AdmittedRequest, Guard};
 pub use jwks::Jwks;
-pub use key_set::KeySetError;
+pub use jwks::key_set::KeySetError;
 pub use verifier::{Flaw, Verifier};
 
-#[cfg(test)]
-mod jwks_tests;
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use rcgen::{KeyPair, PublicKeyData as _};
 use serde_json::{Map, Value, json};
 
-use super::key_set::{MIN_RSA_BITS, rsa_bits_of_jwk};
+use super::jwks::key_set::{MIN_RSA_BITS, rsa_bits_of_jwk};
 use super::token::Token;
 use super::verifier::MIN_SECRET_LEN;
 
@@ -25,7 +25,9 @@ pub enum SignError {
     )]
     NoKey,
     /// The secret is short enough to brute-force from a single token.
-    #[error("the secret has {0} bytes, at least {MIN_SECRET_LEN} are needed; `piko token key FILE` generates one")]
+    #[error(
+        "the secret has {0} bytes, at least {MIN_SECRET_LEN} are needed; `piko token key FILE` generates one"
+    )]
     ShortSecret(usize),
     /// The RSA key is too short.
     #[error("the RSA key has {0} bits, at least {MIN_RSA_BITS} are needed")]
@@ -222,8 +224,7 @@ mod tests {
                 let auth = AuthConfig { ecdsa_public_key: pair.public, ..AuthConfig::default() };
                 assert!(Verifier::new(&auth).unwrap().unwrap().verify(&token).await.is_ok(), "{algorithm}");
             }
-            let keys =
-                super::super::key_set::parse(signer.key_set().unwrap().to_string().as_bytes()).unwrap();
+            let keys = crate::jwks::key_set::parse(signer.key_set().unwrap().to_string().as_bytes()).unwrap();
             let kid = read(&token).unwrap().header["kid"].as_str().unwrap().to_owned();
             let header = jsonwebtoken::decode_header(&token).unwrap();
             assert!(keys.find(Some(&kid)).unwrap()[0].supports(header.alg), "{algorithm}");
@@ -246,7 +247,9 @@ mod tests {
     fn invalid_keys_are_reported() {
         let error_for = |text: &str| Signer::from_text(text).err().unwrap().to_string();
         assert!(error_for("short\n").contains("has 5 bytes"), "{}", error_for("short\n"));
-        assert!(error_for("-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----").contains("private key"));
+        assert!(
+            error_for("-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----").contains("private key")
+        );
         let signer = Signer::from_text("0123456789abcdef0123456789abcdef").unwrap();
         assert_eq!(
             signer.with_algorithm("ES256").err().unwrap().to_string(),

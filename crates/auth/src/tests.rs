@@ -226,7 +226,11 @@ async fn client_tenant_comes_from_header_domain_or_token() {
     assert_eq!(admit(OTHER, plain(), Some("own"), None).await, routed("own/x", true));
     let claimed = json!({ "endpoints": ["x"], "tenant": "own" });
     assert_eq!(admit(SECRET, claimed.clone(), None, Some("own")).await, Err(Denied::Invalid));
-    assert_eq!(admit(SECRET, claimed, None, None).await, Err(Denied::Invalid), "claiming the tenant is not enough");
+    assert_eq!(
+        admit(SECRET, claimed, None, None).await,
+        Err(Denied::Invalid),
+        "claiming the tenant is not enough"
+    );
     assert_eq!(admit(OTHER, plain(), None, None).await, Err(Denied::Invalid));
     let further = token(
         Algorithm::HS256,

@@ -11,8 +11,8 @@ use super::claims::{Claims, Payload};
 use super::config::{AuthConfig, KeyError};
 use super::denied::Denied;
 use super::jwks::Jwks;
-use super::jwks_source::parse_endpoint;
-use super::key_set::{JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, parse, rsa_bits};
+use super::jwks::key_set::{JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, parse, rsa_bits};
+use super::jwks::source::parse_endpoint;
 use super::token::{Header, Token, Validation};
 
 /// Tolerance for `nbf` unless `leeway` is set.
@@ -247,7 +247,12 @@ impl Verifier {
         }
     }
 
-    fn decode_with_any(&self, token: &Token<'_>, header: &Header, keys: &[Arc<JwksKey>]) -> Result<Claims, Flaw> {
+    fn decode_with_any(
+        &self,
+        token: &Token<'_>,
+        header: &Header,
+        keys: &[Arc<JwksKey>],
+    ) -> Result<Claims, Flaw> {
         let candidates = keys.iter().filter(|key| key.supports(header.alg));
         if header.kid.is_none() && candidates.clone().count() > MAX_CANDIDATES {
             return Err(Flaw::NoKid);

@@ -135,7 +135,9 @@ impl Side {
     pub(super) fn mask(self, names: &[String]) -> Result<u32, String> {
         let all = self.fields().iter();
         if names.is_empty() {
-            return Ok(all.filter(|field| self.is_default(**field)).fold(0, |mask, field| mask | field.bit()));
+            return Ok(all
+                .filter(|field| self.is_default(**field))
+                .fold(0, |mask, field| mask | field.bit()));
         }
         names.iter().try_fold(0, |mask, name| match all.clone().find(|field| field.name() == name) {
             Some(field) => Ok(mask | field.bit()),

@@ -1,12 +1,12 @@
 //! Access log shared by node and agent.
 
-mod choice;
 mod config;
 mod fields;
+mod filter;
 
-pub use choice::{AccessLog, ms};
 pub use config::{AccessLogConfig, HeaderLists};
 pub use fields::{Field, Side};
+pub use filter::{AccessLog, ms};
 
 /// Writes an access log line at a level chosen at run time. `tracing` needs a constant level per call site.
 #[macro_export]

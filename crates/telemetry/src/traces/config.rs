@@ -70,7 +70,10 @@ impl TracesConfig {
         }
         for (name, value) in &self.headers {
             if name.parse::<HeaderName>().is_err() || HeaderValue::from_str(value.expose()).is_err() {
-                return Err(Invalid::new("traces.headers", format!("invalid header name or value: {name:?}")));
+                return Err(Invalid::new(
+                    "traces.headers",
+                    format!("invalid header name or value: {name:?}"),
+                ));
             }
         }
         self.tls.validate("traces.tls")

@@ -45,24 +45,24 @@ impl Context {
         let valid = match version {
             b"00" => rest.is_empty(),
             b"ff" => false,
-            _ => number(version).is_some() && matches!(rest, [] | [b'-', ..]),
+            _ => parse_hex(version).is_some() && matches!(rest, [] | [b'-', ..]),
         };
         let dashes = [2, 35, 52].iter().all(|at| value[*at] == b'-');
         if !valid || !dashes {
             return None;
         }
-        let trace = u128::from(number(&value[3..19])?) << 64 | u128::from(number(&value[19..35])?);
-        let (span, flags) = (number(&value[36..52])?, number(&value[53..55])?);
+        let trace = u128::from(parse_hex(&value[3..19])?) << 64 | u128::from(parse_hex(&value[19..35])?);
+        let (span, flags) = (parse_hex(&value[36..52])?, parse_hex(&value[53..55])?);
         (trace != 0 && span != 0).then_some(Context { trace, span, sampled: flags & SAMPLED != 0 })
     }
 
     /// Formats the context as a `traceparent` value.
     pub fn write(&self) -> HeaderValue {
         let mut text = *b"00-TTTTTTTTTTTTTTTTTTTTTTTTTTTTTTTT-SSSSSSSSSSSSSSSS-00";
-        hex(&mut text[3..19], (self.trace >> 64) as u64);
-        hex(&mut text[19..35], self.trace as u64);
-        hex(&mut text[36..52], self.span);
-        hex(&mut text[53..], if self.sampled { SAMPLED } else { 0 });
+        write_hex(&mut text[3..19], (self.trace >> 64) as u64);
+        write_hex(&mut text[19..35], self.trace as u64);
+        write_hex(&mut text[36..52], self.span);
+        write_hex(&mut text[53..], if self.sampled { SAMPLED } else { 0 });
         HeaderValue::from_bytes(&text).expect("hexadecimal digits are a valid header value")
     }
 
@@ -85,8 +85,8 @@ fn id() -> u64 {
 // slower.
 
 /// Parses up to 16 lowercase hexadecimal digits.
-fn number(hex: &[u8]) -> Option<u64> {
-    hex.iter().try_fold(0, |number, digit| {
+fn parse_hex(digits: &[u8]) -> Option<u64> {
+    digits.iter().try_fold(0, |number, digit| {
         let value = match digit {
             b'0'..=b'9' => digit - b'0',
             b'a'..=b'f' => digit - b'a' + 10,
@@ -97,7 +97,7 @@ fn number(hex: &[u8]) -> Option<u64> {
 }
 
 /// Fills `text` with the low hexadecimal digits of `number`.
-fn hex(text: &mut [u8], mut number: u64) {
+fn write_hex(text: &mut [u8], mut number: u64) {
     for digit in text.iter_mut().rev() {
         *digit = b"0123456789abcdef"[(number & 15) as usize];
         number >>= 4;

@@ -48,7 +48,8 @@ impl Traces {
     /// Samples `ratio` (0 to 1) of the requests without a sampling decision. The receiver gets the finished spans.
     pub fn new(ratio: f64) -> (Traces, mpsc::Receiver<Span>) {
         let (sender, spans) = mpsc::channel(QUEUE_CAPACITY);
-        let traces = Traces(Some(Arc::new(Sink { threshold: AtomicU64::new(0), sender, lost: AtomicU64::new(0) })));
+        let traces =
+            Traces(Some(Arc::new(Sink { threshold: AtomicU64::new(0), sender, lost: AtomicU64::new(0) })));
         traces.set_ratio(ratio);
         (traces, spans)
     }
@@ -99,7 +100,13 @@ pub struct Recording {
 }
 
 impl Recording {
-    fn new(sink: &Arc<Sink>, context: Context, parent: Option<Parent>, kind: Kind, name: SmolStr) -> Recording {
+    fn new(
+        sink: &Arc<Sink>,
+        context: Context,
+        parent: Option<Parent>,
+        kind: Kind,
+        name: SmolStr,
+    ) -> Recording {
         let now = SystemTime::now();
         let span = Span {
             context,
@@ -234,7 +241,10 @@ mod tests {
         assert_eq!((child.kind, child.failure), (Kind::Client, Some("no_upstream")));
         assert_eq!((root.kind, root.failure, root.parent), (Kind::Server, None, None));
         assert_eq!(root.events[0].at, root.start + Duration::from_millis(3));
-        assert_eq!(root.attributes, [("user_agent.original", "ä".repeat(MAX_ATTRIBUTE_LEN / 2).as_str().into())]);
+        assert_eq!(
+            root.attributes,
+            [("user_agent.original", "ä".repeat(MAX_ATTRIBUTE_LEN / 2).as_str().into())]
+        );
 
         for _ in 0..QUEUE_CAPACITY + 5 {
             drop(traces.begin(None, || "GET".into()));

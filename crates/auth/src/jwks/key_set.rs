@@ -6,25 +6,25 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, K
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
 
 /// Minimum RSA key size in bits (RFC 7518, sections 3.3 and 3.5).
-pub(super) const MIN_RSA_BITS: usize = 2048;
+pub(crate) const MIN_RSA_BITS: usize = 2048;
 
 /// A public key, and the algorithms it may be used with (RFC 8725, section 3.1).
-pub(super) struct JwksKey {
-    pub(super) key: DecodingKey,
+pub(crate) struct JwksKey {
+    pub(crate) key: DecodingKey,
     kid: Option<String>,
     algorithms: Vec<Algorithm>,
 }
 
 /// The usable keys of a set. Several may share a `kid` (RFC 7517, section 4.5).
-pub(super) struct Keys(pub(super) Vec<Arc<JwksKey>>);
+pub(crate) struct Keys(pub(crate) Vec<Arc<JwksKey>>);
 
 impl Keys {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
     /// The keys named `kid`, or else those without a name. A token without a `kid` may use any key.
-    pub(super) fn find(&self, kid: Option<&str>) -> Option<Vec<Arc<JwksKey>>> {
+    pub(crate) fn find(&self, kid: Option<&str>) -> Option<Vec<Arc<JwksKey>>> {
         let named = |name: Option<&str>| {
             let keys: Vec<_> = self.0.iter().filter(|key| key.kid.as_deref() == name).cloned().collect();
             (!keys.is_empty()).then_some(keys)
@@ -54,7 +54,7 @@ pub enum KeySetError {
 ///
 /// # Errors
 /// If the input is not a key set or has no usable key.
-pub(super) fn parse(text: &[u8]) -> Result<Keys, KeySetError> {
+pub(crate) fn parse(text: &[u8]) -> Result<Keys, KeySetError> {
     #[derive(serde::Deserialize)]
     struct Set {
         keys: Vec<serde_json::Value>,
@@ -111,7 +111,7 @@ impl JwksKey {
     }
 
     /// Whether the key may verify tokens signed with `algorithm`.
-    pub(super) fn supports(&self, algorithm: Algorithm) -> bool {
+    pub(crate) fn supports(&self, algorithm: Algorithm) -> bool {
         self.algorithms.contains(&algorithm)
     }
 }
@@ -122,7 +122,7 @@ fn same_algorithm(key: KeyAlgorithm, token: Algorithm) -> bool {
 }
 
 /// The length of an RSA key's modulus. Returns 0 for any other key.
-pub(super) fn rsa_bits(key: &DecodingKey) -> usize {
+pub(crate) fn rsa_bits(key: &DecodingKey) -> usize {
     let modulus = match key.kind() {
         DecodingKeyKind::RsaModulusExponent { n, .. } => Some(&n[..]),
         DecodingKeyKind::SecretOrDer(der) => first_integer(der),
@@ -134,7 +134,7 @@ pub(super) fn rsa_bits(key: &DecodingKey) -> usize {
 }
 
 /// Like [`rsa_bits`], for a JWK.
-pub(super) fn rsa_bits_of_jwk(jwk: &Jwk) -> usize {
+pub(crate) fn rsa_bits_of_jwk(jwk: &Jwk) -> usize {
     DecodingKey::from_jwk(jwk).map_or(0, |key| rsa_bits(&key))
 }
 

@@ -3,6 +3,11 @@
 //! A request with a known key never waits. An unknown `kid`, which may be a new key or bogus, triggers a refresh and
 //! waits briefly for it.
 
+pub(crate) mod key_set;
+pub(crate) mod source;
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +19,8 @@ use tracing::{info, warn};
 
 use super::Denied;
 use super::config::{JwksConfig, KeyError};
-use super::jwks_source::Source;
-use super::key_set::{JwksKey, Keys, parse};
+use key_set::{JwksKey, Keys, parse};
+use source::Source;
 
 /// Minimum time between fetches, since anyone can trigger one with a bogus `kid`.
 pub(super) const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -167,8 +172,12 @@ impl Jwks {
     /// # Errors
     /// If there are none, so every token would be rejected.
     pub fn check(&self) -> Result<(), KeyError> {
-        let none =
-            |_| KeyError::new("jwks.endpoint", format!("no keys could be fetched from {}; see the log", self.name));
+        let none = |_| {
+            KeyError::new(
+                "jwks.endpoint",
+                format!("no keys could be fetched from {}; see the log", self.name),
+            )
+        };
         self.known().map(drop).map_err(none)
     }
 
@@ -233,7 +242,9 @@ impl Jwks {
 /// The delay until the next scheduled fetch.
 fn next_fetch_delay(state: FetchState, min_interval: Duration, ttl: Duration) -> Duration {
     match state {
-        FetchState::Failed { times } => min_interval.saturating_mul(1 << (times - 1).min(10)).min(MAX_BACKOFF),
+        FetchState::Failed { times } => {
+            min_interval.saturating_mul(1 << (times - 1).min(10)).min(MAX_BACKOFF)
+        }
         FetchState::Running | FetchState::Done => ttl,
     }
 }

@@ -9,7 +9,7 @@ use piko_net::tls::LiveClientTls;
 use piko_units::file;
 use url::Url;
 
-use super::config::{JwksConfig, KeyError};
+use crate::config::{JwksConfig, KeyError};
 
 /// Maximum size of a key set, in bytes.
 const MAX_SIZE: usize = 1 << 20;
@@ -20,7 +20,7 @@ pub(super) enum Source {
 }
 
 /// Checks `jwks.endpoint` without opening a file.
-pub(super) fn parse_endpoint(endpoint: &str) -> Result<Url, KeyError> {
+pub(crate) fn parse_endpoint(endpoint: &str) -> Result<Url, KeyError> {
     // Never quote the URL: it may contain a password.
     let invalid = |problem: String| {
         let message = format!("{problem}; write it like https://host/jwks.json or file:///path/jwks.json");

@@ -12,14 +12,15 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::*;
+use super::key_set;
+use crate::*;
 
-const EC: &[u8] = include_bytes!("testdata/ec-private.pem");
-const RSA: &[u8] = include_bytes!("testdata/rsa-private.pem");
+const EC: &[u8] = include_bytes!("../testdata/ec-private.pem");
+const RSA: &[u8] = include_bytes!("../testdata/rsa-private.pem");
 
 /// The test key `ec`, `rsa` or `rsa-1024` as a JWK, with the overrides in `more`.
 fn jwk(name: &str, kid: &str, more: Value) -> Value {
-    let all: Value = serde_json::from_str(include_str!("testdata/keys.json")).unwrap();
+    let all: Value = serde_json::from_str(include_str!("../testdata/keys.json")).unwrap();
     let mut key = all[name].clone();
     key["kid"] = kid.into();
     more.as_object().unwrap().iter().for_each(|(name, value)| key[name] = value.clone());
@@ -58,7 +59,8 @@ impl KeySetFile {
         let path = dir.path().join("jwks.json");
         let verifier = Arc::new(Verifier::new(&config(&path)).unwrap().unwrap());
         let refresh_task = tokio::spawn(verifier.key_set().unwrap().keep(CancellationToken::new()));
-        let published = KeySetFile { _dir: dir, path, verifier, _refresh_task: AbortOnDropHandle::new(refresh_task) };
+        let published =
+            KeySetFile { _dir: dir, path, verifier, _refresh_task: AbortOnDropHandle::new(refresh_task) };
         if !keys.is_null() {
             published.publish(keys);
         }
@@ -146,7 +148,7 @@ async fn kid_selects_key_and_key_restricts_algorithms() {
     assert_eq!(published.verify(&rsa("rsa", Algorithm::RS256)).await, Err(Denied::Invalid));
     assert_eq!(published.verify(&rsa("ec", Algorithm::RS256)).await, Err(Denied::Invalid));
     // A public key as an HMAC secret.
-    let public = EncodingKey::from_secret(include_bytes!("testdata/ec-public.pem"));
+    let public = EncodingKey::from_secret(include_bytes!("../testdata/ec-public.pem"));
     assert_eq!(published.verify(&signed("ec", Algorithm::HS256, &public)).await, Err(Denied::Invalid));
     let nameless = jsonwebtoken::encode(
         &Header::new(Algorithm::ES256),
