@@ -1,4 +1,4 @@
-# line 5: was not put in
+# line 5: contains an unexpanded
 # Long enough to be taken for the secret itself.
 upstream:
   auth:
