@@ -66,10 +66,10 @@ fn replicate(criterion: &mut Criterion) {
     for message in table {
         follower.handle_message(owner, message, Duration::ZERO).expect("the owner's own word");
     }
-    let (there, gone) = (route(ENDPOINTS / 2), route(ENDPOINTS));
-    assert!(follower.state().remote(&there).is_some() && follower.state().remote(&gone).is_none());
+    let (present, gone) = (route(ENDPOINTS / 2), route(ENDPOINTS));
+    assert!(follower.state().remote(&present).is_some() && follower.state().remote(&gone).is_none());
     criterion.bench_function("an endpoint of another node", |bench| {
-        bench.iter(|| follower.state().remote(black_box(&there)))
+        bench.iter(|| follower.state().remote(black_box(&present)))
     });
     criterion.bench_function("an endpoint that is nowhere", |bench| {
         bench.iter(|| follower.state().remote(black_box(&gone)))

@@ -24,13 +24,13 @@ pub fn decode(bytes: &[u8]) -> Option<Message> {
         return None;
     }
     let message = postcard::from_bytes(body).ok()?;
-    let sound = match &message {
+    let valid = match &message {
         Message::Delta { changes, .. } | Message::Missed { changes, .. } => changes.len() <= MAX_CHANGES,
         Message::Links { to, .. } => to.len() <= MAX_LINKS,
-        Message::Heartbeat { identity, .. } => identity.is_sound(),
+        Message::Heartbeat { identity, .. } => identity.is_valid(),
         Message::Snapshot { .. } | Message::Bye { .. } | Message::Pull { .. } => true,
     };
-    sound.then_some(message)
+    valid.then_some(message)
 }
 
 /// Several messages in one body: before each its length, four bytes, the highest first.
@@ -66,7 +66,7 @@ fn is_addr(addr: &str) -> bool {
 }
 
 impl Identity {
-    fn is_sound(&self) -> bool {
+    fn is_valid(&self) -> bool {
         [&self.proxy_addr, &self.admin_addr, &self.peer_addr].into_iter().all(|addr| is_addr(addr))
     }
 }
@@ -94,5 +94,5 @@ pub fn encode_identity(identity: &Identity) -> Result<Vec<u8>, IdentityError> {
 /// The identity in memberlist's metadata. Returns `None` if it is no node of this version.
 pub fn decode_identity(bytes: &[u8]) -> Option<Identity> {
     let (&FORMAT, body) = bytes.split_first()? else { return None };
-    postcard::from_bytes::<Identity>(body).ok().filter(Identity::is_sound)
+    postcard::from_bytes::<Identity>(body).ok().filter(Identity::is_valid)
 }

@@ -26,7 +26,7 @@ impl LostEndpoints {
             return;
         }
         if self.at.len() >= MAX_GONE {
-            self.make_room();
+            self.evict();
         }
         self.at.insert(endpoint.clone(), now);
     }
@@ -36,7 +36,7 @@ impl LostEndpoints {
         self.at.get(endpoint).copied()
     }
 
-    fn make_room(&mut self) {
+    fn evict(&mut self) {
         let mut times: Vec<Time> = self.at.values().copied().collect();
         let middle = times.len() / 2;
         let (_, median, _) = times.select_nth_unstable(middle);
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_loss_counts_and_the_memory_is_bounded() {
+    fn keeps_latest_loss_in_bounded_memory() {
         let key = |n: usize| format!("name-{n}").parse::<EndpointKey>().unwrap();
         let at = |n: usize| Duration::from_secs(n as u64);
         let mut gone = LostEndpoints::default();
@@ -72,7 +72,7 @@ mod tests {
 
     /// All of a node's endpoints go in one moment: there is no older half.
     #[test]
-    fn a_flood_of_one_moment_is_bounded_too() {
+    fn simultaneous_losses_are_bounded() {
         let mut gone = LostEndpoints::default();
         for n in 0..=MAX_GONE {
             gone.lost(&format!("name-{n}").parse().unwrap(), Duration::ZERO);

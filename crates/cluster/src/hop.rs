@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_way_ends_after_two_links() {
+    fn every_path_ends_after_two_links() {
         let mut hop = Hop::Through("far".parse().unwrap());
         let mut links = 1;
         while let Some((_, next)) = hop.next() {

@@ -7,7 +7,7 @@ use piko_wire::RouteKey;
 use crate::message::{Change, Listing};
 
 /// Changes kept for those who missed some. Beyond it they get the whole table, which is then about as large.
-const LOG: usize = 65_536;
+const MAX_LOG_LEN: usize = 65_536;
 
 /// The table that this node alone changes.
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl Local {
         };
         self.version += 1;
         self.log.push_back(Change { route: route.clone(), listed });
-        if self.log.len() > LOG {
+        if self.log.len() > MAX_LOG_LEN {
             self.log.pop_front();
         }
         before.is_some()

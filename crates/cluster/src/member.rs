@@ -34,10 +34,10 @@ pub(crate) const MAX_SILENT: u32 = 5;
 const MAX_UNLINKED: u32 = 3;
 /// Seconds without its links in packets after which it is asked for news over the link: two packets lost in a row are
 /// rare, and twice as many asked for is well before [`MAX_SILENT`].
-const ASK_NEWS: u32 = 2;
+const POLL_AFTER: u32 = 2;
 /// How far ahead of the last heartbeat a goodbye counts. A node that leaves sends none after it; one that goes on
 /// has soon sent more, whatever number was in a goodbye that was not its own.
-const BYE_AHEAD: u64 = 8;
+const MAX_BYE_SEQ_AHEAD: u64 = 8;
 
 /// Another node: what it said, and how long ago.
 pub(crate) struct Member {
@@ -47,7 +47,7 @@ pub(crate) struct Member {
     /// Does memberlist have it among its own?
     pub(crate) member: bool,
     /// A pull of its table was answered in full.
-    pub(crate) whole: bool,
+    pub(crate) synced: bool,
     pub(crate) version: u64,
     pub(crate) endpoints: BTreeMap<RouteKey, Listing>,
     /// The nodes that it has a good link to.
@@ -81,7 +81,7 @@ impl Member {
             remote,
             status: Status::Active,
             member: true,
-            whole: false,
+            synced: false,
             version: 0,
             endpoints: BTreeMap::new(),
             links: BTreeSet::new(),
@@ -101,7 +101,7 @@ impl Member {
     }
 
     /// The status that follows from what is known. `claimed`: a node whose links are believed has one to it.
-    pub(crate) fn judge(&self, claimed: impl FnOnce() -> bool) -> Status {
+    pub(crate) fn compute_status(&self, claimed: impl FnOnce() -> bool) -> Status {
         if self.bye.is_some() {
             return Status::Left;
         }
@@ -127,8 +127,8 @@ impl Member {
     }
 
     /// Is what it tells in packets lost?
-    pub(crate) fn is_missed(&self) -> bool {
-        self.links_age >= ASK_NEWS
+    pub(crate) fn packets_are_lost(&self) -> bool {
+        self.links_age >= POLL_AFTER
     }
 
     /// A second has gone by. `linked`: this node has a good link to it.
@@ -149,7 +149,7 @@ impl Member {
     }
 
     /// Takes a heartbeat's number. Returns `false` if this one or a later one came before.
-    pub(crate) fn beat(&mut self, seq: u64) -> bool {
+    pub(crate) fn on_heartbeat(&mut self, seq: u64) -> bool {
         if seq <= self.seq {
             return false;
         }
@@ -159,11 +159,11 @@ impl Member {
     }
 
     /// Takes a goodbye. Returns `false` if a later heartbeat was here first.
-    pub(crate) fn say_bye(&mut self, seq: u64) -> bool {
+    pub(crate) fn on_bye(&mut self, seq: u64) -> bool {
         if seq <= self.seq {
             return false;
         }
-        self.bye = Some(seq.min(self.seq.saturating_add(BYE_AHEAD)));
+        self.bye = Some(seq.min(self.seq.saturating_add(MAX_BYE_SEQ_AHEAD)));
         true
     }
 
@@ -181,14 +181,14 @@ impl Member {
 
     /// Forgets its table: it is asked for whole, should the node go on.
     pub(crate) fn clear(&mut self) {
-        (self.version, self.whole) = (0, false);
+        (self.version, self.synced) = (0, false);
         self.endpoints.clear();
         self.pending.clear();
         self.links.clear();
     }
 
     /// Keeps a delta that came before an earlier one.
-    pub(crate) fn keep(&mut self, base: u64, changes: Vec<Change>) {
+    pub(crate) fn buffer(&mut self, base: u64, changes: Vec<Change>) {
         if self.pending.len() < MAX_PENDING {
             self.pending.insert(base, changes);
         }
@@ -196,28 +196,28 @@ impl Member {
 
     /// Applies changes from `base` on, skipping those already known, then what waited for them. Notes the endpoints
     /// in `changed`, and says how many were above the cap.
-    pub(crate) fn take(
+    pub(crate) fn apply(
         &mut self,
         base: u64,
         changes: Vec<Change>,
         cap: usize,
         changed: &mut Vec<RouteKey>,
     ) -> usize {
-        let mut left_out = self.take_one(base, changes, cap, changed);
+        let mut dropped = self.apply_delta(base, changes, cap, changed);
         while let Some((base, changes)) = self.next_pending() {
-            left_out += self.take_one(base, changes, cap, changed);
+            dropped += self.apply_delta(base, changes, cap, changed);
         }
-        left_out
+        dropped
     }
 
-    fn take_one(
+    fn apply_delta(
         &mut self,
         base: u64,
         changes: Vec<Change>,
         cap: usize,
         changed: &mut Vec<RouteKey>,
     ) -> usize {
-        let mut left_out = 0;
+        let mut dropped = 0;
         for (version, Change { route, listed }) in (base.saturating_add(1)..).zip(changes) {
             if version <= self.version {
                 continue;
@@ -229,12 +229,12 @@ impl Member {
             } else if self.endpoints.len() < cap || self.endpoints.contains_key(&route) {
                 self.endpoints.insert(route.clone(), listed);
             } else {
-                left_out += 1;
+                dropped += 1;
                 continue;
             }
             changed.push(route);
         }
-        left_out
+        dropped
     }
 
     /// The first pending delta, if it fits on now. Old ones are dropped on the way.

@@ -13,7 +13,7 @@ use piko_wire::{EndpointId, EndpointKey, TenantId};
 /// one tenant's would keep others' from being found.
 const MAX_GONE: usize = 50_000;
 /// Names that differ in case only, at most: a host that could be any of them looks at each.
-const MAX_ALIKE: usize = 8;
+const MAX_CASE_VARIANTS: usize = 8;
 
 /// An index of such names.
 #[derive(Debug, Default)]
@@ -56,7 +56,7 @@ impl Names {
         if let Some(name) = alike.iter_mut().find(|name| name.id == key.endpoint) {
             inner.gone -= usize::from(name.listeners == 0);
             name.listeners += 1;
-        } else if alike.len() < MAX_ALIKE {
+        } else if alike.len() < MAX_CASE_VARIANTS {
             alike.push(Name { id: key.endpoint.clone(), listeners: 1 });
             inner.total += 1;
             inner.wildcards += usize::from(key.endpoint.is_wildcard());
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_plain_look_up_misses_is_kept() {
+    fn only_mixed_case_and_wildcard_names_are_indexed() {
         let names = Names::default();
         names.learn(&key("plain.name-1"));
         assert!(names.is_empty());
@@ -159,19 +159,19 @@ mod tests {
             let cased = |(i, c): (usize, char)| if n >> i & 1 == 0 { c } else { c.to_ascii_uppercase() };
             names.learn(&key(&"abcdef".chars().enumerate().map(cased).collect::<String>()));
         }
-        assert_eq!(alike(&names, "", "abcdef").len(), MAX_ALIKE);
+        assert_eq!(alike(&names, "", "abcdef").len(), MAX_CASE_VARIANTS);
         for n in 0..2 * MAX_GONE + 10 {
             names.learn(&key(&format!("N{n}")));
             names.forget(&key(&format!("N{n}")));
         }
-        assert!(names.total.load(Relaxed) <= MAX_GONE + MAX_ALIKE);
+        assert!(names.total.load(Relaxed) <= MAX_GONE + MAX_CASE_VARIANTS);
         assert_eq!(alike(&names, "", &format!("n{}", 2 * MAX_GONE + 9)).len(), 1, "the last is waited for");
-        assert_eq!(alike(&names, "", "abcdef").len(), MAX_ALIKE, "those with a listener stayed");
+        assert_eq!(alike(&names, "", "abcdef").len(), MAX_CASE_VARIANTS, "those with a listener stayed");
     }
 
     /// There was one limit for all: two nodes with a quarter of their places full of one tenant's capitals reached it.
     #[test]
-    fn a_tenant_with_very_many_names_keeps_nobody_elses_out() {
+    fn one_tenant_cannot_crowd_out_other_names() {
         let names = Names::default();
         for n in 0..100_000 {
             names.learn(&key(&format!("acme/N{n}")));

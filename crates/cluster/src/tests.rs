@@ -39,32 +39,32 @@ impl Node {
     }
 
     /// Does something a second later, and says what is to be done then.
-    fn then<T>(&self, what: impl FnOnce(&mut Replicator, Duration) -> T) -> (T, Vec<Action>) {
+    fn step<T>(&self, action: impl FnOnce(&mut Replicator, Duration) -> T) -> (T, Vec<Action>) {
         let (replicator, now) = &mut *self.0.borrow_mut();
         while replicator.next_action().is_some() {}
         *now += Duration::from_secs(1);
-        let done = what(replicator, *now);
+        let done = action(replicator, *now);
         (done, std::iter::from_fn(|| replicator.next_action()).collect())
     }
 
     fn member_up(&self, addr: SocketAddr, identity: Identity) -> bool {
-        let ((), actions) = self.then(|r, now| r.handle_event(Event::Up(addr, identity), now));
+        let ((), actions) = self.step(|r, now| r.handle_event(Event::Up(addr, identity), now));
         actions.iter().any(|action| matches!(action, Action::Pull { .. }))
     }
 
     fn member_down(&self, addr: SocketAddr) {
-        self.then(|r, now| r.handle_event(Event::Down(addr), now));
+        self.step(|r, now| r.handle_event(Event::Down(addr), now));
     }
 
     fn apply(&self, from: SocketAddr, message: Message) -> Result<Reaction, IgnoreReason> {
-        let (applied, actions) = self.then(|r, now| r.handle_message(from, message, now));
+        let (applied, actions) = self.step(|r, now| r.handle_message(from, message, now));
         let pull = actions.iter().any(|action| matches!(action, Action::Pull { .. }));
         applied.map(|()| if pull { Reaction::Pull } else { Reaction::Nothing })
     }
 
     /// What is sent to `to` when a second has gone by.
     fn tick(&self, to: SocketAddr) -> Vec<Message> {
-        let ((), actions) = self.then(|r, now| r.handle_timeout(now));
+        let ((), actions) = self.step(|r, now| r.handle_timeout(now));
         let sent = actions.into_iter().filter_map(|action| match action {
             Action::Send(addr, message) if addr == to => Some(Arc::unwrap_or_clone(message)),
             _ => None,
@@ -73,31 +73,31 @@ impl Node {
     }
 
     fn set_link(&self, far: Link, good: bool) {
-        self.then(|r, now| r.set_link(far, good, now));
+        self.step(|r, now| r.set_link(far, good, now));
     }
 
-    fn ask<T>(&self, what: impl FnOnce(&Replicator) -> T) -> T {
-        what(&self.0.borrow().0)
+    fn query<T>(&self, action: impl FnOnce(&Replicator) -> T) -> T {
+        action(&self.0.borrow().0)
     }
 
     fn identity(&self) -> Identity {
-        self.ask(|r| r.identity().clone())
+        self.query(|r| r.identity().clone())
     }
 
     fn remote(&self, route: &RouteKey) -> Option<Arc<[RemoteRoute]>> {
-        self.ask(|r| r.state().remote(route))
+        self.query(|r| r.state().remote(route))
     }
 
     fn nodes(&self) -> Vec<NodeView> {
-        self.ask(|r| r.state().nodes())
+        self.query(|r| r.state().nodes())
     }
 
     fn has_room(&self, addr: SocketAddr) -> bool {
-        self.ask(|r| r.state().has_room(addr))
+        self.query(|r| r.state().has_room(addr))
     }
 
     fn endpoints(&self, prefix: &str, limit: usize) -> Vec<EndpointKey> {
-        self.ask(|r| r.state().endpoints(prefix, limit))
+        self.query(|r| r.state().endpoints(prefix, limit))
     }
 }
 
@@ -126,7 +126,7 @@ fn listener() -> SocketAddr {
 }
 
 fn set(node: &Node, endpoint: &str, upstreams: u32) {
-    node.then(|r, now| r.set_local(&route(endpoint), Listing { upstreams, ..Listing::default() }, now));
+    node.step(|r, now| r.set_local(&route(endpoint), Listing { upstreams, ..Listing::default() }, now));
 }
 
 /// What an owner tells its members when a second has gone by.
@@ -141,8 +141,8 @@ fn deltas(owner: &Node) -> Vec<Message> {
 
 /// A heartbeat before its time: what waits to be told still waits.
 fn heartbeat(owner: &Node) -> Message {
-    let (identity, version) = (owner.identity(), owner.ask(|r| r.state().local.version()));
-    Message::Heartbeat { identity, version, seq: owner.then(|r, _| r.next_seq()).0 }
+    let (identity, version) = (owner.identity(), owner.query(|r| r.state().local.version()));
+    Message::Heartbeat { identity, version, seq: owner.step(|r, _| r.next_seq()).0 }
 }
 
 fn links(owner: &Node) -> Message {
@@ -151,16 +151,16 @@ fn links(owner: &Node) -> Message {
 }
 
 fn bye(owner: &Node) -> Message {
-    Arc::unwrap_or_clone(owner.then(|r, _| r.bye()).0.0)
+    Arc::unwrap_or_clone(owner.step(|r, _| r.bye()).0.0)
 }
 
 /// What the owner sends when it is asked.
 fn pulled(owner: &Node, follower: &Node, at: SocketAddr) -> Vec<Message> {
-    let (epoch, have) = follower.ask(|r| {
+    let (epoch, have) = follower.query(|r| {
         let member = r.state().members.get(&at);
         member.map_or((0, 0), |member| (member.identity.epoch, member.version))
     });
-    owner.ask(|r| r.answer(epoch, have))
+    owner.query(|r| r.answer(epoch, have))
 }
 
 fn texts(endpoints: BTreeMap<RouteKey, Listing>) -> BTreeMap<String, u32> {
@@ -185,7 +185,7 @@ fn status(follower: &Node, id: &str) -> Option<Status> {
 }
 
 #[test]
-fn tables_agree_in_the_end_whatever_the_network_does() {
+fn tables_converge_despite_network_faults() {
     for seed in 0..200 {
         let mut rng = StdRng::seed_from_u64(seed);
         let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
@@ -257,7 +257,7 @@ fn only_active_nodes_are_routed_to() {
 }
 
 #[test]
-fn a_restarted_node_replaces_what_it_was() {
+fn restarted_node_replaces_its_old_state() {
     let follower = new(identity("follower", 1));
     let old = new(identity("node-a", 1));
     follower.member_up(addr(1), old.identity());
@@ -277,7 +277,7 @@ fn a_restarted_node_replaces_what_it_was() {
 }
 
 #[test]
-fn nobody_speaks_for_this_node() {
+fn peers_cannot_modify_the_local_table() {
     let follower = new(identity("follower", 1));
     set(&follower, "mine", 1);
     assert!(!follower.member_up(addr(9), identity("follower", 7)));
@@ -292,7 +292,7 @@ fn nobody_speaks_for_this_node() {
 }
 
 #[test]
-fn a_burst_longer_than_the_log_is_pulled_whole() {
+fn burst_longer_than_the_log_triggers_snapshot() {
     let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
     follower.member_up(addr(1), owner.identity());
     for n in 0..70_000 {
@@ -307,7 +307,7 @@ fn a_burst_longer_than_the_log_is_pulled_whole() {
 }
 
 #[test]
-fn messages_of_strangers_are_ignored() {
+fn malformed_and_foreign_messages_are_ignored() {
     assert!(encoding::decode(b"").is_none());
     assert!(encoding::decode(&[2, 255, 255, 255, 255, 255]).is_none());
     let mut other_version = encoding::encode(&Message::Bye { owner: "a".parse().unwrap(), epoch: 1, seq: 1 });
@@ -324,17 +324,17 @@ fn pair() -> (Node, Node) {
 }
 
 #[test]
-fn nothing_is_believed_of_one_that_is_no_member() {
+fn messages_from_non_members_are_ignored() {
     let (owner, follower) = pair();
-    let stranger = new(identity("stranger", 9));
-    set(&stranger, "a", 1000);
-    let pulled = pulled(&stranger, &follower, addr(9));
-    for message in [&[heartbeat(&stranger), bye(&stranger)][..], &deltas(&stranger), &pulled].concat() {
+    let outsider = new(identity("stranger", 9));
+    set(&outsider, "a", 1000);
+    let pulled = pulled(&outsider, &follower, addr(9));
+    for message in [&[heartbeat(&outsider), bye(&outsider)][..], &deltas(&outsider), &pulled].concat() {
         assert_eq!(follower.apply(addr(9), message), Err(IgnoreReason::NoMember));
     }
     assert_eq!((follower.nodes().len(), follower.remote(&route("a")).is_none()), (2, true));
     // Nor of a member about another one.
-    follower.member_up(addr(9), stranger.identity());
+    follower.member_up(addr(9), outsider.identity());
     set(&owner, "b", 1);
     let by_another = [heartbeat(&owner), bye(&owner), deltas(&owner).remove(0)];
     for message in by_another {
@@ -348,9 +348,9 @@ fn nothing_is_believed_of_one_that_is_no_member() {
 }
 
 #[test]
-fn heartbeats_and_goodbyes_count_once() {
+fn replayed_heartbeats_and_goodbyes_are_ignored() {
     let (owner, follower) = pair();
-    follower.then(|r, _| r.pulled(addr(1), 1));
+    follower.step(|r, _| r.pulled(addr(1), 1));
     let (first, second) = (heartbeat(&owner), heartbeat(&owner));
     assert_eq!(follower.apply(addr(1), second.clone()), Ok(Reaction::Nothing));
     for old in [second, first] {
@@ -373,7 +373,7 @@ fn heartbeats_and_goodbyes_count_once() {
 }
 
 #[test]
-fn a_node_that_gossips_on_takes_a_goodbye_back() {
+fn later_heartbeats_revoke_a_goodbye() {
     for claimed in [2, u64::MAX] {
         let (owner, follower) = pair();
         set(&owner, "a", 1);
@@ -408,11 +408,11 @@ fn a_member_that_falls_silent_is_not_routed_to() {
         follower.tick(addr(1));
     }
     assert_eq!(status(&follower, "owner"), Some(Status::Active));
-    let told = follower.tick(addr(1));
+    let reported = follower.tick(addr(1));
     assert_eq!(status(&follower, "owner"), Some(Status::Unreachable));
     assert!(follower.remote(&route("a")).is_none());
     assert!(
-        matches!(told[..], [Message::Heartbeat { .. }, Message::Links { .. }]),
+        matches!(reported[..], [Message::Heartbeat { .. }, Message::Links { .. }]),
         "it is still told of this node"
     );
     assert!(follower.apply(addr(1), heartbeat(&owner)).is_ok());
@@ -444,8 +444,8 @@ fn nodes_and_their_endpoints_are_capped() {
     set(&owner, "e1", 7);
     set(&owner, "e9", 1);
     deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
-    let wanted = [("e1", 7), ("e2", 1), ("e9", 1)].map(|(name, n)| (name.to_owned(), n));
-    assert_eq!(seen(&follower, "owner"), BTreeMap::from(wanted));
+    let expected = [("e1", 7), ("e2", 1), ("e9", 1)].map(|(name, n)| (name.to_owned(), n));
+    assert_eq!(seen(&follower, "owner"), BTreeMap::from(expected));
     let endpoints = (0..1000)
         .map(|n| Change {
             route: route(&format!("s{n}")),
@@ -459,10 +459,10 @@ fn nodes_and_their_endpoints_are_capped() {
 
 /// A name that nobody ever had is told from one that is gone, here or elsewhere.
 #[test]
-fn what_a_table_loses_is_remembered_with_its_time() {
+fn lost_endpoints_are_timestamped() {
     let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
     follower.member_up(addr(1), owner.identity());
-    let gone = |node: &Node, name: &str| node.ask(|r| r.state().gone_since(&name.parse().unwrap()));
+    let gone = |node: &Node, name: &str| node.query(|r| r.state().gone_since(&name.parse().unwrap()));
     set(&owner, "one", 1);
     set(&owner, "two", 1);
     deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
@@ -487,24 +487,24 @@ fn renamed(written: &[u8], from: &str, to: &str) -> Vec<u8> {
 }
 
 #[test]
-fn names_from_other_nodes_are_checked_as_they_come() {
+fn ids_and_addresses_are_validated_on_decode() {
     let good = encoding::encode(&Message::Bye { owner: "owner-1".parse().unwrap(), epoch: 1, seq: 1 });
     assert!(encoding::decode(&renamed(&good, "owner-1", "owner-22")).is_some());
-    let sound = identity("owner-1", 1);
-    assert_eq!(encoding::decode_identity(&encoding::encode_identity(&sound).unwrap()), Some(sound.clone()));
+    let valid = identity("owner-1", 1);
+    assert_eq!(encoding::decode_identity(&encoding::encode_identity(&valid).unwrap()), Some(valid.clone()));
     let long = "x".repeat(97);
     for id in ["", "a b", "a\u{1b}[2J", "../up", "ä", &long] {
         let with_id = |written: Vec<u8>| renamed(&written, "owner-1", id);
-        let identity = encoding::encode_identity(&sound).unwrap();
+        let identity = encoding::encode_identity(&valid).unwrap();
         assert_eq!(encoding::decode_identity(&with_id(identity)), None, "{id:?}");
-        let heartbeat = Message::Heartbeat { identity: sound.clone(), version: 1, seq: 1 };
+        let heartbeat = Message::Heartbeat { identity: valid.clone(), version: 1, seq: 1 };
         assert!(encoding::decode(&with_id(encoding::encode(&heartbeat))).is_none(), "{id:?}");
-        let bye = Message::Bye { owner: sound.id.clone(), epoch: 1, seq: 1 };
+        let bye = Message::Bye { owner: valid.id.clone(), epoch: 1, seq: 1 };
         assert!(encoding::decode(&with_id(encoding::encode(&bye))).is_none(), "{id:?}");
     }
     for addr in ["", "host", ":1", "a b:1", "host:99999", "a\nb:1"] {
-        let wrong = Identity { peer_addr: addr.to_owned(), ..sound.clone() };
-        assert_eq!(encoding::decode_identity(&encoding::encode_identity(&wrong).unwrap()), None, "{addr:?}");
+        let invalid = Identity { peer_addr: addr.to_owned(), ..valid.clone() };
+        assert_eq!(encoding::decode_identity(&encoding::encode_identity(&invalid).unwrap()), None, "{addr:?}");
     }
 }
 
@@ -532,12 +532,12 @@ fn the_same_name_in_two_tenants_or_by_two_protocols_is_two_routes() {
         assert_eq!(listed("acme/", 9), ["acme/shop"], "once, though it listens twice");
         assert_eq!(listed("other/sh", 9), ["other/shop-2"]);
         assert_eq!((listed("acme/shop", 0).len(), listed("a//", 9).len(), listed("x", 9).len()), (0, 0, 0));
-        assert_eq!(table.ask(|r| r.state().upstreams(&"acme/shop".parse().unwrap())), 5);
+        assert_eq!(table.query(|r| r.state().upstreams(&"acme/shop".parse().unwrap())), 5);
     }
 }
 
 #[test]
-fn a_message_with_a_name_that_is_none_is_not_taken() {
+fn message_with_invalid_endpoint_is_rejected() {
     let snapshot = |name: &str| {
         let endpoints = vec![(name.to_owned(), (1_u32, 0_u32, [7_u32; 8]))];
         // As another program would write it: `Snapshot` is the fourth message.
@@ -562,7 +562,7 @@ fn three() -> (Node, Node, Node) {
 }
 
 #[test]
-fn a_silent_node_is_there_as_long_as_somebody_who_is_heard_has_a_link_to_it() {
+fn silent_node_stays_active_while_a_live_peer_links_to_it() {
     let (near, far, third) = three();
     set(&far, "a", 1);
     deltas(&far).into_iter().for_each(|delta| drop(near.apply(addr(1), delta)));
@@ -577,9 +577,9 @@ fn a_silent_node_is_there_as_long_as_somebody_who_is_heard_has_a_link_to_it() {
     };
     (0..20).for_each(|_| second(true));
     assert_eq!(status(&near, "far"), Some(Status::Active));
-    let ways = |node: &RemoteRoute| near.ask(|r| r.state().linked_to(&node.node));
+    let relays = |node: &RemoteRoute| near.query(|r| r.state().linked_to(&node.node));
     let route_to_far = near.remote(&route("a")).unwrap()[0].clone();
-    assert_eq!(ways(&route_to_far).iter().map(|node| node.id.as_str()).collect::<Vec<_>>(), ["third"]);
+    assert_eq!(relays(&route_to_far).iter().map(|node| node.id.as_str()).collect::<Vec<_>>(), ["third"]);
     // What the third node said last is not believed for ever, and of a link to a process before or after, never.
     (0..3).for_each(|_| second(false));
     assert_eq!((status(&near, "third"), status(&near, "far")), (Some(Status::Active), Some(Status::Active)));
@@ -596,27 +596,27 @@ fn a_silent_node_is_there_as_long_as_somebody_who_is_heard_has_a_link_to_it() {
     (0..3).for_each(|_| second(false));
     assert_eq!(status(&near, "far"), Some(Status::Unreachable));
     // What it had is not unknown: it is out of reach.
-    let out = |text| near.ask(|r| r.state().is_out_of_reach(&route(text)));
+    let out = |text| near.query(|r| r.state().is_out_of_reach(&route(text)));
     assert!(out("a") && !out("b"));
 }
 
 /// What the owner answers over a link to one that asks for news there.
-fn news(owner: &Node, asker: &Node, far: Link) -> Vec<Message> {
-    let have = asker.ask(|r| r.wants_news(far)).expect("it asks for news");
-    let news = owner.then(|r, _| r.news(far.1, have)).0;
+fn news(owner: &Node, requester: &Node, far: Link) -> Vec<Message> {
+    let have = requester.query(|r| r.wants_news(far)).expect("it asks for news");
+    let news = owner.step(|r, _| r.news(far.1, have)).0;
     encoding::decode_all(&encoding::encode_all(&news)).unwrap()
 }
 
 #[test]
-fn a_good_link_is_life_whatever_memberlist_says_and_brings_what_packets_do_not() {
+fn healthy_link_keeps_node_active_and_carries_updates() {
     let (near, far, _) = three();
     set(&far, "a", 1);
     near.set_link(FAR, true);
-    assert_eq!(near.ask(|r| r.wants_news(FAR)), None, "packets may yet come");
+    assert_eq!(near.query(|r| r.wants_news(FAR)), None, "packets may yet come");
     near.member_down(addr(1));
     let second = || {
         near.tick(addr(2));
-        if near.ask(|r| r.wants_news(FAR)).is_some() {
+        if near.query(|r| r.wants_news(FAR)).is_some() {
             news(&far, &near, FAR).into_iter().for_each(|message| drop(near.apply(addr(1), message)));
         }
     };
@@ -630,7 +630,7 @@ fn a_good_link_is_life_whatever_memberlist_says_and_brings_what_packets_do_not()
     // It is told of this node, too, and memberlist goes on looking for it.
     assert!(!near.tick(addr(1)).is_empty());
     assert!(
-        near.ask(|r| r.members_out_of_touch().contains(&addr(1)) && !r.members_in_touch().contains(&addr(1)))
+        near.query(|r| r.members_out_of_touch().contains(&addr(1)) && !r.members_in_touch().contains(&addr(1)))
     );
     // A goodbye counts all the same.
     assert!(near.apply(addr(1), bye(&far)).is_ok());
@@ -638,7 +638,7 @@ fn a_good_link_is_life_whatever_memberlist_says_and_brings_what_packets_do_not()
 }
 
 #[test]
-fn a_node_that_comes_back_at_another_address_is_known_once() {
+fn node_with_new_address_is_listed_once() {
     let (near, ..) = three();
     near.member_up(addr(3), identity("far", 2));
     near.tick(addr(2));
@@ -650,42 +650,42 @@ fn a_node_that_comes_back_at_another_address_is_known_once() {
 }
 
 #[test]
-fn another_living_node_with_the_same_id_is_told_of_once_a_minute() {
+fn duplicate_id_is_reported_once_a_minute() {
     let near = new(identity("near", 2));
-    near.then(|r, _| r.set_own_addr(addr(9)));
-    let told = |seconds| {
-        let second = |_| near.then(|r, now| r.handle_timeout(now)).1;
+    near.step(|r, _| r.set_own_addr(addr(9)));
+    let reported = |seconds| {
+        let second = |_| near.step(|r, now| r.handle_timeout(now)).1;
         let actions = (0..seconds).flat_map(second);
         actions.filter(|action| matches!(action, Action::Twin(at) if *at == addr(1))).count()
     };
     near.member_up(addr(9), identity("near", 1));
     // The process before, at another address: memberlist has not noticed its end yet.
     near.member_up(addr(1), identity("near", 1));
-    assert_eq!(told(10), 0);
+    assert_eq!(reported(10), 0);
     near.member_down(addr(1));
-    assert_eq!(told(120), 0);
+    assert_eq!(reported(120), 0);
     near.member_up(addr(1), identity("near", 3));
-    assert_eq!(told(150), 3);
+    assert_eq!(reported(150), 3);
     near.member_up(addr(1), identity("another", 4));
-    assert_eq!(told(120), 0);
+    assert_eq!(reported(120), 0);
 }
 
 #[test]
-fn the_link_to_a_successor_keeps_nothing_of_the_process_before() {
+fn link_to_new_epoch_does_not_keep_old_epoch_active() {
     let (near, ..) = three();
     near.member_down(addr(1));
     let successor = (FAR.0, FAR.1 + 1);
     near.set_link(successor, true);
     assert_eq!(status(&near, "far"), Some(Status::Unreachable));
-    assert_eq!(near.ask(|r| r.wants_news(successor)), None);
+    assert_eq!(near.query(|r| r.wants_news(successor)), None);
     // Nor does what it says at that address, under whatever id.
     let after = new(identity("far", 2));
-    let told = after.then(|r, _| r.news(1, 0)).0;
-    assert!(told.into_iter().all(|message| near.apply(addr(1), message) == Err(IgnoreReason::NoMember)));
+    let reported = after.step(|r, _| r.news(1, 0)).0;
+    assert!(reported.into_iter().all(|message| near.apply(addr(1), message) == Err(IgnoreReason::NoMember)));
 }
 
 #[test]
-fn a_node_that_others_reach_is_there_though_memberlist_has_lost_it() {
+fn indirect_link_overrides_memberlist_failure() {
     let (near, far, third) = three();
     third.set_link(FAR, true);
     near.apply(addr(2), links(&third)).unwrap();
@@ -699,7 +699,7 @@ fn a_node_that_others_reach_is_there_though_memberlist_has_lost_it() {
 }
 
 #[test]
-fn old_links_of_a_node_that_only_memberlist_vouches_for_are_not_believed() {
+fn stale_links_are_ignored() {
     let (near, _far, third) = three();
     third.set_link(FAR, true);
     near.apply(addr(2), links(&third)).unwrap();
@@ -716,7 +716,7 @@ fn old_links_of_a_node_that_only_memberlist_vouches_for_are_not_believed() {
 }
 
 #[test]
-fn a_node_without_a_link_says_so_and_its_word_is_the_last_one_sent() {
+fn latest_links_message_wins() {
     let (near, _far, third) = three();
     third.set_link(FAR, true);
     let linked = links(&third);
@@ -732,12 +732,12 @@ fn a_node_without_a_link_says_so_and_its_word_is_the_last_one_sent() {
 }
 
 #[test]
-fn a_table_is_here_when_a_pull_was_answered_whole() {
+fn first_table_requires_a_completed_pull() {
     let (owner, follower) = pair();
-    let first = || follower.ask(|r| r.state().first_table());
+    let first = || follower.query(|r| r.state().first_table());
     let has = || first() == FirstTable::Here;
     assert_eq!(first(), FirstTable::Awaited);
-    assert_eq!(new(identity("alone", 1)).ask(|r| r.state().first_table()), FirstTable::NobodyThere);
+    assert_eq!(new(identity("alone", 1)).query(|r| r.state().first_table()), FirstTable::NobodyThere);
     assert!(!has());
     follower.apply(addr(1), heartbeat(&owner)).unwrap();
     assert!(!has(), "a heartbeat is no table");
@@ -746,23 +746,23 @@ fn a_table_is_here_when_a_pull_was_answered_whole() {
         Ok(Reaction::Pull),
         "the first pull had no answer, and an empty table has no version to be behind of"
     );
-    let answer = pulled(&owner, &follower, addr(1));
-    assert_eq!(answer.len(), 1, "an empty table is an answer, too");
-    answer.into_iter().for_each(|message| drop(follower.apply(addr(1), message)));
-    follower.then(|r, _| r.pulled(addr(1), 0));
+    let response = pulled(&owner, &follower, addr(1));
+    assert_eq!(response.len(), 1, "an empty table is an answer, too");
+    response.into_iter().for_each(|message| drop(follower.apply(addr(1), message)));
+    follower.step(|r, _| r.pulled(addr(1), 0));
     assert!(!has(), "of another process");
-    follower.then(|r, _| r.pulled(addr(1), 1));
+    follower.step(|r, _| r.pulled(addr(1), 1));
     assert!(has());
     follower.member_down(addr(1));
     assert_eq!(first(), FirstTable::NobodyThere, "it is of a node that is there");
 }
 
 #[test]
-fn own_changes_go_out_together_and_soon() {
+fn local_changes_are_coalesced() {
     let node = new(identity("owner", 1));
     node.member_up(addr(1), identity("other", 1));
     node.tick(addr(1));
-    let ((), actions) = node.then(|r, now| {
+    let ((), actions) = node.step(|r, now| {
         r.handle_timeout(now);
         while r.next_action().is_some() {}
         for n in 0..50 {

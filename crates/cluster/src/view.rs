@@ -65,16 +65,16 @@ impl State {
     pub fn endpoints(&self, prefix: &str, limit: usize) -> Vec<EndpointKey> {
         let (tenant, name) = prefix.rsplit_once('/').map_or((None, prefix), |(t, name)| (Some(t), name));
         // The first of all names, and of all wildcards.
-        let least = if "*.".starts_with(name) { "*.-" } else { name };
-        let least = tenant.map_or_else(|| least.to_owned(), |tenant| format!("{tenant}/{least}"));
-        let Ok(least) = least.parse::<RouteKey>() else { return Vec::new() };
-        let tenant = least.endpoint.tenant.clone();
-        let wanted = |key: &EndpointKey| key.tenant == tenant && key.endpoint.as_str().starts_with(name);
+        let start = if "*.".starts_with(name) { "*.-" } else { name };
+        let start = tenant.map_or_else(|| start.to_owned(), |tenant| format!("{tenant}/{start}"));
+        let Ok(start) = start.parse::<RouteKey>() else { return Vec::new() };
+        let tenant = start.endpoint.tenant.clone();
+        let is_match = |key: &EndpointKey| key.tenant == tenant && key.endpoint.as_str().starts_with(name);
         let mut found = BTreeSet::new();
         for table in self.tables() {
-            let from = table.range((Bound::Included(&least), Bound::Unbounded));
+            let from = table.range((Bound::Included(&start), Bound::Unbounded));
             let here =
-                from.take_while(|(key, _)| wanted(&key.endpoint)).filter(|(_, listed)| listed.upstreams > 0);
+                from.take_while(|(key, _)| is_match(&key.endpoint)).filter(|(_, listed)| listed.upstreams > 0);
             // Each may be there twice: by HTTP and by TCP.
             found.extend(here.take(2 * limit).map(|(key, _)| &key.endpoint));
         }
@@ -145,7 +145,7 @@ impl State {
     pub fn first_table(&self) -> FirstTable {
         if self.active().next().is_none() {
             FirstTable::NobodyThere
-        } else if self.active().any(|member| member.whole) {
+        } else if self.active().any(|member| member.synced) {
             FirstTable::Here
         } else {
             FirstTable::Awaited

@@ -48,7 +48,7 @@ fn bytes(hex: &str) -> Vec<u8> {
 }
 
 #[test]
-fn gossip_of_the_last_release_means_what_it_did() {
+fn wire_format_matches_last_release() {
     let recorded = |name: &str| {
         let line = RECORDED.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
         line.unwrap_or_default()

@@ -23,7 +23,7 @@ use crate::names::Names;
 use crate::state::State;
 use crate::state::apply::{FollowUp, IgnoreReason};
 use crate::time::Time;
-use twins::Twins;
+use twins::DuplicateIds;
 
 /// Changes within this time travel together.
 pub(crate) const COALESCE: Duration = Duration::from_millis(20);
@@ -35,9 +35,9 @@ pub const NEWS_EVERY: Duration = Duration::from_secs(1);
 /// to three old by then. With a second between tries, two failures would lose the ways that lead by that node.
 pub const NEWS_AGAIN: Duration = Duration::from_millis(250);
 /// The same node is asked again no sooner: its answer is on the way, and so are late packets.
-const PULL_AGAIN: Duration = Duration::from_millis(100);
+const MIN_PULL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a node that does not answer is shown as unreachable.
-const FORGET: Duration = Duration::from_secs(3600);
+const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
 /// Keeps one node's view of the cluster.
 pub struct Replicator {
@@ -52,7 +52,7 @@ pub struct Replicator {
     links_at: Option<Time>,
     pulled: HashMap<SocketAddr, Time>,
     down: HashMap<SocketAddr, Time>,
-    twins: Twins,
+    duplicates: DuplicateIds,
     actions: VecDeque<Action>,
     /// This node has taken a later epoch than the one it began with.
     has_new_epoch: bool,
@@ -70,7 +70,7 @@ impl Replicator {
             links_at: None,
             pulled: HashMap::new(),
             down: HashMap::new(),
-            twins: Twins::default(),
+            duplicates: DuplicateIds::default(),
             actions: VecDeque::new(),
             has_new_epoch: false,
         }
@@ -114,7 +114,7 @@ impl Replicator {
         self.state.now = now;
         if self.state.set_link(far, good) {
             self.links_at.get_or_insert(now + COALESCE);
-            self.note_news();
+            self.report_status_changes();
         }
     }
 
@@ -122,7 +122,7 @@ impl Replicator {
     /// returns the version that is here.
     pub fn wants_news(&self, far: Link) -> Option<u64> {
         let member = self.state.members.get(&far.0).filter(|member| member.as_link() == far)?;
-        member.is_missed().then_some(member.version)
+        member.packets_are_lost().then_some(member.version)
     }
 
     /// Takes what happened to a member.
@@ -131,8 +131,8 @@ impl Replicator {
         match event {
             Event::Up(addr, identity) => {
                 self.down.remove(&addr);
-                let is_twin = identity.id == self.identity().id && self.state.own != Some(addr);
-                self.twins.up(addr, is_twin, now);
+                let is_duplicate = identity.id == self.identity().id && self.state.own != Some(addr);
+                self.duplicates.up(addr, is_duplicate, now);
                 if self.state.member_up(addr, identity) {
                     // A new process is asked at once, however lately the one before was.
                     self.pulled.remove(&addr);
@@ -140,18 +140,18 @@ impl Replicator {
                 }
             }
             Event::Down(addr) => {
-                self.twins.down(addr);
+                self.duplicates.down(addr);
                 self.state.member_down(addr);
                 self.down.insert(addr, now);
             }
-            Event::Former(epoch) => self.outdo(epoch),
+            Event::Former(epoch) => self.advance_epoch(epoch),
         }
-        self.note_news();
+        self.report_status_changes();
     }
 
     /// Takes a later epoch than that of a process before this one. The clock was set back between the two, and to the others
     /// all that this one says is late news of the process before.
-    fn outdo(&mut self, former: u64) {
+    fn advance_epoch(&mut self, former: u64) {
         // Once: two nodes that advertise the same address would outdo each other without end.
         if former > self.identity().epoch && !self.has_new_epoch {
             self.has_new_epoch = true;
@@ -175,19 +175,19 @@ impl Replicator {
             return Err(IgnoreReason::NoMember);
         }
         self.state.now = now;
-        let then = self.state.apply(from, message);
-        if then == Ok(FollowUp::Pull) {
+        let follow_up = self.state.apply(from, message);
+        if follow_up == Ok(FollowUp::Pull) {
             self.pull(from, now);
         }
-        self.note_news();
-        then.map(drop)
+        self.report_status_changes();
+        follow_up.map(drop)
     }
 
     /// A member's answer to a pull was taken to its end.
     pub fn pulled(&mut self, from: SocketAddr, epoch: u64) {
         let member = self.state.members.get_mut(&from);
-        if let Some(member) = member.filter(|member| member.identity.epoch == epoch && !member.whole) {
-            member.whole = true;
+        if let Some(member) = member.filter(|member| member.identity.epoch == epoch && !member.synced) {
+            member.synced = true;
             self.state.changes += 1;
         }
     }
@@ -205,14 +205,14 @@ impl Replicator {
             self.state.tick();
             self.heartbeat();
             self.forget(now);
-            self.actions.extend(self.twins.due(now).map(Action::Twin));
+            self.actions.extend(self.duplicates.due(now).map(Action::Twin));
             self.links_at = Some(now);
         }
         if self.links_at.is_some_and(|at| at <= now) {
             self.links_at = None;
-            self.tell_links();
+            self.broadcast_links();
         }
-        self.note_news();
+        self.report_status_changes();
     }
 
     /// When something is due next.
@@ -238,27 +238,27 @@ impl Replicator {
 
     /// Addresses of nodes that are active and that memberlist has.
     pub fn members_in_touch(&self) -> Vec<SocketAddr> {
-        self.those(Member::is_in_touch)
+        self.members_where(Member::is_in_touch)
     }
 
     /// Addresses of all other nodes that are known: memberlist is to look for them, also where a link makes up for it.
     pub fn members_out_of_touch(&self) -> Vec<SocketAddr> {
-        self.those(|member| !member.is_in_touch())
+        self.members_where(|member| !member.is_in_touch())
     }
 
-    fn those(&self, wanted: impl Fn(&Member) -> bool) -> Vec<SocketAddr> {
-        let found = self.state.members.iter().filter(|(_, member)| wanted(member));
+    fn members_where(&self, predicate: impl Fn(&Member) -> bool) -> Vec<SocketAddr> {
+        let found = self.state.members.iter().filter(|(_, member)| predicate(member));
         found.map(|(addr, _)| *addr).collect()
     }
 
     /// Addresses of those that are to hear of this node, whatever their status: a silent one may only not have been
     /// heard.
     fn reachable(&self) -> Vec<SocketAddr> {
-        self.those(Member::is_there)
+        self.members_where(Member::is_there)
     }
 
     fn pull(&mut self, from: SocketAddr, now: Time) {
-        self.pulled.retain(|_, at| now.saturating_sub(*at) < PULL_AGAIN);
+        self.pulled.retain(|_, at| now.saturating_sub(*at) < MIN_PULL_INTERVAL);
         let Some(member) = self.state.members.get(&from) else { return };
         if self.pulled.contains_key(&from) {
             return;
@@ -274,7 +274,7 @@ impl Replicator {
             if state.is_active(*addr) {
                 *since = now; // a link reaches it
             }
-            let keep = now.saturating_sub(*since) < FORGET && !state.has_successor(*addr);
+            let keep = now.saturating_sub(*since) < FORGET_AFTER && !state.has_successor(*addr);
             if !keep {
                 state.forget(*addr);
             }
@@ -282,8 +282,8 @@ impl Replicator {
         });
     }
 
-    fn note_news(&mut self) {
-        let news = self.state.news.drain(..);
-        self.actions.extend(news.map(|(addr, id, status)| Action::Note(addr, id, status)));
+    fn report_status_changes(&mut self) {
+        let changes = self.state.status_changes.drain(..);
+        self.actions.extend(changes.map(|(addr, id, status)| Action::Note(addr, id, status)));
     }
 }

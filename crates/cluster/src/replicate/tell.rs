@@ -46,19 +46,19 @@ impl Replicator {
         let deltas = message::deltas(&self.state.identity, base, &changes, self.max_packet);
         let deltas: Vec<_> = deltas.into_iter().map(Arc::new).collect();
         // The others hear the version with the next heartbeat, and pull.
-        for addr in self.those(|member| member.status == Status::Active) {
+        for addr in self.members_where(|member| member.status == Status::Active) {
             self.actions.extend(deltas.iter().map(|delta| Action::Send(addr, delta.clone())));
         }
     }
 
     pub(super) fn heartbeat(&mut self) {
         let (identity, version, seq) = (self.identity().clone(), self.state.local.version(), self.next_seq());
-        self.tell(Message::Heartbeat { identity, version, seq });
+        self.broadcast(Message::Heartbeat { identity, version, seq });
     }
 
-    pub(super) fn tell_links(&mut self) {
+    pub(super) fn broadcast_links(&mut self) {
         let links = self.own_links();
-        self.tell(links);
+        self.broadcast(links);
     }
 
     fn own_links(&mut self) -> Message {
@@ -66,7 +66,7 @@ impl Replicator {
         message::links(&self.state.identity, seq, self.state.links.iter().copied())
     }
 
-    fn tell(&mut self, message: Message) {
+    fn broadcast(&mut self, message: Message) {
         let message = Arc::new(message);
         let to = self.reachable().into_iter();
         self.actions.extend(to.map(|addr| Action::Send(addr, message.clone())));

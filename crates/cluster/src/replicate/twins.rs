@@ -9,22 +9,22 @@ use crate::time::Time;
 
 /// How long memberlist may take a process that has ended for a member. One that is there for longer lives, and is no
 /// process before this one.
-const LIVES: Duration = Duration::from_secs(20);
+const GRACE_PERIOD: Duration = Duration::from_secs(20);
 /// How often a living one is told of.
-const AGAIN: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
-pub(super) struct Twins {
+pub(super) struct DuplicateIds {
     /// Members elsewhere with this node's id, and since when.
     since: HashMap<SocketAddr, Time>,
     /// No sooner is one told of.
     next: Time,
 }
 
-impl Twins {
-    /// A member has come. `is_twin`: with this node's id.
-    pub(super) fn up(&mut self, addr: SocketAddr, is_twin: bool, now: Time) {
-        if is_twin {
+impl DuplicateIds {
+    /// A member has come. `is_duplicate`: with this node's id.
+    pub(super) fn up(&mut self, addr: SocketAddr, is_duplicate: bool, now: Time) {
+        if is_duplicate {
             self.since.entry(addr).or_insert(now);
         } else {
             self.since.remove(&addr);
@@ -37,9 +37,9 @@ impl Twins {
 
     /// One that people are to be told of now, if there is any.
     pub(super) fn due(&mut self, now: Time) -> Option<SocketAddr> {
-        let lives = |since: &Time| now.saturating_sub(*since) >= LIVES;
-        let (addr, _) = self.since.iter().find(|(_, since)| lives(since)).filter(|_| self.next <= now)?;
-        self.next = now + AGAIN;
+        let confirmed = |since: &Time| now.saturating_sub(*since) >= GRACE_PERIOD;
+        let (addr, _) = self.since.iter().find(|(_, since)| confirmed(since)).filter(|_| self.next <= now)?;
+        self.next = now + REPORT_INTERVAL;
         Some(*addr)
     }
 }

@@ -54,20 +54,20 @@ impl State {
                 self.snapshot(from, &owner, epoch, version, endpoints)
             }
             Message::Bye { owner, epoch, seq } => {
-                if !self.speaker(from, &owner, epoch)?.say_bye(seq) {
+                if !self.sender(from, &owner, epoch)?.on_bye(seq) {
                     return Err(IgnoreReason::Old);
                 }
-                self.settle(from);
+                self.update_status(from);
                 Ok(FollowUp::Nothing)
             }
             Message::Links { owner, epoch, seq, to } => {
                 let changed =
-                    self.speaker(from, &owner, epoch)?.set_links(seq, to).ok_or(IgnoreReason::Old)?;
+                    self.sender(from, &owner, epoch)?.set_links(seq, to).ok_or(IgnoreReason::Old)?;
                 if changed {
                     self.changes += 1;
-                    self.settle_all();
+                    self.update_all_statuses();
                 } else {
-                    self.settle(from);
+                    self.update_status(from);
                 }
                 Ok(FollowUp::Nothing)
             }
@@ -76,10 +76,10 @@ impl State {
     }
 
     /// The member at that address, if it is the one spoken of: nobody speaks for another.
-    fn speaker(&mut self, from: SocketAddr, owner: &NodeId, epoch: u64) -> Result<&mut Member, IgnoreReason> {
+    fn sender(&mut self, from: SocketAddr, owner: &NodeId, epoch: u64) -> Result<&mut Member, IgnoreReason> {
         let member = self.members.get_mut(&from).filter(|member| member.is_there());
-        let speaks = |member: &&mut Member| member.identity.id == *owner && member.identity.epoch == epoch;
-        member.filter(speaks).ok_or(IgnoreReason::NoMember)
+        let is_sender = |member: &&mut Member| member.identity.id == *owner && member.identity.epoch == epoch;
+        member.filter(is_sender).ok_or(IgnoreReason::NoMember)
     }
 
     fn heartbeat(
@@ -96,17 +96,17 @@ impl State {
             // memberlist has not noticed: the process before went without a word.
             self.member_up(from, identity.clone());
         }
-        let member = self.speaker(from, &identity.id, identity.epoch)?;
+        let member = self.sender(from, &identity.id, identity.epoch)?;
         if member.identity != identity {
             return Err(IgnoreReason::NoMember);
         }
-        if !member.beat(seq) {
+        if !member.on_heartbeat(seq) {
             return Err(IgnoreReason::Old);
         }
         // The first pull may come before its owner knows this node, and goes unanswered: where the table is empty, no
         // version says that anything is missing.
-        let behind = member.version < version || !member.whole;
-        self.settle(from);
+        let behind = member.version < version || !member.synced;
+        self.update_status(from);
         Ok(if self.is_active(from) && (restarted || behind) { FollowUp::Pull } else { FollowUp::Nothing })
     }
 
@@ -119,18 +119,18 @@ impl State {
         changes: Vec<Change>,
     ) -> Result<FollowUp, IgnoreReason> {
         let cap = self.caps.endpoints;
-        let member = self.speaker(from, owner, epoch)?;
+        let member = self.sender(from, owner, epoch)?;
         if base.saturating_add(changes.len() as u64) <= member.version {
             return Ok(FollowUp::Nothing); // old, and no wonder: packets and answers overlap
         }
         if base > member.version {
-            member.keep(base, changes);
+            member.buffer(base, changes);
             return Ok(FollowUp::Pull); // something between is missing, or late
         }
         let mut changed = Vec::new();
-        let left_out = member.take(base, changes, cap, &mut changed);
+        let dropped = member.apply(base, changes, cap, &mut changed);
         self.reroute(changed);
-        if left_out > 0 { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }
+        if dropped > 0 { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }
     }
 
     fn snapshot(
@@ -142,19 +142,19 @@ impl State {
         endpoints: Vec<Change>,
     ) -> Result<FollowUp, IgnoreReason> {
         let cap = self.caps.endpoints;
-        let member = self.speaker(from, owner, epoch)?;
+        let member = self.sender(from, owner, epoch)?;
         if version <= member.version {
             return Err(IgnoreReason::Old);
         }
-        let mut left_out = endpoints.len().saturating_sub(cap);
-        let taken = endpoints.into_iter().filter(|one| one.listed.upstreams > 0).take(cap);
-        let taken = taken.map(|one| (one.route, one.listed)).collect();
-        let before = std::mem::replace(&mut member.endpoints, taken);
+        let mut dropped = endpoints.len().saturating_sub(cap);
+        let table = endpoints.into_iter().filter(|change| change.listed.upstreams > 0).take(cap);
+        let table = table.map(|change| (change.route, change.listed)).collect();
+        let before = std::mem::replace(&mut member.endpoints, table);
         member.version = version;
         let mut changed: Vec<_> = before.into_keys().chain(member.endpoints.keys().cloned()).collect();
         // Deltas that came ahead of this table may fit on now.
-        left_out += member.take(version, Vec::new(), cap, &mut changed);
+        dropped += member.apply(version, Vec::new(), cap, &mut changed);
         self.reroute(changed);
-        if left_out > 0 { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }
+        if dropped > 0 { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }
     }
 }

@@ -39,7 +39,7 @@ pub struct State {
     /// Counts up at each change of routes, of statuses and of others' links.
     pub(crate) changes: u64,
     /// Members whose status has changed, for the log.
-    pub(crate) news: Vec<(SocketAddr, NodeId, Status)>,
+    pub(crate) status_changes: Vec<(SocketAddr, NodeId, Status)>,
 }
 
 /// What other nodes may make this one remember.
@@ -65,7 +65,7 @@ impl State {
             gone: LostEndpoints::default(),
             now: Time::ZERO,
             changes: 0,
-            news: Vec::new(),
+            status_changes: Vec::new(),
         }
     }
 
@@ -73,12 +73,12 @@ impl State {
     pub(crate) fn set_local(&mut self, route: &RouteKey, listed: Listing) {
         match (self.local.set(route, listed), listed.upstreams > 0) {
             (false, true) => self.names.learn(&route.endpoint),
-            (true, false) => self.lose(&route.endpoint),
+            (true, false) => self.record_loss(&route.endpoint),
             _ => {}
         }
     }
 
-    fn lose(&mut self, endpoint: &EndpointKey) {
+    fn record_loss(&mut self, endpoint: &EndpointKey) {
         self.names.forget(endpoint);
         self.gone.lost(endpoint, self.now);
     }
@@ -101,14 +101,14 @@ impl State {
         if let Some(member) = known.filter(|member| member.identity == identity) {
             let before = member.status;
             member.up();
-            self.settle(addr);
+            self.update_status(addr);
             return before != Status::Active && self.is_active(addr);
         }
-        if new && !self.make_room() {
+        if new && !self.evict() {
             return false;
         }
         self.forget(addr);
-        self.news.push((addr, identity.id.clone(), Status::Active));
+        self.status_changes.push((addr, identity.id.clone(), Status::Active));
         self.members.insert(addr, Member::new(addr, identity));
         self.changes += 1;
         true
@@ -118,7 +118,7 @@ impl State {
     pub(crate) fn member_down(&mut self, addr: SocketAddr) {
         if let Some(member) = self.members.get_mut(&addr) {
             member.member = false;
-            self.settle(addr);
+            self.update_status(addr);
         }
     }
 
@@ -127,7 +127,7 @@ impl State {
         for member in self.members.values_mut() {
             member.tick(self.links.contains(&member.as_link()));
         }
-        self.settle_all();
+        self.update_all_statuses();
     }
 
     /// Sets whether this node has a good link to a process. Returns `false` if it was so before.
@@ -135,15 +135,15 @@ impl State {
         let changed = if good { self.links.insert(far) } else { self.links.remove(&far) };
         if good && let Some(member) = self.members.get_mut(&far.0).filter(|member| member.as_link() == far) {
             member.linked();
-            self.settle(far.0);
+            self.update_status(far.0);
         }
         changed
     }
 
     /// What is known of one member depends on the others' links.
-    fn settle_all(&mut self) {
+    fn update_all_statuses(&mut self) {
         let all: Vec<_> = self.members.keys().copied().collect();
-        all.into_iter().for_each(|addr| self.settle(addr));
+        all.into_iter().for_each(|addr| self.update_status(addr));
     }
 
     /// Forgets a node and its routes.
@@ -174,7 +174,7 @@ impl State {
     }
 
     /// Is there a place for one more node? One that is gone gives its up.
-    fn make_room(&mut self) -> bool {
+    fn evict(&mut self) -> bool {
         if self.members.len() < self.caps.nodes {
             return true;
         }
@@ -186,14 +186,14 @@ impl State {
     }
 
     /// Makes a node's status what is known of it.
-    fn settle(&mut self, addr: SocketAddr) {
+    fn update_status(&mut self, addr: SocketAddr) {
         let Some(member) = self.members.get(&addr) else { return };
         let (id, before) = (&member.identity.id, member.status);
-        let status = member.judge(|| self.with_link_to(member.as_link()).next().is_some());
+        let status = member.compute_status(|| self.with_link_to(member.as_link()).next().is_some());
         if status == before {
             return;
         }
-        self.news.push((addr, id.clone(), status));
+        self.status_changes.push((addr, id.clone(), status));
         self.changes += 1;
         let endpoints: Vec<_> = member.endpoints.keys().cloned().collect();
         if let Some(member) = self.members.get_mut(&addr) {
@@ -217,8 +217,8 @@ impl State {
             let before = self.routes.get(&endpoint);
             // Requests in flight there stay counted.
             let load = |member: &Member| {
-                let same = before.iter().flat_map(|all| all.iter()).find(|there| there.node == member.remote);
-                same.map_or_else(Load::default, |there| there.load.clone())
+                let same = before.iter().flat_map(|all| all.iter()).find(|route| route.node == member.remote);
+                same.map_or_else(Load::default, |route| route.load.clone())
             };
             let routes: Arc<[RemoteRoute]> = active
                 .filter_map(|member| {
@@ -228,7 +228,7 @@ impl State {
                 .collect();
             if routes.is_empty() {
                 if self.routes.remove(&endpoint).is_some() {
-                    self.lose(&endpoint.endpoint);
+                    self.record_loss(&endpoint.endpoint);
                 }
             } else if self.routes.insert(endpoint.clone(), routes).is_none() {
                 self.names.learn(&endpoint.endpoint);

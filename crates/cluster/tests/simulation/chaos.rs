@@ -7,7 +7,7 @@ use piko_cluster::Listing;
 use piko_wire::RouteKey;
 use rand::Rng as _;
 
-use crate::world::{MOST_NODES, World};
+use crate::world::{MAX_NODES, World};
 
 pub(crate) const ENDPOINTS: usize = 12;
 
@@ -56,24 +56,24 @@ impl Chaos {
                     world.start(node);
                 }
             }),
-            5 | 6 => (world.cut[a][b], world.cut[b][a]) = (true, true),
-            7 => world.cut[a][b] = true,
+            5 | 6 => (world.partitioned[a][b], world.partitioned[b][a]) = (true, true),
+            7 => world.partitioned[a][b] = true,
             8 => {
                 for other in nodes.clone() {
-                    (world.cut[a][other], world.cut[other][a]) = (true, true);
+                    (world.partitioned[a][other], world.partitioned[other][a]) = (true, true);
                 }
             }
             9 => {
                 let halves: Vec<bool> = nodes.clone().map(|_| world.rng.random_bool(0.5)).collect();
                 for x in nodes.clone() {
                     for y in nodes.clone() {
-                        world.cut[x][y] |= halves[x] != halves[y];
+                        world.partitioned[x][y] |= halves[x] != halves[y];
                     }
                 }
             }
-            10 => world.deaf[a][b] = true,
-            11 => (world.deaf[a][b], world.deaf[b][a]) = (true, true),
-            12 => world.deaf = [[true; MOST_NODES]; MOST_NODES],
+            10 => world.udp_blocked[a][b] = true,
+            11 => (world.udp_blocked[a][b], world.udp_blocked[b][a]) = (true, true),
+            12 => world.udp_blocked = [[true; MAX_NODES]; MAX_NODES],
             _ => world.heal(),
         }
     }

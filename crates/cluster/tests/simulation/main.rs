@@ -19,7 +19,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use chaos::Chaos;
 use piko_cluster::Listing;
-use world::{MOST_NODES, World};
+use world::{MAX_NODES, World};
 
 /// How long faults come, and how long it is quiet then, milliseconds.
 const FAULTS: u64 = 60_000;
@@ -27,14 +27,14 @@ const QUIET: u64 = 20_000;
 /// The network moves by so much at once.
 const STEP: u64 = 20;
 /// How often all that has to hold is looked at.
-const LOOK: u64 = 500;
+const CHECK_INTERVAL: u64 = 500;
 
 /// One run. The error says what did not hold, and when.
 fn run(seed: u64) -> Result<(), String> {
     let mut rng = StdRng::seed_from_u64(seed);
     // Small worlds run ten times as fast. They also show what a large one hides, where many other ways are left when one
     // is lost.
-    let nodes = if rng.random_bool(0.05) { MOST_NODES } else { rng.random_range(3..=5) };
+    let nodes = if rng.random_bool(0.05) { MAX_NODES } else { rng.random_range(3..=5) };
     let mut world = World::new(nodes, rng);
     let mut chaos = Chaos::default();
     for now in (0..FAULTS + QUIET).step_by(STEP as usize) {
@@ -44,11 +44,11 @@ fn run(seed: u64) -> Result<(), String> {
             chaos.step(&mut world);
         }
         world.step(STEP);
-        if now.is_multiple_of(LOOK) {
-            checks::always(&mut world).map_err(|wrong| format!("at {now} ms: {wrong}"))?;
+        if now.is_multiple_of(CHECK_INTERVAL) {
+            checks::invariants(&mut world).map_err(|failure| format!("at {now} ms: {failure}"))?;
         }
     }
-    checks::in_the_end(&world).map_err(|wrong| format!("in the end: {wrong}"))
+    checks::converged(&world).map_err(|failure| format!("in the end: {failure}"))
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -56,7 +56,7 @@ fn number(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn tables_and_links_stay_right_whatever_happens() {
+fn invariants_hold_under_random_faults() {
     let seeds: Vec<u64> = match number("CLUSTER_SEED") {
         Some(seed) => vec![seed],
         None => {
@@ -66,32 +66,32 @@ fn tables_and_links_stay_right_whatever_happens() {
     };
     // Each world is a thread's own: as many at once as there are cores.
     let next = AtomicUsize::new(0);
-    let some = || {
-        let mut wrong = Vec::new();
+    let worker = || {
+        let mut failed_seeds = Vec::new();
         while let Some(seed) = seeds.get(next.fetch_add(1, Relaxed)) {
             // A panic has said for itself what was wrong, but not with which seed.
             let ran = catch_unwind(|| run(*seed)).unwrap_or_else(|_| Err("it panicked".to_owned()));
             if let Err(what) = ran {
                 // At once: a test's `eprintln` is shown at the end, and ten thousand runs may be cut short before.
                 let _ = writeln!(std::io::stderr(), "CLUSTER_SEED={seed}: {what}");
-                wrong.push(*seed);
+                failed_seeds.push(*seed);
             }
         }
-        wrong
+        failed_seeds
     };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let wrong: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(some)).collect();
+    let failed_seeds: Vec<_> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(worker)).collect();
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
-    assert!(wrong.is_empty(), "seeds that fail: {wrong:?}");
+    assert!(failed_seeds.is_empty(), "seeds that fail: {failed_seeds:?}");
 }
 
 /// To the others all that it said was late news of the process before, until it started again with a later clock.
 #[test]
-fn a_node_whose_clock_was_set_back_is_known_again() {
+fn node_rejoins_after_its_clock_is_set_back() {
     for seed in 0..20 {
-        let mut world = World::new(MOST_NODES, StdRng::seed_from_u64(seed));
+        let mut world = World::new(MAX_NODES, StdRng::seed_from_u64(seed));
         let pass =
             |world: &mut World, time: u64| (0..time).step_by(STEP as usize).for_each(|_| world.step(STEP));
         let listed = Listing { upstreams: 1, ..Listing::default() };
@@ -104,21 +104,21 @@ fn a_node_whose_clock_was_set_back_is_known_again() {
         world.start_at(3, epoch - 5);
         world.set(3, chaos::endpoint(1), listed);
         pass(&mut world, QUIET);
-        checks::in_the_end(&world).unwrap_or_else(|wrong| panic!("seed {seed}: {wrong}"));
+        checks::converged(&world).unwrap_or_else(|failure| panic!("seed {seed}: {failure}"));
     }
 }
 
 /// What the third node says of its links comes over a link alone, and two answers in a row may break off.
 #[test]
-fn a_way_round_lasts_where_packets_are_lost_and_answers_break_off() {
+fn relay_path_survives_packet_loss_and_truncated_responses() {
     for seed in 0..20 {
         let mut world = World::new(3, StdRng::seed_from_u64(seed));
         (0..QUIET).step_by(STEP as usize).for_each(|_| world.step(STEP));
-        world.deaf = [[true; MOST_NODES]; MOST_NODES];
-        (world.cut[0][1], world.cut[1][0]) = (true, true);
+        world.udp_blocked = [[true; MAX_NODES]; MAX_NODES];
+        (world.partitioned[0][1], world.partitioned[1][0]) = (true, true);
         for now in (0..FAULTS).step_by(STEP as usize) {
             world.step(STEP);
-            checks::always(&mut world).unwrap_or_else(|wrong| panic!("seed {seed}, {now} ms: {wrong}"));
+            checks::invariants(&mut world).unwrap_or_else(|failure| panic!("seed {seed}, {now} ms: {failure}"));
         }
     }
 }
@@ -126,7 +126,7 @@ fn a_way_round_lasts_where_packets_are_lost_and_answers_break_off() {
 #[test]
 fn the_same_seed_is_the_same_run() {
     let trace = || {
-        let mut world = World::new(MOST_NODES, StdRng::seed_from_u64(7));
+        let mut world = World::new(MAX_NODES, StdRng::seed_from_u64(7));
         let mut chaos = Chaos::default();
         for _ in 0..1_000 {
             chaos.step(&mut world);

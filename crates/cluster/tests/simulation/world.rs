@@ -16,17 +16,17 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 
 /// Nodes of the largest worlds.
-pub(crate) const MOST_NODES: usize = 10;
+pub(crate) const MAX_NODES: usize = 10;
 
 /// Something of each way between two nodes: from, to.
-pub(crate) type Ways<T> = [[T; MOST_NODES]; MOST_NODES];
+pub(crate) type Matrix<T> = [[T; MAX_NODES]; MAX_NODES];
 
 /// How often it is looked at what memberlist and the links would notice, milliseconds.
-const NOTICE: u64 = 100;
+const POLL_INTERVAL: u64 = 100;
 /// Packets of one kind that one pair loses in a row at most, and pulls that break: with these, it can be said what has
 /// to happen until when. Five heartbeats lost in a row count as a silent node, which is another case.
 const MAX_LOST: u32 = 2;
-const MAX_BROKEN: u32 = 2;
+const MAX_TRUNCATED: u32 = 2;
 
 /// One process of a node.
 pub(crate) struct Process {
@@ -54,14 +54,14 @@ struct Contact {
     link_due: Option<u64>,
     news_due: u64,
     lost: [u32; 3],
-    broken: u32,
+    truncated: u32,
 }
 
 enum Delivery {
     Packet(Arc<Message>),
-    Criteria { epoch: u64, have: u64, asker: u64, over_link: bool },
-    Frame { message: Message, asker: u64 },
-    Answered { epoch: u64, asker: u64 },
+    Request { epoch: u64, have: u64, requester: u64, over_link: bool },
+    Frame { message: Message, requester: u64 },
+    Complete { epoch: u64, requester: u64 },
 }
 
 pub(crate) struct World {
@@ -71,13 +71,13 @@ pub(crate) struct World {
     /// When each process that is no more ended.
     pub(crate) ended: BTreeMap<u64, u64>,
     /// From, to: nothing passes.
-    pub(crate) cut: Ways<bool>,
+    pub(crate) partitioned: Matrix<bool>,
     /// From, to: packets are lost, connections pass.
-    pub(crate) deaf: Ways<bool>,
+    pub(crate) udp_blocked: Matrix<bool>,
     /// Since when connections pass both ways, and both ends live.
-    pub(crate) joined: Ways<Option<u64>>,
+    pub(crate) connected_since: Matrix<Option<u64>>,
     /// Since when packets do.
-    pub(crate) hearing: Ways<Option<u64>>,
+    pub(crate) udp_since: Matrix<Option<u64>>,
     pub(crate) loss: f64,
     /// Do nodes keep their id when they start again?
     named: bool,
@@ -86,7 +86,7 @@ pub(crate) struct World {
     network: BTreeMap<(u64, u64), (usize, usize, Delivery)>,
     sent: u64,
     delivered: u64,
-    born: u64,
+    spawned: u64,
 }
 
 fn addr(node: usize) -> SocketAddr {
@@ -115,17 +115,17 @@ impl World {
             now: 0,
             processes: (0..nodes).map(|_| None).collect(),
             ended: BTreeMap::new(),
-            cut: Default::default(),
-            deaf: Default::default(),
-            joined: Default::default(),
-            hearing: Default::default(),
+            partitioned: Default::default(),
+            udp_blocked: Default::default(),
+            connected_since: Default::default(),
+            udp_since: Default::default(),
             loss,
             named,
             contacts: vec![vec![Contact::default(); nodes]; nodes],
             network: BTreeMap::new(),
             sent: 0,
             delivered: 0,
-            born: 0,
+            spawned: 0,
         };
         (0..nodes).for_each(|node| world.start(node));
         world
@@ -137,9 +137,9 @@ impl World {
 
     /// A new process, with an epoch of its own, and mostly an id.
     pub(crate) fn start(&mut self, node: usize) {
-        self.born += 1;
+        self.spawned += 1;
         // Far apart: a node may take the next one.
-        self.start_at(node, self.born * 10);
+        self.start_at(node, self.spawned * 10);
     }
 
     /// The same, at that time by the node's own clock.
@@ -181,7 +181,7 @@ impl World {
 
     /// All ways are open again.
     pub(crate) fn heal(&mut self) {
-        (self.cut, self.deaf) = Default::default();
+        (self.partitioned, self.udp_blocked) = Default::default();
     }
 
     pub(crate) fn delivered(&self) -> u64 {
@@ -217,8 +217,8 @@ impl World {
             self.deliver(from, to, delivery);
         }
         for node in self.nodes() {
-            if self.now.is_multiple_of(NOTICE) {
-                self.nodes().filter(|other| *other != node).for_each(|other| self.notice(node, other));
+            if self.now.is_multiple_of(POLL_INTERVAL) {
+                self.nodes().filter(|other| *other != node).for_each(|other| self.poll_membership(node, other));
             }
             self.act(node);
         }
@@ -235,12 +235,12 @@ impl World {
     /// Do connections pass?
     fn open(&self, a: usize, b: usize) -> bool {
         let alive = self.processes[a].is_some() && self.processes[b].is_some();
-        alive && !self.cut[a][b] && !self.cut[b][a]
+        alive && !self.partitioned[a][b] && !self.partitioned[b][a]
     }
 
     /// And packets, both ways?
     fn packets_pass(&self, a: usize, b: usize) -> bool {
-        self.open(a, b) && !self.deaf[a][b] && !self.deaf[b][a]
+        self.open(a, b) && !self.udp_blocked[a][b] && !self.udp_blocked[b][a]
     }
 
     fn join(&mut self) {
@@ -248,23 +248,23 @@ impl World {
             for b in self.nodes().filter(|b| *b != a) {
                 let (open, hear) = (self.open(a, b), self.packets_pass(a, b));
                 let now = Some(self.now);
-                self.joined[a][b] = if open { self.joined[a][b].or(now) } else { None };
-                self.hearing[a][b] = if hear { self.hearing[a][b].or(now) } else { None };
+                self.connected_since[a][b] = if open { self.connected_since[a][b].or(now) } else { None };
+                self.udp_since[a][b] = if hear { self.udp_since[a][b].or(now) } else { None };
             }
         }
     }
 
     /// What memberlist tells `node` of `other`, some time after it is so. It also asks others. Where its packets are
     /// lost, it finds the node again and again by a connection, and loses it.
-    fn notice(&mut self, node: usize, other: usize) {
+    fn poll_membership(&mut self, node: usize, other: usize) {
         if self.processes[node].is_none() {
             return;
         }
-        let way = |passes: &dyn Fn(usize, usize) -> bool| {
+        let has_path = |passes: &dyn Fn(usize, usize) -> bool| {
             passes(node, other) || self.nodes().any(|k| passes(node, k) && passes(k, other))
         };
-        let probed = way(&|a, b| self.packets_pass(a, b));
-        let there = self.id(other).filter(|_| probed || way(&|a, b| self.open(a, b)));
+        let probed = has_path(&|a, b| self.packets_pass(a, b));
+        let there = self.id(other).filter(|_| probed || has_path(&|a, b| self.open(a, b)));
         let contact = &self.contacts[node][other];
         let (wanted, within) = match (&contact.member, &there) {
             (had, there) if had == there && (probed || there.is_none()) => (None, None),
@@ -293,11 +293,11 @@ impl World {
                 }
             }
         }
-        self.link_up(node, other);
+        self.poll_link(node, other);
     }
 
     /// A link is dialled to active nodes, and is good while bytes pass both ways, from and to the process meant.
-    fn link_up(&mut self, node: usize, other: usize) {
+    fn poll_link(&mut self, node: usize, other: usize) {
         let (now, time) = (self.now, self.time());
         let lives = self.processes[other].as_ref().filter(|_| self.open(node, other)).map(Process::epoch);
         let Some(process) = &mut self.processes[node] else { return };
@@ -322,12 +322,12 @@ impl World {
         if let Some(far) = far.filter(|_| now >= contact.news_due) {
             contact.news_due = now + NEWS_EVERY.as_millis() as u64;
             if let Some(have) = process.replicator.wants_news(far) {
-                let (asker, at) = (process.epoch(), now + self.rng.random_range(1..60));
+                let (requester, at) = (process.epoch(), now + self.rng.random_range(1..60));
                 self.queue(
                     at,
                     node,
                     other,
-                    Delivery::Criteria { epoch: far.1, have, asker, over_link: true },
+                    Delivery::Request { epoch: far.1, have, requester, over_link: true },
                 );
             }
         }
@@ -340,15 +340,15 @@ impl World {
         if process.replicator.timeout() <= time {
             process.replicator.handle_timeout(time);
         }
-        let asker = process.epoch();
+        let requester = process.epoch();
         let actions: Vec<_> = std::iter::from_fn(|| process.replicator.next_action()).collect();
         for action in actions {
             match action {
                 Action::Send(to, message) => self.packet(node, to, message),
                 Action::Pull { from, epoch, have } => {
                     let at = self.now + self.rng.random_range(1..60);
-                    let ask = Delivery::Criteria { epoch, have, asker, over_link: false };
-                    self.queue(at, node, node_at(from), ask);
+                    let request = Delivery::Request { epoch, have, requester, over_link: false };
+                    self.queue(at, node, node_at(from), request);
                 }
                 Action::Note(..) | Action::Twin(_) | Action::NewEpoch => {}
             }
@@ -366,12 +366,12 @@ impl World {
         };
         let in_a_row = &mut self.contacts[to][from].lost[kind];
         *in_a_row = if lost && *in_a_row < MAX_LOST { *in_a_row + 1 } else { 0 };
-        if self.cut[from][to] || self.deaf[from][to] || *in_a_row > 0 {
+        if self.partitioned[from][to] || self.udp_blocked[from][to] || *in_a_row > 0 {
             return;
         }
         for _ in 0..if self.rng.random_bool(0.1) { 2 } else { 1 } {
-            let late = if self.rng.random_bool(0.05) { 1_500 } else { 80 };
-            let at = self.now + self.rng.random_range(1..late);
+            let max_delay = if self.rng.random_bool(0.05) { 1_500 } else { 80 };
+            let at = self.now + self.rng.random_range(1..max_delay);
             self.queue(at, from, to, Delivery::Packet(message.clone()));
         }
     }
@@ -385,56 +385,56 @@ impl World {
         self.delivered += 1;
         let (time, open) = (self.time(), self.open(from, to));
         let Some(process) = &mut self.processes[to] else { return };
-        let lives = |asker, process: &Process| open && process.epoch() == asker;
+        let lives = |requester, process: &Process| open && process.epoch() == requester;
         match delivery {
             Delivery::Packet(message) => {
                 let message = Arc::unwrap_or_clone(message);
                 let _ = process.replicator.handle_message(addr(from), message, time);
             }
-            Delivery::Criteria { epoch, have, asker, over_link: true } if lives(epoch, process) => {
+            Delivery::Request { epoch, have, requester, over_link: true } if lives(epoch, process) => {
                 let news = process.replicator.news(epoch, have);
-                if !self.answer(from, to, epoch, asker, news) {
+                if !self.respond(from, to, epoch, requester, news) {
                     self.contacts[from][to].news_due = self.now + NEWS_AGAIN.as_millis() as u64;
                 }
             }
-            Delivery::Criteria { epoch, have, asker, over_link: false }
+            Delivery::Request { epoch, have, requester, over_link: false }
                 if open && process.replicator.is_there(addr(from)) =>
             {
-                let answer = process.replicator.answer(epoch, have);
-                self.answer(from, to, epoch, asker, answer);
+                let response = process.replicator.answer(epoch, have);
+                self.respond(from, to, epoch, requester, response);
             }
-            Delivery::Frame { message, asker } if lives(asker, process) => {
+            Delivery::Frame { message, requester } if lives(requester, process) => {
                 let _ = process.replicator.handle_message(addr(from), message, time);
             }
-            Delivery::Answered { epoch, asker } if lives(asker, process) => {
+            Delivery::Complete { epoch, requester } if lives(requester, process) => {
                 process.replicator.pulled(addr(from), epoch);
             }
-            Delivery::Criteria { .. } | Delivery::Frame { .. } | Delivery::Answered { .. } => {}
+            Delivery::Request { .. } | Delivery::Frame { .. } | Delivery::Complete { .. } => {}
         }
     }
 
     /// The answer to a pull, in order. It may break off anywhere: then returns `false`.
-    fn answer(
+    fn respond(
         &mut self,
-        asked_by: usize,
+        requesting_node: usize,
         owner: usize,
         epoch: u64,
-        asker: u64,
-        answer: Vec<Message>,
+        requester: u64,
+        response: Vec<Message>,
     ) -> bool {
         let breaks = self.rng.random_bool(0.3);
-        let contact = &mut self.contacts[asked_by][owner];
-        contact.broken = if breaks && contact.broken < MAX_BROKEN { contact.broken + 1 } else { 0 };
-        let broken = contact.broken > 0;
-        let whole = if broken { self.rng.random_range(0..=answer.len()) } else { answer.len() };
+        let contact = &mut self.contacts[requesting_node][owner];
+        contact.truncated = if breaks && contact.truncated < MAX_TRUNCATED { contact.truncated + 1 } else { 0 };
+        let truncated = contact.truncated > 0;
+        let delivered_count = if truncated { self.rng.random_range(0..=response.len()) } else { response.len() };
         let mut at = self.now;
-        for message in answer.into_iter().take(whole) {
+        for message in response.into_iter().take(delivered_count) {
             at += self.rng.random_range(1..40);
-            self.queue(at, owner, asked_by, Delivery::Frame { message, asker });
+            self.queue(at, owner, requesting_node, Delivery::Frame { message, requester });
         }
-        if !broken {
-            self.queue(at + 1, owner, asked_by, Delivery::Answered { epoch, asker });
+        if !truncated {
+            self.queue(at + 1, owner, requesting_node, Delivery::Complete { epoch, requester });
         }
-        !broken
+        !truncated
     }
 }
