@@ -1,4 +1,4 @@
-//! A table of 10,000 endpoints: how long one takes to be written, read and applied, and what a look-up in it costs.
+//! Benchmarks of encoding, decoding, applying and querying a table of 10,000 endpoints.
 
 use std::hint::black_box;
 use std::net::SocketAddr;
@@ -13,7 +13,7 @@ const ENDPOINTS: u64 = 10_000;
 fn identity(id: &str) -> Identity {
     let addr = |port: u16| format!("10.0.0.1:{port}");
     Identity {
-        id: id.parse().expect("a good id"),
+        id: id.parse().expect("valid id"),
         epoch: 1,
         proxy_addr: addr(8000),
         admin_addr: addr(8002),
@@ -27,10 +27,10 @@ fn node(id: &str) -> Replicator {
 }
 
 fn route(number: u64) -> RouteKey {
-    format!("acme/endpoint-{number}").parse().expect("a good name")
+    format!("acme/endpoint-{number}").parse().expect("valid name")
 }
 
-/// All that one node would be sent of another's table.
+/// The messages that transfer a full table.
 fn table() -> Vec<Message> {
     let mut owner = node("owner");
     for number in 0..ENDPOINTS {
@@ -39,7 +39,7 @@ fn table() -> Vec<Message> {
     owner.answer(1, 0)
 }
 
-/// A node that knows of the owner and has nothing of its table.
+/// A node that knows the owner but not its table.
 fn follower() -> (Replicator, SocketAddr) {
     let (mut follower, owner) = (node("follower"), SocketAddr::from(([10, 0, 0, 1], 1)));
     follower.handle_event(Event::Up(owner, identity("owner")), Duration::ZERO);
@@ -56,7 +56,7 @@ fn replicate(criterion: &mut Criterion) {
     criterion.bench_function("a table, applied", |bench| {
         let apply = |((mut follower, owner), table): ((Replicator, SocketAddr), Vec<Message>)| {
             for message in table {
-                follower.handle_message(owner, message, Duration::ZERO).expect("the owner's own word");
+                follower.handle_message(owner, message, Duration::ZERO).expect("sent by the owner");
             }
             follower
         };
@@ -64,7 +64,7 @@ fn replicate(criterion: &mut Criterion) {
     });
     let (mut follower, owner) = follower();
     for message in table {
-        follower.handle_message(owner, message, Duration::ZERO).expect("the owner's own word");
+        follower.handle_message(owner, message, Duration::ZERO).expect("sent by the owner");
     }
     let (present, gone) = (route(ENDPOINTS / 2), route(ENDPOINTS));
     assert!(follower.state().remote(&present).is_some() && follower.state().remote(&gone).is_none());

@@ -1,23 +1,23 @@
-//! How messages and identities are written: one version byte, then postcard. What is read is checked.
+//! Wire encoding of messages and identities: a version byte, then postcard. Decoding validates the input.
 
 use crate::message::{Identity, MAX_CHANGES, MAX_LINKS, Message};
 
-/// First byte of every message. Another one is another version's: ignored.
+/// The format version, sent as the first byte. Messages with another version are ignored.
 const FORMAT: u8 = 3;
-/// Largest message taken, bytes: a table of some million endpoints.
+/// Maximum message size in bytes, enough for a table of a few million endpoints.
 pub const MAX_MESSAGE: usize = 64 << 20;
-/// Largest metadata of memberlist, bytes.
+/// Maximum size of memberlist metadata in bytes.
 const MAX_IDENTITY: usize = 512;
-/// Longest address: a host name of 253 and a port.
+/// Maximum address length: a 253-byte host name and a port.
 const MAX_ADDR: usize = 260;
 
-/// A message as it is sent: the version byte, then postcard.
+/// Encodes a message.
 pub fn encode(message: &Message) -> Vec<u8> {
     let bytes = postcard::to_extend(message, vec![FORMAT]);
-    bytes.expect("these types always serialise")
+    bytes.expect("these types always serialize")
 }
 
-/// The message that was sent. Returns `None` if it is malformed, too large, or another version's.
+/// Decodes a message. Returns `None` if it is malformed, too large, or has another version.
 pub fn decode(bytes: &[u8]) -> Option<Message> {
     let (&FORMAT, body) = bytes.split_first()? else { return None };
     if body.len() > MAX_MESSAGE {
@@ -33,7 +33,7 @@ pub fn decode(bytes: &[u8]) -> Option<Message> {
     valid.then_some(message)
 }
 
-/// Several messages in one body: before each its length, four bytes, the highest first.
+/// Encodes several messages into one body, each prefixed with its length as a big-endian `u32`.
 pub fn encode_all(messages: &[Message]) -> Vec<u8> {
     let mut all = Vec::new();
     for message in messages {
@@ -45,7 +45,7 @@ pub fn encode_all(messages: &[Message]) -> Vec<u8> {
     all
 }
 
-/// The messages of such a body. Returns `None` if one of them is malformed or not whole.
+/// Decodes a body from [`encode_all`]. Returns `None` if any message is malformed or truncated.
 pub fn decode_all(mut body: &[u8]) -> Option<Vec<Message>> {
     let mut messages = Vec::new();
     while !body.is_empty() {
@@ -58,7 +58,7 @@ pub fn decode_all(mut body: &[u8]) -> Option<Vec<Message>> {
     Some(messages)
 }
 
-/// Does it look like `host:port`? Names are not looked up.
+/// Whether `addr` has the form `host:port`. Does not resolve names.
 fn is_addr(addr: &str) -> bool {
     let Some((host, port)) = addr.rsplit_once(':') else { return false };
     let fits = addr.len() <= MAX_ADDR && !host.is_empty() && host.chars().all(|c| c.is_ascii_graphic());
@@ -71,27 +71,27 @@ impl Identity {
     }
 }
 
-/// Why an identity cannot be memberlist's metadata.
+/// A failure to encode an identity as memberlist metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// memberlist has no room for it.
+    /// It exceeds memberlist's size limit.
     #[error("node id and addresses take {0} bytes, at most {MAX_IDENTITY} fit; shorten them")]
     TooLong(usize),
-    /// postcard cannot write it.
+    /// Serialization failed.
     #[error(transparent)]
     Unwritable(#[from] postcard::Error),
 }
 
-/// An identity as memberlist's metadata has it.
+/// Encodes an identity as memberlist metadata.
 ///
 /// # Errors
-/// If it is too long for that.
+/// If it is too long.
 pub fn encode_identity(identity: &Identity) -> Result<Vec<u8>, IdentityError> {
     let bytes = postcard::to_extend(identity, vec![FORMAT])?;
     if bytes.len() > MAX_IDENTITY { Err(IdentityError::TooLong(bytes.len())) } else { Ok(bytes) }
 }
 
-/// The identity in memberlist's metadata. Returns `None` if it is no node of this version.
+/// Decodes memberlist metadata. Returns `None` if it is invalid or has another version.
 pub fn decode_identity(bytes: &[u8]) -> Option<Identity> {
     let (&FORMAT, body) = bytes.split_first()? else { return None };
     postcard::from_bytes::<Identity>(body).ok().filter(Identity::is_valid)

@@ -1,11 +1,11 @@
-//! What has to hold for any message of the tables. Run by the test below and by `make fuzz` (tests/fuzz).
+//! Fuzz target for gossip messages. Run by the test below and by `make fuzz` (tests/fuzz).
 
 use crate::encoding;
 
-/// What is decoded is no larger than what came, and the same after it was encoded again.
+/// Checks that decoding does not amplify its input and that decoded values round-trip.
 pub fn gossip_message(input: &[u8]) {
     if let Some(message) = encoding::decode(input) {
-        // A name's length and a number take a byte each, at least.
+        // Each entry needs at least one byte for the name's length and one for a number.
         assert!(
             message.entries() * 2 <= input.len(),
             "{} entries of {} bytes",
@@ -13,13 +13,13 @@ pub fn gossip_message(input: &[u8]) {
             input.len()
         );
         let written = encoding::encode(&message);
-        let again = encoding::decode(&written).expect("what we wrote can be read");
+        let again = encoding::decode(&written).expect("encoded messages decode");
         assert_eq!(encoding::encode(&again), written);
     }
     if let Some(messages) = encoding::decode_all(input) {
         assert!(messages.len() * 4 <= input.len(), "{} messages of {} bytes", messages.len(), input.len());
         let written = encoding::encode_all(&messages);
-        let again = encoding::decode_all(&written).expect("what we wrote can be read");
+        let again = encoding::decode_all(&written).expect("encoded messages decode");
         assert_eq!(encoding::encode_all(&again), written);
     }
     if let Some(identity) = encoding::decode_identity(input)

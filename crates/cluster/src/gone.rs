@@ -1,5 +1,5 @@
-//! Endpoints that had a listener and lost it, and when: a name that was never seen is a mistake of the client's, one
-//! that is gone is an agent's.
+//! Endpoints that lost their listeners, and when. This distinguishes an agent outage from a client using an unknown
+//! name.
 
 use std::collections::HashMap;
 
@@ -7,19 +7,19 @@ use piko_wire::EndpointKey;
 
 use crate::time::Time;
 
-/// Such endpoints at most, of all tables together: some 10 MiB with names of ordinary length. Names of a day's
-/// previews fit; beyond it the half that is gone longest is forgotten, and then counts as never seen.
+/// Maximum entries across all tables: about 10 MiB with typical names, and enough for a day of preview deployments. At
+/// the limit, the older half is evicted and then counts as never seen.
 const MAX_GONE: usize = 65_536;
 
-/// When each endpoint was last lost by a table. Those that have a listener again, or still elsewhere, stay in here:
-/// only the ones that cannot be routed are asked about.
+/// The time each endpoint was last removed from a table. Entries stay even if the endpoint has listeners again or
+/// elsewhere, since only unroutable endpoints are looked up.
 #[derive(Debug, Default)]
 pub(crate) struct LostEndpoints {
     at: HashMap<EndpointKey, Time>,
 }
 
 impl LostEndpoints {
-    /// A table has lost the endpoint.
+    /// Records that a table lost the endpoint.
     pub(crate) fn lost(&mut self, endpoint: &EndpointKey, now: Time) {
         if let Some(at) = self.at.get_mut(endpoint) {
             *at = now;
@@ -31,7 +31,7 @@ impl LostEndpoints {
         self.at.insert(endpoint.clone(), now);
     }
 
-    /// When a table lost the endpoint last. Returns `None` if none had it, as far as is remembered.
+    /// When the endpoint was last lost. Returns `None` if there is no record of it.
     pub(crate) fn since(&self, endpoint: &EndpointKey) -> Option<Time> {
         self.at.get(endpoint).copied()
     }
@@ -41,7 +41,7 @@ impl LostEndpoints {
         let middle = times.len() / 2;
         let (_, median, _) = times.select_nth_unstable(middle);
         let median = *median;
-        // The median goes as well: if all were lost at once, nothing would be forgotten otherwise.
+        // Evict the median too, or nothing would be evicted when all times are equal.
         self.at.retain(|_, at| *at > median);
     }
 }
@@ -66,11 +66,11 @@ mod tests {
             gone.lost(&key(n), at(n));
             assert!(gone.at.len() <= MAX_GONE);
         }
-        assert_eq!(gone.since(&key(0)), None, "the oldest made room");
+        assert_eq!(gone.since(&key(0)), None, "the oldest was evicted");
         assert_eq!(gone.since(&key(3 * MAX_GONE - 1)), Some(at(3 * MAX_GONE - 1)));
     }
 
-    /// All of a node's endpoints go in one moment: there is no older half.
+    /// A node loses all its endpoints at the same instant, so there is no older half.
     #[test]
     fn simultaneous_losses_are_bounded() {
         let mut gone = LostEndpoints::default();

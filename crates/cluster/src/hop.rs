@@ -1,21 +1,21 @@
-//! How far a request still goes between nodes.
+//! Hop limit for requests forwarded between nodes.
 //!
-//! There are two kinds of hop and none that is longer, so no stream can cross more than two links, whatever the
-//! tables of the nodes on its way say: [`Hop::Through`] becomes [`Hop::Last`], and that one only goes to an agent.
+//! A stream crosses at most two links, whatever the nodes' tables contain: [`Hop::Through`] becomes [`Hop::Last`],
+//! which can only go to an agent.
 
 use piko_wire::NodeId;
 
-/// The way that a stream on a peer link still has to go from the node that it reaches.
+/// The remaining path of a stream that arrives on a peer link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hop {
-    /// To give it to one of its own agents, or to refuse it.
+    /// Deliver it to a local agent, or refuse it.
     Last,
-    /// To pass it on to the node of that id, over its own link, or to refuse it.
+    /// Relay it to this node over a direct link, or refuse it.
     Through(NodeId),
 }
 
 impl Hop {
-    /// The node to pass the stream on to, and what is asked of that one.
+    /// The next node and the hop to send to it.
     pub fn next(self) -> Option<(NodeId, Hop)> {
         match self {
             Hop::Last => None,

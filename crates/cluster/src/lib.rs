@@ -1,10 +1,9 @@
-//! What a node knows of its cluster, and how the nodes keep it the same. Pure: no I/O, no runtime, no clock.
+//! Cluster state and its replication, as a pure state machine: no I/O, runtime or clock.
 //!
-//! Each node owns one table, endpoint to upstreams, and only its owner changes it. [`Replicator`] takes what
-//! happens (members that come and go, messages, a local change, a moment that has come) and says what to do
-//! (packets to send, tables to ask for). The gateway drives it over memberlist; the simulation in this crate's
-//! `tests/` drives up to ten of them over a network that loses, repeats and reorders. `docs/cluster.md` has the
-//! algorithm and what always holds.
+//! Each node owns one table that maps endpoints to upstreams, and only the owner changes it. [`Replicator`] consumes
+//! inputs (membership events, messages, local changes, timeouts) and emits actions (packets to send, tables to pull).
+//! The gateway drives it over memberlist. The simulation in `tests/` drives up to ten nodes over a network that drops,
+//! duplicates and reorders packets. See `docs/internals/cluster.md` for the algorithm and its invariants.
 
 pub mod encoding;
 #[cfg(any(test, fuzzing))]

@@ -1,4 +1,4 @@
-//! This node's own table: every change is one version, and the last of them are kept for those who missed some.
+//! The local node's table and its change log. Each change increments the version.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -6,24 +6,24 @@ use piko_wire::RouteKey;
 
 use crate::message::{Change, Listing};
 
-/// Changes kept for those who missed some. Beyond it they get the whole table, which is then about as large.
+/// Changes retained for peers that fall behind. A peer further behind gets a snapshot, which is about as large.
 const MAX_LOG_LEN: usize = 65_536;
 
-/// The table that this node alone changes.
+/// The table that this node owns.
 #[derive(Default)]
 pub(crate) struct Local {
     version: u64,
     endpoints: BTreeMap<RouteKey, Listing>,
     log: VecDeque<Change>,
-    /// The version up to which the others were told.
+    /// The last version sent to peers.
     flushed: u64,
 }
 
-/// The changes that a node with some version has missed.
+/// The changes that a peer needs to catch up.
 pub(crate) enum Missing {
-    /// The changes since then, in the order they were made.
+    /// The missed changes, in order.
     Changes(Vec<Change>),
-    /// More than is kept, or than the table has.
+    /// A snapshot, because the missed changes exceed the log or outnumber the table's entries.
     Everything,
 }
 
@@ -36,7 +36,7 @@ impl Local {
         &self.endpoints
     }
 
-    /// Sets what an endpoint has; no upstreams take it out. Says whether it had some before.
+    /// Sets an endpoint's listing, or removes it if it has no upstreams. Returns whether it was listed before.
     pub(crate) fn set(&mut self, route: &RouteKey, listed: Listing) -> bool {
         let before = if listed.upstreams == 0 {
             self.endpoints.remove(route)
@@ -57,13 +57,13 @@ impl Local {
             return None;
         }
         let base = std::mem::replace(&mut self.flushed, self.version);
-        // A burst longer than the log is left to the pulls that the next heartbeat sets off.
+        // If a burst overflows the log, peers pull it after the next heartbeat.
         Some((base, self.since(base)?))
     }
 
-    /// The changes that a node with that version has missed.
+    /// The changes that a peer at version `have` needs.
     pub(crate) fn missing(&self, have: u64) -> Missing {
-        // With more changes than the table has endpoints, the whole table is the shorter answer.
+        // With more changes than endpoints, a snapshot is smaller.
         match self.since(have).filter(|changes| changes.len() <= self.endpoints.len().max(64)) {
             Some(changes) => Missing::Changes(changes),
             None => Missing::Everything,

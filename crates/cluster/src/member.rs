@@ -1,18 +1,18 @@
-//! Another node, as far as this one knows: is it there, what does its table say, which links has it.
+//! The local view of another node: its liveness, table and links.
 //!
 //! ```text
-//!                     said goodbye
+//!                     sent goodbye
 //!            ┌──────────────────────────► left
 //!            │                             │ a later heartbeat
 //!         active ◄─────────────────────────┘
 //!            │  ▲
-//!            │  │ any of these holds again
+//!            │  │ any of these conditions ends
 //!            ▼  │
-//!       unreachable ──── this node has had no good link to it for `MAX_UNLINKED` seconds; nor says a node that is
-//!                        heard that it has one; and memberlist has lost it, or it was not heard for `MAX_SILENT` seconds
+//!       unreachable ──── no healthy link from this node for `MAX_UNLINKED` seconds, and no active node reports a
+//!                        link to it, and memberlist has lost it or it has been silent for `MAX_SILENT` seconds
 //! ```
-//! A good link proves more than memberlist's packets do: the far end has said which process it is, and answers each
-//! second. So a network that loses packets and lets connections pass costs no routes.
+//! A healthy link is stronger evidence than memberlist's packets: the peer has identified its process and responds
+//! every second. A network that drops packets but allows connections therefore loses no routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -23,48 +23,48 @@ use piko_wire::RouteKey;
 use crate::message::{Change, Identity, Link, Listing};
 use crate::node::{RemoteNode, Status};
 
-/// Deltas kept aside while an earlier one is missing.
+/// Maximum out-of-order deltas buffered while an earlier one is missing.
 const MAX_PENDING: usize = 256;
-/// Seconds without a word of its own after which memberlist's is not enough, and its links are not believed. Heartbeat
-/// and links come each second, and five lost in a row are no accident. memberlist takes longer where this node is the
-/// one that is cut off, and believes whatever answers its probes and says nothing else.
+/// Seconds of silence after which memberlist alone no longer keeps a node active, and its reported links are stale.
+/// Heartbeats and links are sent every second, so five lost in a row indicate a real failure. memberlist is slower if
+/// the local node is the isolated one, and keeps any node that merely responds to probes.
 pub(crate) const MAX_SILENT: u32 = 5;
-/// Seconds that a node is kept for the sake of a link that was good: enough to dial it again, as only active nodes are.
-/// That a link is cut shows within two seconds, so a cut is known after five, as by [`MAX_SILENT`].
+/// Seconds that a node stays active after its link fails, which allows a redial (only active nodes are dialed). A link
+/// failure is detected within two seconds, so the total is five, matching [`MAX_SILENT`].
 const MAX_UNLINKED: u32 = 3;
-/// Seconds without its links in packets after which it is asked for news over the link: two packets lost in a row are
-/// rare, and twice as many asked for is well before [`MAX_SILENT`].
+/// Seconds without a links packet after which the node is polled over the link. Two packets lost in a row are rare, and
+/// this leaves time for two polls before [`MAX_SILENT`].
 const POLL_AFTER: u32 = 2;
-/// How far ahead of the last heartbeat a goodbye counts. A node that leaves sends none after it; one that goes on
-/// has soon sent more, whatever number was in a goodbye that was not its own.
+/// How far a goodbye's sequence number may exceed the last heartbeat's. A leaving node sends no more heartbeats; a live
+/// one soon overtakes a forged goodbye, whatever number it carried.
 const MAX_BYE_SEQ_AHEAD: u64 = 8;
 
-/// Another node: what it said, and how long ago.
+/// The state reported by another node, and its age.
 pub(crate) struct Member {
     pub(crate) identity: Identity,
     pub(crate) remote: Arc<RemoteNode>,
     pub(crate) status: Status,
-    /// Does memberlist have it among its own?
+    /// Whether memberlist lists it as a member.
     pub(crate) member: bool,
-    /// A pull of its table was answered in full.
+    /// Whether a pull of its table has completed.
     pub(crate) synced: bool,
     pub(crate) version: u64,
     pub(crate) endpoints: BTreeMap<RouteKey, Listing>,
-    /// The nodes that it has a good link to.
+    /// The nodes that it has a healthy link to.
     pub(crate) links: BTreeSet<Link>,
-    /// The number of the last heartbeat.
+    /// Sequence number of the last heartbeat.
     seq: u64,
-    /// The last message of links.
+    /// Sequence number of the last links message.
     links_seq: u64,
-    /// It said goodbye. A heartbeat above this number takes that back.
+    /// Sequence number of its goodbye, if any. A later heartbeat revokes it.
     bye: Option<u64>,
-    /// Seconds since the last word of its own, or of memberlist's that it is there.
+    /// Seconds since its last message, or since memberlist reported it up.
     silent: u32,
-    /// Seconds since the last message of links.
+    /// Seconds since the last links message.
     links_age: u32,
-    /// Seconds since this node had a good link to it; none for one that it never had.
+    /// Seconds since this node had a healthy link to it. `None` if it never had one.
     unlinked: Option<u32>,
-    /// Deltas that wait for an earlier one, by the version they build on.
+    /// Out-of-order deltas, by base version.
     pending: BTreeMap<u64, Vec<Change>>,
 }
 
@@ -95,12 +95,12 @@ impl Member {
         }
     }
 
-    /// The node as others name it in their links.
+    /// The node's identifier in link lists.
     pub(crate) fn as_link(&self) -> Link {
         self.remote.as_link()
     }
 
-    /// The status that follows from what is known. `claimed`: a node whose links are believed has one to it.
+    /// Derives the status. `claimed` returns whether an active node recently reported a link to it.
     pub(crate) fn compute_status(&self, claimed: impl FnOnce() -> bool) -> Status {
         if self.bye.is_some() {
             return Status::Left;
@@ -110,45 +110,45 @@ impl Member {
         if linked || heard || claimed() { Status::Active } else { Status::Unreachable }
     }
 
-    /// Is it active, and does memberlist have it?
+    /// Whether it is active and a memberlist member.
     pub(crate) fn is_in_touch(&self) -> bool {
         self.member && self.status == Status::Active
     }
 
-    /// May it be there? Then it is told things, it is listened to, and it keeps its place. Nothing is believed of one
-    /// that neither memberlist has nor a link reaches.
+    /// Whether it may be alive: a memberlist member, or reachable over a link. Only such nodes exchange messages with
+    /// this one and are safe from eviction.
     pub(crate) fn is_there(&self) -> bool {
         self.member || self.status == Status::Active
     }
 
-    /// Is it still worth something what it said of its links?
+    /// Whether its reported links are recent enough to use.
     pub(crate) fn links_are_fresh(&self) -> bool {
         self.links_age < MAX_SILENT
     }
 
-    /// Is what it tells in packets lost?
+    /// Whether its packets have stopped arriving.
     pub(crate) fn packets_are_lost(&self) -> bool {
         self.links_age >= POLL_AFTER
     }
 
-    /// A second has gone by. `linked`: this node has a good link to it.
+    /// Advances the timers by one second. `linked`: this node has a healthy link to it.
     pub(crate) fn tick(&mut self, linked: bool) {
         self.silent = self.silent.saturating_add(1);
         self.links_age = self.links_age.saturating_add(1);
         self.unlinked = if linked { Some(0) } else { self.unlinked.map(|seconds| seconds.saturating_add(1)) };
     }
 
-    /// memberlist has it, or has it again.
+    /// Records that memberlist reported it up.
     pub(crate) fn up(&mut self) {
         (self.member, self.silent) = (true, 0);
     }
 
-    /// This node has a good link to it.
+    /// Records a healthy link to it.
     pub(crate) fn linked(&mut self) {
         self.unlinked = Some(0);
     }
 
-    /// Takes a heartbeat's number. Returns `false` if this one or a later one came before.
+    /// Records a heartbeat. Returns `false` if it is a duplicate or out of date.
     pub(crate) fn on_heartbeat(&mut self, seq: u64) -> bool {
         if seq <= self.seq {
             return false;
@@ -158,7 +158,7 @@ impl Member {
         true
     }
 
-    /// Takes a goodbye. Returns `false` if a later heartbeat was here first.
+    /// Records a goodbye. Returns `false` if a later heartbeat already arrived.
     pub(crate) fn on_bye(&mut self, seq: u64) -> bool {
         if seq <= self.seq {
             return false;
@@ -167,7 +167,7 @@ impl Member {
         true
     }
 
-    /// Takes its links, and says whether they have changed. Returns `None` for older news.
+    /// Replaces its links and returns whether they changed. Returns `None` if the message is out of date.
     pub(crate) fn set_links(&mut self, seq: u64, to: Vec<Link>) -> Option<bool> {
         if seq <= self.links_seq {
             return None;
@@ -179,7 +179,7 @@ impl Member {
         Some(changed)
     }
 
-    /// Forgets its table: it is asked for whole, should the node go on.
+    /// Clears its table. If the node comes back, the table is pulled in full.
     pub(crate) fn clear(&mut self) {
         (self.version, self.synced) = (0, false);
         self.endpoints.clear();
@@ -187,15 +187,15 @@ impl Member {
         self.links.clear();
     }
 
-    /// Keeps a delta that came before an earlier one.
+    /// Buffers a delta that arrived out of order.
     pub(crate) fn buffer(&mut self, base: u64, changes: Vec<Change>) {
         if self.pending.len() < MAX_PENDING {
             self.pending.insert(base, changes);
         }
     }
 
-    /// Applies changes from `base` on, skipping those already known, then what waited for them. Notes the endpoints
-    /// in `changed`, and says how many were above the cap.
+    /// Applies the unseen changes after version `base`, then any buffered deltas that follow. Appends the affected
+    /// endpoints to `changed` and returns how many were dropped because of `cap`.
     pub(crate) fn apply(
         &mut self,
         base: u64,
@@ -222,7 +222,7 @@ impl Member {
             if version <= self.version {
                 continue;
             }
-            // Also if it is left out below: it would be pulled again and again.
+            // Advance even if the change is dropped below, or it would be pulled forever.
             self.version = version;
             if listed.upstreams == 0 {
                 self.endpoints.remove(&route);
@@ -237,7 +237,7 @@ impl Member {
         dropped
     }
 
-    /// The first pending delta, if it fits on now. Old ones are dropped on the way.
+    /// The first buffered delta, if it can be applied now. Discards obsolete ones.
     fn next_pending(&mut self) -> Option<(u64, Vec<Change>)> {
         loop {
             let first = self.pending.first_entry()?;

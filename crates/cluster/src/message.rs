@@ -1,145 +1,145 @@
-//! What nodes tell each other, and how much of it is in one message.
+//! Gossip messages and their size limits.
 
 use std::net::SocketAddr;
 
 use piko_wire::{NodeId, RouteKey};
 use serde::{Deserialize, Serialize};
 
-/// Changes in one delta at most.
+/// Maximum changes per delta.
 pub(crate) const MAX_CHANGES: usize = 4096;
-/// Agents listed for one endpoint of a node: some five bytes each, in packets and in each node's memory.
+/// Maximum agents listed per endpoint and node. Each costs about five bytes in packets and in every node's memory.
 pub const MAX_AGENTS: usize = 8;
-/// Links in one message at most. With an IPv4 address one takes 14 bytes, with an IPv6 one 26: some 80 fit in one
-/// packet of the default size, and larger clusters send packets that IP splits.
+/// Maximum links per message. A link takes 14 bytes with IPv4 and 26 with IPv6, so about 80 fit in a packet of the
+/// default size. Larger clusters rely on IP fragmentation.
 pub(crate) const MAX_LINKS: usize = 1024;
 
 /// A node's identity. Travels in memberlist's metadata and in heartbeats.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The id by which users and other nodes know it.
+    /// The node ID.
     pub id: NodeId,
-    /// When the process started, ms since 1970: a newer one replaces what an older one said.
+    /// Process start time in Unix milliseconds. A newer epoch replaces the state of an older one.
     pub epoch: u64,
-    /// The address of its proxy port, as users see it.
+    /// The advertised address of its proxy port.
     pub proxy_addr: String,
-    /// The address of its admin port, as users see it.
+    /// The advertised address of its admin port.
     pub admin_addr: String,
     /// Where other nodes send requests.
     pub peer_addr: String,
 }
 
-/// What a node has for one endpoint, by one protocol.
+/// A node's upstreams for one endpoint and protocol.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
-    /// Upstreams. 0: the endpoint is gone there.
+    /// The number of upstreams. 0 removes the endpoint from the node's table.
     pub upstreams: u32,
-    /// Those of them that are set aside for what their services did: requests do better elsewhere.
+    /// How many of them are ejected because their service is failing.
     pub out: u32,
-    /// Whose the others are, by the keys of their agents: one with tunnels to several nodes counts once. 0 is nobody,
-    /// and all are where more than [`MAX_AGENTS`] have upstreams here: then it makes no difference.
+    /// Keys of the agents behind the remaining upstreams, so an agent with tunnels to several nodes counts once. 0 is
+    /// an empty slot. All are empty above [`MAX_AGENTS`] agents, where deduplication makes no difference.
     pub agents: [u32; MAX_AGENTS],
 }
 
 impl Listing {
-    /// The agents that are listed.
+    /// The keys of the listed agents.
     pub fn agents(&self) -> impl Iterator<Item = u32> {
         self.agents.into_iter().filter(|key| *key != 0)
     }
 
-    /// Upstreams that are not set aside.
+    /// The number of upstreams that are not ejected.
     pub fn good(self) -> u32 {
         self.upstreams.saturating_sub(self.out)
     }
 }
 
-/// One change of a table. The name is checked as it is read.
+/// One change to a table. The name is validated during decoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// The endpoint and the protocol it is listened on by.
+    /// The endpoint and its protocol.
     pub route: RouteKey,
-    /// What its owner has now; no upstreams take it out of the table.
+    /// The new listing. Zero upstreams removes the entry.
     pub listed: Listing,
 }
 
-/// The far end of a link: a gossip address, and the process that lives there.
+/// The remote end of a link: a gossip address and the epoch of the process there.
 pub type Link = (SocketAddr, u64);
 
-/// What a node says about itself. Nobody speaks for another one.
+/// A gossip message. A node only ever reports its own state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Change `i` makes version `base + 1 + i` of the owner's table.
+    /// Table changes. Change `i` produces version `base + 1 + i`.
     Delta {
-        /// The sender's id.
+        /// The sender's ID.
         owner: NodeId,
-        /// The sender's process.
+        /// The sender's epoch.
         epoch: u64,
         /// The version before the first change.
         base: u64,
-        /// The changes, in the order they were made.
+        /// The changes, in order.
         changes: Vec<Change>,
     },
-    /// The identity at the sender's address, and the version of its table.
+    /// The sender's identity and table version.
     Heartbeat {
-        /// The sender's identity, as it is now.
+        /// The sender's current identity.
         identity: Identity,
         /// The version of the sender's table.
         version: u64,
-        /// Grows with each of a process.
+        /// Sequence number, increasing within an epoch.
         seq: u64,
     },
-    /// Asks for what is newer than `have`, or for everything where the epoch has passed.
+    /// A request for the changes after `have`, or for a snapshot if the epoch is out of date.
     Pull {
-        /// The process that is asked.
+        /// The owner's epoch, as known to the requester.
         epoch: u64,
-        /// The version that the one who asks has.
+        /// The requester's version of the table.
         have: u64,
     },
-    /// The owner's whole table: it takes the place of what is known.
+    /// The owner's full table, replacing the receiver's copy.
     Snapshot {
-        /// The sender's id.
+        /// The sender's ID.
         owner: NodeId,
-        /// The sender's process.
+        /// The sender's epoch.
         epoch: u64,
-        /// The version that this table is.
+        /// The table's version.
         version: u64,
         /// Every endpoint that has an upstream at the owner.
         endpoints: Vec<Change>,
     },
-    /// The owner leaves: no requests are sent there any more.
+    /// A goodbye: the sender is shutting down and must get no more requests.
     Bye {
-        /// The sender's id.
+        /// The sender's ID.
         owner: NodeId,
-        /// The sender's process.
+        /// The sender's epoch.
         epoch: u64,
-        /// Counts on from its heartbeats.
+        /// Continues the sequence of its heartbeats.
         seq: u64,
     },
-    /// A delta that answers a pull: it comes on the connection that asked, not in a packet.
+    /// A delta in response to a pull, sent on the pull's connection.
     Missed {
-        /// The sender's id.
+        /// The sender's ID.
         owner: NodeId,
-        /// The sender's process.
+        /// The sender's epoch.
         epoch: u64,
         /// The version before the first change.
         base: u64,
-        /// In order; none where nothing was missed.
+        /// The changes, in order. Empty if the requester is up to date.
         changes: Vec<Change>,
     },
-    /// The nodes that the sender has a good link to, by gossip address.
+    /// The nodes that the sender has a healthy link to.
     Links {
-        /// The sender's id.
+        /// The sender's ID.
         owner: NodeId,
-        /// The sender's process.
+        /// The sender's epoch.
         epoch: u64,
-        /// Grows with each of a process.
+        /// Sequence number, increasing within an epoch.
         seq: u64,
-        /// The far ends, in order of address.
+        /// The remote ends, sorted by address.
         to: Vec<Link>,
     },
 }
 
 impl Message {
-    /// Does it travel in a packet? Others go over a connection.
+    /// Whether the message is sent as a packet rather than over a connection.
     pub fn in_packet(&self) -> bool {
         matches!(
             self,
@@ -147,7 +147,7 @@ impl Message {
         )
     }
 
-    /// Endpoints and links it carries.
+    /// The number of endpoints or links in the message.
     pub fn entries(&self) -> usize {
         match self {
             Message::Delta { changes, .. } | Message::Missed { changes, .. } => changes.len(),
@@ -170,12 +170,12 @@ pub(crate) fn deltas(
     while !rest.is_empty() {
         let mut size = identity.id.as_str().len() + 32;
         let fits = rest.iter().take(MAX_CHANGES).take_while(|change| {
-            // A key takes five bytes, none takes one.
+            // An agent key takes five bytes, an empty slot one.
             let agents = change.listed.agents.iter().map(|key| if *key == 0 { 1 } else { 5 });
             size += change.route.text_len() + 12 + agents.sum::<usize>();
             size <= max_delta
         });
-        // At least one, however large it is: this would never end otherwise.
+        // Always take at least one change, however large, to guarantee progress.
         let n = fits.count().max(1);
         let (now, later) = rest.split_at(n);
         let (owner, epoch) = (identity.id.clone(), identity.epoch);
@@ -186,8 +186,8 @@ pub(crate) fn deltas(
     messages
 }
 
-/// The same for a connection, where only their number is limited. At least one message, so that an answer is
-/// told from a connection that was closed without one.
+/// Splits changes for a connection, where only their count is limited. Returns at least one message, so the requester
+/// can distinguish an empty response from a closed connection.
 pub(crate) fn missed(identity: &Identity, mut base: u64, changes: &[Change]) -> Vec<Message> {
     let message = |base, changes: &[Change]| {
         let (owner, epoch) = (identity.id.clone(), identity.epoch);
@@ -204,7 +204,7 @@ pub(crate) fn missed(identity: &Identity, mut base: u64, changes: &[Change]) -> 
     messages
 }
 
-/// The links of a message, as many as it may have.
+/// Builds a links message with at most [`MAX_LINKS`] entries.
 pub(crate) fn links(identity: &Identity, seq: u64, to: impl Iterator<Item = Link>) -> Message {
     let (owner, epoch) = (identity.id.clone(), identity.epoch);
     Message::Links { owner, epoch, seq, to: to.take(MAX_LINKS).collect() }

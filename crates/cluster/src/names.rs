@@ -1,7 +1,7 @@
-//! Names that a look-up by text does not find: those with capitals, which hosts ask for without, and wildcards.
+//! Index of endpoint names that an exact lookup by host misses: names with uppercase letters, and wildcards.
 //!
-//! Ordinary names, in lower case and for one endpoint, are not in here: where there are no others, as usual, a request
-//! costs nothing more. Fed by the table with what this node and the others register.
+//! Ordinary lowercase names are not indexed, so the index is usually empty and adds no cost to requests. It covers the
+//! local table and those of all other nodes.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use parking_lot::RwLock;
 use piko_wire::{EndpointId, EndpointKey, TenantId};
 
-/// Such names without a listener, at most. Of those that have one there are as many as the tables have: with a limit here,
-/// one tenant's would keep others' from being found.
+/// Maximum indexed names without a listener. Names with a listener are bounded only by the tables: a shared limit would
+/// let one tenant crowd out the others.
 const MAX_GONE: usize = 50_000;
-/// Names that differ in case only, at most: a host that could be any of them looks at each.
+/// Maximum names that differ only in case. A lookup checks each of them.
 const MAX_CASE_VARIANTS: usize = 8;
 
-/// An index of such names.
+/// An index of mixed-case and wildcard endpoint names.
 #[derive(Debug, Default)]
 pub struct Names {
     inner: RwLock<Inner>,
@@ -25,10 +25,10 @@ pub struct Names {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// By tenant and by name in lower case.
+    /// Keyed by tenant and lowercase name.
     tenants: HashMap<Option<TenantId>, HashMap<String, Vec<Name>>>,
     total: usize,
-    /// Of those, without a listener. They stay for a while: a listener that comes back is waited for.
+    /// Names without a listener. They are kept for a while so requests can wait for the listener to return.
     gone: usize,
     wildcards: usize,
 }
@@ -36,18 +36,18 @@ struct Inner {
 #[derive(Debug)]
 struct Name {
     id: EndpointId,
-    /// Tables, and protocols, in which it is.
+    /// The number of tables and protocols that list it.
     listeners: usize,
 }
 
 impl Names {
-    /// A table has the name now.
+    /// Records that a table added the name.
     pub fn learn(&self, key: &EndpointKey) {
         if !is_special(&key.endpoint) {
             return;
         }
         let inner = &mut *self.inner.write();
-        // A sweep looks at every name, so it has to be worth it.
+        // A sweep scans every name, so amortize it.
         if inner.gone >= MAX_GONE.max(inner.total / 2) {
             inner.sweep();
         }
@@ -64,7 +64,7 @@ impl Names {
         self.count(inner);
     }
 
-    /// A table has it no longer.
+    /// Records that a table removed the name.
     pub fn forget(&self, key: &EndpointKey) {
         if !is_special(&key.endpoint) {
             return;
@@ -79,17 +79,17 @@ impl Names {
         }
     }
 
-    /// Is there no such name? Then a look-up by text finds all there are.
+    /// Whether the index is empty, in which case an exact lookup is sufficient.
     pub fn is_empty(&self) -> bool {
         self.total.load(Relaxed) == 0
     }
 
-    /// Is any of them a wildcard?
+    /// Whether any indexed name is a wildcard.
     pub fn has_wildcards(&self) -> bool {
         self.wildcards.load(Relaxed) > 0
     }
 
-    /// Those that are `lower` but for their case.
+    /// The names that equal `lower`, ignoring case.
     pub fn alike(&self, tenant: &Option<TenantId>, lower: &str) -> Vec<EndpointId> {
         let inner = self.inner.read();
         let alike = inner.tenants.get(tenant).and_then(|names| names.get(lower));
@@ -103,7 +103,7 @@ impl Names {
 }
 
 impl Inner {
-    /// Drops those without a listener.
+    /// Removes names without a listener.
     fn sweep(&mut self) {
         for names in self.tenants.values_mut() {
             names.retain(|_, alike| {
@@ -165,11 +165,11 @@ mod tests {
             names.forget(&key(&format!("N{n}")));
         }
         assert!(names.total.load(Relaxed) <= MAX_GONE + MAX_CASE_VARIANTS);
-        assert_eq!(alike(&names, "", &format!("n{}", 2 * MAX_GONE + 9)).len(), 1, "the last is waited for");
+        assert_eq!(alike(&names, "", &format!("n{}", 2 * MAX_GONE + 9)).len(), 1, "the newest is kept");
         assert_eq!(alike(&names, "", "abcdef").len(), MAX_CASE_VARIANTS, "those with a listener stayed");
     }
 
-    /// There was one limit for all: two nodes with a quarter of their places full of one tenant's capitals reached it.
+    /// Guards against a shared limit that one tenant's mixed-case names could exhaust.
     #[test]
     fn one_tenant_cannot_crowd_out_other_names() {
         let names = Names::default();

@@ -1,4 +1,4 @@
-//! Another node as users and routing see it: its status, where it is, and what it has for an endpoint.
+//! Remote nodes and routes, as exposed to routing and status output.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,19 +8,19 @@ use piko_wire::NodeId;
 
 use crate::message::{Link, Listing};
 
-/// A node's status, as users see it.
+/// A node's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// The node is in contact: requests are sent there.
+    /// The node is alive and receives requests.
     Active,
-    /// The node does not answer. It is remembered for an hour.
+    /// The node is not responding. It is remembered for an hour.
     Unreachable,
-    /// The node has said goodbye.
+    /// The node shut down gracefully.
     Left,
 }
 
 impl Status {
-    /// As in status output and metrics.
+    /// The name used in status output and metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Status::Active => "active",
@@ -33,33 +33,33 @@ impl Status {
 /// Another node, as routing sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoteNode {
-    /// The id by which users know it.
+    /// The node ID.
     pub id: NodeId,
-    /// When its process started, ms since 1970.
+    /// Process start time in Unix milliseconds.
     pub epoch: u64,
-    /// Where it gossips, and by what others name it in their links.
+    /// Its gossip address, which also identifies it in link lists.
     pub gossip_addr: SocketAddr,
-    /// Where requests for it go.
+    /// The address that requests are forwarded to.
     pub peer_addr: String,
 }
 
 impl RemoteNode {
-    /// The process, as links name it: an id may be its successor's, too.
+    /// The process's identifier in link lists. The node ID is not enough, since a restart may reuse it.
     pub fn as_link(&self) -> Link {
         (self.gossip_addr, self.epoch)
     }
 }
 
-/// Requests that are being worked on somewhere; counted by routing, and kept here for as long as the route is.
+/// A count of in-flight requests. Routing updates it, and it lives as long as its route.
 pub type Load = Arc<AtomicUsize>;
 
 /// A node with upstreams for an endpoint.
 #[derive(Debug, Clone)]
 pub struct RemoteRoute {
-    /// The node that has them.
+    /// The remote node.
     pub node: Arc<RemoteNode>,
-    /// What it has for the endpoint.
+    /// Its upstreams for the endpoint.
     pub listed: Listing,
-    /// Requests that this node has there for it.
+    /// In-flight requests from this node on this route.
     pub load: Load,
 }

@@ -1,4 +1,4 @@
-//! Two tables and a network that loses, repeats and reorders: they agree in the end.
+//! Replication tests with two or three nodes and manually delivered messages.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -21,10 +21,10 @@ use crate::state::Caps;
 use crate::state::apply::IgnoreReason;
 use crate::view::{FirstTable, NodeView};
 
-/// Room for all that these tests do.
+/// Limits that these tests do not reach.
 const CAPS: Caps = Caps { nodes: 16, endpoints: 100_000 };
 
-/// A node whose time goes on by itself, and which forgets what it was told to do but for what is asked.
+/// A replicator with its own clock. Actions that a test does not collect are discarded.
 struct Node(RefCell<(Replicator, Duration)>);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl Node {
         Node(RefCell::new((Replicator::new(Config { identity, caps, max_packet: 1400 }), Duration::ZERO)))
     }
 
-    /// Does something a second later, and says what is to be done then.
+    /// Advances one second, runs `action` and returns its result with the emitted actions.
     fn step<T>(&self, action: impl FnOnce(&mut Replicator, Duration) -> T) -> (T, Vec<Action>) {
         let (replicator, now) = &mut *self.0.borrow_mut();
         while replicator.next_action().is_some() {}
@@ -62,7 +62,7 @@ impl Node {
         applied.map(|()| if pull { Reaction::Pull } else { Reaction::Nothing })
     }
 
-    /// What is sent to `to` when a second has gone by.
+    /// Advances one second and returns the messages sent to `to`.
     fn tick(&self, to: SocketAddr) -> Vec<Message> {
         let ((), actions) = self.step(|r, now| r.handle_timeout(now));
         let sent = actions.into_iter().filter_map(|action| match action {
@@ -120,7 +120,7 @@ fn addr(n: u16) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], n))
 }
 
-/// An address that is a member of every owner in these tests: it hears what they send.
+/// A member of every owner in these tests, used to capture what they send.
 fn listener() -> SocketAddr {
     addr(999)
 }
@@ -129,7 +129,7 @@ fn set(node: &Node, endpoint: &str, upstreams: u32) {
     node.step(|r, now| r.set_local(&route(endpoint), Listing { upstreams, ..Listing::default() }, now));
 }
 
-/// What an owner tells its members when a second has gone by.
+/// Advances one second and returns the messages that `owner` broadcasts.
 fn sent(owner: &Node) -> Vec<Message> {
     owner.member_up(listener(), identity("listener", 1));
     owner.tick(listener())
@@ -139,7 +139,7 @@ fn deltas(owner: &Node) -> Vec<Message> {
     sent(owner).into_iter().filter(|message| matches!(message, Message::Delta { .. })).collect()
 }
 
-/// A heartbeat before its time: what waits to be told still waits.
+/// Builds a heartbeat without flushing pending changes.
 fn heartbeat(owner: &Node) -> Message {
     let (identity, version) = (owner.identity(), owner.query(|r| r.state().local.version()));
     Message::Heartbeat { identity, version, seq: owner.step(|r, _| r.next_seq()).0 }
@@ -154,7 +154,7 @@ fn bye(owner: &Node) -> Message {
     Arc::unwrap_or_clone(owner.step(|r, _| r.bye()).0.0)
 }
 
-/// What the owner sends when it is asked.
+/// The owner's response to a pull from `follower`.
 fn pulled(owner: &Node, follower: &Node, at: SocketAddr) -> Vec<Message> {
     let (epoch, have) = follower.query(|r| {
         let member = r.state().members.get(&at);
@@ -206,14 +206,14 @@ fn tables_converge_despite_network_faults() {
                     continue; // lost
                 }
                 if rng.random_bool(0.2) {
-                    network.insert(0, message.clone()); // comes again, later
+                    network.insert(0, message.clone()); // duplicated
                 }
                 if follower.apply(addr(1), message) == Ok(Reaction::Pull) && rng.random_bool(0.5) {
                     network.extend(pulled(&owner, &follower, addr(1)));
                 }
             }
         }
-        // Quiet again: one heartbeat and one answer that arrive are enough.
+        // Without faults, one heartbeat and one pull are enough to converge.
         if follower.apply(addr(1), heartbeat(&owner)) == Ok(Reaction::Pull) {
             for message in pulled(&owner, &follower, addr(1)) {
                 let _ = follower.apply(addr(1), message);
@@ -243,7 +243,7 @@ fn only_active_nodes_are_routed_to() {
     follower.member_down(addr(1));
     assert_eq!(status(&follower, "owner"), Some(Status::Unreachable));
     assert!(follower.remote(&route("a")).is_none());
-    // Back: its endpoints are routable at once, and asked for again.
+    // Once it is back, its endpoints are routable immediately and its table is pulled again.
     assert!(follower.member_up(addr(1), owner.identity()));
     assert_eq!(follower.remote(&route("a")).unwrap().len(), 1);
 
@@ -251,7 +251,7 @@ fn only_active_nodes_are_routed_to() {
     follower.member_down(addr(1));
     assert_eq!(status(&follower, "owner"), Some(Status::Left));
     assert!(follower.remote(&route("a")).is_none());
-    // Late news of its life do not bring it back.
+    // A delayed up event does not bring it back.
     assert!(!follower.member_up(addr(1), owner.identity()));
     assert_eq!(status(&follower, "owner"), Some(Status::Left));
 }
@@ -267,11 +267,11 @@ fn restarted_node_replaces_its_old_state() {
     assert!(follower.remote(&route("a")).is_some());
 
     let new = new(identity("node-b", 2));
-    assert!(follower.member_up(addr(1), new.identity()), "its table is asked for");
-    assert!(follower.remote(&route("a")).is_none(), "the new process has not said so");
+    assert!(follower.member_up(addr(1), new.identity()), "its table is pulled");
+    assert!(follower.remote(&route("a")).is_none(), "the new process has not listed it");
     late.into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
     assert!(follower.remote(&route("a")).is_none());
-    assert!(!follower.member_up(addr(1), old.identity()), "late news of the process before");
+    assert!(!follower.member_up(addr(1), old.identity()), "a delayed event from an earlier epoch");
     assert_eq!(status(&follower, "node-a"), None);
     assert_eq!(status(&follower, "node-b"), Some(Status::Active));
 }
@@ -333,7 +333,7 @@ fn messages_from_non_members_are_ignored() {
         assert_eq!(follower.apply(addr(9), message), Err(IgnoreReason::NoMember));
     }
     assert_eq!((follower.nodes().len(), follower.remote(&route("a")).is_none()), (2, true));
-    // Nor of a member about another one.
+    // A member cannot report another member's state.
     follower.member_up(addr(9), outsider.identity());
     set(&owner, "b", 1);
     let by_another = [heartbeat(&owner), bye(&owner), deltas(&owner).remove(0)];
@@ -341,7 +341,7 @@ fn messages_from_non_members_are_ignored() {
         assert_eq!(follower.apply(addr(9), message), Err(IgnoreReason::NoMember));
     }
     assert_eq!(status(&follower, "owner"), Some(Status::Active));
-    // Nor of one that has gone.
+    // A member that is down is ignored.
     follower.member_down(addr(1));
     assert_eq!(follower.apply(addr(1), heartbeat(&owner)), Err(IgnoreReason::NoMember));
     assert_eq!(status(&follower, "owner"), Some(Status::Unreachable));
@@ -359,13 +359,13 @@ fn replayed_heartbeats_and_goodbyes_are_ignored() {
     let (before, goodbye) = (heartbeat(&owner), bye(&owner));
     assert!(follower.apply(addr(1), goodbye.clone()).is_ok());
     assert_eq!(status(&follower, "owner"), Some(Status::Left));
-    // A heartbeat from before the goodbye comes late, and takes nothing back.
+    // A delayed heartbeat from before the goodbye does not revoke it.
     let _ = follower.apply(addr(1), before);
     assert_eq!(status(&follower, "owner"), Some(Status::Left));
-    // memberlist may still have it: that is no word of its own.
+    // Neither does an up event from memberlist.
     assert!(!follower.member_up(addr(1), owner.identity()));
     assert_eq!(status(&follower, "owner"), Some(Status::Left));
-    // A replay to one where it lives again, under a later epoch.
+    // A replayed goodbye does not affect a later epoch.
     let again = new(identity("owner", 2));
     assert!(follower.member_up(addr(1), again.identity()));
     assert_eq!(follower.apply(addr(1), goodbye), Err(IgnoreReason::NoMember));
@@ -386,7 +386,7 @@ fn later_heartbeats_revoke_a_goodbye() {
         let mut beats = 0;
         while status(&follower, "owner") != Some(Status::Active) {
             beats += 1;
-            assert!(beats <= 10, "it is still away after {beats} heartbeats");
+            assert!(beats <= 10, "still inactive after {beats} heartbeats");
             if follower.apply(addr(1), heartbeat(&owner)) == Ok(Reaction::Pull) {
                 pulled(&owner, &follower, addr(1)).into_iter().for_each(|m| drop(follower.apply(addr(1), m)));
             }
@@ -394,7 +394,7 @@ fn later_heartbeats_revoke_a_goodbye() {
         assert_eq!(
             follower.remote(&route("a")).map(|routes| routes.len()),
             Some(1),
-            "its table was asked for again"
+            "its table was pulled again"
         );
     }
 }
@@ -413,7 +413,7 @@ fn a_member_that_falls_silent_is_not_routed_to() {
     assert!(follower.remote(&route("a")).is_none());
     assert!(
         matches!(reported[..], [Message::Heartbeat { .. }, Message::Links { .. }]),
-        "it is still told of this node"
+        "it still receives heartbeats"
     );
     assert!(follower.apply(addr(1), heartbeat(&owner)).is_ok());
     assert_eq!(status(&follower, "owner"), Some(Status::Active));
@@ -427,9 +427,9 @@ fn nodes_and_their_endpoints_are_capped() {
     assert!(follower.member_up(addr(1), owner.identity()));
     assert!(follower.has_room(addr(2)) && follower.member_up(addr(2), identity("two", 1)));
     assert!(!follower.has_room(addr(3)) && !follower.member_up(addr(3), identity("three", 1)));
-    assert!(follower.has_room(addr(2)), "one that is there has its place");
+    assert!(follower.has_room(addr(2)), "an existing member keeps its slot");
     assert_eq!(follower.nodes().len(), 3);
-    // One that is gone makes room.
+    // A dead member is evicted.
     follower.member_down(addr(2));
     assert!(follower.has_room(addr(3)) && follower.member_up(addr(3), identity("three", 1)));
     assert_eq!(status(&follower, "two"), None);
@@ -439,7 +439,7 @@ fn nodes_and_their_endpoints_are_capped() {
     }
     assert_eq!(follower.apply(addr(1), deltas(&owner).remove(0)), Err(IgnoreReason::Capped));
     assert_eq!(seen(&follower, "owner").len(), 3);
-    // It goes on with what it has room for.
+    // Later changes still apply within the cap.
     set(&owner, "e0", 0);
     set(&owner, "e1", 7);
     set(&owner, "e9", 1);
@@ -457,7 +457,7 @@ fn nodes_and_their_endpoints_are_capped() {
     assert_eq!(seen(&follower, "owner").len(), 3);
 }
 
-/// A name that nobody ever had is told from one that is gone, here or elsewhere.
+/// Distinguishes an unknown endpoint from one that was lost, locally or remotely.
 #[test]
 fn lost_endpoints_are_timestamped() {
     let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
@@ -466,10 +466,10 @@ fn lost_endpoints_are_timestamped() {
     set(&owner, "one", 1);
     set(&owner, "two", 1);
     deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
-    assert_eq!((gone(&owner, "one"), gone(&follower, "one")), (None, None), "it is here");
+    assert_eq!((gone(&owner, "one"), gone(&follower, "one")), (None, None), "still listed");
     set(&owner, "one", 0);
     let lost = gone(&owner, "one").unwrap();
-    assert_eq!(lost, owner.0.borrow().1, "the moment it was lost at");
+    assert_eq!(lost, owner.0.borrow().1, "the time of removal");
     deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
     assert_eq!(gone(&follower, "one"), Some(follower.0.borrow().1));
     assert_eq!(gone(&follower, "two"), None);
@@ -478,7 +478,7 @@ fn lost_endpoints_are_timestamped() {
     assert_eq!(gone(&follower, "three"), None);
 }
 
-/// A message with another name in it, which no value of ours could have: postcard writes a text's length, then the text.
+/// Replaces a name in an encoded message, bypassing validation. postcard writes a string's length, then its bytes.
 fn renamed(written: &[u8], from: &str, to: &str) -> Vec<u8> {
     let text = |name: &str| [&[u8::try_from(name.len()).unwrap()], name.as_bytes()].concat();
     let (from, to) = (text(from), text(to));
@@ -516,7 +516,7 @@ fn the_same_name_in_two_tenants_or_by_two_protocols_is_two_routes() {
         set(&owner, text, upstreams);
     }
     for delta in deltas(&owner) {
-        // As it is written and read.
+        // Round-trip through the wire format.
         let _ = follower.apply(addr(1), encoding::decode(&encoding::encode(&delta)).unwrap());
     }
     let upstreams = |text| follower.remote(&route(text)).map(|routes| routes[0].listed.upstreams);
@@ -528,7 +528,7 @@ fn the_same_name_in_two_tenants_or_by_two_protocols_is_two_routes() {
         let listed = |prefix, limit| -> Vec<String> {
             table.endpoints(prefix, limit).iter().map(ToString::to_string).collect()
         };
-        assert_eq!(listed("", 9), ["shop"], "a prefix is of one tenant");
+        assert_eq!(listed("", 9), ["shop"], "a prefix covers one tenant");
         assert_eq!(listed("acme/", 9), ["acme/shop"], "once, though it listens twice");
         assert_eq!(listed("other/sh", 9), ["other/shop-2"]);
         assert_eq!((listed("acme/shop", 0).len(), listed("a//", 9).len(), listed("x", 9).len()), (0, 0, 0));
@@ -540,7 +540,7 @@ fn the_same_name_in_two_tenants_or_by_two_protocols_is_two_routes() {
 fn message_with_invalid_endpoint_is_rejected() {
     let snapshot = |name: &str| {
         let endpoints = vec![(name.to_owned(), (1_u32, 0_u32, [7_u32; 8]))];
-        // As another program would write it: `Snapshot` is the fourth message.
+        // Encoded by hand: `Snapshot` is the fourth variant.
         postcard::to_extend(&(3_u8, "owner", 1_u64, 1_u64, endpoints), vec![3]).unwrap()
     };
     assert!(matches!(encoding::decode(&snapshot("acme/shop")), Some(Message::Snapshot { .. })));
@@ -549,10 +549,10 @@ fn message_with_invalid_endpoint_is_rejected() {
     }
 }
 
-/// The node `far` of [`three`], as links name it.
+/// The link identifier of `far` in [`three`].
 const FAR: Link = (SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)), 1), 1);
 
-/// Three nodes, of which `near` has the two others among its members.
+/// Three nodes. `near` has the other two as members.
 fn three() -> (Node, Node, Node) {
     let (near, far, third) = (new(identity("near", 1)), new(identity("far", 1)), new(identity("third", 1)));
     near.member_up(addr(1), far.identity());
@@ -580,7 +580,7 @@ fn silent_node_stays_active_while_a_live_peer_links_to_it() {
     let relays = |node: &RemoteRoute| near.query(|r| r.state().linked_to(&node.node));
     let route_to_far = near.remote(&route("a")).unwrap()[0].clone();
     assert_eq!(relays(&route_to_far).iter().map(|node| node.id.as_str()).collect::<Vec<_>>(), ["third"]);
-    // What the third node said last is not believed for ever, and of a link to a process before or after, never.
+    // The third node's reported links expire.
     (0..3).for_each(|_| second(false));
     assert_eq!((status(&near, "third"), status(&near, "far")), (Some(Status::Active), Some(Status::Active)));
     second(false);
@@ -589,20 +589,20 @@ fn silent_node_stays_active_while_a_live_peer_links_to_it() {
         (Some(Status::Unreachable), Some(Status::Unreachable))
     );
     assert!(near.remote(&route("a")).is_none());
-    // An own link is as good, and while it is dialled again so is one that was.
+    // A direct link also keeps it active, including briefly while it is redialed.
     near.set_link(FAR, true);
     assert_eq!(status(&near, "far"), Some(Status::Active));
     near.set_link(FAR, false);
     (0..3).for_each(|_| second(false));
     assert_eq!(status(&near, "far"), Some(Status::Unreachable));
-    // What it had is not unknown: it is out of reach.
+    // Its endpoints are unreachable rather than unknown.
     let out = |text| near.query(|r| r.state().is_out_of_reach(&route(text)));
     assert!(out("a") && !out("b"));
 }
 
-/// What the owner answers over a link to one that asks for news there.
+/// The owner's response to a poll over a link.
 fn news(owner: &Node, requester: &Node, far: Link) -> Vec<Message> {
-    let have = requester.query(|r| r.wants_news(far)).expect("it asks for news");
+    let have = requester.query(|r| r.wants_news(far)).expect("a poll is due");
     let news = owner.step(|r, _| r.news(far.1, have)).0;
     encoding::decode_all(&encoding::encode_all(&news)).unwrap()
 }
@@ -612,7 +612,7 @@ fn healthy_link_keeps_node_active_and_carries_updates() {
     let (near, far, _) = three();
     set(&far, "a", 1);
     near.set_link(FAR, true);
-    assert_eq!(near.query(|r| r.wants_news(FAR)), None, "packets may yet come");
+    assert_eq!(near.query(|r| r.wants_news(FAR)), None, "packets may still arrive");
     near.member_down(addr(1));
     let second = || {
         near.tick(addr(2));
@@ -627,12 +627,12 @@ fn healthy_link_keeps_node_active_and_carries_updates() {
     (0..3).for_each(|_| second());
     assert!(near.remote(&route("a")).is_none(), "an unlisten whose packet was lost");
     assert_eq!(status(&near, "far"), Some(Status::Active));
-    // It is told of this node, too, and memberlist goes on looking for it.
+    // It still receives heartbeats, and memberlist keeps trying to rejoin it.
     assert!(!near.tick(addr(1)).is_empty());
     assert!(
         near.query(|r| r.members_out_of_touch().contains(&addr(1)) && !r.members_in_touch().contains(&addr(1)))
     );
-    // A goodbye counts all the same.
+    // A goodbye takes effect despite the link.
     assert!(near.apply(addr(1), bye(&far)).is_ok());
     assert_eq!(status(&near, "far"), Some(Status::Left));
 }
@@ -643,7 +643,7 @@ fn node_with_new_address_is_listed_once() {
     near.member_up(addr(3), identity("far", 2));
     near.tick(addr(2));
     let known = || near.nodes().iter().filter(|node| node.identity.id == *"far").count();
-    assert_eq!(known(), 2, "both may live");
+    assert_eq!(known(), 2, "both may be alive");
     near.member_down(addr(1));
     near.tick(addr(2));
     assert_eq!((known(), status(&near, "far")), (1, Some(Status::Active)));
@@ -659,7 +659,7 @@ fn duplicate_id_is_reported_once_a_minute() {
         actions.filter(|action| matches!(action, Action::Twin(at) if *at == addr(1))).count()
     };
     near.member_up(addr(9), identity("near", 1));
-    // The process before, at another address: memberlist has not noticed its end yet.
+    // The previous process at another address, which memberlist still lists.
     near.member_up(addr(1), identity("near", 1));
     assert_eq!(reported(10), 0);
     near.member_down(addr(1));
@@ -678,7 +678,7 @@ fn link_to_new_epoch_does_not_keep_old_epoch_active() {
     near.set_link(successor, true);
     assert_eq!(status(&near, "far"), Some(Status::Unreachable));
     assert_eq!(near.query(|r| r.wants_news(successor)), None);
-    // Nor does what it says at that address, under whatever id.
+    // Messages from the new epoch are ignored too.
     let after = new(identity("far", 2));
     let reported = after.step(|r, _| r.news(1, 0)).0;
     assert!(reported.into_iter().all(|message| near.apply(addr(1), message) == Err(IgnoreReason::NoMember)));
@@ -691,7 +691,7 @@ fn indirect_link_overrides_memberlist_failure() {
     near.apply(addr(2), links(&third)).unwrap();
     near.member_down(addr(1));
     assert_eq!(status(&near, "far"), Some(Status::Active));
-    // Nobody vouches for it any more: it is gone at once.
+    // Once no node reports a link to it, it is unreachable immediately.
     third.set_link(FAR, false);
     near.apply(addr(2), links(&third)).unwrap();
     assert_eq!(status(&near, "far"), Some(Status::Unreachable));
@@ -704,7 +704,7 @@ fn stale_links_are_ignored() {
     third.set_link(FAR, true);
     near.apply(addr(2), links(&third)).unwrap();
     near.member_down(addr(1));
-    // Its packets are lost, and whoever joins tells memberlist again and again that it is there.
+    // Its packets are lost, but joining nodes keep reporting it to memberlist as up.
     for _ in 0..6 {
         near.tick(addr(2));
         near.member_up(addr(2), third.identity());
@@ -740,21 +740,21 @@ fn first_table_requires_a_completed_pull() {
     assert_eq!(new(identity("alone", 1)).query(|r| r.state().first_table()), FirstTable::NobodyThere);
     assert!(!has());
     follower.apply(addr(1), heartbeat(&owner)).unwrap();
-    assert!(!has(), "a heartbeat is no table");
+    assert!(!has(), "a heartbeat is not a table");
     assert_eq!(
         follower.apply(addr(1), heartbeat(&owner)),
         Ok(Reaction::Pull),
-        "the first pull had no answer, and an empty table has no version to be behind of"
+        "the first pull got no response, and an empty table's version does not show that"
     );
     let response = pulled(&owner, &follower, addr(1));
-    assert_eq!(response.len(), 1, "an empty table is an answer, too");
+    assert_eq!(response.len(), 1, "an empty table still produces a response");
     response.into_iter().for_each(|message| drop(follower.apply(addr(1), message)));
     follower.step(|r, _| r.pulled(addr(1), 0));
-    assert!(!has(), "of another process");
+    assert!(!has(), "wrong epoch");
     follower.step(|r, _| r.pulled(addr(1), 1));
     assert!(has());
     follower.member_down(addr(1));
-    assert_eq!(first(), FirstTable::NobodyThere, "it is of a node that is there");
+    assert_eq!(first(), FirstTable::NobodyThere, "only tables of active nodes count");
 }
 
 #[test]

@@ -1,6 +1,6 @@
-//! Time, as the driver of the cluster's state counts it.
+//! The driver's clock.
 
 use std::time::Duration;
 
-/// Time since whatever start the driver chose. It never goes back.
+/// Monotonic time since an origin that the driver chooses.
 pub type Time = Duration;

@@ -1,4 +1,4 @@
-//! What routing, status and plugins ask of the tables.
+//! Read-only queries for routing, status output and plugins.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,40 +12,40 @@ use crate::message::{Identity, Link, Listing};
 use crate::node::{RemoteNode, RemoteRoute, Status};
 use crate::state::State;
 
-/// The active nodes of a cluster, the own one included.
+/// Totals over the active nodes, including the local one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// How many there are.
+    /// The number of nodes.
     pub nodes: usize,
-    /// How many upstreams they have together.
+    /// The number of upstreams.
     pub upstreams: u64,
 }
 
-/// A node, as status shows it.
+/// A node as shown in status output.
 #[derive(Debug, Clone)]
 pub struct NodeView {
-    /// Its id, its process and its addresses.
+    /// Its ID, epoch and addresses.
     pub identity: Identity,
-    /// Its gossip address; the local node's is unknown here.
+    /// Its gossip address. `None` for the local node.
     pub gossip_addr: Option<SocketAddr>,
-    /// Whether it is in contact.
+    /// Its status.
     pub status: Status,
     /// The version of its table.
     pub version: u64,
     /// Its endpoints, by protocol, and their upstreams.
     pub endpoints: BTreeMap<RouteKey, Listing>,
-    /// The nodes it has a good link to, by id.
+    /// IDs of the nodes that it has a healthy link to.
     pub links: BTreeSet<NodeId>,
 }
 
-/// Does a node that has just come know where the endpoints of others are?
+/// Progress of a newly joined node's initial sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FirstTable {
-    /// It has the table of at least one other node that is there.
+    /// It has the table of at least one other active node.
     Here,
-    /// Other nodes are there, and none of their tables is here yet.
+    /// Other nodes are active, but none of their tables has arrived.
     Awaited,
-    /// No other node is there, as far as is known.
+    /// No other active node is known.
     NobodyThere,
 }
 
@@ -55,16 +55,16 @@ impl State {
         self.routes.get(route).cloned()
     }
 
-    /// The nodes that say they have a good link to that one, and have said so lately.
+    /// The active nodes that recently reported a healthy link to `node`.
     pub fn linked_to(&self, node: &RemoteNode) -> Vec<Arc<RemoteNode>> {
         self.with_link_to(node.as_link()).map(|member| member.remote.clone()).collect()
     }
 
-    /// Endpoints with an upstream anywhere whose name starts with `prefix`, in order, at most `limit`. A prefix
-    /// is of one tenant: those of `acme` start with `acme/`, without a `/` it is the default tenant's.
+    /// Up to `limit` sorted endpoints that start with `prefix` and have an upstream on any node. A prefix covers one
+    /// tenant: `acme/…` for `acme`, or the default tenant if it has no `/`.
     pub fn endpoints(&self, prefix: &str, limit: usize) -> Vec<EndpointKey> {
         let (tenant, name) = prefix.rsplit_once('/').map_or((None, prefix), |(t, name)| (Some(t), name));
-        // The first of all names, and of all wildcards.
+        // `*.-` sorts before all other names, including wildcards.
         let start = if "*.".starts_with(name) { "*.-" } else { name };
         let start = tenant.map_or_else(|| start.to_owned(), |tenant| format!("{tenant}/{start}"));
         let Ok(start) = start.parse::<RouteKey>() else { return Vec::new() };
@@ -75,13 +75,13 @@ impl State {
             let from = table.range((Bound::Included(&start), Bound::Unbounded));
             let here =
                 from.take_while(|(key, _)| is_match(&key.endpoint)).filter(|(_, listed)| listed.upstreams > 0);
-            // Each may be there twice: by HTTP and by TCP.
+            // An endpoint may appear twice, for HTTP and for TCP.
             found.extend(here.take(2 * limit).map(|(key, _)| &key.endpoint));
         }
         found.into_iter().take(limit).cloned().collect()
     }
 
-    /// How many upstreams an endpoint has, by any protocol, on all active nodes together.
+    /// The number of upstreams of an endpoint, across all protocols and active nodes.
     pub fn upstreams(&self, endpoint: &EndpointKey) -> u32 {
         let by = |protocol| {
             let route = endpoint.by(protocol);
@@ -93,7 +93,7 @@ impl State {
         by(Protocol::Http).saturating_add(by(Protocol::Tcp))
     }
 
-    /// The active nodes and their upstreams, counted.
+    /// Counts the active nodes and their upstreams.
     pub fn totals(&self) -> Totals {
         self.tables().fold(Totals::default(), |totals, table| Totals {
             nodes: totals.nodes + 1,
@@ -107,7 +107,7 @@ impl State {
         self.active().map(|member| member.remote.clone()).collect()
     }
 
-    /// Every known node, this one included, by id.
+    /// Every known node, including the local one, sorted by ID.
     pub fn nodes(&self) -> Vec<NodeView> {
         let view = |(addr, member): (&SocketAddr, &Member)| NodeView {
             identity: member.identity.clone(),
@@ -130,18 +130,18 @@ impl State {
         nodes
     }
 
-    /// Has a node that is out of reach the endpoint, as far as was heard?
+    /// Whether an unreachable node last listed this route.
     pub fn is_out_of_reach(&self, route: &RouteKey) -> bool {
         let mut silent = self.members.values().filter(|member| member.status == Status::Unreachable);
         silent.any(|member| member.endpoints.contains_key(route))
     }
 
-    /// Is a node of that id known?
+    /// Whether a node with this ID is known.
     pub fn knows(&self, id: &NodeId) -> bool {
         self.identity.id == *id || self.members.values().any(|member| member.identity.id == *id)
     }
 
-    /// Is the table of another node here that is there, or one to come?
+    /// The progress of the initial sync.
     pub fn first_table(&self) -> FirstTable {
         if self.active().next().is_none() {
             FirstTable::NobodyThere
@@ -152,7 +152,7 @@ impl State {
         }
     }
 
-    /// The id of the node at the far end of a link, this one included.
+    /// The ID of the node that `link` points to, which may be the local node.
     fn id_of(&self, link: Link) -> Option<NodeId> {
         if self.own == Some(link.0) {
             return Some(self.identity.id.clone());

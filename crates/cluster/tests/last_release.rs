@@ -1,14 +1,14 @@
-//! Nodes of the last release and of this version gossip with each other while a cluster is upgraded.
+//! Wire compatibility with the last release, which shares a cluster with this version during a rolling upgrade.
 //!
-//! The bytes are 0.2.0's. They change with a release, not with the code: where they have to, the format's version is
-//! raised, and CHANGELOG says that all nodes change at once (docs/operations.md, "Upgrades").
+//! The bytes were recorded from 0.2.0 and are updated only with a release. If the format must change, raise its version
+//! and note in the CHANGELOG that all nodes must be upgraded at once (docs/guides/upgrades.md).
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use piko_cluster::encoding::{decode, decode_identity, encode, encode_identity};
 use piko_cluster::{Change, Identity, Listing, Message};
 
-/// Each message of the contract once, as the release writes it: hexadecimal.
+/// One message of each type as encoded by the release, in hexadecimal.
 const RECORDED: &str = include_str!("0.2.0.txt");
 
 fn messages() -> Vec<(&'static str, Message)> {
@@ -54,8 +54,8 @@ fn wire_format_matches_last_release() {
         line.unwrap_or_default()
     };
     for (name, message) in messages() {
-        assert_eq!(hex(&encode(&message)), recorded(name), "{name}: the release has to read it");
-        assert_eq!(decode(&bytes(recorded(name))), Some(message), "{name}: and is read");
+        assert_eq!(hex(&encode(&message)), recorded(name), "{name}: encoding differs from the release");
+        assert_eq!(decode(&bytes(recorded(name))), Some(message), "{name}: decoding differs from the release");
     }
     assert_eq!(hex(&encode_identity(&identity()).unwrap()), recorded("identity"));
     assert_eq!(decode_identity(&bytes(recorded("identity"))), Some(identity()));

@@ -1,4 +1,4 @@
-//! What goes into a [`Replicator`](super::Replicator), and what comes out.
+//! Inputs and outputs of a [`Replicator`](super::Replicator).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,46 +9,46 @@ use crate::message::{Identity, Message};
 use crate::node::Status;
 use crate::state::Caps;
 
-/// How a node takes part.
+/// Replicator configuration.
 pub struct Config {
-    /// Its id, process and addresses, as the others are told.
+    /// The identity advertised to other nodes.
     pub identity: Identity,
-    /// What others may make it remember.
+    /// Limits on the state kept for other nodes.
     pub caps: Caps,
-    /// Largest message in a packet, bytes.
+    /// Maximum size of a message in a packet, in bytes.
     pub max_packet: usize,
 }
 
-/// What happened to a member, as memberlist saw it.
+/// A membership event from memberlist.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// A member is there, or there again, with this identity.
+    /// A member joined or came back with this identity.
     Up(SocketAddr, Identity),
     /// memberlist has lost the member at that address.
     Down(SocketAddr),
-    /// A member remembers a process with this epoch at this node's own address.
+    /// A member remembers an earlier process with this epoch at the local node's address.
     Former(u64),
 }
 
-/// Something for the driver to do.
+/// An action for the driver to perform.
 #[derive(Debug, Clone)]
 pub enum Action {
     /// Send a packet, which may be lost.
     Send(SocketAddr, Arc<Message>),
-    /// Criteria a member, on a connection, for what is newer. When its answer was taken whole,
-    /// [`pulled`](super::Replicator::pulled) is to be called.
+    /// Request newer changes from a member over a connection. Call [`pulled`](super::Replicator::pulled) once the full
+    /// response has been applied.
     Pull {
         /// The member's gossip address.
         from: SocketAddr,
-        /// The process that is known there.
+        /// The member's known epoch.
         epoch: u64,
-        /// The version that is here.
+        /// The local version of its table.
         have: u64,
     },
-    /// Tell people: a node's status has changed.
+    /// Log that a node's status changed.
     Note(SocketAddr, NodeId, Status),
-    /// Tell people: another node that lives, at that address, has this one's id.
+    /// Log that a live node at this address has the local node's ID.
     Twin(SocketAddr),
-    /// Tell memberlist, and seal packets anew: this node has taken a later epoch.
+    /// The local epoch advanced: update memberlist and seal packets with the new epoch.
     NewEpoch,
 }

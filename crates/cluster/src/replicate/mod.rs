@@ -1,9 +1,9 @@
-//! What a node does to keep the tables the same: what happens and the time go in, what to do comes out.
+//! The replication state machine: events and time in, actions out.
 //!
-//! - Own changes go to every active member within [`COALESCE`], those of that time together.
-//! - Each [`HEARTBEAT`] every member hears which version this node's table has, and which links it has.
-//! - A node that hears of a version that it has not, or of a change that does not fit on, pulls from the owner.
-//! - Where packets are lost and a link is good, the same comes over the link, when it is asked for ([`Replicator::wants_news`]).
+//! - Local changes are batched for [`COALESCE`], then sent to every active member.
+//! - Every [`HEARTBEAT`], each member is sent the local table's version and the local node's links.
+//! - A node that sees a newer version or a gap in the changes pulls from the owner.
+//! - If packets are lost but a link is healthy, the node polls over the link ([`Replicator::wants_news`]).
 
 mod event;
 mod tell;
@@ -25,41 +25,41 @@ use crate::state::apply::{FollowUp, IgnoreReason};
 use crate::time::Time;
 use twins::DuplicateIds;
 
-/// Changes within this time travel together.
+/// Window for batching local changes.
 pub(crate) const COALESCE: Duration = Duration::from_millis(20);
-/// How soon a lost last change is noticed.
+/// Heartbeat interval, which bounds the time to notice a lost final change.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// How often [`Replicator::wants_news`] is to be asked about each good link.
+/// How often the driver should call [`Replicator::wants_news`] for each healthy link.
 pub const NEWS_EVERY: Duration = Duration::from_secs(1);
-/// How soon a node that failed to answer is asked again. What it said of its links counts for five seconds, and is two
-/// to three old by then. With a second between tries, two failures would lose the ways that lead by that node.
+/// Retry delay after a failed poll. A node's reported links expire after five seconds and are two to three seconds old
+/// by then. With one second between attempts, two failures would lose the relay paths through that node.
 pub const NEWS_AGAIN: Duration = Duration::from_millis(250);
-/// The same node is asked again no sooner: its answer is on the way, and so are late packets.
+/// Minimum interval between pulls from one node, since its response or delayed packets may still be in flight.
 const MIN_PULL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a node that does not answer is shown as unreachable.
+/// How long an unresponsive node is listed as unreachable.
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
-/// Keeps one node's view of the cluster.
+/// Maintains one node's view of the cluster.
 pub struct Replicator {
     state: State,
     max_packet: usize,
-    /// Counts this node's heartbeats, its messages of links and its goodbye.
+    /// Sequence number shared by heartbeats, links messages and the goodbye.
     seq: u64,
     next_heartbeat: Time,
-    /// Own changes wait until then.
+    /// When pending local changes are sent.
     flush_at: Option<Time>,
-    /// Own links have changed, and are told then.
+    /// When changed local links are sent.
     links_at: Option<Time>,
     pulled: HashMap<SocketAddr, Time>,
     down: HashMap<SocketAddr, Time>,
     duplicates: DuplicateIds,
     actions: VecDeque<Action>,
-    /// This node has taken a later epoch than the one it began with.
+    /// Whether the epoch has been advanced since startup.
     has_new_epoch: bool,
 }
 
 impl Replicator {
-    /// A node that knows only itself. The first heartbeat is due at once.
+    /// Creates a replicator with no members. The first heartbeat is due immediately.
     pub fn new(config: Config) -> Replicator {
         Replicator {
             state: State::new(config.identity, config.caps),
@@ -86,30 +86,29 @@ impl Replicator {
         &self.state.identity
     }
 
-    /// The names, here and elsewhere, that a look-up misses. They have a lock of their own.
+    /// The index of mixed-case and wildcard names. It has its own lock.
     pub fn names(&self) -> Arc<Names> {
         self.state.names.clone()
     }
 
-    /// Counts up whenever routes, statuses or others' links change.
+    /// A counter that increases whenever routes, statuses or other nodes' links change.
     pub fn changes(&self) -> u64 {
         self.state.changes
     }
 
-    /// The address that others know this node's gossip by: not a member's.
+    /// Sets the local node's advertised gossip address, so it is never treated as a member.
     pub fn set_own_addr(&mut self, addr: SocketAddr) {
         self.state.own = Some(addr);
     }
 
-    /// Sets what this node has for an endpoint.
+    /// Sets the local listing of an endpoint.
     pub fn set_local(&mut self, route: &RouteKey, listed: Listing, now: Time) {
         self.state.now = now;
         self.state.set_local(route, listed);
         self.flush_at.get_or_insert(now + COALESCE);
     }
 
-    /// Sets whether this node has a good link to another one: it is up, its far end has said that it is that process,
-    /// and it answers.
+    /// Sets whether the link to another node is healthy: connected, responsive, and confirmed to reach that process.
     pub fn set_link(&mut self, far: Link, good: bool, now: Time) {
         self.state.now = now;
         if self.state.set_link(far, good) {
@@ -118,14 +117,14 @@ impl Replicator {
         }
     }
 
-    /// Is the node at the far end of a good link to be asked for [`Replicator::news`], as its packets are lost? Then
-    /// returns the version that is here.
+    /// If packets from the node behind this healthy link are being lost, returns the local version of its table. The
+    /// driver should then poll it for [`Replicator::news`].
     pub fn wants_news(&self, far: Link) -> Option<u64> {
         let member = self.state.members.get(&far.0).filter(|member| member.as_link() == far)?;
         member.packets_are_lost().then_some(member.version)
     }
 
-    /// Takes what happened to a member.
+    /// Handles a membership event.
     pub fn handle_event(&mut self, event: Event, now: Time) {
         self.state.now = now;
         match event {
@@ -134,7 +133,7 @@ impl Replicator {
                 let is_duplicate = identity.id == self.identity().id && self.state.own != Some(addr);
                 self.duplicates.up(addr, is_duplicate, now);
                 if self.state.member_up(addr, identity) {
-                    // A new process is asked at once, however lately the one before was.
+                    // Pull from a new process immediately, even if its predecessor was just pulled.
                     self.pulled.remove(&addr);
                     self.pull(addr, now);
                 }
@@ -149,10 +148,10 @@ impl Replicator {
         self.report_status_changes();
     }
 
-    /// Takes a later epoch than that of a process before this one. The clock was set back between the two, and to the others
-    /// all that this one says is late news of the process before.
+    /// Moves the epoch past that of a previous process. If the clock was set back between the two, peers would
+    /// otherwise discard this process's messages as out of date.
     fn advance_epoch(&mut self, former: u64) {
-        // Once: two nodes that advertise the same address would outdo each other without end.
+        // Only once: two nodes that advertise the same address would otherwise escalate forever.
         if former > self.identity().epoch && !self.has_new_epoch {
             self.has_new_epoch = true;
             self.state.identity.epoch = former.saturating_add(1);
@@ -160,11 +159,10 @@ impl Replicator {
         }
     }
 
-    /// Takes what the node at that address says, in packets or in answers. What strangers say costs no more than this
-    /// look-up.
+    /// Handles a message from a packet or a pull response. Messages from non-members cost only one lookup.
     ///
     /// # Errors
-    /// Says why nothing, or not all of it, was taken.
+    /// If the message was ignored in whole or in part.
     pub fn handle_message(
         &mut self,
         from: SocketAddr,
@@ -183,7 +181,7 @@ impl Replicator {
         follow_up.map(drop)
     }
 
-    /// A member's answer to a pull was taken to its end.
+    /// Records that a pull from a member completed.
     pub fn pulled(&mut self, from: SocketAddr, epoch: u64) {
         let member = self.state.members.get_mut(&from);
         if let Some(member) = member.filter(|member| member.identity.epoch == epoch && !member.synced) {
@@ -192,7 +190,7 @@ impl Replicator {
         }
     }
 
-    /// Does what is due by now: own changes, heartbeat, links, and what is forgotten.
+    /// Runs the timers that are due: local changes, heartbeat, links and member expiry.
     pub fn handle_timeout(&mut self, now: Time) {
         self.state.now = now;
         if self.flush_at.is_some_and(|at| at <= now) {
@@ -201,7 +199,7 @@ impl Replicator {
         }
         if self.next_heartbeat <= now {
             self.next_heartbeat = now + HEARTBEAT;
-            // After a pause of the whole process this is one second, not many: nobody is blamed for it.
+            // A stall of this process counts as one second, so peers are not marked unreachable for it.
             self.state.tick();
             self.heartbeat();
             self.forget(now);
@@ -215,33 +213,33 @@ impl Replicator {
         self.report_status_changes();
     }
 
-    /// When something is due next.
+    /// The time at which the next timer is due.
     pub fn timeout(&self) -> Time {
         let due = [Some(self.next_heartbeat), self.flush_at, self.links_at];
         due.into_iter().flatten().min().unwrap_or(self.next_heartbeat)
     }
 
-    /// The next thing to do.
+    /// Takes the next pending action.
     pub fn next_action(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }
 
-    /// Is there something to do?
+    /// Whether any actions are pending.
     pub fn has_actions(&self) -> bool {
         !self.actions.is_empty()
     }
 
-    /// Does the node at that address count: memberlist has it, or a link reaches it?
+    /// Whether the node at `addr` is a memberlist member or reachable over a link.
     pub fn is_there(&self, addr: SocketAddr) -> bool {
         self.state.is_there(addr)
     }
 
-    /// Addresses of nodes that are active and that memberlist has.
+    /// Addresses of active nodes that are memberlist members.
     pub fn members_in_touch(&self) -> Vec<SocketAddr> {
         self.members_where(Member::is_in_touch)
     }
 
-    /// Addresses of all other nodes that are known: memberlist is to look for them, also where a link makes up for it.
+    /// Addresses of all other known nodes. memberlist should try to rejoin them, even if a link keeps them active.
     pub fn members_out_of_touch(&self) -> Vec<SocketAddr> {
         self.members_where(|member| !member.is_in_touch())
     }
@@ -251,8 +249,7 @@ impl Replicator {
         found.map(|(addr, _)| *addr).collect()
     }
 
-    /// Addresses of those that are to hear of this node, whatever their status: a silent one may only not have been
-    /// heard.
+    /// Addresses to broadcast to. Includes silent members, whose own packets may merely have been lost.
     fn reachable(&self) -> Vec<SocketAddr> {
         self.members_where(Member::is_there)
     }

@@ -1,4 +1,4 @@
-//! What a node tells the others: its changes, its heartbeat, its links, and what they ask for.
+//! Outgoing messages: deltas, heartbeats, links and pull responses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,15 +10,14 @@ use crate::node::Status;
 use crate::state::State;
 
 impl Replicator {
-    /// What a node that has `have` of this node's table in that epoch would know if it had got all packets: the links,
-    /// and what it missed.
+    /// The response to a poll over a link: the local links, and the changes after version `have` of `epoch`.
     pub fn news(&mut self, epoch: u64, have: u64) -> Vec<Message> {
         let mut news = vec![self.own_links()];
         news.extend(self.answer(epoch, have));
         news
     }
 
-    /// The answer to one who has `have` of this node's table in that epoch: at least one message.
+    /// The response to a pull from version `have` of `epoch`. Contains at least one message.
     pub fn answer(&self, epoch: u64, have: u64) -> Vec<Message> {
         let State { identity, local, .. } = &self.state;
         match local.missing(have) {
@@ -33,19 +32,19 @@ impl Replicator {
         }
     }
 
-    /// Leaving: the goodbye, and the members that are to hear it. Nothing may be sent after it.
+    /// The goodbye message and its recipients. Nothing may be sent after it.
     pub fn bye(&mut self) -> (Arc<Message>, Vec<SocketAddr>) {
         let seq = self.next_seq();
         let Identity { id, epoch, .. } = self.identity().clone();
         (Arc::new(Message::Bye { owner: id, epoch, seq }), self.reachable())
     }
 
-    /// Own changes, to all that take part.
+    /// Sends pending local changes to all active members.
     pub(super) fn flush(&mut self) {
         let Some((base, changes)) = self.state.local.flush() else { return };
         let deltas = message::deltas(&self.state.identity, base, &changes, self.max_packet);
         let deltas: Vec<_> = deltas.into_iter().map(Arc::new).collect();
-        // The others hear the version with the next heartbeat, and pull.
+        // Inactive members see the version in the next heartbeat and pull.
         for addr in self.members_where(|member| member.status == Status::Active) {
             self.actions.extend(deltas.iter().map(|delta| Action::Send(addr, delta.clone())));
         }

@@ -1,5 +1,5 @@
-//! Living nodes that have this node's own id, as two machines with one copied file. They take nothing from each other:
-//! without a word, each would only lack the other's endpoints.
+//! Detection of live nodes that share the local node's ID, as after copying a configuration file. Such nodes ignore
+//! each other, so without a warning each would silently lack the other's endpoints.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use crate::time::Time;
 
-/// How long memberlist may take a process that has ended for a member. One that is there for longer lives, and is no
-/// process before this one.
+/// How long memberlist may still list a process that has exited. A member listed for longer is a live duplicate, not
+/// this node's predecessor.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
-/// How often a living one is told of.
+/// Interval between reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(super) struct DuplicateIds {
-    /// Members elsewhere with this node's id, and since when.
+    /// Members with the local node's ID, and when each appeared.
     since: HashMap<SocketAddr, Time>,
-    /// No sooner is one told of.
+    /// Earliest time of the next report.
     next: Time,
 }
 
 impl DuplicateIds {
-    /// A member has come. `is_duplicate`: with this node's id.
+    /// Records that a member is up. `is_duplicate`: it has the local node's ID.
     pub(super) fn up(&mut self, addr: SocketAddr, is_duplicate: bool, now: Time) {
         if is_duplicate {
             self.since.entry(addr).or_insert(now);
@@ -35,7 +35,7 @@ impl DuplicateIds {
         self.since.remove(&addr);
     }
 
-    /// One that people are to be told of now, if there is any.
+    /// A duplicate to report now, if any.
     pub(super) fn due(&mut self, now: Time) -> Option<SocketAddr> {
         let confirmed = |since: &Time| now.saturating_sub(*since) >= GRACE_PERIOD;
         let (addr, _) = self.since.iter().find(|(_, since)| confirmed(since)).filter(|_| self.next <= now)?;

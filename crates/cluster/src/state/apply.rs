@@ -1,4 +1,4 @@
-//! How each message of another node changes what is known of it.
+//! Application of incoming messages to the cluster state.
 
 use std::net::SocketAddr;
 
@@ -8,29 +8,29 @@ use super::State;
 use crate::member::Member;
 use crate::message::{Change, Identity, Message};
 
-/// What to do after a message.
+/// The action required after a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FollowUp {
     Nothing,
-    /// Criteria the sender for what is missing.
+    /// Pull the missing changes from the sender.
     Pull,
 }
 
-/// Why a message changes nothing. As the label of `piko_gossip_dropped_total`.
+/// The reason a message was ignored. Labels `piko_gossip_dropped_total`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IgnoreReason {
-    /// No member lives at that address, or not the one it speaks of.
+    /// The sender is not a member, or not the node that the message describes.
     NoMember,
-    /// It came before, or something newer did.
+    /// The message is a duplicate or out of date.
     Old,
-    /// Endpoints above the cap were left out.
+    /// Endpoints above the cap were dropped.
     Capped,
-    /// Not a message that comes by itself.
+    /// The message type is not valid here.
     Unasked,
 }
 
 impl IgnoreReason {
-    /// The reason as a label of metrics.
+    /// The metric label.
     pub fn as_str(self) -> &'static str {
         match self {
             IgnoreReason::NoMember => "no_member",
@@ -42,7 +42,7 @@ impl IgnoreReason {
 }
 
 impl State {
-    /// Takes what the node at that address says.
+    /// Applies a message from the node at `from`.
     pub(crate) fn apply(&mut self, from: SocketAddr, message: Message) -> Result<FollowUp, IgnoreReason> {
         match message {
             Message::Delta { owner, epoch, base, changes }
@@ -75,7 +75,7 @@ impl State {
         }
     }
 
-    /// The member at that address, if it is the one spoken of: nobody speaks for another.
+    /// The member at `from`, if it matches `owner` and `epoch`. A node may only report its own state.
     fn sender(&mut self, from: SocketAddr, owner: &NodeId, epoch: u64) -> Result<&mut Member, IgnoreReason> {
         let member = self.members.get_mut(&from).filter(|member| member.is_there());
         let is_sender = |member: &&mut Member| member.identity.id == *owner && member.identity.epoch == epoch;
@@ -93,7 +93,7 @@ impl State {
             self.members.get(&from).filter(|member| member.is_there()).ok_or(IgnoreReason::NoMember)?;
         let restarted = identity.epoch > known.identity.epoch;
         if restarted {
-            // memberlist has not noticed: the process before went without a word.
+            // The previous process exited without a goodbye, and memberlist has not noticed.
             self.member_up(from, identity.clone());
         }
         let member = self.sender(from, &identity.id, identity.epoch)?;
@@ -103,8 +103,8 @@ impl State {
         if !member.on_heartbeat(seq) {
             return Err(IgnoreReason::Old);
         }
-        // The first pull may come before its owner knows this node, and goes unanswered: where the table is empty, no
-        // version says that anything is missing.
+        // The first pull gets no response if the owner does not know this node yet. With an empty table, the version
+        // would not reveal that.
         let behind = member.version < version || !member.synced;
         self.update_status(from);
         Ok(if self.is_active(from) && (restarted || behind) { FollowUp::Pull } else { FollowUp::Nothing })
@@ -121,11 +121,11 @@ impl State {
         let cap = self.caps.endpoints;
         let member = self.sender(from, owner, epoch)?;
         if base.saturating_add(changes.len() as u64) <= member.version {
-            return Ok(FollowUp::Nothing); // old, and no wonder: packets and answers overlap
+            return Ok(FollowUp::Nothing); // expected: packets and pull responses overlap
         }
         if base > member.version {
             member.buffer(base, changes);
-            return Ok(FollowUp::Pull); // something between is missing, or late
+            return Ok(FollowUp::Pull); // an earlier delta is lost or delayed
         }
         let mut changed = Vec::new();
         let dropped = member.apply(base, changes, cap, &mut changed);
@@ -152,7 +152,7 @@ impl State {
         let before = std::mem::replace(&mut member.endpoints, table);
         member.version = version;
         let mut changed: Vec<_> = before.into_keys().chain(member.endpoints.keys().cloned()).collect();
-        // Deltas that came ahead of this table may fit on now.
+        // Deltas buffered before this snapshot may apply now.
         dropped += member.apply(version, Vec::new(), cap, &mut changed);
         self.reroute(changed);
         if dropped > 0 { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }

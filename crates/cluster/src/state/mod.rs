@@ -1,7 +1,7 @@
-//! What a node knows of the cluster: every node's table, and the routes that follow from them.
+//! Cluster state: every node's table and the routes derived from them.
 //!
-//! `(epoch, version)` orders all changes of a table, so messages may come twice, late, or in any order. What is
-//! missing is pulled from the owner.
+//! `(epoch, version)` orders all changes to a table, so messages may be duplicated, delayed or reordered. Missing
+//! changes are pulled from the owner.
 
 pub(crate) mod apply;
 
@@ -19,35 +19,35 @@ use crate::names::Names;
 use crate::node::{Load, RemoteRoute, Status};
 use crate::time::Time;
 
-/// The tables and members that a node knows, and the routes they give.
+/// The known members, their tables and the derived routes.
 pub struct State {
     pub(crate) caps: Caps,
     pub(crate) identity: Identity,
     /// This node's gossip address, once it is known.
     pub(crate) own: Option<SocketAddr>,
     pub(crate) local: Local,
-    /// The processes this one has a good link to.
+    /// The processes that this node has a healthy link to.
     pub(crate) links: BTreeSet<Link>,
     pub(crate) members: BTreeMap<SocketAddr, Member>,
     pub(crate) routes: HashMap<RouteKey, Arc<[RemoteRoute]>>,
-    /// Of all tables: names that a look-up misses.
+    /// Mixed-case and wildcard names from all tables.
     pub(crate) names: Arc<Names>,
-    /// Of all tables: endpoints that were lost.
+    /// Endpoints that were removed from any table.
     pub(crate) gone: LostEndpoints,
-    /// The moment of what is being done, as the replicator was told.
+    /// The current time, as passed to the replicator.
     pub(crate) now: Time,
-    /// Counts up at each change of routes, of statuses and of others' links.
+    /// Increases whenever routes, statuses or other nodes' links change.
     pub(crate) changes: u64,
-    /// Members whose status has changed, for the log.
+    /// Status changes that have not been reported yet.
     pub(crate) status_changes: Vec<(SocketAddr, NodeId, Status)>,
 }
 
-/// What other nodes may make this one remember.
+/// Limits on the state kept for other nodes.
 #[derive(Debug, Clone, Copy)]
 pub struct Caps {
-    /// Other nodes at most, those that are gone included.
+    /// Maximum number of other nodes, including inactive ones.
     pub nodes: usize,
-    /// Endpoints of each node at most.
+    /// Maximum endpoints per node.
     pub endpoints: usize,
 }
 
@@ -69,7 +69,7 @@ impl State {
         }
     }
 
-    /// Sets what this node has for an endpoint.
+    /// Sets the local listing of an endpoint.
     pub(crate) fn set_local(&mut self, route: &RouteKey, listed: Listing) {
         match (self.local.set(route, listed), listed.upstreams > 0) {
             (false, true) => self.names.learn(&route.endpoint),
@@ -83,19 +83,19 @@ impl State {
         self.gone.lost(endpoint, self.now);
     }
 
-    /// When a table lost an endpoint last. Returns `None` if none ever had it, as far as is remembered.
+    /// When the endpoint was last removed from a table. Returns `None` if there is no record of it.
     pub fn gone_since(&self, endpoint: &EndpointKey) -> Option<Time> {
         self.gone.since(endpoint)
     }
 
-    /// A member is there. Says whether to ask for its table.
+    /// Records that a member is up. Returns whether to pull its table.
     pub(crate) fn member_up(&mut self, addr: SocketAddr, identity: Identity) -> bool {
         if identity.id == self.identity.id || Some(addr) == self.own {
             return false;
         }
         let known = self.members.get_mut(&addr);
         if known.as_ref().is_some_and(|member| member.identity.epoch > identity.epoch) {
-            return false; // late news of the process before
+            return false; // a delayed event from an earlier epoch
         }
         let new = known.is_none();
         if let Some(member) = known.filter(|member| member.identity == identity) {
@@ -122,7 +122,7 @@ impl State {
         }
     }
 
-    /// A second has gone by: members that were not heard of for too long are unreachable.
+    /// Advances by one second and marks members that have been silent too long as unreachable.
     pub(crate) fn tick(&mut self) {
         for member in self.members.values_mut() {
             member.tick(self.links.contains(&member.as_link()));
@@ -130,7 +130,7 @@ impl State {
         self.update_all_statuses();
     }
 
-    /// Sets whether this node has a good link to a process. Returns `false` if it was so before.
+    /// Sets whether the link to a process is healthy. Returns whether that changed.
     pub(crate) fn set_link(&mut self, far: Link, good: bool) -> bool {
         let changed = if good { self.links.insert(far) } else { self.links.remove(&far) };
         if good && let Some(member) = self.members.get_mut(&far.0).filter(|member| member.as_link() == far) {
@@ -140,7 +140,7 @@ impl State {
         changed
     }
 
-    /// What is known of one member depends on the others' links.
+    /// Updates every member, since one member's status depends on the others' links.
     fn update_all_statuses(&mut self) {
         let all: Vec<_> = self.members.keys().copied().collect();
         all.into_iter().for_each(|addr| self.update_status(addr));
@@ -153,7 +153,7 @@ impl State {
         }
     }
 
-    /// Is a node gone whose id a later process has, at another address?
+    /// Whether the node is inactive and a newer process at another address has its ID.
     pub(crate) fn has_successor(&self, addr: SocketAddr) -> bool {
         let Some(gone) = self.members.get(&addr).filter(|member| member.status != Status::Active) else {
             return false;
@@ -162,18 +162,18 @@ impl State {
         self.members.values().any(|m| m.identity.id == gone.id && m.identity.epoch > gone.epoch)
     }
 
-    /// May the node at that address be there, so that it counts what it says?
+    /// Whether the node at `addr` may be alive, so its messages are accepted.
     pub(crate) fn is_there(&self, addr: SocketAddr) -> bool {
         self.members.get(&addr).is_some_and(Member::is_there)
     }
 
-    /// May memberlist take a node at that address? So many at once, and no more.
+    /// Whether admitting a node at `addr` stays within the node limit.
     pub fn has_room(&self, addr: SocketAddr) -> bool {
         let others = || self.members.iter().filter(|(at, member)| member.is_there() && **at != addr).count();
         self.members.len() < self.caps.nodes || others() < self.caps.nodes
     }
 
-    /// Is there a place for one more node? One that is gone gives its up.
+    /// Frees a slot for one more node if needed, by evicting a dead one. Returns whether a slot is available.
     fn evict(&mut self) -> bool {
         if self.members.len() < self.caps.nodes {
             return true;
@@ -185,7 +185,7 @@ impl State {
         gone.is_some()
     }
 
-    /// Makes a node's status what is known of it.
+    /// Recomputes a node's status, and its routes if the status changed.
     fn update_status(&mut self, addr: SocketAddr) {
         let Some(member) = self.members.get(&addr) else { return };
         let (id, before) = (&member.identity.id, member.status);
@@ -215,7 +215,7 @@ impl State {
             self.changes += 1;
             let active = self.members.values().filter(|member| member.status == Status::Active);
             let before = self.routes.get(&endpoint);
-            // Requests in flight there stay counted.
+            // Carry over the count of in-flight requests.
             let load = |member: &Member| {
                 let same = before.iter().flat_map(|all| all.iter()).find(|route| route.node == member.remote);
                 same.map_or_else(Load::default, |route| route.load.clone())

@@ -1,5 +1,4 @@
-//! What happens to the world: agents come and go, nodes are killed, restarted and leave, ways are cut, or lose packets
-//! and let connections pass.
+//! Fault injection: agent churn, node crashes, restarts and shutdowns, partitions, and paths that drop only packets.
 
 use std::sync::LazyLock;
 
@@ -11,26 +10,26 @@ use crate::world::{MAX_NODES, World};
 
 pub(crate) const ENDPOINTS: usize = 12;
 
-/// One of the endpoints of all nodes.
+/// The `n`th endpoint of the pool that all nodes share.
 pub(crate) fn endpoint(n: usize) -> &'static RouteKey {
     static ALL: LazyLock<Vec<RouteKey>> =
         LazyLock::new(|| (0..ENDPOINTS).map(|n| format!("endpoint-{n}").parse().unwrap()).collect());
     &ALL[n]
 }
 
-/// Faults, one after the other.
+/// A sequence of random faults.
 #[derive(Default)]
 pub(crate) struct Chaos {
     next: u64,
 }
 
 impl Chaos {
-    /// Something happens, most of the time nothing.
+    /// Occasionally changes endpoints or injects a fault.
     pub(crate) fn step(&mut self, world: &mut World) {
         let nodes = world.nodes();
         if world.rng.random_bool(0.1) {
             let node = world.rng.random_range(nodes.clone());
-            // Several in one burst: they travel together, or in several packets.
+            // A burst of changes, which may span several packets.
             for _ in 0..world.rng.random_range(1..20) {
                 let route = endpoint(world.rng.random_range(0..ENDPOINTS));
                 let upstreams = world.rng.random_range(0..3);
@@ -47,7 +46,7 @@ impl Chaos {
             0 => world.end(a, false),
             1 => world.end(a, true),
             2 | 3 => {
-                // At once, so that nobody has noticed, if it lives.
+                // Restart before any peer can notice.
                 world.end(a, false);
                 world.start(a);
             }

@@ -1,4 +1,4 @@
-//! What always has to hold, and what has to hold once it has been quiet for a while.
+//! Invariants and convergence checks.
 
 use std::sync::Arc;
 
@@ -8,22 +8,21 @@ use rand::Rng as _;
 use crate::chaos::{ENDPOINTS, endpoint};
 use crate::world::{Process, Matrix, World};
 
-/// A route may outlive its owner by what memberlist takes to find out, at most 8 s, and a moment.
+/// How long a route may outlive its owner: up to 8 s for memberlist to notice, plus a margin.
 const MAX_ROUTE_LINGER: u64 = 9_000;
-/// Two nodes that reach each other agree after: memberlist's 1.5 s, three heartbeats of which two are lost, three
-/// times over as two pulls may break, and packets that are 1.5 s late.
+/// Convergence time of two connected nodes: 1.5 s for memberlist, three heartbeats (two may be lost) for each of three
+/// pulls (two may be truncated), and 1.5 s of packet delay.
 const CONVERGE: u64 = 16_000;
-/// The same where packets are lost and connections pass: up to 7 s until memberlist has it, a link's second, and three
-/// times over three seconds until what was missed is asked for.
+/// Convergence time with UDP blocked: up to 7 s for memberlist, 1 s for the link, and three polls of up to 3 s each.
 const CONVERGE_BY_LINKS: u64 = 20_000;
-/// A way through a third node is found after: memberlist's 1.5 s, a link's 3 s, three messages of which two are lost,
-/// and packets that are 1.5 s late.
+/// Time to find a relay path: 1.5 s for memberlist, 3 s for the link, three messages (two may be lost), and 1.5 s of
+/// packet delay.
 const FIND_RELAY: u64 = 10_000;
 
-/// And where packets are lost and connections pass: as above, for two links one after the other.
+/// Time to find a relay path with UDP blocked: as above, for two links in sequence.
 const FIND_RELAY_BY_LINKS: u64 = 22_000;
 
-/// Holds at any moment.
+/// Checks the invariants that must hold at all times.
 pub(crate) fn invariants(world: &mut World) -> Result<(), String> {
     for node in world.nodes() {
         let Some(process) = &world.processes[node] else { continue };
@@ -39,12 +38,12 @@ pub(crate) fn invariants(world: &mut World) -> Result<(), String> {
     no_endless_hop(world)
 }
 
-/// As it is called in what went wrong.
+/// The process's name in failure messages.
 fn name(process: &Process) -> String {
     format!("{}/{}", process.replicator.identity().id, process.epoch())
 }
 
-/// Holds after a while without faults.
+/// Checks that all nodes agree after a period without faults.
 pub(crate) fn converged(world: &World) -> Result<(), String> {
     let alive: Vec<_> = world.processes.iter().flatten().collect();
     for process in &alive {
@@ -61,11 +60,11 @@ pub(crate) fn converged(world: &World) -> Result<(), String> {
                 ));
             }
             if view.links.len() != alive.len() - 1 {
-                return Err(format!("{own} has {id} linked to {:?} alone", view.links));
+                return Err(format!("{own} has {id} linked only to {:?}", view.links));
             }
         }
         if views.iter().filter(|view| view.status == Status::Active).count() != alive.len() {
-            return Err(format!("{own} takes one for active that is not there"));
+            return Err(format!("{own} considers a dead node active"));
         }
     }
     Ok(())
@@ -84,7 +83,7 @@ fn no_route_outlives_its_owner(world: &World, process: &Process) -> Result<(), S
     Ok(())
 }
 
-/// No `listen` and no `unlisten` of a node is lost on another that it reaches.
+/// Checks that every `listen` and `unlisten` reaches each connected node.
 fn nothing_is_lost(
     world: &World,
     (node, process, views): (usize, &Process, &[NodeView]),
@@ -95,7 +94,7 @@ fn nothing_is_lost(
     let (connected_since, udp_since) = (since(&world.connected_since), since(&world.udp_since));
     let id = name(far);
     let view = views.iter().find(|view| view.identity.epoch == far.epoch());
-    // Mostly the two agree, and comparing whole tables costs less than a look-up for each endpoint.
+    // Fast path: the tables usually agree, and comparing them is cheaper than a lookup per endpoint.
     if view.is_some_and(|view| view.status == Status::Active && view.endpoints == far.truth) {
         return Ok(());
     }
@@ -119,7 +118,7 @@ fn nothing_is_lost(
     Ok(())
 }
 
-/// Where one other node reaches both ends, there is a way.
+/// Checks that two nodes have a path whenever a third node reaches both.
 fn relay_path_exists(
     world: &World,
     (node, process, remotes): (usize, &Process, &[Arc<RemoteNode>]),
@@ -147,10 +146,10 @@ fn relay_path_exists(
     {
         return Ok(());
     }
-    failure("has no way to")
+    failure("has no path to")
 }
 
-/// Follows a request wherever the tables send it.
+/// Follows a random request and checks that it crosses at most two links.
 fn no_endless_hop(world: &mut World) -> Result<(), String> {
     let nodes = world.nodes();
     let (mut at, route) = (world.rng.random_range(nodes), endpoint(world.rng.random_range(0..ENDPOINTS)));
@@ -167,8 +166,8 @@ fn no_endless_hop(world: &mut World) -> Result<(), String> {
         at = reached;
         match hop.next() {
             Some(onward) => (next, hop) = onward,
-            None => return Ok(()), // an agent's, or refused
+            None => return Ok(()), // delivered to an agent, or refused
         }
     }
-    Err(format!("a request for {route} goes on after two links"))
+    Err(format!("a request for {route} crosses more than two links"))
 }

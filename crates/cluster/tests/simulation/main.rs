@@ -1,10 +1,10 @@
-//! Three to ten nodes in one process, on a network with a clock of its own: it cuts, loses, repeats and reorders, and
-//! nodes are killed, restarted and leave. What always has to hold is in `checks`.
+//! Deterministic simulation of three to ten nodes on a virtual clock. The network partitions, drops, duplicates and
+//! reorders, while nodes crash, restart and shut down. The invariants are in `checks`.
 //!
-//! `CLUSTER_SEEDS` says how many runs (500), `CLUSTER_START` with which seed they begin (0), `CLUSTER_SEED` which one
-//! alone. The same seed is the same run.
+//! `CLUSTER_SEEDS` sets the number of runs (500), `CLUSTER_START` the first seed (0), and `CLUSTER_SEED` a single seed
+//! to replay.
 
-#![allow(clippy::unwrap_used, reason = "a test may")]
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod chaos;
 mod checks;
@@ -21,19 +21,18 @@ use chaos::Chaos;
 use piko_cluster::Listing;
 use world::{MAX_NODES, World};
 
-/// How long faults come, and how long it is quiet then, milliseconds.
+/// Duration of the fault phase and of the quiet phase after it, in milliseconds.
 const FAULTS: u64 = 60_000;
 const QUIET: u64 = 20_000;
-/// The network moves by so much at once.
+/// The simulation's time step.
 const STEP: u64 = 20;
-/// How often all that has to hold is looked at.
+/// Interval between invariant checks.
 const CHECK_INTERVAL: u64 = 500;
 
-/// One run. The error says what did not hold, and when.
+/// Runs one seed. The error names the violated invariant and the time.
 fn run(seed: u64) -> Result<(), String> {
     let mut rng = StdRng::seed_from_u64(seed);
-    // Small worlds run ten times as fast. They also show what a large one hides, where many other ways are left when one
-    // is lost.
+    // Small clusters run ten times as fast, and expose bugs that redundant paths hide in large ones.
     let nodes = if rng.random_bool(0.05) { MAX_NODES } else { rng.random_range(3..=5) };
     let mut world = World::new(nodes, rng);
     let mut chaos = Chaos::default();
@@ -48,7 +47,7 @@ fn run(seed: u64) -> Result<(), String> {
             checks::invariants(&mut world).map_err(|failure| format!("at {now} ms: {failure}"))?;
         }
     }
-    checks::converged(&world).map_err(|failure| format!("in the end: {failure}"))
+    checks::converged(&world).map_err(|failure| format!("after the quiet phase: {failure}"))
 }
 
 fn number(name: &str) -> Option<u64> {
@@ -64,15 +63,15 @@ fn invariants_hold_under_random_faults() {
             (start..start + number("CLUSTER_SEEDS").unwrap_or(500)).collect()
         }
     };
-    // Each world is a thread's own: as many at once as there are cores.
+    // Run one simulation per core.
     let next = AtomicUsize::new(0);
     let worker = || {
         let mut failed_seeds = Vec::new();
         while let Some(seed) = seeds.get(next.fetch_add(1, Relaxed)) {
-            // A panic has said for itself what was wrong, but not with which seed.
+            // A panic prints its own message, but not the seed.
             let ran = catch_unwind(|| run(*seed)).unwrap_or_else(|_| Err("it panicked".to_owned()));
             if let Err(what) = ran {
-                // At once: a test's `eprintln` is shown at the end, and ten thousand runs may be cut short before.
+                // Bypass output capture, which would lose the seed if a long run is interrupted.
                 let _ = writeln!(std::io::stderr(), "CLUSTER_SEED={seed}: {what}");
                 failed_seeds.push(*seed);
             }
@@ -87,7 +86,7 @@ fn invariants_hold_under_random_faults() {
     assert!(failed_seeds.is_empty(), "seeds that fail: {failed_seeds:?}");
 }
 
-/// To the others all that it said was late news of the process before, until it started again with a later clock.
+/// With an older epoch than its predecessor, a node's messages look out of date until it advances the epoch.
 #[test]
 fn node_rejoins_after_its_clock_is_set_back() {
     for seed in 0..20 {
@@ -99,7 +98,7 @@ fn node_rejoins_after_its_clock_is_set_back() {
         world.set(3, chaos::endpoint(0), listed);
         let epoch = world.processes[3].as_ref().unwrap().epoch();
         world.end(3, false);
-        // It is back before anybody has noticed, or after everybody has.
+        // It restarts either before any peer has noticed or after all have.
         pass(&mut world, if seed % 2 == 0 { 0 } else { QUIET });
         world.start_at(3, epoch - 5);
         world.set(3, chaos::endpoint(1), listed);
@@ -108,7 +107,7 @@ fn node_rejoins_after_its_clock_is_set_back() {
     }
 }
 
-/// What the third node says of its links comes over a link alone, and two answers in a row may break off.
+/// The relay's links are only available by polling, and two responses in a row may be truncated.
 #[test]
 fn relay_path_survives_packet_loss_and_truncated_responses() {
     for seed in 0..20 {
@@ -135,6 +134,6 @@ fn the_same_seed_is_the_same_run() {
         world.delivered()
     };
     let first = trace();
-    assert!(first > 1_000, "{first} messages are no traffic");
+    assert!(first > 1_000, "only {first} messages were delivered");
     assert_eq!(first, trace());
 }

@@ -1,6 +1,6 @@
-//! The world: processes at addresses, a network between them, and what stands in for memberlist and for links.
+//! The simulated world: processes, the network, and models of memberlist and peer links.
 //!
-//! A process is told by its epoch: its successor at the same address may have the same id.
+//! A process is identified by its epoch, since its successor at the same address may have the same ID.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,16 +15,16 @@ use piko_wire::{NodeId, RouteKey};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
-/// Nodes of the largest worlds.
+/// Maximum cluster size.
 pub(crate) const MAX_NODES: usize = 10;
 
-/// Something of each way between two nodes: from, to.
+/// One value per directed pair of nodes, indexed `[from][to]`.
 pub(crate) type Matrix<T> = [[T; MAX_NODES]; MAX_NODES];
 
-/// How often it is looked at what memberlist and the links would notice, milliseconds.
+/// Interval at which the memberlist and link models are updated, in milliseconds.
 const POLL_INTERVAL: u64 = 100;
-/// Packets of one kind that one pair loses in a row at most, and pulls that break: with these, it can be said what has
-/// to happen until when. Five heartbeats lost in a row count as a silent node, which is another case.
+/// Maximum consecutive lost packets of one kind, and truncated pulls, per pair. These bounds make deadlines checkable.
+/// Five lost heartbeats would count as a silent node, which is a different case.
 const MAX_LOST: u32 = 2;
 const MAX_TRUNCATED: u32 = 2;
 
@@ -32,7 +32,7 @@ const MAX_TRUNCATED: u32 = 2;
 pub(crate) struct Process {
     pub(crate) replicator: Replicator,
     pub(crate) started: u64,
-    /// What agents really have registered, and when each endpoint changed.
+    /// The actual registrations, and when each endpoint last changed.
     pub(crate) truth: BTreeMap<RouteKey, Listing>,
     pub(crate) changed: BTreeMap<RouteKey, u64>,
 }
@@ -43,11 +43,11 @@ impl Process {
     }
 }
 
-/// What one node knows of another beside gossip: memberlist's view, and the link, by the process at its far end.
+/// One node's memberlist and link state for another. A link is identified by its remote epoch.
 #[derive(Default, Clone)]
 struct Contact {
     member: Option<Identity>,
-    /// The epoch that memberlist had last, also of one that it has lost.
+    /// The last epoch that memberlist saw, retained after the member is lost.
     former: u64,
     member_due: Option<u64>,
     link: Option<u64>,
@@ -68,21 +68,21 @@ pub(crate) struct World {
     pub(crate) rng: StdRng,
     pub(crate) now: u64,
     pub(crate) processes: Vec<Option<Process>>,
-    /// When each process that is no more ended.
+    /// Exit time of each past process, by epoch.
     pub(crate) ended: BTreeMap<u64, u64>,
-    /// From, to: nothing passes.
+    /// Paths that block all traffic.
     pub(crate) partitioned: Matrix<bool>,
-    /// From, to: packets are lost, connections pass.
+    /// Paths that drop packets but allow connections.
     pub(crate) udp_blocked: Matrix<bool>,
-    /// Since when connections pass both ways, and both ends live.
+    /// Since when both ends have been alive and able to connect.
     pub(crate) connected_since: Matrix<Option<u64>>,
-    /// Since when packets do.
+    /// Since when packets have also passed in both directions.
     pub(crate) udp_since: Matrix<Option<u64>>,
     pub(crate) loss: f64,
-    /// Do nodes keep their id when they start again?
+    /// Whether nodes keep their ID across restarts.
     named: bool,
     contacts: Vec<Vec<Contact>>,
-    /// By time and number: from, to, what.
+    /// Pending deliveries (from, to, payload), ordered by time and sequence number.
     network: BTreeMap<(u64, u64), (usize, usize, Delivery)>,
     sent: u64,
     delivered: u64,
@@ -100,7 +100,7 @@ fn node_at(addr: SocketAddr) -> usize {
     }
 }
 
-/// Is a wait over? It begins with the first question, lasts some time `within`, and is forgotten when it is over.
+/// Polls a timer. The first call starts it with a random delay from `within`; it resets once it fires.
 fn is_over(due: &mut Option<u64>, now: u64, rng: &mut StdRng, within: Range<u64>) -> bool {
     let at = due.unwrap_or_else(|| now + rng.random_range(within));
     *due = Some(at).filter(|at| now < *at);
@@ -135,14 +135,14 @@ impl World {
         0..self.processes.len()
     }
 
-    /// A new process, with an epoch of its own, and mostly an id.
+    /// Starts a process with a new epoch.
     pub(crate) fn start(&mut self, node: usize) {
         self.spawned += 1;
-        // Far apart: a node may take the next one.
+        // Leave gaps, since a node may advance to the next epoch.
         self.start_at(node, self.spawned * 10);
     }
 
-    /// The same, at that time by the node's own clock.
+    /// Starts a process with the given epoch.
     pub(crate) fn start_at(&mut self, node: usize, epoch: u64) {
         let at = |port| format!("10.0.0.{}:{port}", node + 1);
         let id = if self.named { format!("n{node}") } else { format!("n{node}-{epoch}") };
@@ -156,7 +156,7 @@ impl World {
         self.contacts[node] = vec![Contact::default(); self.processes.len()];
     }
 
-    /// The process ends: without a word, or with a goodbye to all that it can reach.
+    /// Ends a process, with a goodbye if it `leaves` gracefully.
     pub(crate) fn end(&mut self, node: usize, leaves: bool) {
         let Some(mut process) = self.processes[node].take() else { return };
         self.ended.insert(process.epoch(), self.now);
@@ -179,7 +179,7 @@ impl World {
         };
     }
 
-    /// All ways are open again.
+    /// Removes all network faults.
     pub(crate) fn heal(&mut self) {
         (self.partitioned, self.udp_blocked) = Default::default();
     }
@@ -188,18 +188,18 @@ impl World {
         self.delivered
     }
 
-    /// Does that node hold a link for good, to that process?
+    /// Whether `from` considers its link to that process healthy.
     pub(crate) fn has_link(&self, from: usize, to: usize, epoch: u64) -> bool {
         self.contacts[from][to].link == Some(epoch)
     }
 
-    /// Where the process lives, if it does.
+    /// The node that runs the process with this epoch, if it is alive.
     pub(crate) fn node_of(&self, epoch: u64) -> Option<usize> {
         let lives = |p: &Option<Process>| p.as_ref().is_some_and(|p| p.epoch() == epoch);
         self.processes.iter().position(lives)
     }
 
-    /// The node that `from` has a link to by that id.
+    /// The node with this ID that `from` has a link to.
     pub(crate) fn linked_by_id(&self, from: usize, id: &NodeId) -> Option<usize> {
         let named = |to: &usize| {
             let process = self.processes[*to].as_ref();
@@ -208,7 +208,7 @@ impl World {
         self.nodes().find(named)
     }
 
-    /// Time goes by.
+    /// Advances the clock by `by` milliseconds.
     pub(crate) fn step(&mut self, by: u64) {
         self.now += by;
         self.join();
@@ -232,13 +232,13 @@ impl World {
         self.processes[node].as_ref().map(|process| process.replicator.identity().clone())
     }
 
-    /// Do connections pass?
+    /// Whether `a` and `b` can connect.
     fn open(&self, a: usize, b: usize) -> bool {
         let alive = self.processes[a].is_some() && self.processes[b].is_some();
         alive && !self.partitioned[a][b] && !self.partitioned[b][a]
     }
 
-    /// And packets, both ways?
+    /// Whether packets pass in both directions.
     fn packets_pass(&self, a: usize, b: usize) -> bool {
         self.open(a, b) && !self.udp_blocked[a][b] && !self.udp_blocked[b][a]
     }
@@ -254,8 +254,8 @@ impl World {
         }
     }
 
-    /// What memberlist tells `node` of `other`, some time after it is so. It also asks others. Where its packets are
-    /// lost, it finds the node again and again by a connection, and loses it.
+    /// Models memberlist's delayed view of `other` at `node`, including indirect probes. If packets are lost, it
+    /// repeatedly finds the member over a connection and loses it again.
     fn poll_membership(&mut self, node: usize, other: usize) {
         if self.processes[node].is_none() {
             return;
@@ -280,7 +280,7 @@ impl World {
                 if is_over(&mut contact.member_due, now, &mut self.rng, within) {
                     contact.member.clone_from(&wanted);
                     if let (Some(identity), Some(met)) = (&wanted, &mut self.processes[other]) {
-                        // They meet on a connection, and tell each other all that they remember.
+                        // Joining exchanges full state over a connection.
                         let former = std::mem::replace(&mut contact.former, identity.epoch);
                         met.replicator.handle_event(Event::Former(former), time);
                     }
@@ -296,7 +296,7 @@ impl World {
         self.poll_link(node, other);
     }
 
-    /// A link is dialled to active nodes, and is good while bytes pass both ways, from and to the process meant.
+    /// Models a link: dialed to active nodes, and healthy while it reaches the expected process in both directions.
     fn poll_link(&mut self, node: usize, other: usize) {
         let (now, time) = (self.now, self.time());
         let lives = self.processes[other].as_ref().filter(|_| self.open(node, other)).map(Process::epoch);
@@ -333,7 +333,7 @@ impl World {
         }
     }
 
-    /// What is due, and what follows.
+    /// Runs a node's timers and performs its actions.
     fn act(&mut self, node: usize) {
         let time = self.time();
         let Some(process) = &mut self.processes[node] else { return };
@@ -355,7 +355,7 @@ impl World {
         }
     }
 
-    /// Lost, late, twice: but not for ever.
+    /// Sends a packet, which may be lost (a bounded number of times), delayed or duplicated.
     fn packet(&mut self, from: usize, to: SocketAddr, message: Arc<Message>) {
         let to = node_at(to);
         let lost = self.rng.random_bool(self.loss);
@@ -413,7 +413,7 @@ impl World {
         }
     }
 
-    /// The answer to a pull, in order. It may break off anywhere: then returns `false`.
+    /// Sends a pull response in order. Returns `false` if it was randomly truncated.
     fn respond(
         &mut self,
         requesting_node: usize,
