@@ -8,9 +8,9 @@
 pub mod encoding;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-mod gone;
 mod hop;
 mod local;
+mod lost_endpoints;
 mod member;
 pub mod message;
 mod names;

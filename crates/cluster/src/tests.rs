@@ -504,7 +504,11 @@ fn ids_and_addresses_are_validated_on_decode() {
     }
     for addr in ["", "host", ":1", "a b:1", "host:99999", "a\nb:1"] {
         let invalid = Identity { peer_addr: addr.to_owned(), ..valid.clone() };
-        assert_eq!(encoding::decode_identity(&encoding::encode_identity(&invalid).unwrap()), None, "{addr:?}");
+        assert_eq!(
+            encoding::decode_identity(&encoding::encode_identity(&invalid).unwrap()),
+            None,
+            "{addr:?}"
+        );
     }
 }
 
@@ -630,7 +634,9 @@ fn healthy_link_keeps_node_active_and_carries_updates() {
     // It still receives heartbeats, and memberlist keeps trying to rejoin it.
     assert!(!near.tick(addr(1)).is_empty());
     assert!(
-        near.query(|r| r.members_out_of_touch().contains(&addr(1)) && !r.members_in_touch().contains(&addr(1)))
+        near.query(
+            |r| r.members_out_of_touch().contains(&addr(1)) && !r.members_in_touch().contains(&addr(1))
+        )
     );
     // A goodbye takes effect despite the link.
     assert!(near.apply(addr(1), bye(&far)).is_ok());

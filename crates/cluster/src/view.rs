@@ -73,8 +73,9 @@ impl State {
         let mut found = BTreeSet::new();
         for table in self.tables() {
             let from = table.range((Bound::Included(&start), Bound::Unbounded));
-            let here =
-                from.take_while(|(key, _)| is_match(&key.endpoint)).filter(|(_, listed)| listed.upstreams > 0);
+            let here = from
+                .take_while(|(key, _)| is_match(&key.endpoint))
+                .filter(|(_, listed)| listed.upstreams > 0);
             // An endpoint may appear twice, for HTTP and for TCP.
             found.extend(here.take(2 * limit).map(|(key, _)| &key.endpoint));
         }

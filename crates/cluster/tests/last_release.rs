@@ -55,7 +55,11 @@ fn wire_format_matches_last_release() {
     };
     for (name, message) in messages() {
         assert_eq!(hex(&encode(&message)), recorded(name), "{name}: encoding differs from the release");
-        assert_eq!(decode(&bytes(recorded(name))), Some(message), "{name}: decoding differs from the release");
+        assert_eq!(
+            decode(&bytes(recorded(name))),
+            Some(message),
+            "{name}: decoding differs from the release"
+        );
     }
     assert_eq!(hex(&encode_identity(&identity()).unwrap()), recorded("identity"));
     assert_eq!(decode_identity(&bytes(recorded("identity"))), Some(identity()));

@@ -5,9 +5,9 @@
 //! - A node that sees a newer version or a gap in the changes pulls from the owner.
 //! - If packets are lost but a link is healthy, the node polls over the link ([`Replicator::wants_news`]).
 
+mod duplicate_id;
 mod event;
-mod tell;
-mod twins;
+mod send;
 
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use crate::names::Names;
 use crate::state::State;
 use crate::state::apply::{FollowUp, IgnoreReason};
 use crate::time::Time;
-use twins::DuplicateIds;
+use duplicate_id::DuplicateIds;
 
 /// Window for batching local changes.
 pub(crate) const COALESCE: Duration = Duration::from_millis(20);

@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use piko_wire::{EndpointKey, NodeId, RouteKey};
 
-use crate::gone::LostEndpoints;
 use crate::local::Local;
+use crate::lost_endpoints::LostEndpoints;
 use crate::member::Member;
 use crate::message::{Identity, Link, Listing};
 use crate::names::Names;

@@ -6,7 +6,7 @@ use piko_cluster::{Hop, NodeView, RemoteNode, Status};
 use rand::Rng as _;
 
 use crate::chaos::{ENDPOINTS, endpoint};
-use crate::world::{Process, Matrix, World};
+use crate::world::{Matrix, Process, World};
 
 /// How long a route may outlive its owner: up to 8 s for memberlist to notice, plus a margin.
 const MAX_ROUTE_LINGER: u64 = 9_000;
@@ -130,10 +130,9 @@ fn relay_path_exists(
         let third = world.processes[k].as_ref().is_some_and(old);
         third && old(process) && old(far) && since(node, k) && since(k, other)
     };
-    let third = world
-        .nodes()
-        .filter(|k| *k != node && *k != other)
-        .find(|k| reaches(*k, &world.udp_since, FIND_RELAY) || reaches(*k, &world.connected_since, FIND_RELAY_BY_LINKS));
+    let third = world.nodes().filter(|k| *k != node && *k != other).find(|k| {
+        reaches(*k, &world.udp_since, FIND_RELAY) || reaches(*k, &world.connected_since, FIND_RELAY_BY_LINKS)
+    });
     let Some(third) = third else { return Ok(()) };
     let failure =
         |what: &str| Err(format!("{} {what} {}, though node {third} reaches both", name(process), name(far)));

@@ -117,7 +117,8 @@ fn relay_path_survives_packet_loss_and_truncated_responses() {
         (world.partitioned[0][1], world.partitioned[1][0]) = (true, true);
         for now in (0..FAULTS).step_by(STEP as usize) {
             world.step(STEP);
-            checks::invariants(&mut world).unwrap_or_else(|failure| panic!("seed {seed}, {now} ms: {failure}"));
+            checks::invariants(&mut world)
+                .unwrap_or_else(|failure| panic!("seed {seed}, {now} ms: {failure}"));
         }
     }
 }

@@ -218,7 +218,9 @@ impl World {
         }
         for node in self.nodes() {
             if self.now.is_multiple_of(POLL_INTERVAL) {
-                self.nodes().filter(|other| *other != node).for_each(|other| self.poll_membership(node, other));
+                self.nodes()
+                    .filter(|other| *other != node)
+                    .for_each(|other| self.poll_membership(node, other));
             }
             self.act(node);
         }
@@ -424,9 +426,11 @@ impl World {
     ) -> bool {
         let breaks = self.rng.random_bool(0.3);
         let contact = &mut self.contacts[requesting_node][owner];
-        contact.truncated = if breaks && contact.truncated < MAX_TRUNCATED { contact.truncated + 1 } else { 0 };
+        contact.truncated =
+            if breaks && contact.truncated < MAX_TRUNCATED { contact.truncated + 1 } else { 0 };
         let truncated = contact.truncated > 0;
-        let delivered_count = if truncated { self.rng.random_range(0..=response.len()) } else { response.len() };
+        let delivered_count =
+            if truncated { self.rng.random_range(0..=response.len()) } else { response.len() };
         let mut at = self.now;
         for message in response.into_iter().take(delivered_count) {
             at += self.rng.random_range(1..40);
