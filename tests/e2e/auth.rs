@@ -337,7 +337,7 @@ async fn jwks_survives_an_outage_an_empty_set_and_a_rotation() {
     node.ready().await;
     keys.publish(&[]);
     eventually("the empty set was seen", || async {
-        node.program.log().contains("none of its 0 keys is of use").then_some(())
+        node.program.log().contains("none of its 0 keys is usable").then_some(())
     })
     .await;
     assert_eq!(request("one").await.0, 200, "an empty set keeps the cached keys");

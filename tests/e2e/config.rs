@@ -259,16 +259,16 @@ fn flags_before_a_subcommand_apply_unless_overridden() {
         let before = ["agent", "--connect.timeout=never", "http", "1"];
         stderr_of(&run(piko(), &[&before[..], after].concat()))
     };
-    assert!(agent(&[]).contains("--connect.timeout: \"never\" is no duration"), "{}", agent(&[]));
+    assert!(agent(&[]).contains("--connect.timeout: \"never\" is not a valid duration"), "{}", agent(&[]));
     let again = agent(&["--connect.timeout=soon"]);
-    assert!(again.contains("--connect.timeout: \"soon\" is no duration"), "{again}");
+    assert!(again.contains("--connect.timeout: \"soon\" is not a valid duration"), "{again}");
 }
 
 #[test]
 fn invalid_flags_and_variables_are_reported() {
     let flag = run(piko(), &["server", "--proxy.timeout=never"]);
     assert_eq!(flag.status.code(), Some(78));
-    assert!(stderr_of(&flag).contains("--proxy.timeout: \"never\" is no duration"), "{}", stderr_of(&flag));
+    assert!(stderr_of(&flag).contains("--proxy.timeout: \"never\" is not a valid duration"), "{}", stderr_of(&flag));
     let variable = Command::new(piko()).arg("server").env("PIKO_PROXY_TIMEOUT", "never").output().unwrap();
     assert_eq!(variable.status.code(), Some(78));
     assert!(stderr_of(&variable).contains("PIKO_PROXY_TIMEOUT"), "{}", stderr_of(&variable));

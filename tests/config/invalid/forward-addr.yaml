@@ -1,4 +1,4 @@
-# line 3: is no address to listen on
+# line 3: is not a valid address to listen on
 ports:
   - addr: somewhere
     endpoint_id: mine

@@ -1,4 +1,4 @@
-# line 4: there is no field "latency"; use method, host,
+# line 4: unknown field "latency"; use method, host,
 proxy:
   access_log:
     fields: [path, latency]
