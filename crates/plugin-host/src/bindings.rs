@@ -1,4 +1,4 @@
-//! The contract as Rust, generated from `wit/plugin.wit`.
+//! Rust bindings generated from `wit/plugin.wit`.
 #![allow(missing_docs, unreachable_pub)]
 
 wasmtime::component::bindgen!({

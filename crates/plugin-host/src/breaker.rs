@@ -1,21 +1,20 @@
-//! Leaves a plugin that keeps failing alone for a while, so that a request that kills it cannot make the
-//! node build instances without end.
+//! Circuit breaker for a failing plugin, so requests that crash it cannot force endless instantiation.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Failures in a row within [`WINDOW`] that open the breaker.
+/// Consecutive failures that open the breaker.
 const FAILURES: u32 = 5;
-/// Failures further apart than this are not in a row.
+/// Failures further apart than this do not count as consecutive.
 const WINDOW: Duration = Duration::from_secs(10);
-/// The first pause; doubles with each trial that fails.
+/// Initial time that the breaker stays open. Doubles with each failed probe.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
-/// A plugin that was repaired waits at most so long for its next trial.
+/// Maximum time between half-open probes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
-/// One per version of a plugin.
+/// The circuit breaker of one plugin version.
 #[derive(Default)]
 pub(crate) struct Breaker {
     state: Mutex<State>,
@@ -30,21 +29,21 @@ struct State {
 }
 
 impl Breaker {
-    /// May the plugin be called? After a pause, one call at a time finds out.
+    /// Whether the plugin may be called. After the backoff, one call at a time is let through as a probe.
     pub(crate) fn allows(&self) -> bool {
         let mut state = self.state.lock();
         match state.until {
             None => true,
             Some(until) if Instant::now() < until => false,
             Some(_) => {
-                // The trial. Others wait as long again, in case it never reports.
+                // Half-open probe. Block other calls for another backoff period, in case it never reports back.
                 state.until = Some(Instant::now() + state.pause);
                 true
             }
         }
     }
 
-    /// Is it leaving the plugin alone?
+    /// Whether the breaker is open or half-open.
     pub(crate) fn is_open(&self) -> bool {
         self.state.lock().until.is_some()
     }
@@ -56,12 +55,12 @@ impl Breaker {
         }
     }
 
-    /// True where this failure opened it.
+    /// Records a failure. Returns `true` if it opened the breaker.
     pub(crate) fn failed(&self) -> bool {
         let mut state = self.state.lock();
         let now = Instant::now();
         if state.until.is_some() {
-            // The trial failed, or a call from before it opened: either way the pause becomes longer.
+            // The probe failed, or a call that started before the breaker opened. Either way, back off further.
             state.pause = (state.pause * 2).min(LONGEST_PAUSE);
             state.until = Some(now + state.pause);
             return false;
@@ -91,11 +90,11 @@ mod tests {
         assert!(breaker.failed());
         assert!(!breaker.allows());
         tokio::time::advance(FIRST_PAUSE).await;
-        assert!(breaker.allows(), "a trial");
+        assert!(breaker.allows(), "half-open probe");
         assert!(!breaker.allows(), "one at a time");
         breaker.failed();
         tokio::time::advance(FIRST_PAUSE).await;
-        assert!(!breaker.allows(), "twice the pause now");
+        assert!(!breaker.allows(), "the backoff has doubled");
         tokio::time::advance(FIRST_PAUSE).await;
         assert!(breaker.allows());
         breaker.succeeded();

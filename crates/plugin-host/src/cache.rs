@@ -1,4 +1,4 @@
-//! Compiled plugins on disk, so that a restart does not compile again. The one place with unsafe code.
+//! On-disk cache of compiled plugins, which avoids recompiling after a restart. Holds the crate's only unsafe code.
 
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -11,14 +11,13 @@ use sha2::{Digest as _, Sha256};
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
-/// Bytes of the checksum in front of a file.
+/// Length of the checksum at the start of each file, in bytes.
 const CHECKSUM: usize = 32;
 
-/// How long a file is kept that this node does not need. Another node of this machine may, and so does a way back to the
-/// version before.
+/// How long unused files are kept. Another node on this machine, or a rollback, may still need them.
 const KEPT: Duration = Duration::from_secs(24 * 3600);
 
-/// Opens no symbolic link (`O_NOFOLLOW`).
+/// `O_NOFOLLOW`: do not follow symbolic links.
 const NOFOLLOW: i32 = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
 
 /// A directory only this user can write to.
@@ -27,27 +26,27 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    /// Opens or makes the directory. One that others own or can write to is refused: a user who can write there can
-    /// run native code here.
+    /// Opens or creates the directory. Rejects one that other users own or can access, since write access to it allows
+    /// running native code in this process.
     pub(crate) fn open(dir: &Path) -> io::Result<Cache> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let meta = fs::metadata(dir)?;
         if meta.uid() != rustix::process::geteuid().as_raw() || meta.mode() & 0o077 != 0 {
-            let message = "must belong to this user and be closed to all others (chmod 700)";
+            let message = "must belong to this user and be inaccessible to others (chmod 700)";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
         }
         Ok(Cache { dir: dir.to_owned() })
     }
 
-    /// The compiled form of the component with that digest, if this very engine made it.
+    /// The cached component with this digest, if a compatible engine compiled it.
     pub(crate) fn get(&self, engine: &Engine, digest: &str) -> Option<Component> {
         let path = self.path(engine, digest);
         let file = match read_own(&path) {
             Ok(file) => file,
             Err(e) if e.kind() == io::ErrorKind::NotFound => return None,
             Err(e) => {
-                // It is compiled again, and takes the place of this one.
-                tracing::warn!(file = %path.display(), error = %e, "a compiled plugin is not taken");
+                // The plugin is recompiled, which replaces this file.
+                tracing::warn!(file = %path.display(), error = %e, "ignoring cached plugin");
                 return None;
             }
         };
@@ -58,12 +57,12 @@ impl Cache {
         deserialize(engine, compiled)
     }
 
-    /// Keeps it. Written aside and renamed, so that a crash leaves no half file.
+    /// Stores a component. Writes a temporary file and renames it, so a crash leaves no partial file.
     pub(crate) fn put(&self, engine: &Engine, digest: &str, component: &Component) -> io::Result<()> {
         let compiled = component.serialize().map_err(io::Error::other)?;
         let path = self.path(engine, digest);
         let aside = path.with_extension(format!("{}.tmp", std::process::id()));
-        // A file of another process that had this id is not written through: it may be a link elsewhere.
+        // Never write through a leftover file from a process with the same PID: it may be a link.
         match fs::remove_file(&aside) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             _ => {}
@@ -71,13 +70,12 @@ impl Cache {
         let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&aside)?;
         let written = file.write_all(&Sha256::digest(&compiled)).and_then(|()| file.write_all(&compiled));
         written.and_then(|()| fs::rename(&aside, path)).inspect_err(|_| {
-            // A full disk is no fuller for it.
+            // Do not leave a partial file on a full disk.
             let _ = fs::remove_file(&aside);
         })
     }
 
-    /// Deletes what was neither written nor read for long, but for what this node runs: components with these digests. What
-    /// cannot be deleted stays.
+    /// Deletes files unused for [`RETENTION`], except those of the `running` digests. Errors are ignored.
     pub(crate) fn tidy(&self, engine: &Engine, running: &[String]) {
         let running: Vec<_> = running.iter().map(|digest| self.path(engine, digest)).collect();
         let is_old = |file: &fs::DirEntry| {
@@ -94,7 +92,7 @@ impl Cache {
         }
     }
 
-    /// Named by what it was made from and by what: component, wasmtime version, settings.
+    /// The cache path, keyed by component digest, wasmtime version and engine settings.
     fn path(&self, engine: &Engine, digest: &str) -> PathBuf {
         let mut hasher = DefaultHasher::new();
         engine.precompile_compatibility_hash().hash(&mut hasher);
@@ -102,18 +100,18 @@ impl Cache {
     }
 }
 
-/// Reads a file that only this user, or root, can have written. The directory was checked at the start, but it
-/// may have been filled by an installer, or by a backup that kept other owners.
+/// Reads a file that only this user or root could have written. The directory was checked at startup, but an installer
+/// or a restored backup may have added files with other owners.
 fn read_own(path: &Path) -> io::Result<Vec<u8>> {
-    // Never through a link: what it names may be anybody's.
+    // A symbolic link could point to anyone's file.
     let mut file = File::options().read(true).custom_flags(NOFOLLOW).open(path)?;
     if !is_own(&file.metadata()?) {
-        let message = "it is not this user's, or others can write to it";
+        let message = "it is owned or writable by another user";
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
     }
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
-    // It is of use: see `tidy`. The time of a file that root has put here cannot be set.
+    // Mark the file as used for `prune`. This fails for files owned by root.
     let _ = file.set_modified(SystemTime::now());
     Ok(bytes)
 }
@@ -125,10 +123,9 @@ fn is_own(meta: &Metadata) -> bool {
 
 #[allow(unsafe_code)]
 fn deserialize(engine: &Engine, compiled: &[u8]) -> Option<Component> {
-    // SAFETY: `deserialize` trusts its bytes to be what `serialize` wrote. They come from a directory that
-    // only this user can write to, from a file that only this user or root can have written, with a checksum
-    // over them, under a name that holds the engine's version and settings; wasmtime checks those again. A
-    // plugin's author cannot place a file there.
+    // SAFETY: `deserialize` requires bytes written by `serialize`. These come from a directory that only this user can
+    // write to, in a checksummed file that only this user or root could have written. The file name encodes the
+    // engine's version and settings, which wasmtime checks again. A plugin author cannot place a file there.
     unsafe { Component::deserialize(engine, compiled) }.ok()
 }
 
@@ -155,19 +152,19 @@ mod tests {
         cache.put(&engine, "d1", &component).expect("written");
         let path = cache.path(&engine, "d1");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o666)).expect("chmod");
-        assert!(cache.get(&engine, "d1").is_none(), "all may write to it");
+        assert!(cache.get(&engine, "d1").is_none(), "world-writable");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("chmod");
         assert!(cache.get(&engine, "d1").is_some());
         if rustix::process::geteuid().is_root() {
             std::os::unix::fs::chown(&path, Some(65534), None).expect("chown");
-            assert!(cache.get(&engine, "d1").is_none(), "it is another user's");
+            assert!(cache.get(&engine, "d1").is_none(), "owned by another user");
             std::os::unix::fs::chown(&path, Some(0), None).expect("chown");
         }
         let elsewhere = dir.path().join("elsewhere");
         fs::rename(&path, &elsewhere).expect("renamed");
         std::os::unix::fs::symlink(&elsewhere, &path).expect("linked");
         assert!(cache.get(&engine, "d1").is_none(), "a link");
-        cache.put(&engine, "d1", &component).expect("written in its place");
+        cache.put(&engine, "d1", &component).expect("replaces the link");
         assert!(cache.get(&engine, "d1").is_some());
     }
 
@@ -180,7 +177,7 @@ mod tests {
         let is_there = |digest: &str| cache.path(&engine, digest).exists();
         let age = |path: &Path| {
             let file = File::options().append(true).create(true).open(path).expect("opens");
-            file.set_modified(SystemTime::now() - 2 * KEPT).expect("an own file");
+            file.set_modified(SystemTime::now() - 2 * KEPT).expect("the test owns the file");
         };
         for digest in ["running", "read", "old", "new"] {
             cache.put(&engine, digest, &component).expect("written");
@@ -188,7 +185,7 @@ mod tests {
                 age(&cache.path(&engine, digest));
             }
         }
-        // Of a process that was killed; and what is not ours.
+        // A temporary file from a killed process, and an unrelated file.
         let [half, other] = ["old.7.tmp", "notes"].map(|name| cache.dir.join(name));
         [&half, &other].into_iter().for_each(|path| age(path));
         assert!(cache.get(&engine, "read").is_some());
@@ -207,7 +204,7 @@ mod tests {
         assert!(cache.get(&engine, "d1").is_some());
         assert!(cache.get(&engine, "d2").is_none());
         let path = cache.path(&engine, "d1");
-        let mut bytes = fs::read(&path).expect("there");
+        let mut bytes = fs::read(&path).expect("exists");
         bytes[100] ^= 1;
         fs::write(&path, bytes).expect("written");
         assert!(cache.get(&engine, "d1").is_none());

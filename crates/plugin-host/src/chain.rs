@@ -1,4 +1,4 @@
-//! The plugins of a node in their order, and the way of a request and its response through them.
+//! The ordered plugin chain that requests and responses pass through.
 
 use std::sync::Arc;
 
@@ -9,46 +9,46 @@ use crate::fields::{Answer, Edit};
 use crate::head::{RequestHead, ResponseHead};
 use crate::version::{Step, Version};
 
-/// Loaded plugins, in order. Never changes: a reload makes another.
+/// The loaded plugins, in order. Immutable: a reload builds a new chain.
 #[derive(Default)]
 pub struct Chain {
     pub(crate) plugins: Vec<Arc<Version>>,
 }
 
-/// The decision of all plugins on a request.
+/// The chain's decision on a request.
 pub enum Outcome {
-    /// It goes on, changed like this.
+    /// The request continues with these changes.
     Next {
-        /// In the order they were made.
+        /// Header edits, in order.
         edits: Vec<Edit>,
-        /// The endpoint it goes to now. `None` if neither the client nor a plugin named one.
+        /// The target endpoint. `None` if neither the client nor a plugin named one.
         endpoint: Option<SmolStr>,
     },
-    /// A plugin answers it: no upstream sees the request, and no later plugin.
+    /// A plugin responded. The request reaches neither later plugins nor an upstream.
     Answer(Answer),
-    /// A plugin failed, and may not be left out.
+    /// A plugin with `on_error: deny` failed.
     Failed,
 }
 
-/// The chain a request went through, for its response.
+/// The plugins that saw a request, retained for its response.
 pub struct ResponseChain {
     chain: Arc<Chain>,
     saw: u64,
 }
 
 impl Chain {
-    /// Is there no plugin? Then heads need not be copied for one.
+    /// Whether there are no plugins, so the caller can skip copying heads.
     pub fn is_empty(&self) -> bool {
         self.plugins.is_empty()
     }
 
-    /// The names of the plugins that see requests for this endpoint, in their order. One before may change which it is.
+    /// The names of the plugins that match this endpoint, in order. Ignores rerouting by earlier plugins.
     pub fn seeing(&self, endpoint: Option<&str>) -> Vec<String> {
         let seeing = self.plugins.iter().filter(|plugin| plugin.matches(endpoint));
         seeing.map(|plugin| plugin.config.name.clone()).collect()
     }
 
-    /// Asks one plugin after the other. Each sees what those before it did.
+    /// Runs the request hooks in order. Each sees the changes of those before it.
     pub async fn on_request(self: Arc<Self>, head: RequestHead) -> (Outcome, ResponseChain) {
         let mut taken = ResponseChain { chain: self, saw: 0 };
         let plugins = &taken.chain.plugins;
@@ -58,7 +58,7 @@ impl Chain {
             if !plugin.matches(head.endpoint.as_deref()) {
                 continue;
             }
-            // Also a plugin without a request hook: its response hook sees the response.
+            // Mark plugins without a request hook too, so their response hook runs.
             taken.saw |= 1 << i;
             if !plugin.hooks().request {
                 continue;
@@ -67,13 +67,13 @@ impl Chain {
                 Step::Next { edits, endpoint } => {
                     let last = !plugins[i + 1..].iter().any(|later| later.matches(endpoint.as_deref()));
                     let head = Arc::make_mut(&mut head);
-                    // The fields are copied and edited here only if a later plugin will read them.
+                    // Copy and edit the headers only if a later plugin will read them.
                     if !edits.is_empty() && !last {
                         let headers = Arc::make_mut(&mut head.headers);
                         edits.iter().for_each(|edit| edit.clone().apply(headers));
                     }
                     head.endpoint = endpoint;
-                    // Mostly only one plugin edits: its list need not be copied.
+                    // Usually only one plugin makes edits, so its list can be moved.
                     if all.is_empty() {
                         all = edits;
                     } else {
@@ -90,13 +90,13 @@ impl Chain {
 }
 
 impl ResponseChain {
-    /// The last plugin that saw the request: where it went no further, the one that answered or failed.
+    /// The last plugin that saw the request. If the chain stopped early, this is the one that responded or failed.
     pub fn last(&self) -> Option<&str> {
         let last = self.saw.checked_ilog2()?;
         Some(&self.chain.plugins[last as usize].config.name)
     }
 
-    /// Does any plugin that saw the request want its response?
+    /// Whether any plugin that saw the request has a response hook.
     pub fn wants_response(&self) -> bool {
         self.chain.plugins.iter().enumerate().any(|(i, plugin)| self.sees_response(i, plugin))
     }
@@ -105,7 +105,7 @@ impl ResponseChain {
         self.saw & (1 << i) != 0 && plugin.hooks().response
     }
 
-    /// Asks the same plugins in the opposite order. Returns `None` if one failed and may not be left out.
+    /// Runs the response hooks in reverse order. Returns `None` if a plugin with `on_error: deny` failed.
     pub async fn on_response(&self, mut head: ResponseHead) -> Option<(StatusCode, Vec<Edit>)> {
         let mut all = Vec::new();
         for (i, plugin) in self.chain.plugins.iter().enumerate().rev() {

@@ -1,28 +1,28 @@
-//! How long a call may run, and when it has to let others have the thread.
+//! Per-call time accounting: when a call yields its thread and when it times out.
 
 use std::time::{Duration, Instant};
 
 use crate::limits::{SLICE, TICK};
 use crate::threads;
 
-/// How long a call may still run.
+/// The running time of one call.
 pub(crate) struct CallClock {
     timeout: Duration,
     started: Instant,
-    /// When it last began to run, or was asked to wait.
+    /// When it started, last resumed or was last checked.
     resumed: Instant,
-    /// For how long it was seen running.
+    /// Observed running time.
     ran: Duration,
 }
 
-/// How a call goes on that still runs when the engine's clock has moved.
+/// The decision for a call that is still running at an epoch tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Turn {
-    /// It has not run for long.
+    /// Keep running: the call is still short.
     Continue,
-    /// It lets others have the thread it runs on.
+    /// Yield the thread to other tasks.
     Yield,
-    /// It has had its time.
+    /// Abort the call.
     Over,
 }
 
@@ -32,7 +32,7 @@ impl CallClock {
         CallClock { timeout, started: now, resumed: now, ran: Duration::ZERO }
     }
 
-    /// Asked by a call that still runs when the engine's clock has moved.
+    /// Called at each epoch tick while the call runs.
     pub(crate) fn turn(&mut self) -> Turn {
         let slow = threads::is_slow();
         let turn = self.judge(Instant::now(), slow);
@@ -43,9 +43,9 @@ impl CallClock {
         turn
     }
 
-    /// Time in which a busy machine ran other programs is not the plugin's. So a call is slow only once it was seen
-    /// running for more than a tick, which takes a second look; and it is over only if it was seen running for a third of
-    /// its timeout, too. But after ten timeouts it is over in any case.
+    /// Time during which the OS ran other programs is not charged to the plugin. A call is slow only after more than
+    /// one tick of observed running time, which takes two checks. It times out only if it was also seen running for a
+    /// third of its timeout, or unconditionally after ten times the timeout.
     fn judge(&mut self, now: Instant, slow: bool) -> Turn {
         let most = if slow { 2 * SLICE } else { TICK };
         self.ran += now.duration_since(self.resumed).min(most);
@@ -62,7 +62,7 @@ impl CallClock {
 mod tests {
     use super::*;
 
-    /// What becomes of a call at each of these looks, milliseconds after its start, on a thread of requests.
+    /// The decision at each check on a worker thread. Times are milliseconds since the call started.
     fn turns(timeout: u64, looks: &[u64]) -> Vec<Turn> {
         let mut clock = CallClock::start(Duration::from_millis(timeout));
         let start = clock.started;
@@ -72,13 +72,13 @@ mod tests {
     #[test]
     fn a_quick_call_whose_core_others_had_for_milliseconds_is_not_slow() {
         assert_eq!(turns(50, &[4]), [Turn::Continue]);
-        assert_eq!(turns(50, &[4, 5]), [Turn::Continue, Turn::Yield], "it runs on");
+        assert_eq!(turns(50, &[4, 5]), [Turn::Continue, Turn::Yield], "still running");
     }
 
     #[test]
     fn a_call_is_over_when_it_had_its_time_and_ran_for_a_third_of_it() {
         assert_eq!(turns(3, &[3]), [Turn::Over]);
         assert_eq!(turns(10, &[10, 11, 12, 13]), [Turn::Continue, Turn::Yield, Turn::Yield, Turn::Over]);
-        assert_eq!(turns(10, &[100]), [Turn::Over], "whoever had the core");
+        assert_eq!(turns(10, &[100]), [Turn::Over], "regardless of preemption");
     }
 }

@@ -1,4 +1,4 @@
-//! From a file to a component that fits the contract, or to a sentence that says why it does not.
+//! Loading, validation and compilation of a plugin component.
 
 use std::path::Path;
 
@@ -9,34 +9,34 @@ use crate::cache::Cache;
 use crate::engine::Runtime;
 use crate::store::State;
 
-/// The package, its version after it.
+/// The WIT package prefix of interface names.
 const PACKAGE: &str = "piko:plugin/";
-/// The version of the contract spoken here, the one in `wit/plugin.wit`.
+/// The supported contract version, as in `wit/plugin.wit`.
 const VERSION: &str = "0.1.0";
 /// Interfaces a plugin may import.
 const IMPORTS: [&str; 7] = ["types", "http", "log", "clock", "metrics", "kv", "router"];
-/// Largest file, bytes: Python's are 20 MB.
+/// Maximum file size in bytes. Python plugins are about 20 MB.
 const MAX_FILE: u64 = 128 << 20;
 
-/// Why a file is no plugin for this node.
+/// The reason a plugin file cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The file cannot be read.
     #[error("cannot be read: {0}")]
     Read(#[from] std::io::Error),
-    /// The file has that many bytes, more than any real plugin.
+    /// The file exceeds the size limit. Holds its size in bytes.
     #[error("has {0} bytes, more than {MAX_FILE}")]
     TooLarge(u64),
-    /// Not the file that was meant.
-    #[error("has sha256 {got}, but the configuration wants {want}")]
+    /// The file does not match the configured digest.
+    #[error("has sha256 {got}, but the configuration expects {want}")]
     Digest {
-        /// `sha256` of the configuration.
+        /// The configured `sha256`.
         want: String,
-        /// The digest of the file that is there.
+        /// The file's digest.
         got: String,
     },
-    /// Does not begin like WebAssembly: most likely another file, or an empty one.
-    #[error("is no WebAssembly component: it does not begin with \\0asm")]
+    /// The WebAssembly magic number is missing. Most likely the file is empty or the wrong one.
+    #[error("is not a WebAssembly component: it does not begin with \\0asm")]
     NotWasm,
     /// WebAssembly, but not a component.
     #[error(
@@ -44,32 +44,32 @@ pub enum LoadError {
          wasm32-unknown-unknown, for other languages run `wasm-tools component new`"
     )]
     CoreModule,
-    /// Broken or beyond this wasmtime.
+    /// The component is invalid or unsupported by this wasmtime version.
     #[error("cannot be compiled: {0}")]
     Compile(String),
-    /// Asks for something no plugin gets.
-    #[error("imports {name}, which no plugin gets; {hint}")]
+    /// The component imports an interface that the host does not provide.
+    #[error("imports {name}, which is not available to plugins; {hint}")]
     Import {
         /// The interface, with its version.
         name: String,
         /// How to build the plugin without it.
         hint: String,
     },
-    /// Lacks what every plugin has.
+    /// A required export is missing.
     #[error("exports no {PACKAGE}{missing}@{VERSION}{}", found(.exports))]
     World {
         /// The interface that it should export.
         missing: &'static str,
-        /// The names that it does export: often the right one of another version.
+        /// Its actual exports, which often include the right interface in another version.
         exports: Vec<String>,
     },
-    /// Names fit, functions do not.
-    #[error("does not fit piko:plugin@{VERSION}: {0}; rebuild it with wit/plugin.wit of this version")]
+    /// The interface names match, but the function types do not.
+    #[error("does not match piko:plugin@{VERSION}: {0}; rebuild it with wit/plugin.wit of this version")]
     Link(String),
-    /// `init` said no. The reason is the plugin's, as long as a log message of it may be.
+    /// `init` returned an error. The plugin's reason is truncated like a log message.
     #[error("refuses its config: {0}")]
     Refused(String),
-    /// `init` trapped, took too long or asked for too much memory.
+    /// `init` trapped, timed out or exceeded the memory limit.
     #[error("fails in init: {0}")]
     Init(String),
 }
@@ -81,16 +81,16 @@ fn found(exports: &[String]) -> String {
     }
 }
 
-/// Which hooks a plugin has.
+/// The hooks that a plugin exports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Hooks {
-    /// Does it export `on-request`?
+    /// Whether it exports `on-request`.
     pub request: bool,
-    /// Does it export `on-response`?
+    /// Whether it exports `on-response`.
     pub response: bool,
 }
 
-/// A component that fits the contract, linked: instances are made from it without another check.
+/// A validated, linked component that can be instantiated without further checks.
 pub(crate) struct CompiledPlugin {
     pub(crate) digest: String,
     pub(crate) size: usize,
@@ -107,7 +107,7 @@ impl CompiledPlugin {
     }
 }
 
-/// Reads, checks, compiles and links. Takes from milliseconds to half a minute: not on a request's path.
+/// Reads, validates, compiles and links a plugin. Blocks for up to half a minute, so keep it off the request path.
 pub(crate) fn load(
     runtime: &Runtime,
     cache: Option<&Cache>,
@@ -115,7 +115,7 @@ pub(crate) fn load(
     sha256: &str,
 ) -> Result<CompiledPlugin, LoadError> {
     let size = std::fs::metadata(path)?.len();
-    // Before it is read: a wrong path to a disk image must not fill the memory.
+    // Check before reading, so a path to a disk image cannot exhaust memory.
     if size > MAX_FILE {
         return Err(LoadError::TooLarge(size));
     }
@@ -131,7 +131,7 @@ pub(crate) fn load(
             let compiled = Component::new(&runtime.engine, &bytes);
             let component = compiled.map_err(|e| LoadError::Compile(format!("{e:#}")))?;
             if let Some(Err(e)) = cache.map(|cache| cache.put(&runtime.engine, &digest, &component)) {
-                tracing::warn!(error = %e, "a compiled plugin could not be kept; the next start compiles again");
+                tracing::warn!(error = %e, "failed to cache compiled plugin; the next start will recompile it");
             }
             component
         }
@@ -153,10 +153,10 @@ pub(crate) fn load(
     Ok(CompiledPlugin { digest, size: bytes.len(), imports, pre, init, on_request, on_response })
 }
 
-/// The first eight bytes tell components from modules.
+/// Distinguishes components from core modules by the first eight bytes.
 fn check_preamble(bytes: &[u8]) -> Result<(), LoadError> {
     match bytes {
-        // Text, as wasmtime's tests take it, is not WebAssembly to an operator.
+        // The text format, which wasmtime accepts in tests, is rejected.
         [b'\0', b'a', b's', b'm', _, _, 1, 0, ..] => Ok(()),
         [b'\0', b'a', b's', b'm', 1, 0, 0, 0, ..] => Err(LoadError::CoreModule),
         _ => Err(LoadError::NotWasm),
@@ -174,13 +174,13 @@ fn check_imports(runtime: &Runtime, component: &Component) -> Result<Vec<String>
     Ok(names)
 }
 
-/// What to do about an import. Returns `None` where it is fine.
+/// A hint for fixing an unsupported import. Returns `None` if the import is supported.
 fn hint(name: &str) -> Option<String> {
     let (interface, version) = name.split_once('@').unwrap_or((name, ""));
     let ours = interface.strip_prefix(PACKAGE);
     if ours.is_some() && version != VERSION {
         return Some(format!(
-            "this node speaks {PACKAGE}…@{VERSION}: rebuild the plugin with its wit/plugin.wit, or update the node"
+            "this node supports {PACKAGE}…@{VERSION}: rebuild the plugin with its wit/plugin.wit, or update the node"
         ));
     }
     if ours.is_some_and(|interface| IMPORTS.contains(&interface)) {
@@ -189,11 +189,11 @@ fn hint(name: &str) -> Option<String> {
     if interface.starts_with("wasi:") {
         return Some(
             "plugins have no WASI: build for wasm32-unknown-unknown instead of wasm32-wasip2, or let your \
-             language's tool leave WASI out"
+             language's toolchain omit WASI"
                 .into(),
         );
     }
-    Some(format!("they get {PACKAGE}{{{}}}", IMPORTS.join(", ")))
+    Some(format!("plugins may import {PACKAGE}{{{}}}", IMPORTS.join(", ")))
 }
 
 fn export_names(runtime: &Runtime, component: &Component) -> Vec<String> {

@@ -13,60 +13,60 @@ use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PluginConfig {
-    /// What logs, metrics and status call it. Once per node.
+    /// Name in logs, metrics and status output. Must be unique on the node.
     pub name: String,
     /// The component: a `.wasm` file.
     pub path: PathBuf,
-    /// SHA-256 the file has to have, in hexadecimal. Empty: any.
+    /// Required SHA-256 of the file, in hexadecimal. Empty: not checked.
     #[serde(default)]
     pub sha256: String,
-    /// Which requests it sees: those whose endpoint, at its turn, matches one of these. `*` is any text.
+    /// Endpoint patterns that the plugin applies to, matched after earlier plugins have run. `*` matches any text.
     #[serde(default = "everything")]
     pub endpoints: Vec<String>,
-    /// What `init` gets: text as it is, a mapping as JSON.
+    /// Value passed to `init`: text unchanged, a mapping as JSON.
     #[serde(default)]
     #[schemars(with = "serde_json::Value")]
     pub config: Value,
-    /// What becomes of a request whose plugin fails: `deny` (503) or `allow` (as if it were not there).
+    /// Action if the plugin fails: `deny` (respond with 503) or `allow` (skip the plugin).
     #[serde(default)]
     pub on_error: OnError,
-    /// How long one call may take.
+    /// Timeout for one call.
     #[serde(default = "ten_ms")]
     pub timeout: HumanDuration,
-    /// Memory of one instance.
+    /// Memory limit per instance.
     #[serde(default = "enough_for_javascript")]
     pub memory: ByteSize,
-    /// `pooled` instances serve many requests; `per_request` ones a single one, 15 times dearer.
+    /// `pooled` reuses instances. `per_request` creates one for each request, at 15 times the cost.
     #[serde(default)]
     pub isolation: Isolation,
-    /// Instances at most, so requests at once in this plugin. More wait, no longer than `timeout`.
+    /// Maximum instances, and so maximum concurrent calls. Further requests wait for up to `timeout`.
     #[serde(default = "instances")]
     pub max_instances: u32,
-    /// Does a node that starts wait until it is compiled? JavaScript and Python take up to half a minute the first time.
-    /// `false`: the node is ready meanwhile, and requests that the plugin would see meet `on_error`.
+    /// Delay node startup until the plugin is compiled, which takes up to half a minute the first time for JavaScript
+    /// and Python. If `false`, the node becomes ready at once and `on_error` applies until the plugin is loaded.
     #[serde(default = "yes")]
     pub wait_until_loaded: bool,
 }
 
-/// What becomes of a request whose plugin fails.
+/// The action if a plugin fails.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OnError {
-    /// It is refused with 503.
+    /// Reject the request with 503.
     #[default]
     Deny,
-    /// It goes on as if the plugin were not there.
+    /// Skip the plugin and continue.
     Allow,
 }
 
-/// What an instance serves.
+/// Instance reuse across requests.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Isolation {
-    /// Many requests, one after the other.
+    /// An instance serves many requests, one at a time.
     #[default]
     Pooled,
-    /// One request.
+    /// An instance serves one request.
     PerRequest,
 }
 
@@ -78,7 +78,7 @@ fn ten_ms() -> HumanDuration {
     HumanDuration::millis(10)
 }
 
-/// An instance of JavaScript grows to 24 MB before it is replaced. It is a limit: Rust's take a megabyte all the same.
+/// A JavaScript instance grows to 24 MB before it is replaced. This is only a limit: Rust plugins use about 1 MB.
 fn enough_for_javascript() -> ByteSize {
     ByteSize(64 << 20)
 }
@@ -92,7 +92,7 @@ fn yes() -> bool {
 }
 
 impl PluginConfig {
-    /// A plugin with every default.
+    /// Creates a configuration with default settings.
     pub fn new(name: impl Into<String>, path: impl Into<PathBuf>) -> Self {
         PluginConfig {
             name: name.into(),
@@ -109,7 +109,7 @@ impl PluginConfig {
         }
     }
 
-    /// What `init` gets.
+    /// The argument for `init`.
     pub(crate) fn init_text(&self) -> Result<String, String> {
         match &self.config {
             Value::Null => Ok(String::new()),
@@ -118,7 +118,7 @@ impl PluginConfig {
         }
     }
 
-    /// Checks a whole list, without opening a file.
+    /// Validates a plugin list without opening files.
     pub fn validate(plugins: &[PluginConfig]) -> Result<(), Invalid> {
         if plugins.len() > MAX_PLUGINS {
             return Err(Invalid::new("plugins", format!("at most {} plugins", MAX_PLUGINS)));
@@ -132,7 +132,7 @@ impl PluginConfig {
             let key = |name: &str| format!("plugins[{i}].{name}");
             plugin.check().map_err(|(name, message)| Invalid::new(key(name), message))?;
             if plugins[..i].iter().any(|other| other.name == plugin.name) {
-                return Err(Invalid::new(key("name"), format!("{:?} is there twice", plugin.name)));
+                return Err(Invalid::new(key("name"), format!("{:?} is used twice", plugin.name)));
             }
         }
         Ok(())
@@ -141,14 +141,14 @@ impl PluginConfig {
     fn check(&self) -> Result<(), (&'static str, String)> {
         let word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if self.name.is_empty() || self.name.len() > 64 || !self.name.chars().all(word) {
-            return Err(("name", "has 1 to 64 letters, digits and - _ .".into()));
+            return Err(("name", "must have 1 to 64 letters, digits and - _ .".into()));
         }
         if self.path.as_os_str().is_empty() {
-            return Err(("path", "names no file".into()));
+            return Err(("path", "must not be empty".into()));
         }
         let digest = self.sha256.as_str();
         if !digest.is_empty() && (digest.len() != 64 || !digest.chars().all(|c| c.is_ascii_hexdigit())) {
-            return Err(("sha256", "has 64 hexadecimal digits (sha256sum FILE)".into()));
+            return Err(("sha256", "must have 64 hexadecimal digits (sha256sum FILE)".into()));
         }
         if self.endpoints.is_empty() {
             return Err(("endpoints", "matches nothing; leave it out to match every endpoint".into()));

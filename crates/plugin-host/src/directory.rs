@@ -1,11 +1,11 @@
-//! What the host has to be told of the cluster it runs in.
+//! The host's interface to the cluster.
 
-/// What a plugin can ask about the cluster.
+/// Cluster queries available to plugins.
 pub trait Directory: Send + Sync + 'static {
-    /// Endpoints with an upstream whose name starts with `prefix`, in order, at most `limit`.
+    /// Up to `limit` sorted endpoints that start with `prefix` and have an upstream.
     fn endpoints(&self, prefix: &str, limit: usize) -> Vec<String>;
-    /// How many upstreams an endpoint has, on all nodes together.
+    /// The number of upstreams of an endpoint across all nodes.
     fn upstreams(&self, endpoint: &str) -> u32;
-    /// The whole name of the endpoint that a request of this tenant means by `name`. `None` if that is no endpoint's.
+    /// Resolves `name` to a fully qualified endpoint for a request of `tenant`. Returns `None` if the name is invalid.
     fn endpoint(&self, tenant: Option<&str>, name: &str) -> Option<String>;
 }

@@ -1,4 +1,4 @@
-//! The engine all plugins share, and the clock that interrupts them.
+//! The shared wasmtime engine and the ticker that interrupts running plugins.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,18 +15,18 @@ use crate::pace::Pace;
 use crate::store::State;
 use crate::threads::{Half, keep_apart, slow_threads};
 
-/// Instances alive at once: while a plugin is reloaded, requests under way hold the old ones.
+/// Maximum live instances. During a reload, in-flight requests still hold the old ones.
 const MAX_ALIVE: u32 = 2 * MAX_CONFIGURED;
-/// Memory kept resident in a free slot, bytes: 1 MiB costs three times the time of 64 KiB.
+/// Bytes kept resident in a free slot. 1 MiB takes three times as long as 64 KiB.
 const KEEP_RESIDENT: usize = 64 << 10;
 
-/// The engine that compiles plugins, the linker with all they may import, and the threads they need.
+/// The engine, the linker with all host imports, and the ticker and slow-call threads.
 pub(crate) struct Runtime {
     pub(crate) engine: Engine,
     pub(crate) linker: Linker<State>,
     ticker: Arc<Ticker>,
     thread: Option<JoinHandle<()>>,
-    /// `None` only while it is dropped.
+    /// `None` only during drop.
     slow: Option<tokio::runtime::Runtime>,
 }
 
@@ -58,7 +58,7 @@ impl Runtime {
         Ok(Runtime { engine, linker, ticker, thread: Some(thread), slow: Some(slow_threads()?) })
     }
 
-    /// Goes on with a call that takes long, where it holds up no request. Dropping the future ends it.
+    /// Continues a long call on the slow threads, where it blocks no requests. Dropping the future aborts it.
     pub(crate) async fn go_on<T>(
         &self,
         call: impl Future<Output = T> + Send + 'static,
@@ -67,14 +67,14 @@ impl Runtime {
         T: Send + 'static,
     {
         let _quick = CountGuard::new(&self.ticker.slow);
-        let slow = self.slow.as_ref().expect("it is there until this is dropped");
+        let slow = self.slow.as_ref().expect("only taken on drop");
         AbortOnDropHandle::new(slow.spawn(call)).await
     }
 
-    /// Keeps the clock going until the guard drops.
+    /// Keeps the ticker running until the guard is dropped.
     pub(crate) fn ticking(&self) -> CountGuard<'_> {
         let ticking = CountGuard::new(&self.ticker.active);
-        // Counted before this is read: a clock that is going to sleep sees the call, or is seen asleep here.
+        // Increment before reading `asleep`: either the ticker sees this call, or this call sees it asleep.
         if self.ticker.asleep.load(Ordering::SeqCst)
             && let Some(thread) = &self.thread
         {
@@ -92,18 +92,18 @@ impl Drop for Runtime {
             let _ = thread.join();
         }
         if let Some(slow) = self.slow.take() {
-            // Not waited for: this may be dropped inside of a task, where tokio panics if a runtime waits.
+            // Do not wait: this may be dropped inside a task, where blocking on a runtime panics.
             slow.shutdown_background();
         }
     }
 }
 
-/// The clock. It stands still while no plugin runs, so that an idle node does not wake for it. See [`Pace`].
+/// The epoch ticker. It sleeps while no plugin runs, so an idle node has no wakeups. See [`TickRate`].
 #[derive(Default)]
 struct Ticker {
-    /// Calls under way: while there are any, the clock ticks.
+    /// Calls in flight.
     active: AtomicUsize,
-    /// Those of them that are slow.
+    /// Calls in flight on the slow threads.
     slow: AtomicUsize,
     asleep: AtomicBool,
     stop: AtomicBool,
@@ -120,7 +120,7 @@ impl Ticker {
                 continue;
             }
             self.asleep.store(true, Ordering::SeqCst);
-            // A call that began before it saw us asleep is seen here; one after it wakes us.
+            // A call that started before `asleep` was set is seen here; a later one unparks this thread.
             if self.active.load(Ordering::SeqCst) == 0 && !self.stop.load(Ordering::SeqCst) {
                 thread::park();
             }
@@ -130,7 +130,7 @@ impl Ticker {
     }
 }
 
-/// One more of something, until this drops.
+/// Increments a counter until dropped.
 pub(crate) struct CountGuard<'a>(&'a AtomicUsize);
 
 impl<'a> CountGuard<'a> {

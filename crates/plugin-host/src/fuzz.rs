@@ -1,5 +1,4 @@
-//! What has to hold for whatever a plugin does to headers and answers. Run by the test below and by `make fuzz`
-//! (tests/fuzz).
+//! Fuzz target for plugin header edits and responses. Run by the test below and by `make fuzz` (tests/fuzz).
 
 use std::sync::Arc;
 
@@ -8,10 +7,9 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use crate::bindings::piko::plugin::types::Response;
 use crate::fields::{Answer, Fields};
 
-/// Reads of a call see what its edits, applied in their order, make of the head; and an answer that is taken has
-/// no field of the node's.
+/// Checks that reads reflect the edits made so far, and that neither edits nor responses contain reserved headers.
 ///
-/// The input is a line each: `=name value` sets, `+name value` adds, `-name` removes, `^name value` was there.
+/// One operation per line: `=name value` sets, `+name value` appends, `-name` removes, `^name value` adds to the base.
 pub fn plugin_edits(input: &[u8]) {
     let mut base = HeaderMap::new();
     let mut answered = Vec::new();
@@ -58,7 +56,7 @@ pub fn plugin_edits(input: &[u8]) {
     }
 }
 
-/// May a plugin set it?
+/// Whether a plugin may set this header.
 fn is_theirs(name: &HeaderName) -> bool {
     let ours =
         ["host", "connection", "content-length", "transfer-encoding", "upgrade", "te", "trailer", "expect"];

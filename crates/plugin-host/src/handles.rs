@@ -1,8 +1,8 @@
-//! What the contract's resources are on this side: nothing, since a call sees one request and one response.
+//! Host types for the contract's resources. They are empty because a call sees only one request or response.
 
-/// The handle of the request. A call sees exactly one, so there is nothing to look up by it.
+/// The request handle.
 #[allow(unreachable_pub, reason = "the generated bindings export it again")]
 pub struct RequestRes;
-/// The handle of the response.
+/// The response handle.
 #[allow(unreachable_pub, reason = "as above")]
 pub struct ResponseRes;

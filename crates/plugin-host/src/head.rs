@@ -1,4 +1,4 @@
-//! The heads that hooks see.
+//! Request and response heads passed to hooks.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,17 +16,17 @@ pub struct RequestHead {
     pub target: SmolStr,
     /// The client's `Host`, or `:authority` in HTTP/2.
     pub authority: SmolStr,
-    /// `http` or `https`, as the client sees it.
+    /// `http` or `https`, as used by the client.
     pub scheme: SmolStr,
     /// The client's address. `None` if it is not known.
     pub client: Option<IpAddr>,
-    /// The claims of a token that was verified, as a JSON object. `None` without one.
+    /// The verified token's claims as a JSON object. `None` without a token.
     pub claims: Option<Bytes>,
-    /// The tenant it belongs to, whose endpoints plugins mean. `None` is the default one.
+    /// The request's tenant, which qualifies endpoint names from plugins. `None` is the default tenant.
     pub tenant: Option<SmolStr>,
-    /// The endpoint it goes to, after the plugins before this one. `None` if nobody named one.
+    /// The target endpoint after earlier plugins. `None` if none was named.
     pub endpoint: Option<SmolStr>,
-    /// The client's fields, with the edits of the plugins before this one.
+    /// The request headers, including edits by earlier plugins.
     pub headers: Arc<HeaderMap>,
 }
 
@@ -37,6 +37,6 @@ pub struct ResponseHead {
     pub status: StatusCode,
     /// The endpoint that the request went to.
     pub endpoint: SmolStr,
-    /// The service's fields, with the edits of the plugins that saw the response before.
+    /// The response headers, including edits by plugins that already saw the response.
     pub headers: Arc<HeaderMap>,
 }

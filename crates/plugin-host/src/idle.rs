@@ -1,4 +1,4 @@
-//! The instances that wait for a call. A thread gets back the one that it had last, which is still in its core's cache.
+//! Idle instance list. A thread prefers the instance it used last, which is still in its core's cache.
 
 use std::thread::{self, ThreadId};
 
@@ -25,14 +25,14 @@ impl<T> Idle<T> {
         Some(idle.remove(at).1)
     }
 
-    /// Keeps one for later, unless this is closed.
+    /// Returns an instance to the list, or drops it if the list is closed.
     pub(crate) fn put(&self, instance: T) {
         if let Some(idle) = &mut *self.0.lock() {
             idle.push((THREAD.with(|id| *id), instance));
         }
     }
 
-    /// Drops all, and keeps none from now on.
+    /// Drops all instances and rejects future ones.
     pub(crate) fn close(&self) {
         *self.0.lock() = None;
     }

@@ -1,4 +1,4 @@
-//! What a plugin may call: the host's side of each imported interface.
+//! Host implementations of the interfaces that plugins import.
 
 use std::sync::LazyLock;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -14,10 +14,10 @@ use crate::lines::cut;
 use crate::store::State;
 use types::EditError;
 
-/// Endpoints in one answer at most.
+/// Maximum endpoints returned by one query.
 const MAX_LISTED: usize = 1000;
 
-/// The field methods are the same for both heads.
+/// Header methods shared by requests and responses.
 macro_rules! field_methods {
     ($handle:ty) => {
         fn header(&mut self, _: Resource<$handle>, name: String) -> Option<Vec<u8>> {
@@ -62,7 +62,7 @@ macro_rules! field_methods {
 }
 
 impl State {
-    /// What a plugin means by the name of an endpoint: one of the request's tenant, unless it names another.
+    /// Qualifies an endpoint name with the request's tenant, unless it names a tenant itself.
     fn endpoint_of(&self, name: &str) -> Option<String> {
         let tenant = self.subject.read(|head| head.tenant.clone());
         self.shared.directory.endpoint(tenant.as_deref(), name)
@@ -95,7 +95,7 @@ impl wit::HostRequest for State {
     }
 
     fn set_endpoint(&mut self, _: Resource<RequestRes>, id: String) -> Result<(), EditError> {
-        // By its whole name: the plugins after this one are chosen, and decide, by it.
+        // Store the qualified name, since later plugins are matched against it and act on it.
         let endpoint = self.endpoint_of(&id).ok_or(EditError::InvalidName)?;
         self.subject.endpoint = Some(endpoint.into());
         Ok(())
@@ -114,7 +114,7 @@ impl wit::HostResponseHead for State {
     }
 
     fn set_status(&mut self, _: Resource<ResponseRes>, status: u16) -> Result<(), EditError> {
-        // These have no body (RFC 9110, section 15), and the service's body is on its way already.
+        // These statuses have no body (RFC 9110, section 15), but the service has already framed its response.
         let frames = |status: StatusCode| {
             let bodiless = [StatusCode::NO_CONTENT, StatusCode::RESET_CONTENT, StatusCode::NOT_MODIFIED];
             status.is_informational() || bodiless.contains(&status)
@@ -140,7 +140,7 @@ impl types::Host for State {}
 impl log::Host for State {
     fn write(&mut self, level: log::Level, message: String) {
         let (plugin, message) = (self.shared.name.as_str(), cut(&message));
-        // A line below the log's level is not written, so it costs the plugin nothing of its share.
+        // Lines below the log level do not count against the plugin's rate limit.
         macro_rules! line {
             ($level:ident, $write:ident) => {
                 if enabled!(Level::$level) && self.shared.may_log() {

@@ -1,4 +1,4 @@
-//! Checks that need no node: does a file fit the contract, and can its compiled form be kept?
+//! Offline plugin inspection and the default cache directory.
 
 use std::path::{Path, PathBuf};
 
@@ -6,8 +6,8 @@ use crate::cache::Cache;
 use crate::component::{self, Hooks, LoadError};
 use crate::engine::Runtime;
 
-/// Where this user's compiled plugins are kept unless a configuration says otherwise: `$XDG_CACHE_HOME/piko/plugins`, or
-/// the same in `~/.cache`. `None`, and a warning, where it cannot be used.
+/// The default cache directory: `$XDG_CACHE_HOME/piko/plugins` or `~/.cache/piko/plugins`. Returns `None` and logs a
+/// warning if it is unusable.
 pub fn default_cache() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let base = set("XDG_CACHE_HOME").or_else(|| Some(set("HOME")?.join(".cache")))?;
@@ -16,16 +16,16 @@ pub fn default_cache() -> Option<PathBuf> {
         Ok(_) => Some(dir),
         Err(e) => {
             let path = dir.display();
-            tracing::warn!("compiled plugins are not kept, each start compiles again: {path}: {e}");
+            tracing::warn!("plugin cache disabled, every start will recompile: {path}: {e}");
             None
         }
     }
 }
 
-/// Does a file fit the contract? Compiles it, runs nothing of it. What was compiled is kept for the node that starts next.
+/// Checks a file against the contract by compiling it, without running it. The result is cached for the next start.
 ///
 /// # Errors
-/// Why not, and what to do.
+/// If the file is not a valid plugin.
 pub fn inspect(path: &Path) -> Result<ComponentInfo, LoadError> {
     let runtime = Runtime::new().map_err(|e| LoadError::Compile(format!("{e:#}")))?;
     let cache = default_cache().and_then(|dir| Cache::open(&dir).ok());
@@ -34,14 +34,14 @@ pub fn inspect(path: &Path) -> Result<ComponentInfo, LoadError> {
     Ok(ComponentInfo { hooks, imports: compiled.imports, size: compiled.size, digest: compiled.digest })
 }
 
-/// What was found in a file that fits.
+/// A description of a valid plugin file.
 #[derive(Debug)]
 pub struct ComponentInfo {
     /// The hooks it exports, at least one.
     pub hooks: Hooks,
     /// The interfaces it imports, with their versions.
     pub imports: Vec<String>,
-    /// How large the file is, bytes.
+    /// The file size in bytes.
     pub size: usize,
     /// SHA-256 of the file, in hexadecimal.
     pub digest: String,

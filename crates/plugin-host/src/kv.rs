@@ -1,4 +1,4 @@
-//! State of a plugin that outlives its instances: bounded, with a time to live.
+//! Bounded key-value store with expiry, shared by a plugin's instances.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -8,20 +8,20 @@ use tokio::time::Instant;
 
 use crate::bindings::piko::plugin::kv::KvError;
 
-/// Keys of one plugin at most.
+/// Maximum keys per plugin.
 const MAX_KEYS: usize = 65_536;
-/// Keys and values together, bytes.
+/// Maximum total size of keys and values in bytes.
 const MAX_BYTES: usize = 16 << 20;
-/// Longest key of an entry, bytes.
+/// Maximum key length in bytes.
 const MAX_KEY: usize = 1 << 10;
-/// Largest value of an entry, bytes.
+/// Maximum value size in bytes.
 const MAX_VALUE: usize = 64 << 10;
-/// How often a full store looks for expired entries: that takes a millisecond or two.
+/// Minimum interval between sweeps of a full store. A sweep takes one to two milliseconds.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// What an entry costs beside its key and value, bytes: about.
+/// Approximate per-entry overhead in bytes.
 const OVERHEAD: usize = 64;
 
-/// The keys of one plugin, by its name: a new version finds what the one before it wrote.
+/// One plugin's store. It belongs to the plugin's name, so it survives reloads.
 #[derive(Default)]
 pub(crate) struct Kv {
     inner: Mutex<Inner>,
@@ -31,9 +31,9 @@ pub(crate) struct Kv {
 struct Inner {
     entries: HashMap<String, Entry>,
     bytes: usize,
-    /// Insertions until expired entries are looked for again.
+    /// Insertions until the next sweep for expired entries.
     until_sweep: usize,
-    /// When they were looked for last.
+    /// The time of the last sweep.
     swept: Option<Instant>,
 }
 
@@ -75,7 +75,7 @@ impl Kv {
         let mut inner = self.inner.lock();
         match inner.entries.get_mut(&key).filter(|entry| entry.lives()) {
             Some(Entry { value: Value::Counter(n), .. }) => {
-                // The time to live stays: a counter of one minute ends with it, however often it grows.
+                // Keep the original expiry, so a per-minute counter ends with its minute.
                 *n = n.saturating_add(delta);
                 Ok(*n)
             }
@@ -89,7 +89,7 @@ impl Kv {
 }
 
 impl Inner {
-    /// A value that does not fit leaves the old one as it was.
+    /// Inserts an entry. If it does not fit, the old value is kept.
     fn insert(&mut self, key: String, entry: Entry) -> Result<(), KvError> {
         self.until_sweep = self.until_sweep.saturating_sub(1);
         let size = size(&key, &entry);
@@ -102,7 +102,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Bytes of all entries with one of that size under the key. Returns `None` if there is no room for it.
+    /// The total size after storing `size` bytes under `key`. Returns `None` if that exceeds a limit.
     fn with(&self, key: &str, size: usize) -> Option<usize> {
         let (old_count, old_size) = self.entries.get(key).map_or((0, 0), |old| (1, self::size(key, old)));
         let bytes = self.bytes - old_size + size;
@@ -115,7 +115,7 @@ impl Inner {
         }
     }
 
-    /// Looks at every entry, so not for every insertion.
+    /// Removes expired entries. Scans the whole map, so callers amortize it.
     fn sweep(&mut self) {
         self.entries.retain(|_, entry| entry.lives());
         self.bytes = self.entries.iter().map(|(key, entry)| size(key, entry)).sum();
@@ -131,7 +131,7 @@ impl Entry {
 }
 
 fn expiry(ttl_ms: Option<u64>) -> Option<Instant> {
-    // A time too far away to be written is never.
+    // An expiry that overflows means never.
     ttl_ms.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)))
 }
 
@@ -166,9 +166,9 @@ mod tests {
             kv.increment(n.to_string(), 1, Some(1000)).expect("room");
         }
         assert_eq!(kv.increment("one more".into(), 1, None), Err(KvError::Full));
-        assert_eq!(kv.increment("7".into(), 1, None), Ok(2), "what is there still counts");
+        assert_eq!(kv.increment("7".into(), 1, None), Ok(2), "existing counters still increment");
         tokio::time::advance(Duration::from_secs(2)).await;
-        assert_eq!(kv.increment("one more".into(), 1, None), Ok(1), "room, without what has expired");
+        assert_eq!(kv.increment("one more".into(), 1, None), Ok(1), "expired entries were removed");
     }
 
     #[test]

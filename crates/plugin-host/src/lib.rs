@@ -1,13 +1,13 @@
-//! Runs plugins: WebAssembly components that decide, per request, who may pass and where it goes.
+//! Host for WebAssembly plugins that authorize, modify and route requests.
 //!
-//! The contract is `wit/plugin.wit`. [`Host`] loads what the configuration names (`component` checks and
-//! compiles, `cache` keeps), and holds the current [`Chain`], which a request takes once and keeps: its
-//! request and its response see the same versions. A chain calls its plugins in order; each call takes an
-//! instance from a `pool`, with a deadline, a memory limit and an overlay of edits that is dropped
-//! unless the call ends well. A plugin that keeps failing is left alone for a while (`breaker`).
+//! The contract is `wit/plugin.wit`. [`Host`] loads the configured plugins (`component` validates and compiles, `cache`
+//! stores the result) and holds the current [`Chain`]. A request keeps one chain, so the request and its response see
+//! the same versions. A chain calls its plugins in order. Each call takes an instance from a `pool` and has a deadline,
+//! a memory limit and an overlay of edits that is discarded if it fails. A circuit `breaker` suspends a plugin that
+//! keeps failing.
 //!
-//! Knows no Pingora and no cluster: the node gives it heads and a [`Directory`], and applies the edits.
-//! The only crate that names wasmtime.
+//! The crate is independent of Pingora and the cluster: the node supplies heads and a [`Directory`], and applies the
+//! edits. No other crate depends on wasmtime.
 
 mod bindings;
 mod breaker;

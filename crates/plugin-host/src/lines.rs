@@ -1,5 +1,4 @@
-//! How many log lines a plugin gets: clients decide how often it is called, so they would decide how much is
-//! written.
+//! Log rate limit for plugins. Clients control how often a plugin runs, and would otherwise control log volume.
 
 use std::time::Duration;
 
@@ -8,15 +7,14 @@ use prometheus::IntCounter;
 use tokio::time::Instant;
 use tracing::warn;
 
-/// Longest log message, bytes. The rest of a longer one is cut off.
+/// Maximum message length in bytes. Longer messages are truncated.
 const MAX_MESSAGE: usize = 4 << 10;
-/// Lines within [`WINDOW`]: enough to follow a plugin that is tried out, and at 4 KiB a line no more than
-/// 400 KiB a second.
+/// Maximum lines per [`WINDOW`]: enough for debugging a plugin, and at most 400 KiB per second.
 const MOST: u32 = 100;
-/// The time over which lines are counted.
+/// The rate limit window.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// The log lines of one plugin, by its name: a new version gets no new share.
+/// One plugin's log rate limiter. It belongs to the plugin's name, so a reload does not reset it.
 pub(crate) struct Lines {
     window: Mutex<Window>,
     dropped: IntCounter,
@@ -27,11 +25,11 @@ struct Window {
     lines: u32,
 }
 
-/// Whether a line is written, and whether its loss is worth a line.
+/// The rate limit decision for one line.
 #[derive(Debug, PartialEq, Eq)]
 enum Line {
     Written,
-    /// Dropped, as the first of its window: worth a line of ours.
+    /// The first line dropped in its window, which triggers a warning.
     FirstDropped,
     Dropped,
 }
@@ -41,18 +39,18 @@ impl Lines {
         Lines { window: Mutex::new(Window { began: Instant::now(), lines: 0 }), dropped }
     }
 
-    /// How many lines were dropped since the node started.
+    /// The number of lines dropped since the node started.
     pub(crate) fn dropped(&self) -> u64 {
         self.dropped.get()
     }
 
-    /// May a line be written? Says so in the log where this is the first that may not.
+    /// Whether a line may be written. Logs a warning for the first dropped line of a window.
     pub(crate) fn may_log(&self, plugin: &str) -> bool {
         match self.count() {
             Line::Written => return true,
             Line::FirstDropped => {
                 let dropped = self.dropped();
-                warn!(plugin, dropped, "more than {MOST} log lines in a second: the rest of them is dropped");
+                warn!(plugin, dropped, "more than {MOST} log lines in a second: dropping the rest");
             }
             Line::Dropped => {}
         }
@@ -73,7 +71,7 @@ impl Lines {
     }
 }
 
-/// The part of a plugin's text that the log takes.
+/// Truncates a plugin's message for the log.
 pub(crate) fn cut(message: &str) -> &str {
     &message[..message.floor_char_boundary(MAX_MESSAGE)]
 }
@@ -88,11 +86,11 @@ mod tests {
         let burst = |n: u32| (0..n).map(|_| lines.count()).collect::<Vec<_>>();
         let first = burst(1000);
         assert!(first[..100].iter().all(|line| *line == Line::Written));
-        assert_eq!(first[100], Line::FirstDropped, "the log says once that lines are missing");
+        assert_eq!(first[100], Line::FirstDropped, "warns once per window");
         assert!(first[101..].iter().all(|line| *line == Line::Dropped));
         assert_eq!(lines.dropped(), 900);
         tokio::time::advance(WINDOW).await;
-        assert!(burst(100).iter().all(|line| *line == Line::Written), "a new second, a new hundred");
+        assert!(burst(100).iter().all(|line| *line == Line::Written), "the limit resets each second");
         assert_eq!(lines.dropped(), 900);
     }
 }

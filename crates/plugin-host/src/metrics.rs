@@ -1,11 +1,11 @@
-//! Every metric of plugins, declared once.
+//! Plugin metrics.
 
 use piko_telemetry::metrics::{add, counters, gauges};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Registry};
 
-/// Seconds: a call takes microseconds, and at most its timeout.
+/// Latency buckets in seconds. A call typically takes microseconds, and at most its timeout.
 const LATENCY: &[f64] = &[2e-6, 5e-6, 1e-5, 2.5e-5, 5e-5, 1e-4, 2.5e-4, 1e-3, 2.5e-3, 1e-2, 5e-2, 0.5];
 
 /// The metrics of all plugins of a node.
@@ -25,38 +25,38 @@ impl Metrics {
     pub(crate) fn new(r: &Registry) -> Self {
         let latency = HistogramOpts::new(
             "piko_plugin_call_duration_seconds",
-            "Time of a call, waiting for an instance included",
+            "Duration of a call, including the wait for an instance",
         );
         let counted =
-            counters(r, "piko_plugin_counted_total", "What plugins count themselves", &["plugin", "name"]);
+            counters(r, "piko_plugin_counted_total", "Counters defined by plugins", &["plugin", "name"]);
         add(r, Alias::new(counted.clone(), "piko_plugin_counter_total"));
         Metrics {
-            calls: counters(r, "piko_plugin_calls_total", "Calls of a hook", &["plugin", "hook"]),
+            calls: counters(r, "piko_plugin_calls_total", "Hook calls", &["plugin", "hook"]),
             latency: add(r, HistogramVec::new(latency.buckets(LATENCY.to_vec()), &["plugin", "hook"])),
             failures: counters(
                 r,
                 "piko_plugin_failures_total",
-                "Calls that failed: trap, deadline, memory, busy, init, invalid; open: not called for having failed; loading: not compiled yet",
+                "Failed calls by cause: trap, deadline, memory, busy, init, invalid, open (circuit breaker), loading (not compiled yet)",
                 &["plugin", "cause"],
             ),
             denials: counters(
                 r,
                 "piko_plugin_denials_total",
-                "Requests a plugin answered with 400 or more",
+                "Requests that a plugin responded to with status 400 or higher",
                 &["plugin"],
             ),
-            instances: gauges(r, "piko_plugin_instances", "Instances alive", &["plugin"]),
+            instances: gauges(r, "piko_plugin_instances", "Live instances", &["plugin"]),
             memory: gauges(r, "piko_plugin_memory_bytes", "Linear memory of all instances", &["plugin"]),
             reloads: counters(
                 r,
                 "piko_plugin_reloads_total",
-                "Versions taken or refused",
+                "Plugin versions loaded or refused",
                 &["plugin", "result"],
             ),
             dropped_lines: counters(
                 r,
                 "piko_plugin_log_lines_dropped_total",
-                "Log lines of a plugin, and of its failures, beyond a hundred a second",
+                "Log lines from or about a plugin dropped above 100 per second",
                 &["plugin"],
             ),
             counters: counted,

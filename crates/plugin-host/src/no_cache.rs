@@ -1,5 +1,5 @@
-//! The cache of compiled plugins where a folder's owner and rights cannot be checked as on Unix: none. Whoever could write
-//! there could run native code here, so each start compiles.
+//! No-op plugin cache for platforms without Unix ownership checks. Write access to the cache would allow running native
+//! code, so every start recompiles.
 
 use std::io;
 use std::path::Path;

@@ -1,20 +1,20 @@
-//! How often the engine's clock ticks: as seldom as the calls under way allow.
+//! Adaptive tick interval: the engine ticks as rarely as the running calls allow.
 //!
-//! | The last tick met | The next comes after |
+//! | The last tick found | Next tick |
 //! |---|---|
-//! | a slow call, or one did lately | [`SLICE`] |
-//! | a call, which may turn out slow | [`TICK`] |
-//! | no call | [`CALM_TICK`] |
-//! | no call, and none did lately | the next call has woken the clock |
+//! | a slow call, now or recently | after [`SLICE`] |
+//! | a call, which may turn out slow | after [`TICK`] |
+//! | no call | after [`IDLE_TICK`] |
+//! | no call, and none recently | when the next call wakes the ticker |
 
 use std::time::{Duration, Instant};
 
 use crate::limits::{CALM_TICK, SLICE, TICK};
 
-/// How far back "lately" reaches in the table above. Under steady load, the clock never has to be woken.
+/// The meaning of "recently" in the table above. Under steady load, the ticker never has to be woken.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// What the clock's ticks have met.
+/// The history of recent ticks.
 pub(crate) struct Pace {
     last_tick: Instant,
     last_call: Instant,
@@ -22,12 +22,12 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// The pace of a clock that a call has just woken.
+    /// The state of a ticker that a call has just woken.
     pub(crate) fn new(now: Instant) -> Pace {
         Pace { last_tick: now, last_call: now, last_slow: None }
     }
 
-    /// Records a tick. `calls` were running at that moment, and `slow` of them on the threads of slow calls.
+    /// Records a tick at which `calls` were running, `slow` of them on the slow threads.
     pub(crate) fn ticked(&mut self, now: Instant, calls: usize, slow: usize) {
         self.last_tick = now;
         if calls > 0 {
@@ -49,7 +49,7 @@ impl Pace {
         }
     }
 
-    /// May the clock stand still until the next call?
+    /// Whether the ticker may sleep until the next call.
     pub(crate) fn is_idle(&self) -> bool {
         self.last_tick - self.last_call >= PATIENCE
     }
@@ -59,7 +59,7 @@ impl Pace {
 mod tests {
     use super::*;
 
-    /// The pause after each tick, which met so many calls and slow calls.
+    /// The interval after each tick, given its numbers of calls and slow calls.
     fn pauses(pace: &mut Pace, ticks: &[(usize, usize)]) -> Vec<Duration> {
         let tick = |&(calls, slow): &(usize, usize)| {
             pace.ticked(pace.last_tick + pace.pause(), calls, slow);

@@ -1,4 +1,4 @@
-//! Instances of one version of a plugin: taken for one call at a time, put back only after a clean return.
+//! Instance pool of one plugin version. An instance runs one call at a time and is reused only after a clean return.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -22,20 +22,21 @@ use crate::lines;
 use crate::shared::{Cause, Shared};
 use crate::store::{Limiter, State, Subject};
 
-/// Calls after which an instance is replaced: what it leaks does not grow for ever.
+/// Calls after which an instance is replaced, which bounds memory leaks.
 const MAX_CALLS: u32 = 10_000;
-/// How long a new instance may take to start, `init` included: Python's takes milliseconds.
+/// Timeout for instantiation, including `init`. Python plugins take milliseconds.
 const INIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Calls after one that had to be cut that are not trusted to be quick.
+/// Calls that start on the slow threads after a timeout.
 const WARY: u32 = 64;
-/// A call that ended badly.
+
+/// A failed call.
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub(crate) cause: Cause,
     pub(crate) detail: String,
 }
 
-/// The instances of one version, and what making and calling one needs.
+/// The instances of one version, and everything needed to create and call them.
 pub(crate) struct Pool {
     runtime: Arc<Runtime>,
     pub(crate) compiled: CompiledPlugin,
@@ -45,13 +46,13 @@ pub(crate) struct Pool {
     timeout: Duration,
     isolation: Isolation,
     permits: Semaphore,
-    /// Closed once a newer version has taken over: who still waits for a response needs an instance for one call at most.
+    /// Closed when a newer version takes over. Each remaining request needs an instance for at most one more call.
     idle: Idle<Box<Instance>>,
-    /// Calls that begin on the threads of slow ones, since one had to be cut just now.
+    /// Remaining calls that start on the slow threads because one recently timed out.
     wary: AtomicU32,
 }
 
-/// One instance, in a store of its own. It is kept in a box, since each call moves it several times.
+/// An instance and its store. Boxed because each call moves it several times.
 struct Instance {
     store: Store<State>,
     on_request: Option<TypedFunc<(Resource<RequestRes>,), (Verdict,)>>,
@@ -59,7 +60,7 @@ struct Instance {
     calls: u32,
 }
 
-/// Where a call's time ran out.
+/// The error that aborts a call at its deadline.
 #[derive(Debug, thiserror::Error)]
 #[error("took too long")]
 struct TimeIsUp;
@@ -85,7 +86,7 @@ impl Pool {
         })
     }
 
-    /// Makes the first instance: does the plugin take its configuration?
+    /// Creates the first instance, which verifies that the plugin accepts its configuration.
     pub(crate) async fn check(&self) -> Result<(), LoadError> {
         let _ticking = self.runtime.ticking();
         let instance = self.instantiate().await?;
@@ -93,7 +94,7 @@ impl Pool {
         Ok(())
     }
 
-    /// A newer version has taken over: no instance is kept any more. An open WebSocket may hold this one for days.
+    /// Stops pooling instances once a newer version has taken over. An open WebSocket may hold this version for days.
     pub(crate) fn retire(&self) {
         self.idle.close();
     }
@@ -104,7 +105,7 @@ impl Pool {
         }
     }
 
-    /// Calls `on-request`; gives back what was edited.
+    /// Calls `on-request` and returns its verdict and edits.
     pub(crate) async fn on_request(&self, subject: Subject) -> Result<(Verdict, Subject), Failed> {
         let (_permit, instance) = self.take(subject).await?;
         let Some(call) = instance.on_request else { return Err(no_hook()) };
@@ -112,7 +113,7 @@ impl Pool {
         Ok((verdict, self.put_back(instance)))
     }
 
-    /// Calls `on-response`; gives back what was edited.
+    /// Calls `on-response` and returns its edits.
     pub(crate) async fn on_response(&self, subject: Subject) -> Result<Subject, Failed> {
         let (_permit, instance) = self.take(subject).await?;
         let Some(call) = instance.on_response else { return Err(no_hook()) };
@@ -120,9 +121,8 @@ impl Pool {
         Ok(self.put_back(instance))
     }
 
-    /// One call: here, since it takes microseconds; but one that still runs after a tick of the engine's clock
-    /// goes on elsewhere, so that no request waits for it but its own. After one that had to be cut, the next
-    /// ones begin there.
+    /// Runs one call inline, since it usually takes microseconds. A call that outlasts a tick moves to the slow threads
+    /// so it delays only its own request. After a timeout, the next calls start there.
     async fn run<P, R>(
         &self,
         mut instance: Box<Instance>,
@@ -141,28 +141,28 @@ impl Pool {
         });
         // `checked_sub` stops at 0, so a race for the last one is harmless.
         let wary = self.wary.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
-        // Polled once: a call that is not ready by then has run for a tick, and holds up the requests of this thread.
+        // Poll once. A pending call has run for a full tick and is blocking this thread's other requests.
         if !wary && let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await {
             return done;
         }
         let done = self.runtime.go_on(call).await;
         let done = done
-            .unwrap_or_else(|e| Err(Failed { cause: Cause::Trap, detail: format!("its call ended: {e}") }));
+            .unwrap_or_else(|e| Err(Failed { cause: Cause::Trap, detail: format!("the call was aborted: {e}") }));
         if done.as_ref().is_err_and(|failed| failed.cause == Cause::Deadline) {
             self.wary.store(WARY, Relaxed);
         }
         done
     }
 
-    /// An instance, armed for one call. Dropped with the call unless it is put back.
+    /// Acquires an instance and prepares it for one call. It is dropped with the call unless put back.
     async fn take(&self, subject: Subject) -> Result<(SemaphorePermit<'_>, Box<Instance>), Failed> {
-        // First without a timer: mostly an instance is free.
+        // Fast path without a timer: an instance is usually free.
         let permit = match self.permits.try_acquire() {
             Ok(permit) => permit,
             Err(_) => match tokio::time::timeout(self.timeout, self.permits.acquire()).await {
                 Ok(Ok(permit)) => permit,
                 _ => {
-                    let detail = format!("no instance came free within {:?}", self.timeout);
+                    let detail = format!("no instance became available within {:?}", self.timeout);
                     return Err(Failed { cause: Cause::Busy, detail });
                 }
             },
@@ -171,7 +171,7 @@ impl Pool {
             Some(instance) => instance,
             None => {
                 let _ticking = self.runtime.ticking();
-                // In a box, since this is rare: the future of each call would else have room for it, several times over.
+                // Boxed because this is rare and would otherwise inflate every call's future.
                 let made = Box::pin(self.instantiate()).await;
                 made.map_err(|e| Failed { cause: Cause::Init, detail: format!("a new instance {e}") })?
             }
@@ -179,7 +179,7 @@ impl Pool {
         let state = instance.store.data_mut();
         state.subject = subject;
         state.clock = CallClock::start(self.timeout);
-        // Counted from now: an instance out of the pool has passed its old deadline long ago.
+        // Reset the deadline, which has long passed for a pooled instance.
         instance.store.set_epoch_deadline(1);
         Ok((permit, instance))
     }
@@ -202,7 +202,7 @@ impl Pool {
         };
         let mut store = Store::new(&self.runtime.engine, state);
         store.limiter(|state| &mut state.limiter);
-        // A list may name the same memory a thousand times: without a limit the node would copy it as often.
+        // A list can reference the same memory many times, and the host would copy it each time.
         store.set_hostcall_fuel(self.memory.min(MAX_PASSED));
         store.epoch_deadline_callback(|mut store| match store.data_mut().clock.turn() {
             Turn::Continue => Ok(UpdateDeadline::Continue(1)),
@@ -237,18 +237,18 @@ fn no_hook() -> Failed {
     Failed { cause: Cause::Init, detail: "has no such hook".into() }
 }
 
-/// Why wasmtime stopped a call: what the metrics count it as, and the words for the log.
+/// Classifies a wasmtime error into a metric cause and a log message.
 fn classify(e: &wasmtime::Error, store: &Store<State>) -> Failed {
     let limiter = &store.data().limiter;
     if e.downcast_ref::<TimeIsUp>().is_some() {
         return Failed { cause: Cause::Deadline, detail: "took longer than its timeout".into() };
     }
-    // A guest that gets no memory mostly traps: the limit is the cause then, not the trap.
+    // A guest usually traps when an allocation fails; report the limit as the cause.
     if limiter.refused {
-        let detail = format!("asked for more memory than {} bytes", limiter.most);
+        let detail = format!("requested more memory than {} bytes", limiter.most);
         return Failed { cause: Cause::Memory, detail };
     }
-    // wasmtime has no type for this error, only these words.
+    // wasmtime has no type for this error, so match its message.
     if e.root_cause().to_string().contains("fuel allocated for hostcalls has been exhausted") {
         let most = limiter.most.min(MAX_PASSED);
         let detail = format!("passed more than {most} bytes to the node in one call");

@@ -1,4 +1,4 @@
-//! What belongs to a plugin's name and outlives its versions: state, counters, what it may ask.
+//! State shared by all versions of a plugin: key-value store, metrics and cluster access.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,29 +13,29 @@ use crate::kv::Kv;
 use crate::lines::Lines;
 use crate::metrics::Metrics;
 
-/// Counters of its own a plugin may have.
+/// Maximum custom counters per plugin.
 const MAX_COUNTERS: usize = 64;
-/// Longest name of one, bytes.
+/// Maximum counter name length in bytes.
 const MAX_COUNTER_NAME: usize = 64;
 
-/// Why a call failed. The label of `piko_plugin_failures_total`.
+/// The cause of a failed call. Labels `piko_plugin_failures_total`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// It ended itself: a panic, an unreachable, a stack overflow.
+    /// The guest trapped: a panic, `unreachable` or a stack overflow.
     Trap,
-    /// It took longer than `timeout`.
+    /// The call exceeded `timeout`.
     Deadline,
-    /// It asked for more than `memory`.
+    /// The instance exceeded `memory`.
     Memory,
-    /// No instance came free in time.
+    /// No instance became available in time.
     Busy,
-    /// A new instance could not be made, or its `init` failed.
+    /// Instantiation or `init` failed.
     Init,
-    /// It answered what no client may be sent.
+    /// The plugin returned an invalid response.
     Invalid,
-    /// It was not called: it has failed too often, and is left alone for a while.
+    /// Not called: the circuit breaker is open.
     Open,
-    /// It was not called: it is not loaded yet, and the node did not wait for it.
+    /// Not called: the plugin is still loading in the background.
     Loading,
 }
 
@@ -65,14 +65,14 @@ impl Cause {
     }
 }
 
-/// The hook a call is of, for its counts.
+/// The hook being called, for metrics.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Hook {
     Request,
     Response,
 }
 
-/// What all versions of one plugin share, by its name.
+/// State shared by all versions of the plugin with this name.
 pub(crate) struct Shared {
     pub(crate) name: SmolStr,
     pub(crate) kv: Kv,
@@ -126,18 +126,18 @@ impl Shared {
         self.calls.iter().map(|(count, _)| count.get()).sum()
     }
 
-    /// Failures by cause, those that happened.
+    /// Nonzero failure counts by cause.
     pub(crate) fn failure_counts(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let all = Cause::ALL.iter().zip(&self.failures);
         all.map(|(cause, count)| (cause.as_str(), count.get())).filter(|(_, count)| *count > 0)
     }
 
-    /// May one more line about the plugin, or by it, go to the log now?
+    /// Whether the rate limit allows another log line from or about the plugin.
     pub(crate) fn may_log(&self) -> bool {
         self.lines.may_log(&self.name)
     }
 
-    /// A counter of the plugin's own. A name that is none, or one too many, is dropped.
+    /// Increments a custom counter. Invalid names, and new names above the limit, are ignored.
     pub(crate) fn count(&self, name: &str, delta: u64) {
         let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
         let mut counters = self.counters.lock();

@@ -1,4 +1,4 @@
-//! What the store of an instance holds: the plugin's own state, the call's request or response, and its limits.
+//! Per-instance store data: shared plugin state, the current request or response, and resource limits.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) struct State {
     pub(crate) subject: Subject,
 }
 
-/// The request or response that a call is about. Empty during `init`, where no handle exists to read it by.
+/// The request or response of the current call. Empty during `init`, which has no handle to read it.
 #[derive(Default)]
 pub(crate) struct Subject {
     pub(crate) fields: Fields,
@@ -49,13 +49,13 @@ impl Subject {
         }
     }
 
-    /// Something of the request's head. It is empty where the call is about a response.
+    /// Reads from the request head. Returns the default value during a response hook.
     pub(crate) fn read<T: Default>(&self, read: impl FnOnce(&RequestHead) -> T) -> T {
         self.request.as_deref().map(read).unwrap_or_default()
     }
 }
 
-/// Bounds and counts the memory of one instance.
+/// Limits and tracks the memory of one instance.
 pub(crate) struct Limiter {
     pub(crate) most: usize,
     used: usize,

@@ -1,8 +1,8 @@
-//! Why plugin threads are unlike others: they are kept on cores of their own, and sleep while they have work.
+//! Threads for slow plugin calls, and their CPU affinity.
 //!
-//! A plugin computes without a pause for as long as its timeout lets it. On a thread that also carries requests, all of
-//! them would wait for it. So a call that takes long moves to a slow thread, which rests after each slice, and the clock
-//! that ends its slice runs on a core that no slow thread may use.
+//! A plugin can compute without pause until its timeout, which would block every request on a worker thread. A long
+//! call therefore moves to a slow thread that sleeps after each time slice. The ticker that ends those slices runs on
+//! cores that slow threads may not use.
 
 use std::cell::Cell;
 use std::thread;
@@ -13,21 +13,21 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use crate::limits::SLICE;
 
 thread_local! {
-    /// Is this a thread of slow calls?
+    /// Whether this thread runs slow calls.
     static SLOW: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Does this thread run slow calls?
+/// Whether this thread runs slow calls.
 pub(crate) fn is_slow() -> bool {
     SLOW.get()
 }
 
-/// Called by a slow call after its slice. All of the thread rests: its calls together leave half a core to others.
+/// Sleeps after a time slice. Blocks the whole thread, so its calls together use at most half a core.
 pub(crate) fn rest() {
     thread::sleep(SLICE);
 }
 
-/// The threads that slow calls run on: half as many as there are cores, on half of the cores.
+/// Builds the runtime for slow calls: one thread for every two cores, pinned to half of the cores.
 pub(crate) fn slow_threads() -> std::io::Result<tokio::runtime::Runtime> {
     let cores = thread::available_parallelism().map_or(1, usize::from);
     tokio::runtime::Builder::new_multi_thread()
@@ -40,15 +40,15 @@ pub(crate) fn slow_threads() -> std::io::Result<tokio::runtime::Runtime> {
         .build()
 }
 
-/// Which of the cores a thread may have.
+/// The half of the cores that a thread is pinned to.
 #[derive(Clone, Copy)]
 pub(crate) enum Half {
     Slow,
     Clock,
 }
 
-/// Slow calls and the clock that interrupts them do not share a core: Linux lets a busy thread go on for up to a
-/// tick of its own, 4 ms, before it runs a thread that woke up meanwhile on the same core.
+/// Pins the current thread so slow calls and their ticker never share a core. Linux lets a busy thread run for up to
+/// one scheduler tick (4 ms) before a thread that woke on the same core.
 #[cfg(target_os = "linux")]
 pub(crate) fn keep_apart(half: Half) {
     let Ok(allowed) = sched_getaffinity(None) else { return };
@@ -60,14 +60,14 @@ pub(crate) fn keep_apart(half: Half) {
     };
     let mut mine = CpuSet::new();
     half.iter().for_each(|&cpu| mine.set(cpu));
-    // On a single core there is nothing to divide.
+    // A single core cannot be split.
     if !half.is_empty() {
-        // Where the system forbids it, a slow call may hold up others for longer.
+        // If pinning is not permitted, slow calls may delay others for longer.
         let _ = sched_setaffinity(None, &mine);
     }
 }
 
-/// Elsewhere, threads run where the system puts them: macOS lets no program choose.
+/// No-op on other platforms. macOS does not support CPU affinity.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn keep_apart(_: Half) {}
 

@@ -1,4 +1,4 @@
-//! One version of a plugin: its instances, its limits, and what becomes of a call that fails.
+//! One loaded version of a plugin, and the handling of its failures.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use crate::pool::{Failed, Pool};
 use crate::shared::{Cause, Hook, Shared};
 use crate::store::Subject;
 
-/// A plugin as it was loaded from one file with one configuration.
+/// A plugin loaded from one file with one configuration.
 pub(crate) struct Version {
     pub(crate) config: PluginConfig,
     pub(crate) shared: Arc<Shared>,
-    /// `None` where a node that started did not wait for it: it is loaded meanwhile, and calls fail until then.
+    /// `None` while the plugin loads in the background. Calls fail until then.
     pub(crate) pool: Option<Pool>,
     pub(crate) breaker: Breaker,
     endpoints: Vec<WildMatch>,
@@ -44,7 +44,7 @@ pub(crate) enum Step {
 }
 
 impl Version {
-    /// Loads the file and makes a first instance.
+    /// Loads the file and creates the first instance.
     pub(crate) async fn load(
         runtime: Arc<Runtime>,
         cache: Option<Arc<Cache>>,
@@ -52,7 +52,7 @@ impl Version {
         config: PluginConfig,
     ) -> Result<Version, LoadError> {
         let (path, sha256, with) = (config.path.clone(), config.sha256.clone(), runtime.clone());
-        // Compiling takes up to half a minute: on this thread, requests would wait for it.
+        // Compilation can take half a minute and must not block a worker.
         let compile = move || component::load(&with, cache.as_deref(), Path::new(&path), &sha256);
         let compiled = tokio::task::spawn_blocking(compile).await;
         let compiled = compiled.map_err(|e| LoadError::Compile(e.to_string()))??;
@@ -61,7 +61,7 @@ impl Version {
         Ok(Version::new(config, shared, Some(pool)))
     }
 
-    /// Stands for a plugin that is yet to be loaded.
+    /// A placeholder for a plugin that is not loaded yet.
     pub(crate) fn expected(shared: Arc<Shared>, config: PluginConfig) -> Version {
         Version::new(config, shared, None)
     }
@@ -71,13 +71,13 @@ impl Version {
         Version { config, shared, pool, breaker: Breaker::default(), endpoints }
     }
 
-    /// Which hooks it has. One that is not loaded yet may have any: its requests are not let past it unseen.
+    /// The plugin's hooks. A pending plugin is assumed to have a request hook, so requests cannot bypass it.
     pub(crate) fn hooks(&self) -> Hooks {
         let expected = Hooks { request: true, response: false };
         self.pool.as_ref().map_or(expected, |pool| pool.compiled.hooks())
     }
 
-    /// Does it see requests for this endpoint? Those without one only `*` matches.
+    /// Whether the plugin applies to this endpoint. Only `*` matches a request without one.
     pub(crate) fn matches(&self, endpoint: Option<&str>) -> bool {
         self.endpoints.iter().any(|glob| glob.matches(endpoint.unwrap_or_default()))
     }
@@ -89,7 +89,7 @@ impl Version {
             Verdict::Next => Ok(Step::Next { edits: subject.fields.edits, endpoint: subject.endpoint }),
             Verdict::Respond(response) => Answer::check(response)
                 .map(Step::Answer)
-                .map_err(|what| Failed { cause: Cause::Invalid, detail: format!("answered with {what}") }),
+                .map_err(|what| Failed { cause: Cause::Invalid, detail: format!("responded with {what}") }),
         });
         match checked {
             Ok(step) => {
@@ -106,7 +106,7 @@ impl Version {
     }
 
     pub(crate) async fn on_response(&self, head: &ResponseHead) -> Result<Option<Subject>, ()> {
-        // None was asked about the request either.
+        // A pending plugin did not process the request either.
         let Some(pool) = &self.pool else { return Ok(None) };
         match self.call(Hook::Response, || pool.on_response(Subject::response(head))).await {
             Ok(subject) => {
@@ -120,7 +120,7 @@ impl Version {
         }
     }
 
-    /// `call` makes its future in place: one that was passed in would be copied twice.
+    /// Takes a closure so the future is built in place. A future passed by value would be copied twice.
     async fn call<T, F>(&self, hook: Hook, call: impl FnOnce() -> F) -> Result<T, Failed>
     where
         F: Future<Output = Result<T, Failed>>,
@@ -136,14 +136,14 @@ impl Version {
 
     fn failed(&self, failed: &Failed) -> Step {
         self.shared.failed(failed.cause);
-        // None of these is the plugin's doing, and under load there are many: the metric has them.
+        // These causes are not the plugin's fault and are frequent under load, so they are only counted.
         if !matches!(failed.cause, Cause::Open | Cause::Busy | Cause::Loading) {
             let (plugin, cause) = (self.config.name.as_str(), failed.cause.as_str());
             if self.shared.may_log() {
                 warn!(plugin, cause, "plugin failed: {}", failed.detail);
             }
             if self.breaker.failed() {
-                warn!(plugin, "plugin keeps failing: not called for a while");
+                warn!(plugin, "plugin keeps failing: circuit breaker opened");
             }
         }
         match self.config.on_error {

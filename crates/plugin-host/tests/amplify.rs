@@ -1,4 +1,4 @@
-//! A plugin cannot make the node copy more than it may pass: its lists may all name the same memory.
+//! Memory amplification: a plugin whose lists alias the same memory must not make the host copy it repeatedly.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -22,7 +22,7 @@ impl Directory for Nowhere {
     }
 }
 
-/// The most memory this process had since [`forget_peak`], bytes.
+/// Peak resident memory since [`reset_peak`], in bytes.
 fn peak() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
@@ -45,10 +45,10 @@ async fn an_answer_whose_headers_are_one_memory_named_often_is_not_copied() {
     let before = peak();
     for _ in 0..3 {
         let outcome = host.current().on_request(RequestHead::default()).await.0;
-        assert!(matches!(outcome, Outcome::Failed), "an answer no client may be sent");
+        assert!(matches!(outcome, Outcome::Failed), "the response is invalid");
     }
     let grown = peak().saturating_sub(before);
-    assert!(grown < 16 << 20, "three answers of 120 MiB cost {grown} bytes");
+    assert!(grown < 16 << 20, "three responses of 120 MiB cost {grown} bytes");
     let status = serde_json::to_value(host.status()).unwrap();
     assert_eq!(status[0]["errors"], serde_json::json!({ "invalid": 3 }));
 }

@@ -1,4 +1,4 @@
-;; A plugin that answers with 120 headers, each of which is the same MiB of its memory.
+;; A plugin that responds with 120 headers that all point to the same MiB of its memory.
 (component
   (import "piko:plugin/types@0.1.0" (instance $types
     (type $pair (tuple string (list u8)))

@@ -1,4 +1,4 @@
-//! Versions come and go as often as their operator likes: what is replaced is gone.
+//! Plugin reloads: atomic replacement, background loading and release of old versions.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -33,7 +33,7 @@ fn chaos(config: usize) -> Vec<PluginConfig> {
     vec![PluginConfig { config: config.to_string().into(), ..PluginConfig::new("x", path) }]
 }
 
-/// Resident memory of this process, bytes.
+/// Resident memory of this process in bytes.
 fn rss() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
@@ -44,14 +44,14 @@ fn options(cache: PathBuf) -> HostOptions {
     HostOptions { directory: Arc::new(Nowhere), registry: prometheus::Registry::new(), cache: Some(cache) }
 }
 
-/// What `x-chaos: config` answers: the config of the version that is asked.
+/// The running version's config, as returned for `x-chaos: config`.
 async fn config_of(host: &Host) -> String {
     let mut headers = http::HeaderMap::new();
     headers.insert("x-chaos", "config".parse().unwrap());
     let head = RequestHead { headers: Arc::new(headers), ..RequestHead::default() };
     match host.current().on_request(head).await.0 {
         Outcome::Answer(answer) => String::from_utf8(answer.body.to_vec()).unwrap(),
-        _ => panic!("the plugin answers"),
+        _ => panic!("expected a plugin response"),
     }
 }
 
@@ -63,7 +63,7 @@ async fn thousands_of_reloads_leave_memory_flat() {
     for n in 1..=4_000 {
         assert_eq!(host.take(&chaos(n), When::Reload).await.unwrap(), ReloadCounts { loaded: 1, total: 1 });
         if n % 1000 == 0 {
-            assert_eq!(config_of(&host).await, n.to_string(), "the newest version answers");
+            assert_eq!(config_of(&host).await, n.to_string(), "the newest version responds");
         }
         if n == 1000 {
             settled = rss();
@@ -86,7 +86,7 @@ async fn what_is_replaced_keeps_no_instance_for_those_who_hold_it() {
         assert_eq!(status[0]["instances"], 1, "the newest version's");
     }
     let response = open[0].on_response(ResponseHead::default()).await.unwrap().1;
-    assert!(!response.is_empty(), "its response still meets the version that saw the request");
+    assert!(!response.is_empty(), "the version that saw the request handles its response");
 }
 
 #[tokio::test]
@@ -100,7 +100,7 @@ async fn a_list_that_cannot_be_loaded_changes_nothing() {
     assert_eq!(config_of(&host).await, "1");
 }
 
-/// JavaScript compiles for 20 s: who would rather have a node than wait says so.
+/// JavaScript takes 20 s to compile, so operators may choose to start the node without waiting.
 #[tokio::test]
 async fn requests_of_a_plugin_that_nobody_waits_for_meet_on_error_until_it_is_loaded() {
     let dir = tempfile::tempdir().unwrap();

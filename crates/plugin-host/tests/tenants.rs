@@ -1,4 +1,4 @@
-//! A request's tenant: what one plugin calls `shop` is `acme/shop` to the next.
+//! Tenant qualification: an endpoint that one plugin calls `shop` is `acme/shop` to the next.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -23,7 +23,7 @@ impl Directory for Tenants {
     }
 }
 
-/// The second one was not asked, and the request went on to the endpoint that it guards.
+/// Guards against a rerouted request bypassing the plugin that protects its new endpoint.
 #[tokio::test]
 async fn a_plugin_that_guards_a_tenant_sees_what_another_one_sends_there() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/plugins/chaos.wasm");
@@ -40,7 +40,7 @@ async fn a_plugin_that_guards_a_tenant_sees_what_another_one_sends_there() {
     };
     assert!(matches!(ask("to shop").await, Outcome::Next { endpoint: Some(to), .. } if to == "acme/shop"));
     let status = serde_json::to_value(host.status()).unwrap();
-    assert_eq!(status[1]["calls"], 1, "the guard was asked");
-    let Outcome::Answer(live) = ask("live").await else { panic!("the plugin answers") };
-    assert_eq!(live.body, "[] 1", "what it asks for is its tenant's, too");
+    assert_eq!(status[1]["calls"], 1, "the guard was called");
+    let Outcome::Answer(live) = ask("live").await else { panic!("expected a plugin response") };
+    assert_eq!(live.body, "[] 1", "queries are scoped to the tenant too");
 }

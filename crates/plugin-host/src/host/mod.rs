@@ -1,4 +1,4 @@
-//! Holds the current chain; loads new versions aside and swaps them in.
+//! The plugin host, which owns the current chain and swaps in new versions once they are loaded.
 
 mod slot;
 pub(crate) mod status;
@@ -26,65 +26,65 @@ use crate::pool::Pool;
 use crate::shared::Shared;
 use crate::version::Version;
 
-/// How often plugin files are looked at. A change counts once it looks the same twice.
+/// Polling interval for plugin files. A change is picked up once two polls agree.
 const WATCH: Duration = Duration::from_millis(500);
 
-/// How long a plugin may take to load before the log says so, and again after each such time.
+/// Interval between progress messages while a plugin loads.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// What a host needs of its node.
+/// The host's dependencies on its node.
 pub struct HostOptions {
-    /// What plugins may ask about the cluster.
+    /// Cluster queries for plugins.
     pub directory: Arc<dyn Directory>,
     /// The node's registry, for the metrics of all plugins.
     pub registry: Registry,
-    /// Where compiled plugins are kept. With `None` nowhere: each start compiles them anew.
+    /// The directory for compiled plugins. With `None`, every start recompiles them.
     pub cache: Option<PathBuf>,
 }
 
-/// A plugin that cannot be loaded.
+/// A failure to start the host or load a plugin list.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
-    /// The engine cannot start: wasmtime could not reserve its memory, or no thread could be made.
+    /// wasmtime could not reserve its memory, or a thread could not be spawned.
     #[error("plugins: the engine cannot start: {0}")]
     Engine(String),
-    /// The directory of compiled plugins is not good.
+    /// The cache directory is unusable.
     #[error("plugin_cache_dir: {}: {source}", path.display())]
     Cache {
         /// The directory as configured.
         path: PathBuf,
-        /// The system's error, or whose the directory should be.
+        /// The I/O or permission error.
         source: std::io::Error,
     },
-    /// One plugin of the list cannot be loaded. None of the new list is taken then.
+    /// A plugin failed to load, so the whole list was rejected.
     #[error("plugins[{index}].path: plugin {name:?}: {} {source}", path.display())]
     Plugin {
-        /// Its place in the list, from 0.
+        /// Its zero-based index in the list.
         index: usize,
         /// Its configured name.
         name: String,
-        /// The file that was read for it.
+        /// Its file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The cause.
         source: LoadError,
     },
 }
 
-/// When a list of plugins is taken.
+/// The occasion for loading a plugin list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
-    /// The node starts: it has no plugins yet, and does not wait for those that say so.
+    /// Node startup. Plugins with `wait_until_loaded: false` load in the background.
     Start,
-    /// What runs goes on until all of the new list is loaded.
+    /// A reload. The current plugins keep running until the whole new list is loaded.
     Reload,
 }
 
-/// How much a reload changed.
+/// The result of a reload.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ReloadCounts {
-    /// Plugins that were loaded anew, for a new file or a new configuration.
+    /// Plugins loaded because their file or configuration changed.
     pub loaded: usize,
-    /// Plugins in the chain now.
+    /// Plugins in the new chain.
     pub total: usize,
 }
 
@@ -96,12 +96,12 @@ pub struct Host {
     metrics: Arc<Metrics>,
     current: ArcSwap<Chain>,
     slots: Mutex<Vec<Slot>>,
-    /// One reload at a time.
+    /// Serializes reloads.
     reloading: tokio::sync::Mutex<()>,
 }
 
 impl Host {
-    /// Loads every plugin, or says which cannot be.
+    /// Starts the host and loads every plugin.
     pub async fn start(options: HostOptions, plugins: &[PluginConfig]) -> Result<Host, HostError> {
         let runtime = Runtime::new().map_err(|e| HostError::Engine(format!("{e:#}")))?;
         let cache = match options.cache {
@@ -123,20 +123,20 @@ impl Host {
         Ok(host)
     }
 
-    /// The plugins as they are now. A request takes them once.
+    /// The current chain. A request calls this once and keeps the result.
     pub fn current(&self) -> Arc<Chain> {
         self.current.load_full()
     }
 
-    /// Takes a whole new list: all of it or nothing. What has not changed goes on as it is. What a node that starts
-    /// does not wait for is loaded by [`Host::watch`].
+    /// Replaces the plugin list atomically, reusing unchanged plugins. Plugins that startup does not wait for are
+    /// loaded by [`Host::watch`].
     pub async fn take(&self, plugins: &[PluginConfig], when: When) -> Result<ReloadCounts, HostError> {
         let _one = self.reloading.lock().await;
         let old = self.slots.lock().clone();
         let mut slots = Vec::with_capacity(plugins.len());
         let mut loaded = 0;
         for (index, config) in plugins.iter().enumerate() {
-            // Before the file is read: if it changes in between, `watch` still sees something new.
+            // Fingerprint before reading, so `watch` notices a change in between.
             let stamp = fingerprint(&config.path, None);
             let before = old.iter().find(|slot| slot.version.config.name == config.name);
             if let Some(same) = before.filter(|slot| slot.version.config == *config && slot.stamp == stamp) {
@@ -176,11 +176,11 @@ impl Host {
                 })
                 .collect();
             for (slot, file) in slots.iter().zip(&now) {
-                // A file that is gone is no new version, and one still being written looks different next time.
+                // Skip deleted files, and files that are still being written and so differ from the last poll.
                 let settled = seen.contains(file) || slot.is_expected();
                 if file.1.is_some() && file.1 != slot.stamp && settled {
                     let load = self.reload_file(&slot.version.config.name);
-                    // Compiling may take longer than a node has to stop.
+                    // Compilation may outlast the shutdown grace period.
                     stop.run_until_cancelled(load).await;
                 }
             }
@@ -191,18 +191,18 @@ impl Host {
     async fn reload_file(&self, name: &str) {
         let _one = self.reloading.lock().await;
         let mut slots = self.slots.lock().clone();
-        // A reload of the list may have taken it out since `watch` looked.
+        // A reload may have removed the plugin since `watch` polled.
         let Some(at) = slots.iter().position(|slot| slot.version.config.name == name) else { return };
         let before = slots[at].clone();
-        // Before the file is read, as in `reload`.
+        // Fingerprint before reading, as in `take`.
         let stamp = fingerprint(&before.version.config.path, None);
         match self.load(&before.version.config, Some(&before), When::Reload).await {
             Ok(version) => slots[at] = slot(version, Some(&before), stamp),
             Err(e) => {
                 let path = before.version.config.path.display();
                 match &before.version.pool {
-                    Some(_) => warn!(plugin = name, "new version refused, the old one stays: {path} {e}"),
-                    None => warn!(plugin = name, "plugin refused, its requests meet on_error: {path} {e}"),
+                    Some(_) => warn!(plugin = name, "new version refused, keeping the old one: {path} {e}"),
+                    None => warn!(plugin = name, "plugin refused, on_error applies to its requests: {path} {e}"),
                 }
                 before.version.shared.reloaded("refused");
                 slots[at] = Slot { stamp, refused: Some(e.to_string()), ..before };
@@ -232,7 +232,7 @@ impl Host {
         Arc::new(Shared::new(&config.name, self.directory.clone(), self.metrics.clone()))
     }
 
-    /// The place of a plugin that nobody waits for. Without a stamp, its file is news to `watch`.
+    /// A slot for a plugin that loads in the background. It has no fingerprint, so `watch` sees its file as changed.
     fn expected(&self, config: &PluginConfig) -> Slot {
         let version = Arc::new(Version::expected(self.shared(config), config.clone()));
         Slot { version, number: 0, stamp: None, refused: None }
@@ -241,7 +241,7 @@ impl Host {
     async fn swap(&self, slots: Vec<Slot>) {
         let plugins: Vec<_> = slots.iter().map(|slot| slot.version.clone()).collect();
         let digest = |version: &Arc<Version>| Some(version.pool.as_ref()?.compiled.digest.clone());
-        // `None` while one is yet to be loaded: what it needs is not known.
+        // `None` while a plugin is pending, since its digest is not known yet.
         let running: Option<Vec<_>> = plugins.iter().map(digest).collect();
         let before = std::mem::replace(&mut *self.slots.lock(), slots);
         let chain = Arc::new(Chain { plugins });
@@ -257,7 +257,7 @@ impl Host {
     }
 }
 
-/// Waits for a plugin, and says so while that takes long.
+/// Awaits `load`, logging progress periodically.
 async fn told_of<T>(load: impl Future<Output = T>, plugin: &str, when: When) -> T {
     let mut load = std::pin::pin!(load);
     let mut waited = Duration::ZERO;
@@ -271,9 +271,9 @@ async fn told_of<T>(load: impl Future<Output = T>, plugin: &str, when: When) -> 
             When::Start => info!(
                 plugin,
                 waited_s,
-                "the node waits for a plugin that is being compiled; with wait_until_loaded: false it would not"
+                "waiting for a plugin to compile; set wait_until_loaded: false to start without it"
             ),
-            When::Reload => info!(plugin, waited_s, "a plugin is being compiled"),
+            When::Reload => info!(plugin, waited_s, "compiling plugin"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A plugin's place in the list: the version that runs, and the state of the file it came from.
+//! A plugin list entry: the running version and the state of its file.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use crate::version::Version;
 #[derive(Clone)]
 pub(super) struct Slot {
     pub(super) version: Arc<Version>,
-    /// How many versions there were, this one included.
+    /// The number of versions loaded so far.
     pub(super) number: u64,
-    /// The newest file looked at, good or not.
+    /// The last file seen, whether or not it loaded.
     pub(super) stamp: Option<Fingerprint>,
-    /// Why that file was not taken.
+    /// The reason that file was rejected.
     pub(super) refused: Option<String>,
 }
 
 impl Slot {
-    /// Is it yet to be loaded for the first time?
+    /// Whether the first load is still pending.
     pub(super) fn is_expected(&self) -> bool {
         self.version.pool.is_none() && self.refused.is_none()
     }
@@ -30,7 +30,7 @@ pub(super) fn fingerprint(path: &Path, known: Option<&Fingerprint>) -> Option<Fi
     path.exists().then(|| known.cloned().unwrap_or_default().refresh(path))
 }
 
-/// The place of a version that was just loaded.
+/// Creates the slot for a newly loaded version.
 pub(super) fn slot(version: Version, before: Option<&Slot>, stamp: Option<Fingerprint>) -> Slot {
     let number = before.map_or(0, |slot| slot.number) + 1;
     Slot { version: Arc::new(version), number, stamp, refused: None }

@@ -1,4 +1,4 @@
-//! What a node says of each of its plugins.
+//! Plugin status reporting.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use crate::config::OnError;
 pub struct PluginStatus {
     name: String,
     path: String,
-    /// How many versions have been taken since the node started.
+    /// The number of versions loaded since the node started.
     version: u64,
     digest: String,
-    /// `active`; `failing`: not called for a while; `stale`: a newer file was refused; `loading`: not yet compiled;
-    /// `refused`: its only file was.
+    /// `active`, `failing` (circuit breaker open), `stale` (a newer file was rejected), `loading` (not compiled yet) or
+    /// `refused` (no file has loaded).
     state: &'static str,
     size: usize,
     hooks: Vec<&'static str>,
@@ -29,7 +29,7 @@ pub struct PluginStatus {
     denials: u64,
     errors: BTreeMap<&'static str, u64>,
     log_lines_dropped: u64,
-    /// Why the newest file is not the one that runs.
+    /// The reason the newest file was rejected.
     #[serde(skip_serializing_if = "Option::is_none")]
     refused: Option<String>,
     /// The interfaces it imports, with their versions.
@@ -37,7 +37,7 @@ pub struct PluginStatus {
 }
 
 impl Host {
-    /// Every plugin, in the order requests pass them.
+    /// The status of every plugin, in chain order.
     pub fn status(&self) -> Vec<PluginStatus> {
         let show = |slot: &Slot| {
             let (version, shared) = (&slot.version, &slot.version.shared);
