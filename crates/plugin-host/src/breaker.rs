@@ -6,13 +6,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Consecutive failures that open the breaker.
-const FAILURES: u32 = 5;
+const FAILURE_THRESHOLD: u32 = 5;
 /// Failures further apart than this do not count as consecutive.
 const WINDOW: Duration = Duration::from_secs(10);
 /// Initial time that the breaker stays open. Doubles with each failed probe.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum time between half-open probes.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// The circuit breaker of one plugin version.
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(crate) struct Breaker {
 struct State {
     failures: u32,
     last: Option<Instant>,
-    pause: Duration,
+    backoff: Duration,
     until: Option<Instant>,
 }
 
@@ -37,7 +37,7 @@ impl Breaker {
             Some(until) if Instant::now() < until => false,
             Some(_) => {
                 // Half-open probe. Block other calls for another backoff period, in case it never reports back.
-                state.until = Some(Instant::now() + state.pause);
+                state.until = Some(Instant::now() + state.backoff);
                 true
             }
         }
@@ -61,8 +61,8 @@ impl Breaker {
         let now = Instant::now();
         if state.until.is_some() {
             // The probe failed, or a call that started before the breaker opened. Either way, back off further.
-            state.pause = (state.pause * 2).min(LONGEST_PAUSE);
-            state.until = Some(now + state.pause);
+            state.backoff = (state.backoff * 2).min(MAX_BACKOFF);
+            state.until = Some(now + state.backoff);
             return false;
         }
         if state.last.is_some_and(|last| now.duration_since(last) > WINDOW) {
@@ -70,11 +70,11 @@ impl Breaker {
         }
         state.failures += 1;
         state.last = Some(now);
-        if state.failures < FAILURES {
+        if state.failures < FAILURE_THRESHOLD {
             return false;
         }
-        state.pause = FIRST_PAUSE;
-        state.until = Some(now + state.pause);
+        state.backoff = INITIAL_BACKOFF;
+        state.until = Some(now + state.backoff);
         true
     }
 }
@@ -84,25 +84,25 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn opens_after_five_failures_and_tries_again_ever_later() {
+    async fn opens_after_five_failures_and_backs_off() {
         let breaker = Breaker::default();
         assert!((0..4).all(|_| !breaker.failed() && breaker.allows()));
         assert!(breaker.failed());
         assert!(!breaker.allows());
-        tokio::time::advance(FIRST_PAUSE).await;
+        tokio::time::advance(INITIAL_BACKOFF).await;
         assert!(breaker.allows(), "half-open probe");
         assert!(!breaker.allows(), "one at a time");
         breaker.failed();
-        tokio::time::advance(FIRST_PAUSE).await;
+        tokio::time::advance(INITIAL_BACKOFF).await;
         assert!(!breaker.allows(), "the backoff has doubled");
-        tokio::time::advance(FIRST_PAUSE).await;
+        tokio::time::advance(INITIAL_BACKOFF).await;
         assert!(breaker.allows());
         breaker.succeeded();
         assert!(breaker.allows() && !breaker.is_open());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_now_and_then_do_not_open_it() {
+    async fn sporadic_failures_do_not_open_it() {
         let breaker = Breaker::default();
         for _ in 0..20 {
             assert!(!breaker.failed());

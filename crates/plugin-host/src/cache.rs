@@ -15,7 +15,7 @@ use wasmtime::component::Component;
 const CHECKSUM: usize = 32;
 
 /// How long unused files are kept. Another node on this machine, or a rollback, may still need them.
-const KEPT: Duration = Duration::from_secs(24 * 3600);
+const RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// `O_NOFOLLOW`: do not follow symbolic links.
 const NOFOLLOW: i32 = rustix::fs::OFlags::NOFOLLOW.bits() as i32;
@@ -61,32 +61,32 @@ impl Cache {
     pub(crate) fn put(&self, engine: &Engine, digest: &str, component: &Component) -> io::Result<()> {
         let compiled = component.serialize().map_err(io::Error::other)?;
         let path = self.path(engine, digest);
-        let aside = path.with_extension(format!("{}.tmp", std::process::id()));
+        let tmp_path = path.with_extension(format!("{}.tmp", std::process::id()));
         // Never write through a leftover file from a process with the same PID: it may be a link.
-        match fs::remove_file(&aside) {
+        match fs::remove_file(&tmp_path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
             _ => {}
         }
-        let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&aside)?;
+        let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&tmp_path)?;
         let written = file.write_all(&Sha256::digest(&compiled)).and_then(|()| file.write_all(&compiled));
-        written.and_then(|()| fs::rename(&aside, path)).inspect_err(|_| {
+        written.and_then(|()| fs::rename(&tmp_path, path)).inspect_err(|_| {
             // Do not leave a partial file on a full disk.
-            let _ = fs::remove_file(&aside);
+            let _ = fs::remove_file(&tmp_path);
         })
     }
 
     /// Deletes files unused for [`RETENTION`], except those of the `running` digests. Errors are ignored.
-    pub(crate) fn tidy(&self, engine: &Engine, running: &[String]) {
+    pub(crate) fn prune(&self, engine: &Engine, running: &[String]) {
         let running: Vec<_> = running.iter().map(|digest| self.path(engine, digest)).collect();
         let is_old = |file: &fs::DirEntry| {
             let used = file.metadata().and_then(|meta| meta.modified());
-            used.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > KEPT))
+            used.is_ok_and(|at| at.elapsed().is_ok_and(|age| age > RETENTION))
         };
         let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         for file in files.filter(is_old) {
             let path = file.path();
-            let is_ours = path.extension().is_some_and(|end| end == "cwasm" || end == "tmp");
-            if is_ours && !running.contains(&path) {
+            let is_cache_file = path.extension().is_some_and(|end| end == "cwasm" || end == "tmp");
+            if is_cache_file && !running.contains(&path) {
                 let _ = fs::remove_file(path);
             }
         }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_others_can_have_written_is_not_taken() {
+    fn untrusted_files_are_ignored() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = Cache::open(&dir.path().join("cache")).expect("opens");
         let engine = Engine::default();
@@ -169,15 +169,15 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_needs_any_more_is_deleted() {
+    fn unused_files_are_pruned() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = Cache::open(&dir.path().join("cache")).expect("opens");
         let engine = Engine::default();
         let component = Component::new(&engine, "(component)").expect("compiles");
-        let is_there = |digest: &str| cache.path(&engine, digest).exists();
+        let is_cached = |digest: &str| cache.path(&engine, digest).exists();
         let age = |path: &Path| {
             let file = File::options().append(true).create(true).open(path).expect("opens");
-            file.set_modified(SystemTime::now() - 2 * KEPT).expect("the test owns the file");
+            file.set_modified(SystemTime::now() - 2 * RETENTION).expect("the test owns the file");
         };
         for digest in ["running", "read", "old", "new"] {
             cache.put(&engine, digest, &component).expect("written");
@@ -186,16 +186,16 @@ mod tests {
             }
         }
         // A temporary file from a killed process, and an unrelated file.
-        let [half, other] = ["old.7.tmp", "notes"].map(|name| cache.dir.join(name));
-        [&half, &other].into_iter().for_each(|path| age(path));
+        let [partial, other] = ["old.7.tmp", "notes"].map(|name| cache.dir.join(name));
+        [&partial, &other].into_iter().for_each(|path| age(path));
         assert!(cache.get(&engine, "read").is_some());
-        cache.tidy(&engine, &["running".to_owned()]);
-        assert_eq!(["running", "read", "old", "new"].map(is_there), [true, true, false, true]);
-        assert!(!half.exists() && other.exists());
+        cache.prune(&engine, &["running".to_owned()]);
+        assert_eq!(["running", "read", "old", "new"].map(is_cached), [true, true, false, true]);
+        assert!(!partial.exists() && other.exists());
     }
 
     #[test]
-    fn a_damaged_file_is_no_hit() {
+    fn corrupt_file_is_a_miss() {
         let dir = tempfile::tempdir().expect("a directory");
         let cache = Cache::open(&dir.path().join("cache")).expect("opens");
         let engine = Engine::default();

@@ -33,7 +33,7 @@ pub enum Outcome {
 /// The plugins that saw a request, retained for its response.
 pub struct ResponseChain {
     chain: Arc<Chain>,
-    saw: u64,
+    visited: u64,
 }
 
 impl Chain {
@@ -50,8 +50,8 @@ impl Chain {
 
     /// Runs the request hooks in order. Each sees the changes of those before it.
     pub async fn on_request(self: Arc<Self>, head: RequestHead) -> (Outcome, ResponseChain) {
-        let mut taken = ResponseChain { chain: self, saw: 0 };
-        let plugins = &taken.chain.plugins;
+        let mut response_chain = ResponseChain { chain: self, visited: 0 };
+        let plugins = &response_chain.chain.plugins;
         let mut head = Arc::new(head);
         let mut all = Vec::new();
         for (i, plugin) in plugins.iter().enumerate() {
@@ -59,7 +59,7 @@ impl Chain {
                 continue;
             }
             // Mark plugins without a request hook too, so their response hook runs.
-            taken.saw |= 1 << i;
+            response_chain.visited |= 1 << i;
             if !plugin.hooks().request {
                 continue;
             }
@@ -81,18 +81,18 @@ impl Chain {
                     }
                 }
                 Step::Skip => {}
-                Step::Answer(answer) => return (Outcome::Answer(answer), taken),
-                Step::Deny => return (Outcome::Failed, taken),
+                Step::Answer(answer) => return (Outcome::Answer(answer), response_chain),
+                Step::Deny => return (Outcome::Failed, response_chain),
             }
         }
-        (Outcome::Next { edits: all, endpoint: head.endpoint.clone() }, taken)
+        (Outcome::Next { edits: all, endpoint: head.endpoint.clone() }, response_chain)
     }
 }
 
 impl ResponseChain {
     /// The last plugin that saw the request. If the chain stopped early, this is the one that responded or failed.
     pub fn last(&self) -> Option<&str> {
-        let last = self.saw.checked_ilog2()?;
+        let last = self.visited.checked_ilog2()?;
         Some(&self.chain.plugins[last as usize].config.name)
     }
 
@@ -102,7 +102,7 @@ impl ResponseChain {
     }
 
     fn sees_response(&self, i: usize, plugin: &Version) -> bool {
-        self.saw & (1 << i) != 0 && plugin.hooks().response
+        self.visited & (1 << i) != 0 && plugin.hooks().response
     }
 
     /// Runs the response hooks in reverse order. Returns `None` if a plugin with `on_error: deny` failed.

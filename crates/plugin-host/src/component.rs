@@ -177,13 +177,13 @@ fn check_imports(runtime: &Runtime, component: &Component) -> Result<Vec<String>
 /// A hint for fixing an unsupported import. Returns `None` if the import is supported.
 fn hint(name: &str) -> Option<String> {
     let (interface, version) = name.split_once('@').unwrap_or((name, ""));
-    let ours = interface.strip_prefix(PACKAGE);
-    if ours.is_some() && version != VERSION {
+    let piko_interface = interface.strip_prefix(PACKAGE);
+    if piko_interface.is_some() && version != VERSION {
         return Some(format!(
             "this node supports {PACKAGE}…@{VERSION}: rebuild the plugin with its wit/plugin.wit, or update the node"
         ));
     }
-    if ours.is_some_and(|interface| IMPORTS.contains(&interface)) {
+    if piko_interface.is_some_and(|interface| IMPORTS.contains(&interface)) {
         return None;
     }
     if interface.starts_with("wasi:") {

@@ -21,7 +21,7 @@ pub struct PluginConfig {
     #[serde(default)]
     pub sha256: String,
     /// Endpoint patterns that the plugin applies to, matched after earlier plugins have run. `*` matches any text.
-    #[serde(default = "everything")]
+    #[serde(default = "default_endpoints")]
     pub endpoints: Vec<String>,
     /// Value passed to `init`: text unchanged, a mapping as JSON.
     #[serde(default)]
@@ -31,20 +31,20 @@ pub struct PluginConfig {
     #[serde(default)]
     pub on_error: OnError,
     /// Timeout for one call.
-    #[serde(default = "ten_ms")]
+    #[serde(default = "default_timeout")]
     pub timeout: HumanDuration,
     /// Memory limit per instance.
-    #[serde(default = "enough_for_javascript")]
+    #[serde(default = "default_memory")]
     pub memory: ByteSize,
     /// `pooled` reuses instances. `per_request` creates one for each request, at 15 times the cost.
     #[serde(default)]
     pub isolation: Isolation,
     /// Maximum instances, and so maximum concurrent calls. Further requests wait for up to `timeout`.
-    #[serde(default = "instances")]
+    #[serde(default = "default_max_instances")]
     pub max_instances: u32,
     /// Delay node startup until the plugin is compiled, which takes up to half a minute the first time for JavaScript
     /// and Python. If `false`, the node becomes ready at once and `on_error` applies until the plugin is loaded.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub wait_until_loaded: bool,
 }
 
@@ -70,24 +70,24 @@ pub enum Isolation {
     PerRequest,
 }
 
-fn everything() -> Vec<String> {
+fn default_endpoints() -> Vec<String> {
     vec!["*".into()]
 }
 
-fn ten_ms() -> HumanDuration {
+fn default_timeout() -> HumanDuration {
     HumanDuration::millis(10)
 }
 
 /// A JavaScript instance grows to 24 MB before it is replaced. This is only a limit: Rust plugins use about 1 MB.
-fn enough_for_javascript() -> ByteSize {
+fn default_memory() -> ByteSize {
     ByteSize(64 << 20)
 }
 
-fn instances() -> u32 {
+fn default_max_instances() -> u32 {
     16
 }
 
-fn yes() -> bool {
+fn default_true() -> bool {
     true
 }
 
@@ -98,13 +98,13 @@ impl PluginConfig {
             name: name.into(),
             path: path.into(),
             sha256: String::new(),
-            endpoints: everything(),
+            endpoints: default_endpoints(),
             config: Value::Null,
             on_error: OnError::Deny,
-            timeout: ten_ms(),
-            memory: enough_for_javascript(),
+            timeout: default_timeout(),
+            memory: default_memory(),
             isolation: Isolation::Pooled,
-            max_instances: instances(),
+            max_instances: default_max_instances(),
             wait_until_loaded: true,
         }
     }
@@ -139,8 +139,8 @@ impl PluginConfig {
     }
 
     fn check(&self) -> Result<(), (&'static str, String)> {
-        let word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
-        if self.name.is_empty() || self.name.len() > 64 || !self.name.chars().all(word) {
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        if self.name.is_empty() || self.name.len() > 64 || !self.name.chars().all(is_name_char) {
             return Err(("name", "must have 1 to 64 letters, digits and - _ .".into()));
         }
         if self.path.as_os_str().is_empty() {

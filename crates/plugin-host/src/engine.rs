@@ -11,9 +11,9 @@ use wasmtime::{Config, Engine, PoolingAllocationConfig};
 
 use crate::bindings::Imports;
 use crate::limits::{MAX_CONFIGURED, MAX_MEMORY};
-use crate::pace::Pace;
+use crate::pace::TickRate;
 use crate::store::State;
-use crate::threads::{Half, keep_apart, slow_threads};
+use crate::threads::{Half, pin_to, slow_threads};
 
 /// Maximum live instances. During a reload, in-flight requests still hold the old ones.
 const MAX_ALIVE: u32 = 2 * MAX_CONFIGURED;
@@ -51,7 +51,7 @@ impl Runtime {
         let thread = thread::Builder::new().name("plugin-clock".into()).spawn({
             let (ticker, engine) = (ticker.clone(), engine.clone());
             move || {
-                keep_apart(Half::Clock);
+                pin_to(Half::Clock);
                 ticker.run(&engine);
             }
         })?;
@@ -59,14 +59,14 @@ impl Runtime {
     }
 
     /// Continues a long call on the slow threads, where it blocks no requests. Dropping the future aborts it.
-    pub(crate) async fn go_on<T>(
+    pub(crate) async fn run_slow<T>(
         &self,
         call: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, tokio::task::JoinError>
     where
         T: Send + 'static,
     {
-        let _quick = CountGuard::new(&self.ticker.slow);
+        let _slow_guard = CountGuard::new(&self.ticker.slow);
         let slow = self.slow.as_ref().expect("only taken on drop");
         AbortOnDropHandle::new(slow.spawn(call)).await
     }
@@ -111,12 +111,12 @@ struct Ticker {
 
 impl Ticker {
     fn run(&self, engine: &Engine) {
-        let mut pace = Pace::new(Instant::now());
+        let mut rate = TickRate::new(Instant::now());
         while !self.stop.load(Ordering::SeqCst) {
-            thread::sleep(pace.pause());
+            thread::sleep(rate.interval());
             engine.increment_epoch();
-            pace.ticked(Instant::now(), self.active.load(Ordering::SeqCst), self.slow.load(Ordering::SeqCst));
-            if !pace.is_idle() {
+            rate.ticked(Instant::now(), self.active.load(Ordering::SeqCst), self.slow.load(Ordering::SeqCst));
+            if !rate.is_idle() {
                 continue;
             }
             self.asleep.store(true, Ordering::SeqCst);
@@ -125,7 +125,7 @@ impl Ticker {
                 thread::park();
             }
             self.asleep.store(false, Ordering::SeqCst);
-            pace = Pace::new(Instant::now());
+            rate = TickRate::new(Instant::now());
         }
     }
 }

@@ -17,11 +17,11 @@ const MAX_EDITS: usize = 256;
 const MAX_BODY: usize = 1 << 20;
 /// Maximum bytes that a plugin may pass to the host at once: the largest response, plus one more head's worth for list
 /// overhead. Checked before anything is copied.
-pub(crate) const MAX_PASSED: usize = MAX_BODY + 2 * MAX_HEAD;
+pub(crate) const MAX_HOSTCALL_BYTES: usize = MAX_BODY + 2 * MAX_HEAD;
 /// Maximum characters of plugin input quoted in an error.
-const MAX_REPEATED: usize = 64;
+const MAX_QUOTED: usize = 64;
 /// Per-header overhead in bytes.
-const FIELD_OVERHEAD: usize = 32;
+const HEADER_OVERHEAD: usize = 32;
 
 /// A validated header edit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,10 +69,10 @@ impl Answer {
         if response.body.len() > MAX_BODY {
             return Err(format!("a body of {} bytes, more than {MAX_BODY}", response.body.len()));
         }
-        let mut fields = Fields::default();
+        let mut fields = HeaderOverlay::default();
         for (name, value) in response.headers {
             let append = fields.append(&name, value);
-            append.map_err(|e| format!("header {:?}: {}", repeated(&name), word(e)))?;
+            append.map_err(|e| format!("header {:?}: {}", excerpt(&name), error_name(e)))?;
         }
         let mut headers = HeaderMap::new();
         fields.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
@@ -81,8 +81,8 @@ impl Answer {
 }
 
 /// Shortens plugin input for an error message.
-fn repeated(text: &str) -> String {
-    text.chars().take(MAX_REPEATED).collect()
+fn excerpt(text: &str) -> String {
+    text.chars().take(MAX_QUOTED).collect()
 }
 
 /// Parses a final status. Plugins may not send 1xx.
@@ -92,17 +92,17 @@ pub(crate) fn status(code: u16) -> Option<StatusCode> {
 
 /// A header map with one call's edits on top.
 #[derive(Default)]
-pub(crate) struct Fields {
+pub(crate) struct HeaderOverlay {
     /// `None` between calls, which avoids allocating an empty map after each.
     base: Option<Arc<HeaderMap>>,
     size: usize,
     pub(crate) edits: Vec<Edit>,
 }
 
-impl Fields {
+impl HeaderOverlay {
     pub(crate) fn new(base: Arc<HeaderMap>) -> Self {
-        let cost = |(name, value): (&HeaderName, &HeaderValue)| field_size(name, value);
-        Fields { size: base.iter().map(cost).sum(), base: Some(base), edits: Vec::new() }
+        let cost = |(name, value): (&HeaderName, &HeaderValue)| header_size(name, value);
+        HeaderOverlay { size: base.iter().map(cost).sum(), base: Some(base), edits: Vec::new() }
     }
 
     fn base(&self) -> &HeaderMap {
@@ -119,11 +119,11 @@ impl Fields {
 
     pub(crate) fn all(&self, name: &str) -> Vec<Vec<u8>> {
         let Ok(name) = HeaderName::try_from(name) else { return Vec::new() };
-        let mine = || self.edits.iter().filter(|edit| *edit.name() == name);
-        let replaced = mine().any(|edit| !matches!(edit, Edit::Append(..)));
+        let matching_edits = || self.edits.iter().filter(|edit| *edit.name() == name);
+        let replaced = matching_edits().any(|edit| !matches!(edit, Edit::Append(..)));
         let base = (!replaced).then(|| self.base().get_all(&name)).into_iter().flatten();
         let mut values: Vec<_> = base.map(|value| value.as_bytes().to_vec()).collect();
-        for edit in mine() {
+        for edit in matching_edits() {
             match edit {
                 Edit::Append(_, value) => values.push(value.as_bytes().to_vec()),
                 Edit::Set(_, value) => values = vec![value.as_bytes().to_vec()],
@@ -150,14 +150,14 @@ impl Fields {
 
     pub(crate) fn set(&mut self, name: &str, value: Vec<u8>) -> Result<(), EditError> {
         let (name, value) = (checked_name(name)?, checked_value(value)?);
-        self.grow(field_size(&name, &value))?;
+        self.grow(header_size(&name, &value))?;
         self.edits.push(Edit::Set(name, value));
         Ok(())
     }
 
     pub(crate) fn append(&mut self, name: &str, value: Vec<u8>) -> Result<(), EditError> {
         let (name, value) = (checked_name(name)?, checked_value(value)?);
-        self.grow(field_size(&name, &value))?;
+        self.grow(header_size(&name, &value))?;
         self.edits.push(Edit::Append(name, value));
         Ok(())
     }
@@ -180,7 +180,7 @@ impl Fields {
 }
 
 /// The error's name in the contract. The generated `Debug` output includes its whole doc comment.
-fn word(error: EditError) -> &'static str {
+fn error_name(error: EditError) -> &'static str {
     match error {
         EditError::InvalidName => "invalid-name",
         EditError::InvalidValue => "invalid-value",
@@ -189,8 +189,8 @@ fn word(error: EditError) -> &'static str {
     }
 }
 
-fn field_size(name: &HeaderName, value: &HeaderValue) -> usize {
-    name.as_str().len() + value.len() + FIELD_OVERHEAD
+fn header_size(name: &HeaderName, value: &HeaderValue) -> usize {
+    name.as_str().len() + value.len() + HEADER_OVERHEAD
 }
 
 fn checked_value(value: Vec<u8>) -> Result<HeaderValue, EditError> {
@@ -222,12 +222,12 @@ fn checked_name(name: &str) -> Result<HeaderName, EditError> {
 mod tests {
     use super::*;
 
-    fn fields() -> Fields {
+    fn fields() -> HeaderOverlay {
         let mut base = HeaderMap::new();
         base.append("a", HeaderValue::from_static("1"));
         base.append("a", HeaderValue::from_static("2"));
         base.append("b", HeaderValue::from_static("3"));
-        Fields::new(Arc::new(base))
+        HeaderOverlay::new(Arc::new(base))
     }
 
     #[test]
@@ -269,12 +269,12 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_checked_like_a_response() {
-        let answer = |status, name: &str, value: &str| {
+    fn plugin_responses_are_validated() {
+        let respond = |status, name: &str, value: &str| {
             let headers = vec![(name.to_owned(), value.as_bytes().to_vec())];
             Answer::check(Response { status, headers, body: Vec::new() })
         };
-        assert!(answer(401, "www-authenticate", "Bearer").is_ok());
+        assert!(respond(401, "www-authenticate", "Bearer").is_ok());
         for (status, name, value) in [
             (101, "a", "b"),
             (99, "a", "b"),
@@ -282,7 +282,7 @@ mod tests {
             (200, "content-length", "5"),
             (200, "a", "b\r\nc: d"),
         ] {
-            assert!(answer(status, name, value).is_err(), "{status} {name} {value}");
+            assert!(respond(status, name, value).is_err(), "{status} {name} {value}");
         }
     }
 }

@@ -5,21 +5,21 @@ use std::sync::Arc;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::bindings::piko::plugin::types::Response;
-use crate::fields::{Answer, Fields};
+use crate::fields::{Answer, HeaderOverlay};
 
 /// Checks that reads reflect the edits made so far, and that neither edits nor responses contain reserved headers.
 ///
 /// One operation per line: `=name value` sets, `+name value` appends, `-name` removes, `^name value` adds to the base.
 pub fn plugin_edits(input: &[u8]) {
     let mut base = HeaderMap::new();
-    let mut answered = Vec::new();
+    let mut response_headers = Vec::new();
     let mut edits = Vec::new();
     for line in input.split(|byte| *byte == b'\n').take(300) {
         let Some((&kind, rest)) = line.split_first() else { continue };
         let mut words = rest.splitn(2, |byte| *byte == b' ');
         let name = String::from_utf8_lossy(words.next().unwrap_or_default()).into_owned();
         let value = words.next().unwrap_or_default().to_vec();
-        answered.push((name.clone(), value.clone()));
+        response_headers.push((name.clone(), value.clone()));
         match kind {
             b'^' => {
                 if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
@@ -29,7 +29,7 @@ pub fn plugin_edits(input: &[u8]) {
             kind => edits.push((kind, name, value)),
         }
     }
-    let mut fields = Fields::new(Arc::new(base.clone()));
+    let mut fields = HeaderOverlay::new(Arc::new(base.clone()));
     for (kind, name, value) in edits {
         let before = fields.edits.len();
         let done = match kind {
@@ -48,19 +48,19 @@ pub fn plugin_edits(input: &[u8]) {
     assert!(fields.edits.iter().all(|edit| {
         let mut alone = HeaderMap::new();
         edit.clone().apply(&mut alone);
-        alone.keys().all(is_theirs)
+        alone.keys().all(plugin_may_set)
     }));
     let status = u16::from(input.first().copied().unwrap_or_default()) * 4;
-    if let Ok(answer) = Answer::check(Response { status, headers: answered, body: Vec::new() }) {
-        assert!((200..600).contains(&answer.status.as_u16()) && answer.headers.keys().all(is_theirs));
+    if let Ok(answer) = Answer::check(Response { status, headers: response_headers, body: Vec::new() }) {
+        assert!((200..600).contains(&answer.status.as_u16()) && answer.headers.keys().all(plugin_may_set));
     }
 }
 
 /// Whether a plugin may set this header.
-fn is_theirs(name: &HeaderName) -> bool {
-    let ours =
+fn plugin_may_set(name: &HeaderName) -> bool {
+    let reserved =
         ["host", "connection", "content-length", "transfer-encoding", "upgrade", "te", "trailer", "expect"];
-    !ours.contains(&name.as_str()) && !name.as_str().starts_with("x-piko-")
+    !reserved.contains(&name.as_str()) && !name.as_str().starts_with("x-piko-")
 }
 
 #[cfg(test)]

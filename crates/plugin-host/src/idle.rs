@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_takes_its_own_first_and_then_those_of_others() {
+    fn thread_prefers_its_own_instances() {
         let idle = Idle::new();
         idle.put("older");
         idle.put("newer");
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_after_the_close() {
+    fn closed_list_keeps_nothing() {
         let idle = Idle::new();
         idle.put(1);
         idle.close();

@@ -10,7 +10,7 @@ use wasmtime::component::Resource;
 use crate::bindings::piko::plugin::{clock, http as wit, kv, log, metrics, router, types};
 use crate::fields;
 use crate::handles::{RequestRes, ResponseRes};
-use crate::lines::cut;
+use crate::lines::truncate;
 use crate::store::State;
 use types::EditError;
 
@@ -18,7 +18,7 @@ use types::EditError;
 const MAX_LISTED: usize = 1000;
 
 /// Header methods shared by requests and responses.
-macro_rules! field_methods {
+macro_rules! header_methods {
     ($handle:ty) => {
         fn header(&mut self, _: Resource<$handle>, name: String) -> Option<Vec<u8>> {
             self.subject.fields.first(&name)
@@ -105,7 +105,7 @@ impl wit::HostRequest for State {
         self.subject.read(|head| head.claims.as_ref().map(|claims| claims.to_vec()))
     }
 
-    field_methods!(RequestRes);
+    header_methods!(RequestRes);
 }
 
 impl wit::HostResponseHead for State {
@@ -115,12 +115,12 @@ impl wit::HostResponseHead for State {
 
     fn set_status(&mut self, _: Resource<ResponseRes>, status: u16) -> Result<(), EditError> {
         // These statuses have no body (RFC 9110, section 15), but the service has already framed its response.
-        let frames = |status: StatusCode| {
+        let is_bodiless = |status: StatusCode| {
             let bodiless = [StatusCode::NO_CONTENT, StatusCode::RESET_CONTENT, StatusCode::NOT_MODIFIED];
             status.is_informational() || bodiless.contains(&status)
         };
         let status = fields::status(status).ok_or(EditError::InvalidValue)?;
-        if status != self.subject.status && (frames(status) || frames(self.subject.status)) {
+        if status != self.subject.status && (is_bodiless(status) || is_bodiless(self.subject.status)) {
             return Err(EditError::Forbidden);
         }
         self.subject.status = status;
@@ -131,7 +131,7 @@ impl wit::HostResponseHead for State {
         self.subject.endpoint.as_ref().map(|endpoint| endpoint.to_string()).unwrap_or_default()
     }
 
-    field_methods!(ResponseRes);
+    header_methods!(ResponseRes);
 }
 
 impl wit::Host for State {}
@@ -139,7 +139,7 @@ impl types::Host for State {}
 
 impl log::Host for State {
     fn write(&mut self, level: log::Level, message: String) {
-        let (plugin, message) = (self.shared.name.as_str(), cut(&message));
+        let (plugin, message) = (self.shared.name.as_str(), truncate(&message));
         // Lines below the log level do not count against the plugin's rate limit.
         macro_rules! line {
             ($level:ident, $write:ident) => {

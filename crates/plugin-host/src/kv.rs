@@ -17,7 +17,7 @@ const MAX_KEY: usize = 1 << 10;
 /// Maximum value size in bytes.
 const MAX_VALUE: usize = 64 << 10;
 /// Minimum interval between sweeps of a full store. A sweep takes one to two milliseconds.
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Approximate per-entry overhead in bytes.
 const OVERHEAD: usize = 64;
 
@@ -50,7 +50,7 @@ enum Value {
 impl Kv {
     pub(crate) fn get(&self, key: &str) -> Option<Vec<u8>> {
         let inner = self.inner.lock();
-        let entry = inner.entries.get(key).filter(|entry| entry.lives())?;
+        let entry = inner.entries.get(key).filter(|entry| entry.is_live())?;
         Some(match &entry.value {
             Value::Bytes(bytes) => bytes.clone(),
             Value::Counter(n) => n.to_string().into_bytes(),
@@ -73,7 +73,7 @@ impl Kv {
             return Err(KvError::TooLarge);
         }
         let mut inner = self.inner.lock();
-        match inner.entries.get_mut(&key).filter(|entry| entry.lives()) {
+        match inner.entries.get_mut(&key).filter(|entry| entry.is_live()) {
             Some(Entry { value: Value::Counter(n), .. }) => {
                 // Keep the original expiry, so a per-minute counter ends with its minute.
                 *n = n.saturating_add(delta);
@@ -93,17 +93,17 @@ impl Inner {
     fn insert(&mut self, key: String, entry: Entry) -> Result<(), KvError> {
         self.until_sweep = self.until_sweep.saturating_sub(1);
         let size = size(&key, &entry);
-        let may_sweep = self.swept.is_none_or(|at| at.elapsed() >= SWEEP_EVERY);
-        if self.until_sweep == 0 || may_sweep && self.with(&key, size).is_none() {
+        let may_sweep = self.swept.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL);
+        if self.until_sweep == 0 || may_sweep && self.total_with(&key, size).is_none() {
             self.sweep();
         }
-        self.bytes = self.with(&key, size).ok_or(KvError::Full)?;
+        self.bytes = self.total_with(&key, size).ok_or(KvError::Full)?;
         self.entries.insert(key, entry);
         Ok(())
     }
 
     /// The total size after storing `size` bytes under `key`. Returns `None` if that exceeds a limit.
-    fn with(&self, key: &str, size: usize) -> Option<usize> {
+    fn total_with(&self, key: &str, size: usize) -> Option<usize> {
         let (old_count, old_size) = self.entries.get(key).map_or((0, 0), |old| (1, self::size(key, old)));
         let bytes = self.bytes - old_size + size;
         (self.entries.len() - old_count < MAX_KEYS && bytes <= MAX_BYTES).then_some(bytes)
@@ -117,7 +117,7 @@ impl Inner {
 
     /// Removes expired entries. Scans the whole map, so callers amortize it.
     fn sweep(&mut self) {
-        self.entries.retain(|_, entry| entry.lives());
+        self.entries.retain(|_, entry| entry.is_live());
         self.bytes = self.entries.iter().map(|(key, entry)| size(key, entry)).sum();
         self.until_sweep = 1024 + self.entries.len() / 8;
         self.swept = Some(Instant::now());
@@ -125,7 +125,7 @@ impl Inner {
 }
 
 impl Entry {
-    fn lives(&self) -> bool {
+    fn is_live(&self) -> bool {
         self.expires.is_none_or(|at| Instant::now() < at)
     }
 }
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn counters_keep_the_time_to_live_they_began_with() {
+    async fn increment_keeps_the_original_ttl() {
         let kv = Kv::default();
         assert_eq!(kv.increment("a".into(), 2, Some(1000)), Ok(2));
         tokio::time::advance(Duration::from_millis(900)).await;

@@ -16,7 +16,7 @@ pub(crate) const MAX_CORE_INSTANCES: usize = 100;
 pub(crate) const TICK: Duration = Duration::from_millis(1);
 /// Tick interval when the last tick found no running call. Ticking every millisecond would account for a quarter of a
 /// fast plugin's cost on a busy node. A slow call blocks other requests for at most this plus one [`TICK`].
-pub(crate) const CALM_TICK: Duration = Duration::from_millis(4);
+pub(crate) const IDLE_TICK: Duration = Duration::from_millis(4);
 /// Time slice of a slow call, which then sleeps for as long. Other threads wait at most this long for the core, whereas
 /// the OS scheduler would let a busy thread run for milliseconds.
 pub(crate) const SLICE: Duration = Duration::from_micros(100);

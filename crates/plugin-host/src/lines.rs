@@ -10,12 +10,12 @@ use tracing::warn;
 /// Maximum message length in bytes. Longer messages are truncated.
 const MAX_MESSAGE: usize = 4 << 10;
 /// Maximum lines per [`WINDOW`]: enough for debugging a plugin, and at most 400 KiB per second.
-const MOST: u32 = 100;
+const MAX_LINES: u32 = 100;
 /// The rate limit window.
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// One plugin's log rate limiter. It belongs to the plugin's name, so a reload does not reset it.
-pub(crate) struct Lines {
+pub(crate) struct LogLimiter {
     window: Mutex<Window>,
     dropped: IntCounter,
 }
@@ -34,9 +34,9 @@ enum Line {
     Dropped,
 }
 
-impl Lines {
+impl LogLimiter {
     pub(crate) fn new(dropped: IntCounter) -> Self {
-        Lines { window: Mutex::new(Window { began: Instant::now(), lines: 0 }), dropped }
+        LogLimiter { window: Mutex::new(Window { began: Instant::now(), lines: 0 }), dropped }
     }
 
     /// The number of lines dropped since the node started.
@@ -50,7 +50,7 @@ impl Lines {
             Line::Written => return true,
             Line::FirstDropped => {
                 let dropped = self.dropped();
-                warn!(plugin, dropped, "more than {MOST} log lines in a second: dropping the rest");
+                warn!(plugin, dropped, "more than {MAX_LINES} log lines in a second: dropping the rest");
             }
             Line::Dropped => {}
         }
@@ -63,16 +63,16 @@ impl Lines {
             *window = Window { began: Instant::now(), lines: 0 };
         }
         window.lines = window.lines.saturating_add(1);
-        if window.lines <= MOST {
+        if window.lines <= MAX_LINES {
             return Line::Written;
         }
         self.dropped.inc();
-        if window.lines == MOST + 1 { Line::FirstDropped } else { Line::Dropped }
+        if window.lines == MAX_LINES + 1 { Line::FirstDropped } else { Line::Dropped }
     }
 }
 
 /// Truncates a plugin's message for the log.
-pub(crate) fn cut(message: &str) -> &str {
+pub(crate) fn truncate(message: &str) -> &str {
     &message[..message.floor_char_boundary(MAX_MESSAGE)]
 }
 
@@ -81,8 +81,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_plugin_gets_a_hundred_lines_a_second_and_the_others_are_counted() {
-        let lines = Lines::new(IntCounter::new("dropped", "lines").expect("a metric"));
+    async fn lines_above_the_limit_are_dropped_and_counted() {
+        let lines = LogLimiter::new(IntCounter::new("dropped", "lines").expect("a metric"));
         let burst = |n: u32| (0..n).map(|_| lines.count()).collect::<Vec<_>>();
         let first = burst(1000);
         assert!(first[..100].iter().all(|line| *line == Line::Written));

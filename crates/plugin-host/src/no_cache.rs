@@ -22,5 +22,5 @@ impl Cache {
         Ok(())
     }
 
-    pub(crate) fn tidy(&self, _: &Engine, _: &[String]) {}
+    pub(crate) fn prune(&self, _: &Engine, _: &[String]) {}
 }

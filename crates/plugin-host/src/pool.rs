@@ -11,11 +11,11 @@ use wasmtime::component::{ComponentNamedList, Lift, Resource, TypedFunc};
 use wasmtime::{Store, UpdateDeadline};
 
 use crate::bindings::piko::plugin::types::Verdict;
-use crate::clock::{CallClock, Turn};
+use crate::clock::{CallClock, TickAction};
 use crate::component::{CompiledPlugin, LoadError};
 use crate::config::{Isolation, PluginConfig};
 use crate::engine::Runtime;
-use crate::fields::MAX_PASSED;
+use crate::fields::MAX_HOSTCALL_BYTES;
 use crate::handles::{RequestRes, ResponseRes};
 use crate::idle::Idle;
 use crate::lines;
@@ -27,7 +27,7 @@ const MAX_CALLS: u32 = 10_000;
 /// Timeout for instantiation, including `init`. Python plugins take milliseconds.
 const INIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Calls that start on the slow threads after a timeout.
-const WARY: u32 = 64;
+const PENALTY_CALLS: u32 = 64;
 
 /// A failed call.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct Pool {
     /// Closed when a newer version takes over. Each remaining request needs an instance for at most one more call.
     idle: Idle<Box<Instance>>,
     /// Remaining calls that start on the slow threads because one recently timed out.
-    wary: AtomicU32,
+    penalty_calls: AtomicU32,
 }
 
 /// An instance and its store. Boxed because each call moves it several times.
@@ -63,7 +63,7 @@ struct Instance {
 /// The error that aborts a call at its deadline.
 #[derive(Debug, thiserror::Error)]
 #[error("took too long")]
-struct TimeIsUp;
+struct DeadlineExceeded;
 
 impl Pool {
     pub(crate) fn new(
@@ -82,7 +82,7 @@ impl Pool {
             isolation: config.isolation,
             permits: Semaphore::new(config.max_instances as usize),
             idle: Idle::new(),
-            wary: AtomicU32::new(0),
+            penalty_calls: AtomicU32::new(0),
         })
     }
 
@@ -140,16 +140,16 @@ impl Pool {
             }
         });
         // `checked_sub` stops at 0, so a race for the last one is harmless.
-        let wary = self.wary.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+        let penalty_calls = self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
         // Poll once. A pending call has run for a full tick and is blocking this thread's other requests.
-        if !wary && let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await {
+        if !penalty_calls && let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await {
             return done;
         }
-        let done = self.runtime.go_on(call).await;
+        let done = self.runtime.run_slow(call).await;
         let done = done
             .unwrap_or_else(|e| Err(Failed { cause: Cause::Trap, detail: format!("the call was aborted: {e}") }));
         if done.as_ref().is_err_and(|failed| failed.cause == Cause::Deadline) {
-            self.wary.store(WARY, Relaxed);
+            self.penalty_calls.store(PENALTY_CALLS, Relaxed);
         }
         done
     }
@@ -203,11 +203,11 @@ impl Pool {
         let mut store = Store::new(&self.runtime.engine, state);
         store.limiter(|state| &mut state.limiter);
         // A list can reference the same memory many times, and the host would copy it each time.
-        store.set_hostcall_fuel(self.memory.min(MAX_PASSED));
-        store.epoch_deadline_callback(|mut store| match store.data_mut().clock.turn() {
-            Turn::Continue => Ok(UpdateDeadline::Continue(1)),
-            Turn::Yield => Ok(UpdateDeadline::YieldCustom(1, Box::pin(tokio::task::yield_now()))),
-            Turn::Over => Err(TimeIsUp.into()),
+        store.set_hostcall_fuel(self.memory.min(MAX_HOSTCALL_BYTES));
+        store.epoch_deadline_callback(|mut store| match store.data_mut().clock.on_tick() {
+            TickAction::Continue => Ok(UpdateDeadline::Continue(1)),
+            TickAction::Yield => Ok(UpdateDeadline::YieldCustom(1, Box::pin(tokio::task::yield_now()))),
+            TickAction::TimedOut => Err(DeadlineExceeded.into()),
         });
         store.set_epoch_deadline(1);
         let failed = |e: &wasmtime::Error, store: &Store<State>| LoadError::Init(classify(e, store).detail);
@@ -227,7 +227,7 @@ impl Pool {
             (on_request.transpose().map_err(link)?, on_response.transpose().map_err(link)?);
         match init.call_async(&mut store, (&self.init,)).await {
             Ok((Ok(()),)) => Ok(Box::new(Instance { store, on_request, on_response, calls: 0 })),
-            Ok((Err(reason),)) => Err(LoadError::Refused(lines::cut(&reason).to_owned())),
+            Ok((Err(reason),)) => Err(LoadError::Refused(lines::truncate(&reason).to_owned())),
             Err(e) => Err(failed(&e, &store)),
         }
     }
@@ -240,18 +240,18 @@ fn no_hook() -> Failed {
 /// Classifies a wasmtime error into a metric cause and a log message.
 fn classify(e: &wasmtime::Error, store: &Store<State>) -> Failed {
     let limiter = &store.data().limiter;
-    if e.downcast_ref::<TimeIsUp>().is_some() {
+    if e.downcast_ref::<DeadlineExceeded>().is_some() {
         return Failed { cause: Cause::Deadline, detail: "took longer than its timeout".into() };
     }
     // A guest usually traps when an allocation fails; report the limit as the cause.
     if limiter.refused {
-        let detail = format!("requested more memory than {} bytes", limiter.most);
+        let detail = format!("requested more memory than {} bytes", limiter.max);
         return Failed { cause: Cause::Memory, detail };
     }
     // wasmtime has no type for this error, so match its message.
     if e.root_cause().to_string().contains("fuel allocated for hostcalls has been exhausted") {
-        let most = limiter.most.min(MAX_PASSED);
-        let detail = format!("passed more than {most} bytes to the node in one call");
+        let max = limiter.max.min(MAX_HOSTCALL_BYTES);
+        let detail = format!("passed more than {max} bytes to the node in one call");
         return Failed { cause: Cause::Invalid, detail };
     }
     let detail = match e.downcast_ref::<wasmtime::Trap>() {

@@ -10,7 +10,7 @@ use smol_str::SmolStr;
 
 use crate::directory::Directory;
 use crate::kv::Kv;
-use crate::lines::Lines;
+use crate::lines::LogLimiter;
 use crate::metrics::Metrics;
 
 /// Maximum custom counters per plugin.
@@ -80,7 +80,7 @@ pub(crate) struct Shared {
     pub(crate) instances: IntGauge,
     pub(crate) memory: IntGauge,
     pub(crate) denials: IntCounter,
-    pub(crate) lines: Lines,
+    pub(crate) lines: LogLimiter,
     calls: [(IntCounter, Histogram); 2],
     failures: [IntCounter; Cause::ALL.len()],
     counters: Mutex<HashMap<String, IntCounter>>,
@@ -99,7 +99,7 @@ impl Shared {
             instances: metrics.instances.with_label_values(&[name]),
             memory: metrics.memory.with_label_values(&[name]),
             denials: metrics.denials.with_label_values(&[name]),
-            lines: Lines::new(metrics.dropped_lines.with_label_values(&[name])),
+            lines: LogLimiter::new(metrics.dropped_lines.with_label_values(&[name])),
             calls,
             failures: Cause::ALL.map(|cause| metrics.failures.with_label_values(&[name, cause.as_str()])),
             counters: Mutex::default(),
@@ -139,12 +139,12 @@ impl Shared {
 
     /// Increments a custom counter. Invalid names, and new names above the limit, are ignored.
     pub(crate) fn count(&self, name: &str, delta: u64) {
-        let word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
         let mut counters = self.counters.lock();
         if let Some(counter) = counters.get(name) {
             return counter.inc_by(delta);
         }
-        let named = !name.is_empty() && name.len() <= MAX_COUNTER_NAME && name.chars().all(word);
+        let named = !name.is_empty() && name.len() <= MAX_COUNTER_NAME && name.chars().all(is_name_char);
         if named && counters.len() < MAX_COUNTERS {
             let counter = self.metrics.counters.with_label_values(&[self.name.as_str(), name]);
             counter.inc_by(delta);

@@ -8,7 +8,7 @@ use smol_str::SmolStr;
 use wasmtime::ResourceLimiter;
 
 use crate::clock::CallClock;
-use crate::fields::Fields;
+use crate::fields::HeaderOverlay;
 use crate::head::{RequestHead, ResponseHead};
 use crate::limits::{MAX_CORE_INSTANCES, MAX_TABLE};
 use crate::shared::Shared;
@@ -24,7 +24,7 @@ pub(crate) struct State {
 /// The request or response of the current call. Empty during `init`, which has no handle to read it.
 #[derive(Default)]
 pub(crate) struct Subject {
-    pub(crate) fields: Fields,
+    pub(crate) fields: HeaderOverlay,
     pub(crate) request: Option<Arc<RequestHead>>,
     pub(crate) endpoint: Option<SmolStr>,
     pub(crate) status: StatusCode,
@@ -33,7 +33,7 @@ pub(crate) struct Subject {
 impl Subject {
     pub(crate) fn request(head: &Arc<RequestHead>) -> Subject {
         Subject {
-            fields: Fields::new(head.headers.clone()),
+            fields: HeaderOverlay::new(head.headers.clone()),
             request: Some(head.clone()),
             endpoint: head.endpoint.clone(),
             status: StatusCode::OK,
@@ -42,7 +42,7 @@ impl Subject {
 
     pub(crate) fn response(head: &ResponseHead) -> Subject {
         Subject {
-            fields: Fields::new(head.headers.clone()),
+            fields: HeaderOverlay::new(head.headers.clone()),
             request: None,
             endpoint: Some(head.endpoint.clone()),
             status: head.status,
@@ -57,7 +57,7 @@ impl Subject {
 
 /// Limits and tracks the memory of one instance.
 pub(crate) struct Limiter {
-    pub(crate) most: usize,
+    pub(crate) max: usize,
     used: usize,
     pub(crate) refused: bool,
     memory: IntGauge,
@@ -65,10 +65,10 @@ pub(crate) struct Limiter {
 }
 
 impl Limiter {
-    pub(crate) fn new(most: usize, shared: &Shared) -> Self {
+    pub(crate) fn new(max: usize, shared: &Shared) -> Self {
         shared.instances.inc();
         Limiter {
-            most,
+            max,
             used: 0,
             refused: false,
             memory: shared.memory.clone(),
@@ -85,9 +85,9 @@ impl Drop for Limiter {
 }
 
 impl ResourceLimiter for Limiter {
-    fn memory_growing(&mut self, now: usize, wanted: usize, _: Option<usize>) -> wasmtime::Result<bool> {
-        let more = wanted.saturating_sub(now);
-        if self.used + more > self.most {
+    fn memory_growing(&mut self, now: usize, desired: usize, _: Option<usize>) -> wasmtime::Result<bool> {
+        let more = desired.saturating_sub(now);
+        if self.used + more > self.max {
             self.refused = true;
             return Ok(false);
         }
@@ -96,8 +96,8 @@ impl ResourceLimiter for Limiter {
         Ok(true)
     }
 
-    fn table_growing(&mut self, _: usize, wanted: usize, _: Option<usize>) -> wasmtime::Result<bool> {
-        Ok(wanted <= MAX_TABLE)
+    fn table_growing(&mut self, _: usize, desired: usize, _: Option<usize>) -> wasmtime::Result<bool> {
+        Ok(desired <= MAX_TABLE)
     }
 
     fn instances(&self) -> usize {

@@ -23,7 +23,7 @@ pub(crate) fn is_slow() -> bool {
 }
 
 /// Sleeps after a time slice. Blocks the whole thread, so its calls together use at most half a core.
-pub(crate) fn rest() {
+pub(crate) fn sleep_slice() {
     thread::sleep(SLICE);
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn slow_threads() -> std::io::Result<tokio::runtime::Runtime> {
         .worker_threads((cores / 2).max(1))
         .thread_name("plugin-slow")
         .on_thread_start(|| {
-            keep_apart(Half::Slow);
+            pin_to(Half::Slow);
             SLOW.set(true);
         })
         .build()
@@ -50,7 +50,7 @@ pub(crate) enum Half {
 /// Pins the current thread so slow calls and their ticker never share a core. Linux lets a busy thread run for up to
 /// one scheduler tick (4 ms) before a thread that woke on the same core.
 #[cfg(target_os = "linux")]
-pub(crate) fn keep_apart(half: Half) {
+pub(crate) fn pin_to(half: Half) {
     let Ok(allowed) = sched_getaffinity(None) else { return };
     let allowed: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|&cpu| allowed.is_set(cpu)).collect();
     let (slow, clock) = allowed.split_at(allowed.len() / 2);
@@ -69,7 +69,7 @@ pub(crate) fn keep_apart(half: Half) {
 
 /// No-op on other platforms. macOS does not support CPU affinity.
 #[cfg(not(target_os = "linux"))]
-pub(crate) fn keep_apart(_: Half) {}
+pub(crate) fn pin_to(_: Half) {}
 
 #[cfg(target_os = "linux")]
 #[cfg(test)]
@@ -78,10 +78,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_calls_and_their_clock_share_no_core_where_there_are_two() {
+    fn slow_threads_and_ticker_use_disjoint_cores() {
         let cores_of = |half| {
             let pinned = thread::spawn(move || {
-                keep_apart(half);
+                pin_to(half);
                 sched_getaffinity(None).unwrap()
             });
             let pinned = pinned.join().unwrap();

@@ -51,9 +51,9 @@ impl Version {
         shared: Arc<Shared>,
         config: PluginConfig,
     ) -> Result<Version, LoadError> {
-        let (path, sha256, with) = (config.path.clone(), config.sha256.clone(), runtime.clone());
+        let (path, sha256, compile_runtime) = (config.path.clone(), config.sha256.clone(), runtime.clone());
         // Compilation can take half a minute and must not block a worker.
-        let compile = move || component::load(&with, cache.as_deref(), Path::new(&path), &sha256);
+        let compile = move || component::load(&compile_runtime, cache.as_deref(), Path::new(&path), &sha256);
         let compiled = tokio::task::spawn_blocking(compile).await;
         let compiled = compiled.map_err(|e| LoadError::Compile(e.to_string()))??;
         let pool = Pool::new(runtime, compiled, shared.clone(), &config)?;
@@ -62,7 +62,7 @@ impl Version {
     }
 
     /// A placeholder for a plugin that is not loaded yet.
-    pub(crate) fn expected(shared: Arc<Shared>, config: PluginConfig) -> Version {
+    pub(crate) fn pending(shared: Arc<Shared>, config: PluginConfig) -> Version {
         Version::new(config, shared, None)
     }
 
@@ -73,8 +73,8 @@ impl Version {
 
     /// The plugin's hooks. A pending plugin is assumed to have a request hook, so requests cannot bypass it.
     pub(crate) fn hooks(&self) -> Hooks {
-        let expected = Hooks { request: true, response: false };
-        self.pool.as_ref().map_or(expected, |pool| pool.compiled.hooks())
+        let pending = Hooks { request: true, response: false };
+        self.pool.as_ref().map_or(pending, |pool| pool.compiled.hooks())
     }
 
     /// Whether the plugin applies to this endpoint. Only `*` matches a request without one.
@@ -89,7 +89,7 @@ impl Version {
             Verdict::Next => Ok(Step::Next { edits: subject.fields.edits, endpoint: subject.endpoint }),
             Verdict::Respond(response) => Answer::check(response)
                 .map(Step::Answer)
-                .map_err(|what| Failed { cause: Cause::Invalid, detail: format!("responded with {what}") }),
+                .map_err(|reason| Failed { cause: Cause::Invalid, detail: format!("responded with {reason}") }),
         });
         match checked {
             Ok(step) => {

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use piko_plugin_host::{Directory, Host, HostOptions, Outcome, PluginConfig, RequestHead};
 
-struct Nowhere;
+struct EmptyDirectory;
 
-impl Directory for Nowhere {
+impl Directory for EmptyDirectory {
     fn endpoints(&self, _: &str, _: usize) -> Vec<String> {
         Vec::new()
     }
@@ -29,19 +29,19 @@ fn peak() -> usize {
     line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap() << 10
 }
 
-fn forget_peak() {
+fn reset_peak() {
     std::fs::write("/proc/self/clear_refs", "5").unwrap();
 }
 
 #[tokio::test]
-async fn an_answer_whose_headers_are_one_memory_named_often_is_not_copied() {
+async fn response_with_aliased_headers_is_not_copied() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("amplify.wasm");
     std::fs::write(&file, wat::parse_str(include_str!("amplify.wat")).unwrap()).unwrap();
     let registry = prometheus::Registry::new();
-    let options = HostOptions { directory: Arc::new(Nowhere), registry, cache: None };
+    let options = HostOptions { directory: Arc::new(EmptyDirectory), registry, cache: None };
     let host = Host::start(options, &[PluginConfig::new("x", file)]).await.unwrap();
-    forget_peak();
+    reset_peak();
     let before = peak();
     for _ in 0..3 {
         let outcome = host.current().on_request(RequestHead::default()).await.0;

@@ -12,9 +12,9 @@ use piko_plugin_host::{
 };
 use tokio_util::sync::CancellationToken;
 
-struct Nowhere;
+struct EmptyDirectory;
 
-impl Directory for Nowhere {
+impl Directory for EmptyDirectory {
     fn endpoints(&self, _: &str, _: usize) -> Vec<String> {
         Vec::new()
     }
@@ -41,7 +41,7 @@ fn rss() -> usize {
 }
 
 fn options(cache: PathBuf) -> HostOptions {
-    HostOptions { directory: Arc::new(Nowhere), registry: prometheus::Registry::new(), cache: Some(cache) }
+    HostOptions { directory: Arc::new(EmptyDirectory), registry: prometheus::Registry::new(), cache: Some(cache) }
 }
 
 /// The running version's config, as returned for `x-chaos: config`.
@@ -59,23 +59,23 @@ async fn config_of(host: &Host) -> String {
 async fn thousands_of_reloads_leave_memory_flat() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::start(options(dir.path().join("cache")), &chaos(0)).await.unwrap();
-    let mut settled = 0;
+    let mut baseline = 0;
     for n in 1..=4_000 {
         assert_eq!(host.take(&chaos(n), When::Reload).await.unwrap(), ReloadCounts { loaded: 1, total: 1 });
         if n % 1000 == 0 {
             assert_eq!(config_of(&host).await, n.to_string(), "the newest version responds");
         }
         if n == 1000 {
-            settled = rss();
+            baseline = rss();
         }
     }
-    let grown = rss().saturating_sub(settled);
+    let grown = rss().saturating_sub(baseline);
     assert!(grown < 3 << 20, "3,000 reloads cost {grown} bytes");
 }
 
 /// A WebSocket holds the versions that saw its request for as long as it is open.
 #[tokio::test]
-async fn what_is_replaced_keeps_no_instance_for_those_who_hold_it() {
+async fn replaced_version_keeps_no_idle_instances() {
     let dir = tempfile::tempdir().unwrap();
     let host = Host::start(options(dir.path().join("cache")), &chaos(0)).await.unwrap();
     let mut open = Vec::new();
@@ -102,23 +102,23 @@ async fn a_list_that_cannot_be_loaded_changes_nothing() {
 
 /// JavaScript takes 20 s to compile, so operators may choose to start the node without waiting.
 #[tokio::test]
-async fn requests_of_a_plugin_that_nobody_waits_for_meet_on_error_until_it_is_loaded() {
+async fn on_error_applies_while_a_plugin_loads_in_the_background() {
     let dir = tempfile::tempdir().unwrap();
     let host = Arc::new(Host::start(options(dir.path().join("cache")), &[]).await.unwrap());
     let plugins = |on_error| {
         chaos(7).into_iter().map(move |plugin| PluginConfig { wait_until_loaded: false, on_error, ..plugin })
     };
-    let ask = async || host.current().on_request(RequestHead::default()).await.0;
+    let request = async || host.current().on_request(RequestHead::default()).await.0;
     host.take(&plugins(OnError::Allow).collect::<Vec<_>>(), When::Start).await.unwrap();
-    assert!(matches!(ask().await, Outcome::Next { .. }));
+    assert!(matches!(request().await, Outcome::Next { .. }));
     host.take(&[], When::Reload).await.unwrap();
     let deny: Vec<_> = plugins(OnError::Deny).collect();
     host.take(&deny, When::Start).await.unwrap();
-    assert!(matches!(ask().await, Outcome::Failed));
+    assert!(matches!(request().await, Outcome::Failed));
 
     let stop = CancellationToken::new();
     let watching = tokio::spawn(host.clone().watch(stop.clone()));
-    while !matches!(ask().await, Outcome::Next { .. }) {
+    while !matches!(request().await, Outcome::Next { .. }) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(config_of(&host).await, "7");

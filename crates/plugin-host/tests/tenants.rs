@@ -25,22 +25,22 @@ impl Directory for Tenants {
 
 /// Guards against a rerouted request bypassing the plugin that protects its new endpoint.
 #[tokio::test]
-async fn a_plugin_that_guards_a_tenant_sees_what_another_one_sends_there() {
+async fn tenant_guard_sees_rerouted_requests() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/plugins/chaos.wasm");
     let guard = PluginConfig { endpoints: vec!["acme/*".into()], ..PluginConfig::new("guard", &path) };
     let dir = tempfile::tempdir().unwrap();
     let cache = Some(dir.path().join("cache"));
     let options = HostOptions { directory: Arc::new(Tenants), registry: Default::default(), cache };
     let host = Host::start(options, &[PluginConfig::new("router", &path), guard]).await.unwrap();
-    let ask = async |what: &str| {
+    let request = async |what: &str| {
         let headers =
             Arc::new(http::HeaderMap::from_iter([("x-chaos".parse().unwrap(), what.parse().unwrap())]));
         let head = RequestHead { headers, tenant: Some("acme".into()), ..RequestHead::default() };
         host.current().on_request(head).await.0
     };
-    assert!(matches!(ask("to shop").await, Outcome::Next { endpoint: Some(to), .. } if to == "acme/shop"));
+    assert!(matches!(request("to shop").await, Outcome::Next { endpoint: Some(to), .. } if to == "acme/shop"));
     let status = serde_json::to_value(host.status()).unwrap();
     assert_eq!(status[1]["calls"], 1, "the guard was called");
-    let Outcome::Answer(live) = ask("live").await else { panic!("expected a plugin response") };
+    let Outcome::Answer(live) = request("live").await else { panic!("expected a plugin response") };
     assert_eq!(live.body, "[] 1", "queries are scoped to the tenant too");
 }

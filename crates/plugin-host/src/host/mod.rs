@@ -27,10 +27,10 @@ use crate::shared::Shared;
 use crate::version::Version;
 
 /// Polling interval for plugin files. A change is picked up once two polls agree.
-const WATCH: Duration = Duration::from_millis(500);
+const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval between progress messages while a plugin loads.
-const PATIENCE: Duration = Duration::from_secs(3);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The host's dependencies on its node.
 pub struct HostOptions {
@@ -131,20 +131,20 @@ impl Host {
     /// Replaces the plugin list atomically, reusing unchanged plugins. Plugins that startup does not wait for are
     /// loaded by [`Host::watch`].
     pub async fn take(&self, plugins: &[PluginConfig], when: When) -> Result<ReloadCounts, HostError> {
-        let _one = self.reloading.lock().await;
+        let _guard = self.reloading.lock().await;
         let old = self.slots.lock().clone();
         let mut slots = Vec::with_capacity(plugins.len());
         let mut loaded = 0;
         for (index, config) in plugins.iter().enumerate() {
             // Fingerprint before reading, so `watch` notices a change in between.
-            let stamp = fingerprint(&config.path, None);
+            let last_seen = fingerprint(&config.path, None);
             let before = old.iter().find(|slot| slot.version.config.name == config.name);
-            if let Some(same) = before.filter(|slot| slot.version.config == *config && slot.stamp == stamp) {
+            if let Some(same) = before.filter(|slot| slot.version.config == *config && slot.last_seen == last_seen) {
                 slots.push(same.clone());
                 continue;
             }
-            if when == When::Start && !config.wait_until_loaded && stamp.is_some() {
-                slots.push(self.expected(config));
+            if when == When::Start && !config.wait_until_loaded && last_seen.is_some() {
+                slots.push(self.pending(config));
                 continue;
             }
             let version = self.load(config, before, when).await.map_err(|source| HostError::Plugin {
@@ -153,7 +153,7 @@ impl Host {
                 path: config.path.clone(),
                 source,
             })?;
-            slots.push(slot(version, before, stamp));
+            slots.push(slot(version, before, last_seen));
             loaded += 1;
         }
         let total = slots.len();
@@ -164,7 +164,7 @@ impl Host {
     /// Reloads plugins whose files change, until stopped.
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
         let mut seen: Vec<(PathBuf, Option<Fingerprint>)> = Vec::new();
-        while stop.run_until_cancelled(tokio::time::sleep(WATCH)).await.is_some() {
+        while stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_some() {
             let slots = self.slots.lock().clone();
             let now: Vec<_> = slots
                 .iter()
@@ -177,8 +177,8 @@ impl Host {
                 .collect();
             for (slot, file) in slots.iter().zip(&now) {
                 // Skip deleted files, and files that are still being written and so differ from the last poll.
-                let settled = seen.contains(file) || slot.is_expected();
-                if file.1.is_some() && file.1 != slot.stamp && settled {
+                let stable = seen.contains(file) || slot.is_pending();
+                if file.1.is_some() && file.1 != slot.last_seen && stable {
                     let load = self.reload_file(&slot.version.config.name);
                     // Compilation may outlast the shutdown grace period.
                     stop.run_until_cancelled(load).await;
@@ -189,15 +189,15 @@ impl Host {
     }
 
     async fn reload_file(&self, name: &str) {
-        let _one = self.reloading.lock().await;
+        let _guard = self.reloading.lock().await;
         let mut slots = self.slots.lock().clone();
         // A reload may have removed the plugin since `watch` polled.
         let Some(at) = slots.iter().position(|slot| slot.version.config.name == name) else { return };
         let before = slots[at].clone();
         // Fingerprint before reading, as in `take`.
-        let stamp = fingerprint(&before.version.config.path, None);
+        let last_seen = fingerprint(&before.version.config.path, None);
         match self.load(&before.version.config, Some(&before), When::Reload).await {
-            Ok(version) => slots[at] = slot(version, Some(&before), stamp),
+            Ok(version) => slots[at] = slot(version, Some(&before), last_seen),
             Err(e) => {
                 let path = before.version.config.path.display();
                 match &before.version.pool {
@@ -205,7 +205,7 @@ impl Host {
                     None => warn!(plugin = name, "plugin refused, on_error applies to its requests: {path} {e}"),
                 }
                 before.version.shared.reloaded("refused");
-                slots[at] = Slot { stamp, refused: Some(e.to_string()), ..before };
+                slots[at] = Slot { last_seen, refused: Some(e.to_string()), ..before };
             }
         }
         self.swap(slots).await;
@@ -220,7 +220,7 @@ impl Host {
         let shared = before.map_or_else(|| self.shared(config), |slot| slot.version.shared.clone());
         let started = std::time::Instant::now();
         let load = Version::load(self.runtime.clone(), self.cache.clone(), shared, config.clone());
-        let version = told_of(load, &config.name, when).await?;
+        let version = log_progress(load, &config.name, when).await?;
         version.shared.reloaded("loaded");
         let digest = version.pool.as_ref().map(|pool| pool.compiled.digest.as_str());
         let took_ms = started.elapsed().as_millis() as u64;
@@ -233,9 +233,9 @@ impl Host {
     }
 
     /// A slot for a plugin that loads in the background. It has no fingerprint, so `watch` sees its file as changed.
-    fn expected(&self, config: &PluginConfig) -> Slot {
-        let version = Arc::new(Version::expected(self.shared(config), config.clone()));
-        Slot { version, number: 0, stamp: None, refused: None }
+    fn pending(&self, config: &PluginConfig) -> Slot {
+        let version = Arc::new(Version::pending(self.shared(config), config.clone()));
+        Slot { version, number: 0, last_seen: None, refused: None }
     }
 
     async fn swap(&self, slots: Vec<Slot>) {
@@ -252,20 +252,20 @@ impl Host {
         }
         if let Some((cache, running)) = self.cache.clone().zip(running) {
             let runtime = self.runtime.clone();
-            let _ = tokio::task::spawn_blocking(move || cache.tidy(&runtime.engine, &running)).await;
+            let _ = tokio::task::spawn_blocking(move || cache.prune(&runtime.engine, &running)).await;
         }
     }
 }
 
 /// Awaits `load`, logging progress periodically.
-async fn told_of<T>(load: impl Future<Output = T>, plugin: &str, when: When) -> T {
+async fn log_progress<T>(load: impl Future<Output = T>, plugin: &str, when: When) -> T {
     let mut load = std::pin::pin!(load);
     let mut waited = Duration::ZERO;
     loop {
-        if let Ok(loaded) = tokio::time::timeout(PATIENCE, &mut load).await {
+        if let Ok(loaded) = tokio::time::timeout(PROGRESS_INTERVAL, &mut load).await {
             return loaded;
         }
-        waited += PATIENCE;
+        waited += PROGRESS_INTERVAL;
         let waited_s = waited.as_secs();
         match when {
             When::Start => info!(

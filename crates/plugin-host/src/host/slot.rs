@@ -13,14 +13,14 @@ pub(super) struct Slot {
     /// The number of versions loaded so far.
     pub(super) number: u64,
     /// The last file seen, whether or not it loaded.
-    pub(super) stamp: Option<Fingerprint>,
+    pub(super) last_seen: Option<Fingerprint>,
     /// The reason that file was rejected.
     pub(super) refused: Option<String>,
 }
 
 impl Slot {
     /// Whether the first load is still pending.
-    pub(super) fn is_expected(&self) -> bool {
+    pub(super) fn is_pending(&self) -> bool {
         self.version.pool.is_none() && self.refused.is_none()
     }
 }
@@ -31,7 +31,7 @@ pub(super) fn fingerprint(path: &Path, known: Option<&Fingerprint>) -> Option<Fi
 }
 
 /// Creates the slot for a newly loaded version.
-pub(super) fn slot(version: Version, before: Option<&Slot>, stamp: Option<Fingerprint>) -> Slot {
+pub(super) fn slot(version: Version, before: Option<&Slot>, last_seen: Option<Fingerprint>) -> Slot {
     let number = before.map_or(0, |slot| slot.number) + 1;
-    Slot { version: Arc::new(version), number, stamp, refused: None }
+    Slot { version: Arc::new(version), number, last_seen, refused: None }
 }
