@@ -190,6 +190,8 @@ mod tests {
         config.proxy.auth.jwks.endpoint = "file:///no/such/keys.json".into();
         let guards = Guards::new(&config, &[]).expect("a good configuration");
         let kept = guards.keep_new_keys(&[], &Tasks::default()).await;
-        assert!(kept.is_err_and(|e| e.to_string().contains("no keys could be fetched from /no/such/keys.json")));
+        assert!(
+            kept.is_err_and(|e| e.to_string().contains("no keys could be fetched from /no/such/keys.json"))
+        );
     }
 }

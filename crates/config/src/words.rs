@@ -183,7 +183,10 @@ mod tests {
             ("number: -1", "number: expected a whole number from 0, such as 64, not the number -1"),
             ("yes: 7", "yes: expected true or false, not the number 7"),
             ("timeout: [1]", "timeout: expected a duration like 30s or 1m30s, not a list"),
-            ("timeout: soon", "timeout: \"soon\" is not a valid duration; write it like 500ms, 30s, 1m30s or 2h"),
+            (
+                "timeout: soon",
+                "timeout: \"soon\" is not a valid duration; write it like 500ms, 30s, 1m30s or 2h",
+            ),
             ("domains: 1.5", "domains: expected a list, such as [\"example.com\"], not the number 1.5"),
             ("items: {a: b}", "items: expected a list, not keys and values"),
             ("items: [true]", "items[0]: expected keys and values, not true"),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use http::StatusCode;
 use smol_str::SmolStr;
 
-use crate::fields::{Answer, Edit};
 use crate::head::{RequestHead, ResponseHead};
+use crate::overlay::{Answer, Edit};
 use crate::version::{Step, Version};
 
 /// The loaded plugins, in order. Immutable: a reload builds a new chain.
@@ -115,8 +115,8 @@ impl ResponseChain {
             let Some(subject) = plugin.on_response(&head).await.ok()? else { continue };
             head.status = subject.status;
             let headers = Arc::make_mut(&mut head.headers);
-            subject.fields.edits.iter().for_each(|edit| edit.clone().apply(headers));
-            all.extend(subject.fields.edits);
+            subject.overlay.edits.iter().for_each(|edit| edit.clone().apply(headers));
+            all.extend(subject.overlay.edits);
         }
         Some((head.status, all))
     }

@@ -78,7 +78,10 @@ mod tests {
     #[test]
     fn timeout_requires_a_third_of_it_spent_running() {
         assert_eq!(actions(3, &[3]), [TickAction::TimedOut]);
-        assert_eq!(actions(10, &[10, 11, 12, 13]), [TickAction::Continue, TickAction::Yield, TickAction::Yield, TickAction::TimedOut]);
+        assert_eq!(
+            actions(10, &[10, 11, 12, 13]),
+            [TickAction::Continue, TickAction::Yield, TickAction::Yield, TickAction::TimedOut]
+        );
         assert_eq!(actions(10, &[100]), [TickAction::TimedOut], "regardless of preemption");
     }
 }

@@ -11,9 +11,9 @@ use wasmtime::{Config, Engine, PoolingAllocationConfig};
 
 use crate::bindings::Imports;
 use crate::limits::{MAX_CONFIGURED, MAX_MEMORY};
-use crate::pace::TickRate;
 use crate::store::State;
 use crate::threads::{Half, pin_to, slow_threads};
+use crate::tick_rate::TickRate;
 
 /// Maximum live instances. During a reload, in-flight requests still hold the old ones.
 const MAX_ALIVE: u32 = 2 * MAX_CONFIGURED;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::bindings::piko::plugin::types::Response;
-use crate::fields::{Answer, HeaderOverlay};
+use crate::overlay::{Answer, HeaderOverlay};
 
 /// Checks that reads reflect the edits made so far, and that neither edits nor responses contain reserved headers.
 ///
@@ -29,23 +29,23 @@ pub fn plugin_edits(input: &[u8]) {
             kind => edits.push((kind, name, value)),
         }
     }
-    let mut fields = HeaderOverlay::new(Arc::new(base.clone()));
+    let mut overlay = HeaderOverlay::new(Arc::new(base.clone()));
     for (kind, name, value) in edits {
-        let before = fields.edits.len();
+        let before = overlay.edits.len();
         let done = match kind {
-            b'=' => fields.set(&name, value),
-            b'+' => fields.append(&name, value),
-            _ => fields.remove(&name),
+            b'=' => overlay.set(&name, value),
+            b'+' => overlay.append(&name, value),
+            _ => overlay.remove(&name),
         };
-        assert_eq!(fields.edits.len() - before, usize::from(done.is_ok()), "an edit is made or refused");
+        assert_eq!(overlay.edits.len() - before, usize::from(done.is_ok()), "an edit is made or refused");
         let mut made = base.clone();
-        fields.edits.iter().for_each(|edit| edit.clone().apply(&mut made));
+        overlay.edits.iter().for_each(|edit| edit.clone().apply(&mut made));
         let all: Vec<_> = made.get_all(name.as_str()).iter().map(|value| value.as_bytes().to_vec()).collect();
-        assert_eq!(fields.all(&name), all, "{name}");
-        assert_eq!(fields.first(&name), all.first().cloned(), "{name}");
-        assert_eq!(fields.list().len(), made.len());
+        assert_eq!(overlay.all(&name), all, "{name}");
+        assert_eq!(overlay.first(&name), all.first().cloned(), "{name}");
+        assert_eq!(overlay.list().len(), made.len());
     }
-    assert!(fields.edits.iter().all(|edit| {
+    assert!(overlay.edits.iter().all(|edit| {
         let mut alone = HeaderMap::new();
         edit.clone().apply(&mut alone);
         alone.keys().all(plugin_may_set)

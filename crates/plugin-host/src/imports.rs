@@ -8,9 +8,9 @@ use tracing::{Level, debug, enabled, error, info, warn};
 use wasmtime::component::Resource;
 
 use crate::bindings::piko::plugin::{clock, http as wit, kv, log, metrics, router, types};
-use crate::fields;
 use crate::handles::{RequestRes, ResponseRes};
-use crate::lines::truncate;
+use crate::log_limit::truncate;
+use crate::overlay;
 use crate::store::State;
 use types::EditError;
 
@@ -21,15 +21,15 @@ const MAX_LISTED: usize = 1000;
 macro_rules! header_methods {
     ($handle:ty) => {
         fn header(&mut self, _: Resource<$handle>, name: String) -> Option<Vec<u8>> {
-            self.subject.fields.first(&name)
+            self.subject.overlay.first(&name)
         }
 
         fn header_all(&mut self, _: Resource<$handle>, name: String) -> Vec<Vec<u8>> {
-            self.subject.fields.all(&name)
+            self.subject.overlay.all(&name)
         }
 
         fn headers(&mut self, _: Resource<$handle>) -> Vec<(String, Vec<u8>)> {
-            self.subject.fields.list()
+            self.subject.overlay.list()
         }
 
         fn set_header(
@@ -38,7 +38,7 @@ macro_rules! header_methods {
             name: String,
             value: Vec<u8>,
         ) -> Result<(), EditError> {
-            self.subject.fields.set(&name, value)
+            self.subject.overlay.set(&name, value)
         }
 
         fn append_header(
@@ -47,11 +47,11 @@ macro_rules! header_methods {
             name: String,
             value: Vec<u8>,
         ) -> Result<(), EditError> {
-            self.subject.fields.append(&name, value)
+            self.subject.overlay.append(&name, value)
         }
 
         fn remove_header(&mut self, _: Resource<$handle>, name: String) -> Result<(), EditError> {
-            self.subject.fields.remove(&name)
+            self.subject.overlay.remove(&name)
         }
 
         /// A borrowed handle: there is nothing to free.
@@ -119,7 +119,7 @@ impl wit::HostResponseHead for State {
             let bodiless = [StatusCode::NO_CONTENT, StatusCode::RESET_CONTENT, StatusCode::NOT_MODIFIED];
             status.is_informational() || bodiless.contains(&status)
         };
-        let status = fields::status(status).ok_or(EditError::InvalidValue)?;
+        let status = overlay::status(status).ok_or(EditError::InvalidValue)?;
         if status != self.subject.status && (is_bodiless(status) || is_bodiless(self.subject.status)) {
             return Err(EditError::Forbidden);
         }

@@ -15,10 +15,10 @@ use crate::clock::{CallClock, TickAction};
 use crate::component::{CompiledPlugin, LoadError};
 use crate::config::{Isolation, PluginConfig};
 use crate::engine::Runtime;
-use crate::fields::MAX_HOSTCALL_BYTES;
 use crate::handles::{RequestRes, ResponseRes};
 use crate::idle::Idle;
-use crate::lines;
+use crate::log_limit;
+use crate::overlay::MAX_HOSTCALL_BYTES;
 use crate::shared::{Cause, Shared};
 use crate::store::{Limiter, State, Subject};
 
@@ -140,14 +140,16 @@ impl Pool {
             }
         });
         // `checked_sub` stops at 0, so a race for the last one is harmless.
-        let penalty_calls = self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+        let penalty_calls =
+            self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
         // Poll once. A pending call has run for a full tick and is blocking this thread's other requests.
         if !penalty_calls && let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await {
             return done;
         }
         let done = self.runtime.run_slow(call).await;
-        let done = done
-            .unwrap_or_else(|e| Err(Failed { cause: Cause::Trap, detail: format!("the call was aborted: {e}") }));
+        let done = done.unwrap_or_else(|e| {
+            Err(Failed { cause: Cause::Trap, detail: format!("the call was aborted: {e}") })
+        });
         if done.as_ref().is_err_and(|failed| failed.cause == Cause::Deadline) {
             self.penalty_calls.store(PENALTY_CALLS, Relaxed);
         }
@@ -227,7 +229,7 @@ impl Pool {
             (on_request.transpose().map_err(link)?, on_response.transpose().map_err(link)?);
         match init.call_async(&mut store, (&self.init,)).await {
             Ok((Ok(()),)) => Ok(Box::new(Instance { store, on_request, on_response, calls: 0 })),
-            Ok((Err(reason),)) => Err(LoadError::Refused(lines::truncate(&reason).to_owned())),
+            Ok((Err(reason),)) => Err(LoadError::Refused(log_limit::truncate(&reason).to_owned())),
             Err(e) => Err(failed(&e, &store)),
         }
     }

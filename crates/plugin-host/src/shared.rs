@@ -10,7 +10,7 @@ use smol_str::SmolStr;
 
 use crate::directory::Directory;
 use crate::kv::Kv;
-use crate::lines::LogLimiter;
+use crate::log_limit::LogLimiter;
 use crate::metrics::Metrics;
 
 /// Maximum custom counters per plugin.
@@ -80,7 +80,7 @@ pub(crate) struct Shared {
     pub(crate) instances: IntGauge,
     pub(crate) memory: IntGauge,
     pub(crate) denials: IntCounter,
-    pub(crate) lines: LogLimiter,
+    pub(crate) log_limiter: LogLimiter,
     calls: [(IntCounter, Histogram); 2],
     failures: [IntCounter; Cause::ALL.len()],
     counters: Mutex<HashMap<String, IntCounter>>,
@@ -99,7 +99,7 @@ impl Shared {
             instances: metrics.instances.with_label_values(&[name]),
             memory: metrics.memory.with_label_values(&[name]),
             denials: metrics.denials.with_label_values(&[name]),
-            lines: LogLimiter::new(metrics.dropped_lines.with_label_values(&[name])),
+            log_limiter: LogLimiter::new(metrics.dropped_lines.with_label_values(&[name])),
             calls,
             failures: Cause::ALL.map(|cause| metrics.failures.with_label_values(&[name, cause.as_str()])),
             counters: Mutex::default(),
@@ -134,7 +134,7 @@ impl Shared {
 
     /// Whether the rate limit allows another log line from or about the plugin.
     pub(crate) fn may_log(&self) -> bool {
-        self.lines.may_log(&self.name)
+        self.log_limiter.may_log(&self.name)
     }
 
     /// Increments a custom counter. Invalid names, and new names above the limit, are ignored.

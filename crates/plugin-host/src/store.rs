@@ -8,9 +8,9 @@ use smol_str::SmolStr;
 use wasmtime::ResourceLimiter;
 
 use crate::clock::CallClock;
-use crate::fields::HeaderOverlay;
 use crate::head::{RequestHead, ResponseHead};
 use crate::limits::{MAX_CORE_INSTANCES, MAX_TABLE};
+use crate::overlay::HeaderOverlay;
 use crate::shared::Shared;
 
 /// The data in the store of one instance.
@@ -24,7 +24,7 @@ pub(crate) struct State {
 /// The request or response of the current call. Empty during `init`, which has no handle to read it.
 #[derive(Default)]
 pub(crate) struct Subject {
-    pub(crate) fields: HeaderOverlay,
+    pub(crate) overlay: HeaderOverlay,
     pub(crate) request: Option<Arc<RequestHead>>,
     pub(crate) endpoint: Option<SmolStr>,
     pub(crate) status: StatusCode,
@@ -33,7 +33,7 @@ pub(crate) struct Subject {
 impl Subject {
     pub(crate) fn request(head: &Arc<RequestHead>) -> Subject {
         Subject {
-            fields: HeaderOverlay::new(head.headers.clone()),
+            overlay: HeaderOverlay::new(head.headers.clone()),
             request: Some(head.clone()),
             endpoint: head.endpoint.clone(),
             status: StatusCode::OK,
@@ -42,7 +42,7 @@ impl Subject {
 
     pub(crate) fn response(head: &ResponseHead) -> Subject {
         Subject {
-            fields: HeaderOverlay::new(head.headers.clone()),
+            overlay: HeaderOverlay::new(head.headers.clone()),
             request: None,
             endpoint: Some(head.endpoint.clone()),
             status: head.status,

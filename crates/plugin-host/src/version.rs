@@ -14,8 +14,8 @@ use crate::cache::Cache;
 use crate::component::{self, Hooks, LoadError};
 use crate::config::{OnError, PluginConfig};
 use crate::engine::Runtime;
-use crate::fields::{Answer, Edit};
 use crate::head::{RequestHead, ResponseHead};
+use crate::overlay::{Answer, Edit};
 use crate::pool::{Failed, Pool};
 use crate::shared::{Cause, Hook, Shared};
 use crate::store::Subject;
@@ -86,10 +86,10 @@ impl Version {
         let Some(pool) = &self.pool else { return self.failed(&not_loaded()) };
         let called = self.call(Hook::Request, || pool.on_request(Subject::request(head)));
         let checked = called.await.and_then(|(verdict, subject)| match verdict {
-            Verdict::Next => Ok(Step::Next { edits: subject.fields.edits, endpoint: subject.endpoint }),
-            Verdict::Respond(response) => Answer::check(response)
-                .map(Step::Answer)
-                .map_err(|reason| Failed { cause: Cause::Invalid, detail: format!("responded with {reason}") }),
+            Verdict::Next => Ok(Step::Next { edits: subject.overlay.edits, endpoint: subject.endpoint }),
+            Verdict::Respond(response) => Answer::check(response).map(Step::Answer).map_err(|reason| {
+                Failed { cause: Cause::Invalid, detail: format!("responded with {reason}") }
+            }),
         });
         match checked {
             Ok(step) => {

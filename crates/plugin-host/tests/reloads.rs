@@ -41,7 +41,11 @@ fn rss() -> usize {
 }
 
 fn options(cache: PathBuf) -> HostOptions {
-    HostOptions { directory: Arc::new(EmptyDirectory), registry: prometheus::Registry::new(), cache: Some(cache) }
+    HostOptions {
+        directory: Arc::new(EmptyDirectory),
+        registry: prometheus::Registry::new(),
+        cache: Some(cache),
+    }
 }
 
 /// The running version's config, as returned for `x-chaos: config`.

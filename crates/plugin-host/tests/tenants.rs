@@ -38,7 +38,9 @@ async fn tenant_guard_sees_rerouted_requests() {
         let head = RequestHead { headers, tenant: Some("acme".into()), ..RequestHead::default() };
         host.current().on_request(head).await.0
     };
-    assert!(matches!(request("to shop").await, Outcome::Next { endpoint: Some(to), .. } if to == "acme/shop"));
+    assert!(
+        matches!(request("to shop").await, Outcome::Next { endpoint: Some(to), .. } if to == "acme/shop")
+    );
     let status = serde_json::to_value(host.status()).unwrap();
     assert_eq!(status[1]["calls"], 1, "the guard was called");
     let Outcome::Answer(live) = request("live").await else { panic!("expected a plugin response") };

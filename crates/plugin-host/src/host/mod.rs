@@ -139,7 +139,9 @@ impl Host {
             // Fingerprint before reading, so `watch` notices a change in between.
             let last_seen = fingerprint(&config.path, None);
             let before = old.iter().find(|slot| slot.version.config.name == config.name);
-            if let Some(same) = before.filter(|slot| slot.version.config == *config && slot.last_seen == last_seen) {
+            if let Some(same) =
+                before.filter(|slot| slot.version.config == *config && slot.last_seen == last_seen)
+            {
                 slots.push(same.clone());
                 continue;
             }
@@ -202,7 +204,9 @@ impl Host {
                 let path = before.version.config.path.display();
                 match &before.version.pool {
                     Some(_) => warn!(plugin = name, "new version refused, keeping the old one: {path} {e}"),
-                    None => warn!(plugin = name, "plugin refused, on_error applies to its requests: {path} {e}"),
+                    None => {
+                        warn!(plugin = name, "plugin refused, on_error applies to its requests: {path} {e}")
+                    }
                 }
                 before.version.shared.reloaded("refused");
                 slots[at] = Slot { last_seen, refused: Some(e.to_string()), ..before };
@@ -270,8 +274,7 @@ async fn log_progress<T>(load: impl Future<Output = T>, plugin: &str, when: When
         match when {
             When::Start => info!(
                 plugin,
-                waited_s,
-                "waiting for a plugin to compile; set wait_until_loaded: false to start without it"
+                waited_s, "waiting for a plugin to compile; set wait_until_loaded: false to start without it"
             ),
             When::Reload => info!(plugin, waited_s, "compiling plugin"),
         }

@@ -65,7 +65,7 @@ impl Host {
                 calls: shared.total_calls(),
                 denials: shared.denials.get(),
                 errors: shared.failure_counts().collect(),
-                log_lines_dropped: shared.lines.dropped(),
+                log_lines_dropped: shared.log_limiter.dropped(),
                 refused: slot.refused.clone(),
                 imports: compiled.map(|compiled| compiled.imports.clone()).unwrap_or_default(),
             }

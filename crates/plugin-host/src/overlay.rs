@@ -69,13 +69,13 @@ impl Answer {
         if response.body.len() > MAX_BODY {
             return Err(format!("a body of {} bytes, more than {MAX_BODY}", response.body.len()));
         }
-        let mut fields = HeaderOverlay::default();
+        let mut overlay = HeaderOverlay::default();
         for (name, value) in response.headers {
-            let append = fields.append(&name, value);
+            let append = overlay.append(&name, value);
             append.map_err(|e| format!("header {:?}: {}", excerpt(&name), error_name(e)))?;
         }
         let mut headers = HeaderMap::new();
-        fields.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
+        overlay.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
         Ok(Answer { status, headers, body: response.body.into() })
     }
 }
@@ -222,7 +222,7 @@ fn checked_name(name: &str) -> Result<HeaderName, EditError> {
 mod tests {
     use super::*;
 
-    fn fields() -> HeaderOverlay {
+    fn overlay() -> HeaderOverlay {
         let mut base = HeaderMap::new();
         base.append("a", HeaderValue::from_static("1"));
         base.append("a", HeaderValue::from_static("2"));
@@ -232,39 +232,39 @@ mod tests {
 
     #[test]
     fn reads_see_the_edits_of_the_call() {
-        let mut fields = fields();
-        assert_eq!(fields.first("A").as_deref(), Some(&b"1"[..]));
-        fields.append("A", b"x".to_vec()).expect("fine");
-        assert_eq!(fields.all("a"), [b"1", b"2", b"x"]);
-        fields.set("a", b"y".to_vec()).expect("fine");
-        fields.append("a", b"z".to_vec()).expect("fine");
-        assert_eq!(fields.all("a"), [b"y", b"z"]);
-        fields.remove("b").expect("fine");
-        assert_eq!(fields.first("b"), None);
-        assert_eq!(fields.list(), [("a".into(), b"y".to_vec()), ("a".into(), b"z".to_vec())]);
+        let mut overlay = overlay();
+        assert_eq!(overlay.first("A").as_deref(), Some(&b"1"[..]));
+        overlay.append("A", b"x".to_vec()).expect("fine");
+        assert_eq!(overlay.all("a"), [b"1", b"2", b"x"]);
+        overlay.set("a", b"y".to_vec()).expect("fine");
+        overlay.append("a", b"z".to_vec()).expect("fine");
+        assert_eq!(overlay.all("a"), [b"y", b"z"]);
+        overlay.remove("b").expect("fine");
+        assert_eq!(overlay.first("b"), None);
+        assert_eq!(overlay.list(), [("a".into(), b"y".to_vec()), ("a".into(), b"z".to_vec())]);
     }
 
     #[test]
     fn framing_private_and_malformed_headers_are_refused() {
-        let mut fields = fields();
+        let mut overlay = overlay();
         for name in ["Host", "content-length", "Transfer-Encoding", "connection", "x-piko-listener"] {
-            assert_eq!(fields.set(name, b"1".to_vec()), Err(EditError::Forbidden), "{name}");
-            assert_eq!(fields.remove(name), Err(EditError::Forbidden), "{name}");
+            assert_eq!(overlay.set(name, b"1".to_vec()), Err(EditError::Forbidden), "{name}");
+            assert_eq!(overlay.remove(name), Err(EditError::Forbidden), "{name}");
         }
         for name in ["", "a b", "a\r\nb", "ä", "a:"] {
-            assert_eq!(fields.append(name, b"1".to_vec()), Err(EditError::InvalidName), "{name:?}");
+            assert_eq!(overlay.append(name, b"1".to_vec()), Err(EditError::InvalidName), "{name:?}");
         }
         for value in [&b"a\r\nb: c"[..], b"a\0", b"\n"] {
-            assert_eq!(fields.set("c", value.to_vec()), Err(EditError::InvalidValue));
+            assert_eq!(overlay.set("c", value.to_vec()), Err(EditError::InvalidValue));
         }
-        assert!(fields.edits.is_empty());
+        assert!(overlay.edits.is_empty());
     }
 
     #[test]
     fn edits_are_bounded_in_number_and_size() {
-        let mut fields = fields();
-        assert_eq!(fields.set("c", vec![b'x'; MAX_HEAD]), Err(EditError::TooLarge));
-        let done = (0..1000).filter(|_| fields.append("c", b"x".to_vec()).is_ok()).count();
+        let mut overlay = overlay();
+        assert_eq!(overlay.set("c", vec![b'x'; MAX_HEAD]), Err(EditError::TooLarge));
+        let done = (0..1000).filter(|_| overlay.append("c", b"x".to_vec()).is_ok()).count();
         assert_eq!(done, MAX_EDITS);
     }
 

@@ -72,7 +72,10 @@ mod tests {
     fn running_call_shortens_the_interval() {
         let mut rate = TickRate::new(Instant::now());
         assert_eq!(rate.interval(), TICK, "the call that woke the clock");
-        assert_eq!(intervals(&mut rate, &[(0, 0), (1, 0), (1, 0), (0, 0)]), [IDLE_TICK, TICK, TICK, IDLE_TICK]);
+        assert_eq!(
+            intervals(&mut rate, &[(0, 0), (1, 0), (1, 0), (0, 0)]),
+            [IDLE_TICK, TICK, TICK, IDLE_TICK]
+        );
     }
 
     #[test]
