@@ -155,7 +155,7 @@ async fn changed_file_is_reloaded_and_an_invalid_one_rejected() {
     })
     .await;
     assert_eq!((&refused["digest"], &refused["version"]), (&first, &json!(1)), "the old version stays");
-    assert!(refused["refused"].as_str().unwrap().contains("no WebAssembly component"), "{refused}");
+    assert!(refused["refused"].as_str().unwrap().contains("not a WebAssembly component"), "{refused}");
     assert_eq!(s.get("/", &chaos).await.status, 200);
 
     // Replace it with a different plugin by rename, as installers do. It inherits the empty config.
@@ -262,26 +262,29 @@ fn invalid_plugins_are_reported_at_startup() {
     let at = |path: std::path::PathBuf| json!({ "name": "x", "path": path });
     let cases = [
         (at("/nowhere.wasm".into()), "/nowhere.wasm cannot be read: No such file"),
-        (at(file("text", b"hello")), "is no WebAssembly component"),
+        (at(file("text", b"hello")), "is not a WebAssembly component"),
         (at(wat("core", "(module)")), "is a core WebAssembly module, not a component"),
         (at(wat("empty", "(component)")), "exports no piko:plugin/lifecycle@0.1.0; it exports nothing"),
         (
             at(wat("wasi", wasi)),
-            "imports wasi:cli/environment@0.2.0, which no plugin gets; plugins have no WASI",
+            "imports wasi:cli/environment@0.2.0, which is not available to plugins; plugins have no WASI",
         ),
-        (at(wat("newer", newer)), "this node speaks piko:plugin/…@0.1.0"),
-        (at(wat("other", other)), "imports acme:host/api, which no plugin gets; they get piko:plugin/{types"),
+        (at(wat("newer", newer)), "this node supports piko:plugin/…@0.1.0"),
+        (
+            at(wat("other", other)),
+            "imports acme:host/api, which is not available to plugins; plugins may import piko:plugin/{types",
+        ),
         (at(wat("misfit", mismatched)), "exports no piko:plugin/lifecycle"),
-        (chaos(json!({ "sha256": "0".repeat(64) })), "but the configuration wants 000000"),
+        (chaos(json!({ "sha256": "0".repeat(64) })), "but the configuration expects 000000"),
         (chaos(json!({ "config": "refuse" })), "refuses its config: this config is refused"),
         (chaos(json!({ "config": "trap" })), "fails in init: wasm trap"),
-        (chaos(json!({ "memory": "64KiB" })), "asked for more memory than 65536 bytes"),
+        (chaos(json!({ "memory": "64KiB" })), "requested more memory than 65536 bytes"),
         (
             chaos(json!({ "config": { "a": 1 }, "path": component("api-key") })),
             "refuses its config: a: unknown field `a`",
         ),
         (chaos(json!({ "timeout": "0s" })), "plugins[0].timeout: must be more than 0"),
-        (chaos(json!({ "name": "a b" })), "plugins[0].name: has 1 to 64"),
+        (chaos(json!({ "name": "a b" })), "plugins[0].name: must have 1 to 64"),
         (chaos(json!({ "on_error": "maybe" })), "unknown value `maybe`; known here: deny, allow"),
         (chaos(json!({ "endpoint": "a" })), "unknown key; did you mean `endpoints`?"),
     ];
@@ -326,7 +329,7 @@ fn check_run_and_bench_work_without_a_node() {
     let (keys, routes) = (keys.to_str().unwrap(), routes.to_str().unwrap());
     let checked = cli(&["check", keys], 0);
     assert!(checked.contains("fits piko:plugin@0.1.0") && checked.contains("on-request"), "{checked}");
-    assert!(cli(&["check", "Cargo.toml"], 78).contains("is no WebAssembly component"));
+    assert!(cli(&["check", "Cargo.toml"], 78).contains("is not a WebAssembly component"));
     let config = "{routes: [{path: /a, endpoint: x, only_if_live: true}]}";
     let run = ["run", routes, "--config", config, "--request", "GET /a/b", "--live", "x"];
     assert!(cli(&run, 0).contains("endpoint: x (set by the plugin)"));

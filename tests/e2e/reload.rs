@@ -63,7 +63,7 @@ async fn node_shuts_down_while_a_reload_compiles() {
     std::fs::write(&file, format!("plugins: [{{name: slow, path: {}}}]\n", slow.display())).unwrap();
     node.program.signal("HUP");
     eventually("the reload waits for the plugin", || async {
-        node.program.log().contains("a plugin is being compiled").then_some(())
+        node.program.log().contains("compiling plugin").then_some(())
     })
     .await;
     node.program.signal("TERM");

@@ -33,12 +33,12 @@ pub enum SignError {
     #[error("the RSA key has {0} bits, at least {MIN_RSA_BITS} are needed")]
     ShortRsa(usize),
     /// The key does not support the algorithm.
-    #[error("{asked} cannot be used with this key, which supports {}", .good.join(", "))]
-    Misfit {
+    #[error("{requested} cannot be used with this key, which supports {}", .supported.join(", "))]
+    AlgorithmMismatch {
         /// The requested algorithm.
-        asked: String,
+        requested: String,
         /// The algorithms that the key supports.
-        good: Vec<&'static str>,
+        supported: Vec<&'static str>,
     },
     /// Any other failure.
     #[error("sign: {0}")]
@@ -49,7 +49,7 @@ pub enum SignError {
 pub struct Signer {
     key: EncodingKey,
     algorithm: Algorithm,
-    good: &'static [Algorithm],
+    supported: &'static [Algorithm],
     /// The public key. `None` for an HMAC secret.
     public: Option<Jwk>,
 }
@@ -62,8 +62,12 @@ impl Signer {
     pub fn from_text(text: &str) -> Result<Signer, SignError> {
         use Algorithm::{ES256, ES384, EdDSA, HS256, HS384, HS512, RS256, RS384, RS512};
         let text = text.trim();
-        let signer =
-            |key, good: &'static [Algorithm], public| Signer { key, algorithm: good[0], good, public };
+        let signer = |key, supported: &'static [Algorithm], public| Signer {
+            key,
+            algorithm: supported[0],
+            supported,
+            public,
+        };
         // A PEM key behind a comment must not be mistaken for an HMAC secret.
         if !text.contains("-----BEGIN") {
             return match text.len() {
@@ -86,8 +90,9 @@ impl Signer {
             // The curve determines the algorithm (RFC 7518, section 3.4); conversion fails for the wrong one.
             let of_curve =
                 |one: &'static [Algorithm]| Some((one, Jwk::from_encoding_key(&key, one[0]).ok()?));
-            let (good, public) = of_curve(&[ES256]).or_else(|| of_curve(&[ES384])).ok_or(SignError::NoKey)?;
-            return Ok(signer(key, good, Some(public)));
+            let (supported, public) =
+                of_curve(&[ES256]).or_else(|| of_curve(&[ES384])).ok_or(SignError::NoKey)?;
+            return Ok(signer(key, supported, Some(public)));
         }
         let key = EncodingKey::from_ed_pem(pem).map_err(|_| SignError::NoKey)?;
         let pair = KeyPair::from_pem(text).map_err(|_| SignError::NoKey)?;
@@ -99,11 +104,11 @@ impl Signer {
     /// # Errors
     /// If the key does not support it.
     pub fn with_algorithm(mut self, name: &str) -> Result<Signer, SignError> {
-        let found = self.good.iter().find(|algorithm| format!("{algorithm:?}") == name);
+        let found = self.supported.iter().find(|algorithm| format!("{algorithm:?}") == name);
         self.algorithm = *found.ok_or_else(|| {
             let named = |algorithm: &Algorithm| ALGORITHMS.iter().find(|n| **n == format!("{algorithm:?}"));
-            let good = self.good.iter().filter_map(named).copied().collect();
-            SignError::Misfit { asked: name.to_owned(), good }
+            let supported = self.supported.iter().filter_map(named).copied().collect();
+            SignError::AlgorithmMismatch { requested: name.to_owned(), supported }
         })?;
         Ok(self)
     }
@@ -124,7 +129,7 @@ impl Signer {
         key["kid"] = self.thumbprint()?.into();
         key["use"] = "sig".into();
         // An RSA key supports three algorithms; the token selects one.
-        if self.good.len() > 1 {
+        if self.supported.len() > 1 {
             key.as_object_mut()?.remove("alg");
         }
         Some(json!({ "keys": [key] }))
@@ -148,7 +153,7 @@ fn ed25519(public: &[u8]) -> Result<Jwk, SignError> {
 }
 
 /// A PEM-encoded key pair.
-pub struct NewPair {
+pub struct PemKeyPair {
     /// For the token issuer.
     pub private: String,
     /// For the nodes.
@@ -159,7 +164,7 @@ pub struct NewPair {
 ///
 /// # Errors
 /// If the algorithm is unsupported or the system's random number generator fails.
-pub fn new_pair(algorithm: &str) -> Result<NewPair, SignError> {
+pub fn new_pair(algorithm: &str) -> Result<PemKeyPair, SignError> {
     let kind = match algorithm {
         "ES256" => &rcgen::PKCS_ECDSA_P256_SHA256,
         "ES384" => &rcgen::PKCS_ECDSA_P384_SHA384,
@@ -167,7 +172,7 @@ pub fn new_pair(algorithm: &str) -> Result<NewPair, SignError> {
         _ => return Err(SignError::NoKey),
     };
     let pair = KeyPair::generate_for(kind).map_err(|e| SignError::Sign(e.to_string()))?;
-    Ok(NewPair { private: pair.serialize_pem(), public: pair.public_key_pem() })
+    Ok(PemKeyPair { private: pair.serialize_pem(), public: pair.public_key_pem() })
 }
 
 /// The decoded header and claims of a token. **Nothing is verified.**
@@ -182,13 +187,13 @@ pub struct Read {
 /// The input is not a JWT.
 #[derive(Debug, thiserror::Error)]
 #[error("not a token (expected three dot-separated parts): {0}")]
-pub struct NoToken(#[from] jsonwebtoken::errors::Error);
+pub struct MalformedToken(#[from] jsonwebtoken::errors::Error);
 
 /// Decodes a token without verifying it.
 ///
 /// # Errors
 /// If the input is not a JWT.
-pub fn read(token: &str) -> Result<Read, NoToken> {
+pub fn read(token: &str) -> Result<Read, MalformedToken> {
     let token = Token::split(token.trim())?;
     Ok(Read { header: token.header()?, claims: token.unverified_payload()? })
 }

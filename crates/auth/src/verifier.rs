@@ -54,22 +54,22 @@ pub enum Flaw {
     Key(#[source] Denied),
     /// The key for the token's `kid` does not support the algorithm.
     #[error("is signed with {0:?}, which the key for its kid does not support")]
-    Misfit(Algorithm),
+    AlgorithmMismatch(Algorithm),
     /// The signature, validity period, audience or issuer is invalid.
     #[error("{}", describe(.0))]
-    Wrong(jsonwebtoken::errors::Error),
+    Invalid(jsonwebtoken::errors::Error),
 }
 
 impl Flaw {
     fn is_bad_signature(&self) -> bool {
-        matches!(self, Flaw::Wrong(e) if matches!(e.kind(), ErrorKind::InvalidSignature))
+        matches!(self, Flaw::Invalid(e) if matches!(e.kind(), ErrorKind::InvalidSignature))
     }
 
     /// The error reported to the client.
     fn denied(&self) -> Denied {
         match self {
             Flaw::Key(denied) => *denied,
-            Flaw::Wrong(e) if matches!(e.kind(), ErrorKind::ExpiredSignature) => Denied::Expired,
+            Flaw::Invalid(e) if matches!(e.kind(), ErrorKind::ExpiredSignature) => Denied::Expired,
             _ => Denied::Invalid,
         }
     }
@@ -257,7 +257,7 @@ impl Verifier {
         if header.kid.is_none() && candidates.clone().count() > MAX_CANDIDATES {
             return Err(Flaw::NoKid);
         }
-        let mut last = Flaw::Misfit(header.alg);
+        let mut last = Flaw::AlgorithmMismatch(header.alg);
         for key in candidates.take(MAX_CANDIDATES) {
             match self.decode(token, header.alg, &key.key) {
                 Err(flaw) if flaw.is_bad_signature() => last = flaw,
@@ -268,10 +268,10 @@ impl Verifier {
     }
 
     fn decode(&self, token: &Token<'_>, algorithm: Algorithm, key: &DecodingKey) -> Result<Claims, Flaw> {
-        let payload: Payload = token.verify(algorithm, key).map_err(Flaw::Wrong)?;
+        let payload: Payload = token.verify(algorithm, key).map_err(Flaw::Invalid)?;
         let claims = payload.claims(self.allow_all_endpoints, self.validation.exp_leeway);
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
-        self.validation.check(claims.json(), now).map_err(Flaw::Wrong)?;
+        self.validation.check(claims.json(), now).map_err(Flaw::Invalid)?;
         Ok(if self.disconnect_on_expiry { claims } else { claims.without_expiry() })
     }
 }

@@ -79,7 +79,7 @@ pub enum IdentityError {
     TooLong(usize),
     /// Serialization failed.
     #[error(transparent)]
-    Unwritable(#[from] postcard::Error),
+    Serialize(#[from] postcard::Error),
 }
 
 /// Encodes an identity as memberlist metadata.

@@ -140,10 +140,10 @@ impl Pool {
             }
         });
         // `checked_sub` stops at 0, so a race for the last one is harmless.
-        let penalty_calls =
+        let start_slow =
             self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
         // Poll once. A pending call has run for a full tick and is blocking this thread's other requests.
-        if !penalty_calls && let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await {
+        if !start_slow && let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await {
             return done;
         }
         let done = self.runtime.run_slow(call).await;

@@ -10,4 +10,4 @@ mod types;
 
 pub use duration::HumanDuration;
 pub use spec::{ConfigSpec, Invalid, InvalidValue};
-pub use types::{BindAddr, ByteSize, Secret, UnfilledSecret, reference_in, text_or_number};
+pub use types::{BindAddr, ByteSize, Secret, UnexpandedSecret, reference_in, text_or_number};

@@ -123,11 +123,11 @@ impl From<String> for Secret {
 }
 
 impl FromStr for Secret {
-    type Err = UnfilledSecret;
+    type Err = UnexpandedSecret;
 
-    fn from_str(text: &str) -> Result<Self, UnfilledSecret> {
+    fn from_str(text: &str) -> Result<Self, UnexpandedSecret> {
         match reference_in(text) {
-            Some(_) => Err(UnfilledSecret),
+            Some(_) => Err(UnexpandedSecret),
             None => Ok(Secret(text.to_owned())),
         }
     }
@@ -139,7 +139,7 @@ impl FromStr for Secret {
     "contains an unexpanded ${{…}} variable; to expand variables in a file, use --config.expand-env or \
      PIKO_CONFIG_EXPAND_ENV=true"
 )]
-pub struct UnfilledSecret;
+pub struct UnexpandedSecret;
 
 /// The first variable reference in `text`, such as `${NAME}` or `${NAME:default}`.
 pub fn reference_in(text: &str) -> Option<&str> {
@@ -267,7 +267,7 @@ mod tests {
     #[test]
     fn unexpanded_variable_is_rejected_as_secret() {
         for text in ["${KEY}", "Bearer ${KEY}", "${}${KEY:a default}"] {
-            assert_eq!(text.parse::<Secret>(), Err(UnfilledSecret), "{text}");
+            assert_eq!(text.parse::<Secret>(), Err(UnexpandedSecret), "{text}");
         }
         for text in ["", "pa$$word", "a$KEY", "${", "${}", "${a b}", "$ {KEY}"] {
             assert_eq!(text.parse::<Secret>().unwrap().expose(), text);

@@ -44,7 +44,7 @@ pub enum KeySetError {
         "none of its {published} keys is usable; expected public keys: RSA of {MIN_RSA_BITS} bits or more, \
          P-256, P-384 or Ed25519"
     )]
-    NoneOfUse {
+    NoUsableKey {
         /// The number of keys in the set.
         published: usize,
     },
@@ -64,7 +64,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<Keys, KeySetError> {
     let keys = set.keys.into_iter().map(normalize).filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
     let keys: Vec<_> = keys.filter_map(|jwk| JwksKey::new(&jwk).map(Arc::new)).collect();
     if keys.is_empty() {
-        return Err(KeySetError::NoneOfUse { published });
+        return Err(KeySetError::NoUsableKey { published });
     }
     Ok(Keys(keys))
 }

@@ -26,7 +26,7 @@ pub enum IgnoreReason {
     /// Endpoints above the cap were dropped.
     Capped,
     /// The message type is not valid here.
-    Unasked,
+    Unexpected,
 }
 
 impl IgnoreReason {
@@ -36,7 +36,7 @@ impl IgnoreReason {
             IgnoreReason::NoMember => "no_member",
             IgnoreReason::Old => "old",
             IgnoreReason::Capped => "over_cap",
-            IgnoreReason::Unasked => "malformed",
+            IgnoreReason::Unexpected => "malformed",
         }
     }
 }
@@ -71,7 +71,7 @@ impl State {
                 }
                 Ok(FollowUp::Nothing)
             }
-            Message::Pull { .. } => Err(IgnoreReason::Unasked),
+            Message::Pull { .. } => Err(IgnoreReason::Unexpected),
         }
     }
 
