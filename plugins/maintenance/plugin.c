@@ -1,4 +1,4 @@
-// Answers every request with 503 and the page of its config, while the service is being worked on.
+// Maintenance page: responds to every request with 503 and the page from its config.
 #include <stdlib.h>
 #include <string.h>
 #include "request_plugin.h"
@@ -10,7 +10,7 @@ bool exports_piko_plugin_lifecycle_init(request_plugin_string_t *config, request
     request_plugin_string_dup(error, "config: the page is missing, such as `config: back at noon`");
     return false;
   }
-  // Ours from now on; lives as long as the instance.
+  // The plugin owns the string and keeps it for the life of the instance.
   page = *config;
   return true;
 }
@@ -28,7 +28,7 @@ void exports_piko_plugin_request_hook_on_request(exports_piko_plugin_request_hoo
   piko_plugin_types_response_t *response = &verdict->val.respond;
   verdict->tag = PIKO_PLUGIN_TYPES_VERDICT_RESPOND;
   response->status = 503;
-  // The node frees all of this after the call, so each answer is a copy.
+  // These buffers are freed after the call, so each response needs its own copies.
   response->headers.len = 2;
   response->headers.ptr = malloc(2 * sizeof *response->headers.ptr);
   response->body.len = page.len;
@@ -37,6 +37,6 @@ void exports_piko_plugin_request_hook_on_request(exports_piko_plugin_request_hoo
   header(&response->headers.ptr[0], "content-type", "text/html; charset=utf-8");
   header(&response->headers.ptr[1], "retry-after", "60");
   memcpy(response->body.ptr, page.ptr, page.len);
-  // A borrowed handle has to be given back before the call ends.
+  // A borrowed handle must be dropped before the call returns.
   piko_plugin_http_request_drop_borrow(request);
 }

@@ -1,4 +1,4 @@
-//! Lets in whoever has a key, to the endpoints of that key; tells the service which tenant asks.
+//! API key authentication with per-key endpoints. Passes the key's tenant to the service.
 
 use piko_plugin::{Plugin, Request, Verdict, config, metrics, plugin, respond, respond_with};
 use serde::Deserialize;
@@ -8,10 +8,10 @@ use wildmatch::WildMatch;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Config {
-    /// The header that carries the key. `authorization` takes `Bearer KEY`.
+    /// The header that carries the key. `authorization` expects `Bearer KEY`.
     #[serde(default = "key_header")]
     header: String,
-    /// What the service reads the tenant from. A client's own is replaced.
+    /// The header that passes the tenant to the service. Any value from the client is replaced.
     #[serde(default = "tenant_header")]
     tenant_header: String,
     keys: Vec<KeyConfig>,
@@ -20,12 +20,12 @@ struct Config {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct KeyConfig {
-    /// The key itself, or:
+    /// The key in plain text. Mutually exclusive with `sha256`.
     key: Option<String>,
-    /// its SHA-256, in hexadecimal.
+    /// The key's SHA-256 in hexadecimal.
     sha256: Option<String>,
     tenant: String,
-    /// Globs. Left out: every endpoint.
+    /// Glob patterns. Default: every endpoint.
     #[serde(default = "everything")]
     endpoints: Vec<String>,
 }
@@ -51,7 +51,7 @@ struct ApiKey {
 struct Key {
     digest: [u8; 32],
     tenant: String,
-    /// `None`: all of them, and the node need not be asked which one it is.
+    /// `None` permits all endpoints, which saves a host call.
     endpoints: Option<Vec<WildMatch>>,
 }
 
@@ -83,7 +83,7 @@ impl ApiKey {
         Ok(ApiKey { header: lower(config.header), tenant_header: lower(config.tenant_header), keys })
     }
 
-    /// Compares with every key, each in constant time: how long it takes says nothing about any of them.
+    /// Compares against every key in constant time, so timing reveals nothing about them.
     fn find(&self, presented: &[u8]) -> Option<&Key> {
         let digest: [u8; 32] = Sha256::digest(presented).into();
         let mut found = None;
@@ -97,7 +97,7 @@ impl ApiKey {
     }
 }
 
-/// What follows the scheme, whose case does not matter (RFC 9110, section 11.1).
+/// The credentials after the case-insensitive `Bearer` scheme (RFC 9110, section 11.1).
 fn bearer(value: &[u8]) -> Option<&[u8]> {
     let (scheme, key) = value.split_at_checked("Bearer ".len())?;
     scheme.eq_ignore_ascii_case(b"Bearer ").then_some(key.trim_ascii())
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_config_says_where() {
+    fn config_errors_name_the_key() {
         let says = |text, what: &str| {
             let error = plugin(text).err().expect("refused");
             assert!(error.contains(what), "{error}");

@@ -1,5 +1,5 @@
-//! Splits an endpoint's requests between others: by weight, by a header or by a cookie; the same client always
-//! lands in the same place.
+//! Weighted traffic split between endpoints. Clients stick to one target, and a header or cookie can override
+//! the choice.
 
 use piko_plugin::{Plugin, Request, Verdict, clock, config, plugin, respond};
 use serde::Deserialize;
@@ -7,15 +7,15 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Canary {
-    /// The endpoint clients ask for.
+    /// The endpoint that clients request.
     endpoint: String,
-    /// Where its requests go.
+    /// The targets.
     to: Vec<Target>,
-    /// A header whose value names one of the targets, for testers: `x-canary: app-v2`.
+    /// A header that lets testers select a target: `x-canary: app-v2`.
     header: Option<String>,
-    /// A cookie that does.
+    /// A cookie that selects a target.
     cookie: Option<String>,
-    /// What makes a client the same one. Left out: its address.
+    /// How clients are identified. Default: by address.
     #[serde(default)]
     sticky_by: Sticky,
 }
@@ -24,19 +24,19 @@ struct Canary {
 #[serde(deny_unknown_fields)]
 struct Target {
     endpoint: String,
-    /// Its share of the sum of all. 0: only who asks for it by header or cookie.
+    /// Its share of the total weight. With 0, only the header or cookie selects it.
     weight: u32,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "snake_case")]
 enum Sticky {
-    /// As the node knows it, behind load balancers, too.
+    /// The client's address, resolved through trusted load balancers.
     #[default]
     Address,
     Header(String),
     Cookie(String),
-    /// Each request anew.
+    /// No stickiness.
     Nothing,
 }
 
@@ -52,7 +52,7 @@ impl Canary {
         self.to.iter().map(|target| target.endpoint.as_str()).find(|endpoint| *endpoint == name)
     }
 
-    /// Where a client lands: depends on nothing but the key and the weights.
+    /// Picks a target deterministically from the key and the weights.
     fn choose(&self, key: &[u8]) -> Option<&str> {
         let sum: u64 = self.to.iter().map(|target| u64::from(target.weight)).sum();
         let mut at = hash(key).checked_rem(sum)?;
@@ -80,13 +80,13 @@ fn cookie(request: &Request, name: &str) -> Option<String> {
     String::from_utf8(value.to_vec()).ok()
 }
 
-/// Looks at the name alone: a client may send 100,000 pairs, and the plugin has milliseconds.
+/// Compares only names: a client may send 100,000 pairs, and the timeout is milliseconds.
 fn find_cookie<'c>(line: &'c [u8], name: &str) -> Option<&'c [u8]> {
     let mut pairs = line.split(|byte| *byte == b';').map(<[u8]>::trim_ascii_start);
     pairs.find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"=")).map(<[u8]>::trim_ascii_end)
 }
 
-/// FNV-1a, 64 bits, finished by MurmurHash3's mixer: spreads similar keys, needs no secret.
+/// 64-bit FNV-1a with MurmurHash3's finalizer. Spreads similar keys and needs no secret.
 fn hash(key: &[u8]) -> u64 {
     let fnv =
         key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x100_0000_01b3));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_follow_the_weights_and_clients_stay() {
+    fn split_follows_weights_and_is_sticky() {
         let canary = canary([90, 10]).expect("fine");
         let address = |n: u32| format!("10.0.{}.{}", n / 250, n % 250);
         let count = (0..10_000).filter(|n| canary.choose(address(*n).as_bytes()) == Some("v2")).count();
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_of_nothing_are_refused() {
+    fn all_zero_weights_are_rejected() {
         assert!(canary([0, 0]).is_err());
         assert_eq!(canary([0, 1]).expect("fine").choose(b"x"), Some("v2"));
     }

@@ -1,4 +1,4 @@
-//! Routes by host and path: the first route that fits says which endpoint a request goes to.
+//! Routing by host and path. The first matching route selects the endpoint.
 
 use piko_plugin::{Plugin, Request, Verdict, config, plugin, respond, router};
 use serde::Deserialize;
@@ -8,9 +8,9 @@ use wildmatch::WildMatch;
 #[serde(deny_unknown_fields)]
 struct Config {
     routes: Vec<RouteConfig>,
-    /// What no route fits. Left out: it goes on as it came.
+    /// The endpoint for unmatched requests. If unset, they keep their original endpoint.
     default: Option<String>,
-    /// Answer 404 to what no route fits.
+    /// Respond with 404 to unmatched requests.
     #[serde(default)]
     strict: bool,
 }
@@ -18,14 +18,14 @@ struct Config {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RouteConfig {
-    /// A glob, without port and without case: `*.example.com`. Left out: every host.
+    /// A case-insensitive glob without a port: `*.example.com`. Default: every host.
     #[serde(default = "everything")]
     host: String,
-    /// Whole segments: `/api` fits `/api` and `/api/x`, not `/apix`. Left out: every path.
+    /// Whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`. Default: every path.
     #[serde(default = "root")]
     path: String,
     endpoint: String,
-    /// Passed over while its endpoint has no upstream.
+    /// Skip the route while its endpoint has no upstream.
     #[serde(default)]
     only_if_live: bool,
 }
@@ -82,7 +82,7 @@ impl PathRouter {
     }
 }
 
-/// Without the port and the root's dot, IPv6 literals kept whole.
+/// Strips the port and any trailing dot. IPv6 literals stay intact.
 fn host(authority: &str) -> &str {
     let host = match authority.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|b| b.is_ascii_digit()) => host,
@@ -98,8 +98,8 @@ impl Plugin for PathRouter {
 
     fn on_request(&self, request: &Request) -> Verdict {
         let target = request.path_with_query();
-        // `piko forward`: the path is the node's own, and names the endpoint of a TCP connection. Nothing else passes by it: a
-        // client would choose an endpoint by itself.
+        // `piko forward` names its endpoint in this reserved path. No other request may skip routing, or
+        // clients could choose their own endpoint.
         if request.method() == "GET" && target.starts_with("/_piko/v1/tcp/") {
             return Verdict::Next;
         }
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_route_that_fits_wins() {
+    fn first_matching_route_wins() {
         let text = r#"{"default":"web","routes":[
             {"host":"*.Example.com","path":"/api","endpoint":"api"},
             {"path":"/new/","endpoint":"new","only_if_live":true},

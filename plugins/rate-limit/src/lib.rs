@@ -1,7 +1,7 @@
-//! A token bucket for each client of a node; 429 with `Retry-After` to who has used it up.
+//! Per-client token bucket rate limit on one node. Responds with 429 and `Retry-After` when a bucket is empty.
 //!
-//! The buckets are counters in `kv`, so all instances share them. A bucket has two: what is taken, and the
-//! time up to which it has been refilled.
+//! Buckets live in `kv`, so all instances share them. Each has two counters: the amount consumed, and the
+//! time of the last refill.
 
 use std::net::Ipv6Addr;
 
@@ -11,13 +11,13 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RateLimit {
-    /// Tokens in each `per`.
+    /// Tokens added in each `per` interval.
     rate: u32,
     #[serde(default)]
     per: Per,
-    /// Tokens a full bucket has. Left out: `rate`.
+    /// Bucket capacity. Default: `rate`.
     burst: Option<u32>,
-    /// What makes a client: left out, its address.
+    /// How clients are identified. Default: by address.
     #[serde(default)]
     by: By,
 }
@@ -34,7 +34,7 @@ enum Per {
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "snake_case")]
 enum By {
-    /// As the node knows it, behind load balancers, too. With IPv6 its network: see [`client`].
+    /// The client's address, resolved through trusted load balancers. For IPv6, see [`client`].
     #[default]
     Address,
     /// A header's value, such as the tenant that `api-key` sets.
@@ -52,7 +52,7 @@ impl RateLimit {
         }
     }
 
-    /// The parts of a token. Each millisecond refills `rate` of them.
+    /// Units per token, scaled so that each millisecond refills `rate` units.
     fn token(&self) -> i64 {
         1000 * self.per as i64
     }
@@ -61,8 +61,8 @@ impl RateLimit {
         i64::from(self.burst.unwrap_or(self.rate)) * self.token()
     }
 
-    /// A bucket nobody asks for is forgotten after ten times the time it takes to fill: by then it is full,
-    /// and one in steady use gains at most a tenth by it.
+    /// Buckets expire after ten times their fill time. An idle bucket is full by then, and a client in
+    /// steady use gains at most a tenth.
     fn lifetime_ms(&self) -> u64 {
         (self.size() as u64 * 10 / u64::from(self.rate)).max(60_000)
     }
@@ -75,12 +75,12 @@ impl RateLimit {
         }
     }
 
-    /// Takes one token. `Err`: seconds until there is one.
+    /// Takes one token. The error holds the seconds until one is available.
     fn take(&self, bucket: &str, now_ms: i64, store: &impl Counters) -> Result<(), i64> {
         let (taken, filled) = (format!("t:{bucket}"), format!("f:{bucket}"));
         let rate = i64::from(self.rate);
         let since = now_ms - store.add(&filled, 0);
-        // Whoever moves the time forward refills; another one who did so meanwhile shows in the sum.
+        // The instance that advances the timestamp does the refill. A concurrent advance shows in the sum.
         if since > 0 && store.add(&filled, since) == now_ms {
             let have = store.add(&taken, 0);
             let refill = since.saturating_mul(rate).min(have);
@@ -99,7 +99,7 @@ impl RateLimit {
     }
 }
 
-/// Whoever has one IPv6 address has its /64 (RFC 6177), and could send each request from another.
+/// Maps an IPv6 address to its /64, since a client can use any address in it (RFC 6177).
 fn client(address: String) -> String {
     match address.parse::<Ipv6Addr>() {
         Ok(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).to_string(),
@@ -107,7 +107,7 @@ fn client(address: String) -> String {
     }
 }
 
-/// Counters that add atomically.
+/// Atomic counters.
 trait Counters {
     fn add(&self, key: &str, delta: i64) -> i64;
 }
@@ -118,7 +118,7 @@ struct Kv {
 
 impl Counters for Kv {
     fn add(&self, key: &str, delta: i64) -> i64 {
-        // A full store limits nobody rather than everybody; the counter says so.
+        // Fail open when the store is full, and count it.
         kv::increment(key, delta, Some(self.lifetime_ms)).unwrap_or_else(|_| {
             metrics::counter_add("store_full", 1);
             0
@@ -135,7 +135,7 @@ impl Plugin for RateLimit {
         let key = self.key(request);
         let bucket = String::from_utf8_lossy(&key[..key.len().min(256)]);
         let store = Kv { lifetime_ms: self.lifetime_ms() };
-        // Milliseconds of a clock that never goes back.
+        // Monotonic milliseconds.
         let now = (clock::monotonic_ns() / 1_000_000) as i64;
         match self.take(&bucket, now, &store) {
             Ok(()) => Verdict::Next,
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn five_logins_a_minute_are_one_in_twelve_seconds() {
+    fn per_minute_rate_refills_evenly() {
         let limit = config::<RateLimit>(r#"{"rate":5,"per":"minute","burst":1}"#).expect("fine");
         let store = Memory::default();
         let at = |seconds: i64| limit.take("a", 1_000_000 + seconds * 1000, &store);
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_an_address_or_with_ipv6_a_network() {
+    fn ipv6_clients_are_grouped_by_network() {
         let client = |address: &str| client(address.to_owned());
         assert_ne!(client("192.0.2.1"), client("192.0.2.2"));
         assert_eq!(client("2001:db8:1:2::1"), client("2001:db8:1:2:ffff::9"));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn in_the_long_run_the_rate_is_kept() {
+    fn sustained_rate_matches_the_limit() {
         let limit = config::<RateLimit>(r#"{"rate":100,"burst":10}"#).expect("fine");
         let store = Memory::default();
         let taken = (0..10_000).filter(|ms| limit.take("a", 1_000_000 + ms, &store).is_ok()).count();

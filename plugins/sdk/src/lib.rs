@@ -1,4 +1,4 @@
-//! Makes a Rust plugin for Piko ten lines.
+//! SDK for writing Piko plugins in Rust.
 //!
 //! ```
 //! use piko_plugin::{Plugin, Request, Verdict, plugin, respond};
@@ -20,12 +20,12 @@
 //! assert!(matches!(teapot.on_request(&Request::get("/tea")), Verdict::Respond(_)));
 //! ```
 //!
-//! Features say which hooks a plugin exports: `request` (the default), `response`, or both. The contract, with
-//! all that a plugin may call, is `wit/plugin.wit`; its interfaces are modules here: [`log`], [`clock`],
+//! Cargo features select the exported hooks: `request` (the default), `response`, or both. The contract in
+//! `wit/plugin.wit` lists everything a plugin may call. Its interfaces are the modules [`log`], [`clock`],
 //! [`metrics`], [`kv`], [`router`].
 //!
-//! Built for anything but wasm32, as `cargo test` does, a plugin meets a [`Request`] that the test makes, and a node
-//! that only remembers: module `mock`.
+//! On targets other than wasm32, such as under `cargo test`, the `mock` module replaces the host: tests build
+//! their own [`Request`] and can inspect the plugin's calls.
 
 #[cfg(all(feature = "request", not(feature = "response")))]
 wit_bindgen::generate!({
@@ -51,22 +51,22 @@ pub use piko::plugin::types::{EditError, Response, Verdict};
 #[cfg(target_arch = "wasm32")]
 pub use piko::plugin::{clock, kv, log, metrics, router};
 
-/// A plugin. One value lives in each instance.
+/// A plugin. Each instance holds one value.
 pub trait Plugin: Sized + 'static {
-    /// Takes the text of `config`. An error refuses the plugin and says why.
+    /// Creates the plugin from its `config` text. An error rejects the plugin and is shown to the operator.
     fn new(config: &str) -> Result<Self, String>;
 
-    /// Decides about a request. Called where the feature `request` is on.
+    /// Handles a request. Called if the `request` feature is enabled.
     fn on_request(&self, _request: &Request) -> Verdict {
         Verdict::Next
     }
 
-    /// Sees a response. Called where the feature `response` is on.
+    /// Handles a response head. Called if the `response` feature is enabled.
     fn on_response(&self, _response: &ResponseHead) {}
 }
 
-/// Reads `config` as JSON, which is what YAML mappings arrive as. The error names the key, and no value: the node logs it,
-/// and values may be secrets.
+/// Parses `config` as JSON, the form in which YAML mappings arrive. The error names the key but not the value,
+/// because the node logs it and values may be secrets.
 pub fn config<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
     let text = if text.is_empty() { "{}" } else { text };
     let json: serde_json::Value = serde_json::from_str(text).map_err(|e| e.to_string())?;
@@ -80,12 +80,12 @@ pub fn config<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
     })
 }
 
-/// An answer in plain text.
+/// Responds with plain text.
 pub fn respond(status: u16, body: impl Into<String>) -> Verdict {
     respond_with(status, &[], body)
 }
 
-/// An answer in plain text with more headers.
+/// Responds with plain text and additional headers.
 pub fn respond_with(status: u16, headers: &[(&str, &str)], body: impl Into<String>) -> Verdict {
     let header = |(name, value): &(&str, &str)| (name.to_string(), value.as_bytes().to_vec());
     let mut headers: Vec<_> = headers.iter().map(header).collect();
@@ -103,7 +103,7 @@ macro_rules! plugin {
     };
 }
 
-/// Exports a [`Plugin`] as a component. Here, where none is built, it only checks that the type is one.
+/// Exports a [`Plugin`] as a component. On this target, it only checks that the type implements the trait.
 #[cfg(not(target_arch = "wasm32"))]
 #[macro_export]
 macro_rules! plugin {
@@ -112,11 +112,11 @@ macro_rules! plugin {
     };
 }
 
-/// Lets a panic say why in the node's log: the node itself only sees an instance that stopped.
+/// Writes panic messages to the node's log. The node itself sees only a trap.
 #[doc(hidden)]
 pub fn __log_panics() {
     std::panic::set_hook(Box::new(|panic| {
-        // Place and text stand on two lines; one line of a log says both.
+        // Join the location and the message into one log line.
         log::write(log::Level::Error, &panic.to_string().replacen(":\n", ": ", 1));
     }));
 }

@@ -1,6 +1,6 @@
-//! Lets in whoever has a signed link that has not expired.
+//! Access control by signed, expiring URLs.
 //!
-//! `/file?x=1&expires=1767225600&signature=HEX`, the signature being HMAC-SHA256 of all before `&signature=`.
+//! Format: `/file?x=1&expires=1767225600&signature=HEX`, with the HMAC-SHA256 of everything before `&signature=`.
 
 use hmac::{Hmac, Mac as _};
 use piko_plugin::{Plugin, Request, Verdict, clock, config, plugin, respond};
@@ -10,7 +10,7 @@ use sha2::Sha256;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SignedUrl {
-    /// At least 16 characters. More than one, so that it can be replaced: any of them is good.
+    /// Secrets of at least 16 bytes. Any of them is accepted, which allows rotation.
     secrets: Vec<String>,
 }
 
@@ -36,14 +36,14 @@ impl SignedUrl {
         let (_, expires) = query.rsplit_once("expires=").ok_or(Refusal::Unsigned)?;
         let signature = hex::decode(signature).map_err(|_| Refusal::Forged)?;
         let good = self.secrets.iter().any(|secret| {
-            // A key of any length is good for HMAC (RFC 2104); the comparison takes constant time.
+            // HMAC accepts keys of any length (RFC 2104). The comparison runs in constant time.
             Hmac::<Sha256>::new_from_slice(secret.as_bytes())
                 .is_ok_and(|mac| mac.chain_update(signed).verify_slice(&signature).is_ok())
         });
         if !good {
             return Err(Refusal::Forged);
         }
-        // `expires` has to be the last of what is signed: another one before it means nothing.
+        // `expires` must be the last signed parameter; earlier occurrences are ignored.
         let expires: u64 = expires.parse().map_err(|_| Refusal::Forged)?;
         if now_s < expires { Ok(()) } else { Err(Refusal::Expired) }
     }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_signed_passes_and_only_in_time() {
+    fn only_signed_unexpired_urls_pass() {
         let config = format!(r#"{{"secrets":["another-secret-x","{SECRET}"]}}"#);
         let plugin = config_of(&config).expect("fine");
         let good = sign("/f?x=1&expires=100");

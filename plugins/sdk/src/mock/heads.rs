@@ -1,4 +1,4 @@
-//! Heads that a test makes. A hook reads and edits them as it does a client's, with the refusals of a node.
+//! Mock request and response heads, which reject the same edits as a node.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Deref;
@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::EditError;
 
-/// Fields that belong to the node, beside `x-piko-*`: `edit-error` of the contract has the list.
+/// Reserved headers in addition to `x-piko-*`, as listed in the contract's `edit-error`.
 const FORBIDDEN: [&str; 10] = [
     "host",
     "connection",
@@ -21,49 +21,49 @@ const FORBIDDEN: [&str; 10] = [
     "expect",
 ];
 
-/// The fields of a head.
+/// The headers of a request or response.
 #[derive(Debug, Clone, Default)]
 pub struct Fields(RefCell<HeaderMap>);
 
 impl Fields {
-    /// The first value. Names match without case.
+    /// The header's first value. Names are case-insensitive.
     pub fn header(&self, name: &str) -> Option<Vec<u8>> {
         self.0.borrow().get(name).map(|value| value.as_bytes().to_vec())
     }
 
-    /// Every value.
+    /// All values of the header.
     pub fn header_all(&self, name: &str) -> Vec<Vec<u8>> {
         self.0.borrow().get_all(name).iter().map(|value| value.as_bytes().to_vec()).collect()
     }
 
-    /// All fields, names in lower case.
+    /// All headers, with lowercase names.
     pub fn headers(&self) -> Vec<(String, Vec<u8>)> {
         let owned =
             |(name, value): (&HeaderName, &HeaderValue)| (name.to_string(), value.as_bytes().to_vec());
         self.0.borrow().iter().map(owned).collect()
     }
 
-    /// Replaces all values by this one.
+    /// Replaces all values of the header.
     pub fn set_header(&self, name: &str, value: &[u8]) -> Result<(), EditError> {
         let (name, value) = (checked(name)?, field(value)?);
         self.0.borrow_mut().insert(name, value);
         Ok(())
     }
 
-    /// Adds a value.
+    /// Appends a value.
     pub fn append_header(&self, name: &str, value: &[u8]) -> Result<(), EditError> {
         let (name, value) = (checked(name)?, field(value)?);
         self.0.borrow_mut().append(name, value);
         Ok(())
     }
 
-    /// Removes all values.
+    /// Removes all values of the header.
     pub fn remove_header(&self, name: &str) -> Result<(), EditError> {
         self.0.borrow_mut().remove(checked(name)?);
         Ok(())
     }
 
-    /// A field of the client's or of the service's: any that can be written.
+    /// Adds an incoming header, which may be a reserved one.
     fn came(&self, name: &str, value: &[u8]) {
         let name = HeaderName::try_from(name).expect("the test gives the name of a field");
         let value = HeaderValue::try_from(value).expect("the test gives what a field can have");
@@ -81,7 +81,7 @@ fn field(value: &[u8]) -> Result<HeaderValue, EditError> {
     HeaderValue::try_from(value).map_err(|_| EditError::InvalidValue)
 }
 
-/// The head of a request, of HTTP from 127.0.0.1 to `localhost` unless the test says otherwise.
+/// A request head. Defaults to plain HTTP from 127.0.0.1 to `localhost`.
 #[derive(Debug, Clone)]
 pub struct Request {
     method: String,
@@ -95,7 +95,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// For a test: a request with this method and target, such as `POST` and `/a?b=c`.
+    /// Test helper: creates a request with this method and target, such as `POST` and `/a?b=c`.
     pub fn new(method: &str, target: &str) -> Request {
         Request {
             method: method.into(),
@@ -109,48 +109,48 @@ impl Request {
         }
     }
 
-    /// For a test: a GET request.
+    /// Test helper: creates a GET request.
     pub fn get(target: &str) -> Request {
         Request::new("GET", target)
     }
 
-    /// For a test: one more field that the client sends.
+    /// Test helper: adds a header from the client.
     pub fn with_header(self, name: &str, value: impl AsRef<[u8]>) -> Request {
         self.fields.came(name, value.as_ref());
         self
     }
 
-    /// For a test: where the client, or a plugin before, wants it to go.
+    /// Test helper: sets the endpoint chosen by the client or an earlier plugin.
     pub fn with_endpoint(self, id: &str) -> Request {
         Request { endpoint: RefCell::new(Some(id.into())), ..self }
     }
 
-    /// For a test: the host and port that the client asks for.
+    /// Test helper: sets the requested host and port.
     pub fn with_authority(self, authority: &str) -> Request {
         Request { authority: authority.into(), ..self }
     }
 
-    /// For a test: how the client connected, `http` or `https`.
+    /// Test helper: sets the scheme, `http` or `https`.
     pub fn with_scheme(self, scheme: &str) -> Request {
         Request { scheme: scheme.into(), ..self }
     }
 
-    /// For a test: the client's address.
+    /// Test helper: sets the client's address.
     pub fn with_client_ip(self, address: &str) -> Request {
         Request { client_ip: address.into(), ..self }
     }
 
-    /// For a test: the claims of a verified token, a JSON object.
+    /// Test helper: sets the verified token's claims, as a JSON object.
     pub fn with_claims(self, json: &str) -> Request {
         Request { claims: Some(json.into()), ..self }
     }
 
-    /// `GET`
+    /// The method, such as `GET`.
     pub fn method(&self) -> String {
         self.method.clone()
     }
 
-    /// `/a/b?c=d`
+    /// The target, such as `/a/b?c=d`.
     pub fn path_with_query(&self) -> String {
         self.target.clone()
     }
@@ -160,7 +160,7 @@ impl Request {
         self.authority.clone()
     }
 
-    /// `http` or `https`
+    /// The scheme, `http` or `https`.
     pub fn scheme(&self) -> String {
         self.scheme.clone()
     }
@@ -170,12 +170,12 @@ impl Request {
         self.client_ip.clone()
     }
 
-    /// Where it goes.
+    /// The target endpoint.
     pub fn endpoint(&self) -> Option<String> {
         self.endpoint.borrow().clone()
     }
 
-    /// Sends it elsewhere.
+    /// Routes the request to another endpoint.
     pub fn set_endpoint(&self, id: &str) -> Result<(), EditError> {
         let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.~".contains(c);
         let name = |part: &str| (1..=128).contains(&part.len()) && part.chars().all(allowed);
@@ -210,25 +210,25 @@ pub struct ResponseHead {
 }
 
 impl ResponseHead {
-    /// For a test: an answer of this endpoint's service.
+    /// Test helper: creates a response from this endpoint's service.
     pub fn new(status: u16, endpoint: &str) -> ResponseHead {
         ResponseHead { status: Cell::new(status), endpoint: endpoint.into(), fields: Fields::default() }
     }
 
-    /// For a test: one more field that the service sends.
+    /// Test helper: adds a header from the service.
     pub fn with_header(self, name: &str, value: impl AsRef<[u8]>) -> ResponseHead {
         self.fields.came(name, value.as_ref());
         self
     }
 
-    /// `200`
+    /// The status code.
     pub fn status(&self) -> u16 {
         self.status.get()
     }
 
-    /// Answers with another status.
+    /// Changes the status code.
     pub fn set_status(&self, status: u16) -> Result<(), EditError> {
-        // These have no body, and the service's body is on its way already.
+        // These statuses have no body, but the service has already framed its response.
         let frames = |status| matches!(status, 100..=199 | 204 | 205 | 304);
         match status {
             same if same == self.status() => Ok(()),
@@ -241,7 +241,7 @@ impl ResponseHead {
         }
     }
 
-    /// The endpoint that answered.
+    /// The endpoint that responded.
     pub fn endpoint(&self) -> String {
         self.endpoint.clone()
     }

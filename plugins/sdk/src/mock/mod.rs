@@ -1,4 +1,4 @@
-//! What a plugin meets in `cargo test`: requests that the test makes, and a node that only remembers.
+//! Mock requests, responses and host interfaces for `cargo test`.
 //!
 //! ```
 //! use piko_plugin::{Request, mock, router};

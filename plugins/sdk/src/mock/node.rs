@@ -1,4 +1,4 @@
-//! A node that remembers what a plugin tells it. Each thread has one of its own, and so has each test.
+//! A mock node that records a plugin's calls. It is thread-local, so each test has its own.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -8,18 +8,18 @@ thread_local! {
     static NODE: RefCell<Node> = RefCell::default();
 }
 
-/// What a plugin has done, and what it may ask for.
+/// Recorded calls and the state that plugins can query.
 #[derive(Default)]
 struct Node {
     logged: Vec<String>,
     counters: HashMap<String, u64>,
     endpoints: BTreeMap<String, u32>,
     kept: HashMap<String, Kept>,
-    /// Since the test began: the clock moves when the test says so.
+    /// Time since the test started. Only [`pass`] advances it.
     now: Duration,
 }
 
-/// A value of `kv`.
+/// A `kv` entry.
 struct Kept {
     value: Value,
     until: Option<Duration>,
@@ -46,7 +46,7 @@ fn node<T>(ask: impl FnOnce(&mut Node) -> T) -> T {
     NODE.with_borrow_mut(ask)
 }
 
-/// For a test: endpoints that have an upstream. One that is named twice has two.
+/// Test helper: sets the endpoints that have upstreams. Each occurrence of a name adds one upstream.
 pub fn endpoints(names: &[&str]) {
     node(|node| {
         node.endpoints.clear();
@@ -54,35 +54,35 @@ pub fn endpoints(names: &[&str]) {
     });
 }
 
-/// For a test: lets time pass.
+/// Test helper: advances the clock.
 pub fn pass(time: Duration) {
     node(|node| node.now += time);
 }
 
-/// For a test: the lines that were logged.
+/// Test helper: the lines logged so far.
 pub fn logged() -> Vec<String> {
     node(|node| node.logged.clone())
 }
 
-/// For a test: what a counter of the plugin's has come to.
+/// Test helper: the value of a plugin counter.
 pub fn counted(name: &str) -> u64 {
     node(|node| node.counters.get(name).copied().unwrap_or_default())
 }
 
-/// Lines in the node's log.
+/// The node's log.
 pub mod log {
     pub use crate::piko::plugin::log::Level;
 
-    /// Remembers the line, and prints it where `cargo test` shows what a test that failed has said.
+    /// Records the line and prints it, so `cargo test` shows it if the test fails.
     pub fn write(level: Level, message: &str) {
         println!("{level:?}: {message}");
         super::node(|node| node.logged.push(message.into()));
     }
 }
 
-/// Time, which stands still until [`pass`](super::pass).
+/// A clock that advances only through [`pass`](super::pass).
 pub mod clock {
-    /// 2026-01-01 UTC: a test that looks at dates is to read the same each day.
+    /// 2026-01-01 UTC. A fixed start keeps tests deterministic.
     const BEGAN_MS: u64 = 1_767_225_600_000;
 
     /// Milliseconds since 1970-01-01 UTC.
@@ -90,7 +90,7 @@ pub mod clock {
         BEGAN_MS + super::node(|node| node.now.as_millis() as u64)
     }
 
-    /// Nanoseconds since some moment.
+    /// Nanoseconds since an arbitrary origin.
     pub fn monotonic_ns() -> u64 {
         super::node(|node| node.now.as_nanos() as u64)
     }
@@ -104,13 +104,13 @@ pub mod metrics {
     }
 }
 
-/// Small state. It has no limits here.
+/// The key-value store. The mock has no size limits.
 pub mod kv {
     pub use crate::piko::plugin::kv::KvError;
 
     use super::{Kept, Value, node};
 
-    /// What was set, unless it was deleted or has expired.
+    /// The stored value, unless it was deleted or has expired.
     pub fn get(key: &str) -> Option<Vec<u8>> {
         node(|node| match &node.kept(key)?.value {
             Value::Bytes(bytes) => Some(bytes.clone()),
@@ -118,7 +118,7 @@ pub mod kv {
         })
     }
 
-    /// Keeps a value.
+    /// Stores a value.
     pub fn set(key: &str, value: &[u8], ttl_ms: Option<u64>) -> Result<(), KvError> {
         node(|node| {
             let kept = Kept { value: Value::Bytes(value.into()), until: node.until(ttl_ms) };
@@ -127,12 +127,12 @@ pub mod kv {
         Ok(())
     }
 
-    /// Forgets a value.
+    /// Deletes a value.
     pub fn delete(key: &str) {
         node(|node| node.kept.remove(key));
     }
 
-    /// Adds and returns the sum.
+    /// Adds `delta` and returns the new value.
     pub fn increment(key: &str, delta: i64, ttl_ms: Option<u64>) -> Result<i64, KvError> {
         node(|node| match node.kept(key) {
             None => {
@@ -149,9 +149,9 @@ pub mod kv {
     }
 }
 
-/// What there is to route to.
+/// The cluster's endpoints.
 pub mod router {
-    /// Endpoints with an upstream whose name starts with `prefix`.
+    /// Endpoints that start with `prefix` and have an upstream.
     pub fn endpoints(prefix: &str, limit: u32) -> Vec<String> {
         super::node(|node| {
             let found = node.endpoints.keys().filter(|name| name.starts_with(prefix));
@@ -159,7 +159,7 @@ pub mod router {
         })
     }
 
-    /// How many upstreams an endpoint has.
+    /// The number of upstreams of an endpoint.
     pub fn upstreams(endpoint: &str) -> u32 {
         super::node(|node| node.endpoints.get(endpoint).copied().unwrap_or_default())
     }

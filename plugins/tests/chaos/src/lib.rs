@@ -1,4 +1,4 @@
-//! Does what plugins must not do, when a request asks for it: `x-chaos: loop`. And edits responses.
+//! Test plugin that misbehaves as directed by a header, such as `x-chaos: loop`. It also edits responses.
 
 use piko_plugin::{
     Plugin, Request, Response, ResponseHead, Verdict, kv, log, metrics, plugin, respond, router,
@@ -20,7 +20,7 @@ impl Plugin for Chaos {
     fn on_request(&self, request: &Request) -> Verdict {
         let Some(what) = request.header("x-chaos") else { return Verdict::Next };
         let what = String::from_utf8_lossy(&what).into_owned();
-        // Gone again unless the call ends well.
+        // This edit must be discarded if the call fails.
         request.set_header("x-edited", b"yes").expect("allowed");
         match what.as_str() {
             "loop" => loop {

@@ -1,10 +1,10 @@
 # piko plugin test cases.yaml
 plugin: {{wasm}}
 cases:
-  - name: hello is answered
+  - name: responds to /hello
     request: GET /hello
     expect: {status: 200, body: "hello from {{name}}\n"}
-  - name: others pass with a header
+  - name: adds a header to other requests
     request: GET /other?a=b
     headers: {x-a: b}
     endpoint: my-endpoint

@@ -1,4 +1,4 @@
-// A plugin for Piko: says hello to requests for /hello, and lets all others pass with a header.
+// A Piko plugin that responds to /hello and adds a header to all other requests.
 #include <string.h>
 #include "request_plugin.h"
 
@@ -30,6 +30,6 @@ void exports_piko_plugin_request_hook_on_request(
     piko_plugin_http_method_request_set_header(req, &name, &value, &error);
     verdict->tag = PIKO_PLUGIN_TYPES_VERDICT_NEXT;
   }
-  // A borrowed handle has to be given back before the call ends.
+  // A borrowed handle must be dropped before the call returns.
   piko_plugin_http_request_drop_borrow(req);
 }

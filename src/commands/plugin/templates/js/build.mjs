@@ -1,4 +1,4 @@
-// Builds {{ident}}.wasm. Without the features below it needs no WASI, which plugins do not get.
+// Builds {{ident}}.wasm. The features disabled below require WASI, which is not available to plugins.
 import { readFile, writeFile } from 'node:fs/promises';
 import { componentize } from '@bytecodealliance/componentize-js';
 

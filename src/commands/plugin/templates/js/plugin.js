@@ -1,4 +1,4 @@
-// A plugin for Piko: says hello to requests for /hello, and lets all others pass with a header.
+// A Piko plugin that responds to /hello and adds a header to all other requests.
 const bytes = (text) => new TextEncoder().encode(text);
 
 export const lifecycle = {

@@ -1,4 +1,4 @@
-"""A plugin for Piko: says hello to requests for /hello, and lets all others pass with a header."""
+"""A Piko plugin that responds to /hello and adds a header to all other requests."""
 
 from wit_world import exports
 from wit_world.imports.types import Response, Verdict_Next, Verdict_Respond

@@ -1,4 +1,4 @@
-//! A plugin for Piko: says hello to requests for /hello, and lets all others pass with a header.
+//! A Piko plugin that responds to /hello and adds a header to all other requests.
 
 use piko_plugin::{Plugin, Request, Verdict, plugin, respond};
 
@@ -20,19 +20,19 @@ impl Plugin for Hello {
 
 plugin!(Hello);
 
-// On this machine, where a test can make a request; the component gets them of a node alone.
+// Tests run only on the host, where the SDK provides mock requests.
 #[cfg(all(test, not(target_arch = "wasm32")))]
 mod tests {
     use super::*;
 
     #[test]
-    fn hello_is_answered() {
+    fn responds_to_hello() {
         let verdict = Hello.on_request(&Request::get("/hello"));
-        assert!(matches!(verdict, Verdict::Respond(answer) if answer.status == 200));
+        assert!(matches!(verdict, Verdict::Respond(response) if response.status == 200));
     }
 
     #[test]
-    fn others_pass_with_a_header() {
+    fn adds_a_header_to_other_requests() {
         let request = Request::get("/").with_header("x-a", "b");
         assert!(matches!(Hello.on_request(&request), Verdict::Next));
         assert_eq!(request.header("x-plugin").as_deref(), Some(&b"{{name}}"[..]));
