@@ -1,11 +1,10 @@
-//! A node: `piko server` as a library.
+//! The gateway node: `piko server` as a library.
 //!
-//! A node has five ports. Clients come to the **proxy** port (`proxy`, Pingora's `ProxyHttp`
-//! lifecycle), agents to the **upstream** port (`upstream`), people and probes to the **admin**
-//! port (`admin`), other nodes to the **gossip** port (`cluster`) and the **peer** port
-//! (`peer`). A request finds its upstream in `route`: a tunnel of an agent connected here, or
-//! the link to a node that has one; on the way it may pass `plugins`. All of that runs on the
-//! threads of [`Workers`]. `node` puts the parts together and `shutdown` takes them apart again.
+//! A node has five ports: **proxy** for clients (`proxy`, Pingora's `ProxyHttp` lifecycle), **upstream** for agents
+//! (`upstream`), **admin** for operators and probes (`admin`), and **gossip** (`cluster`) and **peer** (`peer`) for
+//! other nodes. A request passes through `plugins`, and `route` selects its upstream: a local agent's tunnel, or the
+//! link to a node that has one. Traffic runs on the [`Workers`] threads. `node` assembles the components and `shutdown`
+//! stops them in order.
 
 mod admin;
 mod cluster;

@@ -1,35 +1,36 @@
-//! What a node is there for by now: it starts, serves, is drained, or leaves. Balancers and clients are told by it.
+//! Node lifecycle, which drives readiness and draining.
 
 use serde::Serialize;
 use tokio::sync::watch;
 
-/// A part of a node's life.
+/// A node's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
-    /// It has not joined yet, or has no keys to check tokens by.
+    /// Has not joined the cluster yet, or has no keys to verify tokens.
     Starting,
-    /// Balancers may send clients and agents here.
+    /// Ready for clients and agents.
     Serving,
-    /// An operator wants it empty: agents and clients are sent to other nodes, and what comes all the same is served.
+    /// Drained by an operator. Agents and clients are directed to other nodes, but requests that still arrive are
+    /// served.
     Drained,
-    /// It shuts down. There is no way back.
+    /// Shutting down. This phase is final.
     Leaving,
 }
 
 impl Phase {
-    /// May balancers send anybody here?
+    /// Whether load balancers should send traffic here.
     pub(crate) fn is_ready(self) -> bool {
         self == Phase::Serving
     }
 
-    /// Are clients to come back by way of another node?
+    /// Whether clients should reconnect to another node.
     pub(crate) fn is_draining(self) -> bool {
         matches!(self, Phase::Drained | Phase::Leaving)
     }
 }
 
-/// The life of one node. Its parts watch it; only the steps below change it.
+/// The current phase. Components watch it, and only the methods below change it.
 pub(crate) struct Lifecycle(watch::Sender<Phase>);
 
 impl Lifecycle {
@@ -45,17 +46,17 @@ impl Lifecycle {
         *self.0.borrow()
     }
 
-    /// The node has joined the cluster, and can tell who may pass.
+    /// Marks the node ready, once it has joined the cluster and can verify tokens.
     pub(crate) fn joined(&self) {
         self.turn(Phase::Starting, Phase::Serving, || {});
     }
 
-    /// Drains a node that serves, and does `with` in the same moment. Returns the phase it is in then.
+    /// Moves from `Serving` to `Drained` and runs `with` atomically. Returns the resulting phase.
     pub(crate) fn drain(&self, with: impl FnOnce()) -> Phase {
         self.turn(Phase::Serving, Phase::Drained, with)
     }
 
-    /// Takes that back.
+    /// Reverses [`Lifecycle::drain`].
     pub(crate) fn resume(&self, with: impl FnOnce()) -> Phase {
         self.turn(Phase::Drained, Phase::Serving, with)
     }
@@ -72,7 +73,7 @@ impl Lifecycle {
                 return false;
             }
             *phase = to;
-            // Under the lock: a shutdown that begins meanwhile comes after it.
+            // Runs under the lock, so a concurrent shutdown is ordered after it.
             with();
             true
         });

@@ -1,4 +1,4 @@
-//! Plugins of a node: what they may ask of the cluster, and how they are started and reloaded.
+//! Plugin loading and reloading, and the cluster directory that plugins query.
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Table;
 
-/// The cluster as plugins see it. Empty until the node knows one: plugins load before ports open.
+/// The plugins' view of the cluster. Initially empty, because plugins load before the cluster starts.
 #[derive(Default)]
 pub(crate) struct ClusterDirectory {
     table: OnceLock<Arc<Table>>,
@@ -31,7 +31,7 @@ impl Directory for ClusterDirectory {
         found.iter().map(ToString::to_string).collect()
     }
 
-    /// Of its own name, else of the wildcard that would serve it.
+    /// Counts the endpoint's upstreams, falling back to the wildcard that would serve it.
     fn upstreams(&self, endpoint: &str) -> u32 {
         let (Ok(EndpointKey { tenant, endpoint }), Some(table)) = (endpoint.parse(), self.table.get()) else {
             return 0;
@@ -48,39 +48,39 @@ impl Directory for ClusterDirectory {
     }
 }
 
-/// The plugins of a node. The engine starts with the first of them: a node without any has none.
+/// The node's plugins. The WebAssembly engine starts only when the first plugin is loaded.
 pub(crate) struct Plugins {
     directory: Arc<ClusterDirectory>,
     registry: Registry,
-    /// `plugin_cache_dir` of the configuration. `None` is the default one.
+    /// `plugin_cache_dir`, or `None` for the default.
     cache: Option<PathBuf>,
     host: OnceLock<Arc<Host>>,
-    /// One start at a time.
+    /// Serializes loads.
     starting: Mutex<()>,
     started: Notify,
 }
 
 impl Plugins {
-    /// Without a plugin yet: [`Plugins::load`] takes the list.
+    /// Creates an empty set. Call [`Plugins::load`] to fill it.
     pub(crate) fn new(directory: Arc<ClusterDirectory>, registry: Registry, cache: Option<PathBuf>) -> Self {
         let (host, starting, started) = (OnceLock::new(), Mutex::default(), Notify::new());
         Plugins { directory, registry, cache, host, starting, started }
     }
 
-    /// The chain requests go through. `None` where there is no plugin.
+    /// The current chain, or `None` if there are no plugins.
     pub(crate) fn current(&self) -> Option<Arc<Chain>> {
         self.host.get().map(|host| host.current()).filter(|chain| !chain.is_empty())
     }
 
-    /// Every plugin, in the order requests pass them.
+    /// The status of every plugin, in chain order.
     pub(crate) fn status(&self) -> Vec<PluginStatus> {
         self.host.get().map(|host| host.status()).unwrap_or_default()
     }
 
-    /// Takes a whole list: all of it or nothing.
+    /// Replaces all plugins atomically.
     ///
     /// # Errors
-    /// If one cannot be loaded: those that run stay.
+    /// Returns an error if any plugin fails to load. The current chain then stays in place.
     pub(crate) async fn load(&self, plugins: &[PluginConfig], when: When) -> Result<ReloadCounts, HostError> {
         let _one = self.starting.lock().await;
         if self.host.get().is_none() {
@@ -90,10 +90,11 @@ impl Plugins {
             let options = HostOptions {
                 directory: self.directory.clone(),
                 registry: self.registry.clone(),
-                // The configured directory, whatever is wrong with it; else the default one, if it is good.
+                // A configured directory is always used. The default is used only if it passes its checks.
                 cache: self.cache.clone().or_else(piko_plugin_host::default_cache),
             };
-            // Without plugins first: it registers its metrics, which can be done once, and may not fail after.
+            // Start with no plugins: the host can register its metrics only once, so this step must not fail after
+            // that.
             let host = Host::start(options, &[]).await?;
             let _ = self.host.set(Arc::new(host));
             self.started.notify_one();

@@ -1,5 +1,4 @@
-//! What the node's ports have in common: places, from the configuration and the process's descriptors, and what
-//! clients read that get none.
+//! Connection limits for the node's TCP ports, derived from the configuration and the file descriptor limit.
 
 use std::sync::Arc;
 
@@ -12,11 +11,10 @@ use crate::config::{Config, ConnectionsConfig};
 use crate::metrics::PortCounts;
 use crate::tls::NodeTls;
 
-/// Connections of the admin port beyond its most, for `/health`, `/ready` and `/metrics` alone: a few probes and
-/// scrapers at the same moment.
+/// Extra admin connections reserved for `/health`, `/ready` and `/metrics`.
 const PROBES: usize = 16;
 
-/// For those who speak HTTP/1.1, as the node's other errors are written.
+/// HTTP/1.1 responses for rejected connections, in the node's usual error format.
 const REFUSALS: Rejections = Rejections {
     full: b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nContent-Length: 63\r\n\
             x-piko-error: too_many_connections\r\nRetry-After: 1\r\nConnection: close\r\n\r\n\
@@ -26,7 +24,7 @@ const REFUSALS: Rejections = Rejections {
              {\"error\":\"too many connections\",\"code\":\"too_many_connections_of_address\"}\n",
 };
 
-/// A node's TCP ports, each with its places.
+/// The node's TCP ports, each with a connection limiter.
 pub(crate) struct Ports {
     pub(crate) proxy: Port,
     pub(crate) upstream: Port,
@@ -35,7 +33,7 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Raises the limit on descriptors and shares them out.
+    /// Raises the file descriptor limit and divides it among the ports.
     pub(crate) fn new(config: &Config, counts: &PortCounts, tls: &NodeTls) -> Ports {
         let allowed = fd_limit::raise();
         let (proxy, upstream) = (config.proxy.connections, config.upstream.connections);
@@ -57,18 +55,18 @@ impl Ports {
                 upstream = shares.upstream,
                 admin = shares.admin,
                 peer = shares.peer,
-                "few descriptors for this process, so few connections on each port: raise the hard limit \
-                 (ulimit -Hn, LimitNOFILE=)"
+                "low file descriptor limit restricts connections on each port: raise the hard limit \
+                                 (ulimit -Hn, LimitNOFILE=)"
             );
         } else {
             info!(
                 descriptors = allowed,
                 proxy = shares.proxy,
                 upstream = shares.upstream,
-                "places for connections"
+                "connection limits"
             );
         }
-        // Where a port speaks TLS, nobody is told anything before the handshake.
+        // A TLS port cannot send a response before the handshake, so it just closes rejected connections.
         let port = |counts: &Arc<Counts>, config: ConnectionsConfig, max, reserve, tells| {
             let limits = LimiterConfig { max, address_share: config.address_share, reserve };
             Port::new(limits, counts.clone(), if tells { REFUSALS } else { Rejections::default() })

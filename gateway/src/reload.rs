@@ -1,5 +1,4 @@
-//! What a running node takes of a configuration that is read again. Whatever can be wrong is made first; then all is put
-//! in place, which cannot fail.
+//! Configuration reload. Everything fallible is prepared first and then swapped in, so a reload is atomic.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,10 +13,10 @@ use crate::proxy::{Pages, PagesError, PreparedConfig};
 use crate::tasks::Tasks;
 use crate::upstream::Admission;
 
-/// How long the first keys of a key set that is new may take.
+/// Timeout for the first fetch of a newly configured key set.
 const FIRST_KEYS: Duration = Duration::from_secs(3);
 
-/// The keys that a running node takes: each of these, and what is below it. The last three are the program's.
+/// The reloadable keys, including everything nested under them. The binary applies the last three.
 pub(crate) const TAKEN: [&str; 26] = [
     "admin.auth",
     "health",
@@ -47,14 +46,14 @@ pub(crate) const TAKEN: [&str; 26] = [
     "traces.sample_ratio",
 ];
 
-/// Is the key, as a file writes it, one that is taken?
+/// Whether a configuration key, given as a dotted path, can be reloaded without a restart.
 pub fn is_taken(key: &str) -> bool {
     TAKEN
         .iter()
         .any(|taken| key.strip_prefix(taken).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
 }
 
-/// Whom the ports take.
+/// The authentication guard of each port.
 #[derive(Clone)]
 pub(crate) struct Guards {
     pub(crate) clients: Arc<Guard>,
@@ -63,10 +62,10 @@ pub(crate) struct Guards {
 }
 
 impl Guards {
-    /// `known`: the key sets that are in use, and stay so where they are configured as before.
+    /// Builds the guards, reusing each key set in `known` whose configuration is unchanged.
     ///
     /// # Errors
-    /// If a key cannot be used.
+    /// Returns an error if a key is invalid.
     pub(crate) fn new(config: &Config, known: &[Arc<Jwks>]) -> Result<Guards, KeyError> {
         let ready = |mut guard: Guard| {
             guard.take_over(known);
@@ -80,11 +79,11 @@ impl Guards {
         })
     }
 
-    /// Fails where a port would let everybody in that asked for tokens `before`: half of a file, as a full disk leaves it,
-    /// may say so.
+    /// Checks that a reload does not disable authentication on a port. A truncated file, for example on a full disk,
+    /// could otherwise do so by accident.
     ///
     /// # Errors
-    /// Names the port.
+    /// Returns the name of the port.
     pub(crate) fn keep_closed(&self, before: &Guards) -> Result<(), &'static str> {
         let ports = [
             ("proxy", &self.clients, &before.clients),
@@ -103,10 +102,10 @@ impl Guards {
         guards.into_iter().flat_map(|guard| guard.key_sets()).collect()
     }
 
-    /// Has those key sets kept fresh that are not among the known ones, and waits for their first keys.
+    /// Starts refreshing the key sets that are not in `known`, and waits for their first fetch.
     ///
     /// # Errors
-    /// If one has none in time: its port would refuse everybody.
+    /// Returns an error if a key set has no keys in time, because its port would reject every request.
     pub(crate) async fn keep_new_keys(
         &self,
         known: &[Arc<Jwks>],
@@ -120,16 +119,16 @@ impl Guards {
     }
 }
 
-/// What the proxy port serves by.
+/// Prepares the proxy port's configuration.
 ///
 /// # Errors
-/// If a page cannot be read.
+/// Returns an error if an error page cannot be read.
 pub(crate) fn fresh(config: &ProxyConfig, guards: &Guards) -> Result<PreparedConfig, PagesError> {
     let pages = Pages::load(config.error_pages.dir.as_deref().map(Path::new))?;
     Ok(PreparedConfig { config: config.clone(), auth: guards.clients.clone(), pages })
 }
 
-/// Whom the upstream port admits, and what agents are told.
+/// Prepares the upstream port's configuration.
 pub(crate) fn admission(config: &Config, guards: &Guards) -> Admission {
     Admission::new(config, guards.agents.clone())
 }
@@ -146,7 +145,7 @@ mod tests {
             assert!(found.is_some(), "{key}");
         }
         assert!(is_taken("proxy.auth.hmac_secret_key") && is_taken("plugins") && is_taken("log.level"));
-        assert!(!is_taken("log.format"), "lines are written by it from the first one on");
+        assert!(!is_taken("log.format"), "the log format is fixed at startup");
         assert!(!is_taken("proxy.bind_addr") && !is_taken("proxy.timeouts") && !is_taken("proxy"));
     }
 
@@ -154,18 +153,18 @@ mod tests {
     fn a_tenant_that_comes_costs_nobody_their_keys() {
         let mut config = Config::default();
         config.proxy.auth.jwks.endpoint = "file:///keys.json".into();
-        let before = Guards::new(&config, &[]).expect("a good configuration").key_sets();
+        let before = Guards::new(&config, &[]).expect("valid configuration").key_sets();
         config.proxy.tenants.insert("acme".into(), crate::config::ProxyTenantConfig::default());
-        let after = Guards::new(&config, &before).expect("a good configuration").key_sets();
+        let after = Guards::new(&config, &before).expect("valid configuration").key_sets();
         assert!(Arc::ptr_eq(&before[0], &after[0]));
     }
 
-    /// Half of a file was taken for a whole one, and let everybody in.
+    /// A truncated file must not disable authentication.
     #[test]
     fn a_port_that_asks_for_tokens_stays_so() {
         let guards = |yaml: &str| {
-            let config: Config = serde_yaml::from_str(yaml).expect("it is one");
-            Guards::new(&config, &[]).expect("a good configuration")
+            let config: Config = serde_yaml::from_str(yaml).expect("valid YAML");
+            Guards::new(&config, &[]).expect("valid configuration")
         };
         let key = "{hmac_secret_key: 0123456789abcdef0123456789abcdef}";
         let opened = |before: &str, after: &str| guards(after).keep_closed(&guards(before)).is_err();
@@ -183,12 +182,12 @@ mod tests {
         assert!(!opened(&clients, &format!("proxy: {{auth: {key}}}")));
     }
 
-    /// The port refused everybody until somebody noticed.
+    /// Accepting it would make the port reject every request.
     #[tokio::test]
     async fn a_key_set_that_nobody_publishes_is_refused() {
         let mut config = Config::default();
         config.proxy.auth.jwks.endpoint = "file:///no/such/keys.json".into();
-        let guards = Guards::new(&config, &[]).expect("a good configuration");
+        let guards = Guards::new(&config, &[]).expect("valid configuration");
         let kept = guards.keep_new_keys(&[], &Tasks::default()).await;
         assert!(
             kept.is_err_and(|e| e.to_string().contains("no keys could be fetched from /no/such/keys.json"))

@@ -1,16 +1,15 @@
-//! The order of leaving, in one place.
+//! Graceful shutdown sequence.
 //!
-//! 1. not ready: `/ready` says 503, so that balancers stop sending clients and agents here; responses ask
-//!    clients to close their connections;
-//! 2. wait `shutdown_delay` for them to notice;
-//! 3. drain: agents are told to connect to another node first and to leave this one then; they have `MOVE`, since one
-//!    with a long stream here stays as long as that does;
-//! 4. no new connections and no new requests: the listeners close, HTTP/1 answers say `Connection: close`, HTTP/2 clients
-//!    and other nodes get GOAWAY. What is in flight finishes, up to `grace_period` in all. What is still upgraded half a
-//!    second before that ends with a word: a WebSocket's close frame 1001, half a close of a TCP connection. At the end,
-//!    what is left is answered 503 or reset;
-//! 5. leave the cluster;
-//! 6. the admin port last, so that the leaving can be watched.
+//! 1. Report not ready: `/ready` returns 503, and responses ask clients to close their connections.
+//! 2. Wait `shutdown_delay` for load balancers to notice.
+//! 3. Drain agents: each connects to another node before it disconnects. Wait at most `AGENT_MOVE_TIMEOUT`,
+//!    because an agent with a long-lived stream stays until that ends.
+//! 4. Stop accepting connections and requests: listeners close, HTTP/1 responses carry `Connection: close`, and
+//!    HTTP/2 clients and peers get GOAWAY. In-flight requests have until the end of `grace_period`. Half a second
+//!    before that, WebSockets get close frame 1001 and TCP connections are half-closed. Whatever remains gets
+//!    503 or a reset.
+//! 5. Leave the cluster.
+//! 6. Stop the admin port, last so that the shutdown can be observed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,17 +25,17 @@ use crate::phase::Lifecycle;
 use crate::tasks::Tasks;
 use crate::upstream::UpstreamPort;
 
-/// How long the others get to hear that this node left.
+/// Timeout for announcing the departure to other nodes.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long agents have to connect elsewhere before this node takes no more requests. They dial at once, and what is
-/// taken later has less of the grace left to finish in.
+/// How long agents have to connect elsewhere before this node stops accepting requests. It is short because agents dial
+/// immediately, and requests accepted later have less of the grace period left.
 const MOVE: Duration = Duration::from_secs(1);
 
-/// After delay and grace: leaving the cluster, the admin port's last answers, and what was cut.
+/// Extra time after the delay and grace period to leave the cluster, finish admin responses and abort tasks.
 const AFTER_GRACE: Duration = Duration::from_secs(8);
 
-/// What a node is made of.
+/// The running components of a node.
 pub(crate) struct Parts {
     pub(crate) proxy: Proxy,
     pub(crate) upstream: UpstreamPort,
@@ -47,19 +46,19 @@ pub(crate) struct Parts {
     pub(crate) background: Tasks,
 }
 
-/// Takes a node apart, and gives up on what does not end: a task on a worker that does not come round any more
-/// cannot even be cut. The process ends all the same.
+/// Shuts the node down under an overall deadline. A task on a stalled worker cannot be aborted, and must not keep the
+/// process alive.
 pub(crate) async fn within(parts: Parts, delay: Duration, grace: Duration) {
     let whole = delay + grace + AFTER_GRACE;
     if tokio::time::timeout(whole, run(parts, delay, grace)).await.is_err() {
-        error!(within = ?whole, "some tasks did not end: leaving without them");
+        error!(within = ?whole, "shutdown timed out: abandoning remaining tasks");
     }
 }
 
-/// Takes a node apart, in order. `delay` and `grace` as in the configuration.
+/// Runs the sequence. `delay` is `shutdown_delay` and `grace` is `grace_period`.
 async fn run(parts: Parts, delay: Duration, grace: Duration) {
     let Parts { proxy, upstream, peer, cluster, admin, lifecycle, background, .. } = parts;
-    info!("shutting down: not ready any more");
+    info!("shutting down: no longer ready");
     lifecycle.leave();
     sleep(delay).await;
 
@@ -74,7 +73,7 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
     if cut > 0 {
         warn!(connections = cut, "requests did not finish within the grace period");
     }
-    // Not sooner: the requests that finish above need the tunnels.
+    // Only now, because in-flight requests need the tunnels.
     upstream.stop().await;
 
     info!("shutting down: leaving the cluster");

@@ -1,4 +1,4 @@
-//! The tasks that a node runs beside its ports, with their end.
+//! Background tasks and their cancellation.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ impl Tasks {
         self.tasks.spawn(task);
     }
 
-    /// Keeps published keys fresh, for as long as a port uses them.
+    /// Refreshes a key set for as long as a port uses it.
     pub(crate) fn keep_keys(&self, keys: Arc<Jwks>) {
         self.spawn(keys.keep(self.stop.clone()));
     }

@@ -1,4 +1,4 @@
-//! TLS on the ports that are not Pingora's, and to the ports of other nodes.
+//! TLS for the proxy, upstream, admin and peer ports, and for connections to other nodes.
 
 use std::io;
 use std::sync::Arc;
@@ -17,26 +17,26 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::config::{Config, NodeTlsConfig};
 
-/// A file of TLS that cannot be used.
+/// An invalid or unreadable TLS file.
 #[derive(Debug, thiserror::Error)]
 #[error("{key}: {source}")]
 pub struct PortTlsError {
-    /// The key of the configuration that names the file.
+    /// The configuration key that names the file.
     pub key: &'static str,
     source: TlsError,
 }
 
-/// The TLS of all ports of a node. `None` for a port that speaks none.
+/// TLS settings of each port. `None` means that no certificate is configured.
 pub(crate) struct NodeTls {
     pub(crate) proxy: Option<ServerTls>,
     pub(crate) upstream: Option<ServerTls>,
     pub(crate) admin: Option<ServerTls>,
     pub(crate) peer: Option<ServerTls>,
-    /// To other nodes' peer ports, where their certificates are checked.
+    /// Client for other nodes' peer ports, if their certificates are verified.
     pub(crate) to_peer: Option<Connector>,
 }
 
-/// How nodes show each other who they are where they have certificates: as a server, and as a client.
+/// Server and client TLS for links between nodes that have certificates.
 #[derive(Default)]
 pub(crate) struct LinkTls {
     pub(crate) server: Option<Arc<ServerConfig>>,
@@ -44,7 +44,7 @@ pub(crate) struct LinkTls {
 }
 
 impl NodeTls {
-    /// Reads every file, before a port opens.
+    /// Reads all TLS files. Called before any port opens.
     pub(crate) fn load(config: &Config) -> Result<NodeTls, PortTlsError> {
         let server =
             |key, tls: &ServerTlsConfig| ServerTls::load(tls).map_err(|source| PortTlsError { key, source });
@@ -54,17 +54,17 @@ impl NodeTls {
             Ok::<_, PortTlsError>(client.map(|tls| Connector(Arc::new(tls))))
         };
         let between = &config.cluster.peer.tls;
-        // The proxy port's certificate names what clients ask for, never a peer address. Where nothing is set for links
-        // but a secret, the secret alone proves nodes; the certificate is still shown, to earlier versions, which check it.
+        // The proxy certificate covers public names, not peer addresses. If links have only a secret configured, the
+        // secret alone authenticates nodes. The certificate is still presented, because earlier versions verify it.
         let by_secret = config.cluster.has_secret() && *between == NodeTlsConfig::default();
         let peer = match between.server() {
             own if own.cert.is_some() => own,
-            // Nor are nodes among the clients that it may ask certificates of.
+            // Nodes do not have the client certificates that the proxy port may require.
             _ if by_secret => ServerTlsConfig { client_cas: None, ..config.proxy.tls.clone() },
-            // What Piko's `proxy.tls` is for: it covers the way between nodes, too.
+            // As in the original Piko, `proxy.tls` also covers traffic between nodes.
             _ => config.proxy.tls.clone(),
         };
-        // First: where the peer port has its files, they are named by the key that the user wrote.
+        // Loaded first, so that an error in a file shared with the peer port names the key that the user set.
         let proxy = server("proxy.tls", &config.proxy.tls)?;
         let peer = server("cluster.peer.tls", &peer)?;
         let admin = server("admin.tls", &config.admin.tls)?;
@@ -77,13 +77,13 @@ impl NodeTls {
         })
     }
 
-    /// That of links to and from other nodes.
+    /// TLS for links to and from other nodes.
     pub(crate) fn between_nodes(&self) -> io::Result<LinkTls> {
         let server = self.peer.as_ref().map(ServerTls::config).transpose().map_err(io::Error::other)?;
         Ok(LinkTls { server, client: self.to_peer.clone() })
     }
 
-    /// The certificate of each port that has one, to be watched.
+    /// The certificate of each port that has one.
     pub(crate) fn certificates(&self) -> Vec<(&'static str, ServerTls)> {
         let ports = [
             ("proxy", &self.proxy),
@@ -95,8 +95,7 @@ impl NodeTls {
     }
 }
 
-/// When the first certificate of a chain is no longer good, in seconds of Unix time. One of an intermediate may be the
-/// first.
+/// The earliest expiry in the certificate chain, including intermediates, in Unix seconds.
 pub(crate) fn expires(tls: &ServerTls) -> Option<i64> {
     let chain = tls.chain();
     let not_after = |der: &[u8]| {
@@ -106,7 +105,7 @@ pub(crate) fn expires(tls: &ServerTls) -> Option<i64> {
     chain.cert.iter().filter_map(|der| not_after(der)).min()
 }
 
-/// Accepts what a port speaks: TLS, or nothing below HTTP.
+/// Accepts TLS or plaintext connections.
 #[derive(Clone)]
 pub(crate) struct Acceptor(Option<TlsAcceptor>);
 
@@ -116,7 +115,7 @@ impl Acceptor {
         Ok(Acceptor(config.map(TlsAcceptor::from)))
     }
 
-    /// The same for a port that speaks HTTP/2 as well: ALPN says which (RFC 7301).
+    /// Like [`Acceptor::new`], but also offers HTTP/2 through ALPN (RFC 7301).
     pub(crate) fn http(tls: Option<&ServerTls>) -> io::Result<Acceptor> {
         let config = tls.map(ServerTls::config).transpose().map_err(io::Error::other)?;
         let with_alpn = |config: Arc<ServerConfig>| {
@@ -127,34 +126,34 @@ impl Acceptor {
         Ok(Acceptor(config.map(with_alpn)))
     }
 
-    /// The connection below HTTP. Returns `None` if its first bytes did not come, or were no TLS; that was counted.
+    /// Opens the connection. Returns `None`, after recording the failure, if the client sends nothing or TLS fails.
     pub(crate) async fn open(&self, accepted: AcceptedConnection, limits: ConnLimits) -> Option<Conn> {
         Conn::open(accepted, self.0.as_ref(), limits).await
     }
 }
 
-/// A value that the two ends of one TLS connection can compute, and nobody else.
+/// A channel binding: a value that only the two ends of one TLS connection can compute.
 pub(crate) type Binding = [u8; 32];
 /// The exporter's label (RFC 8446, section 7.5).
 const BINDING: &[u8] = b"EXPORTER-piko-nodes";
 
-/// The value that binds a proof to this connection.
+/// Exports the channel binding of a connection.
 pub(crate) fn binding<Data>(connection: &ConnectionCommon<Data>) -> io::Result<Binding> {
     connection.export_keying_material(Binding::default(), BINDING, None).map_err(io::Error::other)
 }
 
-/// Connects to ports of other nodes.
+/// TLS client for connections to other nodes.
 #[derive(Clone)]
 pub(crate) struct Connector(Arc<LiveClientTls>);
 
 impl Connector {
-    /// To ports with a key of their process (`crate::trust`).
+    /// A connector for ports that use an ephemeral certificate (`crate::trust`).
     pub(crate) fn ephemeral(config: Arc<ClientConfig>) -> Connector {
         Connector(Arc::new(ClientTls { config, server_name: None }.into()))
     }
 
-    /// TLS on a connection to `addr`, whose host the certificate has to be for, if nothing else is configured; and
-    /// what binds a proof to it.
+    /// Performs the TLS handshake and returns the stream with its channel binding. The certificate must match the host
+    /// of `addr`, unless a server name is configured.
     pub(crate) async fn connect_bound(
         &self,
         addr: &str,
@@ -167,7 +166,7 @@ impl Connector {
             None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
         };
         let connect = TlsConnector::from(tls.config).connect(name, stream);
-        let late = || io::Error::new(io::ErrorKind::TimedOut, "TLS handshake took too long");
+        let late = || io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
         let stream = timeout(HANDSHAKE_TIMEOUT, connect).await.map_err(|_| late())??;
         let binding = binding(stream.get_ref().1)?;
         Ok((Box::new(stream), Some(binding)))

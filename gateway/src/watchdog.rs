@@ -1,4 +1,4 @@
-//! Does a thread of ours still come round? A task on it beats; somebody else looks how long ago.
+//! Stall detection. Each runtime runs a heartbeat task, and a watchdog on another thread monitors them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tracing::{error, info};
 
-/// How often a beat is due. Well below any limit that is asked about.
+/// Heartbeat interval, well below any stall threshold.
 const EVERY: Duration = Duration::from_millis(250);
-/// A thread that has not come round for so long serves nobody: `/ready` and `/health` say so.
+/// A thread without a heartbeat for this long is stalled, and `/ready` and `/health` fail.
 pub(crate) const LATE: Duration = Duration::from_secs(2);
 
-/// The pulse of one runtime. A task that spins, or a call that blocks, stops it.
+/// The heartbeat of one runtime. A spinning task or a blocking call stops it.
 pub struct Heartbeat {
     name: String,
     start: Instant,
@@ -21,17 +21,17 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// A heart that has just beaten. It beats on while the task of [`Heartbeat::beat`] runs.
+    /// Creates a heartbeat. Spawn [`Heartbeat::beat`] to keep it going.
     pub fn new(name: impl Into<String>) -> Arc<Heartbeat> {
         Arc::new(Heartbeat { name: name.into(), start: Instant::now(), last: AtomicU64::new(0) })
     }
 
-    /// The name of its thread, for the log.
+    /// The thread name used in logs.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The task to spawn on the runtime that is watched. Ends only with that runtime.
+    /// The task to spawn on the monitored runtime. It runs until the runtime stops.
     pub async fn beat(self: Arc<Self>) {
         loop {
             self.last.store(self.now(), Relaxed);
@@ -39,7 +39,7 @@ impl Heartbeat {
         }
     }
 
-    /// Was the last beat longer ago than `limit`?
+    /// Whether the last beat is older than `limit`.
     pub fn late(&self, limit: Duration) -> bool {
         let silent = self.now().saturating_sub(self.last());
         u128::from(silent) > limit.as_millis()
@@ -54,31 +54,31 @@ impl Heartbeat {
     }
 }
 
-/// The pulses of a node's threads, watched by a task elsewhere.
+/// Monitors the heartbeats of a node's threads.
 pub(crate) struct Watchdog {
     hearts: Vec<Arc<Heartbeat>>,
-    /// For each heart, since when it is called stuck.
+    /// For each heartbeat, when the stall was detected.
     stuck: Mutex<Vec<Option<Instant>>>,
 }
 
 impl Watchdog {
-    /// All well so far. They are looked at while the task of [`Watchdog::watch`] runs.
+    /// Creates a watchdog. Spawn [`Watchdog::watch`] to start monitoring.
     pub(crate) fn new(hearts: Vec<Arc<Heartbeat>>) -> Arc<Watchdog> {
         let stuck = Mutex::new(vec![None; hearts.len()]);
         Arc::new(Watchdog { hearts, stuck })
     }
 
-    /// The names of those that do not come round.
+    /// The names of the stalled threads.
     pub(crate) fn stuck(&self) -> Vec<&str> {
         let stuck = self.stuck.lock();
         let named = self.hearts.iter().zip(stuck.iter()).filter(|(_, since)| since.is_some());
         named.map(|(heart, _)| heart.name()).collect()
     }
 
-    /// Looks at each heart, logs what changes, and never ends.
+    /// Polls the heartbeats forever and logs state changes.
     ///
-    /// It counts looks that saw no new beat, not time: a machine that was suspended, or a process that was
-    /// stopped, has not looked meanwhile either.
+    /// It counts polls without a new beat instead of elapsed time, so that a suspended machine or a stopped process
+    /// does not look like a stall.
     pub(crate) async fn watch(self: Arc<Self>) {
         let mut seen: Vec<_> = self.hearts.iter().map(|heart| (heart.last(), 0)).collect();
         let enough = (LATE.as_millis() / EVERY.as_millis()) as u32;
@@ -104,9 +104,9 @@ impl Watchdog {
         let name = self.hearts[n].name();
         match (was, late) {
             (None, true) => {
-                error!(thread = name, "does not come round any more: a task on it does not yield")
+                error!(thread = name, "thread stalled: a task is not yielding")
             }
-            (Some(since), false) => info!(thread = name, after = ?since.elapsed(), "comes round again"),
+            (Some(since), false) => info!(thread = name, after = ?since.elapsed(), "thread recovered"),
             _ => {}
         }
     }
@@ -126,16 +126,16 @@ mod tests {
         let soon = Duration::from_secs(30);
         assert!(!heart.late(soon));
         let (go, stop) = std::sync::mpsc::channel::<()>();
-        // Holds the only thread, as a task does that never yields.
+        // Blocks the only thread, like a task that never yields.
         runtime.spawn(async move { stop.recv() });
         let since = Instant::now();
         while !heart.late(Duration::from_millis(500)) {
-            assert!(since.elapsed() < soon, "the stuck thread is not found out");
+            assert!(since.elapsed() < soon, "stall not detected");
             std::thread::sleep(Duration::from_millis(10));
         }
         drop(go);
         while heart.late(Duration::from_millis(500)) {
-            assert!(since.elapsed() < soon, "the thread is back, and still called late");
+            assert!(since.elapsed() < soon, "recovery not detected");
             std::thread::sleep(Duration::from_millis(10));
         }
     }

@@ -1,8 +1,7 @@
-//! The threads that carry traffic: one a core, each with a runtime of its own.
+//! Worker threads: one per core, each with its own single-threaded runtime.
 //!
-//! A connection stays on the thread it began on. On a runtime that shares its tasks out between threads, each waking
-//! may move a connection's state, tens of KiB with Pingora, into another core's cache: on two cores that took a
-//! seventh of a node's time.
+//! A connection stays on the thread where it started. A work-stealing runtime can move a connection's state (tens of
+//! KiB with Pingora) to another core's cache on every wakeup, which costs a seventh of a node's CPU time on two cores.
 
 use std::cell::Cell;
 use std::num::NonZero;
@@ -19,25 +18,25 @@ thread_local! {
     static INDEX: Cell<Option<usize>> = const { Cell::new(None) };
 }
 
-/// Which worker the calling thread is, counted from 0. Returns `None` for any other thread.
+/// The index of the current worker, or `None` on any other thread.
 pub(crate) fn current() -> Option<usize> {
     INDEX.get()
 }
 
-/// The threads. Dropping them cuts what runs there.
+/// The worker threads. Dropping this aborts their tasks.
 pub struct Workers {
     handles: Vec<Handle>,
-    /// Dropped, each ends its thread's runtime and what runs there.
+    /// Dropping a sender stops its worker's runtime.
     _running: Vec<oneshot::Sender<()>>,
     hearts: Vec<Arc<Heartbeat>>,
     next: AtomicUsize,
 }
 
 impl Workers {
-    /// Starts that many; one a core is best.
+    /// Starts `count` workers. One per core is best.
     ///
     /// # Errors
-    /// If the system gives no thread.
+    /// Returns an error if a thread or its runtime cannot be created.
     pub fn start(count: NonZero<usize>) -> std::io::Result<Arc<Workers>> {
         let (mut handles, mut running) = (Vec::new(), Vec::new());
         for index in 0..count.get() {
@@ -55,22 +54,22 @@ impl Workers {
         Ok(Arc::new(Workers { handles, _running: running, hearts, next: AtomicUsize::new(0) }))
     }
 
-    /// All workers, by their numbers.
+    /// All workers, in index order.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Handle> {
         self.handles.iter()
     }
 
-    /// How many workers there are: so many lanes an agent may have.
+    /// The number of workers, which is also the maximum number of lanes per agent.
     pub(crate) fn count(&self) -> usize {
         self.handles.len()
     }
 
-    /// The pulse of each worker, for the task that watches them.
+    /// The heartbeat of each worker.
     pub fn hearts(&self) -> &[Arc<Heartbeat>] {
         &self.hearts
     }
 
-    /// The next in turn. One that does not come round is passed over, unless none does.
+    /// The next worker in round-robin order. Stalled workers are skipped unless all are stalled.
     pub(crate) fn next(&self) -> &Handle {
         let turn = || self.next.fetch_add(1, Relaxed) % self.handles.len();
         let well = (0..self.handles.len()).map(|_| turn()).find(|n| !self.hearts[*n].late(LATE));
@@ -78,14 +77,14 @@ impl Workers {
     }
 }
 
-/// One thread and its runtime. Nobody waits for it to end: one that does not come round would keep them.
+/// Starts one worker. The thread is never joined, because a stalled worker would block the caller.
 fn start_one(index: usize) -> std::io::Result<(Handle, oneshot::Sender<()>)> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     let (running, ended) = oneshot::channel();
     thread::Builder::new().name("worker".into()).spawn(move || {
         INDEX.set(Some(index));
-        // It ends with an error when the workers are dropped: that is how a thread is told to end.
+        // Resolves with an error when `Workers` is dropped, which is the signal to stop.
         let _ = runtime.block_on(ended);
     })?;
     Ok((handle, running))
@@ -100,7 +99,6 @@ mod tests {
     use super::*;
     use crate::watchdog::Watchdog;
 
-    /// What an HTTP/2 request with trailers once did to each core of a node in turn.
     #[tokio::test]
     async fn a_worker_that_spins_is_named_passed_over_and_not_waited_for() {
         let workers = Workers::start(NonZero::new(2).unwrap()).unwrap();
@@ -126,11 +124,11 @@ mod tests {
         }
         release.store(true, Relaxed);
         while !watchdog.stuck().is_empty() {
-            assert!(Instant::now() < soon, "it has come back");
+            assert!(Instant::now() < soon, "recovery not detected");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         watching.abort();
-        // One that spins for ever does not keep the process: dropping the workers does not wait.
+        // Dropping the workers must not wait for a blocked thread.
         workers.next().spawn(async { std::thread::sleep(Duration::from_secs(3)) });
         let dropped = Instant::now();
         drop(workers);

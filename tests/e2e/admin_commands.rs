@@ -232,7 +232,7 @@ async fn commands_require_a_token_and_authenticated_links() {
     for args in [&["drain"][..], &["drain", "--undo"], &["tunnels", "kick", "1"], &["requests", "--tunnel=1"]]
     {
         let (code, output) = run_cli(&open, args).await;
-        assert!(code == Some(77) && output.contains("takes no orders"), "{args:?}: {code:?} {output}");
+        assert!(code == Some(77) && output.contains("require authentication"), "{args:?}: {code:?} {output}");
     }
     let operator = Operator::new();
     let nodes = operator.cluster(2, &[]).await;
@@ -312,7 +312,7 @@ async fn reload_responds_immediately_during_join_and_shutdown() {
     operator.wait_for_status(&leaves, "/ready", 200).await;
     leaves.program.signal("TERM");
     operator.wait_for_status(&leaves, "/ready", 503).await;
-    for (node, accepted, args) in [(&joins, true, "reloaded"), (&leaves, false, "is leaving")] {
+    for (node, accepted, args) in [(&joins, true, "reloaded"), (&leaves, false, "is shutting down")] {
         let (code, output) = operator.cli(node, &["reload"]).await;
         assert!((code == Some(0)) == accepted && output.contains(args), "{code:?} {output}");
     }

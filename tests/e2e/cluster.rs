@@ -217,7 +217,8 @@ async fn node_that_cannot_join_exits_or_runs_alone() {
     late.program.kill();
     let alone = Node::start(piko(), &[late.gossip], &["--cluster.abort-if-join-fails=false"]);
     alone.ready().await;
-    let logged = || async { alone.program.log().contains("ready without the table of one").then_some(()) };
+    let logged =
+        || async { alone.program.log().contains("ready without a remote routing table").then_some(()) };
     eventually("the node logs that it runs alone", logged).await;
     late.restart();
     eventually("they find each other", || async {

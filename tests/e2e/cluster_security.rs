@@ -65,7 +65,7 @@ async fn insecure_mode_warns_at_every_start() {
     let mut node = Node::start(piko(), &[], &["--cluster.insecure=true"]);
     for _ in 0..2 {
         node.ready().await;
-        assert!(node.program.log().contains("cluster.insecure: whoever"), "{}", node.program.log());
+        assert!(node.program.log().contains("cluster.insecure: anyone"), "{}", node.program.log());
         node.program.kill();
         node.restart();
     }

@@ -104,7 +104,7 @@ adnim: {}
         (4, "proxy.tiemout: unknown key; did you mean `timeout`?"),
         (6, "proxy.auth.hmac_secret_key: has 5 bytes"),
         (9, "upstream.tenants[0].auth.hmac_secret_key: has 5 bytes"),
-        (12, "upstream.tenants[2].id: \"b\" is there twice"),
+        (12, "upstream.tenants[2].id: \"b\" is a duplicate"),
         (14, "cluster.secret: "),
         (15, "cluster.gossip.max_packet_size: "),
         (16, "adnim: unknown key; did you mean `admin`?"),
@@ -341,7 +341,7 @@ async fn expanded_variable_is_a_single_scalar() {
         stderr_of(&command.output().unwrap())
     };
     let stderr = check("n\nproxy: {bind_addr: ':1'}", ":1");
-    assert!(stderr.contains(":2:3: cluster.node_id: has at most"), "{stderr}");
+    assert!(stderr.contains(":2:3: cluster.node_id: must be at most"), "{stderr}");
     let stderr = check("n", "nowhere");
     assert!(stderr.contains(":4:3: admin.bind_addr"), "{stderr}");
 }

@@ -186,7 +186,7 @@ async fn low_fd_limit_is_logged_and_split_between_ports() {
     let limited = start_with_fd_limit(256, &[]);
     limited.node.ready().await;
     assert!(
-        limited.node.program.log().contains("few descriptors for this process"),
+        limited.node.program.log().contains("low file descriptor limit"),
         "{}",
         limited.node.program.log()
     );

@@ -133,7 +133,7 @@ async fn reload_applies_keys_domains_and_timeouts_atomically() {
     write("proxy: {domains: [two.example]}\n");
     node.program.signal("HUP");
     eventually("the truncated file is refused", || async {
-        node.program.log().contains("proxy.auth has no key any more").then_some(())
+        node.program.log().contains("proxy.auth no longer has a key").then_some(())
     })
     .await;
     assert_eq!(status_of("shop.two.example", "/").await, 401);

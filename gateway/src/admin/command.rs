@@ -1,28 +1,28 @@
-//! What a node is told to do by its admin port, and what it tells of it.
+//! Admin commands that the embedding program executes, and their results.
 
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 
-/// What the program is to do with its node.
+/// An admin command for the program that runs the node.
 #[derive(Debug)]
 pub enum Order {
-    /// Read the configuration again, and tell what came of it.
+    /// Reload the configuration and send back the result.
     Reload(oneshot::Sender<ReloadResult>),
 }
 
-/// What came of a configuration that was read again.
+/// The result of a configuration reload.
 pub type ReloadResult = Result<ReloadReport, String>;
 
-/// A configuration that was taken.
+/// The summary of a successful reload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ReloadReport {
-    /// Plugins that were loaded anew.
+    /// The number of plugins that were loaded or reloaded.
     pub loaded_plugins: usize,
     /// Keys that have changed and need a restart.
     pub needs_restart: Vec<String>,
 }
 
-/// Where orders go. One waits at most: whoever gives them waits for what comes of them.
+/// Creates the command channel. A capacity of one is enough, because senders wait for the result.
 pub(crate) fn channel() -> (mpsc::Sender<Order>, mpsc::Receiver<Order>) {
     mpsc::channel(1)
 }

@@ -1,15 +1,14 @@
-//! What an admin port does when it is told to, where it asks for tokens: an order is for who may give it, and an open
-//! port cannot tell.
+//! Admin commands. They require `admin.auth`, because an open port cannot tell who is authorized.
 //!
-//! | Order | What is done |
+//! | Command | Effect |
 //! |---|---|
-//! | `POST /reload` | the configuration is read again, by the program |
-//! | `POST /drain` | agents and clients are sent to other nodes; `GET /status/node` says how many are left |
-//! | `DELETE /drain` | that is taken back |
-//! | `POST /tunnels/kick?id=NUMBER` | one agent is sent away, and may come back |
+//! | `POST /reload` | The program reloads the configuration. |
+//! | `POST /drain` | Moves agents and clients to other nodes. `GET /status/node` shows how many remain. |
+//! | `DELETE /drain` | Cancels the drain. |
+//! | `POST /tunnels/kick?id=NUMBER` | Makes one agent reconnect. |
 //!
-//! All but the first may be for another node (`?forward=`). It takes them over links on which both ends have proved that
-//! they know the cluster's secret, and over no others.
+//! All but `/reload` can target another node with `?forward=`. Nodes accept forwarded commands only over links that are
+//! authenticated with the cluster secret.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +29,10 @@ use crate::cluster::RemoteNode;
 use crate::peer::query;
 use crate::phase::Phase;
 
-/// How long other nodes have to say whether they serve.
+/// Timeout for other nodes' readiness responses.
 const WITHIN: Duration = Duration::from_secs(2);
 
-/// Is this an order?
+/// Whether the request is an admin command.
 pub(super) fn is_one(method: &Method, path: &str) -> bool {
     matches!(
         (method, path),
@@ -41,23 +40,24 @@ pub(super) fn is_one(method: &Method, path: &str) -> bool {
     )
 }
 
-/// Why an order is not taken, if it is not, nor a question about an agent's requests. `away`: it is for another node.
+/// Returns the error response if commands and inspector queries are not allowed. `remote` is whether the request
+/// targets another node.
 pub(super) fn refusal(state: &State, away: bool) -> Option<Answer> {
     if !state.auth.load().asks() {
-        let words = "this port asks for no tokens, so it takes no orders, nor shows it an agent's requests; set \
-                     admin.auth, or send signals";
+        let words = "admin commands and access to agents' requests require authentication on this port; set \
+                             admin.auth, or use signals";
         return Some(error(StatusCode::FORBIDDEN, "open_port", words));
     }
     (away && !state.proven).then(open_links)
 }
 
 pub(super) fn open_links() -> Answer {
-    let words = "links between nodes are open to everybody here, so neither orders nor agents' requests go over them; \
-                 set cluster.secret, or ask that node's own port";
+    let words = "links between nodes are not authenticated, so admin commands and agents' requests are not \
+                     forwarded; set cluster.secret, or use that node's admin port";
     error(StatusCode::FORBIDDEN, "open_links", words)
 }
 
-/// Carries an order out on this node.
+/// Executes a command on this node.
 pub(super) async fn answer<B>(request: &Request<B>, state: &State) -> Answer {
     match request.uri().path() {
         "/reload" => reload(state).await,
@@ -65,7 +65,7 @@ pub(super) async fn answer<B>(request: &Request<B>, state: &State) -> Answer {
     }
 }
 
-/// Carries out what another node passes on: it has checked who gave the order.
+/// Executes a command forwarded by another node, which has already authenticated the caller.
 pub(super) async fn handle_peer_request(
     method: &Method,
     path: &str,
@@ -80,12 +80,16 @@ async fn here(method: &Method, path: &str, query: Option<&str>, state: &State) -
         (&Method::POST, "/drain") => drain(state).await,
         (&Method::DELETE, "/drain") => resume(state),
         (&Method::POST, "/tunnels/kick") => kick(query, state),
-        _ => error(StatusCode::BAD_REQUEST, "not_forwarded", "that is for the node's own port"),
+        _ => error(
+            StatusCode::BAD_REQUEST,
+            "not_forwarded",
+            "this command cannot be forwarded; use the node's own admin port",
+        ),
     }
 }
 
 async fn reload(state: &State) -> Answer {
-    // The program takes no orders while its node leaves: one would wait for ever.
+    // The program stops reading commands during shutdown, so the reply might never arrive.
     let mut phase = state.lifecycle.watch();
     let done = async {
         let (reply, told) = oneshot::channel();
@@ -102,12 +106,12 @@ async fn reload(state: &State) -> Answer {
     match done {
         Some(Ok(taken)) => json(&taken),
         Some(Err(why)) => error(StatusCode::UNPROCESSABLE_ENTITY, "configuration_refused", &why),
-        None => error(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is leaving"),
+        None => error(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is shutting down"),
     }
 }
 
 fn starting() -> Answer {
-    let words = "this node has not joined the cluster yet, or has no keys to check tokens by; see its log";
+    let words = "this node has not joined the cluster yet, or has no keys to verify tokens; see its log";
     error(StatusCode::CONFLICT, "starting", words)
 }
 
@@ -117,12 +121,12 @@ async fn drain(state: &State) -> Answer {
     }
     let mut begun = false;
     let phase = state.lifecycle.drain(|| {
-        info!("drained by order: agents and clients are sent to other nodes");
-        // There is no hurry: this node stays.
+        info!("drained by admin command: moving agents and clients to other nodes");
+        // No deadline, because the node keeps running.
         state.tunnels.drain(Duration::ZERO);
         begun = true;
     });
-    // The other one may have been drained in the same moment. Whoever sees that goes back.
+    // The other node may have been drained concurrently. If so, roll back.
     if begun && !another_serves(state).await {
         resume(state);
         return no_other_node();
@@ -131,13 +135,11 @@ async fn drain(state: &State) -> Answer {
 }
 
 fn no_other_node() -> Answer {
-    let words =
-        "no other node serves, so agents and clients have nowhere to go; to end this one, send SIGTERM";
+    let words = "no other node is ready to take over agents and clients; to stop this node, send SIGTERM";
     error(StatusCode::CONFLICT, "no_other_node", words)
 }
 
-/// Is there another node that takes agents and clients? One that is drained itself is there, and takes none, so each is
-/// asked.
+/// Whether another node is ready. Each one is queried, because a drained node is still an active member.
 async fn another_serves(state: &State) -> bool {
     let is_ready = |node: Arc<RemoteNode>| async move {
         let asked = query::query(&state.links, &node.id, &Method::GET, "/ready");
@@ -164,21 +166,21 @@ fn turned(phase: Phase, wanted: Phase, state: &State) -> Answer {
     match phase {
         Phase::Starting => starting(),
         Phase::Leaving if wanted == Phase::Serving => {
-            error(StatusCode::CONFLICT, "draining", "this node shuts down, which cannot be taken back")
+            error(StatusCode::CONFLICT, "draining", "this node is shutting down and cannot be resumed")
         }
         _ => json(&view::now(state)),
     }
 }
 
-/// One agent connects elsewhere, or here again where there is no other node, and leaves this tunnel then.
+/// Drains one tunnel. Its agent first connects to another node, or to this one again if there is no other.
 fn kick(query: Option<&str>, state: &State) -> Answer {
     let Some(id) = value(query, "id").and_then(|id| id.parse().ok()) else {
-        let words = "say which tunnel: ?id=NUMBER, as /status/upstream/tunnels has it";
+        let words = "specify a tunnel with ?id=NUMBER; see /status/upstream/tunnels";
         return error(StatusCode::BAD_REQUEST, "bad_query", words);
     };
     if !state.tunnels.drain_one(id) {
-        return error(StatusCode::NOT_FOUND, "no_such_tunnel", "this node has no such tunnel (any more)");
+        return error(StatusCode::NOT_FOUND, "no_such_tunnel", "this node has no such tunnel");
     }
-    info!(tunnel = %id, "an agent is sent away by order");
+    info!(tunnel = %id, "tunnel kicked by admin command");
     json(&serde_json::json!({ "node": state.table.local_id(), "kicked": id }))
 }

@@ -1,7 +1,7 @@
-//! `?forward=<node id>`: the same question to another node, over the link to it.
+//! Forwarding of admin requests to another node (`?forward=<node id>`).
 //!
-//! Not to an address: a node says its own, and one that says another's would be sent there. No credential leaves
-//! this node, which has checked it.
+//! Requests go over the peer link and never to an advertised address, which a node could point at any host. This node
+//! verifies the credentials and does not forward them.
 
 use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -15,7 +15,7 @@ use super::state::State;
 use crate::peer::query;
 use crate::peer::query::QueryError;
 
-/// Asks a node: 404 for one that is not known, 502 when it cannot be reached, 504 when it is slow.
+/// Forwards the request. Responds with 404 if the node is unknown, 502 if it is unreachable, and 504 on timeout.
 pub(super) async fn to(node: &NodeId, state: &State, request: &Request<Incoming>) -> Answer {
     if !state.table.knows(node) {
         return status(StatusCode::NOT_FOUND);

@@ -1,8 +1,7 @@
-//! Which names a request to the admin port may have as `Host`.
+//! `Host` validation for the admin port, to prevent DNS rebinding.
 //!
-//! A page that someone opens can make their browser ask this port under the page's own name, by an answer of the
-//! DNS that changes (DNS rebinding): the browser then lets the page read the answer. Such a name is one that its
-//! owner registered. So addresses pass, names without a dot, and those under domains that nobody can register.
+//! A web page can re-resolve its own domain to this port and then read the responses. That requires a registered
+//! domain, so IP addresses, names without a dot and names under reserved domains are always allowed.
 
 use std::net::IpAddr;
 
@@ -10,23 +9,23 @@ use http::Request;
 use http::header;
 use http::uri::Authority;
 
-/// Domains that are in nobody's gift: RFC 6761, RFC 6762, and ICANN's resolution 2024.07.29.06.
+/// Domains that cannot be registered: RFC 6761, RFC 6762 and ICANN resolution 2024.07.29.06.
 const PRIVATE: [&str; 3] = ["localhost", "local", "internal"];
 
-/// The names of one admin port.
+/// The allowed host names of the admin port.
 pub(crate) struct Hosts {
-    /// In lower case; `*.` in front of those whose subdomains are meant.
+    /// Lowercase names. A `*.` prefix matches subdomains.
     allowed: Vec<String>,
 }
 
 impl Hosts {
-    /// Those of `admin.allowed_hosts`, and the host of the advertised address.
+    /// Allows `admin.allowed_hosts` and the host of the advertised address.
     pub(crate) fn new(allowed: &[String], advertised: &str) -> Hosts {
         let own = advertised.parse::<Authority>().ok().map(|authority| authority.host().to_owned());
         Hosts { allowed: allowed.iter().cloned().chain(own).map(|name| name.to_ascii_lowercase()).collect() }
     }
 
-    /// May this request be answered? One without a `Host` is HTTP/1.0, which no browser speaks.
+    /// Whether the request's host is allowed. A missing `Host` means HTTP/1.0, which browsers do not use.
     pub(super) fn permit<B>(&self, request: &Request<B>) -> bool {
         let mut hosts = request.headers().get_all(header::HOST).into_iter();
         let (host, more) = (hosts.next(), hosts.next());
@@ -99,7 +98,7 @@ mod tests {
             assert!(!permits(&hosts, &[other]), "{other}");
         }
         assert!(permits(&hosts, &[]), "HTTP/1.0");
-        assert!(!permits(&hosts, &["127.0.0.1", "127.0.0.1"]), "two of them");
+        assert!(!permits(&hosts, &["127.0.0.1", "127.0.0.1"]), "duplicate Host");
         assert!(permits(&Hosts::new(&["*".into()], ""), &["anything.example"]));
     }
 

@@ -1,4 +1,4 @@
-//! The admin port: health, readiness, metrics, what this node knows, and a page of it, for people and probes.
+//! The admin port: health checks, metrics, status API, admin commands and the cluster page.
 
 mod command;
 mod commands;
@@ -38,21 +38,21 @@ pub(crate) use rates::History;
 pub(crate) use routes::handle_peer_request;
 pub(crate) use state::State;
 
-/// Request heads come at once or not at all, and answers are read as fast.
+/// Short timeouts, because admin clients send and read promptly.
 const LIMITS: ConnLimits = ConnLimits {
     first_byte: None,
     tls: Duration::from_secs(5),
     head: Some(Duration::from_secs(10)),
-    // Above the interval at which most scrapers come back.
+    // Longer than most scrape intervals.
     idle: Some(Duration::from_secs(75)),
     write: Some(Duration::from_secs(5)),
     http: true,
 };
-/// Largest head of a request, bytes: a token fits many times over. Larger ones are answered 431.
+/// Maximum request head size in bytes, ample for a token. Larger requests receive 431.
 const MAX_HEAD: usize = 32 << 10;
-/// A connection is asked to close after so long, so that none is held for ever.
+/// Maximum connection lifetime, after which it is closed gracefully.
 const LIFETIME: Duration = Duration::from_secs(600);
-/// How long answers under way may take when the node stops, or the connection's time is over.
+/// Time for in-flight responses to finish on shutdown or at the end of a connection's lifetime.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A running admin port. Its connections end with [`Admin::stop`].
@@ -62,7 +62,7 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    /// Serves on a bound listener, on this runtime: workers that are stuck do not stop it.
+    /// Serves on the current runtime, so that stalled workers do not affect the admin port.
     pub(crate) fn start(
         listener: TcpListener,
         port: Port,
@@ -82,7 +82,7 @@ impl Admin {
         Ok(admin)
     }
 
-    /// Lets answers under way go out and stops.
+    /// Finishes in-flight responses and stops.
     pub(crate) async fn stop(self) {
         self.stop.cancel();
         self.port.drain(Instant::now() + STOP_TIMEOUT).await;
@@ -99,20 +99,20 @@ async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
             // connection, and probes would be refused.
             watch.set(if request.method().is_safe() { ConnState::Idle } else { ConnState::Busy });
             let answer = routes::answer(&request, &state, probes_only).await;
-            // From here on it may be cut for a newcomer, if it does not read: see `Limiter`.
+            // From here on, a client that does not read may be evicted: see `Limiter`.
             watch.set(ConnState::Idle);
             Ok::<_, std::convert::Infallible>(answer)
         }
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        // The connection itself keeps this time.
+        // `Conn` enforces this timeout.
         .header_read_timeout(None)
         .max_buf_size(MAX_HEAD)
         .serve_connection(TokioIo::new(conn), service);
     tokio::pin!(connection);
     tokio::select! {
-        // A client that went away is no news.
+        // Client disconnects are not worth logging.
         _ = &mut connection => return,
         () = sleep(LIFETIME) => counts.record(Reason::Lifetime, &""),
         () = stop.cancelled() => {}

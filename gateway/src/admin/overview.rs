@@ -1,6 +1,7 @@
-//! `GET /status/overview`: the whole cluster in one answer, for its page and `piko top`. This node asks all others over the
-//! links to them; one that is slow is told of and not waited for. With `?find=TEXT`, rows with that text come before busier
-//! ones.
+//! Cluster-wide summary (`GET /status/overview`) for the cluster page and `piko top`.
+//!
+//! Queries all other nodes over peer links and shows a slow node as unresponsive. With `?find=TEXT`, matching rows take
+//! priority over busier ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,16 +22,16 @@ use super::stats::Figures;
 use crate::cluster::{NodeView, Status};
 use crate::peer::query;
 
-/// How long other nodes have: who looks is a person.
+/// Timeout for other nodes, kept short for interactive use.
 const WITHIN: Duration = Duration::from_secs(2);
-/// The endpoints and tunnels that are shown, the busiest first.
+/// Maximum endpoint rows and tunnel rows. The busiest are kept.
 const MOST_ROWS: usize = 500;
 
 #[derive(Serialize)]
 pub(super) struct Overview {
-    /// The node that was asked.
+    /// The node that served this request.
     node: NodeId,
-    /// It takes orders from those who have a token.
+    /// Whether admin commands are enabled.
     takes_orders: bool,
     nodes: Vec<NodeRow>,
     endpoints: Vec<EndpointRow>,
@@ -45,7 +46,7 @@ pub(super) struct Overview {
 struct NodeRow {
     id: NodeId,
     status: &'static str,
-    /// `null` where it did not answer.
+    /// `null` if the node did not respond.
     version: Value,
     phase: Value,
     tunnels: Value,
@@ -57,9 +58,9 @@ struct NodeRow {
 #[derive(Serialize, Default)]
 struct EndpointRow {
     endpoint: String,
-    /// `null` for those that are counted together.
+    /// `null` for the row that aggregates other endpoints.
     upstreams: Option<u64>,
-    /// Those of them that are set aside, as their services do not work.
+    /// The number of ejected upstreams.
     aside: u64,
     nodes: BTreeSet<NodeId>,
     #[serde(flatten)]
@@ -75,7 +76,7 @@ struct ErrorRow {
     helps: Option<String>,
 }
 
-/// Asks, and puts together.
+/// Queries all nodes and merges their statistics.
 pub(super) async fn of(state: &State, query: Option<&str>) -> Overview {
     let nodes = state.table.nodes();
     let told = join_all(nodes.iter().map(|node| figures_of(state, node, query))).await;
@@ -92,7 +93,7 @@ async fn figures_of(state: &State, node: &NodeView, query: Option<&str>) -> Opti
     let path = target("/status/figures", query);
     let asked = query::query(&state.links, &node.identity.id, &Method::GET, &path);
     let answer = timeout(WITHIN, asked).await.ok()?.ok()?;
-    // An earlier version does not know the question.
+    // Earlier versions do not have this route.
     serde_json::from_slice(&answer.body).ok().filter(|_| answer.status.is_success())
 }
 
@@ -130,7 +131,7 @@ fn put_together(
             figures.unwrap_or_default();
         let per_s = rates.values().map(|rate| rate.per_s).sum();
         for (name, rate) in rates {
-            // Where nobody listens any more, what comes fails, which is worth a look.
+            // Show an endpoint without upstreams only while it has traffic, since those requests fail.
             if !endpoints.contains_key(&name) && rate.per_s == 0.0 && rate.in_flight == 0 {
                 continue;
             }
@@ -193,14 +194,14 @@ fn error_row(code: String, failures: Failures) -> ErrorRow {
     ErrorRow { code, failures, means, helps }
 }
 
-/// Leaves the busiest [`MOST_ROWS`], in the order they had, and returns how many are left out.
+/// Keeps the busiest [`MAX_ROWS`] rows in their original order. Returns the number removed.
 fn busiest<T>(rows: &mut Vec<T>, busy: impl Fn(&T) -> f64) -> usize {
     let more = rows.len().saturating_sub(MOST_ROWS);
     if more > 0 {
         let mut all: Vec<f64> = rows.iter().map(&busy).collect();
         all.sort_by(|a, b| b.total_cmp(a));
         let least = all[MOST_ROWS - 1];
-        // There may be more that are as busy as the last that fits.
+        // Several rows may tie at the cutoff.
         let mut room = all[..MOST_ROWS].iter().filter(|busy| **busy == least).count();
         rows.retain(|row| {
             let busy = busy(row);
@@ -262,7 +263,7 @@ mod tests {
             (&Value::Null, &json!("active"))
         );
         let names: Vec<_> = overview.endpoints.iter().map(|row| row.endpoint.as_str()).collect();
-        assert_eq!(names, ["blog", "shop"], "those of a node that left are gone");
+        assert_eq!(names, ["blog", "shop"], "endpoints of a departed node are omitted");
         let shop = &shown["endpoints"][1];
         assert_eq!((&shop["upstreams"], &shop["aside"], &shop["per_s"]), (&json!(3), &json!(1), &json!(5.0)));
         assert_eq!(shown["tunnels"], json!([{ "id": 1, "inflight": 2, "node": "a" }]));
@@ -272,7 +273,7 @@ mod tests {
         assert_eq!(shown["errors"][1]["helps"], Value::Null);
     }
 
-    /// The page looked for an endpoint among the busiest 500, and said that there was none.
+    /// Search must cover all rows, not only the busiest.
     #[test]
     fn what_is_searched_for_is_shown_however_quiet_it_is() {
         let names: Vec<_> =

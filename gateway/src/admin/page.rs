@@ -1,5 +1,5 @@
-//! `/ui`, the cluster's page. It is the same for everybody, so nobody needs a token for it: what it shows, its script asks for
-//! with the token that a person types in.
+//! The cluster page, `/ui`. Its files are static and need no token. The script fetches data with the token that the
+//! user enters.
 
 use http::{HeaderValue, Method, StatusCode, header};
 use piko_telemetry::page;
@@ -10,20 +10,20 @@ const PAGE: &str = include_str!("page/index.html");
 const SCRIPT: &str = include_str!("page/ui.js");
 const STYLE: &str = include_str!("page/ui.css");
 
-/// A file of the page. `asks`: what it shows needs a token. Returns `None` for another path.
+/// Serves a file of the page, or returns `None` for any other path. `needs_token` is whether the API requires a token.
 pub(super) fn answer(method: &Method, path: &str, asks: bool) -> Option<Answer> {
     if *method != Method::GET && *method != Method::HEAD {
         return None;
     }
     let (text, kind) = match path {
-        // Relative, as all its addresses: a balancer may have the port below a path.
+        // All URLs are relative, because a load balancer may mount the port under a path prefix.
         "/" => return Some(moved("ui")),
         "/ui/" => return Some(moved("../ui")),
         "/ui" => (PAGE, "text/html; charset=utf-8"),
         "/ui/ui.js" => (SCRIPT, "text/javascript; charset=utf-8"),
         "/ui/ui.css" => (STYLE, "text/css; charset=utf-8"),
         "/ui/base.js" => (page::SCRIPT, "text/javascript; charset=utf-8"),
-        // Else it would find out by a 401, which is an error in a browser's console.
+        // Saves the page from probing with a request whose 401 would show up as a console error.
         "/ui/token" if asks => ("{\"needed\":true}", "application/json"),
         "/ui/token" => ("{\"needed\":false}", "application/json"),
         "/ui/base.css" => (page::STYLE, "text/css; charset=utf-8"),

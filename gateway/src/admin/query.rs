@@ -1,14 +1,14 @@
-//! What is behind a request's question mark.
+//! Query string helpers.
 
 use serde_json::Value;
 
-/// A value by its name. An empty one is none.
+/// Returns a query parameter. An empty value counts as missing.
 pub(super) fn value(query: Option<&str>, key: &str) -> Option<String> {
     let found = url::form_urlencoded::parse(query?.as_bytes()).find(|(name, _)| name == key);
     found.map(|(_, value)| value.into_owned()).filter(|value| !value.is_empty())
 }
 
-/// What somebody looks for: `?find=TEXT`, whatever its case.
+/// A case-insensitive search term: `?find=TEXT`.
 pub(super) struct Wanted(Option<String>);
 
 impl Wanted {
@@ -16,12 +16,12 @@ impl Wanted {
         Wanted(value(query, "find").map(|text| text.to_lowercase()))
     }
 
-    /// Is it in this text?
+    /// Whether `text` contains the term.
     pub(super) fn is_in(&self, text: &str) -> bool {
         self.0.as_ref().is_some_and(|wanted| text.to_lowercase().contains(wanted))
     }
 
-    /// Is it in a text somewhere in there?
+    /// Whether any string nested in `value` contains the term.
     pub(super) fn is_within(&self, value: &Value) -> bool {
         match value {
             Value::String(text) => self.is_in(text),
@@ -32,7 +32,7 @@ impl Wanted {
     }
 }
 
-/// The path and what else is asked, without the node to ask.
+/// Builds a request target from a path and query, without the `forward` parameter.
 pub(super) fn target(path: &str, query: Option<&str>) -> String {
     let pairs = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes());
     let rest: String = url::form_urlencoded::Serializer::new(String::new())

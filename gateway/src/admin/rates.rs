@@ -1,5 +1,5 @@
-//! How much comes by now. Counters alone say little, and no task counts for people who do not look: so a rate is over the time
-//! since somebody looked before, some seconds while a page is open.
+//! Request and error rates, computed on demand. There is no background sampler: a rate covers the time since an earlier
+//! query, which is a few seconds while the page is open.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -9,25 +9,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::metrics::{Metrics, Totals};
 
-/// Rates are over so long at least, once there is that much to look back at.
+/// Minimum interval for a rate, once that much history exists.
 const SPAN: Duration = Duration::from_secs(5);
-/// What is older than this says nothing of now.
+/// Samples older than this are discarded.
 const FORGOTTEN: Duration = Duration::from_secs(60);
 
-/// What an endpoint is asked for.
+/// Traffic of one endpoint.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Rate {
-    /// Requests a second.
+    /// Requests per second.
     pub(super) per_s: f64,
-    /// Those of them that were answered with 500 or above.
+    /// Responses with status 500 or above, per second.
     pub(super) failed_per_s: f64,
     pub(super) in_flight: i64,
-    /// Seconds that were spent on requests, a second: divided by `per_s`, how long one took.
+    /// Seconds of request time per second. Divide by `per_s` for the mean latency.
     pub(super) busy: f64,
 }
 
-/// How often a code was the answer.
+/// Occurrences of one error code.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Failures {
@@ -35,19 +35,19 @@ pub(super) struct Failures {
     pub(super) per_minute: f64,
 }
 
-/// What was counted at a moment.
+/// A sample of the counters.
 #[derive(Clone, Default)]
 struct Counters {
     endpoints: BTreeMap<String, Totals>,
     errors: BTreeMap<String, u64>,
 }
 
-/// The last two looks that were [`SPAN`] apart.
+/// The last two samples taken at least [`SPAN`] apart.
 #[derive(Default)]
 pub(crate) struct History(Mutex<VecDeque<(Instant, Counters)>>);
 
 impl History {
-    /// The look to compare with one at `now`, which is kept if it is time.
+    /// Returns the baseline sample and its age, and stores the current sample if one is due.
     fn before(&self, now: Instant, counted: &Counters) -> Option<(Duration, Counters)> {
         let mut looks = self.0.lock();
         looks.retain(|(at, _)| now.saturating_duration_since(*at) < FORGOTTEN);
@@ -71,7 +71,7 @@ pub(super) fn rates(
     let counted = Counters { endpoints: metrics.endpoints.totals(), errors: metrics.proxy.failures() };
     let before = looks.before(now, &counted);
     let (span, before) = before.map_or((1.0, None), |(span, before)| (span.as_secs_f64(), Some(before)));
-    // Without a look before, nothing is known of now. An endpoint that lost its place counts from 0 again.
+    // Without a baseline, rates are zero. Counters restart from 0 if an endpoint loses its metrics slot.
     let since = |before: Option<u64>, now: u64| now.saturating_sub(before.unwrap_or(0)) as f64 / span;
     let endpoint = |(name, now): (&String, &Totals)| {
         let past = before.as_ref().map(|before| before.endpoints.get(name).copied().unwrap_or_default());
@@ -105,16 +105,16 @@ mod tests {
         };
         let at = |seconds: u64| rates(&looks, &metrics, start + Duration::from_secs(seconds));
         (0..10).for_each(|_| ask(200));
-        assert_eq!(at(0).0["shop"], Rate::default(), "the first look has nothing to compare with");
+        assert_eq!(at(0).0["shop"], Rate::default(), "the first sample has no baseline");
         (0..8).for_each(|_| ask(200));
         (0..2).for_each(|_| ask(502));
         metrics.proxy.errors.with_label_values(&["service_refused"]).inc_by(2);
         let (endpoints, errors) = at(2);
         assert_eq!(endpoints["shop"], Rate { per_s: 5.0, failed_per_s: 1.0, in_flight: 0, busy: 2.5 });
         assert_eq!(errors["service_refused"], Failures { total: 2, per_minute: 60.0 });
-        assert_eq!(at(5).0["shop"].per_s, 2.0, "looks at every second do not shorten the span");
+        assert_eq!(at(5).0["shop"].per_s, 2.0, "frequent queries do not shorten the span");
         assert_eq!(at(10).0["shop"].per_s, 1.0);
-        assert_eq!(at(11).0["shop"].per_s, 0.0, "since the one at 5 s");
-        assert_eq!(at(600).0["shop"], Rate::default(), "the last was too long ago");
+        assert_eq!(at(11).0["shop"].per_s, 0.0, "the baseline is the sample at 5 s");
+        assert_eq!(at(600).0["shop"], Rate::default(), "the baseline has expired");
     }
 }

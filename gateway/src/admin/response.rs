@@ -1,4 +1,4 @@
-//! The one writer of the admin port's answers.
+//! Response builders for the admin port.
 
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
@@ -23,7 +23,7 @@ pub(super) fn status(status: StatusCode) -> Answer {
     answer
 }
 
-/// A body of a media type.
+/// A response with the given content type and body.
 pub(super) fn with_type(status: StatusCode, kind: &'static str, body: Bytes) -> Answer {
     let mut answer = Response::new(Full::new(body));
     *answer.status_mut() = status;
@@ -31,7 +31,7 @@ pub(super) fn with_type(status: StatusCode, kind: &'static str, body: Bytes) -> 
     answer
 }
 
-/// Why not: words for people, and the stable code, in the body and as `x-piko-error`.
+/// An error response. The stable `code` is in both the body and `x-piko-error`.
 pub(super) fn error(status: StatusCode, code: &'static str, words: &str) -> Answer {
     let body = serde_json::json!({ "error": words, "code": code }).to_string();
     let mut answer = with_type(status, "application/json; charset=utf-8", body.into());

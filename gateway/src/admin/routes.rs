@@ -1,4 +1,4 @@
-//! The routes of the admin port: `GET` and `HEAD`, each of which takes `?forward=<node id>`, and orders.
+//! Admin routes: status queries (`GET` and `HEAD`, optionally with `?forward=<node id>`) and commands.
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode, header};
@@ -12,11 +12,10 @@ use super::state::State;
 use super::{commands, forward, overview, page, requests, scrape, stats, view};
 use crate::proxy::Question;
 
-/// Requests that must get through to a port that is full.
+/// Paths that are served even at the connection limit.
 const PROBES: [&str; 3] = ["/health", "/ready", "/metrics"];
 
-/// Answers one request, here or on the node it is to be forwarded to. `probes_only`: the port is full but for
-/// those.
+/// Handles a request locally or forwards it. `probes_only` is set for connections that use the probe reserve.
 pub(super) async fn answer(request: &Request<Incoming>, state: &State, probes_only: bool) -> Answer {
     if !state.hosts.permit(request) {
         return wrong_host();
@@ -24,13 +23,13 @@ pub(super) async fn answer(request: &Request<Incoming>, state: &State, probes_on
     if probes_only && (!PROBES.contains(&request.uri().path()) || request.uri().query().is_some()) {
         return busy();
     }
-    // It says nothing of the cluster: its script asks for a token, and then for what it shows.
+    // The page's files contain no cluster data, so they need no token.
     if let Some(page) = page::answer(request.method(), request.uri().path(), state.auth.load().asks()) {
         return page;
     }
     match state.auth.load_full().admit(request.headers(), None).await {
         Ok(_) => {}
-        // Nobody can tell whether the probe's token is good. Restarted for that, a node would lose its clients, too.
+        // The token cannot be verified, but failing the liveness probe would restart the node and drop its clients.
         Err(Denied::KeysUnavailable) if request.uri().path() == "/health" => {
             return here(request.method(), "/health", None, state).await;
         }
@@ -38,7 +37,7 @@ pub(super) async fn answer(request: &Request<Incoming>, state: &State, probes_on
     }
     let away = match value(request.uri().query(), "forward").map(|node| node.parse::<NodeId>()).transpose() {
         Ok(node) => node.filter(|node| *node != state.table.local_id()),
-        // What can be no node's id is not known either.
+        // An invalid ID is treated like an unknown one.
         Err(_) => return status(StatusCode::NOT_FOUND),
     };
     let order = commands::is_one(request.method(), request.uri().path());
@@ -63,7 +62,7 @@ pub(super) async fn answer(request: &Request<Incoming>, state: &State, probes_on
     here(request.method(), request.uri().path(), request.uri().query(), state).await
 }
 
-/// Answers what another node asks: of this node alone, nothing is forwarded.
+/// Handles a request from another node. It is never forwarded again.
 pub(crate) async fn handle_peer_request(
     method: &Method,
     path: &str,
@@ -80,7 +79,7 @@ pub(crate) async fn handle_peer_request(
     }
 }
 
-/// What this node knows by itself.
+/// Serves a status query from local state.
 async fn here(method: &Method, path: &str, query: Option<&str>, state: &State) -> Answer {
     if *method != Method::GET && *method != Method::HEAD {
         return not_found();
@@ -148,17 +147,17 @@ fn metrics(state: &State) -> Answer {
     }
 }
 
-/// What would become of a request: `?endpoint=NAME`, `?host=HOST`, or both, and `&protocol=tcp` for a TCP connection.
+/// Explains how a request would be routed: `?endpoint=NAME`, `?host=HOST` or both, plus `&protocol=tcp` for TCP.
 fn explain(query: Option<&str>, state: &State) -> Answer {
     let (endpoint, host, protocol) =
         (value(query, "endpoint"), value(query, "host"), value(query, "protocol"));
     let protocol = match protocol.as_deref() {
         None | Some("http") => Protocol::Http,
         Some("tcp") => Protocol::Tcp,
-        Some(_) => return error(StatusCode::BAD_REQUEST, "bad_query", "protocol is http or tcp"),
+        Some(_) => return error(StatusCode::BAD_REQUEST, "bad_query", "protocol must be http or tcp"),
     };
     if endpoint.is_none() && host.is_none() {
-        let words = "ask about a request: ?endpoint=NAME, ?host=HOST, or both";
+        let words = "specify ?endpoint=NAME, ?host=HOST, or both";
         return error(StatusCode::BAD_REQUEST, "bad_query", words);
     }
     json(&state.explainer.explain(Question {
@@ -168,9 +167,9 @@ fn explain(query: Option<&str>, state: &State) -> Answer {
     }))
 }
 
-/// 503 for a node whose threads do not come round: it serves nobody, and only a restart helps.
+/// The 503 for a node with stalled threads, which needs a restart.
 fn stuck(threads: &[&str]) -> Answer {
-    let words = format!("does not come round: {}", threads.join(", "));
+    let words = format!("stalled threads: {}", threads.join(", "));
     error(StatusCode::SERVICE_UNAVAILABLE, "stuck", &words)
 }
 
@@ -178,7 +177,7 @@ fn busy() -> Answer {
     let mut answer = error(
         StatusCode::SERVICE_UNAVAILABLE,
         "too_many_connections",
-        "too many connections to the admin port: only probes are answered",
+        "too many connections to the admin port: only probes are served",
     );
     answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -189,7 +188,7 @@ fn wrong_host() -> Answer {
     error(
         StatusCode::MISDIRECTED_REQUEST,
         "unknown_host",
-        "this is not a name of the admin port; ask by address, or add the name to admin.allowed_hosts",
+        "host not allowed on the admin port; use an IP address, or add the name to admin.allowed_hosts",
     )
 }
 

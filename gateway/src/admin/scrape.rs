@@ -1,4 +1,4 @@
-//! `/metrics`: what is counted, and what is read off the node when somebody asks.
+//! The `/metrics` handler, which updates gauges at scrape time.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use super::state::State;
 use crate::cluster::Status;
 use crate::tls;
 
-/// The metrics as Prometheus reads them. One at a time ([`State::turn`]): what one reader takes away and sets anew, another
-/// would miss.
+/// Renders the metrics in Prometheus format. Callers hold [`State::query_lock`], because a concurrent scrape could see
+/// gauges between their reset and update.
 pub(super) fn metrics(state: &State) -> prometheus::Result<Vec<u8>> {
     registered(state);
     tunnels(state);
     links(state);
     for (port, certificate) in &state.certificates {
-        // One that cannot be parsed is none that rustls would have taken.
+        // rustls would already have rejected an unparsable certificate.
         let expires = tls::expires(certificate).unwrap_or_default();
         state.metrics.gauges.certificates.with_label_values(&[port]).set(expires);
     }
@@ -34,7 +34,7 @@ fn registered(state: &State) {
     gauges.entries.reset();
     for node in &nodes {
         let entries = gauges.entries.with_label_values(&[node.identity.id.as_str(), "false", "false"]);
-        // And its two addresses, which `/status/gossip` shows as entries, too.
+        // Plus the two addresses, which `/status/gossip` also lists as entries.
         entries.set(node.endpoints.len() as i64 + 2);
     }
 }

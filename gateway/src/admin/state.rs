@@ -1,4 +1,4 @@
-//! What the admin port shows: the parts of the node it looks at.
+//! Shared state of the admin port.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::upstream::Tunnels;
 use crate::watchdog::Watchdog;
 use crate::workers::Workers;
 
-/// What the admin port shows.
+/// The node components that admin handlers use.
 pub(crate) struct State {
     /// The cluster, and this node in it.
     pub table: Arc<Table>,
@@ -29,35 +29,34 @@ pub(crate) struct State {
     pub registry: Arc<Registry>,
     /// The node's metrics, for `/metrics`.
     pub metrics: Arc<Metrics>,
-    /// The threads that carry its traffic, for `/metrics`.
+    /// The worker threads, for `/metrics`.
     pub workers: Arc<Workers>,
     /// The certificates of the ports that have one, for their expiry.
     pub certificates: Vec<(&'static str, ServerTls)>,
     /// The plugins, for `/status/plugins`.
     pub plugins: Arc<Plugins>,
-    /// What the node is there for by now: may balancers send traffic here?
+    /// The node's phase, for readiness and draining.
     pub(crate) lifecycle: Arc<Lifecycle>,
-    /// The tunnels of its agents, which operators may send away.
+    /// The open tunnels, for draining and kicking.
     pub(crate) tunnels: Arc<Tunnels>,
-    /// Nodes prove to each other that they know the cluster's secret, on links that are encrypted: orders may go over
-    /// them.
+    /// Whether peer links are encrypted and authenticated with the cluster secret, as forwarded commands require.
     pub(crate) proven: bool,
-    /// Do the threads that carry it come round?
+    /// Reports stalled threads.
     pub watchdog: Arc<Watchdog>,
-    /// Under which names the port is asked.
+    /// The allowed `Host` values.
     pub(crate) hosts: Hosts,
-    /// Checks the tokens of those who ask.
+    /// Verifies admin tokens.
     pub auth: ArcSwap<Guard>,
-    /// Where orders go.
+    /// Sends commands to the program that runs the node.
     pub(crate) orders: mpsc::Sender<Order>,
     /// The links to other nodes, for `?forward=`.
     pub links: Arc<Links>,
-    /// What the proxy port would do, for `/status/explain`.
+    /// Serves `/status/explain`.
     pub(crate) explainer: Explainer,
-    /// What rates are compared with.
+    /// Baseline samples for rates.
     pub(crate) looks: History,
-    /// Held by whoever reads more than a probe does: those who ask for thousands of pages at once hold up no probe, which
-    /// would have the node restarted.
+    /// Serializes all queries except health probes, so that a flood of them cannot delay a probe and get the node
+    /// restarted.
     pub(crate) turn: Mutex<()>,
     /// This node's own gossip address, which its table does not have.
     pub gossip_addr: SocketAddr,

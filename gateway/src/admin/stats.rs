@@ -1,5 +1,4 @@
-//! What one node has to do by now: its requests by endpoint, failures by code, tunnels and plugins. The cluster's page and
-//! `piko top` are made of it (`overview.rs`).
+//! Statistics of one node: requests by endpoint, errors by code, tunnels and plugins. `overview.rs` merges them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,14 +12,14 @@ use super::rates::{Failures, Rate, rates};
 use super::state::State;
 use super::view;
 
-/// The tunnels that are named, the busiest first: a page with thousands helps nobody.
+/// Maximum tunnels listed, busiest first.
 const MOST_TUNNELS: usize = 200;
 
-/// One node, for the node that puts all together.
+/// One node's statistics, as sent to the node that merges them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Figures {
-    /// As `/status/node`.
+    /// Same as `/status/node`.
     pub(super) node: Value,
     pub(super) endpoints: BTreeMap<String, Rate>,
     pub(super) errors: BTreeMap<String, Failures>,
@@ -28,7 +27,7 @@ pub(super) struct Figures {
     pub(super) plugins: Vec<Value>,
 }
 
-/// `GET /status/figures`: this node. Tunnels that are looked for (`?find=TEXT`) come before busier ones.
+/// `GET /status/figures`. Tunnels that match `?find=TEXT` take priority over busier ones.
 pub(super) fn now(state: &State, query: Option<&str>) -> Figures {
     let (endpoints, errors) = rates(&state.looks, &state.metrics, Instant::now());
     let wanted = Wanted::of(query);
@@ -38,7 +37,7 @@ pub(super) fn now(state: &State, query: Option<&str>) -> Figures {
         Reverse((texts.any(|text| wanted.is_in(text)), tunnel.inflight))
     });
     tunnels.truncate(MOST_TUNNELS);
-    // Types of ours, whose keys are strings: they are JSON.
+    // Serialization cannot fail, because all map keys are strings.
     let json = |value: Result<Value, _>| value.unwrap_or_default();
     Figures {
         node: json(serde_json::to_value(view::now(state))),

@@ -1,4 +1,4 @@
-//! What status shows: shapes of their own, so that what is inside can change. As Piko's at HEAD.
+//! JSON types of the status API, kept separate from internal types and compatible with the original Piko.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,19 +14,19 @@ use crate::phase::Phase;
 use crate::route::Registry;
 use crate::route::target::TargetId;
 
-/// The node that answers, and what it is there for by now.
+/// The status of this node.
 #[derive(Serialize)]
 pub(super) struct Now {
     id: NodeId,
     version: &'static str,
     phase: Phase,
-    /// Agents' tunnels that have not ended, those that are to be left and finish what they have included.
+    /// Open tunnels, including draining ones.
     tunnels: usize,
-    /// Requests of its clients that are under way.
+    /// In-flight client requests.
     requests: i64,
 }
 
-/// `GET /status/node`: this node. Orders about it are answered with the same.
+/// `GET /status/node`. Also the response to drain commands.
 pub(super) fn now(state: &State) -> Now {
     Now {
         id: state.table.local_id(),
@@ -45,7 +45,7 @@ pub(super) struct NodeRow {
     admin_addr: String,
     endpoints: usize,
     upstreams: u64,
-    /// The nodes it has a link to that is up and answers.
+    /// The nodes to which it has a healthy link.
     links: BTreeSet<NodeId>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct NodeRow {
 pub(super) fn nodes(nodes: &[NodeView]) -> Vec<NodeRow> {
     let count = |node: &NodeView| {
         let mut endpoints: Vec<_> = node.endpoints.keys().map(|route| &route.endpoint).collect();
-        endpoints.dedup(); // by HTTP and by TCP stand side by side
+        endpoints.dedup(); // an endpoint's HTTP and TCP routes are adjacent
         endpoints.len()
     };
     let row = |node: &NodeView| NodeRow {
@@ -81,7 +81,7 @@ pub(super) fn node(state: &State, id: &NodeId) -> Option<Value> {
     }))
 }
 
-/// One endpoint, as all nodes together have it.
+/// One endpoint, aggregated over all nodes.
 #[derive(Serialize)]
 pub(super) struct EndpointRow {
     endpoint: String,
@@ -91,7 +91,7 @@ pub(super) struct EndpointRow {
     nodes: BTreeSet<NodeId>,
 }
 
-/// `GET /status/cluster/endpoints`: what agents listen on, on all active nodes, by name.
+/// `GET /status/cluster/endpoints`: the endpoints of all active nodes, by name.
 pub(super) fn endpoints_of_all(nodes: &[NodeView]) -> Vec<EndpointRow> {
     let mut rows = BTreeMap::<_, EndpointRow>::new();
     for node in nodes.iter().filter(|node| node.status == Status::Active) {
@@ -126,7 +126,7 @@ pub(super) fn endpoint_addresses(registry: &Registry) -> BTreeMap<String, Vec<St
 pub(super) struct AgentRow {
     agent: String,
     tunnels: Vec<TunnelRow>,
-    /// Other nodes that it has tunnels to, for endpoints of eight agents a node or fewer.
+    /// Other nodes it has tunnels to. Known only for endpoints with at most eight agents per node.
     other_nodes: BTreeSet<NodeId>,
 }
 
@@ -136,12 +136,12 @@ struct TunnelRow {
     addr: String,
     listeners: usize,
     inflight: usize,
-    /// How long the agent took to answer the last PING, milliseconds.
+    /// Round-trip time of the last PING in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     rtt_ms: Option<f64>,
 }
 
-/// `GET /status/upstream/agents`: the agents with tunnels to this node, and where else they have some.
+/// `GET /status/upstream/agents`: the agents connected to this node, and their other nodes.
 pub(super) fn agents(state: &State) -> Vec<AgentRow> {
     let mut agents = BTreeMap::<_, BTreeMap<TargetId, TunnelRow>>::new();
     for upstream in state.registry.endpoints().into_values().flatten() {
@@ -167,21 +167,21 @@ pub(super) fn agents(state: &State) -> Vec<AgentRow> {
     agents.into_iter().map(row).collect()
 }
 
-/// One tunnel of an agent to this node, with its number.
+/// One tunnel to this node, with its ID.
 #[derive(Serialize)]
 pub(super) struct NumberedRow {
     id: TargetId,
     pub(super) agent: String,
-    /// The agent's version; none for one that did not say it.
+    /// The agent's version, if reported.
     version: Option<String>,
     pub(super) addr: String,
     pub(super) endpoints: BTreeSet<String>,
     pub(super) inflight: usize,
-    /// How long the agent took to answer the last PING, milliseconds.
+    /// Round-trip time of the last PING in milliseconds.
     rtt_ms: Option<f64>,
 }
 
-/// `GET /status/upstream/tunnels`: the tunnels that agents listen on, by number.
+/// `GET /status/upstream/tunnels`: the tunnels that have listeners, by ID.
 pub(super) fn tunnels(registry: &Registry) -> Vec<NumberedRow> {
     let mut rows = BTreeMap::<_, NumberedRow>::new();
     for upstream in registry.endpoints().into_values().flatten() {
@@ -199,22 +199,23 @@ pub(super) fn tunnels(registry: &Registry) -> Vec<NumberedRow> {
     rows.into_values().collect()
 }
 
-/// One upstream that is set aside.
+/// One ejected upstream.
 #[derive(Serialize)]
 pub(super) struct AsideRow {
     endpoint: String,
     agent: String,
     addr: String,
     reason: &'static str,
-    /// Seconds since it was, trials included.
+    /// Seconds since the ejection, including failed half-open probes.
     #[serde(skip_serializing_if = "Option::is_none")]
     for_secs: Option<u64>,
-    /// Seconds until a request tries it. 0: the next one does. By the agent's probe: until that says otherwise.
+    /// Seconds until the half-open probe; 0 means the next request. Absent if the agent's health check caused the
+    /// ejection.
     #[serde(skip_serializing_if = "Option::is_none")]
     tried_in_secs: Option<u64>,
 }
 
-/// `GET /status/upstream/health`: the upstreams of this node that are set aside, and why.
+/// `GET /status/upstream/health`: this node's ejected upstreams, with reasons.
 pub(super) fn set_aside(registry: &Registry) -> Vec<AsideRow> {
     let now = Instant::now();
     let upstreams = registry.endpoints().into_values().flatten();
@@ -262,12 +263,12 @@ fn gossip_meta(state: &State, node: &NodeView) -> Value {
         "version": node.version,
         "left": node.status == Status::Left,
         "unreachable": node.status == Status::Unreachable,
-        // Nodes are forgotten by this one's own clock: there is no common time to show.
+        // Nodes expire by the local monotonic clock, so there is no timestamp to show.
         "expiry": "0001-01-01T00:00:00Z",
     })
 }
 
-/// A node's endpoints, `tenant/endpoint` where they are a tenant's, with their upstreams whatever they speak.
+/// Upstream counts of a node's endpoints across protocols. A tenant's endpoint is named `tenant/endpoint`.
 fn endpoints(node: &NodeView) -> BTreeMap<String, u32> {
     let mut shown = BTreeMap::new();
     for (route, listed) in &node.endpoints {
@@ -276,7 +277,7 @@ fn endpoints(node: &NodeView) -> BTreeMap<String, u32> {
     shown
 }
 
-/// The node of that id. Where it is set, a process before may have had it, at another address.
+/// Finds a node by ID. A configured ID may also belong to an earlier process, so prefer the active, newest one.
 fn find(state: &State, id: &NodeId) -> Option<NodeView> {
     let named = state.table.nodes().into_iter().filter(|node| node.identity.id == *id);
     named.max_by_key(|node| (node.status == Status::Active, node.identity.epoch))

@@ -1,6 +1,6 @@
-//! The TCP side of the gossip port: connections to other nodes and from them, each for one purpose.
+//! The TCP side of the gossip port.
 //!
-//! One is memberlist's; the other asks a member for what was missed of its table, and the answer comes on it.
+//! Each connection has one purpose: a memberlist exchange, or a pull of missed table updates from a member.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,29 +18,29 @@ use tracing::{debug, warn};
 use super::port::{PAUSE, Port, canonical};
 use super::stream::{Stream, read_frame, write_frame};
 
-/// Connecting to a node in the same network takes milliseconds.
+/// Connect timeout. Within one network, connecting takes milliseconds.
 const CONNECT: Duration = Duration::from_secs(2);
-/// First words on a connection that has proved itself.
+/// Timeout for the preamble on an authenticated connection.
 const HELLO: Duration = Duration::from_secs(2);
-/// A whole answer to a pull: 64 MiB at most.
+/// Timeout for a complete pull response, which is at most 64 MiB.
 const ANSWER: Duration = Duration::from_secs(30);
-/// A pull's question is some bytes.
+/// Maximum size of a pull request in bytes.
 const MAX_QUESTION: usize = 64;
 
-/// What a connection is for: its first byte.
+/// The first byte of the preamble, which gives the connection's purpose.
 const MEMBERSHIP: u8 = 1;
 const PULL: u8 = 2;
 
 impl Port {
-    /// Opens a connection for memberlist, proved and announced as its.
+    /// Opens an authenticated connection for memberlist.
     pub(super) async fn dial(&self, to: SocketAddr) -> io::Result<Stream> {
         Ok(Stream::new(self.connect(to, MEMBERSHIP).await?, None))
     }
 
-    /// Asks a member for what is newer than `have`, and takes it. What comes on a connection to a member's own
-    /// address is that member's. Returns `false` if it closed without an answer, as it does to strangers.
+    /// Fetches and applies a member's updates newer than `have`. The data is attributed to the address that was dialed.
+    /// Returns `false` if the member closed without responding, as it does for non-members.
     pub(super) async fn pull(&self, from: SocketAddr, epoch: u64, have: u64) -> io::Result<bool> {
-        let late = || io::Error::new(io::ErrorKind::TimedOut, format!("not all of it within {ANSWER:?}"));
+        let late = || io::Error::new(io::ErrorKind::TimedOut, format!("pull timed out after {ANSWER:?}"));
         timeout(ANSWER, self.pull_all(from, epoch, have)).await.map_err(|_| late())?
     }
 
@@ -48,7 +48,7 @@ impl Port {
         let mut io = self.connect(from, PULL).await?;
         let question = self.encode(&Message::Pull { epoch, have });
         write_frame(&mut io, &question).await?;
-        // Whatever it sends, the whole of it is bounded.
+        // Bound the total size of the response.
         let mut left = MAX_MESSAGE;
         while let Some(frame) = read_frame(&mut io, left).await? {
             left -= frame.len();
@@ -106,12 +106,12 @@ impl Port {
                 return;
             }
         };
-        // Only after its proof: strangers must not take the places of members.
+        // Acquired after authentication, so that unauthenticated peers cannot use up the permits.
         let Ok(place) = self.streams.clone().try_acquire_owned() else { return self.dropped("crowded") };
         let Ok(Some((purpose, from))) = timeout(HELLO, hello(&mut io)).await else {
             return self.dropped("malformed");
         };
-        // With a secret, a node that has proved itself is believed about its address. Without one, the system is.
+        // With a secret, trust the address that the node claims. Without one, it must match the source IP.
         if !self.proved && from.ip() != source.ip() {
             return self.dropped("unproved");
         }
@@ -122,7 +122,7 @@ impl Port {
             }
             PULL if self.table.is_there(from) => {
                 if let Err(error) = self.answer(&mut io).await {
-                    debug!(peer.addr = %from, %error, "failed to send what was missed");
+                    debug!(peer.addr = %from, %error, "failed to send missed table updates");
                 }
             }
             PULL => self.dropped(IgnoreReason::NoMember.as_str()),
@@ -130,7 +130,7 @@ impl Port {
         }
     }
 
-    /// What a member has missed, on the connection on which it asks.
+    /// Responds to a pull with the updates that the member has missed.
     async fn answer(&self, io: &mut BoxIo) -> io::Result<()> {
         let question = read_frame(io, MAX_QUESTION).await?;
         let Some(Message::Pull { epoch, have }) = question.as_deref().and_then(encoding::decode) else {

@@ -1,6 +1,5 @@
-//! Drives the tables over memberlist: its events and the time go in, packets and pulls come out.
-//!
-//! What is decided is `piko-cluster`'s; this loop only does it.
+//! I/O loop for table replication. It feeds membership events and timeouts to `piko-cluster`, which makes all
+//! decisions, and executes the resulting sends and pulls.
 
 use std::sync::Arc;
 
@@ -15,10 +14,10 @@ use super::gossip::Gossip;
 use super::table::Table;
 use piko_cluster::{Action, Event, Status};
 
-/// Tables that are asked for at once. A node that is left out is asked again after its next heartbeat.
+/// Maximum concurrent pulls. A skipped pull is retried after that node's next heartbeat.
 const MAX_PULLS: usize = 64;
 
-/// Does what the table says, and tells it what happens, until stopped.
+/// Runs the loop until stopped.
 pub(super) async fn run(
     gossip: Arc<Gossip>,
     table: Arc<Table>,
@@ -30,7 +29,8 @@ pub(super) async fn run(
         while let Some(action) = table.next_action() {
             match action {
                 Action::Send(to, message) => gossip.tell(to, &message).await,
-                // Over TCP, to a node that may be a black hole: not in this loop. The port limits its time.
+                // Spawned, because a TCP connection to an unresponsive node would block this loop. `Port::pull` has a
+                // timeout.
                 Action::Pull { from, epoch, have } if pulls.len() < MAX_PULLS => {
                     let (gossip, table) = (gossip.clone(), table.clone());
                     pulls.spawn(async move {
@@ -43,13 +43,13 @@ pub(super) async fn run(
                 Action::Note(addr, id, status) => note(addr, &id, status),
                 Action::Twin(addr) => warn!(
                     gossip.addr = %addr,
-                    "another node has this one's id, so neither sends requests to the other; give each a cluster.node_id of \
-                     its own, or none"
+                    "another node has the same ID, so neither forwards requests to the other; make cluster.node_id \
+                                         unique, or leave it unset"
                 ),
                 Action::NewEpoch => {
                     warn!(
-                        "others remember a later start of a node at this address: the clock was set back, or another node \
-                         has the same cluster.gossip.advertise_addr"
+                        "other nodes know a later start time for this address: the clock was set back, or another node \
+                                                 has the same cluster.gossip.advertise_addr"
                     );
                     gossip.tell_epoch().await;
                 }

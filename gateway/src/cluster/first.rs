@@ -1,5 +1,4 @@
-//! A node that comes waits for the first table of another one: without any, it would answer that nobody serves what
-//! others serve.
+//! Initial sync. A joining node waits for another node's table, or it would report existing endpoints as unknown.
 
 use std::time::Duration;
 
@@ -9,14 +8,14 @@ use tracing::warn;
 
 use super::table::Table;
 
-/// How long nobody has to be there until this node serves alone. Nodes that were joined are known within milliseconds,
-/// and what was joined may go again.
+/// How long to wait with no other node present before serving alone. Joined nodes appear within milliseconds, but may
+/// leave again.
 const ALONE: Duration = Duration::from_secs(5);
-/// How long a table may take before the log says that it is waited for: it is here after milliseconds.
+/// Interval between warnings about a missing table, which normally arrives within milliseconds.
 const LATE: Duration = Duration::from_secs(5);
 
-/// Waits for the table of another node, for as long as one is there: time alone makes nobody ready. `joined`: nodes were
-/// joined, so that somebody will be there in a moment.
+/// Waits for another node's table. There is no timeout while another node is present. `joined` is whether a join
+/// succeeded, in which case a node is about to appear.
 pub(super) async fn table(table: &Table, joined: bool) {
     let mut changes = table.subscribe_changes();
     let (mut seen, mut before) = (Instant::now(), None);
@@ -32,13 +31,13 @@ pub(super) async fn table(table: &Table, joined: bool) {
         };
         match timeout_at(until, changes.changed()).await {
             Ok(Ok(())) => {}
-            // Nothing changes any more: the node is stopped.
+            // The node has stopped.
             Ok(Err(_)) => return,
             Err(_) if first == FirstTable::NobodyThere => {
-                return warn!("no other node is there; ready without the table of one");
+                return warn!("no other node found; ready without a remote routing table");
             }
             Err(_) => {
-                warn!("other nodes are there, and none has sent its table yet; not ready until one has");
+                warn!("not ready: waiting for a routing table from another node");
                 seen = Instant::now();
             }
         }
@@ -84,9 +83,9 @@ mod tests {
     async fn a_node_that_finds_nobody_serves_alone_after_a_while() {
         let start = Instant::now();
         table(&new(), false).await;
-        assert_eq!(start.elapsed(), Duration::ZERO, "the search is over");
+        assert_eq!(start.elapsed(), Duration::ZERO, "nothing was joined");
         table(&new(), true).await;
-        assert_eq!(start.elapsed(), ALONE, "what was joined may be known in a moment");
+        assert_eq!(start.elapsed(), ALONE, "waits for the joined node to appear");
 
         let (mine, other) = (new(), SocketAddr::from(OTHER));
         mine.handle_event(Event::Up(other, identity("other")));

@@ -1,10 +1,9 @@
-//! memberlist: membership and failure detection, and nothing else.
+//! Membership and failure detection with memberlist.
 //!
-//! memberlist 0.8.5 has sharp edges; each guard here names its own. Its delegates run under its locks,
-//! so they only push to channels or look at our own table. Its calls may panic, so each runs in a task
-//! whose end is looked at. Members are never reaped: reaping leaves stale indices behind which panic
-//! later (that is why its ids are addresses, which do not pile up). What it sends and receives goes
-//! through our own [`super::transport`].
+//! This module works around several hazards in memberlist 0.8.5. Delegates run under its locks, so they only push to
+//! channels or read the table. Its calls may panic, so each runs in its own task. Reaping leaves stale indices that
+//! panic later, so members are never reaped, and IDs are addresses so that they do not accumulate. All its traffic goes
+//! through [`super::transport`].
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -34,7 +33,7 @@ type Delegate = CompositeDelegate<SmolStr, SocketAddr, LinkAuth, Void, Events, F
 
 const YEARS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
-/// How often a goodbye is said: packets are lost.
+/// How many times the goodbye is sent, to tolerate packet loss.
 const BYES: usize = 3;
 
 /// A running memberlist, and the port it uses.
@@ -47,24 +46,24 @@ pub(super) struct Gossip {
 
 struct Node(Arc<Table>);
 
-/// Decides which nodes memberlist may take as members.
+/// Decides which nodes memberlist may accept as members.
 struct LinkAuth {
     own: SocketAddr,
     table: Arc<Table>,
 }
 
-/// Why memberlist may not take a node.
+/// The reason a node is rejected as a member.
 #[derive(Debug, thiserror::Error)]
 enum NotTaken {
-    #[error("it is no node of this version of piko")]
+    #[error("not a compatible piko node")]
     NoNode,
-    #[error("cluster.max_nodes are here already")]
+    #[error("cluster.max_nodes reached")]
     NoRoom,
 }
 
 struct Events(mpsc::UnboundedSender<Event>);
 
-/// Hears what a node that is joined remembers of this one's address.
+/// Reports the epoch that a joined node has on record for this node's address.
 struct Former {
     own: SocketAddr,
     events: mpsc::UnboundedSender<Event>,
@@ -72,7 +71,7 @@ struct Former {
 
 impl NodeDelegate for Node {
     async fn node_meta(&self, _limit: usize) -> Meta {
-        // It was encoded at the start, and only its epoch may have changed.
+        // Encoding succeeded at startup, and only the epoch can have changed since.
         meta(&self.0).unwrap_or_else(|_| Meta::empty())
     }
 }
@@ -97,7 +96,7 @@ impl MergeDelegate for Former {
     type Address = SocketAddr;
     type Error = Infallible;
 
-    /// Comes on a connection that has proved itself, and with members that are dead, too.
+    /// Called only for authenticated connections. `peers` includes dead members.
     async fn notify_merge(&self, peers: Arc<[NodeState<SmolStr, SocketAddr>]>) -> Result<(), Infallible> {
         let own = peers.iter().find(|node| *node.address() == self.own);
         if let Some(identity) = own.and_then(|node| decode_identity(node.meta().as_bytes())) {
@@ -132,7 +131,7 @@ impl Events {
     }
 }
 
-/// Who this node is, as memberlist passes it on.
+/// Encodes this node's identity as memberlist metadata.
 fn meta(table: &Table) -> Result<Meta, String> {
     let meta = encode_identity(&table.identity()).map_err(|e| e.to_string())?;
     Meta::try_from(meta.as_slice()).map_err(|e| e.to_string())
@@ -146,7 +145,7 @@ fn options(options: &Options) -> MemberOptions {
         .with_probe_timeout(Duration::from_millis(400))
         // The TCP ping would block the one probe loop on a black hole.
         .with_disable_reliable_pings(true)
-        // With few nodes, confirmations that can never come would be waited for.
+        // A small cluster would otherwise wait for confirmations that can never arrive.
         .with_suspicion_max_timeout_mult(2)
         .with_timeout(Duration::from_secs(5))
         .with_push_pull_interval(Duration::from_secs(10))
@@ -165,7 +164,7 @@ impl Gossip {
         let (members_tx, members) = mpsc::unbounded_channel();
         let (bind, advertise, max_packet) = (o.bind, o.advertise, o.max_packet_size);
         let (key, own_table) = (o.key.clone(), table.clone());
-        // All of it on gossip's own threads.
+        // Open the port on the gossip runtime, so that its tasks run there.
         let opening = runtime.spawn(async move {
             let key = key.as_ref();
             let o = PortOptions { bind, advertise, key, max_packet, metrics, queues: transport::queues() };
@@ -185,51 +184,51 @@ impl Gossip {
         Ok((Gossip { members: memberlist, port, runtime, table }, members))
     }
 
-    /// The address that others know this node's gossip by.
+    /// This node's advertised gossip address.
     pub(super) fn addr(&self) -> SocketAddr {
         self.port.advertised
     }
 
-    /// Meets a node. `Ok` does not mean that it took us: the event does.
+    /// Joins a node. `Ok` does not mean that it accepted this one; only the membership event does.
     pub(super) async fn join(&self, addr: SocketAddr) -> Result<(), String> {
         let members = self.members.clone();
         self.guarded(async move { members.join(MaybeResolvedAddress::resolved(addr)).await.map(drop) }).await
     }
 
-    /// Tells the others that this node has another epoch.
+    /// Announces this node's new epoch.
     pub(super) async fn tell_epoch(&self) {
         self.port.seal_anew();
         let members = self.members.clone();
-        // No time: it is not waited for.
+        // A zero timeout does not wait for the broadcast.
         if let Err(error) = self.guarded(async move { members.update_node(Duration::ZERO).await }).await {
-            debug!(error, "failed to tell the new epoch");
+            debug!(error, "failed to announce the new epoch");
         }
     }
 
-    /// One packet: may be lost.
+    /// Sends a message in one UDP packet, which may be lost.
     pub(super) async fn tell(&self, to: SocketAddr, message: &Message) {
         self.port.tell(to, message).await;
     }
 
-    /// Takes what a member has that is newer. Says whether it answered to the end.
+    /// Pulls a member's newer updates. Returns whether the response was complete.
     pub(super) async fn pull(&self, from: SocketAddr, epoch: u64, have: u64) -> bool {
         match self.port.pull(from, epoch, have).await {
             Ok(response_head) => response_head,
             Err(error) => {
-                debug!(peer.addr = %from, %error, "failed to ask for what was missed");
+                debug!(peer.addr = %from, %error, "failed to pull missed table updates");
                 false
             }
         }
     }
 
-    /// Says goodbye to everyone, then tells memberlist.
+    /// Sends a goodbye to every member, then leaves memberlist.
     pub(super) async fn leave(&self) {
         let (bye, members) = self.table.bye();
         for _ in 0..BYES {
             for addr in &members {
                 self.tell(*addr, &bye).await;
             }
-            // Apart, so that one burst of loss does not take all of them.
+            // Spaced out, so that one burst of loss does not drop them all.
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let members = self.members.clone();
@@ -245,7 +244,7 @@ impl Gossip {
         self.port.close().await;
     }
 
-    /// On gossip's own threads, in a task of its own: a panic in memberlist is an error here.
+    /// Runs a memberlist call in its own task on the gossip runtime, turning a panic into an error.
     async fn guarded<T, E>(
         &self,
         call: impl Future<Output = Result<T, E>> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Finding nodes: the configured addresses, looked up one by one; again and again, so that partitions heal.
+//! Node discovery. The configured addresses are resolved and joined periodically, so that partitions heal.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,18 +14,18 @@ use super::gossip::Gossip;
 use super::options::{ClusterError, Options};
 use super::table::Table;
 
-/// One node's answer to a join.
+/// Timeout for joining one node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the look-up of one name may take.
+/// Timeout for one DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// First pause between tries of the first join. Each is twice as long as the one before.
+/// Initial backoff between attempts of the first join. It doubles each time.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Longest pause between tries of the first join.
+/// Maximum backoff between attempts of the first join.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// How often nodes that are missing are looked for.
+/// Interval between attempts to rejoin missing nodes.
 const REJOIN: Duration = Duration::from_secs(5);
 
-/// Joins the configured nodes, at the start and again for those that are missing.
+/// Joins the configured nodes at startup and rejoins missing ones.
 #[derive(Clone)]
 pub(super) struct Joiner {
     addresses: Vec<String>,
@@ -54,12 +54,12 @@ impl Joiner {
         }
     }
 
-    /// Is there anything to join?
+    /// Whether any join addresses are configured.
     pub(super) fn has_addresses(&self) -> bool {
         !self.addresses.is_empty()
     }
 
-    /// The first join. Retries only where a failure would be fatal; else the loop goes on anyway.
+    /// The initial join. It retries only if failure is fatal; otherwise the rejoin loop takes over.
     pub(super) async fn join_first(&self) -> Result<usize, ClusterError> {
         let deadline = Instant::now() + self.within;
         let mut pause = PAUSE;
@@ -70,23 +70,23 @@ impl Joiner {
             }
             let last = round.failures.join("; ");
             if !self.abort {
-                warn!(reason = last, "joined no node yet; serving alone and trying on");
+                warn!(reason = last, "joined no node yet; serving alone and retrying");
                 return Ok(0);
             }
             if Instant::now() + pause > deadline {
                 let addresses = self.addresses.clone();
                 return Err(ClusterError::Join { addresses, within: self.within, last });
             }
-            warn!(reason = last, "failed to join; trying again");
+            warn!(reason = last, "failed to join; retrying");
             sleep(pause).await;
             pause = (pause * 2).min(MAX_PAUSE);
         }
     }
 
-    /// Looks for missing nodes until stopped.
+    /// Rejoins missing nodes until stopped.
     pub(super) async fn keep(self, stop: CancellationToken) {
         loop {
-            // Not in step with other nodes, which a partition has left with the same work.
+            // Jitter, so that nodes do not all rejoin at once after a partition.
             let pause = REJOIN.mul_f64(rand::rng().random_range(0.8..1.2));
             tokio::select! {
                 () = sleep(pause) => {}
@@ -120,13 +120,13 @@ impl Joiner {
             match timeout(JOIN_TIMEOUT, self.gossip.join(addr)).await {
                 Ok(Ok(())) => round.joined += 1,
                 Ok(Err(e)) => round.failures.push(format!("{addr}: {e}")),
-                Err(_) => round.failures.push(format!("{addr}: no answer within {JOIN_TIMEOUT:?}")),
+                Err(_) => round.failures.push(format!("{addr}: no response within {JOIN_TIMEOUT:?}")),
             }
         }
         round
     }
 
-    /// All addresses of a name. Without a port, gossip's own.
+    /// Resolves a name to all its addresses. The port defaults to this node's gossip port.
     async fn look_up(&self, name: &str) -> Result<Vec<SocketAddr>, String> {
         let port = self.gossip.addr().port();
         if let Ok(addr) = name.parse::<SocketAddr>() {
@@ -138,8 +138,8 @@ impl Joiner {
         let with_port = if name.contains(':') { name.to_owned() } else { format!("{name}:{port}") };
         match timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(with_port)).await {
             Ok(Ok(found)) => Ok(found.collect()),
-            Ok(Err(e)) => Err(format!("look up: {e}")),
-            Err(_) => Err(format!("look up: no answer within {LOOKUP_TIMEOUT:?}")),
+            Ok(Err(e)) => Err(format!("DNS lookup: {e}")),
+            Err(_) => Err(format!("DNS lookup: no response within {LOOKUP_TIMEOUT:?}")),
         }
     }
 }

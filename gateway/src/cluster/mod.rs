@@ -1,9 +1,9 @@
-//! The cluster: who is there (memberlist) and which endpoints each node has (our own tables).
+//! Cluster membership (memberlist) and replication of each node's endpoint table.
 //!
-//! What is decided is `piko-cluster`'s, which is pure ([`Table`] is its lock and clock). `gossip` runs memberlist, and
-//! `drive` the tables over it; `port` (and `calls`, its TCP side) is what both go through, `packet` and `stream` what
-//! that looks like, `transport` the port as memberlist wants it. `join` finds nodes to join, `first` waits for the first of their tables. Every key is made by
-//! [`crate::trust::secret`].
+//! The replication logic is in `piko-cluster`, which does no I/O. [`Table`] wraps it with a lock and a clock, and
+//! `driver` executes its actions. `gossip` runs memberlist. Both use `port` (UDP) and `tcp`, with the wire formats in
+//! `packet` and `stream`; `transport` adapts the port to memberlist. `join` discovers nodes, and `initial_sync` waits
+//! for the first table. All keys are derived in [`crate::trust::secret`].
 
 mod calls;
 mod drive;
@@ -37,21 +37,21 @@ pub(crate) use piko_cluster::{
 };
 pub(crate) use table::Table;
 
-/// This node's part in the cluster.
+/// This node's cluster membership.
 pub(crate) struct Cluster {
     table: Arc<Table>,
     gossip: Arc<Gossip>,
     join: join::Joiner,
     stop: CancellationToken,
-    /// Gossip's own threads: whatever happens to them, requests go on.
+    /// A dedicated runtime, so that gossip problems cannot affect requests.
     runtime: Mutex<Option<tokio::runtime::Runtime>>,
     heartbeat: Arc<Heartbeat>,
 }
 
-/// Gossip is small work; two threads keep one stuck task from stopping it.
+/// Gossip needs little CPU. A second thread keeps one stuck task from stopping it.
 const GOSSIP_THREADS: usize = 2;
 
-/// A node id: the prefix and seven random characters, new at every start. `Err` for a prefix that could not begin one.
+/// Generates a node ID from `prefix` and seven random characters. Fails if the prefix is invalid.
 pub(crate) fn node_id(prefix: &str) -> Result<NodeId, InvalidNode> {
     const ALPHABET: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
     let mut rng = rand::rng();
@@ -90,8 +90,8 @@ impl Cluster {
         Ok(Cluster { table, gossip, join, stop, runtime: Mutex::new(Some(runtime)), heartbeat })
     }
 
-    /// The first join; then the rejoin loop goes on in the background. Ends when this node may serve: it has the table of
-    /// another node, is to join none, or finds none. Returns how many nodes were joined: 0 where there is no other to join.
+    /// Performs the initial join and starts the rejoin loop. Completes once the node has another node's table, has no
+    /// join addresses, or finds no other node. Returns the number of nodes joined.
     pub(crate) async fn join(&self) -> Result<usize, ClusterError> {
         let joined = self.join.join_first().await;
         if let Some(runtime) = self.runtime.lock().as_ref() {
@@ -104,22 +104,22 @@ impl Cluster {
         Ok(joined)
     }
 
-    /// What is known of the cluster.
+    /// The shared view of the cluster.
     pub(crate) fn table(&self) -> Arc<Table> {
         self.table.clone()
     }
 
-    /// Do gossip's threads come round?
+    /// The heartbeat of the gossip runtime.
     pub(crate) fn heartbeat(&self) -> Arc<Heartbeat> {
         self.heartbeat.clone()
     }
 
-    /// The address others know gossip by.
+    /// The advertised gossip address.
     pub(crate) fn gossip_addr(&self) -> SocketAddr {
         self.gossip.addr()
     }
 
-    /// Tells the others that this node leaves. A second call does nothing.
+    /// Announces that this node is leaving. Idempotent.
     pub(crate) async fn leave(&self, within: Duration) {
         if !self.stop.is_cancelled() {
             self.stop.cancel();
@@ -127,7 +127,7 @@ impl Cluster {
         }
     }
 
-    /// Stops gossip. Without [`Cluster::leave`] before, the others will find this node unreachable.
+    /// Stops gossip. Unless [`Cluster::leave`] was called first, other nodes will see this one as unreachable.
     pub(crate) async fn shutdown(&self) {
         self.stop.cancel();
         let _ = tokio::time::timeout(Duration::from_secs(1), self.gossip.shutdown()).await;
@@ -177,7 +177,7 @@ mod tests {
         cluster
     }
 
-    /// The others dropped its packets as late ones of the process before, until it started again with a later clock.
+    /// With an older epoch, its packets would be dropped as replays from a previous process.
     #[tokio::test]
     async fn a_node_whose_clock_was_set_back_is_known_again() {
         let other = start(100, "127.0.0.1:0".parse().unwrap(), Vec::new()).await;

@@ -1,4 +1,4 @@
-//! How a node takes part in its cluster, and why it cannot.
+//! Cluster options and errors.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,36 +7,36 @@ use piko_cluster::Identity;
 
 use crate::trust::ClusterKey;
 
-/// How to take part in a cluster.
+/// Options for joining a cluster.
 pub(crate) struct Options {
-    /// This node's id, process and addresses, as the others are told.
+    /// This node's ID, epoch and advertised addresses.
     pub identity: Identity,
-    /// Where gossip listens, TCP and UDP.
+    /// The gossip listen address, TCP and UDP.
     pub bind: SocketAddr,
-    /// What other nodes dial, where it differs from the bound address.
+    /// The advertised address, if it differs from `bind`.
     pub advertise: Option<SocketAddr>,
     /// `host` or `host:port` of nodes to join.
     pub join: Vec<String>,
-    /// How long the first join may take.
+    /// Timeout for the initial join.
     pub join_timeout: Duration,
-    /// Is it an error if no node could be joined?
+    /// Whether failing to join any node is an error.
     pub abort_if_join_fails: bool,
-    /// The key that encrypts and authenticates gossip. Without one, it is in clear.
+    /// The key that encrypts and authenticates gossip. Without one, gossip is plaintext.
     pub key: Option<ClusterKey>,
-    /// Other nodes that are remembered, at most.
+    /// Maximum number of other nodes.
     pub max_nodes: usize,
-    /// Endpoints of each at most.
+    /// Maximum number of endpoints per node.
     pub max_endpoints: usize,
-    /// How often membership changes are passed on.
+    /// Interval at which membership changes are gossiped.
     pub gossip_interval: Duration,
-    /// Largest UDP packet that is sent, bytes.
+    /// Maximum size of an outgoing UDP packet in bytes.
     pub max_packet_size: u16,
 }
 
-/// Why a node cannot take part.
+/// An error while starting gossip or joining the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// Gossip did not start: the port is taken, or memberlist refused to run.
+    /// Gossip failed to start: the port is in use, or memberlist returned an error.
     #[error("cluster.gossip.bind_addr: cannot gossip on {addr}: {message}")]
     Start {
         /// The address as configured.
@@ -51,7 +51,7 @@ pub enum ClusterError {
         addresses: Vec<String>,
         /// `cluster.join_timeout` of the configuration.
         within: Duration,
-        /// What the last round failed with.
+        /// The errors of the last attempt.
         last: String,
     },
 }

@@ -1,13 +1,12 @@
-//! Packets of the gossip port: sealed with a key of the cluster's, and each taken once.
+//! Gossip packet format, with encryption and replay protection.
 //!
 //! ```text
 //! with a secret     1 | salt (16) | number (8) | AES-256-GCM(head, body)
 //! without one       0 | head, body
 //! ```
-//! The salt is random and a process's own; its key is made of the cluster's key and the salt, so that no two packets
-//! ever have the same key and number. The number grows: a packet that comes a second time is dropped, and so is one of
-//! a process before the one that is known at an address. The head says who sends; without a secret that has to be the
-//! address the packet came from.
+//! Each process picks a random salt and derives its key from the cluster key and that salt, so no key and number are
+//! ever reused. The number is a sequence number: duplicates are dropped, as are packets from an older process at the
+//! same address. The head names the sender, which without a secret must match the packet's source address.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -19,21 +18,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::trust::ClusterKey;
 
-/// First byte. Another one is another version's, or a stranger's.
+/// The first byte. Any other value is from another version or protocol.
 const CLEAR: u8 = 0;
 const SEALED: u8 = 1;
 const SALT: usize = 16;
 const FRONT: usize = 1 + SALT + 8;
-/// What a packet has around its body, at most: front, head with an IPv6 address, tag.
+/// Maximum overhead per packet: prefix, head with an IPv6 address, and tag.
 const AROUND: usize = FRONT + 40 + 16;
 
-/// What a body may have for its packet to be no larger than `max_packet`.
+/// The largest body that fits in a packet of `max_packet` bytes.
 pub(super) fn room(max_packet: u16) -> usize {
     usize::from(max_packet) - AROUND
 }
-/// Processes remembered, so that nothing of theirs is taken twice. Nodes of a cluster over an hour of restarts.
+/// Maximum senders tracked for replay protection. Enough for an hour of restarts across a cluster.
 const MAX_SENDERS: usize = 4096;
-/// What was silent for so long may be forgotten, when there is no room.
+/// When the sender table is full, senders that have been silent this long are evicted.
 const FORGET: Duration = Duration::from_secs(3600);
 
 /// The receiver of a packet's body.
@@ -41,7 +40,7 @@ const FORGET: Duration = Duration::from_secs(3600);
 pub(super) enum Kind {
     /// The body is memberlist's.
     Membership,
-    /// The body is a message of the tables.
+    /// The body is a table replication message.
     Table,
 }
 
@@ -49,12 +48,12 @@ pub(super) enum Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct Head {
     kind: Kind,
-    /// The sender's gossip address, as it tells others.
+    /// The sender's advertised gossip address.
     from: SocketAddr,
     epoch: u64,
 }
 
-/// A packet that was taken.
+/// An accepted packet.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Packet<'b> {
     pub(super) kind: Kind,
@@ -62,16 +61,16 @@ pub(super) struct Packet<'b> {
     pub(super) body: &'b [u8],
 }
 
-/// Why a packet was not. As the label of `piko_gossip_dropped_total`.
+/// The reason a packet was dropped, used as the label of `piko_gossip_dropped_total`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DropReason {
     /// Too short, or of another version.
     Malformed,
-    /// Not sealed with the cluster's key; or, without one, not from where it says.
+    /// Not sealed with the cluster key or, without a key, sent from an address other than the claimed one.
     Unproved,
-    /// It came before, or is of a process before.
+    /// A duplicate, or from an older process.
     Replayed,
-    /// No room for one more sender.
+    /// The sender table is full.
     Crowded,
 }
 
@@ -86,7 +85,7 @@ impl DropReason {
     }
 }
 
-/// Seals this process's packets, each with a number of its own.
+/// Seals this process's packets, each with a unique sequence number.
 pub(super) struct Sealer {
     from: SocketAddr,
     epoch: u64,
@@ -94,10 +93,10 @@ pub(super) struct Sealer {
     next: AtomicU64,
 }
 
-/// Opens others' packets, and remembers which ones were taken.
+/// Opens incoming packets and tracks each sender's replay window.
 pub(super) struct Senders {
     key: Option<ClusterKey>,
-    /// Of this process's sealers, of which there are two at most.
+    /// The salts of this process's sealers, at most two.
     own: Vec<[u8; SALT]>,
     by_salt: HashMap<[u8; SALT], Sender>,
     newest: HashMap<SocketAddr, (u64, [u8; SALT])>,
@@ -111,7 +110,7 @@ struct Sender {
     heard: Instant,
 }
 
-/// Both halves for a process.
+/// Creates the sending and receiving halves for this process.
 pub(super) fn halves(from: SocketAddr, epoch: u64, key: Option<&ClusterKey>) -> (Sealer, Senders) {
     let mut senders =
         Senders { key: key.cloned(), own: Vec::new(), by_salt: HashMap::new(), newest: HashMap::new() };
@@ -153,11 +152,11 @@ impl Sealer {
 }
 
 fn encode(head: Head, into: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(&head, into).expect("this type always serialises")
+    postcard::to_extend(&head, into).expect("this type always serializes")
 }
 
 impl Senders {
-    /// A new sealer of this process: to others it is another sender.
+    /// Creates a sealer with a new salt, which other nodes see as a new sender.
     pub(super) fn sealer(&mut self, from: SocketAddr, epoch: u64) -> Sealer {
         let salt = rand::random::<[u8; SALT]>();
         self.own.push(salt);
@@ -165,7 +164,7 @@ impl Senders {
         Sealer { from, epoch, seal, next: AtomicU64::new(1) }
     }
 
-    /// Opens a packet in its place. `source` is where it came from.
+    /// Decrypts a packet in place. `source` is its UDP source address.
     pub(super) fn open<'b>(
         &mut self,
         packet: &'b mut [u8],
@@ -174,7 +173,7 @@ impl Senders {
         match (&self.key, packet.first()) {
             (None, Some(&CLEAR)) => {
                 let (head, body) = decode(&packet[1..])?;
-                // The system says where it came from, the packet only claims it.
+                // The claimed address is unauthenticated, so it must match the source.
                 if head.from != source { Err(DropReason::Unproved) } else { Ok(head.of(body)) }
             }
             (Some(key), Some(&SEALED)) if packet.len() >= FRONT => {
@@ -191,12 +190,12 @@ impl Senders {
         salt.copy_from_slice(&front[1..=SALT]);
         number.copy_from_slice(&front[1 + SALT..]);
         let number = u64::from_be_bytes(number);
-        // A packet of our own that was sent back.
+        // One of this process's packets, reflected back.
         if self.own.contains(&salt) {
             return Err(DropReason::Replayed);
         }
         if let Some(sender) = self.by_salt.get_mut(&salt) {
-            // Before it is opened, which is the dear part.
+            // Checked first, because decryption is the expensive part.
             if sender.window.has(number) {
                 return Err(DropReason::Replayed);
             }
@@ -214,7 +213,7 @@ impl Senders {
         Ok(head.of(body))
     }
 
-    /// A process that was not heard of before.
+    /// Registers a new sender.
     fn meet(
         &mut self,
         salt: [u8; SALT],
@@ -259,11 +258,11 @@ impl Head {
     }
 }
 
-/// Which numbers have been: the last 128 one by one, all below as seen.
+/// Sliding replay window over the last 128 sequence numbers. Older numbers count as seen.
 #[derive(Default)]
 struct Window {
     top: u64,
-    /// Bit `n`: `top - n` has been.
+    /// Bit `n` is set if `top - n` has been seen.
     seen: u128,
 }
 
@@ -312,7 +311,7 @@ mod tests {
         let (sealer, _) = halves(addr(1), 1, Some(&key));
         let (_, mut senders) = halves(addr(2), 1, Some(&key));
         let packets: Vec<_> = (0..200u8).map(|n| sealer.seal(Kind::Table, &[n])).collect();
-        // Out of order, from whatever address: the seal says whose it is.
+        // Order and source address do not matter, because the seal authenticates the sender.
         assert_eq!(take(&mut senders, &packets[150], 9), Ok(vec![150]));
         assert_eq!(take(&mut senders, &packets[149], 1), Ok(vec![149]));
         assert_eq!(take(&mut senders, &packets[199], 1), Ok(vec![199]));
@@ -345,14 +344,14 @@ mod tests {
         let (_, mut senders) = halves(addr(2), 1, Some(&key));
         let (before, _) = halves(addr(1), 5, Some(&key));
         assert!(take(&mut senders, &before.seal(Kind::Table, b"a"), 1).is_ok());
-        // It began after the other, by a clock that was set back.
+        // Started later, but with a clock that was set back.
         let (sealer, mut own) = halves(addr(1), 3, Some(&key));
         let unheard = sealer.seal(Kind::Table, b"b");
         assert_eq!(take(&mut senders, &unheard, 1), Err(DropReason::Replayed));
         let heard = own.sealer(addr(1), 6).seal(Kind::Table, b"c");
         assert_eq!(take(&mut senders, &heard, 1), Ok(b"c".to_vec()));
         for back in [unheard, heard] {
-            assert_eq!(take(&mut own, &back, 1), Err(DropReason::Replayed), "one's own comes back");
+            assert_eq!(take(&mut own, &back, 1), Err(DropReason::Replayed), "reflected packet");
         }
     }
 
@@ -366,15 +365,15 @@ mod tests {
         let (clear, _) = halves(addr(1), 1, None);
         assert_eq!(take(&mut senders, &clear.seal(Kind::Table, b"a"), 1), Err(DropReason::Malformed));
         let packet = sealer.seal(Kind::Table, b"a");
-        assert_eq!(take(&mut own, &packet, 1), Err(DropReason::Replayed), "one's own comes back");
+        assert_eq!(take(&mut own, &packet, 1), Err(DropReason::Replayed), "reflected packet");
         for n in 0..packet.len() {
             let mut changed = packet.clone();
             changed[n] ^= 1;
-            assert!(take(&mut senders, &changed, 1).is_err(), "byte {n} may be changed");
-            assert!(take(&mut senders, &packet[..n], 1).is_err(), "{n} bytes are enough");
+            assert!(take(&mut senders, &changed, 1).is_err(), "accepted with byte {n} modified");
+            assert!(take(&mut senders, &packet[..n], 1).is_err(), "accepted when truncated to {n} bytes");
         }
         assert!(take(&mut senders, &packet, 1).is_ok());
-        assert_eq!(senders.by_salt.len(), 1, "strangers are not remembered");
+        assert_eq!(senders.by_salt.len(), 1, "unauthenticated senders are not tracked");
     }
 
     #[test]
@@ -400,6 +399,6 @@ mod tests {
         let more = halves(from(1 << 20), 1, Some(&key)).0.seal(Kind::Table, b"a");
         assert_eq!(take(&mut senders, &more, 1), Err(DropReason::Crowded));
         let known = halves(from(0), 2, Some(&key)).0.seal(Kind::Table, b"a");
-        assert!(take(&mut senders, &known, 1).is_ok(), "a restarted one has its place");
+        assert!(take(&mut senders, &known, 1).is_ok(), "a restarted sender reuses its slot");
     }
 }

@@ -1,8 +1,8 @@
-//! The gossip port: what comes in is proved before anyone looks at it, then sorted. Its TCP side is [`super::calls`].
+//! The gossip port, which authenticates and dispatches incoming traffic. Its TCP side is [`super::tcp`].
 //!
-//! It carries memberlist's packets and connections, as memberlist's transport ([`super::transport`]), and our own table
-//! messages beside them, which so keep the address of who sent them. Nothing is sent but to a member or in answer on
-//! the connection that asked, so that nobody can aim it at a third.
+//! It carries memberlist's traffic ([`super::transport`]) and, separately, table messages, which therefore keep their
+//! sender's address. It sends only to members or in response on the same connection, so it cannot be used for
+//! reflection attacks.
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,23 +32,23 @@ use crate::metrics::GossipMetrics;
 use crate::tls::LinkTls;
 use crate::trust::{ClusterKey, LinkAuth, Purpose};
 
-/// Connections at once that have proved themselves: each node's exchange and pull, several times over.
+/// Maximum authenticated connections. Allows several exchanges and pulls per node.
 const MAX_STREAMS: usize = 256;
-/// After a failed accept or receive: the system has no room just now.
+/// Backoff after a failed accept or receive, which usually means that resources are exhausted.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// The instant of memberlist's runtime.
 pub(super) type Instant = <TokioRuntime as RuntimeLite>::Instant;
 
-/// What goes from the port to memberlist, both ends of each.
+/// Both ends of the queues from the port to memberlist.
 pub(super) struct Queues {
     pub(super) packets: (PacketProducer<SocketAddr, Instant>, PacketSubscriber<SocketAddr, Instant>),
     pub(super) connections: (StreamProducer<SocketAddr, Stream>, StreamSubscriber<SocketAddr, Stream>),
 }
 
-/// The gossip port, UDP and TCP, and what its connections share.
+/// The gossip port's sockets and shared state.
 pub(super) struct Port {
-    /// What others dial; memberlist's id of this node.
+    /// The advertised address, which is also this node's memberlist ID.
     pub(super) advertised: SocketAddr,
     pub(super) max_packet: usize,
     udp: UdpSocket,
@@ -64,7 +64,7 @@ pub(super) struct Port {
     pub(super) tasks: TaskTracker,
 }
 
-/// What the port needs to know.
+/// Options of the gossip port.
 pub(super) struct PortOptions<'o> {
     pub(super) bind: SocketAddr,
     pub(super) advertise: Option<SocketAddr>,
@@ -75,7 +75,7 @@ pub(super) struct PortOptions<'o> {
 }
 
 impl Port {
-    /// Binds and serves, on the runtime it is called on.
+    /// Binds the port and serves it on the current runtime.
     pub(super) async fn open(o: PortOptions<'_>, table: Arc<Table>) -> io::Result<Arc<Port>> {
         let (tcp, udp) = bind(o.bind).await?;
         let bound = tcp.local_addr()?;
@@ -105,30 +105,30 @@ impl Port {
         Ok(port)
     }
 
-    /// Ends all that runs here.
+    /// Stops all of the port's tasks.
     pub(super) async fn close(&self) {
         self.stop.cancel();
         self.tasks.close();
         self.tasks.wait().await;
     }
 
-    /// The packets of others that are for memberlist.
+    /// Incoming packets for memberlist.
     pub(super) fn packets(&self) -> PacketSubscriber<SocketAddr, Instant> {
         self.queues.packets.1.clone()
     }
 
-    /// The connections of others that are for memberlist.
+    /// Incoming connections for memberlist.
     pub(super) fn connections(&self) -> StreamSubscriber<SocketAddr, Stream> {
         self.queues.connections.1.clone()
     }
 
-    /// One packet: may be lost.
+    /// Sends one UDP packet, which may be lost.
     pub(super) async fn send(&self, to: SocketAddr, kind: Kind, body: &[u8]) -> io::Result<usize> {
         let packet = self.sealer.read().seal(kind, body);
         self.udp.send_to(&packet, to).await
     }
 
-    /// Packets say the epoch that this node has now.
+    /// Replaces the sealer, so that packets carry the current epoch.
     pub(super) fn seal_anew(&self) {
         let sealer = self.senders.lock().sealer(self.advertised, self.table.identity().epoch);
         *self.sealer.write() = sealer;
@@ -165,7 +165,7 @@ impl Port {
         }
     }
 
-    /// Takes a table message that came from that address.
+    /// Decodes and applies a table message.
     pub(super) fn take(&self, from: SocketAddr, bytes: &[u8]) {
         let Some(message) = encoding::decode(bytes) else { return self.dropped("malformed") };
         self.metrics.inbound.count(message.in_packet(), bytes.len(), message.entries());
@@ -184,7 +184,7 @@ impl Port {
         bytes
     }
 
-    /// One table message, as a packet.
+    /// Sends a table message in one packet.
     pub(super) async fn tell(&self, to: SocketAddr, message: &Message) {
         if let Err(error) = self.send(to, Kind::Table, &self.encode(message)).await {
             debug!(peer.addr = %to, %error, "failed to send a gossip packet");
@@ -192,12 +192,12 @@ impl Port {
     }
 }
 
-/// On a socket for IPv6 and IPv4, the latter's addresses look like the former's.
+/// Converts the IPv4-mapped addresses of a dual-stack socket to IPv4.
 pub(super) fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
-/// Both sockets on one port; port 0 is one that is free for both.
+/// Binds TCP and UDP on the same port. Port 0 picks one that is free for both.
 async fn bind(addr: SocketAddr) -> io::Result<(TcpListener, UdpSocket)> {
     const TRIES: usize = 10;
     let mut last = None;
@@ -205,7 +205,7 @@ async fn bind(addr: SocketAddr) -> io::Result<(TcpListener, UdpSocket)> {
         let tcp = TcpListener::bind(addr).await?;
         match UdpSocket::bind(tcp.local_addr()?).await {
             Ok(udp) => {
-                // A burst of changes comes at once. Less than asked for is no failure.
+                // Updates arrive in bursts. A smaller buffer than requested is acceptable.
                 let _ = socket2::SockRef::from(&udp).set_recv_buffer_size(2 << 20);
                 return Ok((tcp, udp));
             }

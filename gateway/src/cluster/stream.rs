@@ -1,9 +1,9 @@
-//! Messages on gossip's TCP connections: whole ones, checked, before memberlist's decoder sees a byte.
+//! Framing for gossip TCP connections, which validates each message before memberlist decodes it.
 //!
-//! memberlist 0.8.5 believes a length before it has the bytes, and looks for ever for the rest of half a length. So a
-//! message travels in a frame of ours, its length before it. It is read whole, within a time and a size, into memory
-//! that grows as bytes come; and its first bytes have to say what the frame says. Each direction of a connection
-//! carries one message of memberlist's.
+//! memberlist 0.8.5 trusts a length prefix before the data arrives, and loops forever on a truncated one. Each message
+//! is therefore wrapped in a length-prefixed frame. A frame is read completely, under time and size limits, into a
+//! buffer that grows as data arrives, and the message's own length must match it. A connection carries one memberlist
+//! message in each direction.
 
 use std::io::{self, ErrorKind};
 use std::pin::Pin;
@@ -19,13 +19,13 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Re
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-/// A whole message. memberlist gives up after as long.
+/// Timeout for one message, equal to memberlist's own.
 const WITHIN: Duration = Duration::from_secs(5);
-/// Largest message of memberlist's: all members with their metadata, 600 bytes each.
+/// Maximum size of a memberlist message, which lists all members at about 600 bytes each.
 const MAX_MEMBERSHIP: usize = 4 << 20;
-/// Memory is taken for so many bytes at a time.
+/// The read buffer grows in steps of this size.
 const STEP: usize = 64 << 10;
-/// memberlist's messages that come by TCP, by their first byte: Ping, Ack, PushPull, ErrorResponse.
+/// Tags of the memberlist messages allowed over TCP: Ping, Ack, PushPull, ErrorResponse.
 const TAGS: [u8; 4] = [2, 4, 8, 11];
 
 /// Reads one frame. Returns `None` at the end of the stream.
@@ -41,7 +41,7 @@ where
         io.read_exact(&mut length[1..]).await?;
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
         if length > max {
-            return Err(invalid(format!("a message of {length} bytes, at most {max} are taken")));
+            return Err(invalid(format!("message of {length} bytes exceeds the limit of {max}")));
         }
         let mut frame = BytesMut::new();
         while frame.len() < length {
@@ -52,22 +52,22 @@ where
         }
         Ok(Some(frame.freeze()))
     };
-    let late = || io::Error::new(ErrorKind::TimedOut, format!("no whole message within {WITHIN:?}"));
+    let late = || io::Error::new(ErrorKind::TimedOut, format!("message read timed out after {WITHIN:?}"));
     timeout(WITHIN, whole).await.map_err(|_| late())?
 }
 
-/// Writes one frame: four bytes of length, the highest first, and the message.
+/// Writes one frame: a 4-byte big-endian length, then the message.
 pub(super) async fn write_frame<W>(io: &mut W, message: &[u8]) -> io::Result<()>
 where
     W: AsyncWrite + Unpin,
 {
     let whole = async {
-        let length = u32::try_from(message.len()).map_err(|_| invalid("a message above 4 GiB".into()))?;
+        let length = u32::try_from(message.len()).map_err(|_| invalid("message exceeds 4 GiB".into()))?;
         io.write_all(&length.to_be_bytes()).await?;
         io.write_all(message).await?;
         io.flush().await
     };
-    let late = || io::Error::new(ErrorKind::TimedOut, format!("a message is not read within {WITHIN:?}"));
+    let late = || io::Error::new(ErrorKind::TimedOut, format!("message write timed out after {WITHIN:?}"));
     timeout(WITHIN, whole).await.map_err(|_| late())?
 }
 
@@ -75,11 +75,11 @@ fn invalid(words: String) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, words)
 }
 
-/// Is this one whole message of memberlist's, a tag and a length that is the frame's?
+/// Checks that the frame holds exactly one memberlist message with an allowed tag.
 fn check(frame: &[u8]) -> io::Result<()> {
-    let Some((tag, rest)) = frame.split_first() else { return Err(invalid("an empty message".into())) };
+    let Some((tag, rest)) = frame.split_first() else { return Err(invalid("empty message".into())) };
     if !TAGS.contains(tag) {
-        return Err(invalid(format!("a message of kind {tag}, which does not come by TCP")));
+        return Err(invalid(format!("message type {tag} is not allowed over TCP")));
     }
     // A varint: seven bits in each byte, the lowest first.
     let mut length = 0u64;
@@ -89,11 +89,11 @@ fn check(frame: &[u8]) -> io::Result<()> {
             let body = rest.len() - n - 1;
             return match length == body as u64 {
                 true => Ok(()),
-                false => Err(invalid(format!("a message that says it has {length} bytes and has {body}"))),
+                false => Err(invalid(format!("message declares {length} bytes but has {body}"))),
             };
         }
     }
-    Err(invalid("a message with half a length".into()))
+    Err(invalid("truncated message length".into()))
 }
 
 /// A connection as memberlist uses it: one message in each direction.
@@ -105,17 +105,17 @@ pub(super) struct Stream {
 /// The half that memberlist reads.
 pub(super) struct Reader {
     io: ReadHalf<ShareableIo>,
-    /// What is left of the message.
+    /// The unread part of the message.
     message: Bytes,
     read: bool,
-    /// Counts the connection as long as memberlist has it.
+    /// Held for as long as memberlist uses the connection.
     _place: Option<OwnedSemaphorePermit>,
 }
 
 /// The half that memberlist writes.
 pub(super) struct Writer(WriteHalf<ShareableIo>);
 
-/// memberlist wants streams that may be shared between threads, though it never does. The lock is never taken.
+/// Makes the stream `Sync`, as memberlist requires. The mutex is never locked.
 struct ShareableIo(Mutex<BoxIo>);
 
 impl AsyncRead for ShareableIo {
@@ -147,7 +147,7 @@ impl Stream {
 }
 
 impl Reader {
-    /// The message, once it is there whole.
+    /// Returns the message, reading and validating it on first use.
     async fn message(&mut self) -> io::Result<&mut Bytes> {
         if !self.read {
             let frame = read_frame(&mut self.io, MAX_MEMBERSHIP).await?.ok_or(ErrorKind::UnexpectedEof)?;
@@ -245,7 +245,7 @@ mod tests {
 
     use super::*;
 
-    /// What becomes of bytes on a connection: memberlist's own decoder is behind the frame.
+    /// Runs bytes through the framing and then memberlist's decoder.
     async fn decoded(bytes: &[u8]) -> io::Result<Bytes> {
         let (mut near, far) = tokio::io::duplex(1 << 16);
         near.write_all(bytes).await?;
@@ -266,11 +266,11 @@ mod tests {
         for (what, message) in [
             ("nothing", &[][..]),
             ("a tag alone", &[8]),
-            ("half a length", &[9, 0x80]),
-            ("half a length of a kind that comes by TCP", &[8, 0x80]),
-            ("a length without an end", &[8, 0x80, 0x80, 0x80, 0x80, 0x80, 1]),
-            ("a length above what comes", &[8, 3, 1, 2]),
-            ("a length below what comes", &[8, 1, 1, 2]),
+            ("a truncated length", &[9, 0x80]),
+            ("a truncated length with an allowed tag", &[8, 0x80]),
+            ("an unterminated length", &[8, 0x80, 0x80, 0x80, 0x80, 0x80, 1]),
+            ("a length longer than the body", &[8, 3, 1, 2]),
+            ("a length shorter than the body", &[8, 1, 1, 2]),
             ("memberlist's label", &[12, 4, b'p', b'i', b'k', b'o', 9, 0x80]),
             ("its encryption", &[15, 1, 0xff, 0xff, 0xff, 0]),
             ("its checksum", &[13, 1, 0xff, 0xff, 0xff, 0]),
@@ -278,13 +278,13 @@ mod tests {
             ("a compound", &[1, 1, 0xff, 0xff, 0xff, 0]),
             ("a user's message", &[9, 1, 1]),
         ] {
-            assert!(decoded(&framed(message)).await.is_err(), "{what} is taken");
+            assert!(decoded(&framed(message)).await.is_err(), "{what} was accepted");
         }
         // Not framed at all, as memberlist would send them.
         for bytes in
             [&[12, 4, b'p', b'i', b'k', b'o', 9, 0x80][..], &[2, 0x80], &[], &[0, 0], &[0, 0, 0, 9, 8]]
         {
-            assert!(decoded(bytes).await.is_err(), "{bytes:?} is taken");
+            assert!(decoded(bytes).await.is_err(), "{bytes:?} was accepted");
         }
     }
 

@@ -1,6 +1,6 @@
 //! The shared view of the cluster: routing and status read it; the registry, the links and gossip write it.
 //!
-//! A lock, a clock and two bells around [`Replicator`], which decides.
+//! Wraps [`Replicator`], which holds the logic, with a lock, a clock and change notifications.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use piko_wire::{EndpointKey, NodeId, RouteKey};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-/// What this node knows of the cluster.
+/// This node's view of the cluster.
 pub(crate) struct Table {
     replicator: RwLock<Replicator>,
     names: Arc<Names>,
     start: Instant,
-    /// Rings for the driver: there is something to do, or something is due sooner.
+    /// Wakes the driver when there is a new action or an earlier deadline.
     wake: Notify,
-    /// Rings for routing, with [`Replicator::changes`].
+    /// Publishes [`Replicator::changes`] to routing.
     changes: watch::Sender<u64>,
 }
 
 impl Table {
-    /// A node that knows only itself.
+    /// Creates a table that contains only this node.
     pub(crate) fn new(config: Config) -> Self {
         let replicator = Replicator::new(config);
         Table {
@@ -39,37 +39,37 @@ impl Table {
         }
     }
 
-    /// The id by which users and other nodes know this node.
+    /// This node's ID.
     pub(crate) fn local_id(&self) -> NodeId {
         self.replicator.read().identity().id.clone()
     }
 
-    /// This node's id, process and addresses.
+    /// This node's ID, epoch and addresses.
     pub(crate) fn identity(&self) -> Identity {
         self.replicator.read().identity().clone()
     }
 
-    /// Sets what this node has for an endpoint. The others hear of it within 20 ms.
+    /// Sets this node's listing for an endpoint. The change is sent to other nodes within 20 ms.
     pub(crate) fn set_local(&self, route: &RouteKey, listed: Listing) {
         self.write(|replicator, now| replicator.set_local(route, listed, now));
     }
 
-    /// Sets whether this node has a good link to another one. The others hear of it within 20 ms.
+    /// Sets whether the link to another node is healthy. The change is sent to other nodes within 20 ms.
     pub(crate) fn set_link(&self, far: Link, good: bool) {
         self.write(|replicator, now| replicator.set_link(far, good, now));
     }
 
-    /// Is the far end of a link to be asked for what its packets did not bring? Then the version that is here.
+    /// Returns the local version of a peer's table if updates must be fetched over the link because gossip missed them.
     pub(crate) fn wants_news(&self, far: Link) -> Option<u64> {
         self.replicator.read().wants_news(far)
     }
 
-    /// What a node is told that asks for that over its link.
+    /// The updates for a peer that syncs over its link.
     pub(crate) fn news(&self, epoch: u64, have: u64) -> Vec<Message> {
         self.write(|replicator, _| replicator.news(epoch, have))
     }
 
-    /// Takes a whole answer to that.
+    /// Applies a complete response to a sync over a link.
     pub(crate) fn take_news(&self, far: Link, news: Vec<Message>) -> Result<(), IgnoreReason> {
         self.write(|replicator, now| {
             let mut taken = Ok(());
@@ -81,7 +81,7 @@ impl Table {
         })
     }
 
-    /// The names, here and elsewhere, that a look-up misses.
+    /// The index of local and remote names that an exact lookup misses.
     pub(crate) fn names(&self) -> &Names {
         &self.names
     }
@@ -91,19 +91,18 @@ impl Table {
         self.read(|state| state.remote(route))
     }
 
-    /// Has a node that is out of reach the endpoint, as far as was heard?
+    /// Whether an unreachable node was last known to serve the route.
     pub(crate) fn is_out_of_reach(&self, route: &RouteKey) -> bool {
         self.read(|state| state.is_out_of_reach(route))
     }
 
-    /// For how long an endpoint that no table has has been gone. Returns `None` if none ever had it, as far as is
-    /// remembered.
+    /// The time since the endpoint disappeared from all tables, or `None` if there is no record of it.
     pub(crate) fn gone_for(&self, endpoint: &EndpointKey) -> Option<Duration> {
         let since = self.read(|state| state.gone_since(endpoint))?;
         Some(self.start.elapsed().saturating_sub(since))
     }
 
-    /// The nodes that have a good link to that one.
+    /// The nodes that have a healthy link to `node`.
     pub(crate) fn linked_to(&self, node: &RemoteNode) -> Vec<Arc<RemoteNode>> {
         self.read(|state| state.linked_to(node))
     }
@@ -113,12 +112,12 @@ impl Table {
         self.read(|state| state.endpoints(prefix, limit))
     }
 
-    /// How many upstreams an endpoint has, by any protocol, on all active nodes together.
+    /// The number of upstreams of an endpoint, across all protocols and active nodes.
     pub(crate) fn upstreams(&self, endpoint: &EndpointKey) -> u32 {
         self.read(|state| state.upstreams(endpoint))
     }
 
-    /// The active nodes and their upstreams, counted.
+    /// The numbers of active nodes and their upstreams.
     pub(crate) fn totals(&self) -> Totals {
         self.read(State::totals)
     }
@@ -133,52 +132,52 @@ impl Table {
         self.read(State::nodes)
     }
 
-    /// Counts up at each change of other nodes, their endpoints or their links.
+    /// A counter that increases whenever other nodes, their endpoints or their links change.
     pub(crate) fn subscribe_changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Is the table of another node here that is there, or one to come?
+    /// Whether a table from another live node has arrived or is expected.
     pub(super) fn first_table(&self) -> FirstTable {
         self.read(State::first_table)
     }
 
-    /// Is a node of that id known?
+    /// Whether a node with this ID is known.
     pub(crate) fn knows(&self, id: &NodeId) -> bool {
         self.read(|state| state.knows(id))
     }
 
-    /// May memberlist take a node at that address?
+    /// Whether there is capacity for a member at `addr`.
     pub(super) fn has_room(&self, addr: SocketAddr) -> bool {
         self.read(|state| state.has_room(addr))
     }
 
-    /// Addresses of nodes that are active and that memberlist has.
+    /// Addresses of the active nodes that memberlist considers alive.
     pub(super) fn members_in_touch(&self) -> Vec<SocketAddr> {
         self.replicator.read().members_in_touch()
     }
 
-    /// Addresses of all other nodes that are known.
+    /// Addresses of the remaining known nodes.
     pub(super) fn members_out_of_touch(&self) -> Vec<SocketAddr> {
         self.replicator.read().members_out_of_touch()
     }
 
-    /// Does the node at that address count: memberlist has it, or a link reaches it?
+    /// Whether the node at `addr` is alive, according to memberlist or a healthy link.
     pub(super) fn is_there(&self, addr: SocketAddr) -> bool {
         self.replicator.read().is_there(addr)
     }
 
-    /// The address that others know this node's gossip by.
+    /// Sets this node's advertised gossip address.
     pub(super) fn set_own_addr(&self, addr: SocketAddr) {
         self.write(|replicator, _| replicator.set_own_addr(addr));
     }
 
-    /// Takes what happened to a member.
+    /// Applies a membership event.
     pub(super) fn handle_event(&self, event: Event) {
         self.write(|replicator, now| replicator.handle_event(event, now));
     }
 
-    /// Takes a message from that address. One of a stranger's is dropped before anybody waits for the lock.
+    /// Applies a message. Messages from non-members are dropped without taking the write lock.
     pub(super) fn handle_message(&self, from: SocketAddr, message: Message) -> Result<(), IgnoreReason> {
         if !self.is_there(from) {
             return Err(IgnoreReason::NoMember);
@@ -186,37 +185,37 @@ impl Table {
         self.write(|replicator, now| replicator.handle_message(from, message, now))
     }
 
-    /// Does what is due by now.
+    /// Processes expired timers.
     pub(super) fn handle_timeout(&self) {
         self.write(|replicator, now| replicator.handle_timeout(now));
     }
 
-    /// A member's answer to a pull was taken whole.
+    /// Records that a pull from a member has completed.
     pub(super) fn pulled(&self, from: SocketAddr, epoch: u64) {
         self.write(|replicator, _| replicator.pulled(from, epoch));
     }
 
-    /// What a node that has `have` of this one's table in that epoch has missed.
+    /// The updates to this node's table since version `have` of `epoch`.
     pub(super) fn answer(&self, epoch: u64, have: u64) -> Vec<Message> {
         self.replicator.read().answer(epoch, have)
     }
 
-    /// This node's goodbye, and the members that are to hear it.
+    /// The goodbye message and its recipients.
     pub(super) fn bye(&self) -> (Arc<Message>, Vec<SocketAddr>) {
         self.replicator.write().bye()
     }
 
-    /// The next thing to do.
+    /// The next action for the driver.
     pub(super) fn next_action(&self) -> Option<Action> {
         self.replicator.write().next_action()
     }
 
-    /// When something is due next.
+    /// The next timer deadline.
     pub(super) fn due(&self) -> Instant {
         self.start + self.replicator.read().timeout()
     }
 
-    /// Waits until there is something to do, or something is due sooner. Cancel safe.
+    /// Waits for a new action or an earlier deadline. Cancel safe.
     pub(super) async fn woken(&self) {
         self.wake.notified().await;
     }
@@ -228,7 +227,7 @@ impl Table {
     fn write<T>(&self, edit: impl FnOnce(&mut Replicator, Time) -> T) -> T {
         let mut replicator = self.replicator.write();
         let before = (replicator.changes(), replicator.timeout());
-        // Under the lock: the time the replicator sees never goes back.
+        // Read the clock under the lock, so that the replicator's time is monotonic.
         let done = edit(&mut replicator, self.start.elapsed());
         let (changes, timeout) = (replicator.changes(), replicator.timeout());
         let wake = timeout < before.1 || replicator.has_actions();

@@ -1,7 +1,7 @@
-//! The gossip port, as memberlist's transport: it names what memberlist asks for, and does nothing itself.
+//! Adapter from the gossip port to memberlist's transport trait.
 //!
-//! memberlist's own transport reads and decodes what strangers send; and neither its encryption nor its label is used
-//! here, since [`super::port`] takes nothing in that is not proved.
+//! memberlist's built-in transport would decode unauthenticated input. Its encryption and label are not used either,
+//! because [`super::port`] already authenticates all traffic.
 
 use std::borrow::Cow;
 use std::io;
@@ -20,22 +20,22 @@ use super::packet::Kind;
 use super::port::{Instant, Port, Queues};
 use super::stream::Stream;
 
-/// Packets of memberlist's that wait for it. It asks again for what is lost.
+/// Maximum packets queued for memberlist, which tolerates loss.
 const MAX_PACKETS: usize = 1024;
 
-/// The queues between the port and memberlist: memberlist makes them for a transport's types.
+/// Creates the queues between the port and memberlist.
 pub(super) fn queues() -> Queues {
     Queues { packets: packet_stream::<Transport>(MAX_PACKETS), connections: promised_stream::<Transport>() }
 }
 
-/// The port, with the name that memberlist knows this node by.
+/// The gossip port and this node's memberlist ID.
 pub(super) struct Transport {
     port: Arc<Port>,
     id: SmolStr,
     resolver: TokioSocketAddrResolver,
 }
 
-/// What went wrong on the network.
+/// A transport error.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error(transparent)]
@@ -121,7 +121,7 @@ impl memberlist::transport::Transport for Transport {
         false
     }
 
-    // Without a secret nothing is, and then memberlist has no key either.
+    // Not true without a secret, but memberlist has no key in that case either.
     fn packet_secure(&self) -> bool {
         true
     }

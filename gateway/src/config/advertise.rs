@@ -1,12 +1,12 @@
-//! What a node tells others about its own addresses.
+//! Addresses that a node advertises to others.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::LazyLock;
 
-/// The address to tell others: as configured, with the bound port where that is 0 or missing; else
-/// the bound one; else, bound to every address, this machine's.
+/// Returns the address to advertise: the configured one, with the bound port if its port is 0 or missing. If none is
+/// configured, returns the bound address, or this machine's address when bound to all interfaces.
 pub fn advertised(configured: &str, bound: SocketAddr) -> String {
-    // An IPv6 address has colons of its own, which are not a port's.
+    // Checked first, because the colons of an IPv6 address are not port separators.
     if let Ok(ip) = configured.trim_matches(['[', ']']).parse::<IpAddr>() {
         return SocketAddr::new(ip, bound.port()).to_string();
     }
@@ -23,9 +23,8 @@ pub fn advertised(configured: &str, bound: SocketAddr) -> String {
     SocketAddr::new(machine_ip(bound.is_ipv6()), bound.port()).to_string()
 }
 
-/// This machine's address, as far as others are likely to reach it: the one it would send from, or where
-/// nothing leads out (an isolated network), its first private one. An IPv6 address only where there is no other and the
-/// port listens on it.
+/// This machine's most likely reachable address: the source address of the default route or, on an isolated network,
+/// the first private address. Uses IPv6 only if there is no IPv4 address and the port listens on IPv6.
 fn machine_ip(by_ipv6: bool) -> IpAddr {
     static IPV4: LazyLock<Option<IpAddr>> = LazyLock::new(|| {
         let private = || Some(getifs::private_ipv4_addrs().ok()?.first()?.addr().into());
@@ -42,7 +41,7 @@ fn machine_ip(by_ipv6: bool) -> IpAddr {
     IPV4.or_else(|| IPV6.filter(|_| by_ipv6)).unwrap_or_else(|| *NONE)
 }
 
-/// Nothing is sent: connecting UDP only asks the routes.
+/// Looks up the source address of a route. Connecting a UDP socket sends no packets.
 fn sends_from(any: &str, beyond: &str) -> Option<IpAddr> {
     let socket = UdpSocket::bind(any).ok()?;
     socket.connect(beyond).ok()?;

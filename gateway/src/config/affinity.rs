@@ -1,4 +1,4 @@
-//! The keys of `proxy.endpoints.NAME.affinity`.
+//! Session affinity settings: `proxy.endpoints.NAME.affinity`.
 
 use http::HeaderName;
 use piko_units::Invalid;
@@ -6,19 +6,19 @@ use piko_wire::headers;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What a client is known again by, so that all its requests go to one agent. Exactly one of these.
+/// Session affinity, which routes all requests of a client to the same agent. Set exactly one key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct AffinityConfig {
-    /// A cookie of this name. A client that has none is given one, with a random value, until it ends its session.
+    /// Identify clients by this cookie. A client without it receives a session cookie with a random value.
     pub cookie: Option<String>,
-    /// A request header of this name. Requests without it go to any agent.
+    /// Identify clients by this request header. Requests without it go to any agent.
     pub header: Option<String>,
-    /// The client's address, as `proxy.trusted_proxies` tell it.
+    /// Identify clients by IP address, as resolved through `proxy.trusted_proxies`.
     pub client_ip: bool,
 }
 
-/// The same, as it was checked.
+/// A validated [`AffinityConfig`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Affinity {
     /// By a cookie of this name.
@@ -30,39 +30,39 @@ pub enum Affinity {
 }
 
 impl AffinityConfig {
-    /// The one way that is given. `key`: where it is in the file. `underscores`: headers whose names have some go
-    /// through.
+    /// Validates the settings. `key` is their path in the file, and `underscores` is whether header names with
+    /// underscores are forwarded.
     ///
     /// # Errors
-    /// None or several are, or a name is none.
+    /// Returns an error unless exactly one method is set and its name is valid.
     pub fn checked(&self, key: &str, underscores: bool) -> Result<Affinity, Invalid> {
         let is_token = |name: &String| !name.is_empty() && name.bytes().all(is_token_byte);
         match (&self.cookie, &self.header, self.client_ip) {
             (Some(cookie), None, false) if is_token(cookie) => Ok(Affinity::Cookie(cookie.clone())),
             (Some(cookie), None, false) => Err(Invalid::new(
                 format!("{key}.cookie"),
-                format!("{cookie:?} is no name of a cookie: letters, digits and !#$%&'*+-.^_`|~"),
+                format!("{cookie:?} is not a valid cookie name; use letters, digits and !#$%&'*+-.^_`|~"),
             )),
             (None, Some(header), false) => {
                 let wrong = |why: &str| Invalid::new(format!("{key}.header"), format!("{header:?} {why}"));
                 let name = HeaderName::try_from(header.as_str())
-                    .map_err(|_| wrong("is no name of a header: letters, digits and dashes"))?;
+                    .map_err(|_| wrong("is not a valid header name; use letters, digits and dashes"))?;
                 if headers::is_not_forwarded(&name) {
-                    return Err(wrong("belongs to one connection, or is a node's own"));
+                    return Err(wrong("is a hop-by-hop or internal header"));
                 }
                 if header.contains('_') && !underscores {
-                    return Err(wrong("has an underscore: proxy.http.underscore_headers takes it away"));
+                    return Err(wrong("contains an underscore, so proxy.http.underscore_headers removes it"));
                 }
                 Ok(Affinity::Header(name))
             }
             (None, None, true) => Ok(Affinity::ClientIp),
-            (None, None, false) => Err(Invalid::new(key, "is empty; give cookie, header or client_ip: true")),
-            _ => Err(Invalid::new(key, "has more than one of cookie, header and client_ip; give one")),
+            (None, None, false) => Err(Invalid::new(key, "is empty; set cookie, header or client_ip: true")),
+            _ => Err(Invalid::new(key, "has more than one of cookie, header and client_ip; set only one")),
         }
     }
 }
 
-/// May a token have it (RFC 9110, section 5.6.2), as a cookie's name is one (RFC 6265, section 4.1.1)?
+/// Whether the byte is valid in a token (RFC 9110, section 5.6.2), such as a cookie name (RFC 6265, section 4.1.1).
 fn is_token_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }

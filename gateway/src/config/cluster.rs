@@ -1,4 +1,4 @@
-//! The keys of `cluster`.
+//! Cluster settings: `cluster`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -11,53 +11,53 @@ use super::PeerConfig;
 use super::values::bind;
 use crate::trust::secret;
 
-/// The cluster.
+/// Cluster settings.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ClusterConfig {
-    /// This node's id. Default: the prefix and seven random characters, new at every start.
+    /// This node's ID. Default: `node_id_prefix` plus seven random characters, regenerated at every start.
     pub node_id: String,
-    /// What a made-up node id starts with.
+    /// Prefix of the generated node ID.
     pub node_id_prefix: String,
-    /// Addresses or names of nodes to join, `host` or `host:port`. A name may stand for many addresses;
-    /// it is looked up again as long as the node runs. The same on every node: one that comes back without any
-    /// is ready before it knows the others.
+    /// Nodes to join, as `host` or `host:port`. A name may resolve to several addresses and is re-resolved
+    /// periodically. Use the same list on every node: a node that restarts with an empty list reports ready before it
+    /// has discovered the others.
     pub join: Vec<String>,
-    /// How long the first join may take.
+    /// Timeout for the initial join.
     pub join_timeout: HumanDuration,
-    /// Stop if no node could be joined in that time. Off, it serves alone, as the last one of a cluster has to, and
-    /// tries on.
+    /// Exit if no node is joined within `join_timeout`. If false, the node serves alone and keeps retrying, which the
+    /// last remaining node of a cluster needs.
     pub abort_if_join_fails: bool,
-    /// What all nodes of the cluster know, 16 bytes or more: encrypts what they say and proves who they are.
-    /// `openssl rand -base64 32` makes one.
+    /// Secret shared by all nodes, at least 16 bytes. It encrypts and authenticates traffic between nodes. Generate one
+    /// with `openssl rand -base64 32`.
     pub secret: Option<Secret>,
-    /// A file that holds the secret.
+    /// File that contains the secret.
     pub secret_file: Option<PathBuf>,
-    /// Let nodes beyond this machine in without a secret: whoever reaches the gossip or the peer port can then
-    /// join, take traffic and send requests past `proxy.auth`. Only where the network keeps everyone else out.
+    /// Accept nodes on other machines without a secret. Anyone who can reach the gossip or peer port can then join,
+    /// receive traffic and bypass `proxy.auth`. Use only on an isolated network.
     pub insecure: bool,
-    /// Other nodes at most, gone ones of the last hour included. More are not let in.
+    /// Maximum number of other nodes, including those that left within the last hour. Further nodes are rejected.
     pub max_nodes: usize,
-    /// Endpoints taken from one other node at most: some 100 bytes each. Those above it get no traffic from here. One tenant
-    /// may have a quarter of them on a node.
+    /// Maximum number of endpoints accepted from each other node. Each uses about 600 bytes of memory. This node does
+    /// not route to endpoints beyond the limit. One tenant may use a quarter of the limit on a node.
     pub max_endpoints_per_node: usize,
-    /// Membership.
+    /// Gossip port, for cluster membership.
     pub gossip: GossipConfig,
-    /// Requests from node to node.
+    /// Peer port, for requests between nodes.
     pub peer: PeerConfig,
 }
 
-/// Membership.
+/// Gossip settings.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct GossipConfig {
-    /// Where to listen, TCP and UDP. Default: `:8003` with a secret, else `127.0.0.1:8003`.
+    /// Listen address, TCP and UDP. Default: `:8003` with a secret, otherwise `127.0.0.1:8003`.
     pub bind_addr: Option<BindAddr>,
-    /// The address other nodes use, where it differs from the bound one.
+    /// Address advertised to other nodes, if it differs from the listen address.
     pub advertise_addr: String,
-    /// How often membership changes are passed on.
+    /// Interval at which membership changes are gossiped.
     pub interval: HumanDuration,
-    /// Largest UDP packet, bytes.
+    /// Maximum UDP packet size in bytes.
     pub max_packet_size: u16,
 }
 
@@ -81,17 +81,17 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// Where gossip listens.
+    /// The listen address of the gossip port.
     pub fn gossip_bind(&self) -> BindAddr {
         self.bind(self.gossip.bind_addr.as_ref(), 8003)
     }
 
-    /// Where other nodes' requests come.
+    /// The listen address of the peer port.
     pub fn peer_bind(&self) -> BindAddr {
         self.bind(self.peer.bind_addr.as_ref(), 8004)
     }
 
-    /// Without a secret, nothing tells a node from a stranger, so the default is loopback.
+    /// Defaults to loopback without a secret, because peers cannot be authenticated.
     fn bind(&self, configured: Option<&BindAddr>, default_port: u16) -> BindAddr {
         let loopback = |port| bind(&format!("127.0.0.1:{port}"));
         match configured {
@@ -106,7 +106,8 @@ impl ClusterConfig {
         self.has_secret() || self.insecure
     }
 
-    /// The default file of the first release has `secret: ""` beside `:8003` and `:8004`. It still runs a single node.
+    /// Whether to bind `addr` to loopback instead. This keeps the first release's default file, which has `secret: ""`
+    /// with `:8003` and `:8004`, working as a single node.
     fn is_confined(&self, addr: &BindAddr) -> bool {
         self.secret.is_some() && !self.is_open() && addr.to_string().starts_with(':')
     }
@@ -130,7 +131,7 @@ impl ClusterConfig {
         self.secret.as_ref().filter(|secret| !secret.is_empty())
     }
 
-    /// Endpoints that one tenant may have on this node, so that other nodes have room for the others'.
+    /// Maximum number of endpoints per tenant on this node. It leaves room for other tenants in other nodes' tables.
     pub fn max_endpoints_per_tenant(&self) -> usize {
         self.max_endpoints_per_node.div_ceil(4)
     }
@@ -149,17 +150,17 @@ impl ClusterConfig {
             }
         }
         let gossip = &self.gossip.advertise_addr;
-        // It is memberlist's id of this node: an address, not a name, with or without a port.
+        // This is the node's memberlist ID, so it must be an IP address. The port is optional.
         if !gossip.is_empty() && ip(gossip).is_none() {
             let message = format!(
-                "{gossip:?} is no IP address; write it like 10.0.0.1, 10.0.0.1:8003 or [fd00::1]:8003"
+                "{gossip:?} is not an IP address; expected a value like 10.0.0.1, 10.0.0.1:8003 or [fd00::1]:8003"
             );
             return wrong("gossip.advertise_addr", message);
         }
         let id = format!("{}{}", self.node_id, self.node_id_prefix);
         if id.len() > 64 || !id.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')) {
             let key = if self.node_id.is_empty() { "node_id_prefix" } else { "node_id" };
-            return wrong(key, "has at most 64 letters, digits and - _ .".into());
+            return wrong(key, "must be at most 64 letters, digits and - _ .".into());
         }
         if !(512..=1472).contains(&self.gossip.max_packet_size) {
             return wrong("gossip.max_packet_size", "must be from 512 to 1472".into());
@@ -175,13 +176,13 @@ impl ClusterConfig {
         if self.is_open() { Ok(()) } else { self.stays_on_this_machine() }
     }
 
-    /// Without a secret, whoever can reach this node can be one of the cluster.
+    /// Rejects non-loopback addresses: without a secret, anyone who can reach the node can join the cluster.
     fn stays_on_this_machine(&self) -> Result<(), Invalid> {
         let refuse = |key: &str, what: String| {
             let message = format!(
-                "{what}, and without a secret whoever gets there can join, take traffic and send requests past \
-                 proxy.auth. Give all nodes one: cluster.secret or cluster.secret_file (`openssl rand -base64 32` \
-                 makes one). Or say cluster.insecure: true, if the network keeps everyone else out"
+                "{what}, and without a secret anyone who can connect can join, receive traffic and bypass \
+                                 proxy.auth. Set cluster.secret or cluster.secret_file on all nodes (generate one with \
+                                 `openssl rand -base64 32`), or set cluster.insecure: true on an isolated network"
             );
             Err(Invalid::new(format!("cluster.{key}"), message))
         };
@@ -191,7 +192,7 @@ impl ClusterConfig {
                 && !addr.socket().ip().is_loopback()
                 && !self.is_confined(addr)
             {
-                return refuse(key, format!("{addr} is reached from beyond this machine"));
+                return refuse(key, format!("{addr} is reachable from other machines"));
             }
         }
         let told = [
@@ -201,21 +202,21 @@ impl ClusterConfig {
         let joined = self.join.iter().map(|addr| ("join", addr));
         for (key, addr) in told.into_iter().chain(joined) {
             if !addr.is_empty() && !is_this_machine(addr) {
-                return refuse(key, format!("{addr} is beyond this machine"));
+                return refuse(key, format!("{addr} is not a loopback address"));
             }
         }
         Ok(())
     }
 }
 
-/// The address in `10.0.0.1`, `10.0.0.1:8003`, `fd00::1`, `[fd00::1]` or `[fd00::1]:8003`. `None`: a name.
+/// Parses `10.0.0.1`, `10.0.0.1:8003`, `fd00::1`, `[fd00::1]` or `[fd00::1]:8003`. Returns `None` for a host name.
 fn ip(addr: &str) -> Option<IpAddr> {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
     let parse = |text: &str| text.trim_matches(['[', ']']).parse().ok();
     parse(addr).or_else(|| parse(host))
 }
 
-/// A name may stand for any address, and for another one tomorrow; `localhost` does not (RFC 6761).
+/// The only name accepted is `localhost` (RFC 6761). Any other could resolve to any address.
 fn is_this_machine(addr: &str) -> bool {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
     host.eq_ignore_ascii_case("localhost") || ip(addr).is_some_and(|ip| ip.is_loopback())

@@ -1,18 +1,18 @@
-//! The keys of `*.connections`: how many connections a port takes.
+//! Per-port connection limits: `*.connections`.
 
 use piko_units::Invalid;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How many connections a port takes.
+/// Connection limits of a port.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConnectionsConfig {
-    /// Connections at once. A full port closes the one that has been idle longest for a new one. 0: the port's
-    /// part of the descriptors that the system allows this process.
+    /// Maximum concurrent connections. At the limit, the longest-idle connection is closed to admit a new one. 0:
+    /// derived from the process's file descriptor limit.
     pub max: u32,
-    /// The part of them that one public address (IPv6: one /64) may have, from 0.01 to 1. Loopback and private
-    /// addresses may have all. 1: so may everyone, as is right behind a balancer with a public address.
+    /// Fraction of `max` that one public address (IPv6: one /64) may use, from 0.01 to 1. Loopback and private
+    /// addresses are exempt. Set to 1 behind a load balancer with a public address.
     pub address_share: f64,
 }
 

@@ -1,19 +1,19 @@
-//! What has to hold for any configuration file. Run by the test below and by `make fuzz` (tests/fuzz).
+//! Fuzz target for configuration files, run by the test below and by `make fuzz` (tests/fuzz).
 
 use piko_units::ConfigSpec as _;
 
 use super::Config;
 
-/// Whatever is read as a configuration can be checked, and is the same after it was written and read again.
+/// Checks that any configuration that parses can be validated and survives a serialization round trip.
 pub fn server_config(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     let Ok(config) = serde_yaml::from_str::<Config>(text) else { return };
     if let Err(invalid) = config.validate() {
-        assert!(!invalid.key.is_empty() && !invalid.message.is_empty(), "it says where and why");
+        assert!(!invalid.key.is_empty() && !invalid.message.is_empty(), "error has a key and a message");
     }
     let Ok(written) = serde_json::to_value(&config) else { return };
-    let again: Config = serde_json::from_value(written.clone()).expect("what we wrote can be read");
-    assert_eq!(serde_json::to_value(again).expect("and written"), written);
+    let again: Config = serde_json::from_value(written.clone()).expect("serialized config parses");
+    assert_eq!(serde_json::to_value(again).expect("config serializes"), written);
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The keys of `health`.
+//! Outlier detection settings: `health`.
 
 use piko_units::{HumanDuration, Invalid};
 use schemars::JsonSchema;
@@ -6,26 +6,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::route::outlier::OutlierConfig;
 
-/// Setting upstreams aside whose services fail.
+/// Outlier detection, which ejects upstreams whose services fail.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HealthConfig {
-    /// How many requests in a row have to fail until an upstream is set aside: its service could not be reached,
-    /// broke off, or answered 502, 503 or 504. One that ran into the time limit is enough if nobody got a good
-    /// answer meanwhile. 0: never for that.
+    /// Consecutive failures that eject an upstream. A request fails if the service is unreachable, truncates its
+    /// response, or responds with 502, 503 or 504. A single timeout is enough if no request succeeded in the meantime.
+    /// 0: disabled.
     pub consecutive_failures: u32,
-    /// The same for the share of requests that failed within `window`, from 0.01 to 1. 0: never for that.
+    /// Fraction of failed requests within `window` that ejects an upstream, from 0.01 to 1. 0: disabled.
     pub failure_rate: f64,
-    /// Requests within `window` below which their share says nothing.
+    /// Minimum number of requests within `window` for `failure_rate` to apply.
     pub min_requests: u32,
-    /// How far back `failure_rate` looks.
+    /// Time window over which `failure_rate` is measured.
     pub window: HumanDuration,
-    /// How long an upstream is set aside the first time; each time that follows takes twice as long. Then one request
-    /// tries it.
+    /// Duration of the first ejection. It doubles with each further ejection. When it ends, one request probes the
+    /// upstream.
     pub base_time: HumanDuration,
-    /// How long it is set aside at most.
+    /// Maximum duration of an ejection.
     pub max_time: HumanDuration,
-    /// Count 500 and other 5xx as failures, too (501 and 505 never: clients cause those).
+    /// Also count 500 and other 5xx responses as failures, except 501 and 505, which clients cause.
     pub eject_on_5xx: bool,
 }
 
@@ -47,7 +47,7 @@ impl HealthConfig {
     pub(super) fn validate(&self) -> Result<(), Invalid> {
         let wrong = |key: &str, message: &str| Err(Invalid::new(format!("health.{key}"), message));
         if self.failure_rate != 0.0 && !(0.01..=1.0).contains(&self.failure_rate) {
-            return wrong("failure_rate", "must be from 0.01 to 1, or 0 for never");
+            return wrong("failure_rate", "must be from 0.01 to 1, or 0 to disable");
         }
         if self.window.get().is_zero() {
             return wrong("window", "must be more than 0");
@@ -61,7 +61,7 @@ impl HealthConfig {
         Ok(())
     }
 
-    /// As routing takes it.
+    /// Converts to the router's outlier detection settings.
     pub(crate) fn rules(&self) -> OutlierConfig {
         OutlierConfig {
             consecutive: self.consecutive_failures,

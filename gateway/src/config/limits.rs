@@ -1,44 +1,43 @@
-//! The keys of `proxy.limits`.
+//! Concurrency limits: `proxy.limits`.
 
 use piko_tunnel::limits::MAX_REQUESTS;
 use piko_units::{HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How many requests a node works on at once. More than that wait for a moment, then get 503.
+/// Concurrency limits. Excess requests queue briefly, then receive 503.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsConfig {
-    /// Requests that this node's clients may have in flight, over all endpoints. WebSockets, TCP connections, event
-    /// streams and gRPC calls count until they are open, the last two for `proxy.timeout` at most. 0: no limit.
+    /// Maximum in-flight client requests on this node, across all endpoints. WebSockets, TCP connections, event streams
+    /// and gRPC calls count only until they are established, the last two for at most `proxy.timeout`. 0: no limit.
     pub in_flight: u32,
-    /// The same for each listener that they are for, so that a slow service does not take the places of others;
-    /// `proxy.endpoints.NAME.in_flight` sets it for one. 0: no limit.
+    /// Maximum in-flight requests per endpoint (or wildcard listener), so that a slow service cannot starve others.
+    /// Override it with `proxy.endpoints.NAME.in_flight`. 0: no limit.
     pub per_endpoint: u32,
-    /// Requests in flight on one tunnel of an agent, open WebSockets and TCP connections among them. Beyond it another
-    /// upstream is chosen; without one, requests get 503 at once. At most 9,000, which is also what 0 means: HTTP/2 carries
-    /// 10,000 streams on a connection.
+    /// Maximum in-flight requests per tunnel, including open WebSockets and TCP connections. At the limit another
+    /// upstream is chosen; if there is none, requests receive 503 immediately. At most 9,000, because a tunnel carries
+    /// 10,000 HTTP/2 streams. 0 means 9,000.
     pub per_tunnel: u32,
-    /// How many more may wait for a place, at each of the first two limits. First come, first served; those beyond get 503
-    /// at once. 0: none waits.
+    /// Maximum requests queued at each of `in_flight` and `per_endpoint`, in FIFO order. Further requests receive 503
+    /// immediately. 0: no queue.
     pub queue: u32,
-    /// How long they wait until they get 503.
+    /// How long a request may queue before it receives 503.
     pub queue_timeout: HumanDuration,
 }
 
 impl Default for LimitsConfig {
     fn default() -> Self {
         LimitsConfig {
-            // Four endpoints that are full.
+            // Four saturated endpoints.
             in_flight: 16_384,
-            // Beyond what one service of the usual sort has at work, and as many kept connections as the benchmarks
-            // send requests on at once.
+            // More than a typical service has in flight, and equal to the benchmarks' highest concurrency.
             per_endpoint: 4_096,
-            // Two endpoints that are full. Two such tunnels to two nodes are below what an agent serves at once (20,000).
+            // Two saturated endpoints. Two such tunnels stay below an agent's own limit of 20,000.
             per_tunnel: 8_192,
-            // A quarter more: a burst, not a second load.
+            // A quarter of `per_endpoint`: absorbs a burst but not sustained overload.
             queue: 1_024,
-            // Longer than a burst; shorter than people and most programs wait before they ask again.
+            // Longer than a burst, and shorter than most clients wait before they retry.
             queue_timeout: HumanDuration::secs(1),
         }
     }
@@ -47,17 +46,17 @@ impl Default for LimitsConfig {
 impl LimitsConfig {
     pub(super) fn validate(&self) -> Result<(), Invalid> {
         if self.queue > 0 && self.queue_timeout.get().is_zero() {
-            let message = "must be more than 0; proxy.limits.queue: 0 lets none wait";
+            let message = "must be more than 0; set proxy.limits.queue: 0 to disable queueing";
             return Err(Invalid::new("proxy.limits.queue_timeout", message));
         }
         if self.per_tunnel > MAX_REQUESTS {
-            let message = format!("must be at most {MAX_REQUESTS}: a tunnel carries no more");
+            let message = format!("must be at most {MAX_REQUESTS}, the capacity of a tunnel");
             return Err(Invalid::new("proxy.limits.per_tunnel", message));
         }
         Ok(())
     }
 
-    /// How many requests one tunnel may have in flight.
+    /// The effective in-flight limit per tunnel.
     pub(crate) fn on_tunnel(&self) -> u32 {
         if self.per_tunnel == 0 { MAX_REQUESTS } else { self.per_tunnel }
     }

@@ -1,14 +1,15 @@
-//! The keys of `metrics`.
+//! Metrics settings: `metrics`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What is counted. The admin port shows it.
+/// Prometheus metrics, served on the admin port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetricsConfig {
-    /// How many endpoints have figures of their own (`piko_endpoint_…`): those that were asked for first, until they are
-    /// idle for an hour. The others are counted together as `(other)`. Each has some 30 time series. 0: none has.
+    /// Maximum number of endpoints with their own metrics (`piko_endpoint_…`), about 30 time series each. Slots go to
+    /// the first endpoints requested and are freed after an hour of inactivity. The rest are aggregated as `(other)`.
+    /// 0: no per-endpoint metrics.
     pub max_endpoints: u32,
 }
 

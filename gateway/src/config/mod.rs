@@ -1,4 +1,4 @@
-//! The configuration of a node. Each field's comment is its documentation: `piko config print`.
+//! Node configuration. The doc comments of fields are user documentation, shown by `piko config print`.
 
 mod advertise;
 mod affinity;
@@ -40,33 +40,34 @@ pub use values::{TrustedProxies, normal_domain};
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// The port clients send requests to.
+    /// Proxy port, for client requests.
     pub proxy: ProxyConfig,
-    /// The port agents open tunnels to.
+    /// Upstream port, for agent tunnels.
     pub upstream: UpstreamConfig,
-    /// The port for status, health and metrics.
+    /// Admin port, for status, health checks and metrics.
     pub admin: AdminConfig,
-    /// The cluster of nodes.
+    /// Cluster membership and traffic between nodes.
     pub cluster: ClusterConfig,
     /// Tunnels and peer links.
     pub tunnel: TunnelConfig,
-    /// Setting upstreams aside whose services fail.
+    /// Outlier detection, which ejects upstreams whose services fail.
     pub health: HealthConfig,
-    /// WebAssembly plugins, in the order they see a request. In the file only; see docs/plugins.md.
+    /// WebAssembly plugins, in the order they process a request. Configuration file only. See
+    /// docs/guides/write-a-plugin.md.
     pub plugins: Vec<PluginConfig>,
-    /// Where compiled plugins are kept, open to this user alone. Default: `piko/plugins` in the user's
-    /// cache directory.
+    /// Cache directory for compiled plugins. It must be accessible only to this user. Default: `piko/plugins` in the
+    /// user's cache directory.
     pub plugin_cache_dir: Option<PathBuf>,
-    /// What is counted.
+    /// Prometheus metrics.
     pub metrics: MetricsConfig,
-    /// Spans of requests, for OpenTelemetry.
+    /// OpenTelemetry tracing.
     pub traces: TracesConfig,
-    /// Log lines on stderr.
+    /// Logging to stderr.
     pub log: LogConfig,
-    /// How long a stopping node waits for agents to leave and requests to finish.
+    /// How long shutdown waits for agents to disconnect and requests to finish.
     pub grace_period: HumanDuration,
-    /// How long a stopping node says "not ready" before it sends agents away, so that load balancers
-    /// notice. Kubernetes: at least one period of the readiness probe.
+    /// How long a node reports "not ready" on shutdown before it drains agents, so that load balancers notice. On
+    /// Kubernetes, use at least one readiness probe period.
     pub shutdown_delay: HumanDuration,
 }
 
@@ -96,14 +97,14 @@ const UPSTREAM_CLIENT: &str = "nodes never dial the upstream port; see cluster.p
 impl ConfigSpec for Config {
     const ALIASES: &'static [(&'static str, &'static str)] = &[
         ("proxy.gateway_timeout", "proxy.timeout"),
-        // Piko's nodes reach each other on the proxy port, ours on the peer port.
+        // The original Piko connects nodes over the proxy port. This one uses the peer port.
         ("proxy.tls.client.cert", "cluster.peer.tls.client.cert"),
         ("proxy.tls.client.key", "cluster.peer.tls.client.key"),
         ("proxy.tls.client.root_cas", "cluster.peer.tls.client.root_cas"),
         ("proxy.tls.client.insecure_skip_verify", "cluster.peer.tls.client.insecure_skip_verify"),
         ("proxy.tls.client.server_name", "cluster.peer.tls.client.server_name"),
         ("server.graceful_shutdown_timeout", "grace_period"),
-        // In Piko's first versions only agents had tokens.
+        // Early versions of Piko authenticated only agents.
         ("auth.token_hmac_secret_key", "upstream.auth.hmac_secret_key"),
         ("auth.token_rsa_public_key", "upstream.auth.rsa_public_key"),
         ("auth.token_ecdsa_public_key", "upstream.auth.ecdsa_public_key"),
@@ -127,7 +128,7 @@ impl ConfigSpec for Config {
         ("upstream.tls.client.insecure_skip_verify", UPSTREAM_CLIENT),
         ("upstream.tls.client.server_name", UPSTREAM_CLIENT),
         ("usage.disable", "a node sends no usage reports"),
-        ("stream.max_window_size", "windows grow by themselves, up to tunnel.stream_window"),
+        ("stream.max_window_size", "windows grow automatically, up to tunnel.stream_window"),
     ];
 
     fn validate(&self) -> Result<(), Invalid> {

@@ -1,4 +1,4 @@
-//! The keys of `upstream`, `admin` and `cluster.peer`.
+//! Port settings: `upstream`, `admin` and `cluster.peer`.
 
 use std::collections::HashSet;
 
@@ -12,101 +12,102 @@ use serde::{Deserialize, Serialize};
 use super::ConnectionsConfig;
 use super::values::bind;
 
-/// The port agents open tunnels to.
+/// Upstream port, for agent tunnels.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct UpstreamConfig {
-    /// Where to listen.
+    /// Listen address.
     pub bind_addr: BindAddr,
-    /// The address others use, where it differs from the bound one.
+    /// Advertised address, if it differs from the listen address.
     pub advertise_addr: String,
-    /// Whose tunnels are taken. A token is good for the endpoints it names.
+    /// Agent authentication. A token grants access to the endpoints it names.
     pub auth: AuthConfig,
     /// TLS on this port.
     pub tls: ServerTlsConfig,
     /// Expect a PROXY protocol header (v1 or v2) on connections from `proxy.trusted_proxies`, as `proxy.proxy_protocol`
     /// does. Needed when the load balancer sends it on every port.
     pub proxy_protocol: bool,
-    /// How many connections of agents.
+    /// Limits on agent connections.
     pub connections: ConnectionsConfig,
-    /// Sending agents to other nodes, where this one has more than its share.
+    /// Rebalancing, which moves agents to other nodes when this one has more than its share.
     pub rebalance: RebalanceConfig,
-    /// Owners of endpoints, each with keys of its own: `{id, auth}`. Once there is one, every agent has to name
-    /// its tenant (`connect.tenant_id`). The same endpoint name in two tenants is two endpoints; clients reach
-    /// them as `proxy.tenants` and their tokens say. In the file only.
+    /// Tenants, each with its own keys and endpoint namespace: `{id, auth}`. If any are configured, every agent must
+    /// set `connect.tenant_id`. Clients select a tenant through `proxy.tenants` or their token. Configuration file
+    /// only.
     pub tenants: Vec<TenantConfig>,
 }
 
-/// Sending agents to other nodes.
+/// Rebalancing of agents across nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RebalanceConfig {
-    /// How far above the cluster's average a node may be: 0.2 is a fifth. 0: never rebalance.
+    /// Rebalance when this node exceeds the cluster average by this fraction (0.2 is 20%). 0: disabled.
     pub threshold: f64,
-    /// Agents sent away each second at most, as a share of the average.
+    /// Maximum agents moved per second, as a fraction of the cluster average.
     pub shed_rate: f64,
-    /// A node with fewer agents than this keeps them all.
+    /// Do not rebalance while this node has fewer agents than this.
     pub min_conns: u32,
 }
 
-/// Agents of one tenant.
+/// Agent settings of one tenant.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TenantConfig {
-    /// What agents send as `connect.tenant_id`.
+    /// Tenant ID, which agents set as `connect.tenant_id`.
     pub id: String,
-    /// Whose tunnels are taken.
+    /// Authentication of this tenant's agents.
     #[serde(default)]
     pub auth: AuthConfig,
 }
 
-/// The port for status, health and metrics.
+/// Admin port, for status, health checks and metrics.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct AdminConfig {
-    /// Where to listen.
+    /// Listen address.
     pub bind_addr: BindAddr,
-    /// The address others use, where it differs from the bound one.
+    /// Advertised address, if it differs from the listen address.
     pub advertise_addr: String,
-    /// Whose questions are answered.
+    /// Authentication of admin requests.
     pub auth: AuthConfig,
     /// TLS on this port.
     pub tls: ServerTlsConfig,
-    /// How many connections of people and probes. `/health`, `/ready` and `/metrics` have some more.
+    /// Limits on admin connections. A few more are reserved for `/health`, `/ready` and `/metrics`.
     pub connections: ConnectionsConfig,
-    /// Names of this port that requests may have as `Host`, besides addresses, names without a dot, those under
-    /// `localhost`, `local` and `internal`, and that of `advertise_addr`: a page in someone's browser cannot
-    /// make up such a name for this port. `*.example.com` is every name below; `*` is any.
+    /// Additional `Host` values to accept; others are rejected to prevent DNS rebinding. Always accepted: IP addresses,
+    /// names without a dot, names under `localhost`, `local` and `internal`, and the host of `advertise_addr`.
+    /// `*.example.com` matches all subdomains, and `*` matches any host.
     pub allowed_hosts: Vec<String>,
 }
 
-/// The port other nodes send requests to.
+/// Peer port, for requests between nodes.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct PeerConfig {
-    /// Where to listen. Default: `:8004` with a secret, else `127.0.0.1:8004`.
+    /// Listen address. Default: `:8004` with a secret, otherwise `127.0.0.1:8004`.
     pub bind_addr: Option<BindAddr>,
     /// The address that other nodes dial. Default: the bound address, or the host of `cluster.gossip.advertise_addr` when
     /// bound to all interfaces.
     pub advertise_addr: String,
-    /// TLS between nodes with certificates of yours that they check: all of the cluster or none. Nodes that have a
-    /// secret need nothing here: it proves who they are. Without a certificate here, `proxy.tls` serves both.
+    /// TLS between nodes with your own certificates. Configure it on all nodes or none. Not needed with a cluster
+    /// secret, which already authenticates nodes. Without a certificate here, the peer port uses `proxy.tls`.
     pub tls: NodeTlsConfig,
-    /// How many connections of other nodes.
+    /// Limits on connections from other nodes.
     pub connections: ConnectionsConfig,
 }
 
-/// TLS on a port that nodes also dial each other on.
+/// Server and client TLS for connections between nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NodeTlsConfig {
-    /// PEM file of the port's certificate and those that lead to its root. Read again when it changes.
+    /// PEM file with the certificate chain. Reloaded when it changes.
     pub cert: Option<std::path::PathBuf>,
-    /// PEM file of its key.
+    /// PEM file with the private key.
     pub key: Option<std::path::PathBuf>,
-    /// PEM file of roots: only clients with a certificate of one of them may connect. Read again when it changes.
+    /// PEM file with CA certificates. If set, clients must present a certificate issued by one of them. Reloaded when
+    /// it changes.
     pub client_cas: Option<std::path::PathBuf>,
-    /// How this node connects to others, where its own port speaks TLS.
+    /// Client TLS for connecting to other nodes, used when this node's peer port has TLS.
     pub client: ClientTlsConfig,
 }
 
@@ -145,7 +146,7 @@ impl Default for AdminConfig {
 }
 
 impl UpstreamConfig {
-    /// The tenants by their checked ids.
+    /// The tenants with their parsed IDs.
     pub(crate) fn tenants(&self) -> impl Iterator<Item = (TenantId, &AuthConfig)> {
         self.tenants.iter().filter_map(|tenant| Some((tenant.id.parse().ok()?, &tenant.auth)))
     }
@@ -165,7 +166,7 @@ impl UpstreamConfig {
                 return Err(Invalid::new(key("id"), format!("{:?}: {e}", tenant.id)));
             }
             if !ids.insert(&tenant.id) {
-                return Err(Invalid::new(key("id"), format!("{:?} is there twice", tenant.id)));
+                return Err(Invalid::new(key("id"), format!("{:?} is a duplicate", tenant.id)));
             }
             tenant.auth.validate(&key("auth"))?;
             if !tenant.auth.is_enabled() {
@@ -198,7 +199,7 @@ impl AdminConfig {
 }
 
 impl NodeTlsConfig {
-    /// The port's own half.
+    /// The server-side settings.
     pub fn server(&self) -> ServerTlsConfig {
         ServerTlsConfig {
             cert: self.cert.clone(),

@@ -1,4 +1,4 @@
-//! The keys of `proxy`.
+//! Proxy port settings: `proxy`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::values::{TrustedProxies, bind, check_domain, normal_domain};
 use super::{AffinityConfig, ConnectionsConfig, LimitsConfig, PublicUrl};
 
-/// Loopback, private, link-local, carriers' shared and unique local addresses (RFC 1918, 3927, 6598, 4193, 4291).
+/// Loopback, private, link-local, carrier-grade NAT and unique local networks (RFC 1918, 3927, 6598, 4193, 4291).
 const TRUSTED: [&str; 9] = [
     "127.0.0.0/8",
     "::1/128",
@@ -32,142 +32,143 @@ const TRUSTED: [&str; 9] = [
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ProxyConfig {
-    /// Where to listen. `:8000` is every address, IPv6 and IPv4; port 0 is any free port.
+    /// Listen address. `:8000` listens on all IPv4 and IPv6 interfaces. Port 0 picks a free port.
     pub bind_addr: BindAddr,
-    /// The address other nodes and status show. Default: the bound one, or this machine's address
-    /// where that is every address.
+    /// Address shown in status output. Default: the listen address, or this machine's address when listening on all
+    /// interfaces.
     pub advertise_addr: String,
-    /// Time to the response headers, counted from the last byte of the request that moved. 0: no limit. None for
-    /// requests that accept `text/event-stream`; a gRPC call has its own deadline (`grpc-timeout`), or none.
+    /// Timeout for response headers, measured from the last request byte transferred. It does not apply to requests
+    /// that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. 0: no limit.
     pub timeout: HumanDuration,
-    /// What single endpoints have of their own: `my-endpoint: {timeout: 10m}`, a tenant's as `acme/my-endpoint`. In the
-    /// file only.
+    /// Per-endpoint overrides, such as `my-endpoint: {timeout: 10m}`. Name a tenant's endpoint `acme/my-endpoint`.
+    /// Configuration file only.
     pub endpoints: BTreeMap<String, EndpointConfig>,
-    /// Networks of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` are believed: addresses, or networks
-    /// as `10.0.0.0/8`. From anybody else these are replaced by what this node knows. `[]`: nobody is believed.
-    /// Default: this machine and private networks, where balancers live.
+    /// Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are
+    /// trusted. For all other clients, the node overwrites these headers. `[]`: trust none. Default: loopback and
+    /// private networks.
     pub trusted_proxies: Vec<String>,
-    /// Those of `trusted_proxies` pass on TCP connections, and begin each by saying who its client is, by the PROXY protocol
-    /// (HAProxy: `send-proxy-v2`; Amazon's Network Load Balancer: `proxy_protocol_v2.enabled`). Connections of theirs that do
-    /// not are closed, so name the balancers alone there.
+    /// Require a PROXY protocol header on connections from `trusted_proxies` (HAProxy: `send-proxy-v2`; AWS Network
+    /// Load Balancer: `proxy_protocol_v2.enabled`). Their connections are closed if it is missing, so list only the
+    /// load balancers there.
     pub proxy_protocol: bool,
-    /// Only hosts under these suffixes name an endpoint (`example.com`: `my-endpoint.example.com`).
-    /// Empty: the first label of any host does.
+    /// Domains whose subdomains select an endpoint: with `example.com`, `my-endpoint.example.com` selects
+    /// `my-endpoint`. Empty: the first label of any host selects the endpoint.
     #[schemars(example = ["example.com"])]
     pub domains: Vec<String>,
-    /// How clients reach this port, for agents to show: `https://*.example.com`, where `*` stands for the endpoint (see
-    /// `domains`), or `https://gateway.example.com`. Empty: the first of `domains`, without a port, by `https` where this
-    /// port has a certificate; without any, agents do not know.
+    /// Public URL of this port, which agents display: `https://*.example.com`, where `*` is the endpoint (see
+    /// `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port, using `https` if
+    /// this port has a certificate. Without either setting, agents display no URL.
     pub public_url: String,
-    /// How long a request waits for an endpoint that has just lost its last upstream, or for any while the node has not
-    /// joined yet. 0: not at all.
+    /// How long a request waits for an upstream if its endpoint has just lost its last one, or if the node has not
+    /// joined the cluster yet. 0: do not wait.
     pub endpoint_grace: HumanDuration,
-    /// How many requests at once.
+    /// Concurrency limits.
     pub limits: LimitsConfig,
-    /// How many connections of clients.
+    /// Limits on client connections.
     pub connections: ConnectionsConfig,
-    /// Connections of clients.
+    /// HTTP settings for client connections.
     pub http: HttpConfig,
-    /// `x-request-id`, which names a request in all logs: `take` (a client's where it is well formed: one, of up to 128
-    /// visible ASCII characters; else a new one), `make` (always a new one) or `pass` (as it came, none is made).
+    /// Handling of `x-request-id`, which identifies a request in logs. `take`: preserve a valid ID from the client (a
+    /// single value of up to 128 visible ASCII characters), otherwise generate one. `make`: always generate one.
+    /// `pass`: forward the header unchanged and never generate one.
     pub request_id: RequestIds,
-    /// Tell clients in `Server-Timing` where the time until their answer went: in this node, in queues, in tries that were
-    /// given up, and at the upstream. Everybody who asks can read it.
+    /// Add a `Server-Timing` response header with the time spent in this node, in queues, in failed attempts and at the
+    /// upstream. It is visible to every client.
     pub server_timing: bool,
-    /// One log line a request.
+    /// Access log, one line per request.
     pub access_log: AccessLogConfig,
-    /// What browsers read where others read JSON.
+    /// HTML error pages for browsers. Other clients receive JSON.
     pub error_pages: ErrorPagesConfig,
-    /// Whose requests are taken. A token is good for the endpoints it names.
+    /// Client authentication. A token grants access to the endpoints it names.
     pub auth: AuthConfig,
-    /// Tenants whose endpoints clients reach by a domain, or with keys of their own:
-    /// `acme: {domains: [acme.example.com], auth: {…}}`. With `auth`, requests to that tenant need its tokens and no
-    /// others. In the file only.
+    /// Per-tenant domains and client keys: `acme: {domains: [acme.example.com], auth: {…}}`. A tenant with `auth`
+    /// accepts only its own tokens. Configuration file only.
     pub tenants: BTreeMap<String, ProxyTenantConfig>,
-    /// TLS on this port, with HTTP/2 by ALPN.
+    /// TLS on this port. HTTP/2 is negotiated with ALPN.
     pub tls: ServerTlsConfig,
 }
 
-/// What browsers (`Accept: text/html`) read of errors that nodes and agents answer.
+/// Pages shown to browsers (`Accept: text/html`) for errors that nodes and agents generate.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ErrorPagesConfig {
-    /// Folder of pages, read at the start and at each reload: `CODE.html` (`no_upstream.html`), else `STATUS.html`
-    /// (`502.html`), else `error.html`. In them, `{{status}}`, `{{code}}`, `{{words}}` and `{{request_id}}` are replaced.
-    /// Default: a page of Piko's own.
+    /// Directory of templates, read at startup and on reload. The first match is used: `CODE.html`
+    /// (`no_upstream.html`), `STATUS.html` (`502.html`), then `error.html`. Variables: `{{status}}`, `{{code}}`,
+    /// `{{words}}` (the message) and `{{request_id}}`. Default: a built-in page.
     pub dir: Option<PathBuf>,
 }
 
-/// What one endpoint has of its own. What is left out is as for all.
+/// Overrides for one endpoint. Omitted keys use the global setting.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct EndpointConfig {
-    /// Time to the response headers, as `proxy.timeout`. 0: no limit.
+    /// Overrides `proxy.timeout`. 0: no limit.
     pub timeout: Option<HumanDuration>,
-    /// Requests in flight at once, as `proxy.limits.per_endpoint`. 0: no limit. For endpoints that a wildcard listener
-    /// takes it is the wildcard's.
+    /// Overrides `proxy.limits.per_endpoint`. Endpoints served by a wildcard listener use the wildcard's limit. 0: no
+    /// limit.
     pub in_flight: Option<u32>,
-    /// Have all requests of a client go to one agent: `{cookie: NAME}`, `{header: NAME}` or `{client_ip: true}`.
+    /// Route all requests of a client to the same agent: `{cookie: NAME}`, `{header: NAME}` or `{client_ip: true}`.
     pub affinity: Option<AffinityConfig>,
 }
 
-/// A tenant's clients.
+/// Client settings of one tenant.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ProxyTenantConfig {
-    /// Hosts that are these, or are below them, are the tenant's; directly below, the first label names the endpoint.
+    /// Domains that belong to the tenant, including all subdomains. The first label of a direct subdomain selects the
+    /// endpoint.
     pub domains: Vec<String>,
-    /// Whose requests to the tenant are taken. Without a key, `proxy.auth` says.
+    /// Authentication of this tenant's clients. Without a key, `proxy.auth` applies.
     pub auth: AuthConfig,
 }
 
-/// Connections of clients.
+/// HTTP settings for client connections.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpConfig {
-    /// How long a client may take to send the headers of a request, from the connection or from the end of
-    /// the request before, when it has begun on the next. Counts TLS, too. 0: no limit.
+    /// Timeout for receiving request headers, including the TLS handshake. Measured from the start of the connection
+    /// or, once a further request has begun, from the end of the previous one. 0: no limit.
     pub read_header_timeout: HumanDuration,
-    /// Longest silence in a request's body. 0: no limit, so that slow uploads live.
+    /// Idle timeout while reading a request body. 0: no limit, which allows slow uploads.
     pub read_timeout: HumanDuration,
-    /// How long bytes of an answer may wait for a client that does not read. An event stream without events
-    /// has none waiting. Ten times as long for TCP connections and WebSockets. 0: no limit, and a client that
-    /// stops reading holds its place for ever.
+    /// How long pending response data may wait for a client that is not reading. An idle event stream is not affected.
+    /// TCP connections and WebSockets get ten times as long. 0: no limit, so a stalled client holds its connection
+    /// indefinitely.
     pub write_timeout: HumanDuration,
-    /// How long an idle connection is kept for its next request. Keep it above the load balancer's own idle timeout
-    /// (Google Cloud: 600s), or clients see sporadic 502s.
+    /// Keep-alive timeout between requests. Keep it above the load balancer's idle timeout (Google Cloud: 600s), or
+    /// clients will see sporadic 502s.
     pub idle_timeout: HumanDuration,
-    /// Largest header block of a request: names, values and 32 bytes each. Larger ones are answered 431,
-    /// as are those of more than 500 fields. From 1KiB to 128KiB; 0 or a larger value means 128KiB.
+    /// Maximum size of request headers, counting names, values and 32 bytes per header. Requests that exceed it or have
+    /// more than 500 headers receive 431. From 1KiB to 128KiB; 0 or a larger value means 128KiB.
     pub max_header_bytes: ByteSize,
-    /// What becomes of header names with an underscore: `drop`, `pass` or `reject` (400). CGI, WSGI and PHP
-    /// know `X_Tenant` and `X-Tenant` by one name, so a client could speak as this node or a plugin by them.
+    /// Handling of header names with an underscore: `drop`, `pass` or `reject` (400). CGI, WSGI and PHP treat
+    /// `X_Tenant` and `X-Tenant` as the same header, so a client could spoof headers set by the node or a plugin.
     pub underscore_headers: UnderscoreHeaders,
 }
 
-/// What becomes of a request's `x-request-id`.
+/// Handling of the `x-request-id` request header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RequestIds {
-    /// A well-formed one stays; else there is a new one.
+    /// Preserve a valid ID, otherwise generate one.
     #[default]
     Take,
-    /// There is a new one.
+    /// Always generate an ID.
     Make,
-    /// It stays as it came, and none is made.
+    /// Forward the header unchanged and never generate an ID.
     Pass,
 }
 
-/// What becomes of a request's header names with an underscore.
+/// Handling of request headers whose names contain an underscore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum UnderscoreHeaders {
-    /// They go no further.
+    /// Remove the header.
     #[default]
     Drop,
-    /// They go through like others.
+    /// Forward the header.
     Pass,
-    /// The request is answered 400.
+    /// Respond with 400.
     Reject,
 }
 
@@ -176,7 +177,7 @@ impl Default for ProxyConfig {
         ProxyConfig {
             bind_addr: bind(":8000"),
             advertise_addr: String::new(),
-            // As NGINX's, and the longest that most browsers and libraries wait without a word.
+            // Matches NGINX, and is about as long as most clients wait for a response.
             timeout: HumanDuration::secs(60),
             endpoints: BTreeMap::new(),
             trusted_proxies: TRUSTED.map(str::to_owned).into(),
@@ -212,7 +213,7 @@ impl HttpConfig {
         })
     }
 
-    /// Do headers whose names have an underscore go through?
+    /// Whether headers with an underscore in their name are forwarded.
     pub fn passes_underscores(&self) -> bool {
         self.underscore_headers == UnderscoreHeaders::Pass
     }
@@ -248,7 +249,7 @@ impl ProxyConfig {
         }
         TrustedProxies::parse(&self.trusted_proxies)?;
         if self.proxy_protocol && self.trusted_proxies.is_empty() {
-            let message = "is believed of proxy.trusted_proxies alone, and there are none";
+            let message = "applies only to proxy.trusted_proxies, which is empty";
             return Err(Invalid::new("proxy.proxy_protocol", message));
         }
         PublicUrl::parse(&self.public_url)?;
@@ -260,23 +261,23 @@ impl ProxyConfig {
         Ok(())
     }
 
-    /// How clients reach this port. Which port a balancer before it has is not known, so a domain is without one.
+    /// The public URL of this port. A URL derived from `domains` has no port, because the load balancer's is unknown.
     pub(crate) fn public(&self) -> Option<PublicUrl> {
         let scheme = if self.tls.cert.is_some() { "https" } else { "http" };
         let by_domain = || {
             let domain = normal_domain(self.domains.first()?);
             PublicUrl::parse(&format!("{scheme}://*.{domain}")).ok().flatten()
         };
-        // A URL that is none was refused when the configuration was checked.
+        // Validation has already rejected an invalid URL.
         PublicUrl::parse(&self.public_url).ok().flatten().or_else(by_domain)
     }
 
-    /// Need clients a token, at least those of some tenant?
+    /// Whether clients need a token, for at least one tenant.
     pub(crate) fn asks_for_tokens(&self) -> bool {
         self.auth.is_enabled() || self.tenants.values().any(|tenant| tenant.auth.is_enabled())
     }
 
-    /// The tenants by their checked ids.
+    /// The tenants with their parsed IDs.
     pub(crate) fn tenants(&self) -> impl Iterator<Item = (TenantId, &ProxyTenantConfig)> {
         self.tenants.iter().filter_map(|(id, tenant)| Some((id.parse().ok()?, tenant)))
     }
@@ -295,7 +296,7 @@ impl ProxyConfig {
                 let key = format!("{key}.domains");
                 check_domain(&key, domain)?;
                 if let Some(other) = owners.insert(normal_domain(domain), key.clone()) {
-                    return Err(Invalid::new(key, format!("{domain:?} is in {other}, too")));
+                    return Err(Invalid::new(key, format!("{domain:?} is also listed in {other}")));
                 }
             }
         }

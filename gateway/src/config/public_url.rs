@@ -1,4 +1,4 @@
-//! `proxy.public_url`: how clients reach endpoints, which agents are told and show.
+//! Public URLs of endpoints (`proxy.public_url`), which are sent to agents for display.
 
 use piko_units::Invalid;
 use piko_wire::EndpointKey;
@@ -6,31 +6,31 @@ use url::{Host, Url};
 
 use super::values::normal_domain;
 
-/// Longest label of a host name, characters (RFC 1035, section 2.3.4).
+/// Maximum length of a DNS label (RFC 1035, section 2.3.4).
 const MAX_LABEL: usize = 63;
 
-/// How clients reach endpoints.
+/// A parsed `proxy.public_url`.
 #[derive(Debug, Clone)]
 pub struct PublicUrl {
     url: Url,
-    /// What stands in the URL's host behind `*.`. `None`: the host is the same for all.
+    /// The part of the host after `*.`, or `None` if all endpoints share one host.
     domain: Option<String>,
 }
 
-/// What an agent is told of one of its endpoints.
+/// The URLs sent to an agent for one of its endpoints.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Public {
-    /// Where clients reach the endpoint, by nothing but this.
+    /// A URL that reaches the endpoint directly.
     pub url: Option<String>,
-    /// Where they reach all endpoints, each by its name in `x-piko-endpoint`.
+    /// A URL shared by all endpoints. Clients select one with `x-piko-endpoint`.
     pub proxy: Option<String>,
 }
 
 impl PublicUrl {
-    /// `https://*.example.com` or `https://gateway.example.com`. Empty: none.
+    /// Parses `https://*.example.com` or `https://gateway.example.com`. Returns `None` for an empty string.
     ///
     /// # Errors
-    /// Says what one looks like.
+    /// Returns an error, with an example, if the URL is invalid.
     pub fn parse(text: &str) -> Result<Option<PublicUrl>, Invalid> {
         if text.is_empty() {
             return Ok(None);
@@ -39,10 +39,10 @@ impl PublicUrl {
             let example = "https://*.example.com or http://gateway:8000";
             Invalid::new(
                 "proxy.public_url",
-                format!("{text:?} is no URL of clients; write it like {example}"),
+                format!("{text:?} is not a valid public URL; expected a value like {example}"),
             )
         };
-        // No host may have a `*`, so it is put back later.
+        // `*` is not valid in a host, so strip it before parsing.
         let (plain, has_star) = match text.split_once("://*.") {
             Some((scheme, rest)) => (format!("{scheme}://{rest}"), true),
             None => (text.to_owned(), false),
@@ -61,15 +61,15 @@ impl PublicUrl {
         Ok(Some(PublicUrl { url, domain }))
     }
 
-    /// What to tell the agent of an endpoint. `own`: its tenant's first domain, where that has some.
+    /// The URLs of an endpoint. `own` is its tenant's first domain, if any.
     pub fn of(&self, key: &EndpointKey, own: Option<&str>) -> Public {
         let name = key.endpoint.as_str();
         let domain = match &key.tenant {
-            // In another domain it would be the default tenant's endpoint.
+            // Under any other domain, the name would select the default tenant's endpoint.
             Some(_) => own.map(normal_domain),
             None => self.domain.clone(),
         };
-        // What is no label names no host: clients give such an endpoint in a header.
+        // A name that is not a valid DNS label can only be selected by header.
         let is_label = name.len() <= MAX_LABEL
             && !name.starts_with('-')
             && !name.ends_with('-')
@@ -80,7 +80,7 @@ impl PublicUrl {
                 return Public { url: Some(shown(&url)), proxy: None };
             }
         }
-        // With a `*` alone there is no host that is sure to lead here.
+        // With a wildcard URL, no single host is known to reach this port.
         let proxy = self.domain.is_none().then(|| shown(&self.url));
         Public { url: None, proxy }
     }

@@ -24,7 +24,7 @@ fn a_file_with_every_key_is_read_as_it_is_written() {
     assert_eq!(config.upstream.tenants[1].auth.audience, "two");
     assert_eq!(config.proxy.tenants["tenant-1"].domains, ["tenant-1.example.com"]);
     assert_eq!(config.proxy.endpoints["reports"].timeout, Some(HumanDuration::secs(600)));
-    // Piko's spelling of how nodes reach each other.
+    // Set through the original Piko's alias, `proxy.tls.client`.
     assert_eq!(config.cluster.peer.tls.client.server_name, "piko.internal");
     assert_eq!(config.cluster.join, ["10.26.104.14", "10.26.104.75:8003"]);
     let defaults = serde_json::to_value(Config::default()).unwrap();
@@ -33,7 +33,7 @@ fn a_file_with_every_key_is_read_as_it_is_written() {
         .filter(|(path, value)| defaults.pointer(&format!("/{}", path.replace('.', "/"))) == Some(value))
         .map(|(path, _)| path)
         .collect();
-    // These exclude what the file has, or are for a file of their own.
+    // These conflict with keys in the file, or are covered by other files.
     let known = [
         "rsa_public_key",
         "ecdsa_public_key",
@@ -72,7 +72,7 @@ fn leaves(path: &str, value: &Value) -> Vec<(String, Value)> {
 #[test]
 fn every_key_is_a_flag_that_means_the_same() {
     let mut config = full();
-    // Lists and maps of mappings are in the file only.
+    // Lists and maps of objects have no flags.
     config.upstream.tenants.clear();
     config.proxy.tenants.clear();
     config.proxy.endpoints.clear();
@@ -83,7 +83,7 @@ fn every_key_is_a_flag_that_means_the_same() {
         let text = match &value {
             Value::Array(items) if items.iter().any(Value::is_object) => continue,
             Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
-            // Secrets are written like this, which is itself no good one.
+            // Secrets serialize redacted, and the placeholder is not a valid secret.
             Value::String(text) if text == "********" => "a-secret-key-of-at-least-32-bytes".into(),
             Value::String(text) => text.clone(),
             Value::Null => continue,

@@ -1,4 +1,4 @@
-//! Why a node did not start, and whether trying again may help.
+//! Startup and reload errors.
 
 use std::io::ErrorKind;
 
@@ -12,45 +12,45 @@ use crate::proxy::PagesError;
 use crate::tls::PortTlsError;
 use crate::trust::secret::SecretError;
 
-/// Why a node did not start.
+/// An error while starting or reloading a node.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A port could not be bound.
     #[error("{key}: cannot listen on {addr}: {source}{}", advice(source))]
     Bind {
-        /// The key of the address in the configuration.
+        /// The configuration key of the address.
         key: &'static str,
-        /// The address as it was given there.
+        /// The address as configured.
         addr: String,
-        /// The system's error.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// A port could not be set up.
     #[error("cannot serve: {0}")]
     Serve(#[from] std::io::Error),
-    /// A reload would take the keys of a port that asks for tokens.
+    /// A reload would disable authentication on a port.
     #[error(
-        "{0}.auth has no key any more, so everybody would get in. Half of a file may say so; if it is meant, restart the node"
+        "{0}.auth no longer has a key, which would disable authentication. The file may be truncated; if this is intended, restart the node"
     )]
     Opens(&'static str),
-    /// The cluster secret cannot be used, or its file not be read.
+    /// The cluster secret is invalid, or its file is unreadable.
     #[error("{key}: {source}")]
     Secret {
-        /// The configuration key, and the file where there is one.
+        /// The configuration key, and the file path if there is one.
         key: String,
-        /// What is wrong with it.
+        /// The underlying error.
         source: SecretError,
     },
-    /// The node's id, or what it begins with, is none. The configuration's check says so before.
+    /// The node ID or its prefix is invalid. Configuration validation normally catches this first.
     #[error("cluster.node_id: {0}")]
     Id(#[from] InvalidNode),
-    /// A key that verifies tokens cannot be used. The configuration's check says so before.
+    /// A token verification key is invalid. Configuration validation normally catches this first.
     #[error("auth: {0}")]
     Key(#[from] KeyError),
     /// A certificate cannot be used.
     #[error(transparent)]
     Tls(#[from] PortTlsError),
-    /// The folder of error pages is no good.
+    /// The error pages cannot be loaded.
     #[error(transparent)]
     Pages(#[from] PagesError),
     /// A plugin cannot be loaded.
@@ -62,7 +62,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// True if another try with the same configuration cannot succeed.
+    /// Whether the configuration is at fault, so that retrying cannot succeed.
     pub fn is_config(&self) -> bool {
         match self {
             StartError::Bind { source, .. } => !is_transient(source),
@@ -78,11 +78,11 @@ impl StartError {
     }
 }
 
-/// What may help where a port cannot be bound.
+/// A hint to append to a bind error.
 fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::PermissionDenied => {
-            " (below 1024 that takes CAP_NET_BIND_SERVICE: see \"With systemd\" in docs/operations.md)"
+            " (ports below 1024 require CAP_NET_BIND_SERVICE: see docs/guides/systemd.md)"
         }
         _ => "",
     }

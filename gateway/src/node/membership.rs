@@ -1,4 +1,4 @@
-//! What a node brings to its cluster: a secret, an identity, and where the others are.
+//! Cluster key, node identity and join options, derived from the configuration.
 
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,7 +13,7 @@ use crate::config::{Config, advertised};
 use crate::trust::ClusterKey;
 use crate::trust::secret;
 
-/// The key made of the cluster secret, which the configuration or its file has.
+/// Derives the cluster key from the configured secret or secret file.
 pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartError> {
     let cluster = &config.cluster;
     let (key, text) = match (&cluster.secret_file, cluster.inline_secret()) {
@@ -22,20 +22,20 @@ pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartErro
         (None, None) => {
             if cluster.insecure {
                 warn!(
-                    "cluster.insecure: whoever reaches the gossip or the peer port can join the cluster, take traffic \
-                     and send requests past proxy.auth"
+                    "cluster.insecure: anyone who can reach the gossip or peer port can join the cluster, receive \
+                                         traffic and bypass proxy.auth"
                 );
             }
             return Ok(None);
         }
     };
-    // It takes tenths of a second of one core.
+    // Key derivation takes a few hundred milliseconds of CPU time.
     let derive = tokio::task::spawn_blocking(move || ClusterKey::derive(&text?));
     let derived = derive.await.map_err(std::io::Error::other)?;
     Ok(Some(derived.map_err(|source| StartError::Secret { key, source })?))
 }
 
-/// Who this node is to the others, and how it finds them.
+/// Builds this node's identity and cluster options.
 pub(super) fn options(
     config: &Config,
     bound: &LocalAddrs,
@@ -44,7 +44,7 @@ pub(super) fn options(
     let c = &config.cluster;
     let id = if c.node_id.is_empty() { cluster::node_id(&c.node_id_prefix)? } else { c.node_id.parse()? };
     let epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
-    // Gossip's address has to be an address, not a name: it is memberlist's id for this node.
+    // The gossip address is the node's memberlist ID, so it must be an IP address.
     let gossip: Option<SocketAddr> = advertised(&c.gossip.advertise_addr, bound.gossip).parse().ok();
     // On a host with several networks, the address chosen for gossip is the one that other nodes can reach.
     let advertise = |configured: &str, bound: SocketAddr| match gossip.map(|gossip| gossip.ip()) {

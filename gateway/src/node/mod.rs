@@ -1,4 +1,4 @@
-//! One node, put together: the only file that knows every part.
+//! Node assembly. This is the only module that knows every component.
 
 mod compat;
 mod error;
@@ -38,7 +38,7 @@ use shared::{Routing, Shared};
 use sockets::Listeners;
 pub use sockets::LocalAddrs;
 
-/// A running node. Dropping it cuts everything; [`Node::shutdown`] does it well.
+/// A running node. Dropping it aborts everything; use [`Node::shutdown`] to stop gracefully.
 pub struct Node {
     id: NodeId,
     local: LocalAddrs,
@@ -49,17 +49,16 @@ pub struct Node {
     plugins: Arc<Plugins>,
     admin: Arc<admin::State>,
     orders: Mutex<mpsc::Receiver<admin::Order>>,
-    /// Whom its ports take by now.
+    /// The authentication guards currently in use.
     guards: Mutex<Guards>,
     parts: Parts,
 }
 
 impl Node {
-    /// Binds every port and starts gossip. Nothing is joined yet, and the node is not ready: see
-    /// [`Node::join`]. Nothing is bound any more when this fails. Several nodes may share `workers`.
-    /// `traces`: where spans of requests go.
+    /// Binds every port and starts gossip. The node is not ready yet: call [`Node::join`] next. On failure, no port
+    /// stays bound. Several nodes may share `workers`. Request spans are sent to `traces`.
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
-        // All that can be wrong with the configuration is found before a port is bound.
+        // Find all configuration errors before binding a port.
         let guards = Guards::new(&config, &[])?;
         let fresh = reload::fresh(&config.proxy, &guards)?;
         let key = membership::key(&config).await?;
@@ -68,7 +67,7 @@ impl Node {
         let directory = Arc::new(ClusterDirectory::default());
         let cache = config.plugin_cache_dir.clone();
         let plugins = Arc::new(Plugins::new(directory.clone(), metrics.registry(), cache));
-        // Before ports are bound: compiling takes a while, and clients would wait at a port that nobody serves.
+        // Compile before binding, or clients would wait on a port that is not being served.
         plugins.load(&config.plugins, When::Start).await?;
 
         let listeners = Listeners::bind(&config)?;
@@ -160,17 +159,17 @@ impl Node {
         Ok(node)
     }
 
-    /// Joins the cluster: where there are other nodes, until the table of one is here, so that no request is answered for
-    /// want of it. On failure the node is to be shut down.
+    /// Joins the cluster. If other nodes exist, waits for the first routing table, so that requests do not fail for
+    /// lack of routes. On failure, shut the node down.
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
         self.router.joined();
         Ok(joined)
     }
 
-    /// Has balancers send clients and agents here, once the keys for their tokens are here, if those are published: in a
-    /// rolling restart, the nodes of before still have theirs, and are not to go yet. Called anew after a reload, it waits
-    /// for the keys that are wanted then.
+    /// Marks the node ready once the JWKS keys for clients and agents, if any, have been fetched. In a rolling restart,
+    /// this keeps the old nodes, which still have their keys, in service. After a reload, call it again to wait for the
+    /// new key sets instead.
     pub async fn be_ready(&self) {
         let guards = self.guards.lock().await.clone();
         guards.clients.has_keys().await;
@@ -178,20 +177,20 @@ impl Node {
         self.parts.lifecycle.joined();
     }
 
-    /// The next order that the admin port was given.
+    /// Waits for the next command from the admin port.
     pub async fn order(&self) -> admin::Order {
         match self.orders.lock().await.recv().await {
             Some(order) => order,
-            // The port holds the other end as long as the node lives.
+            // The admin port holds the sender for the lifetime of the node.
             None => std::future::pending().await,
         }
     }
 
-    /// Takes what a running node can take of another configuration (`reload::TAKEN`), all of that or nothing. Requests
-    /// and tunnels that are open stay as they are.
+    /// Atomically applies the reloadable keys of `config` (see [`crate::is_taken`]). In-flight requests and open
+    /// tunnels are not affected.
     ///
     /// # Errors
-    /// If a key, a page or a plugin is no good: nothing has changed then.
+    /// Returns an error if a key, error page or plugin is invalid. Nothing changes in that case.
     pub async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
         let mut running = self.guards.lock().await;
         let known = running.key_sets();
@@ -210,17 +209,17 @@ impl Node {
         Ok(plugins)
     }
 
-    /// This node's id, new at every start.
+    /// This node's ID. Unless configured, it changes at every start.
     pub fn id(&self) -> &str {
         self.id.as_str()
     }
 
-    /// The addresses it is bound to, with the ports that the system chose for 0.
+    /// The bound addresses, with port 0 resolved to the actual port.
     pub fn local(&self) -> &LocalAddrs {
         &self.local
     }
 
-    /// Waits until it has heard of an upstream of this endpoint, here or at another node.
+    /// Waits until the endpoint has an upstream on this or another node.
     pub async fn knows(&self, endpoint: &EndpointKey) {
         let table = self.cluster.table();
         let mut changes = table.subscribe_changes();
@@ -231,7 +230,7 @@ impl Node {
         }
     }
 
-    /// Leaves in the order of `shutdown.rs`.
+    /// Shuts down gracefully: drains agents, finishes in-flight requests, then leaves the cluster.
     pub async fn shutdown(self) {
         shutdown::within(self.parts, self.delay, self.grace).await;
     }

@@ -1,4 +1,4 @@
-//! What the ports of a node share, and how each is started with its part of that.
+//! State shared by a node's ports, and the functions that start each port.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort, replaced};
 use crate::watchdog::{Heartbeat, Watchdog};
 use crate::workers::Workers;
 
-/// Where requests may go, and the router that chooses.
+/// The router and its sources of upstreams.
 pub(super) struct Routing {
     table: Arc<Table>,
     targets: Arc<Targets>,
@@ -49,13 +49,13 @@ impl Routing {
     }
 }
 
-/// What the ports of a node share.
+/// State shared by a node's ports.
 pub(super) struct Shared {
     pub(super) routing: Routing,
     pub(super) plugins: Arc<Plugins>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) rules: Arc<ArcSwap<Rules>>,
-    /// Of connections between nodes.
+    /// Authenticates connections between nodes.
     pub(super) link_auth: LinkAuth,
     pub(super) settings: Settings,
     pub(super) workers: Arc<Workers>,
@@ -63,7 +63,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Begins what runs as long as the node: links to other nodes, renewed keys, certificates and plugins.
+    /// Spawns the background tasks: peer links, and the refresh of keys, certificates and plugins.
     pub(super) fn upkeep(&self, tls: &NodeTls, guards: &Guards) -> Tasks {
         let background = Tasks::default();
         let stop = || background.stop.clone();
@@ -87,7 +87,7 @@ impl Shared {
         background
     }
 
-    /// Watches whether the threads come round that carry traffic, and gossip's.
+    /// Starts the watchdog for the worker and gossip threads.
     pub(super) fn watchdog(&self, background: &Tasks, gossip: Arc<Heartbeat>) -> Arc<Watchdog> {
         let watchdog = Watchdog::new(self.workers.hearts().iter().cloned().chain([gossip]).collect());
         let (watching, stop) = (watchdog.clone().watch(), background.stop.clone());
@@ -97,7 +97,7 @@ impl Shared {
         watchdog
     }
 
-    /// Says what the proxy port would do with a request.
+    /// Builds the handler that explains how a request would be routed.
     pub(super) fn explainer(&self, phase: watch::Receiver<Phase>) -> Explainer {
         Explainer {
             rules: self.rules.clone(),
@@ -107,7 +107,7 @@ impl Shared {
         }
     }
 
-    /// The port for other nodes, which may ask what the admin port shows.
+    /// Starts the peer port, which also serves admin queries from other nodes.
     pub(super) fn peer(
         &self,
         listener: TcpListener,

@@ -1,4 +1,4 @@
-//! The sockets of a node: all bound before anything is served, so that a node starts whole or not at all.
+//! Listening sockets. All are bound before any is served, so a node never starts partially.
 
 use std::net::{SocketAddr, TcpListener};
 
@@ -15,15 +15,15 @@ pub struct LocalAddrs {
     pub proxy: SocketAddr,
     /// The upstream port, for agents.
     pub upstream: SocketAddr,
-    /// The admin port, for people and probes.
+    /// The admin port, for operators and probes.
     pub admin: SocketAddr,
     /// The gossip port, UDP and TCP.
     pub gossip: SocketAddr,
-    /// The peer port, for requests of other nodes.
+    /// The peer port, for requests from other nodes.
     pub peer: SocketAddr,
 }
 
-/// The TCP ports, bound and not served yet.
+/// The bound TCP sockets, not yet served.
 pub(super) struct Listeners {
     pub(super) proxy: TcpListener,
     pub(super) upstream: TcpListener,
@@ -39,7 +39,7 @@ impl Listeners {
         let admin = bind("admin.bind_addr", &config.admin.bind_addr)?;
         let peer = bind("cluster.peer.bind_addr", &config.cluster.peer_bind())?;
         let gossip = &config.cluster.gossip_bind();
-        // memberlist binds its own, and says less when it cannot.
+        // Gossip binds its own sockets later. Probe them here for a better error message.
         bind("cluster.gossip.bind_addr", gossip)?;
         std::net::UdpSocket::bind(gossip.socket()).map_err(|source| StartError::Bind {
             key: "cluster.gossip.bind_addr",
@@ -65,7 +65,7 @@ fn bind(key: &'static str, addr: &BindAddr) -> Result<TcpListener, StartError> {
         let addr = addr.socket();
         let domain = socket2::Domain::for_address(addr);
         let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None)?;
-        // After a restart, old connections in TIME_WAIT would keep the port.
+        // Otherwise connections in TIME_WAIT would block the port after a restart.
         socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
         set_keepalive(&socket, SILENCE)?;

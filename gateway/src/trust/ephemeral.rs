@@ -1,7 +1,7 @@
-//! TLS without certificates to make: a key of this process, and any key of the other end's.
+//! TLS with a self-signed, per-process certificate.
 //!
-//! It hides and protects what is said, but does not say to whom. So whatever uses it has to prove afterwards, bound
-//! to the very connection (`export_keying_material`, RFC 5705), that the other end knows a secret.
+//! It provides confidentiality and integrity but no authentication. Callers must then verify that the peer knows a
+//! secret, with a proof bound to the connection (`export_keying_material`, RFC 5705).
 
 use std::sync::Arc;
 
@@ -11,32 +11,32 @@ use tokio_rustls::rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio_rustls::rustls::version::TLS13;
 use tokio_rustls::rustls::{self, ClientConfig, ServerConfig};
 
-/// The name in the certificate. Nobody checks it.
+/// The certificate's subject name, which is never verified.
 const NAME: &str = "piko";
 
-/// Both ends of such TLS. Cheap to clone.
+/// Client and server configuration. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(super) struct Ephemeral {
-    /// Takes any certificate: the proof that follows says whose it is.
+    /// Accepts any certificate. The handshake that follows authenticates the peer.
     pub(super) client: Arc<ClientConfig>,
-    /// Has this process's key, and asks for no certificate.
+    /// Presents this process's certificate and does not request one from the client.
     pub(super) server: Arc<ServerConfig>,
 }
 
 impl Ephemeral {
-    /// Makes a key. TLS 1.3 alone: there the exporter always stands for this one connection.
+    /// Generates a certificate. Only TLS 1.3 is enabled, because its exporter is always unique to the connection.
     ///
     /// # Errors
-    /// If the system gives no random bytes.
+    /// Returns an error if the system's random number generator fails.
     pub(super) fn generate() -> Result<Ephemeral, rustls::Error> {
         let pair = rcgen::generate_simple_self_signed([NAME.to_owned()]);
-        let pair = pair.map_err(|e| rustls::Error::General(format!("make a certificate: {e}")))?;
+        let pair = pair.map_err(|e| rustls::Error::General(format!("generate a certificate: {e}")))?;
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(pair.signing_key.serialize_der()));
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .with_no_client_auth()
             .with_single_cert(vec![pair.cert.der().clone()], key)?;
-        // Links live long: nothing is won by resuming one.
+        // Links are long-lived, so session resumption gains nothing.
         server.send_tls13_tickets = 0;
         let mut client = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?

@@ -1,14 +1,14 @@
-//! Do both ends of a connection between nodes know the cluster secret? A challenge each way, no secret on the wire.
+//! Mutual challenge-response handshake, which proves knowledge of the cluster secret without sending it.
 //!
 //! ```text
-//! dialler  → magic (16) nonce (32)
+//! dialer   → magic (16) nonce (32)
 //! acceptor → magic (16) nonce (32)
-//! dialler  → HMAC-SHA-256(key, "dial" | dialler's nonce | acceptor's nonce | binding)
-//! acceptor → HMAC-SHA-256(key, "accept" | dialler's nonce | acceptor's nonce | binding)
+//! dialer   → HMAC-SHA-256(key, "dial" | dialer's nonce | acceptor's nonce | binding)
+//! acceptor → HMAC-SHA-256(key, "accept" | dialer's nonce | acceptor's nonce | binding)
 //! ```
-//! The binding is what both ends of one TLS connection can compute and nobody else (its exporter): somebody in the
-//! middle has two connections, whose bindings differ, so neither end takes the proof meant for the other. In clear it
-//! is zeros. Without a secret the key is a constant: then all this only keeps strangers' protocols out.
+//! The binding is the TLS exporter value. A man in the middle has two connections with different bindings, so a relayed
+//! proof fails at both ends. Without TLS, the binding is all zeros. Without a secret, the key is a constant and the
+//! handshake only rejects other protocols.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::tls::Binding;
 const MAGIC: usize = 16;
 const NONCE: usize = 32;
 const PROOF: usize = 32;
-/// The whole exchange is four small messages.
+/// Timeout for the whole exchange of four small messages.
 const WITHIN: Duration = Duration::from_secs(5);
 
 /// The use of a connection. A proof for one use is not accepted for another.
@@ -53,38 +53,38 @@ impl Purpose {
     }
 }
 
-/// The key that proves that a node is of the cluster. It cannot be printed.
+/// The key that proves cluster membership. It deliberately does not implement `Debug`.
 #[derive(Clone)]
 pub(crate) struct Secret {
     purpose: Purpose,
     mac: Hmac<Sha256>,
 }
 
-/// Why a connection between nodes was not set up.
+/// A failure to set up a connection between nodes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
-    /// The bytes are another protocol's, or another version's.
-    #[error("the other end does not speak this protocol of piko's nodes")]
+    /// The peer speaks another protocol or version.
+    #[error("the peer does not speak this version of the piko node protocol")]
     NotPeer,
-    /// The other end's proof is wrong, or it took ours for wrong: the secrets differ.
+    /// Either side rejected the other's proof, so the secrets differ.
     #[error("the other end does not know the cluster secret")]
     WrongSecret,
-    /// Too many others are at the door.
-    #[error("too many connections wait to be let in")]
+    /// Evicted because too many handshakes are pending.
+    #[error("too many pending handshakes")]
     Crowded,
-    /// The exchange, or the TLS before it, took longer than `WITHIN`.
-    #[error("no answer within {WITHIN:?}")]
+    /// The exchange or the preceding TLS handshake timed out.
+    #[error("no response within {WITHIN:?}")]
     Late,
     /// The connection, or its TLS, failed.
     #[error("connection failed: {}{}", .0, advice(.0))]
     Io(#[from] std::io::Error),
 }
 
-/// What may help where the other end expects something else. TLS says "corrupt message" then, or hangs up.
+/// A hint for a protocol mismatch, which TLS reports as a corrupt message or a closed connection.
 fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
-            " (has only one of the two nodes a cluster secret, or is that another port?)"
+            " (check the port, and that both nodes or neither have a cluster secret)"
         }
         _ => "",
     }
@@ -113,7 +113,7 @@ impl Secret {
     }
 }
 
-/// Proves this end and checks the other, as the end that dialled.
+/// Runs the dialer's side of the handshake.
 pub(super) async fn dial<S>(
     io: &mut S,
     secret: &Secret,
@@ -133,7 +133,7 @@ where
     timeout(WITHIN, exchange).await.map_err(|_| HandshakeError::Late)?
 }
 
-/// Checks the other end and proves this one, as the end that was dialled.
+/// Runs the acceptor's side of the handshake.
 pub(super) async fn accept<S>(
     io: &mut S,
     secret: &Secret,
@@ -145,7 +145,7 @@ where
     let exchange = async {
         let theirs = read_hello(io, secret.purpose).await?;
         let ours = hello(io, secret.purpose).await?;
-        // Before its own proof, so that a stranger gets nothing to try secrets on.
+        // Verify first, so that an unauthenticated peer gets no proof to attack offline.
         check(io, secret.proof(b"dial", &theirs, &ours, binding)).await?;
         let proof = secret.proof(b"accept", &theirs, &ours, binding).finalize().into_bytes();
         io.write_all(&proof).await?;
@@ -178,9 +178,9 @@ async fn read_hello<S: AsyncRead + Unpin>(
 async fn check<S: AsyncRead + Unpin>(io: &mut S, expected: Hmac<Sha256>) -> Result<(), HandshakeError> {
     let mut proof = [0; PROOF];
     match io.read_exact(&mut proof).await {
-        // In constant time: how much of a guess was right does not show.
+        // Constant-time comparison.
         Ok(_) => expected.verify_slice(&proof).map_err(|_| HandshakeError::WrongSecret),
-        // The acceptor hangs up on a wrong proof.
+        // The acceptor closes the connection on an invalid proof.
         Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof => Err(HandshakeError::WrongSecret),
         Err(e) => Err(e.into()),
     }

@@ -1,7 +1,7 @@
-//! What stands between a port of the nodes and a stranger: TLS, then the proof of [`handshake`] bound to it.
+//! Authentication of connections between nodes: TLS, then the [`handshake`] bound to it.
 //!
-//! The peer port and the TCP side of gossip have one each. What has not proved itself costs a socket and some
-//! kilobytes for five seconds at most, and there are so many of those at most: when one more comes, the oldest goes.
+//! Used by the peer port and the gossip port's TCP side. An unauthenticated connection holds a socket and a few
+//! kilobytes for at most five seconds. Their number is limited, and the oldest is evicted to admit a new one.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use super::handshake::{self, HandshakeError, Purpose, Secret};
 use super::secret::ClusterKey;
 use crate::tls::{self, Binding, Connector, LinkTls};
 
-/// Connections at once that have proved nothing. A cluster that starts whole needs one for each other node.
+/// Maximum pending handshakes. A cluster that starts all at once needs one per other node.
 const MAX_WAITING: usize = 128;
-/// TLS and the proof: some round trips, at one of which the other end may be busy.
+/// Timeout for TLS plus the handshake: a few round trips to a peer that may be busy.
 const WITHIN: Duration = Duration::from_secs(5);
-/// Strangers are told of in the log this often at most.
+/// Minimum interval between log lines about rejected peers.
 const TELL: Duration = Duration::from_secs(1);
 
-/// One port's door, from both sides. Cheap to clone.
+/// Authenticates one port's inbound and outbound connections. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LinkAuth {
     acceptor: Option<TlsAcceptor>,
@@ -37,8 +37,8 @@ pub(crate) struct LinkAuth {
 }
 
 impl LinkAuth {
-    /// With what `tls` has from files; else with keys of this process and any of the other end's, where there is a
-    /// cluster key, which is then what tells it from a stranger; else in clear.
+    /// Uses the certificates in `tls` if configured. Otherwise uses ephemeral TLS if there is a cluster key to
+    /// authenticate the peer, and plaintext if there is none.
     ///
     /// # Errors
     /// If TLS cannot be set up.
@@ -51,7 +51,7 @@ impl LinkAuth {
         Ok(LinkAuth { acceptor, connector, secret, waiting: Waiting::default(), told: Arc::default() })
     }
 
-    /// Through the other end's door. `addr` as it was dialled.
+    /// Authenticates an outbound connection. `addr` is the address that was dialed.
     pub(crate) async fn dial(&self, addr: &str, stream: TcpStream) -> Result<BoxIo, HandshakeError> {
         stream.set_nodelay(true)?;
         let through = async {
@@ -65,7 +65,7 @@ impl LinkAuth {
         timeout(WITHIN, through).await.map_err(|_| HandshakeError::Late)?
     }
 
-    /// Lets in what proves itself.
+    /// Authenticates an inbound connection.
     pub(crate) async fn accept(&self, stream: TcpStream) -> Result<BoxIo, HandshakeError> {
         let place = self.waiting.enter();
         let through = async {
@@ -87,7 +87,7 @@ impl LinkAuth {
         Ok((Box::new(stream), Some(binding)))
     }
 
-    /// May the log have a line about a stranger now? Strangers do not fill it.
+    /// Rate-limits logging of rejected peers, so that they cannot flood the log.
     pub(crate) fn may_tell(&self) -> bool {
         let mut told = self.told.lock();
         let now = Instant::now();
@@ -99,7 +99,7 @@ impl LinkAuth {
     }
 }
 
-/// Those at the door, oldest first.
+/// Pending handshakes, oldest first.
 #[derive(Clone, Default)]
 struct Waiting(Arc<Mutex<Queue>>);
 
@@ -109,7 +109,7 @@ struct Queue {
     waiting: VecDeque<(u64, CancellationToken)>,
 }
 
-/// One's place there; given up when dropped.
+/// An entry in the queue, removed on drop.
 struct Place {
     number: u64,
     gone: CancellationToken,
@@ -153,7 +153,7 @@ mod tests {
         LinkAuth::new(Purpose::Peer, key.as_ref(), LinkTls::default()).unwrap()
     }
 
-    /// Listens, and says where and what becomes of the one who comes.
+    /// Accepts one connection. Returns the listen address and the task that yields the result.
     async fn listen(link_auth: LinkAuth) -> (String, tokio::task::JoinHandle<Result<BoxIo, HandshakeError>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
@@ -163,7 +163,7 @@ mod tests {
     #[tokio::test]
     async fn with_a_secret_nothing_of_what_is_said_can_be_read_on_the_way() {
         let (addr, far) = listen(link_auth(Some("a secret of the tests"))).await;
-        // On the way: passes everything on, and keeps it.
+        // A tap that relays and records all traffic.
         let tap = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let on_the_way = tap.local_addr().unwrap().to_string();
         let heard = tokio::spawn(async move {
@@ -191,10 +191,13 @@ mod tests {
         assert_eq!(&read, b"what nobody should read");
         drop((io, there));
         let heard = heard.await.unwrap();
-        assert!(heard.len() > 23 && !heard.windows(7).any(|some| some == b"nobody "), "it is in clear");
+        assert!(
+            heard.len() > 23 && !heard.windows(7).any(|some| some == b"nobody "),
+            "traffic is not encrypted"
+        );
     }
 
-    /// Somebody on the way ends TLS with keys of their own on both sides, and passes the proofs on.
+    /// The attacker terminates TLS on both sides and relays the proofs.
     #[tokio::test]
     async fn somebody_in_the_middle_is_found_out_by_both_ends() {
         let (addr, far) = listen(link_auth(Some("a secret of the tests"))).await;
@@ -216,7 +219,7 @@ mod tests {
         between.await.unwrap();
     }
 
-    /// `proxy.tls` serves the peer port as well, and its certificate is for what clients ask for: no node's address.
+    /// The peer port also uses `proxy.tls`, whose certificate covers public names and not node addresses.
     #[tokio::test]
     async fn a_certificate_for_clients_keeps_no_node_out() {
         let dir = tempfile::tempdir().unwrap();
@@ -226,7 +229,7 @@ mod tests {
         std::fs::write(dir.path().join("key"), pair.signing_key.serialize_pem()).unwrap();
         let mut config = Config::default();
         config.cluster.secret = Some("a secret of the tests".to_owned().into());
-        // Nobody has a certificate of these clients.
+        // Nodes have no client certificate from this CA.
         config.proxy.tls = ServerTlsConfig { client_cas: cert.clone(), cert: cert.clone(), key };
         let cluster_key = ClusterKey::derive("a secret of the tests").unwrap();
         let link_auth = |config: &Config| {
@@ -234,7 +237,7 @@ mod tests {
             LinkAuth::new(Purpose::Peer, Some(&cluster_key), tls).unwrap()
         };
         let by_secret = link_auth(&config);
-        // As earlier versions do, whatever is set.
+        // Verifies certificates, as earlier versions always do.
         config.proxy.tls.client_cas = None;
         config.cluster.peer.tls.client.root_cas = cert;
         config.cluster.peer.tls.client.server_name = "gw.example.com".to_owned();
@@ -266,7 +269,7 @@ mod tests {
         assert!(!first.gone.is_cancelled());
         others.pop();
         others.push(waiting.enter());
-        assert!(!first.gone.is_cancelled(), "one had gone");
+        assert!(!first.gone.is_cancelled(), "a slot was free");
         let _one_too_many = waiting.enter();
         assert!(first.gone.is_cancelled() && !others[0].gone.is_cancelled());
     }

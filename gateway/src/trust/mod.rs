@@ -1,5 +1,4 @@
-//! How nodes know each other: the secret of their cluster, the handshake that proves it, and the door that both sides
-//! of a connection between nodes go through.
+//! Authentication between nodes: the cluster secret, the handshake that proves it, and its use on connections.
 
 mod ephemeral;
 mod handshake;

@@ -1,9 +1,8 @@
-//! The cluster secret, and every key that is made of it.
+//! The cluster secret and key derivation.
 //!
-//! What nodes say can be recorded, and then secrets be tried on it until one fits. A random one of 16 bytes is safe
-//! from that; one that a person made up is not, unless each try costs: so it goes through Argon2id first, once a start.
-//! All keys come from what that gives, by HKDF with a purpose each (RFC 5869), so that none says anything of another.
-//! Nothing that is sent in clear comes from the secret.
+//! Recorded traffic allows offline guessing. A random 16-byte secret resists that but a passphrase does not, so the
+//! secret is stretched with Argon2id once at startup. Each key is then derived with HKDF (RFC 5869) under its own
+//! purpose, which keeps the keys independent. Nothing sent in plaintext is derived from the secret.
 
 use std::path::Path;
 
@@ -11,35 +10,36 @@ use argon2::{Algorithm, Argon2, Params, Version};
 use hkdf::Hkdf;
 use sha2::Sha256;
 
-/// Fewest bytes of a secret: 128 bits, where they are random.
+/// Minimum secret length in bytes: 128 bits if random.
 pub(crate) const MIN_SECRET: usize = 16;
-/// The second choice of RFC 9106, section 4: 64 MiB, three passes, four lanes. Some tenths of a second.
+/// The second recommended option of RFC 9106, section 4: 64 MiB, three passes, four lanes. Takes a few hundred
+/// milliseconds.
 const COST: (u32, u32, u32) = (64 << 10, 3, 4);
-/// All nodes have to come to the same key and have nothing in common but the secret: no room for a random salt.
+/// Fixed, because all nodes must derive the same key from the secret alone.
 const SALT: &[u8] = b"piko cluster secret, version 2";
 
-/// The key that all nodes of a cluster have in common. It cannot be printed.
+/// The master key shared by all nodes. It deliberately does not implement `Debug`.
 #[derive(Clone)]
 pub(crate) struct ClusterKey(Hkdf<Sha256>);
 
-/// Why a text is no secret.
+/// An unusable cluster secret.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
-    /// Nothing in it but spaces.
-    #[error("is empty; a secret has {MIN_SECRET} bytes or more, `openssl rand -base64 32` makes one")]
+    /// Empty or only whitespace.
+    #[error("is empty; use {MIN_SECRET} bytes or more, for example from `openssl rand -base64 32`")]
     Empty,
-    /// It has that many bytes, fewer than [`MIN_SECRET`].
-    #[error("has {0} bytes; a secret has {MIN_SECRET} bytes or more, `openssl rand -base64 32` makes one")]
+    /// Shorter than [`MIN_SECRET`]. Holds the actual length.
+    #[error("has {0} bytes; use {MIN_SECRET} bytes or more, for example from `openssl rand -base64 32`")]
     Short(usize),
     /// Its file cannot be read.
     #[error("{0}")]
     File(#[from] std::io::Error),
-    /// There is not the memory that Argon2id takes, 64 MiB for a moment.
-    #[error("cannot be stretched: {0}")]
+    /// Argon2id failed, for example because it could not allocate 64 MiB.
+    #[error("key derivation failed: {0}")]
     Stretch(String),
 }
 
-/// Checks a secret without making anything of it.
+/// Validates a secret without deriving a key.
 ///
 /// # Errors
 /// If it is too short.
@@ -51,7 +51,7 @@ pub(crate) fn check(secret: &str) -> Result<(), SecretError> {
     }
 }
 
-/// The secret in a file, without the space around it.
+/// Reads a secret from a file and trims surrounding whitespace.
 ///
 /// # Errors
 /// If it cannot be read or is too short.
@@ -62,7 +62,7 @@ pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
 }
 
 impl ClusterKey {
-    /// Takes its time and 64 MiB: not on a thread that serves.
+    /// Derives the master key. This is slow and uses 64 MiB, so do not call it on a worker thread.
     ///
     /// # Errors
     /// If the secret is too short.
@@ -78,13 +78,13 @@ impl ClusterKey {
         Ok(ClusterKey(Hkdf::new(None, &master)))
     }
 
-    /// The key for a purpose. `salt` tells apart what has the same purpose.
+    /// Derives a key for `purpose`. `salt` distinguishes keys with the same purpose.
     pub(crate) fn key(&self, purpose: &str, salt: &[u8]) -> [u8; 32] {
         let mut key = [0; 32];
-        // Fails above 255 hashes alone; this is one.
+        // HKDF fails only for outputs longer than 255 hash blocks.
         self.0
             .expand_multi_info(&[purpose.as_bytes(), &[0], salt], &mut key)
-            .expect("32 bytes are not too many");
+            .expect("32 bytes is a valid HKDF output length");
         key
     }
 }
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(one.key("a", b"x"), same.key("a", b"x"));
         let keys = [one.key("a", b"x"), one.key("b", b"x"), one.key("a", b"y"), other.key("a", b"x")];
         for (i, key) in keys.iter().enumerate() {
-            assert!(!keys[..i].contains(key), "key {i} is another's");
+            assert!(!keys[..i].contains(key), "key {i} is a duplicate");
         }
     }
 }

@@ -1,6 +1,7 @@
-//! How often one tunnel's listeners may come and go.
+//! Rate limit on a tunnel's listener changes.
 //!
-//! Each change is told to every other node. An agent that registers and leaves in turn would have them all work for it.
+//! Every change is gossiped to all nodes, so an agent that registers and unregisters in a loop would load the whole
+//! cluster.
 
 use std::time::Duration;
 
@@ -9,25 +10,26 @@ use tokio::time::Instant;
 
 use super::timer::sleep;
 
-/// Changes that may come at once: all listeners of a tunnel, and all of them anew.
+/// Burst size: enough to register all of a tunnel's listeners twice.
 const BURST: u32 = 2 * MAX_LISTENERS as u32;
-/// One further change for each of these. People and deployments are slower.
+/// Refill interval per change. Normal deployments change far more slowly.
 const EVERY: Duration = Duration::from_millis(10);
 
-/// The changes of one tunnel.
+/// The rate limiter of one tunnel.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// When the last change would have come, had there been [`EVERY`] between each two.
+    /// When the last change would have happened if all were spaced [`INTERVAL`] apart.
     paid: Option<Instant>,
 }
 
 impl Changes {
-    /// A listener came or went, or its health has changed.
+    /// Records that a listener was added or removed, or that its health changed.
     pub(super) fn count(&mut self, now: Instant) {
         self.paid = Some(self.paid.map_or(now, |paid| paid.max(now)) + EVERY);
     }
 
-    /// Ready when there may be another one. Until then no message of the agent is read: it waits, and loses nothing.
+    /// Waits until another change is allowed. Control messages are not read meanwhile, so they are delayed but not
+    /// lost.
     pub(super) async fn ready(&self) {
         let ahead = self.paid.map(|paid| paid.saturating_duration_since(Instant::now()));
         if let Some(wait) = ahead.and_then(|ahead| ahead.checked_sub(BURST * EVERY)) {
@@ -47,7 +49,7 @@ mod tests {
             changes.ready().await;
             changes.count(Instant::now());
         }
-        assert!(start.elapsed() < EVERY, "all listeners come at once, twice");
+        assert!(start.elapsed() < EVERY, "the burst is not delayed");
         for _ in 0..100 {
             changes.ready().await;
             changes.count(Instant::now());

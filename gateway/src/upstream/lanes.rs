@@ -1,8 +1,8 @@
-//! Bundles: the tunnels of one agent to this node, a lane for each worker.
+//! Bundles: one agent's tunnels to this node, with up to one lane per worker.
 //!
-//! A tunnel lives on one worker, its clients on all. A busy agent opens more tunnels with the name of the
-//! first one's bundle, and each worker that gets one sends its own clients' requests by it: no other thread
-//! is woken, and no lock is shared. All lanes together are one upstream.
+//! A tunnel runs on one worker, but its clients are on all of them. A busy agent therefore opens extra tunnels (lanes)
+//! under the first tunnel's bundle name. A worker with a lane sends its requests over it without waking another thread
+//! or sharing a lock. All lanes together count as one upstream.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -22,19 +22,19 @@ use crate::route::lane;
 use crate::route::target::Target;
 use crate::workers;
 
-/// The bundles of all agents here, by name.
+/// The bundles of all connected agents, by name.
 #[derive(Default)]
 pub(super) struct Bundles(Mutex<HashMap<BundleName, Bundle>>);
 
-/// A bundle as its lanes see it: the agent they work for, and whether its tunnel is still there.
+/// A lane's handle to its bundle.
 #[derive(Clone)]
 pub(super) struct Bundle {
     target: Weak<Target>,
-    /// The first tunnel has ended.
+    /// Cancelled when the first tunnel ends.
     ended: CancellationToken,
 }
 
-/// A bundle's place in the map, for as long as its first tunnel lives.
+/// Keeps a bundle registered while its first tunnel is open.
 pub(super) struct Open<'a> {
     bundles: &'a Bundles,
     name: BundleName,
@@ -42,12 +42,12 @@ pub(super) struct Open<'a> {
     pub(super) ended: CancellationToken,
 }
 
-/// Why a lane is refused: the agent tries again, or does without.
+/// The reason a lane is rejected. The agent retries or continues without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NoLane {
-    /// No such bundle on this node. A balancer has sent the agent elsewhere, or the tunnel is gone.
+    /// No such bundle on this node: a load balancer picked another node, or the tunnel is gone.
     Unknown,
-    /// The worker that took the connection has a lane.
+    /// The worker that accepted the connection already has a lane.
     Taken,
 }
 
@@ -60,7 +60,7 @@ impl NoLane {
     }
 }
 
-/// What an agent asks for more lanes by. It is a secret: whoever knows it can take that agent's requests.
+/// The name under which an agent adds lanes. It is a secret: anyone who knows it can receive that agent's requests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct BundleName([u8; 16]);
 
@@ -69,7 +69,7 @@ impl BundleName {
         BundleName(rand::random())
     }
 
-    /// In hexadecimal, for the handshake.
+    /// Encodes the name as a hexadecimal header value.
     pub(super) fn write(self) -> HeaderValue {
         let mut value = HeaderValue::try_from(hex::encode(self.0)).expect("digits are valid in a header");
         value.set_sensitive(true);
@@ -82,7 +82,7 @@ impl BundleName {
 }
 
 impl Bundles {
-    /// Lets the target have lanes until the guard drops.
+    /// Accepts lanes for `target` until the guard is dropped.
     pub(super) fn open(&self, name: BundleName, target: &Arc<Target>, stop: &CancellationToken) -> Open<'_> {
         let ended = stop.child_token();
         let bundle = Bundle { target: Arc::downgrade(target), ended: ended.clone() };
@@ -100,7 +100,7 @@ impl Bundles {
         bundle.ended.cancel();
     }
 
-    /// The bundle that a request for a lane names. Returns `None` for a request for a tunnel of its own.
+    /// Looks up the bundle named in a handshake. Returns `None` if the handshake is for a new tunnel instead of a lane.
     pub(super) fn asked(&self, headers: &HeaderMap) -> Option<Result<Bundle, NoLane>> {
         let name = BundleName::parse(headers.get(BUNDLE)?);
         let bundle = name.and_then(|name| self.0.lock().get(&name).cloned());
@@ -133,11 +133,11 @@ impl Bundle {
         let handshake = node::handshake(io, settings);
         let (opener, driver, control) = match cut.run_until_cancelled(handshake).await {
             Some(Ok(parts)) => parts,
-            Some(Err(error)) => return debug!(%error, "a lane's handshake failed"),
+            Some(Err(error)) => return debug!(%error, "lane handshake failed"),
             None => return,
         };
         let lane = workers::current().and_then(|worker| self.target.upgrade()?.add_lane(worker, opener));
-        // Another connection was quicker: the worker has its lane.
+        // Another connection became this worker's lane first.
         let Some(lane) = lane else { return };
         let _open = metrics.upstream.lane_opened();
         lane::serve(lane, driver.run(), control, &self.ended, cut).await;

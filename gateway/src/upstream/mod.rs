@@ -1,4 +1,4 @@
-//! The upstream port: agents ask for a tunnel here, register their listeners, and are kept until they go.
+//! The upstream port, where agents open tunnels and register listeners.
 
 mod changes;
 mod lanes;

@@ -1,4 +1,4 @@
-//! Sends agents to other nodes where this one has more than its share: make before break, a few at a time.
+//! Rebalancing. A node with more than its share of agents gradually moves some to other nodes, make-before-break.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::cluster::Table;
 use crate::config::RebalanceConfig;
 use crate::route::Registry;
 
-/// How often the balance is looked at.
+/// Interval between balance checks.
 const EVERY: Duration = Duration::from_secs(1);
 
-/// How many upstreams to send away now, of `local` here and `total` on all `nodes` active ones.
+/// The number of upstreams to shed now, given `local` on this node and `total` across `nodes` active nodes.
 pub(super) fn excess(config: &RebalanceConfig, local: usize, total: u64, nodes: usize) -> usize {
     if config.threshold <= 0.0 || nodes < 2 || local < config.min_conns as usize || total == 0 {
         return 0;
@@ -25,12 +25,12 @@ pub(super) fn excess(config: &RebalanceConfig, local: usize, total: u64, nodes: 
     if above < average * config.threshold {
         return 0;
     }
-    // Down to the average and no further, which would only move the excess.
+    // Stop at the average. Shedding more would only move the imbalance.
     let most = (average * config.shed_rate).ceil();
     above.floor().min(most).max(0.0) as usize
 }
 
-/// Looks at the balance until stopped.
+/// Rebalances periodically until stopped.
 pub(super) async fn run(
     config: RebalanceConfig,
     tunnels: Arc<Tunnels>,
@@ -59,8 +59,8 @@ mod tests {
         assert_eq!(excess(&config, 200, 300, 3), 10, "a tenth of the average each second");
         assert_eq!(excess(&config, 120, 300, 3), 10, "at the threshold");
         assert_eq!(excess(&config, 119, 300, 3), 0, "below it");
-        assert_eq!(excess(&config, 12, 20, 2), 1, "the last step is small, but one");
-        // Piko's mistakes: without upstreams, alone, with few, and shedding nothing.
+        assert_eq!(excess(&config, 12, 20, 2), 1, "the rate rounds up to one");
+        // Edge cases: no upstreams, a single node, below `min_conns`, and a zero rate.
         assert_eq!(excess(&config, 0, 0, 3), 0);
         assert_eq!(excess(&config, 100, 100, 1), 0);
         assert_eq!(excess(&config, 9, 9, 3), 0);

@@ -56,7 +56,7 @@ impl Reporter {
                 continue;
             };
             let (links, path) = (self.links.clone(), format!("{PATH}?{bundle}"));
-            // Detached: the permit bounds these tasks, and `ask` has a timeout.
+            // Detached: the permit bounds these tasks, and `query` has a timeout.
             tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
                 if let Err(error) = query(&links, &node, &Method::POST, &path).await {
                     debug!(node.id = %node, %error, "failed to report a replaced tunnel");

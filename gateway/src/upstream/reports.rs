@@ -1,7 +1,6 @@
-//! What an agent's probes say of its services, taken at most once a second for each listener.
+//! Debouncing of agents' health reports, to at most one change per listener per second.
 //!
-//! Each change is a line in the log and a new version of this node's table, which goes to every other node. An agent that
-//! says `healthy` and its opposite in turn would flood them all.
+//! Each change is logged and gossiped to every node, so a flapping agent could otherwise flood both.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::pending;
@@ -11,40 +10,40 @@ use tokio::time::Instant;
 
 use super::timer::sleep;
 
-/// How long a listener's health stands after a change. Probes take longer to find out.
+/// Minimum time between health changes of a listener. Real probes are slower than this.
 const STANDS: Duration = Duration::from_secs(1);
 
-/// The reports on one tunnel.
+/// Debounces the health reports of one tunnel.
 #[derive(Default)]
 pub(super) struct Reports {
-    /// Listeners whose health has just changed, and what was said of them since.
+    /// Listeners in their hold time, each with its latest deferred report.
     kept: HashMap<u64, Option<bool>>,
-    /// Until when each of these stands, the first one first.
+    /// The end of each hold time, earliest first.
     standing: VecDeque<(Instant, u64)>,
 }
 
 impl Reports {
-    /// Keeps a report if the listener's health still stands: [`Reports::next`] has the latest one then. Returns `false` if
-    /// it counts at once.
+    /// Defers a report if the listener is in its hold time; [`Reports::next`] later yields the latest one. Returns
+    /// `false` if the report should be applied immediately.
     pub(super) fn keep(&mut self, listener: u64, healthy: bool) -> bool {
         let kept = self.kept.get_mut(&listener);
         kept.map(|latest| *latest = Some(healthy)).is_some()
     }
 
-    /// The listener's health has changed, and stands for a while.
+    /// Starts the hold time after a listener's health has changed.
     pub(super) fn changed(&mut self, listener: u64, now: Instant) {
         self.kept.insert(listener, None);
         self.standing.push_back((now + STANDS, listener));
     }
 
-    /// The listener is gone, and another one may get its number.
+    /// Discards the deferred report of a removed listener, whose ID may be reused.
     pub(super) fn forget(&mut self, listener: u64) {
         if let Some(latest) = self.kept.get_mut(&listener) {
             *latest = None;
         }
     }
 
-    /// Waits for the next report that was kept and counts now. Cancel safe.
+    /// Waits until a deferred report is due. Cancel safe.
     pub(super) async fn next(&mut self) -> (u64, bool) {
         while let Some((until, listener)) = self.standing.front().copied() {
             sleep(until.duration_since(Instant::now())).await;
@@ -66,12 +65,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_listeners_latest_health_counts_once_a_second() {
         let (mut reports, start) = (Reports::default(), Instant::now());
-        assert!(!reports.keep(1, false), "the first counts at once");
+        assert!(!reports.keep(1, false), "the first report applies immediately");
         reports.changed(1, start);
         for n in 0..1000 {
             assert!(reports.keep(1, n % 2 == 0));
         }
-        assert!(!reports.keep(2, false), "another listener's is its own");
+        assert!(!reports.keep(2, false), "listeners are independent");
         assert_eq!(reports.next().await, (1, false));
         assert_eq!(start.elapsed(), STANDS);
         assert!(!reports.keep(1, true), "the last one changed nothing");

@@ -1,4 +1,4 @@
-//! Accepting agents: HTTP/1.1 up to the 101, refusals as HTTP answers.
+//! Agent handshake: HTTP/1.1 up to the 101 response, or an HTTP error on rejection.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -36,19 +36,19 @@ use crate::route::Links;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
 
-/// Bytes of the future that runs one tunnel. It is there while the tunnel idles. With tokio's own fields, the task
-/// just fits the allocator's size of 1,536.
+/// Maximum size in bytes of a tunnel's future, which stays allocated while the tunnel is idle. With tokio's overhead,
+/// the task just fits the allocator's 1,536-byte size class.
 const MAX_TUNNEL: usize = 1_424;
-/// How long what was cut may take to end.
+/// How long to wait for aborted tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// An agent speaks at once. Until its tunnel stands, a full port may cut it for another.
+/// Agents send their handshake immediately. Until it completes, a full port may evict the connection.
 const LIMITS: ConnLimits = ConnLimits {
     first_byte: Some(Duration::from_secs(2)),
     tls: Duration::from_secs(5),
     head: Some(limits::HANDSHAKE_TIMEOUT),
-    // After a refusal.
+    // Applies after a rejection.
     idle: Some(Duration::from_secs(2)),
-    // A tunnel's own pings find out sooner.
+    // The tunnel's PINGs detect a dead peer sooner.
     write: Some(Duration::from_secs(60)),
     http: true,
 };
@@ -61,7 +61,7 @@ pub(crate) struct UpstreamPort {
     accepting: CancellationToken,
 }
 
-/// Where agents' tunnels are entered and counted.
+/// The node components that the upstream port uses.
 pub(crate) struct UpstreamParts {
     pub(crate) registry: Arc<Registry>,
     pub(crate) table: Arc<Table>,
@@ -96,7 +96,7 @@ impl UpstreamPort {
             let (tunnels, registry) = (options.tunnels.clone(), registry.clone());
             upstream.rebalance.spawn(rebalance::run(config, tunnels, registry, table, stop));
         }
-        // Tunnels live long and are few: they go round the workers in turn, whichever accepted them.
+        // Tunnels are few and long-lived, so assign them to workers round-robin.
         let (workers, shared) = (options.workers.clone(), upstream.shared.clone());
         let turn = move |_| workers.next().clone();
         upstream.port.accept(listener, &Handle::current(), turn, move |accepted| {
@@ -109,12 +109,12 @@ impl UpstreamPort {
         Ok(upstream)
     }
 
-    /// Admits agents by this from now on.
+    /// Applies new admission settings to future handshakes.
     pub(crate) fn reload(&self, admission: Admission) {
         self.shared.options.admission.store(Arc::new(admission));
     }
 
-    /// Takes no new agents and tells those here to connect to another node.
+    /// Stops accepting agents and tells connected ones to move to another node.
     pub(crate) fn drain(&self, grace: Duration) {
         self.accepting.cancel();
         self.port.close();
@@ -127,7 +127,7 @@ impl UpstreamPort {
         self.shared.tunnels.wait().await;
     }
 
-    /// Cuts what is left. A worker that does not come round is not waited for.
+    /// Closes the remaining tunnels, without waiting for a stalled worker.
     pub(crate) async fn stop(self) {
         self.accepting.cancel();
         self.shared.cut.cancel();
@@ -139,7 +139,7 @@ impl UpstreamPort {
     }
 }
 
-/// Speaks HTTP/1.1 until the upgrade or the refusal.
+/// Serves HTTP/1.1 until the connection is upgraded or rejected.
 async fn greet(accepted: AcceptedConnection, shared: Arc<Shared>) {
     let is_balancer = shared.options.admission.load().balancers.contains(accepted.from.ip());
     let accepted = if is_balancer { accepted.read_proxy_header().await } else { Some(accepted) };
@@ -153,7 +153,7 @@ async fn greet(accepted: AcceptedConnection, shared: Arc<Shared>) {
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        // The connection itself keeps this time.
+        // `Conn` enforces this timeout.
         .header_read_timeout(None)
         .max_buf_size(limits::MAX_HANDSHAKE_HEAD)
         .serve_connection(TokioIo::new(conn), service)
@@ -178,7 +178,7 @@ async fn answer(
     };
     if shared.options.tunnels.draining().borrow().is_some() {
         shared.metrics.upstream.handshake_refused("draining");
-        return refuse(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is leaving, or drained");
+        return refuse(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is shutting down or drained");
     }
     let admitted = match shared.options.admission.load().auth.clone().admit(request.headers(), None).await {
         Ok(admitted) => admitted,
@@ -188,7 +188,7 @@ async fn answer(
         }
     };
     shared.replaced.report(request.headers(), &shared.options.node_id, &shared.options.tunnels, &shared.cut);
-    // Only after its token: a stranger learns no node's id this way.
+    // Checked after authentication, so that unauthenticated peers cannot probe for node IDs.
     if handshake::is_known(request.headers(), shared.options.node_id.as_str()) {
         shared.metrics.upstream.handshake_refused("already_connected");
         return refuse(StatusCode::CONFLICT, "already_connected", "this agent has a tunnel to this node");
@@ -196,11 +196,11 @@ async fn answer(
     let lane = match shared.options.tunnels.bundles.asked(request.headers()).transpose() {
         Ok(lane) => lane,
         Err(none) => {
-            let words = "no lane for this worker; the tunnel goes on without it";
+            let words = "no lane for this worker; the tunnel continues without it";
             return refuse(StatusCode::CONFLICT, none.code(), words);
         }
     };
-    // It was let in: it is not cut for another any more.
+    // An admitted connection must not be evicted.
     watch.set(ConnState::Busy);
     let said = |name| said(request.headers(), name);
     let id = said(AGENT_ID).unwrap_or_else(|| addr.to_string());
@@ -217,7 +217,7 @@ async fn answer(
     let mut response = Response::new(Full::default());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *response.headers_mut() = headers;
-    // A task of its own, since this one ends as soon as hyper has sent the 101.
+    // A separate task, because this one ends as soon as hyper has sent the 101.
     let tunnels = shared.tunnels.clone();
     let tunnel = async move {
         let upgraded = match upgrade.await {
@@ -235,13 +235,13 @@ async fn answer(
     response
 }
 
-/// The byte stream below the upgrade: the connection itself where nothing was read past the request.
+/// Unwraps the upgraded connection into the tunnel's byte stream.
 async fn raw(upgraded: Upgraded, kind: Upgrade) -> BoxIo {
     let io: BoxIo = match upgraded.downcast::<TokioIo<Conn>>() {
         Ok(parts) => {
             let mut conn = parts.io.into_inner();
             conn.drop_timers();
-            // hyper may have read on behind the request. These bytes are the tunnel's first.
+            // hyper may have read past the request. Those bytes are the start of the tunnel.
             rewind(parts.read_buf, Box::new(conn))
         }
         Err(upgraded) => Box::new(TokioIo::new(upgraded)),
@@ -252,7 +252,7 @@ async fn raw(upgraded: Upgraded, kind: Upgrade) -> BoxIo {
     }
 }
 
-/// What the agent says of itself: kept as long as its tunnel lives, and in logs.
+/// Reads a header in which the agent describes itself. The length is limited because the value is stored and logged.
 fn said(headers: &HeaderMap, name: HeaderName) -> Option<String> {
     let said = headers.get(name)?.to_str().ok()?;
     (said.len() <= 128).then(|| said.to_owned())

@@ -1,4 +1,4 @@
-//! What the upstream port's connections share, and what is known of an agent that asks for a tunnel.
+//! Options and shared state of the upstream port.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -21,34 +21,33 @@ use crate::route::target::Targets;
 use crate::tls::Acceptor;
 use crate::workers::Workers;
 
-/// What the upstream port needs to know.
+/// Options of the upstream port.
 pub(crate) struct UpstreamOptions {
-    /// This node's id, told to agents.
+    /// This node's ID, sent to agents.
     pub node_id: NodeId,
-    /// Windows and liveness of tunnels.
+    /// Flow control and keepalive settings of tunnels.
     pub tunnel: Settings,
-    /// Who may open tunnels, and what agents are told.
+    /// The reloadable settings.
     pub admission: ArcSwap<Admission>,
-    /// TLS of the port, or none.
+    /// The port's TLS acceptor.
     pub(crate) tls: Acceptor,
-    /// The tunnels there are.
+    /// The open tunnels.
     pub(crate) tunnels: Arc<Tunnels>,
-    /// When agents are sent to other nodes.
+    /// Rebalancing settings.
     pub rebalance: RebalanceConfig,
-    /// The threads that tunnels are dealt out to.
+    /// The workers that tunnels are assigned to.
     pub workers: Arc<Workers>,
-    /// Endpoints that one tenant may have on this node: other nodes take so many of it, and its others need room as well.
+    /// Maximum endpoints per tenant on this node, so that one tenant cannot fill other nodes' tables.
     pub per_tenant: usize,
-    /// Does this node decide which requests are traced?
+    /// Whether this node makes the trace sampling decision.
     pub traces: bool,
 }
 
-/// Who may open tunnels, and what agents are told. Replaced whole when the configuration is read again: tunnels that are
-/// open stay.
+/// The upstream port's reloadable settings. A reload replaces them as a whole and does not affect open tunnels.
 pub(crate) struct Admission {
-    /// Checks agents' tokens, and says whose endpoints they may listen on.
+    /// Verifies agents' tokens and determines which endpoints they may listen on.
     pub auth: Arc<Guard>,
-    /// How clients reach endpoints (`proxy.public_url`, else `proxy.domains`), for agents to show.
+    /// The public URL (`proxy.public_url`, or derived from `proxy.domains`), for agents to display.
     pub public: Option<PublicUrl>,
     /// The first domain of each tenant that has one.
     pub domains: HashMap<TenantId, String>,
@@ -57,7 +56,6 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// As the configuration says, and by these keys.
     pub(crate) fn new(config: &Config, auth: Arc<Guard>) -> Admission {
         let Config { proxy, upstream, .. } = config;
         let balancers = if upstream.proxy_protocol { &proxy.trusted_proxies[..] } else { &[] };
@@ -73,7 +71,7 @@ impl Admission {
     }
 }
 
-/// What all connections of the port share.
+/// State shared by all connections of the port.
 pub(super) struct Shared {
     pub(super) options: UpstreamOptions,
     pub(super) registry: Arc<Registry>,
@@ -84,14 +82,14 @@ pub(super) struct Shared {
     pub(super) replaced: Reporter,
 }
 
-/// An agent that asks for a tunnel.
+/// An authenticated agent.
 pub(super) struct Agent {
     pub(super) addr: SocketAddr,
     pub(super) id: String,
-    /// The version that it says it is of.
+    /// The version that it reports.
     pub(super) version: Option<String>,
-    /// The tenant and the endpoints that its token is good for.
+    /// The tenant and endpoints that its token grants.
     pub(super) admitted: AdmittedRequest,
-    /// The name it asks for more lanes by.
+    /// The name under which it adds lanes.
     pub(super) bundle: BundleName,
 }

@@ -1,8 +1,8 @@
-//! Timers of tunnels. A tunnel idles most of its life, and would keep room for each timer that it may ever need.
+//! Boxed timers. Tunnels are mostly idle, and inline timers would permanently enlarge each tunnel's future.
 
 use std::time::Duration;
 
-/// Sleeps, with the timer in a box.
+/// Sleeps on a heap-allocated timer.
 pub(super) async fn sleep(time: Duration) {
     Box::pin(tokio::time::sleep(time)).await;
 }

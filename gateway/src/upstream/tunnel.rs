@@ -1,4 +1,4 @@
-//! One agent's tunnel: its listeners come and go by control messages until the tunnel ends.
+//! One agent's tunnel and the control messages that add and remove its listeners.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -23,17 +23,17 @@ use crate::config::Public;
 use crate::route::registry::Registration;
 use crate::route::target::{Kind, Target, agent_key};
 
-/// An agent registers its listeners in one go. After so long without another one, the log says which they are.
+/// Agents register listeners in a burst. The connection is logged after this long without another message.
 const SETTLED: Duration = Duration::from_millis(100);
-/// So many of them have their names in that line.
+/// Maximum endpoint names in that log line.
 const NAMED: usize = 8;
 
-/// Listeners of one tunnel on the same endpoint. Each change of an endpoint looks at all of its listeners: thousands, and
-/// the end of their tunnel would hold up this thread for a second.
+/// Maximum listeners of one tunnel on the same endpoint. Each change scans all of an endpoint's listeners, so closing a
+/// tunnel with thousands would block the worker for a second.
 const MAX_SAME: usize = 16;
-/// How long before its token expires an agent is asked for a new tunnel: requests under way have so long to end.
+/// How long before token expiry an agent is asked to reconnect. In-flight requests have this long to finish.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30);
-/// With less than that left, it is not worth one.
+/// With less notice than this, reconnecting is not worthwhile.
 const TOO_LATE: Duration = Duration::from_millis(500);
 
 /// Runs one tunnel from the handshake to its end.
@@ -80,13 +80,14 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
     info!(agent.addr = %agent.addr, agent.id, reason = %ended, "agent disconnected");
 }
 
-/// Waits until the agent's token expires, if that ends its tunnel. Some time before, it has the agent `leave` and come back.
-/// One that comes back with the same token is asked again after three quarters of what is left, a few times at most.
+/// Waits until the agent's token expires, if expiry closes its tunnel. Cancels `leave` shortly before, so that the
+/// agent reconnects. An agent that reuses the token is asked again after three quarters of the remaining time, a few
+/// times at most.
 async fn expiry(agent: &Agent, leave: CancellationToken) {
     let Some(remaining) = agent.admitted.claims.as_ref().and_then(|claims| claims.remaining()) else {
         return std::future::pending().await;
     };
-    // In a box, as in `timer.rs`.
+    // Boxed for the reason given in `timer.rs`.
     let ends = Box::pin(async move {
         let early = RENEWED_BEFORE.min(remaining / 4);
         sleep(remaining - early).await;
@@ -98,7 +99,7 @@ async fn expiry(agent: &Agent, leave: CancellationToken) {
     ends.await;
 }
 
-/// The listeners of one tunnel. Dropping them takes their upstreams out of the registry.
+/// The listeners of one tunnel. Dropping this unregisters their upstreams.
 struct Listeners<'a> {
     agent: &'a Agent,
     shared: &'a Shared,
@@ -110,7 +111,7 @@ struct Listeners<'a> {
 }
 
 impl Listeners<'_> {
-    /// Answers control messages; ends only with the control stream.
+    /// Handles control messages. Returns only if the control stream fails.
     async fn serve(&mut self, sender: &mut ControlSender, receiver: &mut ControlReceiver) -> SessionError {
         let mut drain = self.shared.options.tunnels.draining();
         let (mut told, mut said) = (false, false);
@@ -129,7 +130,7 @@ impl Listeners<'_> {
                     told = true;
                     Some(Message::Drain { grace_ms: grace.as_millis() as u64 })
                 }
-                // It leaves when it has another node; this one waits for it however long that takes.
+                // No deadline: the agent disconnects once it has another tunnel.
                 () = self.entry.leave.cancelled(), if !told => {
                     told = true;
                     Some(Message::Drain { grace_ms: 0 })
@@ -150,14 +151,14 @@ impl Listeners<'_> {
                 return e;
             }
         }
-        // The agent ended its side: nothing more is registered, streams in flight go on.
+        // The agent closed its side. Unregister its listeners and let in-flight streams finish.
         self.open.clear();
         self.target.set_leaving();
         sender.finish();
         std::future::pending().await
     }
 
-    /// One line for a tunnel, however many endpoints it has.
+    /// Logs one line per tunnel, regardless of the number of endpoints.
     fn say(&self) {
         let mut names: Vec<_> = self.open.values().map(|listener| listener.route().to_string()).collect();
         names.sort_unstable();
@@ -192,13 +193,13 @@ impl Listeners<'_> {
                 }
                 None
             }
-            // Load reports, and what a later version of agents may say.
+            // Load reports, and messages from newer agents.
             _ => None,
         }
     }
 
     fn report(&mut self, id: u64, healthy: bool) {
-        // There is none if it was refused: the agent may report on it before it has read that.
+        // The listener may have been rejected: an agent can report on it before it reads the rejection.
         if self.open.get(&id).is_some_and(|registration| registration.report(healthy)) {
             let now = Instant::now();
             self.reports.changed(id, now);
@@ -213,14 +214,17 @@ impl Listeners<'_> {
         protocol: Protocol,
     ) -> Result<Public, (&'static str, String)> {
         if self.open.contains_key(&id) {
-            return Err(("duplicate_listener", format!("listener {id} is open already")));
+            return Err(("duplicate_listener", format!("listener {id} is already open")));
         }
         let endpoint = EndpointKey { tenant: self.agent.admitted.tenant.clone(), endpoint };
         if !self.agent.admitted.permits(&endpoint) {
             return Err((NOT_PERMITTED, "endpoint not permitted".into()));
         }
         if self.open.len() >= limits::MAX_LISTENERS {
-            return Err(("too_many_listeners", format!("a tunnel has at most {}", limits::MAX_LISTENERS)));
+            return Err((
+                "too_many_listeners",
+                format!("a tunnel has at most {} listeners", limits::MAX_LISTENERS),
+            ));
         }
         let most = self.shared.options.per_tenant;
         if endpoint.tenant.as_ref().is_some_and(|tenant| self.shared.registry.of_tenant(tenant) >= most) {
@@ -230,7 +234,7 @@ impl Listeners<'_> {
         if self.shared.registry.count(&route, &self.target) >= MAX_SAME {
             return Err((
                 "too_many_listeners",
-                format!("{MAX_SAME} of this tunnel are on {endpoint} already"),
+                format!("this tunnel already has {MAX_SAME} listeners on {endpoint}"),
             ));
         }
         let public = self.public(&endpoint, protocol);
@@ -241,7 +245,8 @@ impl Listeners<'_> {
         Ok(public)
     }
 
-    /// How clients reach an endpoint. One by TCP is reached through `piko forward`, which asks any host of the port.
+    /// The public URLs of an endpoint. TCP endpoints are reached through `piko forward`, which can use any host of the
+    /// port.
     fn public(&self, endpoint: &EndpointKey, protocol: Protocol) -> Public {
         let told = self.shared.options.admission.load();
         let own = endpoint.tenant.as_ref().and_then(|tenant| told.domains.get(tenant));
@@ -254,7 +259,7 @@ impl Listeners<'_> {
     }
 }
 
-/// Waits for the order to drain.
+/// Waits until the node starts draining, and returns the grace period.
 async fn draining(drain: &mut tokio::sync::watch::Receiver<Option<Duration>>) -> Duration {
     match drain.wait_for(Option::is_some).await.ok().and_then(|grace| *grace) {
         Some(grace) => grace,

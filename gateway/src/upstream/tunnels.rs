@@ -1,4 +1,4 @@
-//! The tunnels that can be sent away: their agents connect to another node first, and leave this one then.
+//! Registry of open tunnels, for draining. A drained agent connects to another node before it disconnects.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use tokio_util::sync::CancellationToken;
 use super::lanes::Bundles;
 use crate::route::target::TargetId;
 
-/// The tunnels of a node, by number.
+/// The node's open tunnels, by ID.
 #[derive(Default)]
 pub(crate) struct Tunnels {
-    /// All agents are to go, those that come included, and how long they have. Zero: as long as it takes.
+    /// The grace period while the node is draining. Zero means no deadline.
     drain: watch::Sender<Option<Duration>>,
     open: Mutex<HashMap<TargetId, Tunnel>>,
     pub(super) bundles: Bundles,
@@ -22,15 +22,15 @@ pub(crate) struct Tunnels {
 
 struct Tunnel {
     listeners: usize,
-    /// Its task tells the agent to drain.
+    /// When cancelled, the tunnel's task tells the agent to drain.
     leave: CancellationToken,
 }
 
-/// One tunnel's place among them, gone when dropped.
+/// A tunnel's registration, removed on drop.
 pub(super) struct Entry<'a> {
     tunnels: &'a Tunnels,
     id: TargetId,
-    /// Cancelled when the agent is to be sent away.
+    /// Cancelled when this tunnel should be drained.
     pub(super) leave: CancellationToken,
 }
 
@@ -41,35 +41,35 @@ impl Tunnels {
         Entry { tunnels: self, id, leave }
     }
 
-    /// Tells all agents to go, and how long they have, and lets no more in.
+    /// Drains all tunnels with the given grace period and rejects new ones.
     pub(crate) fn drain(&self, grace: Duration) {
         self.drain.send_replace(Some(grace));
     }
 
-    /// Lets agents in again. Those that were told go all the same.
+    /// Accepts tunnels again. Agents that were already told to drain still leave.
     pub(crate) fn admit(&self) {
         self.drain.send_replace(None);
     }
 
-    /// How long all agents have to go, if they are to.
+    /// Watches the grace period, which is `Some` while the node is draining.
     pub(super) fn draining(&self) -> watch::Receiver<Option<Duration>> {
         self.drain.subscribe()
     }
 
-    /// How many there are, those that finish what they have included.
+    /// The number of open tunnels, including draining ones.
     pub(crate) fn count(&self) -> usize {
         self.open.lock().len()
     }
 
-    /// Tells one agent to go. Returns false if there is no such tunnel.
+    /// Drains one tunnel. Returns `false` if it does not exist.
     pub(crate) fn drain_one(&self, id: TargetId) -> bool {
         self.open.lock().get(&id).inspect(|tunnel| tunnel.leave.cancel()).is_some()
     }
 
-    /// Sends tunnels away that have at most `upstreams` listeners together. Returns how many listeners go.
+    /// Drains tunnels with at most `upstreams` listeners in total. Returns the number of listeners drained.
     pub(super) fn shed(&self, upstreams: usize) -> usize {
         let tunnels = self.open.lock();
-        // Any will do, but not always the same ones.
+        // Shuffle, so that the same tunnels are not always picked.
         let mut ids: Vec<_> = tunnels.keys().copied().collect();
         ids.shuffle(&mut rand::rng());
         let mut going = 0;
@@ -112,9 +112,9 @@ mod tests {
         large.set_listeners(10);
         assert_eq!(tunnels.shed(5), 2);
         assert!(small.leave.is_cancelled() && !large.leave.is_cancelled());
-        assert_eq!(tunnels.shed(5), 0, "nobody is told twice");
+        assert_eq!(tunnels.shed(5), 0, "a tunnel is drained only once");
         assert!(tunnels.drain_one(TargetId::test(2)) && large.leave.is_cancelled());
-        assert_eq!((tunnels.shed(100), tunnels.count()), (0, 2), "both are on their way");
+        assert_eq!((tunnels.shed(100), tunnels.count()), (0, 2), "both are draining");
         drop(large);
         assert!(!tunnels.drain_one(TargetId::test(2)));
     }

@@ -1,3 +1,3 @@
-# line 3: "https://example.com" is no domain
+# line 3: "https://example.com" is not a valid domain
 proxy:
   domains: [https://example.com]

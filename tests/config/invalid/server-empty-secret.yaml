@@ -1,4 +1,4 @@
-# line 4: cluster.join: 10.0.0.2 is beyond this machine, and without a secret
+# line 4: cluster.join: 10.0.0.2 is not a loopback address, and without a secret
 cluster:
   secret: ""
   join: [10.0.0.2]

@@ -1,4 +1,4 @@
-# line 4: cluster.gossip.bind_addr: :8003 is reached from beyond this machine, and without a secret
+# line 4: cluster.gossip.bind_addr: :8003 is reachable from other machines, and without a secret
 cluster:
   gossip:
     bind_addr: ":8003"

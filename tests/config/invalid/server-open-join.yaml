@@ -1,3 +1,3 @@
-# line 3: cluster.join: piko-1 is beyond this machine, and without a secret
+# line 3: cluster.join: piko-1 is not a loopback address, and without a secret
 cluster:
   join: [piko-1]

@@ -1,4 +1,4 @@
-# line 4: proxy.proxy_protocol: is believed of proxy.trusted_proxies alone
+# line 4: proxy.proxy_protocol: applies only to proxy.trusted_proxies
 proxy:
   trusted_proxies: []
   proxy_protocol: true

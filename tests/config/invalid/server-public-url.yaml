@@ -1,3 +1,3 @@
-# line 3: is no URL of clients; write it like https://*.example.com
+# line 3: is not a valid public URL; expected a value like https://*.example.com
 proxy:
   public_url: "*.example.com"

@@ -1,3 +1,3 @@
-# line 3: cluster.secret: has 12 bytes; a secret has 16 bytes or more
+# line 3: cluster.secret: has 12 bytes; use 16 bytes or more
 cluster:
   secret: twelve bytes

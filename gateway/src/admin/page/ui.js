@@ -1,22 +1,22 @@
-// The cluster's page. What nodes, agents and endpoints are called gets in by textContent: nothing of it is ever markup.
+// The cluster page. Names of nodes, agents and endpoints are untrusted, so they are only ever set through textContent.
 
 import { $, el, fill, say, still } from "./base.js";
 
-// How often the node is asked while somebody looks, milliseconds.
+// Poll interval while the page is visible, in milliseconds.
 const EVERY = 2000;
-// How long the node has, milliseconds: it asks the others, for 2 s at most, and passes orders on for 15 s.
+// Request timeouts in milliseconds. The node waits up to 2 s for other nodes, and 15 s for a forwarded command.
 const ANSWER = 5000, ORDER = 20_000;
-// A node sends this many rows at least of what is searched for, if there are so many.
+// A node returns at least this many matching rows, if that many exist.
 const MANY = 200;
 
-// In memory alone.
+// Never persisted.
 let token = "";
-// Does the port ask for one? Not known before it has answered.
+// Whether the port requires a token. Null until it has responded.
 let guarded = null;
 let overview = null;
-// Counts the questions for it: an answer that is overtaken is not shown.
+// Sequence number of the latest refresh, used to discard stale responses.
 let turn = 0;
-// What the overview was asked with, and when it came.
+// The filter that the overview was fetched with, and when it arrived.
 let found = "", came = null;
 let typing;
 
@@ -27,7 +27,7 @@ async function ask(path, method = "GET") {
   try {
     answer = await fetch(path, { method, headers, signal, cache: "no-store" });
     text = await answer.text();
-  } catch { throw new Error("the node does not answer"); }
+  } catch { throw new Error("the node is not responding"); }
   const told = parse(text);
   if (!answer.ok) throw Object.assign(new Error(told.error ?? `status ${answer.status}`), { status: answer.status });
   return told;
@@ -39,15 +39,15 @@ function parse(text) {
 
 const rate = (value) => value === 0 ? "0" : value < 0.1 ? "< 0.1" : value < 10 ? value.toFixed(1) : Math.round(value).toString();
 const ms = (value) => value === null ? "–" : `${value < 10 ? value.toFixed(1) : Math.round(value)} ms`;
-const known = (value) => value ?? "no answer";
+const known = (value) => value ?? "no response";
 const number = (title, text, look) => ({ title, text, look, class: "number" });
 
-// Each part: what a row is known by, its columns, its orders, and what is said where it has none.
+// Per section: the row key, the columns, the row's command, and the text for an empty table.
 const PARTS = {
   nodes: {
     key: (node) => node.id,
     columns: [
-      { title: "Node", text: (node) => node.id + (node.id === overview.node ? " (this one)" : "") },
+      { title: "Node", text: (node) => node.id + (node.id === overview.node ? " (this node)" : "") },
       { title: "Status", text: (node) => node.status, look: (node) => node.status === "active" ? "good" : "worst" },
       { title: "Phase", text: (node) => node.status === "active" ? known(node.phase) : "–",
         look: (node) => node.phase === "serving" ? "good" : "bad" },
@@ -63,10 +63,10 @@ const PARTS = {
     key: (error) => error.code,
     columns: [
       { title: "Code", text: (error) => error.code, look: (error) => error.per_minute > 0 ? "worst" : "" },
-      number("A minute", (error) => rate(error.per_minute)),
+      number("Per minute", (error) => rate(error.per_minute)),
       number("Since start", (error) => error.total),
-      { title: "What it means", text: (error) => error.means ?? "" },
-      { title: "What helps", text: (error) => error.helps ?? "" },
+      { title: "Meaning", text: (error) => error.means ?? "" },
+      { title: "Suggested fix", text: (error) => error.helps ?? "" },
     ],
     none: "No request has failed since the nodes started.",
   },
@@ -75,14 +75,14 @@ const PARTS = {
     columns: [
       { title: "Endpoint", text: (one) => one.endpoint },
       number("Upstreams", (one) => one.upstreams ?? "–", (one) => one.upstreams === 0 ? "worst" : ""),
-      number("Set aside", (one) => one.aside, (one) => one.aside ? "bad" : ""),
+      number("Ejected", (one) => one.aside, (one) => one.aside ? "bad" : ""),
       number("Requests/s", (one) => rate(one.per_s)),
       number("Failed/s", (one) => rate(one.failed_per_s), (one) => one.failed_per_s ? "worst" : ""),
       number("In flight", (one) => one.in_flight),
-      number("Takes", (one) => ms(one.per_s ? 1000 * one.busy / one.per_s : null)),
+      number("Mean latency", (one) => ms(one.per_s ? 1000 * one.busy / one.per_s : null)),
       { title: "Nodes", text: (one) => one.nodes.join(", ") || "–" },
     ],
-    none: "No agent listens. To start one: piko agent http my-endpoint 4000",
+    none: "No endpoints. To start an agent: piko agent http my-endpoint 4000",
   },
   tunnels: {
     key: (tunnel) => `${tunnel.node} ${tunnel.id}`,
@@ -91,7 +91,7 @@ const PARTS = {
       { title: "Node", text: (tunnel) => tunnel.node },
       { title: "Agent", text: (tunnel) => tunnel.agent },
       { title: "Version", text: (tunnel) => tunnel.version ?? "–" },
-      { title: "From", text: (tunnel) => tunnel.addr },
+      { title: "Address", text: (tunnel) => tunnel.addr },
       { title: "Endpoints", text: (tunnel) => tunnel.endpoints.join(", ") },
       number("In flight", (tunnel) => tunnel.inflight),
       number("Round trip", (tunnel) => ms(tunnel.rtt_ms)),
@@ -116,28 +116,28 @@ const PARTS = {
 
 const DRAIN = {
   label: "Drain", name: (node) => `Drain ${node.id}?`,
-  words: "Its agents and clients are sent to other nodes, and nothing under way is lost. It can be taken back.",
-  send: (node) => ask(`drain?forward=${encodeURIComponent(node.id)}`, "POST"), done: "it is drained",
+  words: "Its agents and clients move to other nodes, and in-flight requests complete. You can resume the node later.",
+  send: (node) => ask(`drain?forward=${encodeURIComponent(node.id)}`, "POST"), done: "node drained",
 };
 const UNDRAIN = {
-  label: "Take back", name: (node) => `Let ${node.id} serve again?`,
-  words: "Balancers and agents may come again.",
-  send: (node) => ask(`drain?forward=${encodeURIComponent(node.id)}`, "DELETE"), done: "it is ready again",
+  label: "Resume", name: (node) => `Resume ${node.id}?`,
+  words: "The node reports ready and accepts agents again.",
+  send: (node) => ask(`drain?forward=${encodeURIComponent(node.id)}`, "DELETE"), done: "node resumed",
 };
 const KICK = {
-  label: "Kick", name: (tunnel) => `Have ${tunnel.agent} connect anew?`,
-  words: "It opens a new tunnel, to another node if there is one, and finishes what it has on this one.",
-  send: (tunnel) => ask(`tunnels/kick?id=${tunnel.id}&forward=${encodeURIComponent(tunnel.node)}`, "POST"), done: "it is told to",
+  label: "Kick", name: (tunnel) => `Reconnect ${tunnel.agent}?`,
+  words: "The agent opens a new tunnel, to another node if possible, and completes its in-flight requests on this one.",
+  send: (tunnel) => ask(`tunnels/kick?id=${tunnel.id}&forward=${encodeURIComponent(tunnel.node)}`, "POST"), done: "reconnect requested",
 };
 
-/** Is another active node missing among its links? */
+/** Whether the node lacks a link to another active node. */
 const isCut = (node) => node.status === "active"
   && overview.nodes.some((other) => other.id !== node.id && other.status === "active" && !node.links.includes(other.id));
 
-/** The table of a part, empty. */
+/** Creates a section's empty table. */
 function table(id) {
   const titles = PARTS[id].columns.map((column) => el("th", { scope: "col", role: "columnheader", class: column.class ?? "" }, column.title));
-  if (PARTS[id].order) titles.push(el("th", { scope: "col", role: "columnheader" }, "Order"));
+  if (PARTS[id].order) titles.push(el("th", { scope: "col", role: "columnheader" }, "Action"));
   $(id).append(
     el("table", { role: "table", "aria-labelledby": `${id}-title` },
       el("thead", { role: "rowgroup" }, el("tr", { role: "row" }, ...titles)), el("tbody", { role: "rowgroup" })),
@@ -150,7 +150,7 @@ function row(part) {
   return made;
 }
 
-/** Writes only what has changed, so that focus and selection stay where they are. */
+/** Updates only changed cells, to preserve focus and selection. */
 function draw(id, more) {
   const part = PARTS[id], wanted = filter();
   const shown = overview[id].filter((one) => part.columns.some((column) => String(column.text(one)).toLowerCase().includes(wanted)));
@@ -166,15 +166,15 @@ function draw(id, more) {
   $(id).querySelector(".hint").textContent = hint(part, overview[id].length, shown.length, more, wanted);
 }
 
-/** What is said below a table. Where a node has more rows than it sends, it sends those first that are searched for. */
+/** The text below a table. When a node truncates its rows, it keeps those that match the filter. */
 function hint(part, all, shown, more, wanted) {
   if (all === 0) return part.none;
-  if (more && found !== wanted) return "Searching all of them…";
-  if (shown === 0) return "None fits the filter.";
-  return more && (wanted === "" || shown >= MANY) ? `The busiest are shown; ${more} more are not.` : "";
+  if (more && found !== wanted) return "Searching…";
+  if (shown === 0) return "No rows match the filter.";
+  return more && (wanted === "" || shown >= MANY) ? `Showing the busiest; ${more} more hidden.` : "";
 }
 
-/** The button of an order, if there is one for this row. */
+/** Renders the row's command button, if it has one. */
 function offer(cell, order, one) {
   if (cell.firstChild?.textContent === order?.label) return;
   cell.replaceChildren(...(order ? [el("button", { type: "button", "aria-label": `${order.label}: ${one.agent ?? one.id}`,
@@ -204,13 +204,13 @@ function show() {
   draw("tunnels", overview.more_tunnels);
   draw("plugins");
   const all = overview.nodes.reduce((sum, node) => sum + node.per_s, 0);
-  const orders = overview.takes_orders ? "" : "; the port asks for no token, so it takes no orders";
+  const orders = overview.takes_orders ? "" : "; read-only (set admin.auth to enable actions)";
   $("state").textContent = `${overview.nodes.length} nodes, ${rate(all)} requests/s${orders}`;
 }
 
 const filter = () => $("filter").value.trim().toLowerCase();
 
-/** Asks for all there is and shows it, once `wait` is over if it is given. */
+/** Fetches the overview and renders it, after awaiting `wait` if given. */
 async function refresh(wait) {
   const mine = turn += 1;
   try {
@@ -228,17 +228,17 @@ async function refresh(wait) {
       if (token) say(error.message);
       return login();
     }
-    const old = came ? `; what is shown is of ${came.toLocaleTimeString()}` : "";
-    $("state").textContent = `${error.message}, asking again${old}`;
+    const old = came ? `; last updated ${came.toLocaleTimeString()}` : "";
+    $("state").textContent = `${error.message}, retrying${old}`;
   }
 }
 
-/** Asks for a token, and for nothing else until there is one. */
+/** Prompts for a token. Polling pauses until one is entered. */
 function login() {
   token = "";
   $("login").hidden = false;
   $("token").focus();
-  $("state").textContent = "a token is needed";
+  $("state").textContent = "token required";
 }
 
 $("login").addEventListener("submit", (event) => {
@@ -260,7 +260,7 @@ addEventListener("keydown", (event) => {
 });
 Object.keys(PARTS).forEach(table);
 for (;;) {
-  // Nobody looks at a page that is hidden, and without a token there is no use in asking.
+  // Do not poll while the page is hidden or waiting for a token.
   if (!document.hidden && $("login").hidden) await refresh(still);
   await new Promise((done) => setTimeout(done, EVERY));
 }
