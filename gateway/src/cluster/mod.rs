@@ -5,16 +5,16 @@
 //! `packet` and `stream`; `transport` adapts the port to memberlist. `join` discovers nodes, and `initial_sync` waits
 //! for the first table. All keys are derived in [`crate::trust::secret`].
 
-mod calls;
-mod drive;
-mod first;
+mod driver;
 mod gossip;
+mod initial_sync;
 mod join;
 mod options;
 mod packet;
 mod port;
 mod stream;
 mod table;
+mod tcp;
 mod transport;
 
 use std::net::SocketAddr;
@@ -85,7 +85,7 @@ impl Cluster {
         let gossip = Arc::new(gossip);
         let stop = CancellationToken::new();
         // Both end with the runtime they run on, which `shutdown` and `Drop` stop.
-        runtime.spawn(drive::run(gossip.clone(), table.clone(), events, stop.clone()));
+        runtime.spawn(driver::run(gossip.clone(), table.clone(), events, stop.clone()));
         let join = join::Joiner::new(&options, gossip.clone(), table.clone());
         Ok(Cluster { table, gossip, join, stop, runtime: Mutex::new(Some(runtime)), heartbeat })
     }
@@ -99,7 +99,7 @@ impl Cluster {
         }
         let joined = joined?;
         if self.join.has_addresses() {
-            first::table(&self.table, joined > 0).await;
+            initial_sync::table(&self.table, joined > 0).await;
         }
         Ok(joined)
     }
