@@ -48,24 +48,24 @@ impl Lifecycle {
 
     /// Marks the node ready, once it has joined the cluster and can verify tokens.
     pub(crate) fn joined(&self) {
-        self.turn(Phase::Starting, Phase::Serving, || {});
+        self.transition(Phase::Starting, Phase::Serving, || {});
     }
 
     /// Moves from `Serving` to `Drained` and runs `with` atomically. Returns the resulting phase.
     pub(crate) fn drain(&self, with: impl FnOnce()) -> Phase {
-        self.turn(Phase::Serving, Phase::Drained, with)
+        self.transition(Phase::Serving, Phase::Drained, with)
     }
 
     /// Reverses [`Lifecycle::drain`].
     pub(crate) fn resume(&self, with: impl FnOnce()) -> Phase {
-        self.turn(Phase::Drained, Phase::Serving, with)
+        self.transition(Phase::Drained, Phase::Serving, with)
     }
 
     pub(crate) fn leave(&self) {
         self.0.send_replace(Phase::Leaving);
     }
 
-    fn turn(&self, from: Phase, to: Phase, with: impl FnOnce()) -> Phase {
+    fn transition(&self, from: Phase, to: Phase, with: impl FnOnce()) -> Phase {
         let mut after = to;
         self.0.send_if_modified(|phase| {
             if *phase != from {
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_node_that_serves_is_drained_and_none_that_leaves_comes_back() {
+    fn only_serving_nodes_drain_and_leaving_is_final() {
         let (lifecycle, mut done) = (Lifecycle::new(), 0);
         assert_eq!(lifecycle.drain(|| done += 1), Phase::Starting);
         assert_eq!(lifecycle.resume(|| done += 1), Phase::Starting, "it has not joined yet");

@@ -82,7 +82,7 @@ impl Plugins {
     /// # Errors
     /// Returns an error if any plugin fails to load. The current chain then stays in place.
     pub(crate) async fn load(&self, plugins: &[PluginConfig], when: When) -> Result<ReloadCounts, HostError> {
-        let _one = self.starting.lock().await;
+        let _guard = self.starting.lock().await;
         if self.host.get().is_none() {
             if plugins.is_empty() {
                 return Ok(ReloadCounts { loaded: 0, total: 0 });
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_is_the_requests_tenants_unless_its_name_says_otherwise() {
+    fn unqualified_endpoint_uses_the_request_tenant() {
         let endpoint = |tenant, name| ClusterDirectory::default().endpoint(tenant, name);
         assert_eq!(endpoint(Some("acme"), "shop").as_deref(), Some("acme/shop"));
         assert_eq!(endpoint(Some("acme"), "other/shop").as_deref(), Some("other/shop"));

@@ -15,7 +15,7 @@ use crate::tls::NodeTls;
 const PROBES: usize = 16;
 
 /// HTTP/1.1 responses for rejected connections, in the node's usual error format.
-const REFUSALS: Rejections = Rejections {
+const REJECTIONS: Rejections = Rejections {
     full: b"HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nContent-Length: 63\r\n\
             x-piko-error: too_many_connections\r\nRetry-After: 1\r\nConnection: close\r\n\r\n\
             {\"error\":\"too many connections\",\"code\":\"too_many_connections\"}\n",
@@ -67,9 +67,9 @@ impl Ports {
             );
         }
         // A TLS port cannot send a response before the handshake, so it just closes rejected connections.
-        let port = |counts: &Arc<Counts>, config: ConnectionsConfig, max, reserve, tells| {
+        let port = |counts: &Arc<Counts>, config: ConnectionsConfig, max, reserve, plaintext| {
             let limits = LimiterConfig { max, address_share: config.address_share, reserve };
-            Port::new(limits, counts.clone(), if tells { REFUSALS } else { Rejections::default() })
+            Port::new(limits, counts.clone(), if plaintext { REJECTIONS } else { Rejections::default() })
         };
         Ports {
             proxy: port(&counts.proxy, proxy, shares.proxy, 0, tls.proxy.is_none()),
@@ -86,9 +86,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_are_whole_http_answers() {
-        for answer in [REFUSALS.full, REFUSALS.share] {
-            let text = std::str::from_utf8(answer).unwrap();
+    fn rejections_are_valid_http_responses() {
+        for response in [REJECTIONS.full, REJECTIONS.share] {
+            let text = std::str::from_utf8(response).unwrap();
             let (head, body) = text.split_once("\r\n\r\n").unwrap();
             assert!(head.contains(&format!("Content-Length: {}\r\n", body.len())), "{text}");
             let json: serde_json::Value = serde_json::from_str(body).unwrap();

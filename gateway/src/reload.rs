@@ -14,10 +14,10 @@ use crate::tasks::Tasks;
 use crate::upstream::Admission;
 
 /// Timeout for the first fetch of a newly configured key set.
-const FIRST_KEYS: Duration = Duration::from_secs(3);
+const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reloadable keys, including everything nested under them. The binary applies the last three.
-pub(crate) const TAKEN: [&str; 26] = [
+pub(crate) const RELOADABLE: [&str; 26] = [
     "admin.auth",
     "health",
     "plugins",
@@ -48,7 +48,7 @@ pub(crate) const TAKEN: [&str; 26] = [
 
 /// Whether a configuration key, given as a dotted path, can be reloaded without a restart.
 pub fn is_taken(key: &str) -> bool {
-    TAKEN
+    RELOADABLE
         .iter()
         .any(|taken| key.strip_prefix(taken).is_some_and(|rest| rest.is_empty() || rest.starts_with('.')))
 }
@@ -84,7 +84,7 @@ impl Guards {
     ///
     /// # Errors
     /// Returns the name of the port.
-    pub(crate) fn keep_closed(&self, before: &Guards) -> Result<(), &'static str> {
+    pub(crate) fn check_auth_not_disabled(&self, before: &Guards) -> Result<(), &'static str> {
         let ports = [
             ("proxy", &self.clients, &before.clients),
             ("upstream", &self.agents, &before.agents),
@@ -106,15 +106,15 @@ impl Guards {
     ///
     /// # Errors
     /// Returns an error if a key set has no keys in time, because its port would reject every request.
-    pub(crate) async fn keep_new_keys(
+    pub(crate) async fn fetch_new_keys(
         &self,
         known: &[Arc<Jwks>],
         background: &Tasks,
     ) -> Result<(), KeyError> {
         let is_new = |keys: &Arc<Jwks>| !known.iter().any(|known| Arc::ptr_eq(known, keys));
         let new: Vec<_> = self.key_sets().into_iter().filter(is_new).collect();
-        new.iter().for_each(|keys| background.keep_keys(keys.clone()));
-        let _ = timeout(FIRST_KEYS, join_all(new.iter().map(|keys| keys.fetched_once()))).await;
+        new.iter().for_each(|keys| background.refresh_keys(keys.clone()));
+        let _ = timeout(FIRST_FETCH_TIMEOUT, join_all(new.iter().map(|keys| keys.fetched_once()))).await;
         new.iter().try_for_each(|keys| keys.check())
     }
 }
@@ -123,7 +123,7 @@ impl Guards {
 ///
 /// # Errors
 /// Returns an error if an error page cannot be read.
-pub(crate) fn fresh(config: &ProxyConfig, guards: &Guards) -> Result<PreparedConfig, PagesError> {
+pub(crate) fn proxy_config(config: &ProxyConfig, guards: &Guards) -> Result<PreparedConfig, PagesError> {
     let pages = Pages::load(config.error_pages.dir.as_deref().map(Path::new))?;
     Ok(PreparedConfig { config: config.clone(), auth: guards.clients.clone(), pages })
 }
@@ -138,9 +138,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_key_that_is_taken_is_one() {
+    fn every_reloadable_key_exists() {
         let config = serde_json::to_value(Config::default()).expect("a configuration is JSON");
-        for key in TAKEN {
+        for key in RELOADABLE {
             let found = key.split('.').try_fold(&config, |at, part| at.get(part));
             assert!(found.is_some(), "{key}");
         }
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tenant_that_comes_costs_nobody_their_keys() {
+    fn adding_a_tenant_keeps_existing_key_sets() {
         let mut config = Config::default();
         config.proxy.auth.jwks.endpoint = "file:///keys.json".into();
         let before = Guards::new(&config, &[]).expect("valid configuration").key_sets();
@@ -161,13 +161,14 @@ mod tests {
 
     /// A truncated file must not disable authentication.
     #[test]
-    fn a_port_that_asks_for_tokens_stays_so() {
+    fn reload_cannot_disable_authentication() {
         let guards = |yaml: &str| {
             let config: Config = serde_yaml::from_str(yaml).expect("valid YAML");
             Guards::new(&config, &[]).expect("valid configuration")
         };
         let key = "{hmac_secret_key: 0123456789abcdef0123456789abcdef}";
-        let opened = |before: &str, after: &str| guards(after).keep_closed(&guards(before)).is_err();
+        let opened =
+            |before: &str, after: &str| guards(after).check_auth_not_disabled(&guards(before)).is_err();
         for port in ["proxy", "upstream", "admin"] {
             let closed = format!("{port}: {{auth: {key}}}");
             assert!(opened(&closed, "{}"), "{port}");
@@ -184,11 +185,11 @@ mod tests {
 
     /// Accepting it would make the port reject every request.
     #[tokio::test]
-    async fn a_key_set_that_nobody_publishes_is_refused() {
+    async fn unreachable_key_set_is_rejected() {
         let mut config = Config::default();
         config.proxy.auth.jwks.endpoint = "file:///no/such/keys.json".into();
         let guards = Guards::new(&config, &[]).expect("valid configuration");
-        let kept = guards.keep_new_keys(&[], &Tasks::default()).await;
+        let kept = guards.fetch_new_keys(&[], &Tasks::default()).await;
         assert!(
             kept.is_err_and(|e| e.to_string().contains("no keys could be fetched from /no/such/keys.json"))
         );

@@ -30,7 +30,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long agents have to connect elsewhere before this node stops accepting requests. It is short because agents dial
 /// immediately, and requests accepted later have less of the grace period left.
-const MOVE: Duration = Duration::from_secs(1);
+const AGENT_MOVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Extra time after the delay and grace period to leave the cluster, finish admin responses and abort tasks.
 const AFTER_GRACE: Duration = Duration::from_secs(8);
@@ -49,9 +49,9 @@ pub(crate) struct Parts {
 /// Shuts the node down under an overall deadline. A task on a stalled worker cannot be aborted, and must not keep the
 /// process alive.
 pub(crate) async fn within(parts: Parts, delay: Duration, grace: Duration) {
-    let whole = delay + grace + AFTER_GRACE;
-    if tokio::time::timeout(whole, run(parts, delay, grace)).await.is_err() {
-        error!(within = ?whole, "shutdown timed out: abandoning remaining tasks");
+    let total = delay + grace + AFTER_GRACE;
+    if tokio::time::timeout(total, run(parts, delay, grace)).await.is_err() {
+        error!(within = ?total, "shutdown timed out: abandoning remaining tasks");
     }
 }
 
@@ -63,15 +63,16 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
     sleep(delay).await;
 
     let deadline = Instant::now() + grace;
-    let left = || deadline.saturating_duration_since(Instant::now());
+    let remaining = || deadline.saturating_duration_since(Instant::now());
     info!("shutting down: draining agents");
     upstream.drain(grace);
-    let moved = timeout_at(deadline.min(Instant::now() + MOVE), upstream.drained()).await.is_ok();
+    let moved =
+        timeout_at(deadline.min(Instant::now() + AGENT_MOVE_TIMEOUT), upstream.drained()).await.is_ok();
 
     info!(agents.left = moved, "shutting down: finishing requests");
-    let (cut, ()) = tokio::join!(proxy.stop(left()), peer.stop(left()));
-    if cut > 0 {
-        warn!(connections = cut, "requests did not finish within the grace period");
+    let (aborted, ()) = tokio::join!(proxy.stop(remaining()), peer.stop(remaining()));
+    if aborted > 0 {
+        warn!(connections = aborted, "requests did not finish within the grace period");
     }
     // Only now, because in-flight requests need the tunnels.
     upstream.stop().await;

@@ -19,7 +19,7 @@ impl Tasks {
     }
 
     /// Refreshes a key set for as long as a port uses it.
-    pub(crate) fn keep_keys(&self, keys: Arc<Jwks>) {
+    pub(crate) fn refresh_keys(&self, keys: Arc<Jwks>) {
         self.spawn(keys.keep(self.stop.clone()));
     }
 

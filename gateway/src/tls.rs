@@ -166,8 +166,8 @@ impl Connector {
             None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
         };
         let connect = TlsConnector::from(tls.config).connect(name, stream);
-        let late = || io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
-        let stream = timeout(HANDSHAKE_TIMEOUT, connect).await.map_err(|_| late())??;
+        let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
+        let stream = timeout(HANDSHAKE_TIMEOUT, connect).await.map_err(|_| timed_out())??;
         let binding = binding(stream.get_ref().1)?;
         Ok((Box::new(stream), Some(binding)))
     }

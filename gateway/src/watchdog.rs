@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tracing::{error, info};
 
 /// Heartbeat interval, well below any stall threshold.
-const EVERY: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(250);
 /// A thread without a heartbeat for this long is stalled, and `/ready` and `/health` fail.
 pub(crate) const LATE: Duration = Duration::from_secs(2);
 
@@ -35,7 +35,7 @@ impl Heartbeat {
     pub async fn beat(self: Arc<Self>) {
         loop {
             self.last.store(self.now(), Relaxed);
-            tokio::time::sleep(EVERY).await;
+            tokio::time::sleep(INTERVAL).await;
         }
     }
 
@@ -81,20 +81,20 @@ impl Watchdog {
     /// does not look like a stall.
     pub(crate) async fn watch(self: Arc<Self>) {
         let mut seen: Vec<_> = self.hearts.iter().map(|heart| (heart.last(), 0)).collect();
-        let enough = (LATE.as_millis() / EVERY.as_millis()) as u32;
+        let max_missed = (LATE.as_millis() / INTERVAL.as_millis()) as u32;
         loop {
-            tokio::time::sleep(EVERY).await;
+            tokio::time::sleep(INTERVAL).await;
             for (n, heart) in self.hearts.iter().enumerate() {
                 let (last, missed) = &mut seen[n];
                 let now = heart.last();
                 *missed = if now == *last { *missed + 1 } else { 0 };
                 *last = now;
-                self.note(n, *missed >= enough);
+                self.update(n, *missed >= max_missed);
             }
         }
     }
 
-    fn note(&self, n: usize, late: bool) {
+    fn update(&self, n: usize, late: bool) {
         let was = {
             let mut stuck = self.stuck.lock();
             let was = stuck[n];
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_runtime_that_spins_is_late_and_one_that_waits_is_not() {
+    fn blocked_runtime_is_late_and_idle_one_is_not() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build();
         let runtime = runtime.unwrap();
         let heart = Heartbeat::new("one");

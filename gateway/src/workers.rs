@@ -71,9 +71,9 @@ impl Workers {
 
     /// The next worker in round-robin order. Stalled workers are skipped unless all are stalled.
     pub(crate) fn next(&self) -> &Handle {
-        let turn = || self.next.fetch_add(1, Relaxed) % self.handles.len();
-        let well = (0..self.handles.len()).map(|_| turn()).find(|n| !self.hearts[*n].late(LATE));
-        &self.handles[well.unwrap_or_else(turn)]
+        let advance = || self.next.fetch_add(1, Relaxed) % self.handles.len();
+        let healthy = (0..self.handles.len()).map(|_| advance()).find(|n| !self.hearts[*n].late(LATE));
+        &self.handles[healthy.unwrap_or_else(advance)]
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     use crate::watchdog::Watchdog;
 
     #[tokio::test]
-    async fn a_worker_that_spins_is_named_passed_over_and_not_waited_for() {
+    async fn stalled_worker_is_reported_skipped_and_not_joined() {
         let workers = Workers::start(NonZero::new(2).unwrap()).unwrap();
         let watchdog = Watchdog::new(workers.hearts().to_vec());
         let watching = tokio::spawn(watchdog.clone().watch());

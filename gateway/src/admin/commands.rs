@@ -22,7 +22,7 @@ use tracing::info;
 
 use super::command::Order;
 use super::query::value;
-use super::response::{Answer, error, json};
+use super::response::{AdminResponse, error, json};
 use super::state::State;
 use super::view;
 use crate::cluster::RemoteNode;
@@ -30,10 +30,10 @@ use crate::peer::query;
 use crate::phase::Phase;
 
 /// Timeout for other nodes' readiness responses.
-const WITHIN: Duration = Duration::from_secs(2);
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the request is an admin command.
-pub(super) fn is_one(method: &Method, path: &str) -> bool {
+pub(super) fn is_command(method: &Method, path: &str) -> bool {
     matches!(
         (method, path),
         (&Method::POST, "/reload" | "/drain" | "/tunnels/kick") | (&Method::DELETE, "/drain")
@@ -42,26 +42,26 @@ pub(super) fn is_one(method: &Method, path: &str) -> bool {
 
 /// Returns the error response if commands and inspector queries are not allowed. `remote` is whether the request
 /// targets another node.
-pub(super) fn refusal(state: &State, away: bool) -> Option<Answer> {
+pub(super) fn refusal(state: &State, remote: bool) -> Option<AdminResponse> {
     if !state.auth.load().asks() {
-        let words = "admin commands and access to agents' requests require authentication on this port; set \
+        let message = "admin commands and access to agents' requests require authentication on this port; set \
                              admin.auth, or use signals";
-        return Some(error(StatusCode::FORBIDDEN, "open_port", words));
+        return Some(error(StatusCode::FORBIDDEN, "open_port", message));
     }
-    (away && !state.proven).then(open_links)
+    (remote && !state.links_authenticated).then(open_links)
 }
 
-pub(super) fn open_links() -> Answer {
-    let words = "links between nodes are not authenticated, so admin commands and agents' requests are not \
+pub(super) fn open_links() -> AdminResponse {
+    let message = "links between nodes are not authenticated, so admin commands and agents' requests are not \
                      forwarded; set cluster.secret, or use that node's admin port";
-    error(StatusCode::FORBIDDEN, "open_links", words)
+    error(StatusCode::FORBIDDEN, "open_links", message)
 }
 
 /// Executes a command on this node.
-pub(super) async fn answer<B>(request: &Request<B>, state: &State) -> Answer {
+pub(super) async fn handle<B>(request: &Request<B>, state: &State) -> AdminResponse {
     match request.uri().path() {
         "/reload" => reload(state).await,
-        path => here(request.method(), path, request.uri().query(), state).await,
+        path => execute(request.method(), path, request.uri().query(), state).await,
     }
 }
 
@@ -71,11 +71,11 @@ pub(super) async fn handle_peer_request(
     path: &str,
     query: Option<&str>,
     state: &State,
-) -> Answer {
-    if state.proven { here(method, path, query, state).await } else { open_links() }
+) -> AdminResponse {
+    if state.links_authenticated { execute(method, path, query, state).await } else { open_links() }
 }
 
-async fn here(method: &Method, path: &str, query: Option<&str>, state: &State) -> Answer {
+async fn execute(method: &Method, path: &str, query: Option<&str>, state: &State) -> AdminResponse {
     match (method, path) {
         (&Method::POST, "/drain") => drain(state).await,
         (&Method::DELETE, "/drain") => resume(state),
@@ -88,65 +88,65 @@ async fn here(method: &Method, path: &str, query: Option<&str>, state: &State) -
     }
 }
 
-async fn reload(state: &State) -> Answer {
+async fn reload(state: &State) -> AdminResponse {
     // The program stops reading commands during shutdown, so the reply might never arrive.
     let mut phase = state.lifecycle.watch();
     let done = async {
-        let (reply, told) = oneshot::channel();
-        state.orders.send(Order::Reload(reply)).await.ok()?;
-        told.await.ok()
+        let (reply, result) = oneshot::channel();
+        state.commands.send(Order::Reload(reply)).await.ok()?;
+        result.await.ok()
     };
-    let leaves = async {
+    let leaving = async {
         let _ = phase.wait_for(|phase| *phase == Phase::Leaving).await;
     };
     let done = tokio::select! {
         done = done => done,
-        () = leaves => None,
+        () = leaving => None,
     };
     match done {
-        Some(Ok(taken)) => json(&taken),
-        Some(Err(why)) => error(StatusCode::UNPROCESSABLE_ENTITY, "configuration_refused", &why),
+        Some(Ok(report)) => json(&report),
+        Some(Err(reason)) => error(StatusCode::UNPROCESSABLE_ENTITY, "configuration_refused", &reason),
         None => error(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is shutting down"),
     }
 }
 
-fn starting() -> Answer {
-    let words = "this node has not joined the cluster yet, or has no keys to verify tokens; see its log";
-    error(StatusCode::CONFLICT, "starting", words)
+fn starting() -> AdminResponse {
+    let message = "this node has not joined the cluster yet, or has no keys to verify tokens; see its log";
+    error(StatusCode::CONFLICT, "starting", message)
 }
 
-async fn drain(state: &State) -> Answer {
-    if !another_serves(state).await {
+async fn drain(state: &State) -> AdminResponse {
+    if !another_node_ready(state).await {
         return no_other_node();
     }
-    let mut begun = false;
+    let mut started = false;
     let phase = state.lifecycle.drain(|| {
         info!("drained by admin command: moving agents and clients to other nodes");
         // No deadline, because the node keeps running.
         state.tunnels.drain(Duration::ZERO);
-        begun = true;
+        started = true;
     });
     // The other node may have been drained concurrently. If so, roll back.
-    if begun && !another_serves(state).await {
+    if started && !another_node_ready(state).await {
         resume(state);
         return no_other_node();
     }
-    turned(phase, Phase::Drained, state)
+    phase_response(phase, Phase::Drained, state)
 }
 
-fn no_other_node() -> Answer {
-    let words = "no other node is ready to take over agents and clients; to stop this node, send SIGTERM";
-    error(StatusCode::CONFLICT, "no_other_node", words)
+fn no_other_node() -> AdminResponse {
+    let message = "no other node is ready to take over agents and clients; to stop this node, send SIGTERM";
+    error(StatusCode::CONFLICT, "no_other_node", message)
 }
 
 /// Whether another node is ready. Each one is queried, because a drained node is still an active member.
-async fn another_serves(state: &State) -> bool {
+async fn another_node_ready(state: &State) -> bool {
     let is_ready = |node: Arc<RemoteNode>| async move {
-        let asked = query::query(&state.links, &node.id, &Method::GET, "/ready");
-        matches!(timeout(WITHIN, asked).await, Ok(Ok(answer)) if answer.status.is_success())
+        let pending = query::query(&state.links, &node.id, &Method::GET, "/ready");
+        matches!(timeout(READY_TIMEOUT, pending).await, Ok(Ok(response)) if response.status.is_success())
     };
-    let mut asked: FuturesUnordered<_> = state.table.active_remotes().into_iter().map(is_ready).collect();
-    while let Some(ready) = asked.next().await {
+    let mut pending: FuturesUnordered<_> = state.table.active_remotes().into_iter().map(is_ready).collect();
+    while let Some(ready) = pending.next().await {
         if ready {
             return true;
         }
@@ -154,29 +154,29 @@ async fn another_serves(state: &State) -> bool {
     false
 }
 
-fn resume(state: &State) -> Answer {
+fn resume(state: &State) -> AdminResponse {
     let phase = state.lifecycle.resume(|| {
         info!("no longer drained: ready again");
         state.tunnels.admit();
     });
-    turned(phase, Phase::Serving, state)
+    phase_response(phase, Phase::Serving, state)
 }
 
-fn turned(phase: Phase, wanted: Phase, state: &State) -> Answer {
+fn phase_response(phase: Phase, wanted: Phase, state: &State) -> AdminResponse {
     match phase {
         Phase::Starting => starting(),
         Phase::Leaving if wanted == Phase::Serving => {
             error(StatusCode::CONFLICT, "draining", "this node is shutting down and cannot be resumed")
         }
-        _ => json(&view::now(state)),
+        _ => json(&view::node_status(state)),
     }
 }
 
 /// Drains one tunnel. Its agent first connects to another node, or to this one again if there is no other.
-fn kick(query: Option<&str>, state: &State) -> Answer {
+fn kick(query: Option<&str>, state: &State) -> AdminResponse {
     let Some(id) = value(query, "id").and_then(|id| id.parse().ok()) else {
-        let words = "specify a tunnel with ?id=NUMBER; see /status/upstream/tunnels";
-        return error(StatusCode::BAD_REQUEST, "bad_query", words);
+        let message = "specify a tunnel with ?id=NUMBER; see /status/upstream/tunnels";
+        return error(StatusCode::BAD_REQUEST, "bad_query", message);
     };
     if !state.tunnels.drain_one(id) {
         return error(StatusCode::NOT_FOUND, "no_such_tunnel", "this node has no such tunnel");

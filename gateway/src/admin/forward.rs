@@ -10,27 +10,27 @@ use piko_wire::NodeId;
 use tracing::debug;
 
 use super::query::target;
-use super::response::{Answer, error, status};
+use super::response::{AdminResponse, error, status};
 use super::state::State;
 use crate::peer::query;
 use crate::peer::query::QueryError;
 
 /// Forwards the request. Responds with 404 if the node is unknown, 502 if it is unreachable, and 504 on timeout.
-pub(super) async fn to(node: &NodeId, state: &State, request: &Request<Incoming>) -> Answer {
+pub(super) async fn to_node(node: &NodeId, state: &State, request: &Request<Incoming>) -> AdminResponse {
     if !state.table.knows(node) {
         return status(StatusCode::NOT_FOUND);
     }
     let target = target(request.uri().path(), request.uri().query());
     match query::query(&state.links, node, request.method(), &target).await {
-        Ok(told) => {
-            let mut answer = Response::new(Full::new(told.body));
-            *answer.status_mut() = told.status;
+        Ok(reply) => {
+            let mut response = Response::new(Full::new(reply.body));
+            *response.status_mut() = reply.status;
             for name in [header::CONTENT_TYPE, header::LOCATION] {
-                if let Some(value) = told.headers.get(&name) {
-                    answer.headers_mut().insert(name, value.clone());
+                if let Some(value) = reply.headers.get(&name) {
+                    response.headers_mut().insert(name, value.clone());
                 }
             }
-            answer
+            response
         }
         Err(e) => {
             debug!(node.id = %node, error = %e, "failed to forward a status request");

@@ -37,10 +37,10 @@ impl Hosts {
                 None => return false,
             },
         };
-        more.is_none() && named.iter().chain(target.iter()).all(|name| self.knows(name))
+        more.is_none() && named.iter().chain(target.iter()).all(|name| self.is_allowed(name))
     }
 
-    fn knows(&self, name: &str) -> bool {
+    fn is_allowed(&self, name: &str) -> bool {
         let name = name.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
         let under = |domain: &str| name.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'));
         let listed = |allowed: &String| match allowed.strip_prefix("*") {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_someone_registered_is_refused_unless_it_is_ours() {
+    fn registered_domains_are_rejected_unless_allowed() {
         let hosts =
             Hosts::new(&["Admin.Example.com".into(), "*.piko.example.org".into()], "node1.example.net:8002");
         for ours in [
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_target_counts_as_well() {
+    fn absolute_form_target_is_checked() {
         let hosts = Hosts::new(&[], "");
         let request = Request::get("http://rebind.example/ready").header(header::HOST, "127.0.0.1");
         assert!(!hosts.permit(&request.body(()).unwrap()));

@@ -98,10 +98,10 @@ async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
             // A read-only request stays evictable. Otherwise clients that queue for `/metrics` could hold every
             // connection, and probes would be refused.
             watch.set(if request.method().is_safe() { ConnState::Idle } else { ConnState::Busy });
-            let answer = routes::answer(&request, &state, probes_only).await;
+            let response = routes::handle(&request, &state, probes_only).await;
             // From here on, a client that does not read may be evicted: see `Limiter`.
             watch.set(ConnState::Idle);
-            Ok::<_, std::convert::Infallible>(answer)
+            Ok::<_, std::convert::Infallible>(response)
         }
     });
     let connection = hyper::server::conn::http1::Builder::new()

@@ -14,18 +14,18 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use super::hints;
-use super::query::{Wanted, target};
+use super::query::{Search, target};
 use super::rates::{Failures, Rate};
 use super::state::State;
 use super::stats;
-use super::stats::Figures;
+use super::stats::NodeStats;
 use crate::cluster::{NodeView, Status};
 use crate::peer::query;
 
 /// Timeout for other nodes, kept short for interactive use.
-const WITHIN: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum endpoint rows and tunnel rows. The busiest are kept.
-const MOST_ROWS: usize = 500;
+const MAX_ROWS: usize = 500;
 
 #[derive(Serialize)]
 pub(super) struct Overview {
@@ -77,32 +77,32 @@ struct ErrorRow {
 }
 
 /// Queries all nodes and merges their statistics.
-pub(super) async fn of(state: &State, query: Option<&str>) -> Overview {
+pub(super) async fn collect(state: &State, query: Option<&str>) -> Overview {
     let nodes = state.table.nodes();
-    let told = join_all(nodes.iter().map(|node| figures_of(state, node, query))).await;
-    put_together(state.table.local_id(), state.auth.load().asks(), &nodes, told, &Wanted::of(query))
+    let reports = join_all(nodes.iter().map(|node| fetch_stats(state, node, query))).await;
+    merge(state.table.local_id(), state.auth.load().asks(), &nodes, reports, &Search::of(query))
 }
 
-async fn figures_of(state: &State, node: &NodeView, query: Option<&str>) -> Option<Figures> {
+async fn fetch_stats(state: &State, node: &NodeView, query: Option<&str>) -> Option<NodeStats> {
     if node.identity.id == state.table.local_id() {
-        return Some(stats::now(state, query));
+        return Some(stats::collect(state, query));
     }
     if node.status != Status::Active {
         return None;
     }
     let path = target("/status/figures", query);
-    let asked = query::query(&state.links, &node.identity.id, &Method::GET, &path);
-    let answer = timeout(WITHIN, asked).await.ok()?.ok()?;
+    let request = query::query(&state.links, &node.identity.id, &Method::GET, &path);
+    let response = timeout(QUERY_TIMEOUT, request).await.ok()?.ok()?;
     // Earlier versions do not have this route.
-    serde_json::from_slice(&answer.body).ok().filter(|_| answer.status.is_success())
+    serde_json::from_slice(&response.body).ok().filter(|_| response.status.is_success())
 }
 
-fn put_together(
+fn merge(
     node: NodeId,
     takes_orders: bool,
     nodes: &[NodeView],
-    told: Vec<Option<Figures>>,
-    wanted: &Wanted,
+    reports: Vec<Option<NodeStats>>,
+    search: &Search,
 ) -> Overview {
     let mut overview = Overview {
         node,
@@ -117,7 +117,7 @@ fn put_together(
     };
     let mut endpoints = BTreeMap::<String, EndpointRow>::new();
     let mut errors = BTreeMap::<String, Failures>::new();
-    for (node, figures) in nodes.iter().zip(told) {
+    for (node, node_stats) in nodes.iter().zip(reports) {
         let id = &node.identity.id;
         if node.status == Status::Active {
             for (route, listed) in &node.endpoints {
@@ -127,8 +127,8 @@ fn put_together(
                 row.nodes.insert(id.clone());
             }
         }
-        let Figures { node: mut now, endpoints: rates, errors: failures, tunnels, plugins } =
-            figures.unwrap_or_default();
+        let NodeStats { node: mut now, endpoints: rates, errors: failures, tunnels, plugins } =
+            node_stats.unwrap_or_default();
         let per_s = rates.values().map(|rate| rate.per_s).sum();
         for (name, rate) in rates {
             // Show an endpoint without upstreams only while it has traffic, since those requests fail.
@@ -149,17 +149,17 @@ fn put_together(
             sum.total += failed.total;
             sum.per_minute += failed.per_minute;
         }
-        let here = |mut row: Value| {
+        let with_node = |mut row: Value| {
             if let Some(row) = row.as_object_mut() {
                 row.insert("node".into(), id.as_str().into());
             }
             row
         };
         let rows = tunnels.len();
-        overview.tunnels.extend(tunnels.into_iter().map(here));
+        overview.tunnels.extend(tunnels.into_iter().map(with_node));
         let all = now["tunnels"].as_u64().and_then(|all| usize::try_from(all).ok()).unwrap_or_default();
         overview.more_tunnels += all.saturating_sub(rows);
-        overview.plugins.extend(plugins.into_iter().map(here));
+        overview.plugins.extend(plugins.into_iter().map(with_node));
         let mut take = |name: &str| now.get_mut(name).map(Value::take).unwrap_or_default();
         overview.nodes.push(NodeRow {
             id: id.clone(),
@@ -174,14 +174,14 @@ fn put_together(
     }
     let rows = endpoints.into_iter().map(|(endpoint, row)| EndpointRow { endpoint, ..row });
     overview.endpoints = rows.collect();
-    let first = |is_wanted, busy| if is_wanted { f64::INFINITY } else { busy };
+    let first = |is_match, busy| if is_match { f64::INFINITY } else { busy };
     overview.more_endpoints = busiest(&mut overview.endpoints, |row| {
-        let is_wanted =
-            wanted.is_in(&row.endpoint) || row.nodes.iter().any(|node| wanted.is_in(node.as_str()));
-        first(is_wanted, row.rate.per_s)
+        let is_match =
+            search.is_in(&row.endpoint) || row.nodes.iter().any(|node| search.is_in(node.as_str()));
+        first(is_match, row.rate.per_s)
     });
     overview.more_tunnels += busiest(&mut overview.tunnels, |row| {
-        first(wanted.is_within(row), row["inflight"].as_f64().unwrap_or(0.0))
+        first(search.is_within(row), row["inflight"].as_f64().unwrap_or(0.0))
     });
     overview.errors = errors.into_iter().map(|(code, failures)| error_row(code, failures)).collect();
     overview.errors.sort_by(|a, b| b.failures.per_minute.total_cmp(&a.failures.per_minute));
@@ -196,17 +196,17 @@ fn error_row(code: String, failures: Failures) -> ErrorRow {
 
 /// Keeps the busiest [`MAX_ROWS`] rows in their original order. Returns the number removed.
 fn busiest<T>(rows: &mut Vec<T>, busy: impl Fn(&T) -> f64) -> usize {
-    let more = rows.len().saturating_sub(MOST_ROWS);
+    let more = rows.len().saturating_sub(MAX_ROWS);
     if more > 0 {
         let mut all: Vec<f64> = rows.iter().map(&busy).collect();
         all.sort_by(|a, b| b.total_cmp(a));
-        let least = all[MOST_ROWS - 1];
+        let cutoff = all[MAX_ROWS - 1];
         // Several rows may tie at the cutoff.
-        let mut room = all[..MOST_ROWS].iter().filter(|busy| **busy == least).count();
+        let mut room = all[..MAX_ROWS].iter().filter(|busy| **busy == cutoff).count();
         rows.retain(|row| {
             let busy = busy(row);
-            let fits = busy > least || busy == least && room > 0;
-            room -= usize::from(fits && busy == least);
+            let fits = busy > cutoff || busy == cutoff && room > 0;
+            room -= usize::from(fits && busy == cutoff);
             fits
         });
     }
@@ -240,13 +240,13 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_summed_up_and_one_that_is_silent_is_shown_so() {
+    fn merges_nodes_and_marks_unresponsive_ones() {
         let nodes = [
             node("a", Status::Active, &[("shop", 2, 1)]),
             node("b", Status::Active, &[("shop", 1, 0), ("blog", 1, 0)]),
             node("c", Status::Left, &[("gone", 1, 0)]),
         ];
-        let told: Figures = serde_json::from_value(json!({
+        let reports: NodeStats = serde_json::from_value(json!({
             "node": { "id": "a", "version": "1", "phase": "serving", "tunnels": 3, "requests": 4 },
             "endpoints": { "shop": { "per_s": 5.0, "failed_per_s": 1.0, "in_flight": 2, "busy": 0.5 } },
             "errors": { "service_refused": { "total": 7, "per_minute": 60.0 }, "of_a_later_version": { "total": 1 } },
@@ -254,8 +254,8 @@ mod tests {
             "plugins": [{ "name": "p" }],
         }))
         .unwrap();
-        let told = vec![Some(told), None, None];
-        let overview = put_together("a".parse().unwrap(), true, &nodes, told, &Wanted::of(None));
+        let reports = vec![Some(reports), None, None];
+        let overview = merge("a".parse().unwrap(), true, &nodes, reports, &Search::of(None));
         let shown = serde_json::to_value(&overview).unwrap();
         assert_eq!(shown["nodes"][0]["phase"], "serving");
         assert_eq!(
@@ -275,20 +275,20 @@ mod tests {
 
     /// Search must cover all rows, not only the busiest.
     #[test]
-    fn what_is_searched_for_is_shown_however_quiet_it_is() {
+    fn search_matches_survive_truncation() {
         let names: Vec<_> =
-            (0..=MOST_ROWS).map(|n| format!("busy-{n:04}")).chain(["zOO".to_owned()]).collect();
+            (0..=MAX_ROWS).map(|n| format!("busy-{n:04}")).chain(["zOO".to_owned()]).collect();
         let listed: Vec<_> = names.iter().map(|name| (name.as_str(), 1, 0)).collect();
         let rates =
             names.iter().map(|name| (name, json!({ "per_s": if name == "zOO" { 0.0 } else { 9.0 } })));
         let tunnels: Vec<_> =
-            (0..=MOST_ROWS).map(|n| json!({ "inflight": n, "endpoints": [names[n]] })).collect();
-        let told = json!({ "endpoints": rates.collect::<BTreeMap<_, _>>(), "tunnels": tunnels });
+            (0..=MAX_ROWS).map(|n| json!({ "inflight": n, "endpoints": [names[n]] })).collect();
+        let reports = json!({ "endpoints": rates.collect::<BTreeMap<_, _>>(), "tunnels": tunnels });
         let found = |query| {
-            let told = vec![Some(serde_json::from_value(told.clone()).unwrap())];
+            let reports = vec![Some(serde_json::from_value(reports.clone()).unwrap())];
             let nodes = [node("a", Status::Active, &listed)];
-            let overview = put_together("a".parse().unwrap(), true, &nodes, told, &Wanted::of(query));
-            assert_eq!((overview.endpoints.len(), overview.more_endpoints), (MOST_ROWS, 2));
+            let overview = merge("a".parse().unwrap(), true, &nodes, reports, &Search::of(query));
+            assert_eq!((overview.endpoints.len(), overview.more_endpoints), (MAX_ROWS, 2));
             (
                 overview.endpoints.iter().any(|row| row.endpoint == "zOO"),
                 overview.tunnels.iter().any(|row| row["endpoints"][0] == "busy-0000"),
@@ -299,11 +299,11 @@ mod tests {
     }
 
     #[test]
-    fn the_busiest_rows_stay_in_their_order() {
-        let mut rows: Vec<usize> = (0..MOST_ROWS + 10).rev().collect();
+    fn truncation_keeps_the_busiest_rows_in_order() {
+        let mut rows: Vec<usize> = (0..MAX_ROWS + 10).rev().collect();
         assert_eq!(busiest(&mut rows, |row| *row as f64), 10);
-        assert_eq!((rows.len(), rows[0], rows[MOST_ROWS - 1]), (MOST_ROWS, MOST_ROWS + 9, 10));
-        let mut equal = vec![0; MOST_ROWS + 1];
-        assert_eq!((busiest(&mut equal, |_| 1.0), equal.len()), (1, MOST_ROWS));
+        assert_eq!((rows.len(), rows[0], rows[MAX_ROWS - 1]), (MAX_ROWS, MAX_ROWS + 9, 10));
+        let mut equal = vec![0; MAX_ROWS + 1];
+        assert_eq!((busiest(&mut equal, |_| 1.0), equal.len()), (1, MAX_ROWS));
     }
 }

@@ -9,16 +9,16 @@ pub(super) fn value(query: Option<&str>, key: &str) -> Option<String> {
 }
 
 /// A case-insensitive search term: `?find=TEXT`.
-pub(super) struct Wanted(Option<String>);
+pub(super) struct Search(Option<String>);
 
-impl Wanted {
-    pub(super) fn of(query: Option<&str>) -> Wanted {
-        Wanted(value(query, "find").map(|text| text.to_lowercase()))
+impl Search {
+    pub(super) fn of(query: Option<&str>) -> Search {
+        Search(value(query, "find").map(|text| text.to_lowercase()))
     }
 
     /// Whether `text` contains the term.
     pub(super) fn is_in(&self, text: &str) -> bool {
-        self.0.as_ref().is_some_and(|wanted| text.to_lowercase().contains(wanted))
+        self.0.as_ref().is_some_and(|search| text.to_lowercase().contains(search))
     }
 
     /// Whether any string nested in `value` contains the term.

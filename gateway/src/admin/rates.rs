@@ -12,7 +12,7 @@ use crate::metrics::{Metrics, Totals};
 /// Minimum interval for a rate, once that much history exists.
 const SPAN: Duration = Duration::from_secs(5);
 /// Samples older than this are discarded.
-const FORGOTTEN: Duration = Duration::from_secs(60);
+const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// Traffic of one endpoint.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -49,13 +49,14 @@ pub(crate) struct History(Mutex<VecDeque<(Instant, Counters)>>);
 impl History {
     /// Returns the baseline sample and its age, and stores the current sample if one is due.
     fn before(&self, now: Instant, counted: &Counters) -> Option<(Duration, Counters)> {
-        let mut looks = self.0.lock();
-        looks.retain(|(at, _)| now.saturating_duration_since(*at) < FORGOTTEN);
-        let before = looks.front().map(|(at, counted)| (now.saturating_duration_since(*at), counted.clone()));
-        if looks.back().is_none_or(|(at, _)| now.saturating_duration_since(*at) >= SPAN) {
-            looks.push_back((now, counted.clone()));
-            if looks.len() > 2 {
-                looks.pop_front();
+        let mut history = self.0.lock();
+        history.retain(|(at, _)| now.saturating_duration_since(*at) < MAX_AGE);
+        let before =
+            history.front().map(|(at, counted)| (now.saturating_duration_since(*at), counted.clone()));
+        if history.back().is_none_or(|(at, _)| now.saturating_duration_since(*at) >= SPAN) {
+            history.push_back((now, counted.clone()));
+            if history.len() > 2 {
+                history.pop_front();
             }
         }
         before.filter(|(span, _)| !span.is_zero())
@@ -64,12 +65,12 @@ impl History {
 
 /// Requests by endpoint, and failures by code.
 pub(super) fn rates(
-    looks: &History,
+    history: &History,
     metrics: &Metrics,
     now: Instant,
 ) -> (BTreeMap<String, Rate>, BTreeMap<String, Failures>) {
     let counted = Counters { endpoints: metrics.endpoints.totals(), errors: metrics.proxy.failures() };
-    let before = looks.before(now, &counted);
+    let before = history.before(now, &counted);
     let (span, before) = before.map_or((1.0, None), |(span, before)| (span.as_secs_f64(), Some(before)));
     // Without a baseline, rates are zero. Counters restart from 0 if an endpoint loses its metrics slot.
     let since = |before: Option<u64>, now: u64| now.saturating_sub(before.unwrap_or(0)) as f64 / span;
@@ -97,17 +98,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_over_the_time_since_the_look_before() {
-        let (looks, metrics, start) = (History::default(), Metrics::new(10), Instant::now());
-        let ask = |status: u16| {
-            let asked = metrics.endpoints.enter(&"shop".parse().unwrap());
-            asked.done(status, Duration::from_millis(500), 0, 0);
+    fn rates_use_the_previous_sample_as_baseline() {
+        let (history, metrics, start) = (History::default(), Metrics::new(10), Instant::now());
+        let request = |status: u16| {
+            let entry = metrics.endpoints.enter(&"shop".parse().unwrap());
+            entry.done(status, Duration::from_millis(500), 0, 0);
         };
-        let at = |seconds: u64| rates(&looks, &metrics, start + Duration::from_secs(seconds));
-        (0..10).for_each(|_| ask(200));
+        let at = |seconds: u64| rates(&history, &metrics, start + Duration::from_secs(seconds));
+        (0..10).for_each(|_| request(200));
         assert_eq!(at(0).0["shop"], Rate::default(), "the first sample has no baseline");
-        (0..8).for_each(|_| ask(200));
-        (0..2).for_each(|_| ask(502));
+        (0..8).for_each(|_| request(200));
+        (0..2).for_each(|_| request(502));
         metrics.proxy.errors.with_label_values(&["service_refused"]).inc_by(2);
         let (endpoints, errors) = at(2);
         assert_eq!(endpoints["shop"], Rate { per_s: 5.0, failed_per_s: 1.0, in_flight: 0, busy: 2.5 });

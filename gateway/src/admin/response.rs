@@ -6,10 +6,10 @@ use http_body_util::Full;
 use piko_wire::headers;
 use serde::Serialize;
 
-pub(crate) type Answer = Response<Full<Bytes>>;
+pub(crate) type AdminResponse = Response<Full<Bytes>>;
 
 /// 200 with a value as JSON.
-pub(super) fn json<T: Serialize>(value: &T) -> Answer {
+pub(super) fn json<T: Serialize>(value: &T) -> AdminResponse {
     match serde_json::to_vec(value) {
         Ok(body) => with_type(StatusCode::OK, "application/json; charset=utf-8", body.into()),
         Err(e) => with_type(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", e.to_string().into()),
@@ -17,24 +17,24 @@ pub(super) fn json<T: Serialize>(value: &T) -> Answer {
 }
 
 /// A status without a body.
-pub(super) fn status(status: StatusCode) -> Answer {
-    let mut answer = Response::new(Full::default());
-    *answer.status_mut() = status;
-    answer
+pub(super) fn status(status: StatusCode) -> AdminResponse {
+    let mut response = Response::new(Full::default());
+    *response.status_mut() = status;
+    response
 }
 
 /// A response with the given content type and body.
-pub(super) fn with_type(status: StatusCode, kind: &'static str, body: Bytes) -> Answer {
-    let mut answer = Response::new(Full::new(body));
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-    answer
+pub(super) fn with_type(status: StatusCode, kind: &'static str, body: Bytes) -> AdminResponse {
+    let mut response = Response::new(Full::new(body));
+    *response.status_mut() = status;
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
 }
 
 /// An error response. The stable `code` is in both the body and `x-piko-error`.
-pub(super) fn error(status: StatusCode, code: &'static str, words: &str) -> Answer {
-    let body = serde_json::json!({ "error": words, "code": code }).to_string();
-    let mut answer = with_type(status, "application/json; charset=utf-8", body.into());
-    answer.headers_mut().insert(headers::ERROR, HeaderValue::from_static(code));
-    answer
+pub(super) fn error(status: StatusCode, code: &'static str, message: &str) -> AdminResponse {
+    let body = serde_json::json!({ "error": message, "code": code }).to_string();
+    let mut response = with_type(status, "application/json; charset=utf-8", body.into());
+    response.headers_mut().insert(headers::ERROR, HeaderValue::from_static(code));
+    response
 }

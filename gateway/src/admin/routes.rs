@@ -7,7 +7,7 @@ use piko_auth::Denied;
 use piko_wire::{NodeId, Protocol};
 
 use super::query::value;
-use super::response::{Answer, error, json, status, with_type};
+use super::response::{AdminResponse, error, json, status, with_type};
 use super::state::State;
 use super::{commands, forward, overview, page, requests, scrape, stats, view};
 use crate::proxy::Question;
@@ -16,50 +16,51 @@ use crate::proxy::Question;
 const PROBES: [&str; 3] = ["/health", "/ready", "/metrics"];
 
 /// Handles a request locally or forwards it. `probes_only` is set for connections that use the probe reserve.
-pub(super) async fn answer(request: &Request<Incoming>, state: &State, probes_only: bool) -> Answer {
+pub(super) async fn handle(request: &Request<Incoming>, state: &State, probes_only: bool) -> AdminResponse {
     if !state.hosts.permit(request) {
-        return wrong_host();
+        return unknown_host();
     }
     if probes_only && (!PROBES.contains(&request.uri().path()) || request.uri().query().is_some()) {
         return busy();
     }
     // The page's files contain no cluster data, so they need no token.
-    if let Some(page) = page::answer(request.method(), request.uri().path(), state.auth.load().asks()) {
+    if let Some(page) = page::handle(request.method(), request.uri().path(), state.auth.load().asks()) {
         return page;
     }
     match state.auth.load_full().admit(request.headers(), None).await {
         Ok(_) => {}
         // The token cannot be verified, but failing the liveness probe would restart the node and drop its clients.
         Err(Denied::KeysUnavailable) if request.uri().path() == "/health" => {
-            return here(request.method(), "/health", None, state).await;
+            return serve_status(request.method(), "/health", None, state).await;
         }
         Err(denied) => return refuse(denied),
     }
-    let away = match value(request.uri().query(), "forward").map(|node| node.parse::<NodeId>()).transpose() {
+    let remote = match value(request.uri().query(), "forward").map(|node| node.parse::<NodeId>()).transpose()
+    {
         Ok(node) => node.filter(|node| *node != state.table.local_id()),
         // An invalid ID is treated like an unknown one.
         Err(_) => return status(StatusCode::NOT_FOUND),
     };
-    let order = commands::is_one(request.method(), request.uri().path());
-    let inspected = requests::question(request.method(), request.uri().path(), request.uri().query());
-    if (order || inspected.is_some())
-        && let Some(refusal) = commands::refusal(state, away.is_some())
+    let is_command = commands::is_command(request.method(), request.uri().path());
+    let inspected = requests::parse(request.method(), request.uri().path(), request.uri().query());
+    if (is_command || inspected.is_some())
+        && let Some(refusal) = commands::refusal(state, remote.is_some())
     {
         return refusal;
     }
-    if let Some(node) = away {
-        return forward::to(&node, state, request).await;
+    if let Some(node) = remote {
+        return forward::to_node(&node, state, request).await;
     }
-    if order {
-        return commands::answer(request, state).await;
+    if is_command {
+        return commands::handle(request, state).await;
     }
-    if let Some(question) = inspected {
-        return requests::answer(question, state).await;
+    if let Some(inspector_query) = inspected {
+        return requests::handle(inspector_query, state).await;
     }
     if request.method() == Method::GET && request.uri().path() == "/status/overview" {
-        return json(&overview::of(state, request.uri().query()).await);
+        return json(&overview::collect(state, request.uri().query()).await);
     }
-    here(request.method(), request.uri().path(), request.uri().query(), state).await
+    serve_status(request.method(), request.uri().path(), request.uri().query(), state).await
 }
 
 /// Handles a request from another node. It is never forwarded again.
@@ -68,43 +69,43 @@ pub(crate) async fn handle_peer_request(
     path: &str,
     query: Option<&str>,
     state: &State,
-) -> Answer {
-    if commands::is_one(method, path) {
+) -> AdminResponse {
+    if commands::is_command(method, path) {
         return commands::handle_peer_request(method, path, query, state).await;
     }
-    match requests::question(method, path, query) {
-        Some(_) if !state.proven => commands::open_links(),
-        Some(question) => requests::answer(question, state).await,
-        None => here(method, path, query, state).await,
+    match requests::parse(method, path, query) {
+        Some(_) if !state.links_authenticated => commands::open_links(),
+        Some(inspector_query) => requests::handle(inspector_query, state).await,
+        None => serve_status(method, path, query, state).await,
     }
 }
 
 /// Serves a status query from local state.
-async fn here(method: &Method, path: &str, query: Option<&str>, state: &State) -> Answer {
+async fn serve_status(method: &Method, path: &str, query: Option<&str>, state: &State) -> AdminResponse {
     if *method != Method::GET && *method != Method::HEAD {
         return not_found();
     }
-    let _turn = match path {
+    let _guard = match path {
         "/health" | "/ready" => None,
-        _ => Some(state.turn.lock().await),
+        _ => Some(state.query_lock.lock().await),
     };
     match path {
         "/status/explain" => return explain(query, state),
-        "/status/figures" => return json(&stats::now(state, query)),
+        "/status/figures" => return json(&stats::collect(state, query)),
         _ => {}
     }
     match local(path, state) {
-        Some(answer) => answer,
+        Some(response) => response,
         None => {
             match path.strip_suffix('/').filter(|path| !path.is_empty() && local(path, state).is_some()) {
-                Some(path) => moved(path),
+                Some(path) => redirect(path),
                 None => not_found(),
             }
         }
     }
 }
 
-fn local(path: &str, state: &State) -> Option<Answer> {
+fn local(path: &str, state: &State) -> Option<AdminResponse> {
     let named = |id: &str| if id == "local" { Some(state.table.local_id()) } else { id.parse().ok() };
     Some(match path {
         "/health" | "/ready" if !state.watchdog.stuck().is_empty() => stuck(&state.watchdog.stuck()),
@@ -112,13 +113,13 @@ fn local(path: &str, state: &State) -> Option<Answer> {
         "/ready" if state.lifecycle.now().is_ready() => status(StatusCode::OK),
         "/ready" => status(StatusCode::SERVICE_UNAVAILABLE),
         "/metrics" => metrics(state),
-        "/status/node" => json(&view::now(state)),
+        "/status/node" => json(&view::node_status(state)),
         "/status/cluster/nodes" => json(&view::nodes(&state.table.nodes())),
-        "/status/cluster/endpoints" => json(&view::endpoints_of_all(&state.table.nodes())),
+        "/status/cluster/endpoints" => json(&view::cluster_endpoints(&state.table.nodes())),
         "/status/upstream/endpoints" => json(&view::endpoint_counts(&state.registry)),
         "/status/upstream/agents" => json(&view::agents(state)),
         "/status/upstream/tunnels" => json(&view::tunnels(&state.registry)),
-        "/status/upstream/health" => json(&view::set_aside(&state.registry)),
+        "/status/upstream/health" => json(&view::ejected(&state.registry)),
         "/status/proxy/endpoints" => json(&view::endpoint_addresses(&state.registry)),
         "/status/plugins" => json(&state.plugins.status()),
         "/status/gossip/nodes" => json(&view::gossip_nodes(state)),
@@ -140,7 +141,7 @@ fn local(path: &str, state: &State) -> Option<Answer> {
     })
 }
 
-fn metrics(state: &State) -> Answer {
+fn metrics(state: &State) -> AdminResponse {
     match scrape::metrics(state) {
         Ok(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text.into()),
         Err(e) => with_type(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", e.to_string().into()),
@@ -148,7 +149,7 @@ fn metrics(state: &State) -> Answer {
 }
 
 /// Explains how a request would be routed: `?endpoint=NAME`, `?host=HOST` or both, plus `&protocol=tcp` for TCP.
-fn explain(query: Option<&str>, state: &State) -> Answer {
+fn explain(query: Option<&str>, state: &State) -> AdminResponse {
     let (endpoint, host, protocol) =
         (value(query, "endpoint"), value(query, "host"), value(query, "protocol"));
     let protocol = match protocol.as_deref() {
@@ -157,8 +158,8 @@ fn explain(query: Option<&str>, state: &State) -> Answer {
         Some(_) => return error(StatusCode::BAD_REQUEST, "bad_query", "protocol must be http or tcp"),
     };
     if endpoint.is_none() && host.is_none() {
-        let words = "specify ?endpoint=NAME, ?host=HOST, or both";
-        return error(StatusCode::BAD_REQUEST, "bad_query", words);
+        let message = "specify ?endpoint=NAME, ?host=HOST, or both";
+        return error(StatusCode::BAD_REQUEST, "bad_query", message);
     }
     json(&state.explainer.explain(Question {
         endpoint: endpoint.as_deref(),
@@ -168,23 +169,23 @@ fn explain(query: Option<&str>, state: &State) -> Answer {
 }
 
 /// The 503 for a node with stalled threads, which needs a restart.
-fn stuck(threads: &[&str]) -> Answer {
-    let words = format!("stalled threads: {}", threads.join(", "));
-    error(StatusCode::SERVICE_UNAVAILABLE, "stuck", &words)
+fn stuck(threads: &[&str]) -> AdminResponse {
+    let message = format!("stalled threads: {}", threads.join(", "));
+    error(StatusCode::SERVICE_UNAVAILABLE, "stuck", &message)
 }
 
-fn busy() -> Answer {
-    let mut answer = error(
+fn busy() -> AdminResponse {
+    let mut response = error(
         StatusCode::SERVICE_UNAVAILABLE,
         "too_many_connections",
         "too many connections to the admin port: only probes are served",
     );
-    answer.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-    answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    answer
+    response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    response
 }
 
-fn wrong_host() -> Answer {
+fn unknown_host() -> AdminResponse {
     error(
         StatusCode::MISDIRECTED_REQUEST,
         "unknown_host",
@@ -192,24 +193,24 @@ fn wrong_host() -> Answer {
     )
 }
 
-fn refuse(denied: Denied) -> Answer {
-    let mut answer = error(denied.status(), denied.code(), denied.message());
+fn refuse(denied: Denied) -> AdminResponse {
+    let mut response = error(denied.status(), denied.code(), denied.message());
     let (name, value) = match denied {
         Denied::KeysUnavailable => (header::RETRY_AFTER, "1"),
         _ => (header::WWW_AUTHENTICATE, "Bearer"),
     };
-    answer.headers_mut().insert(name, HeaderValue::from_static(value));
-    answer
+    response.headers_mut().insert(name, HeaderValue::from_static(value));
+    response
 }
 
-fn not_found() -> Answer {
+fn not_found() -> AdminResponse {
     with_type(StatusCode::NOT_FOUND, "text/plain", Bytes::from_static(b"404 page not found"))
 }
 
-fn moved(path: &str) -> Answer {
-    let mut answer = status(StatusCode::MOVED_PERMANENTLY);
+fn redirect(path: &str) -> AdminResponse {
+    let mut response = status(StatusCode::MOVED_PERMANENTLY);
     if let Ok(location) = HeaderValue::from_str(path) {
-        answer.headers_mut().insert(header::LOCATION, location);
+        response.headers_mut().insert(header::LOCATION, location);
     }
-    answer
+    response
 }

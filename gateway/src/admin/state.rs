@@ -40,7 +40,7 @@ pub(crate) struct State {
     /// The open tunnels, for draining and kicking.
     pub(crate) tunnels: Arc<Tunnels>,
     /// Whether peer links are encrypted and authenticated with the cluster secret, as forwarded commands require.
-    pub(crate) proven: bool,
+    pub(crate) links_authenticated: bool,
     /// Reports stalled threads.
     pub watchdog: Arc<Watchdog>,
     /// The allowed `Host` values.
@@ -48,16 +48,16 @@ pub(crate) struct State {
     /// Verifies admin tokens.
     pub auth: ArcSwap<Guard>,
     /// Sends commands to the program that runs the node.
-    pub(crate) orders: mpsc::Sender<Order>,
+    pub(crate) commands: mpsc::Sender<Order>,
     /// The links to other nodes, for `?forward=`.
     pub links: Arc<Links>,
     /// Serves `/status/explain`.
     pub(crate) explainer: Explainer,
     /// Baseline samples for rates.
-    pub(crate) looks: History,
+    pub(crate) history: History,
     /// Serializes all queries except health probes, so that a flood of them cannot delay a probe and get the node
     /// restarted.
-    pub(crate) turn: Mutex<()>,
+    pub(crate) query_lock: Mutex<()>,
     /// This node's own gossip address, which its table does not have.
     pub gossip_addr: SocketAddr,
 }

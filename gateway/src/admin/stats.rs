@@ -7,18 +7,18 @@ use std::time::Instant;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::query::Wanted;
+use super::query::Search;
 use super::rates::{Failures, Rate, rates};
 use super::state::State;
 use super::view;
 
 /// Maximum tunnels listed, busiest first.
-const MOST_TUNNELS: usize = 200;
+const MAX_TUNNELS: usize = 200;
 
 /// One node's statistics, as sent to the node that merges them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Figures {
+pub(super) struct NodeStats {
     /// Same as `/status/node`.
     pub(super) node: Value,
     pub(super) endpoints: BTreeMap<String, Rate>,
@@ -28,19 +28,19 @@ pub(super) struct Figures {
 }
 
 /// `GET /status/figures`. Tunnels that match `?find=TEXT` take priority over busier ones.
-pub(super) fn now(state: &State, query: Option<&str>) -> Figures {
-    let (endpoints, errors) = rates(&state.looks, &state.metrics, Instant::now());
-    let wanted = Wanted::of(query);
+pub(super) fn collect(state: &State, query: Option<&str>) -> NodeStats {
+    let (endpoints, errors) = rates(&state.history, &state.metrics, Instant::now());
+    let search = Search::of(query);
     let mut tunnels = view::tunnels(&state.registry);
     tunnels.sort_by_cached_key(|tunnel| {
         let mut texts = tunnel.endpoints.iter().chain([&tunnel.agent, &tunnel.addr]);
-        Reverse((texts.any(|text| wanted.is_in(text)), tunnel.inflight))
+        Reverse((texts.any(|text| search.is_in(text)), tunnel.inflight))
     });
-    tunnels.truncate(MOST_TUNNELS);
+    tunnels.truncate(MAX_TUNNELS);
     // Serialization cannot fail, because all map keys are strings.
     let json = |value: Result<Value, _>| value.unwrap_or_default();
-    Figures {
-        node: json(serde_json::to_value(view::now(state))),
+    NodeStats {
+        node: json(serde_json::to_value(view::node_status(state))),
         endpoints,
         errors,
         tunnels: tunnels.iter().map(|tunnel| json(serde_json::to_value(tunnel))).collect(),

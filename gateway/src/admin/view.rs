@@ -16,7 +16,7 @@ use crate::route::target::TargetId;
 
 /// The status of this node.
 #[derive(Serialize)]
-pub(super) struct Now {
+pub(super) struct NodeStatus {
     id: NodeId,
     version: &'static str,
     phase: Phase,
@@ -27,8 +27,8 @@ pub(super) struct Now {
 }
 
 /// `GET /status/node`. Also the response to drain commands.
-pub(super) fn now(state: &State) -> Now {
-    Now {
+pub(super) fn node_status(state: &State) -> NodeStatus {
+    NodeStatus {
         id: state.table.local_id(),
         version: env!("CARGO_PKG_VERSION"),
         phase: state.lifecycle.now(),
@@ -92,7 +92,7 @@ pub(super) struct EndpointRow {
 }
 
 /// `GET /status/cluster/endpoints`: the endpoints of all active nodes, by name.
-pub(super) fn endpoints_of_all(nodes: &[NodeView]) -> Vec<EndpointRow> {
+pub(super) fn cluster_endpoints(nodes: &[NodeView]) -> Vec<EndpointRow> {
     let mut rows = BTreeMap::<_, EndpointRow>::new();
     for node in nodes.iter().filter(|node| node.status == Status::Active) {
         for (route, listed) in &node.endpoints {
@@ -169,7 +169,7 @@ pub(super) fn agents(state: &State) -> Vec<AgentRow> {
 
 /// One tunnel to this node, with its ID.
 #[derive(Serialize)]
-pub(super) struct NumberedRow {
+pub(super) struct TunnelDetails {
     id: TargetId,
     pub(super) agent: String,
     /// The agent's version, if reported.
@@ -182,10 +182,10 @@ pub(super) struct NumberedRow {
 }
 
 /// `GET /status/upstream/tunnels`: the tunnels that have listeners, by ID.
-pub(super) fn tunnels(registry: &Registry) -> Vec<NumberedRow> {
-    let mut rows = BTreeMap::<_, NumberedRow>::new();
+pub(super) fn tunnels(registry: &Registry) -> Vec<TunnelDetails> {
+    let mut rows = BTreeMap::<_, TunnelDetails>::new();
     for upstream in registry.endpoints().into_values().flatten() {
-        let row = rows.entry(upstream.tunnel).or_insert_with(|| NumberedRow {
+        let row = rows.entry(upstream.tunnel).or_insert_with(|| TunnelDetails {
             id: upstream.tunnel,
             agent: upstream.agent_id,
             version: upstream.version,
@@ -201,7 +201,7 @@ pub(super) fn tunnels(registry: &Registry) -> Vec<NumberedRow> {
 
 /// One ejected upstream.
 #[derive(Serialize)]
-pub(super) struct AsideRow {
+pub(super) struct EjectedRow {
     endpoint: String,
     agent: String,
     addr: String,
@@ -216,7 +216,7 @@ pub(super) struct AsideRow {
 }
 
 /// `GET /status/upstream/health`: this node's ejected upstreams, with reasons.
-pub(super) fn set_aside(registry: &Registry) -> Vec<AsideRow> {
+pub(super) fn ejected(registry: &Registry) -> Vec<EjectedRow> {
     let now = Instant::now();
     let upstreams = registry.endpoints().into_values().flatten();
     let row = |upstream: crate::route::UpstreamView| {
@@ -224,7 +224,7 @@ pub(super) fn set_aside(registry: &Registry) -> Vec<AsideRow> {
             return None;
         }
         let out = upstream.out.filter(|_| !upstream.down);
-        Some(AsideRow {
+        Some(EjectedRow {
             endpoint: upstream.route.to_string(),
             agent: upstream.agent_id,
             addr: upstream.addr.to_string(),

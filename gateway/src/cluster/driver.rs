@@ -28,7 +28,7 @@ pub(super) async fn run(
     loop {
         while let Some(action) = table.next_action() {
             match action {
-                Action::Send(to, message) => gossip.tell(to, &message).await,
+                Action::Send(to, message) => gossip.send_message(to, &message).await,
                 // Spawned, because a TCP connection to an unresponsive node would block this loop. `Port::pull` has a
                 // timeout.
                 Action::Pull { from, epoch, have } if pulls.len() < MAX_PULLS => {
@@ -40,7 +40,7 @@ pub(super) async fn run(
                     });
                 }
                 Action::Pull { .. } => {}
-                Action::Note(addr, id, status) => note(addr, &id, status),
+                Action::Note(addr, id, status) => log_status(addr, &id, status),
                 Action::Twin(addr) => warn!(
                     gossip.addr = %addr,
                     "another node has the same ID, so neither forwards requests to the other; make cluster.node_id \
@@ -51,7 +51,7 @@ pub(super) async fn run(
                         "other nodes know a later start time for this address: the clock was set back, or another node \
                                                  has the same cluster.gossip.advertise_addr"
                     );
-                    gossip.tell_epoch().await;
+                    gossip.announce_epoch().await;
                 }
             }
         }
@@ -68,6 +68,6 @@ pub(super) async fn run(
     }
 }
 
-fn note(addr: std::net::SocketAddr, id: &NodeId, status: Status) {
+fn log_status(addr: std::net::SocketAddr, id: &NodeId, status: Status) {
     info!(node.id = %id, gossip.addr = %addr, "node is {}", status.as_str());
 }

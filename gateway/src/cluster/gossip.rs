@@ -29,7 +29,7 @@ use super::transport::{self, Transport};
 use crate::metrics::GossipMetrics;
 
 type Void = VoidDelegate<SmolStr, SocketAddr>;
-type Delegate = CompositeDelegate<SmolStr, SocketAddr, LinkAuth, Void, Events, Former, Node, Void>;
+type Delegate = CompositeDelegate<SmolStr, SocketAddr, MemberFilter, Void, Events, Former, Node, Void>;
 
 const YEARS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
@@ -47,18 +47,18 @@ pub(super) struct Gossip {
 struct Node(Arc<Table>);
 
 /// Decides which nodes memberlist may accept as members.
-struct LinkAuth {
+struct MemberFilter {
     own: SocketAddr,
     table: Arc<Table>,
 }
 
 /// The reason a node is rejected as a member.
 #[derive(Debug, thiserror::Error)]
-enum NotTaken {
+enum MemberRejected {
     #[error("not a compatible piko node")]
-    NoNode,
+    Incompatible,
     #[error("cluster.max_nodes reached")]
-    NoRoom,
+    TooManyNodes,
 }
 
 struct Events(mpsc::UnboundedSender<Event>);
@@ -76,18 +76,18 @@ impl NodeDelegate for Node {
     }
 }
 
-impl AliveDelegate for LinkAuth {
+impl AliveDelegate for MemberFilter {
     type Id = SmolStr;
     type Address = SocketAddr;
-    type Error = NotTaken;
+    type Error = MemberRejected;
 
-    async fn notify_alive(&self, node: Arc<NodeState<SmolStr, SocketAddr>>) -> Result<(), NotTaken> {
+    async fn notify_alive(&self, node: Arc<NodeState<SmolStr, SocketAddr>>) -> Result<(), MemberRejected> {
         let addr = *node.address();
-        let named_well = node.id().parse() == Ok(addr);
-        if !named_well || decode_identity(node.meta().as_bytes()).is_none() {
-            return Err(NotTaken::NoNode);
+        let id_matches = node.id().parse() == Ok(addr);
+        if !id_matches || decode_identity(node.meta().as_bytes()).is_none() {
+            return Err(MemberRejected::Incompatible);
         }
-        if addr == self.own || self.table.has_room(addr) { Ok(()) } else { Err(NotTaken::NoRoom) }
+        if addr == self.own || self.table.has_room(addr) { Ok(()) } else { Err(MemberRejected::TooManyNodes) }
     }
 }
 
@@ -173,7 +173,7 @@ impl Gossip {
         let port = opening.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
         table.set_own_addr(port.advertised);
         let delegate = CompositeDelegate::<SmolStr, SocketAddr>::new()
-            .with_alive_delegate(LinkAuth { own: port.advertised, table: table.clone() })
+            .with_alive_delegate(MemberFilter { own: port.advertised, table: table.clone() })
             .with_node_delegate(Node(table.clone()))
             .with_merge_delegate(Former { own: port.advertised, events: members_tx.clone() })
             .with_event_delegate(Events(members_tx));
@@ -196,8 +196,8 @@ impl Gossip {
     }
 
     /// Announces this node's new epoch.
-    pub(super) async fn tell_epoch(&self) {
-        self.port.seal_anew();
+    pub(super) async fn announce_epoch(&self) {
+        self.port.renew_sealer();
         let members = self.members.clone();
         // A zero timeout does not wait for the broadcast.
         if let Err(error) = self.guarded(async move { members.update_node(Duration::ZERO).await }).await {
@@ -206,14 +206,14 @@ impl Gossip {
     }
 
     /// Sends a message in one UDP packet, which may be lost.
-    pub(super) async fn tell(&self, to: SocketAddr, message: &Message) {
-        self.port.tell(to, message).await;
+    pub(super) async fn send_message(&self, to: SocketAddr, message: &Message) {
+        self.port.send_message(to, message).await;
     }
 
     /// Pulls a member's newer updates. Returns whether the response was complete.
     pub(super) async fn pull(&self, from: SocketAddr, epoch: u64, have: u64) -> bool {
         match self.port.pull(from, epoch, have).await {
-            Ok(response_head) => response_head,
+            Ok(complete) => complete,
             Err(error) => {
                 debug!(peer.addr = %from, %error, "failed to pull missed table updates");
                 false
@@ -226,7 +226,7 @@ impl Gossip {
         let (bye, members) = self.table.bye();
         for _ in 0..BYES {
             for addr in &members {
-                self.tell(*addr, &bye).await;
+                self.send_message(*addr, &bye).await;
             }
             // Spaced out, so that one burst of loss does not drop them all.
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -10,9 +10,9 @@ use super::table::Table;
 
 /// How long to wait with no other node present before serving alone. Joined nodes appear within milliseconds, but may
 /// leave again.
-const ALONE: Duration = Duration::from_secs(5);
+const ALONE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between warnings about a missing table, which normally arrives within milliseconds.
-const LATE: Duration = Duration::from_secs(5);
+const WARN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits for another node's table. There is no timeout while another node is present. `joined` is whether a join
 /// succeeded, in which case a node is about to appear.
@@ -26,8 +26,8 @@ pub(super) async fn table(table: &Table, joined: bool) {
         }
         let until = match first {
             FirstTable::Here => return,
-            FirstTable::NobodyThere => seen + if joined { ALONE } else { Duration::ZERO },
-            FirstTable::Awaited => seen + LATE,
+            FirstTable::NobodyThere => seen + if joined { ALONE_TIMEOUT } else { Duration::ZERO },
+            FirstTable::Awaited => seen + WARN_INTERVAL,
         };
         match timeout_at(until, changes.changed()).await {
             Ok(Ok(())) => {}
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn while_another_node_is_there_no_time_makes_this_one_ready() {
+    async fn waits_indefinitely_while_another_node_is_present() {
         let (mine, other) = (new(), SocketAddr::from(OTHER));
         mine.handle_event(Event::Up(other, identity("other")));
         let mut ready = pin!(table(&mine, true));
@@ -80,12 +80,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_that_finds_nobody_serves_alone_after_a_while() {
+    async fn serves_alone_after_a_timeout() {
         let start = Instant::now();
         table(&new(), false).await;
         assert_eq!(start.elapsed(), Duration::ZERO, "nothing was joined");
         table(&new(), true).await;
-        assert_eq!(start.elapsed(), ALONE, "waits for the joined node to appear");
+        assert_eq!(start.elapsed(), ALONE_TIMEOUT, "waits for the joined node to appear");
 
         let (mine, other) = (new(), SocketAddr::from(OTHER));
         mine.handle_event(Event::Up(other, identity("other")));
@@ -93,6 +93,6 @@ mod tests {
         assert!(timeout(Duration::from_secs(60), &mut ready).await.is_err());
         mine.handle_event(Event::Down(other));
         assert!((&mut ready).now_or_never().is_none(), "it may come back");
-        timeout(2 * ALONE, ready).await.unwrap();
+        timeout(2 * ALONE_TIMEOUT, ready).await.unwrap();
     }
 }

@@ -19,11 +19,11 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial backoff between attempts of the first join. It doubles each time.
-const PAUSE: Duration = Duration::from_millis(500);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
 /// Maximum backoff between attempts of the first join.
-const MAX_PAUSE: Duration = Duration::from_secs(5);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Interval between attempts to rejoin missing nodes.
-const REJOIN: Duration = Duration::from_secs(5);
+const REJOIN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Joins the configured nodes at startup and rejoins missing ones.
 #[derive(Clone)]
@@ -62,7 +62,7 @@ impl Joiner {
     /// The initial join. It retries only if failure is fatal; otherwise the rejoin loop takes over.
     pub(super) async fn join_first(&self) -> Result<usize, ClusterError> {
         let deadline = Instant::now() + self.within;
-        let mut pause = PAUSE;
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             let round = self.round().await;
             if round.joined > 0 || (round.others == 0 && round.failures.is_empty()) {
@@ -73,23 +73,23 @@ impl Joiner {
                 warn!(reason = last, "joined no node yet; serving alone and retrying");
                 return Ok(0);
             }
-            if Instant::now() + pause > deadline {
+            if Instant::now() + backoff > deadline {
                 let addresses = self.addresses.clone();
                 return Err(ClusterError::Join { addresses, within: self.within, last });
             }
             warn!(reason = last, "failed to join; retrying");
-            sleep(pause).await;
-            pause = (pause * 2).min(MAX_PAUSE);
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
     /// Rejoins missing nodes until stopped.
-    pub(super) async fn keep(self, stop: CancellationToken) {
+    pub(super) async fn rejoin(self, stop: CancellationToken) {
         loop {
             // Jitter, so that nodes do not all rejoin at once after a partition.
-            let pause = REJOIN.mul_f64(rand::rng().random_range(0.8..1.2));
+            let delay = REJOIN_INTERVAL.mul_f64(rand::rng().random_range(0.8..1.2));
             tokio::select! {
-                () = sleep(pause) => {}
+                () = sleep(delay) => {}
                 () = stop.cancelled() => return,
             }
             tokio::select! {
@@ -104,7 +104,7 @@ impl Joiner {
         let mut missing = BTreeSet::new();
         let in_touch: BTreeSet<_> = self.table.members_in_touch().into_iter().collect();
         for name in &self.addresses {
-            match self.look_up(name).await {
+            match self.resolve(name).await {
                 Ok(found) => missing.extend(found),
                 Err(e) => round.failures.push(format!("{name}: {e}")),
             }
@@ -127,7 +127,7 @@ impl Joiner {
     }
 
     /// Resolves a name to all its addresses. The port defaults to this node's gossip port.
-    async fn look_up(&self, name: &str) -> Result<Vec<SocketAddr>, String> {
+    async fn resolve(&self, name: &str) -> Result<Vec<SocketAddr>, String> {
         let port = self.gossip.addr().port();
         if let Ok(addr) = name.parse::<SocketAddr>() {
             return Ok(vec![addr]);

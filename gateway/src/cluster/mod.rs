@@ -72,7 +72,7 @@ impl Cluster {
         let heartbeat = Heartbeat::new("gossip");
         runtime.spawn(heartbeat.clone().beat());
         let caps = Caps { nodes: options.max_nodes, endpoints: options.max_endpoints };
-        let max_packet = packet::room(options.max_packet_size);
+        let max_packet = packet::max_body(options.max_packet_size);
         let table = Arc::new(Table::new(Config { identity: options.identity.clone(), caps, max_packet }));
         let started = Gossip::start(runtime.handle().clone(), &options, table.clone(), metrics).await;
         let (gossip, events) = match started {
@@ -95,7 +95,7 @@ impl Cluster {
     pub(crate) async fn join(&self) -> Result<usize, ClusterError> {
         let joined = self.join.join_first().await;
         if let Some(runtime) = self.runtime.lock().as_ref() {
-            runtime.spawn(self.join.clone().keep(self.stop.clone()));
+            runtime.spawn(self.join.clone().rejoin(self.stop.clone()));
         }
         let joined = joined?;
         if self.join.has_addresses() {
@@ -179,7 +179,7 @@ mod tests {
 
     /// With an older epoch, its packets would be dropped as replays from a previous process.
     #[tokio::test]
-    async fn a_node_whose_clock_was_set_back_is_known_again() {
+    async fn node_rejoins_after_its_clock_is_set_back() {
         let other = start(100, "127.0.0.1:0".parse().unwrap(), Vec::new()).await;
         let join = vec![other.gossip_addr().to_string()];
         let before = start(300, "127.0.0.1:0".parse().unwrap(), join.clone()).await;

@@ -22,18 +22,18 @@ use crate::trust::ClusterKey;
 const CLEAR: u8 = 0;
 const SEALED: u8 = 1;
 const SALT: usize = 16;
-const FRONT: usize = 1 + SALT + 8;
+const PREFIX: usize = 1 + SALT + 8;
 /// Maximum overhead per packet: prefix, head with an IPv6 address, and tag.
-const AROUND: usize = FRONT + 40 + 16;
+const OVERHEAD: usize = PREFIX + 40 + 16;
 
 /// The largest body that fits in a packet of `max_packet` bytes.
-pub(super) fn room(max_packet: u16) -> usize {
-    usize::from(max_packet) - AROUND
+pub(super) fn max_body(max_packet: u16) -> usize {
+    usize::from(max_packet) - OVERHEAD
 }
 /// Maximum senders tracked for replay protection. Enough for an hour of restarts across a cluster.
 const MAX_SENDERS: usize = 4096;
 /// When the sender table is full, senders that have been silent this long are evicted.
-const FORGET: Duration = Duration::from_secs(3600);
+const SENDER_EXPIRY: Duration = Duration::from_secs(3600);
 
 /// The receiver of a packet's body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,9 +137,9 @@ impl Sealer {
             return packet;
         };
         let number = self.next.fetch_add(1, Relaxed);
-        let mut inside = encode(head, Vec::with_capacity(AROUND + body.len()));
+        let mut inside = encode(head, Vec::with_capacity(OVERHEAD + body.len()));
         inside.extend_from_slice(body);
-        let mut packet = Vec::with_capacity(AROUND + body.len());
+        let mut packet = Vec::with_capacity(OVERHEAD + body.len());
         packet.push(SEALED);
         packet.extend_from_slice(salt);
         packet.extend_from_slice(&number.to_be_bytes());
@@ -176,7 +176,7 @@ impl Senders {
                 // The claimed address is unauthenticated, so it must match the source.
                 if head.from != source { Err(DropReason::Unproved) } else { Ok(head.of(body)) }
             }
-            (Some(key), Some(&SEALED)) if packet.len() >= FRONT => {
+            (Some(key), Some(&SEALED)) if packet.len() >= PREFIX => {
                 let key = key.clone();
                 self.open_sealed(&key, packet)
             }
@@ -185,10 +185,10 @@ impl Senders {
     }
 
     fn open_sealed<'b>(&mut self, key: &ClusterKey, packet: &'b mut [u8]) -> Result<Packet<'b>, DropReason> {
-        let (front, sealed) = packet.split_at_mut(FRONT);
+        let (prefix, sealed) = packet.split_at_mut(PREFIX);
         let (mut salt, mut number) = ([0; SALT], [0; 8]);
-        salt.copy_from_slice(&front[1..=SALT]);
-        number.copy_from_slice(&front[1 + SALT..]);
+        salt.copy_from_slice(&prefix[1..=SALT]);
+        number.copy_from_slice(&prefix[1 + SALT..]);
         let number = u64::from_be_bytes(number);
         // One of this process's packets, reflected back.
         if self.own.contains(&salt) {
@@ -209,12 +209,12 @@ impl Senders {
         }
         let key = sender_key(key, &salt);
         let (head, body) = open(&key, number, sealed)?;
-        self.meet(salt, key, head, number)?;
+        self.add_sender(salt, key, head, number)?;
         Ok(head.of(body))
     }
 
     /// Registers a new sender.
-    fn meet(
+    fn add_sender(
         &mut self,
         salt: [u8; SALT],
         key: LessSafeKey,
@@ -227,7 +227,7 @@ impl Senders {
             }
             self.by_salt.remove(&before);
         } else if self.newest.len() >= MAX_SENDERS {
-            self.by_salt.retain(|_, sender| sender.heard.elapsed() < FORGET);
+            self.by_salt.retain(|_, sender| sender.heard.elapsed() < SENDER_EXPIRY);
             let by_salt = &self.by_salt;
             self.newest.retain(|_, (_, salt)| by_salt.contains_key(salt));
             if self.newest.len() >= MAX_SENDERS {
@@ -301,90 +301,90 @@ mod tests {
         ClusterKey::derive(text).unwrap()
     }
 
-    fn take(senders: &mut Senders, packet: &[u8], source: u16) -> Result<Vec<u8>, DropReason> {
+    fn receive(senders: &mut Senders, packet: &[u8], source: u16) -> Result<Vec<u8>, DropReason> {
         senders.open(&mut packet.to_vec(), addr(source)).map(|packet| packet.body.to_vec())
     }
 
     #[test]
-    fn each_packet_is_taken_once() {
+    fn each_packet_is_accepted_once() {
         let key = key("a secret of the tests");
         let (sealer, _) = halves(addr(1), 1, Some(&key));
         let (_, mut senders) = halves(addr(2), 1, Some(&key));
         let packets: Vec<_> = (0..200u8).map(|n| sealer.seal(Kind::Table, &[n])).collect();
         // Order and source address do not matter, because the seal authenticates the sender.
-        assert_eq!(take(&mut senders, &packets[150], 9), Ok(vec![150]));
-        assert_eq!(take(&mut senders, &packets[149], 1), Ok(vec![149]));
-        assert_eq!(take(&mut senders, &packets[199], 1), Ok(vec![199]));
+        assert_eq!(receive(&mut senders, &packets[150], 9), Ok(vec![150]));
+        assert_eq!(receive(&mut senders, &packets[149], 1), Ok(vec![149]));
+        assert_eq!(receive(&mut senders, &packets[199], 1), Ok(vec![199]));
         for again in [150, 149, 199, 0] {
-            assert_eq!(take(&mut senders, &packets[again], 1), Err(DropReason::Replayed), "{again}");
+            assert_eq!(receive(&mut senders, &packets[again], 1), Err(DropReason::Replayed), "{again}");
         }
-        assert_eq!(take(&mut senders, &packets[198], 1), Ok(vec![198]));
-        for around in [0, 1, 27, 1000] {
-            assert!(sealer.seal(Kind::Membership, &vec![0; around]).len() <= around + AROUND);
+        assert_eq!(receive(&mut senders, &packets[198], 1), Ok(vec![198]));
+        for size in [0, 1, 27, 1000] {
+            assert!(sealer.seal(Kind::Membership, &vec![0; size]).len() <= size + OVERHEAD);
         }
     }
 
     #[test]
-    fn what_a_process_said_is_over_when_the_next_one_has_spoken() {
+    fn newer_process_invalidates_older_packets() {
         let key = key("a secret of the tests");
         let (_, mut senders) = halves(addr(2), 1, Some(&key));
         let (old, _) = halves(addr(1), 5, Some(&key));
         let (kept, never_seen) = (old.seal(Kind::Table, b"a"), old.seal(Kind::Table, b"b"));
-        assert!(take(&mut senders, &kept, 1).is_ok());
+        assert!(receive(&mut senders, &kept, 1).is_ok());
         let (new, _) = halves(addr(1), 6, Some(&key));
-        assert!(take(&mut senders, &new.seal(Kind::Table, b"c"), 1).is_ok());
-        assert_eq!(take(&mut senders, &never_seen, 1), Err(DropReason::Replayed));
-        assert_eq!(take(&mut senders, &kept, 1), Err(DropReason::Replayed));
-        assert!(take(&mut senders, &new.seal(Kind::Table, b"d"), 1).is_ok());
+        assert!(receive(&mut senders, &new.seal(Kind::Table, b"c"), 1).is_ok());
+        assert_eq!(receive(&mut senders, &never_seen, 1), Err(DropReason::Replayed));
+        assert_eq!(receive(&mut senders, &kept, 1), Err(DropReason::Replayed));
+        assert!(receive(&mut senders, &new.seal(Kind::Table, b"d"), 1).is_ok());
     }
 
     #[test]
-    fn a_process_that_takes_a_later_epoch_is_heard_again() {
+    fn sender_is_accepted_after_raising_its_epoch() {
         let key = key("a secret of the tests");
         let (_, mut senders) = halves(addr(2), 1, Some(&key));
         let (before, _) = halves(addr(1), 5, Some(&key));
-        assert!(take(&mut senders, &before.seal(Kind::Table, b"a"), 1).is_ok());
+        assert!(receive(&mut senders, &before.seal(Kind::Table, b"a"), 1).is_ok());
         // Started later, but with a clock that was set back.
         let (sealer, mut own) = halves(addr(1), 3, Some(&key));
         let unheard = sealer.seal(Kind::Table, b"b");
-        assert_eq!(take(&mut senders, &unheard, 1), Err(DropReason::Replayed));
+        assert_eq!(receive(&mut senders, &unheard, 1), Err(DropReason::Replayed));
         let heard = own.sealer(addr(1), 6).seal(Kind::Table, b"c");
-        assert_eq!(take(&mut senders, &heard, 1), Ok(b"c".to_vec()));
+        assert_eq!(receive(&mut senders, &heard, 1), Ok(b"c".to_vec()));
         for back in [unheard, heard] {
-            assert_eq!(take(&mut own, &back, 1), Err(DropReason::Replayed), "reflected packet");
+            assert_eq!(receive(&mut own, &back, 1), Err(DropReason::Replayed), "reflected packet");
         }
     }
 
     #[test]
-    fn strangers_packets_are_not_taken() {
+    fn unauthenticated_packets_are_rejected() {
         let (key, other) = (key("a secret of the tests"), key("b secret of the tests"));
         let (sealer, mut own) = halves(addr(1), 1, Some(&key));
         let (_, mut senders) = halves(addr(2), 1, Some(&key));
-        let (stranger, _) = halves(addr(1), 1, Some(&other));
-        assert_eq!(take(&mut senders, &stranger.seal(Kind::Table, b"a"), 1), Err(DropReason::Unproved));
+        let (untrusted, _) = halves(addr(1), 1, Some(&other));
+        assert_eq!(receive(&mut senders, &untrusted.seal(Kind::Table, b"a"), 1), Err(DropReason::Unproved));
         let (clear, _) = halves(addr(1), 1, None);
-        assert_eq!(take(&mut senders, &clear.seal(Kind::Table, b"a"), 1), Err(DropReason::Malformed));
+        assert_eq!(receive(&mut senders, &clear.seal(Kind::Table, b"a"), 1), Err(DropReason::Malformed));
         let packet = sealer.seal(Kind::Table, b"a");
-        assert_eq!(take(&mut own, &packet, 1), Err(DropReason::Replayed), "reflected packet");
+        assert_eq!(receive(&mut own, &packet, 1), Err(DropReason::Replayed), "reflected packet");
         for n in 0..packet.len() {
             let mut changed = packet.clone();
             changed[n] ^= 1;
-            assert!(take(&mut senders, &changed, 1).is_err(), "accepted with byte {n} modified");
-            assert!(take(&mut senders, &packet[..n], 1).is_err(), "accepted when truncated to {n} bytes");
+            assert!(receive(&mut senders, &changed, 1).is_err(), "accepted with byte {n} modified");
+            assert!(receive(&mut senders, &packet[..n], 1).is_err(), "accepted when truncated to {n} bytes");
         }
-        assert!(take(&mut senders, &packet, 1).is_ok());
+        assert!(receive(&mut senders, &packet, 1).is_ok());
         assert_eq!(senders.by_salt.len(), 1, "unauthenticated senders are not tracked");
     }
 
     #[test]
-    fn without_a_secret_a_packet_has_to_come_from_where_it_says() {
+    fn plaintext_packet_must_match_its_source_address() {
         let (sealer, _) = halves(addr(1), 1, None);
         let (_, mut senders) = halves(addr(2), 1, None);
         let packet = sealer.seal(Kind::Membership, b"a");
-        assert_eq!(take(&mut senders, &packet, 1), Ok(b"a".to_vec()));
-        assert_eq!(take(&mut senders, &packet, 9), Err(DropReason::Unproved));
+        assert_eq!(receive(&mut senders, &packet, 1), Ok(b"a".to_vec()));
+        assert_eq!(receive(&mut senders, &packet, 9), Err(DropReason::Unproved));
         let sealed = halves(addr(1), 1, Some(&key("a secret of the tests"))).0.seal(Kind::Table, b"a");
-        assert_eq!(take(&mut senders, &sealed, 1), Err(DropReason::Malformed));
+        assert_eq!(receive(&mut senders, &sealed, 1), Err(DropReason::Malformed));
     }
 
     #[test]
@@ -394,11 +394,11 @@ mod tests {
         let from = |n: u32| SocketAddr::from((n.to_be_bytes(), 1));
         for n in 0..MAX_SENDERS as u32 {
             let packet = halves(from(n), 1, Some(&key)).0.seal(Kind::Table, b"a");
-            assert!(take(&mut senders, &packet, 1).is_ok());
+            assert!(receive(&mut senders, &packet, 1).is_ok());
         }
         let more = halves(from(1 << 20), 1, Some(&key)).0.seal(Kind::Table, b"a");
-        assert_eq!(take(&mut senders, &more, 1), Err(DropReason::Crowded));
+        assert_eq!(receive(&mut senders, &more, 1), Err(DropReason::Crowded));
         let known = halves(from(0), 2, Some(&key)).0.seal(Kind::Table, b"a");
-        assert!(take(&mut senders, &known, 1).is_ok(), "a restarted sender reuses its slot");
+        assert!(receive(&mut senders, &known, 1).is_ok(), "a restarted sender reuses its slot");
     }
 }

@@ -35,7 +35,7 @@ use crate::trust::{ClusterKey, LinkAuth, Purpose};
 /// Maximum authenticated connections. Allows several exchanges and pulls per node.
 const MAX_STREAMS: usize = 256;
 /// Backoff after a failed accept or receive, which usually means that resources are exhausted.
-pub(super) const PAUSE: Duration = Duration::from_millis(50);
+pub(super) const ERROR_BACKOFF: Duration = Duration::from_millis(50);
 
 /// The instant of memberlist's runtime.
 pub(super) type Instant = <TokioRuntime as RuntimeLite>::Instant;
@@ -55,7 +55,7 @@ pub(super) struct Port {
     sealer: RwLock<Sealer>,
     senders: Mutex<Senders>,
     pub(super) link_auth: LinkAuth,
-    pub(super) proved: bool,
+    pub(super) authenticated: bool,
     pub(super) table: Arc<Table>,
     metrics: GossipMetrics,
     pub(super) streams: Arc<Semaphore>,
@@ -86,12 +86,12 @@ impl Port {
         let (sealer, senders) = packet::halves(advertised, table.identity().epoch, o.key);
         let port = Arc::new(Port {
             advertised,
-            max_packet: packet::room(o.max_packet),
+            max_packet: packet::max_body(o.max_packet),
             udp,
             sealer: RwLock::new(sealer),
             senders: Mutex::new(senders),
             link_auth: LinkAuth::new(Purpose::Gossip, o.key, LinkTls::default())?,
-            proved: o.key.is_some(),
+            authenticated: o.key.is_some(),
             table,
             metrics: o.metrics,
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
@@ -129,7 +129,7 @@ impl Port {
     }
 
     /// Replaces the sealer, so that packets carry the current epoch.
-    pub(super) fn seal_anew(&self) {
+    pub(super) fn renew_sealer(&self) {
         let sealer = self.senders.lock().sealer(self.advertised, self.table.identity().epoch);
         *self.sealer.write() = sealer;
     }
@@ -145,7 +145,7 @@ impl Port {
                 Ok((n, source)) => self.packet(&mut buffer[..n], canonical(source)),
                 Err(e) => {
                     debug!(error = %e, "failed to receive a gossip packet");
-                    sleep(PAUSE).await;
+                    sleep(ERROR_BACKOFF).await;
                 }
             }
         }
@@ -154,7 +154,7 @@ impl Port {
     fn packet(&self, packet: &mut [u8], source: SocketAddr) {
         let mut senders = self.senders.lock();
         match senders.open(packet, source) {
-            Ok(packet) if packet.kind == Kind::Table => self.take(packet.from, packet.body),
+            Ok(packet) if packet.kind == Kind::Table => self.receive_message(packet.from, packet.body),
             Ok(packet) => {
                 let packet = MlPacket::new(source, Instant::now(), Bytes::copy_from_slice(packet.body));
                 if self.queues.packets.0.try_send(packet).is_err() {
@@ -166,7 +166,7 @@ impl Port {
     }
 
     /// Decodes and applies a table message.
-    pub(super) fn take(&self, from: SocketAddr, bytes: &[u8]) {
+    pub(super) fn receive_message(&self, from: SocketAddr, bytes: &[u8]) {
         let Some(message) = encoding::decode(bytes) else { return self.dropped("malformed") };
         self.metrics.inbound.count(message.in_packet(), bytes.len(), message.entries());
         if let Err(ignored) = self.table.handle_message(from, message) {
@@ -185,7 +185,7 @@ impl Port {
     }
 
     /// Sends a table message in one packet.
-    pub(super) async fn tell(&self, to: SocketAddr, message: &Message) {
+    pub(super) async fn send_message(&self, to: SocketAddr, message: &Message) {
         if let Err(error) = self.send(to, Kind::Table, &self.encode(message)).await {
             debug!(peer.addr = %to, %error, "failed to send a gossip packet");
         }
@@ -199,9 +199,9 @@ pub(super) fn canonical(addr: SocketAddr) -> SocketAddr {
 
 /// Binds TCP and UDP on the same port. Port 0 picks one that is free for both.
 async fn bind(addr: SocketAddr) -> io::Result<(TcpListener, UdpSocket)> {
-    const TRIES: usize = 10;
+    const ATTEMPTS: usize = 10;
     let mut last = None;
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS {
         let tcp = TcpListener::bind(addr).await?;
         match UdpSocket::bind(tcp.local_addr()?).await {
             Ok(udp) => {

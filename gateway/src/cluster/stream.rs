@@ -20,7 +20,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
 /// Timeout for one message, equal to memberlist's own.
-const WITHIN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of a memberlist message, which lists all members at about 600 bytes each.
 const MAX_MEMBERSHIP: usize = 4 << 20;
 /// The read buffer grows in steps of this size.
@@ -52,8 +52,9 @@ where
         }
         Ok(Some(frame.freeze()))
     };
-    let late = || io::Error::new(ErrorKind::TimedOut, format!("message read timed out after {WITHIN:?}"));
-    timeout(WITHIN, whole).await.map_err(|_| late())?
+    let timed_out =
+        || io::Error::new(ErrorKind::TimedOut, format!("message read timed out after {TIMEOUT:?}"));
+    timeout(TIMEOUT, whole).await.map_err(|_| timed_out())?
 }
 
 /// Writes one frame: a 4-byte big-endian length, then the message.
@@ -67,12 +68,13 @@ where
         io.write_all(message).await?;
         io.flush().await
     };
-    let late = || io::Error::new(ErrorKind::TimedOut, format!("message write timed out after {WITHIN:?}"));
-    timeout(WITHIN, whole).await.map_err(|_| late())?
+    let timed_out =
+        || io::Error::new(ErrorKind::TimedOut, format!("message write timed out after {TIMEOUT:?}"));
+    timeout(TIMEOUT, whole).await.map_err(|_| timed_out())?
 }
 
-fn invalid(words: String) -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, words)
+fn invalid(message: String) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, message)
 }
 
 /// Checks that the frame holds exactly one memberlist message with an allowed tag.
@@ -109,7 +111,7 @@ pub(super) struct Reader {
     message: Bytes,
     read: bool,
     /// Held for as long as memberlist uses the connection.
-    _place: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The half that memberlist writes.
@@ -139,9 +141,9 @@ impl AsyncWrite for ShareableIo {
 }
 
 impl Stream {
-    pub(super) fn new(io: BoxIo, place: Option<OwnedSemaphorePermit>) -> Stream {
+    pub(super) fn new(io: BoxIo, permit: Option<OwnedSemaphorePermit>) -> Stream {
         let (io, writer) = tokio::io::split(ShareableIo(Mutex::new(io)));
-        let reader = Reader { io, message: Bytes::new(), read: false, _place: place };
+        let reader = Reader { io, message: Bytes::new(), read: false, _permit: permit };
         Stream { reader, writer: Writer(writer) }
     }
 }
@@ -188,7 +190,7 @@ impl ProtoReader for Reader {
 
 impl ProtoWriter for Writer {
     async fn close(&mut self) -> io::Result<()> {
-        timeout(WITHIN, self.0.shutdown()).await.map_err(|_| ErrorKind::TimedOut)?
+        timeout(TIMEOUT, self.0.shutdown()).await.map_err(|_| ErrorKind::TimedOut)?
     }
 
     async fn write_all(&mut self, message: &[u8]) -> io::Result<()> {
@@ -259,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn half_a_length_never_reaches_memberlists_decoder() {
+    async fn malformed_lengths_never_reach_the_decoder() {
         assert_eq!(&decoded(&framed(&[8, 3, 1, 2, 3])).await.unwrap()[..], [8, 3, 1, 2, 3]);
         let long = [&[8, 0x80 | 72, 1][..], &[7; 200]].concat();
         assert_eq!(decoded(&framed(&long)).await.unwrap().len(), 203);
@@ -289,14 +291,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn memory_is_taken_for_what_came_and_time_has_a_limit() {
+    async fn oversized_and_slow_frames_are_rejected() {
         let (mut near, mut far) = tokio::io::duplex(1 << 10);
         near.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
         let refused = read_frame(&mut far, MAX_MEMBERSHIP).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::InvalidData);
         let (mut near, mut far) = tokio::io::duplex(1 << 10);
         near.write_all(&[0, 0x10, 0, 0, 1, 2, 3]).await.unwrap();
-        let late = read_frame(&mut far, MAX_MEMBERSHIP).await.unwrap_err();
-        assert_eq!(late.kind(), ErrorKind::TimedOut);
+        let timed_out = read_frame(&mut far, MAX_MEMBERSHIP).await.unwrap_err();
+        assert_eq!(timed_out.kind(), ErrorKind::TimedOut);
     }
 }

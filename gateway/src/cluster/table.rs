@@ -72,12 +72,12 @@ impl Table {
     /// Applies a complete response to a sync over a link.
     pub(crate) fn take_news(&self, far: Link, news: Vec<Message>) -> Result<(), IgnoreReason> {
         self.write(|replicator, now| {
-            let mut taken = Ok(());
+            let mut result = Ok(());
             for message in news {
-                taken = taken.and(replicator.handle_message(far.0, message, now));
+                result = result.and(replicator.handle_message(far.0, message, now));
             }
             replicator.pulled(far.0, far.1);
-            taken
+            result
         })
     }
 
@@ -196,7 +196,7 @@ impl Table {
     }
 
     /// The updates to this node's table since version `have` of `epoch`.
-    pub(super) fn answer(&self, epoch: u64, have: u64) -> Vec<Message> {
+    pub(super) fn updates_since(&self, epoch: u64, have: u64) -> Vec<Message> {
         self.replicator.read().answer(epoch, have)
     }
 
@@ -220,8 +220,8 @@ impl Table {
         self.wake.notified().await;
     }
 
-    fn read<T>(&self, ask: impl FnOnce(&State) -> T) -> T {
-        ask(self.replicator.read().state())
+    fn read<T>(&self, query: impl FnOnce(&State) -> T) -> T {
+        query(self.replicator.read().state())
     }
 
     fn write<T>(&self, edit: impl FnOnce(&mut Replicator, Time) -> T) -> T {

@@ -15,17 +15,17 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
-use super::port::{PAUSE, Port, canonical};
+use super::port::{ERROR_BACKOFF, Port, canonical};
 use super::stream::{Stream, read_frame, write_frame};
 
 /// Connect timeout. Within one network, connecting takes milliseconds.
-const CONNECT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the preamble on an authenticated connection.
-const HELLO: Duration = Duration::from_secs(2);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a complete pull response, which is at most 64 MiB.
-const ANSWER: Duration = Duration::from_secs(30);
+const PULL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a pull request in bytes.
-const MAX_QUESTION: usize = 64;
+const MAX_PULL_REQUEST: usize = 64;
 
 /// The first byte of the preamble, which gives the connection's purpose.
 const MEMBERSHIP: u8 = 1;
@@ -40,26 +40,28 @@ impl Port {
     /// Fetches and applies a member's updates newer than `have`. The data is attributed to the address that was dialed.
     /// Returns `false` if the member closed without responding, as it does for non-members.
     pub(super) async fn pull(&self, from: SocketAddr, epoch: u64, have: u64) -> io::Result<bool> {
-        let late = || io::Error::new(io::ErrorKind::TimedOut, format!("pull timed out after {ANSWER:?}"));
-        timeout(ANSWER, self.pull_all(from, epoch, have)).await.map_err(|_| late())?
+        let timed_out =
+            || io::Error::new(io::ErrorKind::TimedOut, format!("pull timed out after {PULL_TIMEOUT:?}"));
+        timeout(PULL_TIMEOUT, self.pull_all(from, epoch, have)).await.map_err(|_| timed_out())?
     }
 
     async fn pull_all(&self, from: SocketAddr, epoch: u64, have: u64) -> io::Result<bool> {
         let mut io = self.connect(from, PULL).await?;
-        let question = self.encode(&Message::Pull { epoch, have });
-        write_frame(&mut io, &question).await?;
+        let request = self.encode(&Message::Pull { epoch, have });
+        write_frame(&mut io, &request).await?;
         // Bound the total size of the response.
         let mut left = MAX_MESSAGE;
         while let Some(frame) = read_frame(&mut io, left).await? {
             left -= frame.len();
-            self.take(from, &frame);
+            self.receive_message(from, &frame);
         }
         Ok(left < MAX_MESSAGE)
     }
 
     async fn connect(&self, to: SocketAddr, purpose: u8) -> io::Result<BoxIo> {
-        let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {CONNECT:?}"));
-        let stream = timeout(CONNECT, TcpStream::connect(to)).await.map_err(|_| late())??;
+        let timed_out =
+            || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {CONNECT_TIMEOUT:?}"));
+        let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await.map_err(|_| timed_out())??;
         let mut io = self.link_auth.dial(&to.to_string(), stream).await.map_err(io::Error::other)?;
         let own = self.advertised.to_string();
         let mut hello = vec![purpose, u8::try_from(own.len()).map_err(io::Error::other)?];
@@ -82,46 +84,46 @@ impl Port {
                     self.tasks.spawn(async move {
                         let stop = port.stop.clone();
                         tokio::select! {
-                            () = port.greet(stream, source) => {}
+                            () = port.serve_connection(stream, source) => {}
                             () = stop.cancelled() => {}
                         }
                     });
                 }
                 Err(e) => {
                     warn!(error = %e, "failed to accept a gossip connection");
-                    sleep(PAUSE).await;
+                    sleep(ERROR_BACKOFF).await;
                 }
             }
         }
     }
 
-    async fn greet(&self, stream: TcpStream, source: SocketAddr) {
+    async fn serve_connection(&self, stream: TcpStream, source: SocketAddr) {
         let mut io = match self.link_auth.accept(stream).await {
             Ok(io) => io,
             Err(e) => {
                 self.dropped("stranger");
-                if self.link_auth.may_tell() {
+                if self.link_auth.should_log() {
                     warn!(peer.addr = %source, error = %e, "refused a gossip connection");
                 }
                 return;
             }
         };
         // Acquired after authentication, so that unauthenticated peers cannot use up the permits.
-        let Ok(place) = self.streams.clone().try_acquire_owned() else { return self.dropped("crowded") };
-        let Ok(Some((purpose, from))) = timeout(HELLO, hello(&mut io)).await else {
+        let Ok(permit) = self.streams.clone().try_acquire_owned() else { return self.dropped("crowded") };
+        let Ok(Some((purpose, from))) = timeout(HELLO_TIMEOUT, hello(&mut io)).await else {
             return self.dropped("malformed");
         };
         // With a secret, trust the address that the node claims. Without one, it must match the source IP.
-        if !self.proved && from.ip() != source.ip() {
+        if !self.authenticated && from.ip() != source.ip() {
             return self.dropped("unproved");
         }
         match purpose {
             MEMBERSHIP => {
-                let stream = Stream::new(io, Some(place));
-                drop(timeout(HELLO, self.queues.connections.0.send(source, stream)).await);
+                let stream = Stream::new(io, Some(permit));
+                drop(timeout(HELLO_TIMEOUT, self.queues.connections.0.send(source, stream)).await);
             }
             PULL if self.table.is_there(from) => {
-                if let Err(error) = self.answer(&mut io).await {
+                if let Err(error) = self.serve_pull(&mut io).await {
                     debug!(peer.addr = %from, %error, "failed to send missed table updates");
                 }
             }
@@ -131,13 +133,13 @@ impl Port {
     }
 
     /// Responds to a pull with the updates that the member has missed.
-    async fn answer(&self, io: &mut BoxIo) -> io::Result<()> {
-        let question = read_frame(io, MAX_QUESTION).await?;
-        let Some(Message::Pull { epoch, have }) = question.as_deref().and_then(encoding::decode) else {
+    async fn serve_pull(&self, io: &mut BoxIo) -> io::Result<()> {
+        let request = read_frame(io, MAX_PULL_REQUEST).await?;
+        let Some(Message::Pull { epoch, have }) = request.as_deref().and_then(encoding::decode) else {
             self.dropped("malformed");
             return Ok(());
         };
-        for message in self.table.answer(epoch, have) {
+        for message in self.table.updates_since(epoch, have) {
             write_frame(io, &self.encode(&message)).await?;
         }
         io.shutdown().await

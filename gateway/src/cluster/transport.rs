@@ -49,8 +49,8 @@ impl TransportError for Error {
         matches!(self, Error::Io(_))
     }
 
-    fn custom(words: Cow<'static, str>) -> Self {
-        Error::Custom(words)
+    fn custom(message: Cow<'static, str>) -> Self {
+        Error::Custom(message)
     }
 }
 
@@ -105,8 +105,8 @@ impl memberlist::transport::Transport for Transport {
     }
 
     async fn open(&self, addr: &SocketAddr, deadline: Instant) -> Result<Stream, Error> {
-        let dialled = TokioRuntime::timeout_at(deadline, self.port.dial(*addr)).await;
-        Ok(dialled.map_err(io::Error::from)??)
+        let dialed = TokioRuntime::timeout_at(deadline, self.port.dial(*addr)).await;
+        Ok(dialed.map_err(io::Error::from)??)
     }
 
     fn packet(&self) -> PacketSubscriber<SocketAddr, Instant> {

@@ -28,11 +28,11 @@ pub fn advertised(configured: &str, bound: SocketAddr) -> String {
 fn machine_ip(by_ipv6: bool) -> IpAddr {
     static IPV4: LazyLock<Option<IpAddr>> = LazyLock::new(|| {
         let private = || Some(getifs::private_ipv4_addrs().ok()?.first()?.addr().into());
-        sends_from("0.0.0.0:0", "10.255.255.255:1").or_else(private)
+        source_ip("0.0.0.0:0", "10.255.255.255:1").or_else(private)
     });
     static IPV6: LazyLock<Option<IpAddr>> = LazyLock::new(|| {
         let private = || Some(getifs::private_ipv6_addrs().ok()?.first()?.addr().into());
-        sends_from("[::]:0", "[2001:db8::1]:1").or_else(private)
+        source_ip("[::]:0", "[2001:db8::1]:1").or_else(private)
     });
     static NONE: LazyLock<IpAddr> = LazyLock::new(|| {
         tracing::warn!("no network address found: advertising 127.0.0.1, which only this machine reaches");
@@ -42,9 +42,9 @@ fn machine_ip(by_ipv6: bool) -> IpAddr {
 }
 
 /// Looks up the source address of a route. Connecting a UDP socket sends no packets.
-fn sends_from(any: &str, beyond: &str) -> Option<IpAddr> {
+fn source_ip(any: &str, destination: &str) -> Option<IpAddr> {
     let socket = UdpSocket::bind(any).ok()?;
-    socket.connect(beyond).ok()?;
+    socket.connect(destination).ok()?;
     let ip = socket.local_addr().ok()?.ip();
     (!ip.is_unspecified()).then_some(ip)
 }

@@ -44,14 +44,16 @@ impl AffinityConfig {
                 format!("{cookie:?} is not a valid cookie name; use letters, digits and !#$%&'*+-.^_`|~"),
             )),
             (None, Some(header), false) => {
-                let wrong = |why: &str| Invalid::new(format!("{key}.header"), format!("{header:?} {why}"));
+                let invalid = |why: &str| Invalid::new(format!("{key}.header"), format!("{header:?} {why}"));
                 let name = HeaderName::try_from(header.as_str())
-                    .map_err(|_| wrong("is not a valid header name; use letters, digits and dashes"))?;
+                    .map_err(|_| invalid("is not a valid header name; use letters, digits and dashes"))?;
                 if headers::is_not_forwarded(&name) {
-                    return Err(wrong("is a hop-by-hop or internal header"));
+                    return Err(invalid("is a hop-by-hop or internal header"));
                 }
                 if header.contains('_') && !underscores {
-                    return Err(wrong("contains an underscore, so proxy.http.underscore_headers removes it"));
+                    return Err(invalid(
+                        "contains an underscore, so proxy.http.underscore_headers removes it",
+                    ));
                 }
                 Ok(Affinity::Header(name))
             }
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exactly_one_way_is_given_and_its_name_is_one() {
+    fn requires_exactly_one_valid_method() {
         let check = |text: &str| serde_yaml::from_str::<AffinityConfig>(text).unwrap().checked("a", false);
         assert_eq!(check("{cookie: piko}"), Ok(Affinity::Cookie("piko".into())));
         assert_eq!(check("{header: X-User}"), Ok(Affinity::Header(HeaderName::from_static("x-user"))));

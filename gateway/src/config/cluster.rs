@@ -137,16 +137,16 @@ impl ClusterConfig {
     }
 
     pub(super) fn validate(&self) -> Result<(), Invalid> {
-        let wrong = |key: &str, message: String| Err(Invalid::new(format!("cluster.{key}"), message));
+        let invalid = |key: &str, message: String| Err(Invalid::new(format!("cluster.{key}"), message));
         if !self.node_id.is_empty() && !self.node_id_prefix.is_empty() {
-            return wrong("node_id_prefix", "cannot be set together with cluster.node_id".into());
+            return invalid("node_id_prefix", "cannot be set together with cluster.node_id".into());
         }
         if let Some(secret) = self.inline_secret() {
             if self.secret_file.is_some() {
-                return wrong("secret_file", "cannot be set together with cluster.secret".into());
+                return invalid("secret_file", "cannot be set together with cluster.secret".into());
             }
             if let Err(e) = secret::check(secret.expose()) {
-                return wrong("secret", e.to_string());
+                return invalid("secret", e.to_string());
             }
         }
         let gossip = &self.gossip.advertise_addr;
@@ -155,29 +155,29 @@ impl ClusterConfig {
             let message = format!(
                 "{gossip:?} is not an IP address; expected a value like 10.0.0.1, 10.0.0.1:8003 or [fd00::1]:8003"
             );
-            return wrong("gossip.advertise_addr", message);
+            return invalid("gossip.advertise_addr", message);
         }
         let id = format!("{}{}", self.node_id, self.node_id_prefix);
         if id.len() > 64 || !id.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')) {
             let key = if self.node_id.is_empty() { "node_id_prefix" } else { "node_id" };
-            return wrong(key, "must be at most 64 letters, digits and - _ .".into());
+            return invalid(key, "must be at most 64 letters, digits and - _ .".into());
         }
         if !(512..=1472).contains(&self.gossip.max_packet_size) {
-            return wrong("gossip.max_packet_size", "must be from 512 to 1472".into());
+            return invalid("gossip.max_packet_size", "must be from 512 to 1472".into());
         }
         for (key, value) in
             [("max_nodes", self.max_nodes), ("max_endpoints_per_node", self.max_endpoints_per_node)]
         {
             if value == 0 {
-                return wrong(key, "must be more than 0".into());
+                return invalid(key, "must be more than 0".into());
             }
         }
         self.peer.tls.validate("cluster.peer.tls")?;
-        if self.is_open() { Ok(()) } else { self.stays_on_this_machine() }
+        if self.is_open() { Ok(()) } else { self.require_loopback() }
     }
 
     /// Rejects non-loopback addresses: without a secret, anyone who can reach the node can join the cluster.
-    fn stays_on_this_machine(&self) -> Result<(), Invalid> {
+    fn require_loopback(&self) -> Result<(), Invalid> {
         let refuse = |key: &str, what: String| {
             let message = format!(
                 "{what}, and without a secret anyone who can connect can join, receive traffic and bypass \
@@ -195,12 +195,12 @@ impl ClusterConfig {
                 return refuse(key, format!("{addr} is reachable from other machines"));
             }
         }
-        let told = [
+        let advertised = [
             ("gossip.advertise_addr", &self.gossip.advertise_addr),
             ("peer.advertise_addr", &self.peer.advertise_addr),
         ];
         let joined = self.join.iter().map(|addr| ("join", addr));
-        for (key, addr) in told.into_iter().chain(joined) {
+        for (key, addr) in advertised.into_iter().chain(joined) {
             if !addr.is_empty() && !is_this_machine(addr) {
                 return refuse(key, format!("{addr} is not a loopback address"));
             }
@@ -245,13 +245,13 @@ mod tests {
     }
 
     #[test]
-    fn without_a_secret_a_node_stays_on_its_machine() {
+    fn without_a_secret_only_loopback_is_allowed() {
         let bare = ClusterConfig::default();
         bare.validate().unwrap();
         assert_eq!(bare.gossip_bind().to_string(), "127.0.0.1:8003");
         assert_eq!(bare.peer_bind().to_string(), "127.0.0.1:8004");
         type Edit = fn(&mut ClusterConfig);
-        let beyond: [(&str, Edit); 9] = [
+        let non_loopback: [(&str, Edit); 9] = [
             ("gossip.bind_addr", |c| c.gossip.bind_addr = Some(bind(":8003"))),
             ("gossip.bind_addr", |c| c.gossip.bind_addr = Some(bind("[::]:8003"))),
             ("peer.bind_addr", |c| c.peer.bind_addr = Some(bind("10.0.0.1:8004"))),
@@ -262,7 +262,7 @@ mod tests {
             ("join", |c| c.join = vec!["localhost.example.com".into()]),
             ("join", |c| c.join = vec!["[fd00::1]:8003".into()]),
         ];
-        for (key, edit) in beyond {
+        for (key, edit) in non_loopback {
             let refused = with(edit).validate().unwrap_err();
             assert_eq!(refused.key, format!("cluster.{key}"));
             assert!(
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_that_is_none_is_refused() {
+    fn short_secret_is_rejected() {
         for short in [" ", "x", "fifteen bytes.."] {
             let refused = with(|c| c.secret = Some(short.to_owned().into())).validate().unwrap_err();
             assert_eq!(refused.key, "cluster.secret", "{short:?}");

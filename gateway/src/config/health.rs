@@ -45,18 +45,18 @@ impl Default for HealthConfig {
 
 impl HealthConfig {
     pub(super) fn validate(&self) -> Result<(), Invalid> {
-        let wrong = |key: &str, message: &str| Err(Invalid::new(format!("health.{key}"), message));
+        let invalid = |key: &str, message: &str| Err(Invalid::new(format!("health.{key}"), message));
         if self.failure_rate != 0.0 && !(0.01..=1.0).contains(&self.failure_rate) {
-            return wrong("failure_rate", "must be from 0.01 to 1, or 0 to disable");
+            return invalid("failure_rate", "must be from 0.01 to 1, or 0 to disable");
         }
         if self.window.get().is_zero() {
-            return wrong("window", "must be more than 0");
+            return invalid("window", "must be more than 0");
         }
         if self.base_time.get().is_zero() {
-            return wrong("base_time", "must be more than 0");
+            return invalid("base_time", "must be more than 0");
         }
         if self.max_time.get() < self.base_time.get() {
-            return wrong("max_time", "must not be less than health.base_time");
+            return invalid("max_time", "must not be less than health.base_time");
         }
         Ok(())
     }
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_and_shares_that_cannot_work_are_refused() {
+    fn invalid_durations_and_rates_are_rejected() {
         HealthConfig::default().validate().unwrap();
         type Edit = fn(&mut HealthConfig);
         let edits: [(&str, Edit); 5] = [

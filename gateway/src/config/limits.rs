@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_without_time_is_refused() {
+    fn queue_requires_a_timeout() {
         LimitsConfig::default().validate().unwrap();
         let timeless = LimitsConfig { queue_timeout: HumanDuration::secs(0), ..LimitsConfig::default() };
         assert_eq!(timeless.validate().unwrap_err().key, "proxy.limits.queue_timeout");
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tunnel_has_a_limit_always() {
+    fn tunnel_limit_is_always_finite() {
         let config = |per_tunnel| LimitsConfig { per_tunnel, ..LimitsConfig::default() };
         assert_eq!((config(7).on_tunnel(), config(0).on_tunnel()), (7, MAX_REQUESTS));
         config(MAX_REQUESTS).validate().unwrap();

@@ -35,7 +35,7 @@ impl PublicUrl {
         if text.is_empty() {
             return Ok(None);
         }
-        let wrong = || {
+        let invalid = || {
             let example = "https://*.example.com or http://gateway:8000";
             Invalid::new(
                 "proxy.public_url",
@@ -47,16 +47,16 @@ impl PublicUrl {
             Some((scheme, rest)) => (format!("{scheme}://{rest}"), true),
             None => (text.to_owned(), false),
         };
-        let url = Url::parse(&plain).map_err(|_| wrong())?;
+        let url = Url::parse(&plain).map_err(|_| invalid())?;
         let bare = url.path() == "/" && url.query().is_none() && url.fragment().is_none();
         let anonymous = url.username().is_empty() && url.password().is_none();
         if !matches!(url.scheme(), "http" | "https") || !bare || !anonymous || plain.contains('*') {
-            return Err(wrong());
+            return Err(invalid());
         }
         let domain = match (url.host(), has_star) {
             (Some(Host::Domain(domain)), true) => Some(normal_domain(domain)),
             (Some(_), false) => None,
-            _ => return Err(wrong()),
+            _ => return Err(invalid()),
         };
         Ok(Some(PublicUrl { url, domain }))
     }
@@ -95,7 +95,7 @@ fn shown(url: &Url) -> String {
 mod tests {
     use super::*;
 
-    fn told(public: &str, endpoint: &str, own: Option<&str>) -> (Option<String>, Option<String>) {
+    fn public_urls(public: &str, endpoint: &str, own: Option<&str>) -> (Option<String>, Option<String>) {
         let key = EndpointKey::within(None, endpoint).unwrap();
         let Public { url, proxy } = PublicUrl::parse(public).unwrap().unwrap().of(&key, own);
         (url, proxy)
@@ -104,27 +104,33 @@ mod tests {
     #[test]
     fn an_endpoint_has_a_url_where_its_name_is_a_label() {
         let some = |text: &str| Some(text.to_owned());
-        assert_eq!(told("https://*.example.com", "shop", None), (some("https://shop.example.com"), None));
-        assert_eq!(told("http://*.localhost:8000/", "a-1", None), (some("http://a-1.localhost:8000"), None));
-        assert_eq!(told("https://*.example.com", "a.b", None), (None, None));
-        assert_eq!(told("https://*.example.com", "*.s3", None), (None, None));
-        assert_eq!(told("http://gateway:8000", "shop", None), (None, some("http://gateway:8000")));
+        assert_eq!(
+            public_urls("https://*.example.com", "shop", None),
+            (some("https://shop.example.com"), None)
+        );
+        assert_eq!(
+            public_urls("http://*.localhost:8000/", "a-1", None),
+            (some("http://a-1.localhost:8000"), None)
+        );
+        assert_eq!(public_urls("https://*.example.com", "a.b", None), (None, None));
+        assert_eq!(public_urls("https://*.example.com", "*.s3", None), (None, None));
+        assert_eq!(public_urls("http://gateway:8000", "shop", None), (None, some("http://gateway:8000")));
     }
 
     #[test]
-    fn a_tenants_endpoint_is_in_the_tenants_domain_alone() {
+    fn tenant_endpoint_uses_only_the_tenant_domain() {
         let some = |text: &str| Some(text.to_owned());
         let own = Some("acme.example.com");
         assert_eq!(
-            told("https://*.example.com:444", "acme/shop", own),
+            public_urls("https://*.example.com:444", "acme/shop", own),
             (some("https://shop.acme.example.com:444"), None)
         );
-        assert_eq!(told("https://*.example.com", "acme/shop", None), (None, None));
+        assert_eq!(public_urls("https://*.example.com", "acme/shop", None), (None, None));
     }
 
     #[test]
-    fn what_is_no_url_of_clients_is_refused() {
-        for wrong in [
+    fn invalid_urls_are_rejected() {
+        for invalid in [
             "example.com",
             "ftp://x",
             "https://*",
@@ -133,7 +139,7 @@ mod tests {
             "https://u@x",
             "http://*.1.2.3.4",
         ] {
-            assert!(PublicUrl::parse(wrong).is_err(), "{wrong}");
+            assert!(PublicUrl::parse(invalid).is_err(), "{invalid}");
         }
         assert!(PublicUrl::parse("").unwrap().is_none());
     }

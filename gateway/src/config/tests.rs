@@ -14,7 +14,7 @@ fn full() -> Config {
 }
 
 #[test]
-fn a_file_with_every_key_is_read_as_it_is_written() {
+fn file_with_every_key_parses() {
     let config = full();
     assert_eq!(config.proxy.http.read_header_timeout, HumanDuration::secs(6));
     assert_eq!(config.proxy.access_log.request_headers.allow_list, ["accept"]);
@@ -70,7 +70,7 @@ fn leaves(path: &str, value: &Value) -> Vec<(String, Value)> {
 }
 
 #[test]
-fn every_key_is_a_flag_that_means_the_same() {
+fn every_key_has_an_equivalent_flag() {
     let mut config = full();
     // Lists and maps of objects have no flags.
     config.upstream.tenants.clear();
@@ -78,7 +78,7 @@ fn every_key_is_a_flag_that_means_the_same() {
     config.proxy.endpoints.clear();
     config.traces.headers.clear();
     let wanted = serde_json::to_value(&config).unwrap();
-    let mut words = vec!["server".to_owned()];
+    let mut args = vec!["server".to_owned()];
     for (path, value) in leaves("", &wanted) {
         let text = match &value {
             Value::Array(items) if items.iter().any(Value::is_object) => continue,
@@ -92,9 +92,9 @@ fn every_key_is_a_flag_that_means_the_same() {
         if text.is_empty() || path == "plugins" {
             continue;
         }
-        words.push(format!("--{}={text}", path.replace('_', "-")));
+        args.push(format!("--{}={text}", path.replace('_', "-")));
     }
-    let by_flags = load(&Flags::<Config>::parse(words).unwrap()).unwrap();
+    let by_flags = load(&Flags::<Config>::parse(args).unwrap()).unwrap();
     assert_eq!(serde_json::to_value(by_flags).unwrap(), wanted);
 }
 
@@ -110,7 +110,7 @@ fn a_header_limit_above_the_tunnels_is_capped() {
 }
 
 #[test]
-fn tenants_that_cannot_be_are_named() {
+fn invalid_tenants_are_reported_by_key() {
     let keyed = AuthConfig { hmac_secret_key: "k".repeat(32).into(), ..AuthConfig::default() };
     let mut config = Config::default();
     config.upstream.tenants = vec![TenantConfig { id: "a".into(), auth: AuthConfig::default() }];
@@ -132,15 +132,18 @@ fn tenants_that_cannot_be_are_named() {
 }
 
 #[test]
-fn a_domain_says_how_clients_come_where_no_url_does() {
-    let told = |text: &str| {
+fn public_url_defaults_to_the_first_domain() {
+    let public_urls = |text: &str| {
         let proxy: ProxyConfig = serde_yaml::from_str(text).unwrap();
         proxy.public().and_then(|public| public.of(&"shop".parse().unwrap(), None).url)
     };
     let some = |text: &str| Some(text.to_owned());
-    assert_eq!(told("domains: [Example.com, other.com]"), some("http://shop.example.com"));
-    assert_eq!(told("domains: ['*.example.com']\ntls: {cert: c, key: k}"), some("https://shop.example.com"));
+    assert_eq!(public_urls("domains: [Example.com, other.com]"), some("http://shop.example.com"));
+    assert_eq!(
+        public_urls("domains: ['*.example.com']\ntls: {cert: c, key: k}"),
+        some("https://shop.example.com")
+    );
     let both = "domains: [example.com]\npublic_url: https://*.example.org:8443";
-    assert_eq!(told(both), some("https://shop.example.org:8443"));
-    assert_eq!(told("public_url: ''"), None);
+    assert_eq!(public_urls(both), some("https://shop.example.org:8443"));
+    assert_eq!(public_urls("public_url: ''"), None);
 }

@@ -35,8 +35,8 @@ use crate::workers::Workers;
 
 pub use error::StartError;
 use shared::{Routing, Shared};
-use sockets::Listeners;
 pub use sockets::LocalAddrs;
+use sockets::Sockets;
 
 /// A running node. Dropping it aborts everything; use [`Node::shutdown`] to stop gracefully.
 pub struct Node {
@@ -48,7 +48,7 @@ pub struct Node {
     router: Arc<Router>,
     plugins: Arc<Plugins>,
     admin: Arc<admin::State>,
-    orders: Mutex<mpsc::Receiver<admin::Order>>,
+    commands: Mutex<mpsc::Receiver<admin::Order>>,
     /// The authentication guards currently in use.
     guards: Mutex<Guards>,
     parts: Parts,
@@ -60,7 +60,7 @@ impl Node {
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
         // Find all configuration errors before binding a port.
         let guards = Guards::new(&config, &[])?;
-        let fresh = reload::fresh(&config.proxy, &guards)?;
+        let proxy_config = reload::proxy_config(&config.proxy, &guards)?;
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
         let metrics = Arc::new(Metrics::new(config.metrics.max_endpoints as usize));
@@ -70,8 +70,8 @@ impl Node {
         // Compile before binding, or clients would wait on a port that is not being served.
         plugins.load(&config.plugins, When::Start).await?;
 
-        let listeners = Listeners::bind(&config)?;
-        let bound = listeners.addrs(config.cluster.gossip_bind().socket())?;
+        let sockets = Sockets::bind(&config)?;
+        let bound = sockets.addrs(config.cluster.gossip_bind().socket())?;
         let options = membership::options(&config, &bound, key.clone())?;
         let cluster = Arc::new(Cluster::start(options, metrics.gossip.clone()).await?);
         directory.set(cluster.table());
@@ -83,10 +83,10 @@ impl Node {
         let rules = Rules::new(&config.proxy, &metrics, plugins.clone(), routing.router.clone());
         let rules = Arc::new(ArcSwap::from_pointee(rules));
         let shared = Shared { routing, plugins, metrics, rules, link_auth, settings, workers, traces };
-        let background = shared.upkeep(&tls, &guards);
+        let background = shared.spawn_background(&tls, &guards);
 
         let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
-        let (give, orders) = admin::channel();
+        let (command_sender, commands) = admin::channel();
         let watchdog = shared.watchdog(&background, cluster.heartbeat());
         let hosts = admin::Hosts::new(&config.admin.allowed_hosts, &config.admin.advertise_addr);
         let state = Arc::new(admin::State {
@@ -98,22 +98,22 @@ impl Node {
             plugins: shared.plugins.clone(),
             lifecycle: lifecycle.clone(),
             tunnels: tunnels.clone(),
-            proven: key.is_some(),
+            links_authenticated: key.is_some(),
             watchdog,
             hosts,
             auth: ArcSwap::new(guards.operators.clone()),
-            orders: give,
+            commands: command_sender,
             links: shared.routing.links.clone(),
-            looks: admin::History::default(),
-            turn: Mutex::default(),
+            history: admin::History::default(),
+            query_lock: Mutex::default(),
             gossip_addr: cluster.gossip_addr(),
             explainer: shared.explainer(lifecycle.watch()),
         });
 
         let ports = Ports::new(&config, &shared.metrics.ports, &tls);
         let admin =
-            Admin::start(listeners.admin, ports.admin, Acceptor::new(tls.admin.as_ref())?, state.clone())?;
-        let peer = shared.peer(listeners.peer, ports.peer, state.clone())?;
+            Admin::start(sockets.admin, ports.admin, Acceptor::new(tls.admin.as_ref())?, state.clone())?;
+        let peer = shared.peer(sockets.peer, ports.peer, state.clone())?;
         let options = UpstreamOptions {
             node_id: cluster.table().local_id(),
             tunnel: Settings { moved: shared.metrics.targets.moved.clone(), ..shared.settings.clone() },
@@ -125,11 +125,11 @@ impl Node {
             per_tenant: config.cluster.max_endpoints_per_tenant(),
             traces: shared.traces.is_on(),
         };
-        let upstream = shared.upstream(listeners.upstream, ports.upstream, options)?;
+        let upstream = shared.upstream(sockets.upstream, ports.upstream, options)?;
         let proxy = shared.proxy(
-            listeners.proxy,
+            sockets.proxy,
             ports.proxy,
-            fresh,
+            proxy_config,
             Acceptor::http(tls.proxy.as_ref())?,
             lifecycle.watch(),
         )?;
@@ -142,7 +142,7 @@ impl Node {
             router: shared.routing.router.clone(),
             plugins: shared.plugins.clone(),
             admin: state,
-            orders: Mutex::new(orders),
+            commands: Mutex::new(commands),
             guards: Mutex::new(guards),
             parts: Parts { proxy, upstream, peer, cluster: cluster.clone(), admin, lifecycle, background },
             cluster,
@@ -179,7 +179,7 @@ impl Node {
 
     /// Waits for the next command from the admin port.
     pub async fn order(&self) -> admin::Order {
-        match self.orders.lock().await.recv().await {
+        match self.commands.lock().await.recv().await {
             Some(order) => order,
             // The admin port holds the sender for the lifetime of the node.
             None => std::future::pending().await,
@@ -195,14 +195,14 @@ impl Node {
         let mut running = self.guards.lock().await;
         let known = running.key_sets();
         let guards = Guards::new(&config, &known)?;
-        guards.keep_closed(&running).map_err(StartError::Opens)?;
-        let fresh = reload::fresh(&config.proxy, &guards)?;
-        guards.keep_new_keys(&known, &self.parts.background).await?;
+        guards.check_auth_not_disabled(&running).map_err(StartError::Opens)?;
+        let proxy_config = reload::proxy_config(&config.proxy, &guards)?;
+        guards.fetch_new_keys(&known, &self.parts.background).await?;
         let plugins = self.plugins.load(&config.plugins, When::Reload).await?;
         // Nothing can fail from here on.
         self.router.set_rules(config.health.rules());
         self.parts.upstream.reload(reload::admission(&config, &guards));
-        self.parts.proxy.reload(fresh);
+        self.parts.proxy.reload(proxy_config);
         self.admin.auth.store(guards.operators.clone());
         guards.key_sets().iter().for_each(|keys| keys.renew());
         *running = guards;

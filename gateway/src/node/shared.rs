@@ -64,7 +64,7 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Spawns the background tasks: peer links, and the refresh of keys, certificates and plugins.
-    pub(super) fn upkeep(&self, tls: &NodeTls, guards: &Guards) -> Tasks {
+    pub(super) fn spawn_background(&self, tls: &NodeTls, guards: &Guards) -> Tasks {
         let background = Tasks::default();
         let stop = || background.stop.clone();
         let dialer = Arc::new(Dialer {
@@ -83,7 +83,7 @@ impl Shared {
         for (_, certificate) in tls.certificates() {
             background.spawn(certificate.watch(stop()));
         }
-        guards.key_sets().into_iter().for_each(|keys| background.keep_keys(keys));
+        guards.key_sets().into_iter().for_each(|keys| background.refresh_keys(keys));
         background
     }
 
@@ -124,7 +124,7 @@ impl Shared {
                     let internal = peer::sync::answer(&method, &path, query, &state.table)
                         .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels));
                     match internal {
-                        Some(about) => about,
+                        Some(response) => response,
                         None => admin::handle_peer_request(&method, &path, query, &state).await,
                     }
                 })
@@ -155,7 +155,7 @@ impl Shared {
         &self,
         listener: TcpListener,
         port: Port,
-        fresh: PreparedConfig,
+        proxy_config: PreparedConfig,
         tls: Acceptor,
         phase: watch::Receiver<Phase>,
     ) -> std::io::Result<Proxy> {
@@ -167,6 +167,6 @@ impl Shared {
             traces: self.traces.clone(),
             phase,
         };
-        Proxy::start(listener, port, fresh, parts, &self.workers)
+        Proxy::start(listener, port, proxy_config, parts, &self.workers)
     }
 }

@@ -24,16 +24,16 @@ pub struct LocalAddrs {
 }
 
 /// The bound TCP sockets, not yet served.
-pub(super) struct Listeners {
+pub(super) struct Sockets {
     pub(super) proxy: TcpListener,
     pub(super) upstream: TcpListener,
     pub(super) admin: TcpListener,
     pub(super) peer: TcpListener,
 }
 
-impl Listeners {
+impl Sockets {
     /// Binds every TCP port, or none.
-    pub(super) fn bind(config: &Config) -> Result<Listeners, StartError> {
+    pub(super) fn bind(config: &Config) -> Result<Sockets, StartError> {
         let proxy = bind("proxy.bind_addr", &config.proxy.bind_addr)?;
         let upstream = bind("upstream.bind_addr", &config.upstream.bind_addr)?;
         let admin = bind("admin.bind_addr", &config.admin.bind_addr)?;
@@ -46,7 +46,7 @@ impl Listeners {
             addr: format!("{gossip} (UDP)"),
             source,
         })?;
-        Ok(Listeners { proxy, upstream, admin, peer })
+        Ok(Sockets { proxy, upstream, admin, peer })
     }
 
     pub(super) fn addrs(&self, gossip: SocketAddr) -> std::io::Result<LocalAddrs> {

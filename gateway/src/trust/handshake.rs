@@ -25,7 +25,7 @@ const MAGIC: usize = 16;
 const NONCE: usize = 32;
 const PROOF: usize = 32;
 /// Timeout for the whole exchange of four small messages.
-const WITHIN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The use of a connection. A proof for one use is not accepted for another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,10 +71,10 @@ pub(crate) enum HandshakeError {
     WrongSecret,
     /// Evicted because too many handshakes are pending.
     #[error("too many pending handshakes")]
-    Crowded,
+    TooManyPending,
     /// The exchange or the preceding TLS handshake timed out.
-    #[error("no response within {WITHIN:?}")]
-    Late,
+    #[error("no response within {TIMEOUT:?}")]
+    Timeout,
     /// The connection, or its TLS, failed.
     #[error("connection failed: {}{}", .0, advice(.0))]
     Io(#[from] std::io::Error),
@@ -130,7 +130,7 @@ where
         io.flush().await?;
         check(io, secret.proof(b"accept", &ours, &theirs, binding)).await
     };
-    timeout(WITHIN, exchange).await.map_err(|_| HandshakeError::Late)?
+    timeout(TIMEOUT, exchange).await.map_err(|_| HandshakeError::Timeout)?
 }
 
 /// Runs the acceptor's side of the handshake.
@@ -151,7 +151,7 @@ where
         io.write_all(&proof).await?;
         Ok(io.flush().await?)
     };
-    timeout(WITHIN, exchange).await.map_err(|_| HandshakeError::Late)?
+    timeout(TIMEOUT, exchange).await.map_err(|_| HandshakeError::Timeout)?
 }
 
 async fn hello<S: AsyncWrite + Unpin>(io: &mut S, purpose: Purpose) -> Result<[u8; NONCE], HandshakeError> {
@@ -193,7 +193,7 @@ mod tests {
 
     type Ends = (Result<(), HandshakeError>, Result<(), HandshakeError>);
 
-    async fn meet(a: &Secret, b: &Secret, bindings: [Option<Binding>; 2]) -> Ends {
+    async fn run_handshake(a: &Secret, b: &Secret, bindings: [Option<Binding>; 2]) -> Ends {
         let (mut near, mut far) = tokio::io::duplex(256);
         let [near_binding, far_binding] = bindings;
         tokio::join!(async move { dial(&mut near, a, near_binding).await }, async move {
@@ -206,37 +206,37 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn equal_secrets_meet_and_others_do_not() {
+    async fn handshake_requires_equal_secrets() {
         let same = secret("a secret of the tests");
         for binding in [None, Some([7; 32])] {
-            let (dialer, acceptor) = meet(&same, &same, [binding; 2]).await;
+            let (dialer, acceptor) = run_handshake(&same, &same, [binding; 2]).await;
             assert!(dialer.is_ok() && acceptor.is_ok());
         }
         for other in [secret("b secret of the tests"), Secret::new(Purpose::Peer, None)] {
-            let (dialer, acceptor) = meet(&same, &other, [None; 2]).await;
+            let (dialer, acceptor) = run_handshake(&same, &other, [None; 2]).await;
             assert!(matches!(dialer, Err(HandshakeError::WrongSecret)), "{dialer:?}");
             assert!(matches!(acceptor, Err(HandshakeError::WrongSecret)), "{acceptor:?}");
         }
     }
 
     #[tokio::test]
-    async fn a_proof_is_good_for_its_own_connection_and_purpose_alone() {
+    async fn proof_is_bound_to_connection_and_purpose() {
         let same = secret("a secret of the tests");
-        let (dialer, acceptor) = meet(&same, &same, [Some([1; 32]), Some([2; 32])]).await;
+        let (dialer, acceptor) = run_handshake(&same, &same, [Some([1; 32]), Some([2; 32])]).await;
         assert!(matches!(dialer, Err(HandshakeError::WrongSecret)), "{dialer:?}");
         assert!(matches!(acceptor, Err(HandshakeError::WrongSecret)), "{acceptor:?}");
         let key = ClusterKey::derive("a secret of the tests").unwrap();
-        let (_, acceptor) = meet(&Secret::new(Purpose::Gossip, Some(&key)), &same, [None; 2]).await;
+        let (_, acceptor) = run_handshake(&Secret::new(Purpose::Gossip, Some(&key)), &same, [None; 2]).await;
         assert!(matches!(acceptor, Err(HandshakeError::NotPeer)), "{acceptor:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn strangers_are_told_apart_and_silence_has_a_limit() {
+    async fn other_protocols_are_rejected_and_silence_times_out() {
         let secret = Secret::new(Purpose::Peer, None);
-        let mut stranger = &b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..];
-        let mut io = tokio::io::join(&mut stranger, tokio::io::sink());
+        let mut http_client = &b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..];
+        let mut io = tokio::io::join(&mut http_client, tokio::io::sink());
         assert!(matches!(accept(&mut io, &secret, None).await, Err(HandshakeError::NotPeer)));
         let (mut silent, _other) = tokio::io::duplex(64);
-        assert!(matches!(accept(&mut silent, &secret, None).await, Err(HandshakeError::Late)));
+        assert!(matches!(accept(&mut silent, &secret, None).await, Err(HandshakeError::Timeout)));
     }
 }

@@ -22,9 +22,9 @@ use crate::tls::{self, Binding, Connector, LinkTls};
 /// Maximum pending handshakes. A cluster that starts all at once needs one per other node.
 const MAX_WAITING: usize = 128;
 /// Timeout for TLS plus the handshake: a few round trips to a peer that may be busy.
-const WITHIN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum interval between log lines about rejected peers.
-const TELL: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Authenticates one port's inbound and outbound connections. Cheap to clone.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub(crate) struct LinkAuth {
     connector: Option<Connector>,
     secret: Secret,
     waiting: Waiting,
-    told: Arc<Mutex<Option<Instant>>>,
+    last_logged: Arc<Mutex<Option<Instant>>>,
 }
 
 impl LinkAuth {
@@ -48,13 +48,13 @@ impl LinkAuth {
         let acceptor = tls.server.or(server).map(TlsAcceptor::from);
         let connector = tls.client.or(client);
         let secret = Secret::new(purpose, key);
-        Ok(LinkAuth { acceptor, connector, secret, waiting: Waiting::default(), told: Arc::default() })
+        Ok(LinkAuth { acceptor, connector, secret, waiting: Waiting::default(), last_logged: Arc::default() })
     }
 
     /// Authenticates an outbound connection. `addr` is the address that was dialed.
     pub(crate) async fn dial(&self, addr: &str, stream: TcpStream) -> Result<BoxIo, HandshakeError> {
         stream.set_nodelay(true)?;
-        let through = async {
+        let exchange = async {
             let (mut io, binding) = match &self.connector {
                 Some(tls) => tls.connect_bound(addr, stream).await?,
                 None => (Box::new(stream) as BoxIo, None),
@@ -62,24 +62,24 @@ impl LinkAuth {
             handshake::dial(&mut io, &self.secret, binding).await?;
             Ok(io)
         };
-        timeout(WITHIN, through).await.map_err(|_| HandshakeError::Late)?
+        timeout(TIMEOUT, exchange).await.map_err(|_| HandshakeError::Timeout)?
     }
 
     /// Authenticates an inbound connection.
     pub(crate) async fn accept(&self, stream: TcpStream) -> Result<BoxIo, HandshakeError> {
-        let place = self.waiting.enter();
-        let through = async {
-            let (mut io, binding) = self.shake(stream).await?;
+        let slot = self.waiting.enter();
+        let exchange = async {
+            let (mut io, binding) = self.accept_tls(stream).await?;
             handshake::accept(&mut io, &self.secret, binding).await?;
             Ok(io)
         };
         tokio::select! {
-            done = timeout(WITHIN, through) => done.map_err(|_| HandshakeError::Late)?,
-            () = place.gone.cancelled() => Err(HandshakeError::Crowded),
+            done = timeout(TIMEOUT, exchange) => done.map_err(|_| HandshakeError::Timeout)?,
+            () = slot.evicted.cancelled() => Err(HandshakeError::TooManyPending),
         }
     }
 
-    async fn shake(&self, stream: TcpStream) -> std::io::Result<(BoxIo, Option<Binding>)> {
+    async fn accept_tls(&self, stream: TcpStream) -> std::io::Result<(BoxIo, Option<Binding>)> {
         stream.set_nodelay(true)?;
         let Some(acceptor) = &self.acceptor else { return Ok((Box::new(stream), None)) };
         let stream = acceptor.accept(stream).await?;
@@ -88,12 +88,12 @@ impl LinkAuth {
     }
 
     /// Rate-limits logging of rejected peers, so that they cannot flood the log.
-    pub(crate) fn may_tell(&self) -> bool {
-        let mut told = self.told.lock();
+    pub(crate) fn should_log(&self) -> bool {
+        let mut last_logged = self.last_logged.lock();
         let now = Instant::now();
-        let may = told.is_none_or(|at| now.duration_since(at) >= TELL);
+        let may = last_logged.is_none_or(|at| now.duration_since(at) >= LOG_INTERVAL);
         if may {
-            *told = Some(now);
+            *last_logged = Some(now);
         }
         may
     }
@@ -110,14 +110,14 @@ struct Queue {
 }
 
 /// An entry in the queue, removed on drop.
-struct Place {
+struct Slot {
     number: u64,
-    gone: CancellationToken,
+    evicted: CancellationToken,
     waiting: Waiting,
 }
 
 impl Waiting {
-    fn enter(&self) -> Place {
+    fn enter(&self) -> Slot {
         let mut queue = self.0.lock();
         if queue.waiting.len() >= MAX_WAITING
             && let Some((_, oldest)) = queue.waiting.pop_front()
@@ -125,13 +125,13 @@ impl Waiting {
             oldest.cancel();
         }
         queue.last += 1;
-        let (number, gone) = (queue.last, CancellationToken::new());
-        queue.waiting.push_back((number, gone.clone()));
-        Place { number, gone, waiting: self.clone() }
+        let (number, evicted) = (queue.last, CancellationToken::new());
+        queue.waiting.push_back((number, evicted.clone()));
+        Slot { number, evicted, waiting: self.clone() }
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.waiting.0.lock().waiting.retain(|(number, _)| *number != self.number);
     }
@@ -161,28 +161,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn with_a_secret_nothing_of_what_is_said_can_be_read_on_the_way() {
+    async fn traffic_is_encrypted_with_a_secret() {
         let (addr, far) = listen(link_auth(Some("a secret of the tests"))).await;
         // A tap that relays and records all traffic.
         let tap = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let on_the_way = tap.local_addr().unwrap().to_string();
-        let heard = tokio::spawn(async move {
+        let relay_addr = tap.local_addr().unwrap().to_string();
+        let captured = tokio::spawn(async move {
             let (near, _) = tap.accept().await.unwrap();
             let far = TcpStream::connect(addr).await.unwrap();
             let ((mut near_in, mut near_out), (mut far_in, mut far_out)) =
                 (near.into_split(), far.into_split());
             let back = tokio::spawn(async move { tokio::io::copy(&mut far_in, &mut near_out).await });
-            let (mut heard, mut some) = (Vec::<u8>::new(), [0; 4096]);
+            let (mut captured, mut some) = (Vec::<u8>::new(), [0; 4096]);
             while let Ok(n @ 1..) = near_in.read(&mut some).await {
-                heard.extend(&some[..n]);
+                captured.extend(&some[..n]);
                 far_out.write_all(&some[..n]).await.unwrap();
             }
             drop(far_out);
             let _ = back.await;
-            heard
+            captured
         });
         let near = link_auth(Some("a secret of the tests"));
-        let mut io = near.dial(&on_the_way, TcpStream::connect(&on_the_way).await.unwrap()).await.unwrap();
+        let mut io = near.dial(&relay_addr, TcpStream::connect(&relay_addr).await.unwrap()).await.unwrap();
         io.write_all(b"what nobody should read").await.unwrap();
         io.flush().await.unwrap();
         let mut there = far.await.unwrap().unwrap();
@@ -190,19 +190,19 @@ mod tests {
         there.read_exact(&mut read).await.unwrap();
         assert_eq!(&read, b"what nobody should read");
         drop((io, there));
-        let heard = heard.await.unwrap();
+        let captured = captured.await.unwrap();
         assert!(
-            heard.len() > 23 && !heard.windows(7).any(|some| some == b"nobody "),
+            captured.len() > 23 && !captured.windows(7).any(|some| some == b"nobody "),
             "traffic is not encrypted"
         );
     }
 
     /// The attacker terminates TLS on both sides and relays the proofs.
     #[tokio::test]
-    async fn somebody_in_the_middle_is_found_out_by_both_ends() {
+    async fn both_ends_detect_a_man_in_the_middle() {
         let (addr, far) = listen(link_auth(Some("a secret of the tests"))).await;
         let middle = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let on_the_way = middle.local_addr().unwrap().to_string();
+        let relay_addr = middle.local_addr().unwrap().to_string();
         let between = tokio::spawn(async move {
             let Ephemeral { client, server } = Ephemeral::generate().unwrap();
             let (near, _) = middle.accept().await.unwrap();
@@ -212,8 +212,8 @@ mod tests {
             let _ = tokio::io::copy_bidirectional(&mut near, &mut far).await;
         });
         let near = link_auth(Some("a secret of the tests"));
-        let dialled = near.dial(&on_the_way, TcpStream::connect(&on_the_way).await.unwrap()).await;
-        assert!(matches!(dialled, Err(HandshakeError::WrongSecret)), "{:?}", dialled.err());
+        let dialed = near.dial(&relay_addr, TcpStream::connect(&relay_addr).await.unwrap()).await;
+        assert!(matches!(dialed, Err(HandshakeError::WrongSecret)), "{:?}", dialed.err());
         let accepted = far.await.unwrap();
         assert!(matches!(accepted, Err(HandshakeError::WrongSecret)), "{:?}", accepted.err());
         between.await.unwrap();
@@ -221,7 +221,7 @@ mod tests {
 
     /// The peer port also uses `proxy.tls`, whose certificate covers public names and not node addresses.
     #[tokio::test]
-    async fn a_certificate_for_clients_keeps_no_node_out() {
+    async fn proxy_certificate_does_not_block_peer_links() {
         let dir = tempfile::tempdir().unwrap();
         let [cert, key] = ["cert", "key"].map(|file| Some(dir.path().join(file)));
         let pair = rcgen::generate_simple_self_signed(["gw.example.com".to_owned()]).unwrap();
@@ -252,25 +252,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stranger_without_the_secret_gets_nothing() {
+    async fn peer_without_the_secret_is_rejected() {
         for other in [Some("b secret of the tests"), None] {
             let (addr, far) = listen(link_auth(Some("a secret of the tests"))).await;
-            let dialled = link_auth(other).dial(&addr, TcpStream::connect(&addr).await.unwrap()).await;
-            let errors = [dialled.err(), far.await.unwrap().err()].map(Option::unwrap);
+            let dialed = link_auth(other).dial(&addr, TcpStream::connect(&addr).await.unwrap()).await;
+            let errors = [dialed.err(), far.await.unwrap().err()].map(Option::unwrap);
             assert!(errors.iter().all(|e| e.to_string().contains("secret")), "{other:?}: {errors:?}");
         }
     }
 
     #[tokio::test]
-    async fn one_too_many_at_the_door_costs_the_oldest_its_place() {
+    async fn oldest_pending_handshake_is_evicted() {
         let waiting = Waiting::default();
         let first = waiting.enter();
         let mut others: Vec<_> = (1..MAX_WAITING).map(|_| waiting.enter()).collect();
-        assert!(!first.gone.is_cancelled());
+        assert!(!first.evicted.is_cancelled());
         others.pop();
         others.push(waiting.enter());
-        assert!(!first.gone.is_cancelled(), "a slot was free");
+        assert!(!first.evicted.is_cancelled(), "a slot was free");
         let _one_too_many = waiting.enter();
-        assert!(first.gone.is_cancelled() && !others[0].gone.is_cancelled());
+        assert!(first.evicted.is_cancelled() && !others[0].evicted.is_cancelled());
     }
 }

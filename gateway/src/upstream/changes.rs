@@ -13,26 +13,26 @@ use super::timer::sleep;
 /// Burst size: enough to register all of a tunnel's listeners twice.
 const BURST: u32 = 2 * MAX_LISTENERS as u32;
 /// Refill interval per change. Normal deployments change far more slowly.
-const EVERY: Duration = Duration::from_millis(10);
+const INTERVAL: Duration = Duration::from_millis(10);
 
 /// The rate limiter of one tunnel.
 #[derive(Default)]
 pub(super) struct Changes {
     /// When the last change would have happened if all were spaced [`INTERVAL`] apart.
-    paid: Option<Instant>,
+    scheduled: Option<Instant>,
 }
 
 impl Changes {
     /// Records that a listener was added or removed, or that its health changed.
     pub(super) fn count(&mut self, now: Instant) {
-        self.paid = Some(self.paid.map_or(now, |paid| paid.max(now)) + EVERY);
+        self.scheduled = Some(self.scheduled.map_or(now, |scheduled| scheduled.max(now)) + INTERVAL);
     }
 
     /// Waits until another change is allowed. Control messages are not read meanwhile, so they are delayed but not
     /// lost.
     pub(super) async fn ready(&self) {
-        let ahead = self.paid.map(|paid| paid.saturating_duration_since(Instant::now()));
-        if let Some(wait) = ahead.and_then(|ahead| ahead.checked_sub(BURST * EVERY)) {
+        let ahead = self.scheduled.map(|scheduled| scheduled.saturating_duration_since(Instant::now()));
+        if let Some(wait) = ahead.and_then(|ahead| ahead.checked_sub(BURST * INTERVAL)) {
             sleep(wait).await;
         }
     }
@@ -43,18 +43,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_tunnel_that_changes_without_end_changes_a_hundred_times_a_second() {
+    async fn sustained_changes_are_limited_to_100_per_second() {
         let (mut changes, start) = (Changes::default(), Instant::now());
         for _ in 0..=BURST {
             changes.ready().await;
             changes.count(Instant::now());
         }
-        assert!(start.elapsed() < EVERY, "the burst is not delayed");
+        assert!(start.elapsed() < INTERVAL, "the burst is not delayed");
         for _ in 0..100 {
             changes.ready().await;
             changes.count(Instant::now());
         }
         let took = start.elapsed();
-        assert!(took >= 99 * EVERY && took <= 102 * EVERY, "{took:?}");
+        assert!(took >= 99 * INTERVAL && took <= 102 * INTERVAL, "{took:?}");
     }
 }

@@ -44,18 +44,18 @@ pub(super) struct Open<'a> {
 
 /// The reason a lane is rejected. The agent retries or continues without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NoLane {
+pub(super) enum LaneRejection {
     /// No such bundle on this node: a load balancer picked another node, or the tunnel is gone.
     Unknown,
     /// The worker that accepted the connection already has a lane.
     Taken,
 }
 
-impl NoLane {
+impl LaneRejection {
     pub(super) fn code(self) -> &'static str {
         match self {
-            NoLane::Unknown => "unknown_bundle",
-            NoLane::Taken => "lane_taken",
+            LaneRejection::Unknown => "unknown_bundle",
+            LaneRejection::Taken => "lane_taken",
         }
     }
 }
@@ -101,15 +101,15 @@ impl Bundles {
     }
 
     /// Looks up the bundle named in a handshake. Returns `None` if the handshake is for a new tunnel instead of a lane.
-    pub(super) fn asked(&self, headers: &HeaderMap) -> Option<Result<Bundle, NoLane>> {
+    pub(super) fn requested(&self, headers: &HeaderMap) -> Option<Result<Bundle, LaneRejection>> {
         let name = BundleName::parse(headers.get(BUNDLE)?);
         let bundle = name.and_then(|name| self.0.lock().get(&name).cloned());
-        let Some(bundle) = bundle else { return Some(Err(NoLane::Unknown)) };
+        let Some(bundle) = bundle else { return Some(Err(LaneRejection::Unknown)) };
         let target = bundle.target.upgrade().filter(|target| target.accepts());
         Some(match (target, workers::current()) {
             (Some(target), Some(worker)) if !target.has_lane(worker) => Ok(bundle),
-            (Some(_), Some(_)) => Err(NoLane::Taken),
-            _ => Err(NoLane::Unknown),
+            (Some(_), Some(_)) => Err(LaneRejection::Taken),
+            _ => Err(LaneRejection::Unknown),
         })
     }
 }
@@ -128,10 +128,10 @@ impl Bundle {
         io: BoxIo,
         settings: &Settings,
         metrics: &Metrics,
-        cut: &CancellationToken,
+        abort: &CancellationToken,
     ) {
         let handshake = node::handshake(io, settings);
-        let (opener, driver, control) = match cut.run_until_cancelled(handshake).await {
+        let (opener, driver, control) = match abort.run_until_cancelled(handshake).await {
             Some(Ok(parts)) => parts,
             Some(Err(error)) => return debug!(%error, "lane handshake failed"),
             None => return,
@@ -140,6 +140,6 @@ impl Bundle {
         // Another connection became this worker's lane first.
         let Some(lane) = lane else { return };
         let _open = metrics.upstream.lane_opened();
-        lane::serve(lane, driver.run(), control, &self.ended, cut).await;
+        lane::serve(lane, driver.run(), control, &self.ended, abort).await;
     }
 }

@@ -13,7 +13,7 @@ use crate::config::RebalanceConfig;
 use crate::route::Registry;
 
 /// Interval between balance checks.
-const EVERY: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of upstreams to shed now, given `local` on this node and `total` across `nodes` active nodes.
 pub(super) fn excess(config: &RebalanceConfig, local: usize, total: u64, nodes: usize) -> usize {
@@ -26,8 +26,8 @@ pub(super) fn excess(config: &RebalanceConfig, local: usize, total: u64, nodes: 
         return 0;
     }
     // Stop at the average. Shedding more would only move the imbalance.
-    let most = (average * config.shed_rate).ceil();
-    above.floor().min(most).max(0.0) as usize
+    let max_step = (average * config.shed_rate).ceil();
+    above.floor().min(max_step).max(0.0) as usize
 }
 
 /// Rebalances periodically until stopped.
@@ -38,7 +38,7 @@ pub(super) async fn run(
     table: Arc<Table>,
     stop: CancellationToken,
 ) {
-    while stop.run_until_cancelled(tokio::time::sleep(EVERY)).await.is_some() {
+    while stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         let local = registry.counts().upstreams;
         let Totals { nodes, upstreams: total } = table.totals();
         let upstreams = excess(&config, local, total, nodes);
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_above_the_average_is_sent_away_and_slowly() {
+    fn sheds_only_the_excess_at_a_limited_rate() {
         let config = RebalanceConfig { threshold: 0.2, shed_rate: 0.1, min_conns: 10 };
         assert_eq!(excess(&config, 200, 300, 3), 10, "a tenth of the average each second");
         assert_eq!(excess(&config, 120, 300, 3), 10, "at the threshold");

@@ -11,44 +11,44 @@ use tokio::time::Instant;
 use super::timer::sleep;
 
 /// Minimum time between health changes of a listener. Real probes are slower than this.
-const STANDS: Duration = Duration::from_secs(1);
+const HOLD_TIME: Duration = Duration::from_secs(1);
 
 /// Debounces the health reports of one tunnel.
 #[derive(Default)]
 pub(super) struct Reports {
     /// Listeners in their hold time, each with its latest deferred report.
-    kept: HashMap<u64, Option<bool>>,
+    deferred: HashMap<u64, Option<bool>>,
     /// The end of each hold time, earliest first.
-    standing: VecDeque<(Instant, u64)>,
+    deadlines: VecDeque<(Instant, u64)>,
 }
 
 impl Reports {
     /// Defers a report if the listener is in its hold time; [`Reports::next`] later yields the latest one. Returns
     /// `false` if the report should be applied immediately.
-    pub(super) fn keep(&mut self, listener: u64, healthy: bool) -> bool {
-        let kept = self.kept.get_mut(&listener);
-        kept.map(|latest| *latest = Some(healthy)).is_some()
+    pub(super) fn defer(&mut self, listener: u64, healthy: bool) -> bool {
+        let deferred = self.deferred.get_mut(&listener);
+        deferred.map(|latest| *latest = Some(healthy)).is_some()
     }
 
     /// Starts the hold time after a listener's health has changed.
     pub(super) fn changed(&mut self, listener: u64, now: Instant) {
-        self.kept.insert(listener, None);
-        self.standing.push_back((now + STANDS, listener));
+        self.deferred.insert(listener, None);
+        self.deadlines.push_back((now + HOLD_TIME, listener));
     }
 
     /// Discards the deferred report of a removed listener, whose ID may be reused.
     pub(super) fn forget(&mut self, listener: u64) {
-        if let Some(latest) = self.kept.get_mut(&listener) {
+        if let Some(latest) = self.deferred.get_mut(&listener) {
             *latest = None;
         }
     }
 
     /// Waits until a deferred report is due. Cancel safe.
     pub(super) async fn next(&mut self) -> (u64, bool) {
-        while let Some((until, listener)) = self.standing.front().copied() {
+        while let Some((until, listener)) = self.deadlines.front().copied() {
             sleep(until.duration_since(Instant::now())).await;
-            self.standing.pop_front();
-            if let Some(Some(healthy)) = self.kept.remove(&listener) {
+            self.deadlines.pop_front();
+            if let Some(Some(healthy)) = self.deferred.remove(&listener) {
                 return (listener, healthy);
             }
         }
@@ -63,26 +63,26 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_listeners_latest_health_counts_once_a_second() {
+    async fn latest_report_applies_once_per_second() {
         let (mut reports, start) = (Reports::default(), Instant::now());
-        assert!(!reports.keep(1, false), "the first report applies immediately");
+        assert!(!reports.defer(1, false), "the first report applies immediately");
         reports.changed(1, start);
         for n in 0..1000 {
-            assert!(reports.keep(1, n % 2 == 0));
+            assert!(reports.defer(1, n % 2 == 0));
         }
-        assert!(!reports.keep(2, false), "listeners are independent");
+        assert!(!reports.defer(2, false), "listeners are independent");
         assert_eq!(reports.next().await, (1, false));
-        assert_eq!(start.elapsed(), STANDS);
-        assert!(!reports.keep(1, true), "the last one changed nothing");
+        assert_eq!(start.elapsed(), HOLD_TIME);
+        assert!(!reports.defer(1, true), "the last one changed nothing");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_was_said_of_a_listener_ends_with_it() {
+    async fn removing_a_listener_discards_its_report() {
         let mut reports = Reports::default();
         reports.changed(1, Instant::now());
-        assert!(reports.keep(1, false));
+        assert!(reports.defer(1, false));
         reports.forget(1);
-        assert!(timeout(10 * STANDS, reports.next()).await.is_err());
-        assert!(reports.kept.is_empty() && reports.standing.is_empty());
+        assert!(timeout(10 * HOLD_TIME, reports.next()).await.is_err());
+        assert!(reports.deferred.is_empty() && reports.deadlines.is_empty());
     }
 }

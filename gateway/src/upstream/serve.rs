@@ -84,7 +84,7 @@ impl UpstreamPort {
             registry,
             targets,
             metrics,
-            cut: CancellationToken::new(),
+            abort: CancellationToken::new(),
             tunnels: TaskTracker::new(),
             replaced: Reporter::new(links),
         });
@@ -98,12 +98,12 @@ impl UpstreamPort {
         }
         // Tunnels are few and long-lived, so assign them to workers round-robin.
         let (workers, shared) = (options.workers.clone(), upstream.shared.clone());
-        let turn = move |_| workers.next().clone();
-        upstream.port.accept(listener, &Handle::current(), turn, move |accepted| {
+        let next_worker = move |_| workers.next().clone();
+        upstream.port.accept(listener, &Handle::current(), next_worker, move |accepted| {
             let shared = shared.clone();
             async move {
-                let cut = shared.cut.clone();
-                cut.run_until_cancelled(greet(accepted, shared)).await;
+                let abort = shared.abort.clone();
+                abort.run_until_cancelled(serve_connection(accepted, shared)).await;
             }
         })?;
         Ok(upstream)
@@ -130,7 +130,7 @@ impl UpstreamPort {
     /// Closes the remaining tunnels, without waiting for a stalled worker.
     pub(crate) async fn stop(self) {
         self.accepting.cancel();
-        self.shared.cut.cancel();
+        self.shared.abort.cancel();
         self.rebalance.close();
         self.rebalance.wait().await;
         let deadline = Instant::now() + STOP_TIMEOUT;
@@ -140,16 +140,16 @@ impl UpstreamPort {
 }
 
 /// Serves HTTP/1.1 until the connection is upgraded or rejected.
-async fn greet(accepted: AcceptedConnection, shared: Arc<Shared>) {
-    let is_balancer = shared.options.admission.load().balancers.contains(accepted.from.ip());
-    let accepted = if is_balancer { accepted.read_proxy_header().await } else { Some(accepted) };
+async fn serve_connection(accepted: AcceptedConnection, shared: Arc<Shared>) {
+    let is_load_balancer = shared.options.admission.load().load_balancers.contains(accepted.from.ip());
+    let accepted = if is_load_balancer { accepted.read_proxy_header().await } else { Some(accepted) };
     let Some(accepted) = accepted else { return };
     let Some(conn) = shared.options.tls.clone().open(accepted, LIMITS).await else { return };
     limit_unsent(conn.io().tcp());
     let (addr, watch) = (conn.from(), conn.watch());
     let service = service_fn(move |request| {
         let (shared, watch) = (shared.clone(), watch.clone());
-        async move { Ok::<_, std::convert::Infallible>(answer(request, addr, watch, shared).await) }
+        async move { Ok::<_, std::convert::Infallible>(handle_handshake(request, addr, watch, shared).await) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
@@ -163,7 +163,7 @@ async fn greet(accepted: AcceptedConnection, shared: Arc<Shared>) {
     }
 }
 
-async fn answer(
+async fn handle_handshake(
     mut request: Request<Incoming>,
     addr: SocketAddr,
     watch: StateHandle,
@@ -187,24 +187,30 @@ async fn answer(
             return refuse(denied.status(), denied.code(), denied.message());
         }
     };
-    shared.replaced.report(request.headers(), &shared.options.node_id, &shared.options.tunnels, &shared.cut);
+    shared.replaced.report(
+        request.headers(),
+        &shared.options.node_id,
+        &shared.options.tunnels,
+        &shared.abort,
+    );
     // Checked after authentication, so that unauthenticated peers cannot probe for node IDs.
     if handshake::is_known(request.headers(), shared.options.node_id.as_str()) {
         shared.metrics.upstream.handshake_refused("already_connected");
         return refuse(StatusCode::CONFLICT, "already_connected", "this agent has a tunnel to this node");
     }
-    let lane = match shared.options.tunnels.bundles.asked(request.headers()).transpose() {
+    let lane = match shared.options.tunnels.bundles.requested(request.headers()).transpose() {
         Ok(lane) => lane,
-        Err(none) => {
-            let words = "no lane for this worker; the tunnel continues without it";
-            return refuse(StatusCode::CONFLICT, none.code(), words);
+        Err(rejection) => {
+            let message = "no lane for this worker; the tunnel continues without it";
+            return refuse(StatusCode::CONFLICT, rejection.code(), message);
         }
     };
     // An admitted connection must not be evicted.
     watch.set(ConnState::Busy);
-    let said = |name| said(request.headers(), name);
-    let id = said(AGENT_ID).unwrap_or_else(|| addr.to_string());
-    let agent = Agent { addr, id, version: said(AGENT_VERSION), admitted, bundle: BundleName::random() };
+    let agent_header = |name| agent_header(request.headers(), name);
+    let id = agent_header(AGENT_ID).unwrap_or_else(|| addr.to_string());
+    let agent =
+        Agent { addr, id, version: agent_header(AGENT_VERSION), admitted, bundle: BundleName::random() };
     let upgrade = hyper::upgrade::on(&mut request);
     let mut headers = handshake::accepted(kind, request.headers(), shared.options.node_id.as_str());
     if shared.options.traces {
@@ -226,7 +232,7 @@ async fn answer(
         };
         let io = raw(upgraded, kind).await;
         match lane {
-            Some(bundle) => bundle.run(io, &shared.options.tunnel, &shared.metrics, &shared.cut).await,
+            Some(bundle) => bundle.run(io, &shared.options.tunnel, &shared.metrics, &shared.abort).await,
             None => tunnel::run(io, &agent, &shared).await,
         }
     };
@@ -253,13 +259,13 @@ async fn raw(upgraded: Upgraded, kind: Upgrade) -> BoxIo {
 }
 
 /// Reads a header in which the agent describes itself. The length is limited because the value is stored and logged.
-fn said(headers: &HeaderMap, name: HeaderName) -> Option<String> {
-    let said = headers.get(name)?.to_str().ok()?;
-    (said.len() <= 128).then(|| said.to_owned())
+fn agent_header(headers: &HeaderMap, name: HeaderName) -> Option<String> {
+    let value = headers.get(name)?.to_str().ok()?;
+    (value.len() <= 128).then(|| value.to_owned())
 }
 
-fn refuse(status: StatusCode, code: &'static str, words: &str) -> Response<Full<Bytes>> {
-    let body = serde_json::json!({ "error": words, "code": code }).to_string();
+fn refuse(status: StatusCode, code: &'static str, message: &str) -> Response<Full<Bytes>> {
+    let body = serde_json::json!({ "error": message, "code": code }).to_string();
     let mut response = Response::new(Full::new(Bytes::from(body)));
     *response.status_mut() = status;
     let headers = response.headers_mut();

@@ -52,21 +52,21 @@ pub(crate) struct Admission {
     /// The first domain of each tenant that has one.
     pub domains: HashMap<TenantId, String>,
     /// Load balancers whose connections start with a PROXY protocol header.
-    pub balancers: TrustedProxies,
+    pub load_balancers: TrustedProxies,
 }
 
 impl Admission {
     pub(crate) fn new(config: &Config, auth: Arc<Guard>) -> Admission {
         let Config { proxy, upstream, .. } = config;
-        let balancers = if upstream.proxy_protocol { &proxy.trusted_proxies[..] } else { &[] };
-        let balancers = TrustedProxies::parse(balancers).unwrap_or_default();
+        let load_balancers = if upstream.proxy_protocol { &proxy.trusted_proxies[..] } else { &[] };
+        let load_balancers = TrustedProxies::parse(load_balancers).unwrap_or_default();
         let domain =
             |(id, tenant): (TenantId, &ProxyTenantConfig)| Some((id, tenant.domains.first()?.clone()));
         Admission {
             auth,
             public: proxy.public(),
             domains: proxy.tenants().filter_map(domain).collect(),
-            balancers,
+            load_balancers,
         }
     }
 }
@@ -77,7 +77,7 @@ pub(super) struct Shared {
     pub(super) registry: Arc<Registry>,
     pub(super) targets: Arc<Targets>,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) cut: CancellationToken,
+    pub(super) abort: CancellationToken,
     pub(super) tunnels: TaskTracker,
     pub(super) replaced: Reporter,
 }

@@ -24,17 +24,17 @@ use crate::route::registry::Registration;
 use crate::route::target::{Kind, Target, agent_key};
 
 /// Agents register listeners in a burst. The connection is logged after this long without another message.
-const SETTLED: Duration = Duration::from_millis(100);
+const LOG_DELAY: Duration = Duration::from_millis(100);
 /// Maximum endpoint names in that log line.
-const NAMED: usize = 8;
+const MAX_LOGGED_NAMES: usize = 8;
 
 /// Maximum listeners of one tunnel on the same endpoint. Each change scans all of an endpoint's listeners, so closing a
 /// tunnel with thousands would block the worker for a second.
-const MAX_SAME: usize = 16;
+const MAX_PER_ENDPOINT: usize = 16;
 /// How long before token expiry an agent is asked to reconnect. In-flight requests have this long to finish.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30);
 /// With less notice than this, reconnecting is not worthwhile.
-const TOO_LATE: Duration = Duration::from_millis(500);
+const MIN_NOTICE: Duration = Duration::from_millis(500);
 
 /// Runs one tunnel from the handshake to its end.
 pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
@@ -48,14 +48,14 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
                 return;
             }
         },
-        () = shared.cut.cancelled() => return,
+        () = shared.abort.cancelled() => return,
     };
     shared.metrics.upstream.handshake_accepted();
     let _open = shared.metrics.upstream.tunnel_opened();
     let (agent_id, version) = (agent.id.clone(), agent.version.clone());
     let kind = Kind::Agent { addr: agent.addr, agent_id, key: agent_key(&agent.id), version };
     let target = shared.targets.add(kind, opener);
-    let bundle = shared.options.tunnels.bundles.open(agent.bundle, &target, &shared.cut);
+    let bundle = shared.options.tunnels.bundles.open(agent.bundle, &target, &shared.abort);
     let (mut sender, mut receiver) = control.split();
     let mut listeners = Listeners {
         agent,
@@ -91,7 +91,7 @@ async fn expiry(agent: &Agent, leave: CancellationToken) {
     let ends = Box::pin(async move {
         let early = RENEWED_BEFORE.min(remaining / 4);
         sleep(remaining - early).await;
-        if early >= TOO_LATE {
+        if early >= MIN_NOTICE {
             leave.cancel();
         }
         sleep(early).await;
@@ -114,7 +114,7 @@ impl Listeners<'_> {
     /// Handles control messages. Returns only if the control stream fails.
     async fn serve(&mut self, sender: &mut ControlSender, receiver: &mut ControlReceiver) -> SessionError {
         let mut drain = self.shared.options.tunnels.draining();
-        let (mut told, mut said) = (false, false);
+        let (mut drain_sent, mut logged) = (false, false);
         loop {
             let message = async {
                 self.changes.ready().await;
@@ -126,22 +126,22 @@ impl Listeners<'_> {
                     Ok(None) => break,
                     Err(e) => return e,
                 },
-                grace = draining(&mut drain), if !told => {
-                    told = true;
+                grace = draining(&mut drain), if !drain_sent => {
+                    drain_sent = true;
                     Some(Message::Drain { grace_ms: grace.as_millis() as u64 })
                 }
                 // No deadline: the agent disconnects once it has another tunnel.
-                () = self.entry.leave.cancelled(), if !told => {
-                    told = true;
+                () = self.entry.leave.cancelled(), if !drain_sent => {
+                    drain_sent = true;
                     Some(Message::Drain { grace_ms: 0 })
                 }
                 (id, healthy) = self.reports.next() => {
                     self.report(id, healthy);
                     None
                 }
-                () = sleep(SETTLED), if !said => {
-                    said = true;
-                    self.say();
+                () = sleep(LOG_DELAY), if !logged => {
+                    logged = true;
+                    self.log_connected();
                     None
                 }
             };
@@ -159,11 +159,11 @@ impl Listeners<'_> {
     }
 
     /// Logs one line per tunnel, regardless of the number of endpoints.
-    fn say(&self) {
+    fn log_connected(&self) {
         let mut names: Vec<_> = self.open.values().map(|listener| listener.route().to_string()).collect();
         names.sort_unstable();
-        let more = names.len().saturating_sub(NAMED);
-        names.truncate(NAMED);
+        let more = names.len().saturating_sub(MAX_LOGGED_NAMES);
+        names.truncate(MAX_LOGGED_NAMES);
         let mut endpoints = names.join(", ");
         if more > 0 {
             // Writing to a string does not fail.
@@ -188,7 +188,7 @@ impl Listeners<'_> {
                 None
             }
             Message::Health { id: Some(id), healthy: Some(healthy), .. } => {
-                if !self.reports.keep(id, healthy) {
+                if !self.reports.defer(id, healthy) {
                     self.report(id, healthy);
                 }
                 None
@@ -226,15 +226,15 @@ impl Listeners<'_> {
                 format!("a tunnel has at most {} listeners", limits::MAX_LISTENERS),
             ));
         }
-        let most = self.shared.options.per_tenant;
-        if endpoint.tenant.as_ref().is_some_and(|tenant| self.shared.registry.of_tenant(tenant) >= most) {
-            return Err(("too_many_listeners", format!("a tenant has at most {most} endpoints on a node")));
+        let max = self.shared.options.per_tenant;
+        if endpoint.tenant.as_ref().is_some_and(|tenant| self.shared.registry.of_tenant(tenant) >= max) {
+            return Err(("too_many_listeners", format!("a tenant has at most {max} endpoints on a node")));
         }
         let route = endpoint.by(protocol);
-        if self.shared.registry.count(&route, &self.target) >= MAX_SAME {
+        if self.shared.registry.count(&route, &self.target) >= MAX_PER_ENDPOINT {
             return Err((
                 "too_many_listeners",
-                format!("this tunnel already has {MAX_SAME} listeners on {endpoint}"),
+                format!("this tunnel already has {MAX_PER_ENDPOINT} listeners on {endpoint}"),
             ));
         }
         let public = self.public(&endpoint, protocol);
@@ -248,9 +248,9 @@ impl Listeners<'_> {
     /// The public URLs of an endpoint. TCP endpoints are reached through `piko forward`, which can use any host of the
     /// port.
     fn public(&self, endpoint: &EndpointKey, protocol: Protocol) -> Public {
-        let told = self.shared.options.admission.load();
-        let own = endpoint.tenant.as_ref().and_then(|tenant| told.domains.get(tenant));
-        let public = told.public.as_ref().map(|public| public.of(endpoint, own.map(String::as_str)));
+        let admission = self.shared.options.admission.load();
+        let own = endpoint.tenant.as_ref().and_then(|tenant| admission.domains.get(tenant));
+        let public = admission.public.as_ref().map(|public| public.of(endpoint, own.map(String::as_str)));
         let public = public.unwrap_or_default();
         match protocol {
             Protocol::Http => public,

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tunnels_with_more_listeners_than_should_go_stay() {
+    fn shedding_skips_tunnels_with_too_many_listeners() {
         let tunnels = Tunnels::default();
         let (small, large) = (tunnels.enter(TargetId::test(1)), tunnels.enter(TargetId::test(2)));
         small.set_listeners(2);
