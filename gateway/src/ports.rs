@@ -56,7 +56,7 @@ impl Ports {
                 admin = shares.admin,
                 peer = shares.peer,
                 "low file descriptor limit restricts connections on each port: raise the hard limit \
-                                 (ulimit -Hn, LimitNOFILE=)"
+                 (ulimit -Hn, LimitNOFILE=)"
             );
         } else {
             info!(

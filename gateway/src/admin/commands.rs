@@ -45,7 +45,7 @@ pub(super) fn is_command(method: &Method, path: &str) -> bool {
 pub(super) fn refusal(state: &State, remote: bool) -> Option<AdminResponse> {
     if !state.auth.load().asks() {
         let message = "admin commands and access to agents' requests require authentication on this port; set \
-                             admin.auth, or use signals";
+                       admin.auth, or use signals";
         return Some(error(StatusCode::FORBIDDEN, "open_port", message));
     }
     (remote && !state.links_authenticated).then(open_links)
@@ -53,7 +53,7 @@ pub(super) fn refusal(state: &State, remote: bool) -> Option<AdminResponse> {
 
 pub(super) fn open_links() -> AdminResponse {
     let message = "links between nodes are not authenticated, so admin commands and agents' requests are not \
-                     forwarded; set cluster.secret, or use that node's admin port";
+                   forwarded; set cluster.secret, or use that node's admin port";
     error(StatusCode::FORBIDDEN, "open_links", message)
 }
 

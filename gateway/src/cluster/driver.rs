@@ -44,12 +44,12 @@ pub(super) async fn run(
                 Action::Twin(addr) => warn!(
                     gossip.addr = %addr,
                     "another node has the same ID, so neither forwards requests to the other; make cluster.node_id \
-                                         unique, or leave it unset"
+                     unique, or leave it unset"
                 ),
                 Action::NewEpoch => {
                     warn!(
                         "other nodes know a later start time for this address: the clock was set back, or another node \
-                                                 has the same cluster.gossip.advertise_addr"
+                         has the same cluster.gossip.advertise_addr"
                     );
                     gossip.announce_epoch().await;
                 }

@@ -181,8 +181,8 @@ impl ClusterConfig {
         let refuse = |key: &str, what: String| {
             let message = format!(
                 "{what}, and without a secret anyone who can connect can join, receive traffic and bypass \
-                                 proxy.auth. Set cluster.secret or cluster.secret_file on all nodes (generate one with \
-                                 `openssl rand -base64 32`), or set cluster.insecure: true on an isolated network"
+                 proxy.auth. Set cluster.secret or cluster.secret_file on all nodes (generate one with \
+                 `openssl rand -base64 32`), or set cluster.insecure: true on an isolated network"
             );
             Err(Invalid::new(format!("cluster.{key}"), message))
         };

@@ -23,7 +23,7 @@ pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartErro
             if cluster.insecure {
                 warn!(
                     "cluster.insecure: anyone who can reach the gossip or peer port can join the cluster, receive \
-                                         traffic and bypass proxy.auth"
+                     traffic and bypass proxy.auth"
                 );
             }
             return Ok(None);
