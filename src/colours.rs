@@ -1,6 +1,6 @@
-//! Whether what is written for a person may have colours, on a terminal that shows them.
+//! Color detection for terminal output.
 
-/// <https://no-color.org>: any value that is not empty says no.
+/// False if `NO_COLOR` is set and not empty (<https://no-color.org>).
 pub(crate) fn are_wanted() -> bool {
     std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }

@@ -1,4 +1,4 @@
-//! The one program, `piko`: what it can do is in `commands`.
+//! The `piko` binary. The subcommands are in `commands`.
 
 mod colours;
 mod commands;
@@ -14,7 +14,7 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    // Also when it panics.
+    // Flushes the log on exit, including on a panic.
     let _flush = log::Flush;
     commands::run(std::env::args_os())
 }

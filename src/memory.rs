@@ -1,20 +1,19 @@
-//! Keys and tokens are in memory: what other programs of this user can make of that.
+//! Protection of in-memory keys and tokens from other processes of the same user.
 
 use piko_config::DUMPABLE;
 use tracing::warn;
 
-/// No core dump is written of this process from now on, and only root can attach to it, or read its memory and its
-/// environment (`PR_SET_DUMPABLE`, prctl(2)). A limit on core files would not do: a system that hands core dumps
-/// to a program (`core_pattern`) does so whatever the limit is.
+/// Disables core dumps, and allows only root to attach to this process or read its memory and environment
+/// (`PR_SET_DUMPABLE`, prctl(2)). `RLIMIT_CORE` is not enough: it is ignored if `core_pattern` pipes dumps to a
+/// program.
 ///
-/// What is given up: a core dump after a crash, and `gdb` or `strace` as the same user. A panic still says in the
-/// log where it was.
+/// The cost is no core dump after a crash, and no `gdb` or `strace` as the same user. A panic still logs its location.
 pub(crate) fn keep_private() {
     if std::env::var(DUMPABLE).is_ok_and(|value| value == "true") {
-        return warn!("{DUMPABLE} is set: core dumps and debuggers get the keys and tokens in memory");
+        return warn!("{DUMPABLE} is set: core dumps and debuggers can expose the keys and tokens in memory");
     }
     if let Err(e) = forbid_dumps() {
-        warn!(error = %e, "core dumps of this process cannot be forbidden");
+        warn!(error = %e, "cannot disable core dumps");
     }
 }
 
@@ -23,14 +22,14 @@ fn forbid_dumps() -> rustix::io::Result<()> {
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)
 }
 
-/// macOS hands core dumps to no program. Debuggers need its owner's consent there.
+/// macOS does not pipe core dumps to programs, and debuggers need the user's consent.
 #[cfg(all(unix, not(target_os = "linux")))]
 fn forbid_dumps() -> rustix::io::Result<()> {
     use rustix::process::{Resource, Rlimit, setrlimit};
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })
 }
 
-/// Windows keeps core dumps in a folder of the user's own.
+/// Windows stores crash dumps in a directory that is private to the user.
 #[cfg(windows)]
 fn forbid_dumps() -> std::io::Result<()> {
     Ok(())

@@ -1,5 +1,6 @@
-//! SIGTERM and SIGINT: the first asks to leave well, the second to leave at once. SIGHUP: a node reloads, others leave
-//! well. On Windows, these are Ctrl+C or closing the window, and Ctrl+Break.
+//! Signal handling. The first SIGTERM or SIGINT starts a graceful shutdown, and the second exits immediately. SIGHUP
+//! reloads a node and gracefully stops other commands. The Windows equivalents are Ctrl+C or closing the window, and
+//! Ctrl+Break.
 
 use std::io::{IsTerminal as _, stderr, stdin, stdout};
 
@@ -19,18 +20,18 @@ fn has_terminal() -> bool {
     true
 }
 
-/// Two tokens, cancelled by the first and the second signal.
+/// Shutdown signals as cancellation tokens.
 #[derive(Debug, Clone)]
 pub(crate) struct Shutdown {
-    /// Cancelled by the first signal: leave well.
+    /// Canceled by the first signal: shut down gracefully.
     pub(crate) first: CancellationToken,
-    /// Cancelled by the second: leave at once.
+    /// Canceled by the second signal: exit immediately.
     pub(crate) second: CancellationToken,
 }
 
 impl Shutdown {
-    /// Leaves well also when the terminal is closed, which would end the process at once. Where there is none, a service
-    /// was asked to reload, which it cannot: it goes on. Not for a node, which reloads then.
+    /// Also shuts down gracefully when the terminal closes (SIGHUP). Without a terminal, SIGHUP is a reload request,
+    /// which is logged and ignored. Not for nodes, which do reload.
     pub(crate) fn or_hangup(self) -> Shutdown {
         if !outlives_terminal()
             && let Ok(mut hangup) = hangup()
@@ -39,11 +40,11 @@ impl Shutdown {
             tokio::spawn(async move {
                 while hangup.recv().await.is_some() {
                     if at_terminal {
-                        // One is enough: system and shell may both send it.
+                        // Stop listening: both the kernel and the shell may send it.
                         return first.cancel();
                     }
                     tracing::warn!(
-                        "SIGHUP has only a node reload; restart this process for another configuration"
+                        "ignoring SIGHUP: only nodes can reload; restart this process to change its configuration"
                     );
                 }
             });
@@ -52,24 +53,24 @@ impl Shutdown {
     }
 }
 
-/// Was the process started so that it outlives its terminal, as by `nohup`? Listening for SIGHUP would undo that.
+/// Whether the process was started with SIGHUP ignored, as by `nohup`. Installing a handler would undo that.
 fn outlives_terminal() -> bool {
-    // A mask in hexadecimal, whose last bit is SIGHUP's (proc_pid_status(5)).
+    // A hexadecimal mask whose lowest bit is SIGHUP (proc_pid_status(5)).
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     match ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
         Some(mask) => mask & 1 == 1,
-        // Other systems do not say. `nohup` leaves none of the three to a terminal.
+        // Without /proc, rely on `nohup` leaving no standard stream attached to a terminal.
         None => ![stdin().is_terminal(), stdout().is_terminal(), stderr().is_terminal()].contains(&true),
     }
 }
 
-/// Listens for SIGTERM and SIGINT from now on.
+/// Starts listening for SIGTERM and SIGINT.
 pub(crate) fn shutdown() -> Shutdown {
     let tokens = Shutdown { first: CancellationToken::new(), second: CancellationToken::new() };
     let (first, second) = (tokens.first.clone(), tokens.second.clone());
     let (term, int) = (terminate(), interrupt());
-    // Lives as long as the process: there is nobody to await it.
+    // Detached: runs for the lifetime of the process.
     tokio::spawn(async move {
         let (Ok(mut term), Ok(mut int)) = (term, int) else {
             tracing::error!("cannot listen for signals; stop this process with SIGKILL");
@@ -100,13 +101,12 @@ mod unix {
         signal(SignalKind::interrupt())
     }
 
-    /// Is there a terminal that this process ends with (tty(4))?
+    /// Whether the process has a controlling terminal (tty(4)).
     pub(super) fn has_terminal() -> bool {
         std::fs::File::open("/dev/tty").is_ok()
     }
 
-    /// Has SIGHUP no longer end this process, whose runtime is still to come: once it was listened for, the system hands
-    /// it to us.
+    /// Keeps SIGHUP from killing the process before its runtime starts. Tokio never removes a handler once installed.
     pub(crate) fn outlive_hangups() {
         if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() {
             let _here = runtime.enter();
@@ -114,10 +114,10 @@ mod unix {
         }
     }
 
-    /// Listens for SIGHUP from now on.
+    /// Starts listening for SIGHUP.
     ///
     /// # Errors
-    /// If the system does not let us.
+    /// If the handler cannot be installed.
     pub(crate) fn hangup() -> io::Result<Signal> {
         signal(SignalKind::hangup())
     }

@@ -1,4 +1,4 @@
-//! An admin port, asked by a command: its address, token and certificates, the question, and why there is no answer.
+//! Admin API client and its command-line flags.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -20,15 +20,15 @@ use url::Url;
 use crate::commands::process::TOKEN_VARIABLE;
 use crate::commands::unanswered::Unanswered;
 
-/// The whole answer.
+/// Timeout for a whole request, including the response body.
 const WITHIN: Duration = Duration::from_secs(15);
-/// Largest answer read, bytes.
+/// Maximum response size in bytes.
 const MAX_ANSWER: usize = 64 << 20;
 
-/// The arguments that say which admin port is asked, and how. They may also stand after a command below.
+/// Flags for connecting to an admin port. They are global, so they may also follow a subcommand.
 #[derive(clap::Args)]
 pub(crate) struct AdminArgs {
-    /// An admin port.
+    /// URL of a node's admin port.
     #[arg(
         long = "server.url",
         global = true,
@@ -36,30 +36,30 @@ pub(crate) struct AdminArgs {
         default_value = "http://localhost:8002"
     )]
     url: String,
-    /// File with a bearer token for the admin port [env: PIKO_STATUS_TOKEN holds the token itself].
+    /// File with a bearer token for the admin port [env: PIKO_STATUS_TOKEN, the token itself].
     #[arg(long, global = true, value_name = "FILE")]
     token_file: Option<String>,
     /// PEM file of root certificates to trust instead of the system's.
     #[arg(long = "tls.root-cas", global = true, value_name = "tls.root-cas")]
     root_cas: Option<String>,
-    /// PEM file of a certificate of our own.
+    /// PEM file of the client certificate.
     #[arg(long = "tls.cert", global = true, value_name = "tls.cert")]
     cert: Option<String>,
-    /// PEM file of its key.
+    /// PEM file of the client certificate's key.
     #[arg(long = "tls.key", global = true, value_name = "tls.key")]
     key: Option<String>,
-    /// The name the certificate has to be for, if it is not the host's.
+    /// Name to verify the server certificate against, if it differs from the URL's host.
     #[arg(long = "tls.server-name", global = true, value_name = "tls.server-name")]
     server_name: Option<String>,
-    /// Take any certificate: for tests only.
+    /// Skip verification of the server certificate. For testing only.
     #[arg(long = "tls.insecure-skip-verify", global = true)]
     insecure_skip_verify: bool,
-    /// Criteria this node instead of the one that answers.
+    /// Forward the request to the node with this ID.
     #[arg(long, visible_alias = "node", global = true, value_name = "NODE")]
     forward: Option<String>,
 }
 
-/// An admin port, and how it is asked.
+/// A client for one admin port.
 pub(crate) struct Admin {
     pub(crate) url: String,
     token: Option<String>,
@@ -68,10 +68,10 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    /// As the arguments say.
+    /// Creates a client from command-line flags.
     ///
     /// # Errors
-    /// A token file that cannot be read, half of a key pair.
+    /// If the token file is unreadable, or only one of certificate and key is given.
     pub(crate) fn new(args: AdminArgs) -> anyhow::Result<Admin> {
         let token = match &args.token_file {
             Some(file) => Some(super::secrets::read(file)?),
@@ -86,32 +86,32 @@ impl Admin {
             insecure_skip_verify: args.insecure_skip_verify,
         };
         tls.validate("--tls").map_err(ConfigError::Invalid)?;
-        // Once, and not with each question: some commands ask for as long as somebody looks.
+        // Warn here rather than per request, since some commands poll indefinitely.
         if token.is_some() && args.url.parse().is_ok_and(|url: ServerUrl| url.is_in_clear()) {
             let words =
-                "warning: --server.url is not encrypted: all on the way can read the token; use https";
+                "warning: --server.url is not encrypted, so the token is sent in plaintext; use https";
             let _ = writeln!(std::io::stderr(), "{words}");
         }
         Ok(Admin { url: args.url, token, tls, forward: args.forward })
     }
 
-    /// One whose address is known, with the token of the environment, if there is one.
+    /// Creates a client for `url`, with the token from the environment if set.
     pub(crate) fn at(url: String, tls: ClientTlsConfig) -> Admin {
         let token = std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.trim().is_empty());
         Admin { url, token: token.map(|token| token.trim().to_owned()), tls, forward: None }
     }
 
-    /// Goes on with this node, whichever answers: behind a balancer, that may be another one each time.
+    /// Forwards all further requests to `node`. A load balancer may otherwise pick a different node each time.
     pub(crate) fn stay_with(&mut self, node: &str) {
         self.forward = Some(node.to_owned());
     }
 
-    /// What it shows at a path.
+    /// Fetches `path` as JSON.
     pub(crate) async fn ask(&self, path: &str) -> anyhow::Result<Value> {
         self.send(Method::GET, path, &[]).await
     }
 
-    /// The answer to a request without a body.
+    /// Sends a request without a body and parses the JSON response.
     pub(crate) async fn send(
         &self,
         method: Method,
@@ -119,17 +119,17 @@ impl Admin {
         query: &[(&str, &str)],
     ) -> anyhow::Result<Value> {
         let body = self.bytes(method, path, query).await?;
-        serde_json::from_slice(&body).context("answer is no JSON; is this an admin port?")
+        serde_json::from_slice(&body).context("response is not JSON; is this an admin port?")
     }
 
-    /// What it shows as text.
+    /// Fetches `path` as text.
     pub(crate) async fn text(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<String> {
         Ok(String::from_utf8_lossy(&self.bytes(Method::GET, path, query).await?).into_owned())
     }
 
     async fn bytes(&self, method: Method, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Bytes> {
         let url = &self.url;
-        let wrong = || format!("{url:?} is no URL of an admin port; write it like http://localhost:8002");
+        let wrong = || format!("{url:?} is not a valid admin URL; expected a URL like http://localhost:8002");
         let mut target = Url::parse(url).with_context(wrong)?;
         target.set_path(&format!("{}{path}", target.path().trim_end_matches('/')));
         let forward = self.forward.as_deref().map(|node| ("forward", node));
@@ -164,5 +164,5 @@ async fn exchange(url: &str, request: Request<Empty<Bytes>>, tls: ClientTls) -> 
         let words = words.as_ref().and_then(|words| words["error"].as_str());
         return Err(Unanswered::status(url, status, words).into());
     }
-    Ok(body.map_err(|e| anyhow::anyhow!("read answer: {e}"))?.to_bytes())
+    Ok(body.map_err(|e| anyhow::anyhow!("read response: {e}"))?.to_bytes())
 }

@@ -1,4 +1,4 @@
-//! `piko bench`: the other ends of `make bench`: an origin, a plain proxy to compare with, idle tunnels.
+//! The `piko bench` command: fixtures for `make bench`, such as an origin, a baseline proxy and idle tunnels.
 
 use std::convert::Infallible;
 use std::io::Write as _;
@@ -29,42 +29,42 @@ use tokio_util::sync::CancellationToken;
 
 use crate::commands::process;
 
-/// The parts that `make bench` measures with.
+/// Fixtures for `make bench`.
 #[derive(Subcommand)]
 #[command(hide = true)]
 pub(crate) enum Command {
-    /// A tiny HTTP service.
+    /// Run a minimal HTTP service.
     Origin {
-        /// Where to listen.
+        /// Address to listen on.
         #[arg(long, value_name = "bind")]
         bind: SocketAddr,
     },
-    /// Idle tunnels, each with one listener.
+    /// Open idle tunnels, each with one listener.
     Tunnels {
-        /// An upstream port.
+        /// URL of an upstream port.
         #[arg(long, value_name = "url")]
         url: String,
         #[arg(long, value_name = "tunnels", default_value = "1000")]
         tunnels: u32,
     },
-    /// Milliseconds from `listening` on one node to the first answer of another: p50 and p99.
+    /// Measure the milliseconds from `listening` on one node to the first response through another: p50 and p99.
     Routable {
-        /// An upstream port.
+        /// URL of an upstream port.
         #[arg(long, value_name = "url")]
         url: String,
         /// Another node's proxy port.
         #[arg(long, value_name = "proxy")]
         proxy: SocketAddr,
-        /// Where requests go.
+        /// Address of the service.
         #[arg(long, value_name = "service")]
         service: SocketAddr,
     },
-    /// A plain Pingora reverse proxy to one service.
+    /// Run a plain Pingora reverse proxy to one service.
     Plain {
-        /// Where to listen.
+        /// Address to listen on.
         #[arg(long, value_name = "bind")]
         bind: SocketAddr,
-        /// Where requests go.
+        /// Address of the service.
         #[arg(long, value_name = "service")]
         service: SocketAddr,
     },
@@ -80,7 +80,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// That many agents in one process, each on an endpoint of its own, until killed.
+/// Runs `count` agents, each with its own endpoint, until the process is killed.
 async fn tunnels(url: &str, count: u32) -> anyhow::Result<()> {
     let stop = CancellationToken::new();
     let mut agents = JoinSet::new();
@@ -88,7 +88,7 @@ async fn tunnels(url: &str, count: u32) -> anyhow::Result<()> {
         let endpoints = vec![format!("idle-{n}/localhost:1")];
         let mut config = AgentConfig { endpoints, ..AgentConfig::default() };
         config.connect.url = url.to_owned();
-        // A second one would be refused, as there is one node, and again every half a minute.
+        // The only node would refuse a second tunnel, and the agent would retry it every 30 seconds.
         config.connect.tunnels = 1;
         agents.spawn(Agent::new(config)?.run(stop.clone(), |_| {}));
     }
@@ -98,7 +98,7 @@ async fn tunnels(url: &str, count: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How soon another node serves a new endpoint, a hundred times.
+/// Measures how soon another node serves a new endpoint, over 100 runs.
 async fn routable(url: &str, proxy: SocketAddr, service: SocketAddr) -> anyhow::Result<()> {
     let mut took = Vec::new();
     for n in 0..100 {
@@ -124,7 +124,7 @@ async fn routable(url: &str, proxy: SocketAddr, service: SocketAddr) -> anyhow::
     Ok(())
 }
 
-/// Does the proxy answer 200 for the endpoint?
+/// Whether a request for the endpoint succeeds.
 async fn serves(proxy: SocketAddr, endpoint: &str) -> anyhow::Result<bool> {
     let stream = TcpStream::connect(proxy).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -136,14 +136,14 @@ async fn serves(proxy: SocketAddr, endpoint: &str) -> anyhow::Result<bool> {
     }
 }
 
-/// `GET /` says hello in 13 bytes, `GET /bytes/N` sends N bytes, anything else is read and counted.
+/// Serves a 13-byte greeting for `GET /` and N bytes for `GET /bytes/N`. For a request with a body, returns its length.
 async fn origin(bind: SocketAddr) -> anyhow::Result<()> {
     let listener = TcpListener::bind(bind).await.with_context(|| format!("listen on {bind}"))?;
     loop {
         let stream = process::accept(|| listener.accept()).await;
-        // It fails for a client that is gone already.
+        // Fails if the client has already disconnected.
         let _ = stream.set_nodelay(true);
-        // Owned by the process: it runs until it is killed.
+        // Detached: the process runs until it is killed.
         tokio::spawn(
             hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(stream), service_fn(answer)),
@@ -167,7 +167,7 @@ async fn answer(request: Request<Incoming>) -> Result<Response<BoxBody<Bytes, In
     Ok(Response::new(Full::new(Bytes::from(read.to_string())).boxed()))
 }
 
-/// That many zero bytes, 64 KiB at a time.
+/// A body of `bytes` zeros, in 64 KiB chunks.
 fn zeros(bytes: u64) -> BoxBody<Bytes, Infallible> {
     struct Zeros(u64);
     impl hyper::body::Body for Zeros {

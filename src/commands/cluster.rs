@@ -1,4 +1,4 @@
-//! `piko cluster secret new`: what the nodes of a cluster have in common.
+//! The `piko cluster secret new` command.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -7,21 +7,21 @@ use clap::Subcommand;
 
 use crate::commands::{process, secrets};
 
-/// Set a cluster up.
+/// Set up a cluster.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// The secret that its nodes share.
+    /// Manage the secret shared by the nodes.
     #[command(subcommand)]
     Secret(SecretCommand),
 }
 
 #[derive(Subcommand)]
 pub(crate) enum SecretCommand {
-    /// Make a secret: into a file that its owner alone can read, or to standard output.
+    /// Generate a secret and write it to a file readable only by its owner, or to standard output.
     #[command(after_help = "Example: piko cluster secret new /etc/piko/cluster.secret\n         \
                             piko server --cluster.secret-file /etc/piko/cluster.secret")]
     New {
-        /// Made; must not be there.
+        /// File to create; must not exist.
         file: Option<String>,
     },
 }

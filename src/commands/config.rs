@@ -1,4 +1,4 @@
-//! `piko config`: check a file, print every key or what a command would run with, print the schema.
+//! The `piko config` command: validation, default and effective configuration, and JSON Schema.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -18,38 +18,38 @@ use crate::commands::world::World;
 /// Check and print configuration.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Is this file right? Says every mistake, where it is, and what would be right.
+    /// Validate a configuration file and report every error with its location.
     #[command(
         after_help = "Example: piko config check --live /etc/piko/server.yaml && systemctl restart piko-server"
     )]
     Check {
         file: String,
-        /// Guessed from the keys if not given.
+        /// Type of configuration; inferred from the keys by default.
         #[arg(long, value_name = "kind")]
         kind: Option<Kind>,
         /// Expand ${VAR} and ${VAR:default} in the file.
         #[arg(long)]
         expand_env: bool,
-        /// It is for this machine, now: files have to be here, ports free, names known.
+        /// Also check against this machine: files must exist, ports must be free and host names should resolve.
         #[arg(long)]
         live: bool,
     },
-    /// Every key with its default and what it does, or what a command would run with.
+    /// Print every key with its default and description, or the effective configuration.
     #[command(
         after_help = "Example: piko config print --effective server -- --config.path server.yaml --log.level debug"
     )]
     Print {
         #[arg(value_name = "kind", default_value = "server")]
         kind: Kind,
-        /// Print what a command would run with, from file, variables and flags, and where each value is from. Secrets
-        /// are not shown.
+        /// Print the configuration that results from the file, environment variables and flags, with the source of each
+        /// value. Secrets are redacted.
         #[arg(long)]
         effective: bool,
         /// The flags of the command, such as --config.path FILE.
         #[arg(last = true, num_args = 0.., requires = "effective")]
         flags: Vec<String>,
     },
-    /// JSON Schema, for editors.
+    /// Print the JSON Schema, for editors.
     #[command(after_help = "Example: piko config schema agent > agent.schema.json")]
     Schema {
         #[arg(value_name = "kind", default_value = "server")]
@@ -85,7 +85,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What a command with these flags would run with.
+/// Renders the effective configuration for `flags`.
 fn effective<T: ConfigSpec>(flags: &[String]) -> anyhow::Result<String> {
     let words = std::iter::once("piko").chain(flags.iter().map(String::as_str));
     let flags = Flags::<T>::parse(words).unwrap_or_else(|e| e.exit());
@@ -102,7 +102,7 @@ fn check(path: &Path, kind: Option<Kind>, expand: bool, live: bool) -> anyhow::R
     }
 }
 
-/// Says what is wrong with a file, and with the world as it describes it.
+/// Reports validation errors and preflight findings.
 fn tell<T>(
     path: &Path,
     live: bool,
@@ -116,7 +116,7 @@ fn tell<T>(
     for finding in findings {
         let at = checked.places.show(&finding.key).unwrap_or_else(|| shown.to_string());
         let told = format!("config: {at}: {}: {}", finding.key, finding.message);
-        // A file may be for another machine, but two ports are one on any.
+        // The file may be meant for another machine, but a port conflict is an error on any.
         match finding.harmless || !(live || finding.anywhere) {
             true => warnings.push(told),
             false => errors.push(told),
@@ -124,14 +124,14 @@ fn tell<T>(
     }
     let lines = warnings.iter().map(|told| format!("warning: {}\n", config::escape(told)));
     let lines = lines.chain(errors.iter().map(|told| format!("error: {}\n", config::escape(told))));
-    // Nobody reads it where it cannot be written; the exit code says it as well.
+    // If stderr is closed, the exit code still carries the result.
     let _ = std::io::stderr().write_all(lines.collect::<String>().as_bytes());
     if errors.is_empty() {
         process::print(format!("{shown}: ok\n").as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
     if errors.len() > 1 {
-        let _ = writeln!(std::io::stderr(), "{shown}: {} mistakes", errors.len());
+        let _ = writeln!(std::io::stderr(), "{shown}: {} errors", errors.len());
     }
     Ok(ExitCode::from(BAD_CONFIG))
 }

@@ -1,4 +1,4 @@
-//! `piko drain`: have a node send its agents and clients to other nodes, and wait until the agents are gone.
+//! The `piko drain` command.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -11,23 +11,23 @@ use serde_json::Value;
 use crate::commands::admin::{Admin, AdminArgs};
 use crate::commands::process;
 
-/// How often the node is asked how far it is.
+/// Interval between progress checks.
 const EVERY: Duration = Duration::from_millis(500);
 
-/// Send a node's agents and clients to other nodes, before it is stopped.
+/// Move a node's agents and clients to other nodes before stopping it.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Nothing under way is lost. The node serves what still comes, until it is stopped (SIGTERM).\n\
-                  Example: PIKO_STATUS_TOKEN=… piko drain --node piko-1-abcdefg && systemctl stop piko-server\n\
-                  Exit codes: 0 no agent is left, 1 some are, 69 no node answers, 77 the port wants a token or refuses it"
+    after_help = "In-flight requests are not interrupted. The node keeps serving until it is stopped (SIGTERM).\n\
+        Example: PIKO_STATUS_TOKEN=… piko drain --node piko-1-abcdefg && systemctl stop piko-server\n\
+        Exit codes: 0 no agents remain, 1 some remain, 69 node unreachable, 77 token missing or rejected"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     admin: AdminArgs,
-    /// Take it back: the node is ready again, and agents may come.
+    /// Cancel the drain: the node becomes ready and accepts agents again.
     #[arg(long)]
     undo: bool,
-    /// How long to wait until all agents are gone.
+    /// How long to wait for all agents to disconnect.
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = value_parser!(u64).range(..=86_400))]
     within: u64,
 }
@@ -45,9 +45,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut now = admin.send(Method::POST, "/drain", &[]).await?;
         admin.stay_with(id(&now));
         loop {
-            let left = now["tunnels"].as_u64().context("the answer has no tunnels; is this a node?")?;
+            let left = now["tunnels"].as_u64().context("the response has no tunnel count; is this a node?")?;
             if now["phase"] == "serving" {
-                bail!("{} is ready again: somebody has taken it back", id(&now));
+                bail!("{} is ready again: the drain was canceled", id(&now));
             }
             if left == 0 || Instant::now() >= deadline {
                 process::print(told(&now, left).as_bytes())?;
@@ -66,10 +66,10 @@ fn id(now: &Value) -> &str {
 fn told(now: &Value, left: u64) -> String {
     let (id, requests) = (id(now), &now["requests"]);
     match left {
-        0 => format!("{id} is drained: no agent is left, {requests} requests of clients are under way\n"),
+        0 => format!("{id} is drained: no agents remain, {requests} client requests are in flight\n"),
         left => format!(
-            "{id} is drained, and {left} tunnels are left: long streams, or agents that found no other node \
-             (piko tunnels)\n"
+            "{id} is drained, but {left} tunnels remain: long-lived streams, or agents that found no other node \
+                (see `piko tunnels`)\n"
         ),
     }
 }

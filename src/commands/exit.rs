@@ -1,18 +1,18 @@
-//! Exit codes that are more than done or failed, as sysexits.h has them.
+//! Exit codes from sysexits.h, and the errors that map to them.
 
-/// Nobody answers where one should (`EX_UNAVAILABLE`).
+/// The server is unreachable (`EX_UNAVAILABLE`).
 pub(super) const UNREACHABLE: u8 = 69;
-/// Who answers does not permit it (`EX_NOPERM`).
+/// Permission was denied (`EX_NOPERM`).
 pub(super) const NOT_PERMITTED: u8 = 77;
-/// The configuration is wrong (`EX_CONFIG`).
+/// The configuration is invalid (`EX_CONFIG`).
 pub(super) const BAD_CONFIG: u8 = 78;
 
-/// A configuration that is wrong, in words.
+/// An error that exits with [`BAD_CONFIG`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct BadConfig(pub(super) String);
 
-/// The question was whether something is permitted, and the answer is no.
+/// An error that exits with [`NOT_PERMITTED`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(super) struct NotPermitted(pub(super) String);

@@ -1,4 +1,4 @@
-//! `piko explain`: who would serve a request, by the rules of a running node, and why not the others.
+//! The `piko explain` command: a running node's routing decision for a request.
 
 use std::fmt::Write as _;
 use std::process::ExitCode;
@@ -12,23 +12,23 @@ use crate::commands::admin::{Admin, AdminArgs};
 use crate::commands::process;
 use crate::commands::table::{Look, table};
 
-/// Say who would serve a request, by which rule, and why not the others.
+/// Show how a request would be routed, and why.
 #[derive(clap::Args)]
 #[command(after_help = "Nothing is sent to the endpoint, and no plugin is called.\n\
                   Examples: piko explain my-endpoint\n          \
                   piko explain https://my-endpoint.example.com/path --server.url http://node-1:8002\n\
-                  Exit codes: 0 somebody would serve it, 1 nobody would, 69 no node answers, 77 the port wants a token or refuses it")]
+                  Exit codes: 0 it would be served, 1 it would not, 69 node unreachable, 77 token missing or rejected")]
 pub(crate) struct Args {
     #[command(flatten)]
     admin: AdminArgs,
-    /// What the client asks: a URL, whose host is looked at, or an endpoint as in `x-piko-endpoint`, a tenant's as
+    /// A URL, which is routed by its host, or an endpoint as in `x-piko-endpoint`. Write a tenant's endpoint as
     /// acme/my-endpoint.
     #[arg(value_name = "ENDPOINT|URL")]
     target: String,
-    /// A TCP connection, as by `piko forward`; so is a URL with tcp://.
+    /// Explain a TCP connection, as made by `piko forward`. Implied by a tcp:// URL.
     #[arg(long)]
     tcp: bool,
-    /// For programs.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
@@ -40,7 +40,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let tcp = args.tcp || target.tcp;
     let query = [target.query(), ("protocol", if tcp { "tcp" } else { "http" })];
     let asked = process::block_on(admin.send(Method::GET, "/status/explain", &query))?;
-    let explained = asked.with_context(|| format!("failed to ask about {text}"))?;
+    let explained = asked.with_context(|| format!("failed to explain {text}"))?;
     let shown = match args.json {
         true => crate::json::pretty(&explained)?,
         false => told(text, &explained),
@@ -61,13 +61,13 @@ impl Target {
         if !text.contains("://") {
             return Ok(Target { host: None, endpoint: Some(text.to_owned()), tcp: false });
         }
-        let url = Url::parse(text).with_context(|| format!("{text:?} is no URL"))?;
+        let url = Url::parse(text).with_context(|| format!("{text:?} is not a valid URL"))?;
         let tcp = url.scheme() == "tcp";
         match url.host_str() {
-            // To `piko forward` and its like, the host of such a URL is the endpoint.
+            // As in `piko forward`, the host of a tcp:// URL is the endpoint.
             Some(host) if tcp => Ok(Target { host: None, endpoint: Some(host.to_owned()), tcp }),
             Some(host) => Ok(Target { host: Some(host.to_owned()), endpoint: None, tcp }),
-            None => bail!("{text:?} names no host"),
+            None => bail!("{text:?} has no host"),
         }
     }
 
@@ -79,7 +79,7 @@ impl Target {
     }
 }
 
-/// The same for people.
+/// Renders the explanation as text.
 fn told(asked: &str, explained: &Value) -> String {
     let word = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let list = |name: &str| explained[name].as_array().cloned().unwrap_or_default();
@@ -88,7 +88,7 @@ fn told(asked: &str, explained: &Value) -> String {
         // Writing to a string does not fail.
         let _ = writeln!(text, "{name:<10} {words}");
     };
-    line("asked", asked.to_owned());
+    line("request", asked.to_owned());
     line("node", word(&explained["node"]));
     line("rule", word(&explained["rule"]));
     if let Some(endpoint) = explained["endpoint"].as_str() {
@@ -99,14 +99,14 @@ fn told(asked: &str, explained: &Value) -> String {
     if !plugins.is_empty() {
         line(
             "plugins",
-            format!("{}: they see it first, and may answer it or send it elsewhere", plugins.join(", ")),
+            format!("{}: run first, and may respond or reroute the request", plugins.join(", ")),
         );
     }
     for limit in list("limits") {
         let (at, most) = (word(&limit["at"]), &limit["most"]);
         line(
             "limit",
-            format!("{} of {most} at work at the {at}, {} waiting", limit["at_work"], limit["waiting"]),
+            format!("{} of {most} in flight at the {at}, {} waiting", limit["at_work"], limit["waiting"]),
         );
     }
     let error = &explained["error"];
@@ -117,19 +117,19 @@ fn told(asked: &str, explained: &Value) -> String {
             line(
                 "served by",
                 format!(
-                    "nobody: {} {code}: {}{gone} (docs/errors.md)",
+                    "none: {} {code}: {}{gone} (docs/reference/errors.md)",
                     error["status"],
                     word(&error["words"])
                 ),
             );
         }
-        None => line("served by", "one of these, by its share".to_owned()),
+        None => line("served by", "one of the following, weighted by share".to_owned()),
     }
     for note in list("notes") {
         line("note", word(&note));
     }
     if error["code"].is_string() && !asked.contains("://") && asked.contains(['.', ':']) {
-        line("note", format!("this was taken for an endpoint's name; for a host, write http://{asked}"));
+        line("note", format!("this was treated as an endpoint name; for a host, write http://{asked}"));
     }
     if !list("ways").is_empty() {
         text.push('\n');
@@ -157,7 +157,7 @@ mod tests {
         assert!(Target::parse("http://").is_err());
     }
 
-    /// `web.example.com` was answered with `endpoint_unknown`, though a client that asks it is served.
+    /// A bare host is treated as an endpoint name, so `endpoint_unknown` alone would be misleading.
     #[test]
     fn who_asks_for_a_host_without_its_scheme_is_told_how_to_write_it() {
         let nobody =

@@ -1,4 +1,4 @@
-//! `piko forward`: local TCP ports whose connections go to endpoints, or one connection by standard input and output.
+//! The `piko forward` command: forwarding of local TCP ports, or of standard input and output, to endpoints.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -20,19 +20,19 @@ use crate::signal;
 #[derive(Subcommand)]
 #[command(after_help = "Example: piko forward tcp 5432 my-database")]
 pub(crate) enum Command {
-    /// One local port.
+    /// Forward one local port.
     #[command(
         after_help = "Examples: piko forward tcp 5432 my-database --connect.url https://gateway.example.com\n          \
                       ssh -o ProxyCommand='piko forward tcp - %h' me@my-machine"
     )]
     Tcp {
-        /// 5432, 127.0.0.1:5432 or :5432; `-` is one connection, by standard input and output.
+        /// Address to listen on: 5432, 127.0.0.1:5432 or :5432. `-` forwards standard input and output instead.
         addr: String,
         endpoint: String,
         #[command(flatten)]
         flags: Flags<ForwardConfig>,
     },
-    /// All ports of the configuration file.
+    /// Forward all ports in the configuration file.
     #[command(after_help = "Example: piko forward start --config.path forward.yaml")]
     Start(Flags<ForwardConfig>),
 }
@@ -46,7 +46,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let piped = port.as_ref().is_some_and(|port| port.addr == "-");
     if let Some(mut port) = port {
         if piped {
-            // It is never opened: the endpoint's name is checked with it.
+            // A placeholder that is never bound, so that the endpoint name can be validated.
             port.addr = "0".into();
         }
         let (PortConfig { addr, endpoint_id }, is_port) = (&port, |text: &str| text.parse::<u16>().is_ok());
@@ -70,16 +70,16 @@ async fn serve(config: ForwardConfig) -> anyhow::Result<ExitCode> {
     for (addr, endpoint) in forwarder.ports() {
         info!(port.addr = %addr, endpoint = %endpoint, "forwarding");
         if process::on_terminal() {
-            let _ = writeln!(std::io::stderr(), "  {addr} → {endpoint} by {}", config.connect().shown_url());
+            let _ = writeln!(std::io::stderr(), "  {addr} → {endpoint} via {}", config.connect().shown_url());
         }
     }
     forwarder.run(signals.first).await;
     Ok(ExitCode::SUCCESS)
 }
 
-/// One connection, by standard input and output. It lasts until the far end has said all.
+/// Forwards standard input and output over one connection, until the remote side closes it.
 async fn pipe(config: ForwardConfig) -> anyhow::Result<ExitCode> {
-    /// What a pipe holds on Linux, bytes. Each read and write of one goes by another thread, so small ones are slow.
+    /// Linux's pipe capacity in bytes. Each stdio read and write goes through another thread, so small ones are slow.
     const PIECE: usize = 64 << 10;
     let signals = signal::shutdown().or_hangup();
     let port = config.resolve().map_err(ConfigError::Invalid)?.pop().context("an endpoint")?;
@@ -87,7 +87,7 @@ async fn pipe(config: ForwardConfig) -> anyhow::Result<ExitCode> {
     let far = dialer.dial(&port.endpoint).await.context("failed to run forward")?;
     let (from_far, mut to_far) = split(far);
     let up = async {
-        // A far end that takes no more may still say why.
+        // Keep reading after a failed write: the remote side may still send an error message.
         if copy_buf(&mut BufReader::with_capacity(PIECE, stdin()), &mut to_far).await.is_ok() {
             let _ = to_far.shutdown().await;
         }
@@ -99,7 +99,7 @@ async fn pipe(config: ForwardConfig) -> anyhow::Result<ExitCode> {
         copied.and(out.flush().await)
     };
     tokio::select! {
-        ended = down => ended.context("the connection broke off")?,
+        ended = down => ended.context("the connection was interrupted")?,
         () = up => {}
         () = signals.first.cancelled() => {}
     }

@@ -1,23 +1,23 @@
-//! What `--help` says beyond the commands' own words: which commands belong together, and an example for each.
+//! `--help` layout: command groups and default examples.
 
 use clap::Command;
 
 use crate::commands::table::{Look, wrap};
 
-/// Widest line, as of the help that clap writes.
+/// Maximum line width, matching clap's.
 const WIDEST: usize = 100;
-/// Where the words begin that say what a command does.
+/// The column at which command descriptions start.
 const INDENT: usize = 15;
-/// The commands, as `piko --help` lists them; Windows has not all.
+/// The command groups in `piko --help`. Some commands are unavailable on Windows.
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["server", "agent", "forward", "demo"]),
-    ("Look", &["status", "top", "explain", "requests", "replay", "doctor"]),
+    ("Inspect", &["status", "top", "explain", "requests", "replay", "doctor"]),
     ("Operate", &["reload", "drain", "tunnels"]),
     ("Set up", &["config", "token", "cert", "cluster", "service", "plugin", "migrate"]),
     ("Shell", &["completions", "man"]),
 ];
 
-/// The command line as people read it.
+/// Adds the grouped command list and default examples to `command`.
 pub(super) fn arranged(command: Command) -> Command {
     let listed = grouped(&command, Look::of_stdout().width.unwrap_or(WIDEST));
     with_examples(command, "").help_template(format!(
@@ -25,7 +25,7 @@ pub(super) fn arranged(command: Command) -> Command {
     ))
 }
 
-/// The commands below what they are for: nobody reads fifteen in one list. `width`: of the terminal.
+/// Renders the commands by group, wrapped to the terminal's `width`.
 fn grouped(command: &Command, width: usize) -> String {
     let room = width.min(WIDEST).saturating_sub(INDENT).max(INDENT);
     let line = |name: &&str| {
@@ -40,7 +40,7 @@ fn grouped(command: &Command, width: usize) -> String {
     GROUPS.iter().map(group).collect()
 }
 
-/// A command that is whole without an argument, and has no example of its own, is its example.
+/// Gives each command without required arguments or an example its bare invocation as the example.
 fn with_examples(command: Command, above: &str) -> Command {
     let typed = format!("{above}{}", command.get_name());
     let is_whole = !command.has_subcommands() && !command.get_positionals().any(|arg| arg.is_required_set());
@@ -71,7 +71,6 @@ mod tests {
         assert_eq!(listed, shown);
     }
 
-    /// On a terminal of 80 columns, every third command was broken in the middle of a word.
     #[test]
     fn the_list_of_commands_fits_the_terminal() {
         for (width, fits) in [(80, 80), (60, 60), (500, 100)] {
@@ -79,12 +78,12 @@ mod tests {
             assert!(listed.lines().all(|line| line.chars().count() <= fits), "{width}:\n{listed}");
             assert!(
                 listed.contains("\n               "),
-                "{width}: the rest of a line is below its beginning"
+                "{width}: continuation lines are indented"
             );
         }
     }
 
-    /// Those that only hold others show these.
+    /// Commands that only group subcommands are exempt.
     #[test]
     fn each_command_has_an_example_in_its_help() {
         fn look(command: &Command, path: &str, without: &mut Vec<String>) {

@@ -1,4 +1,4 @@
-//! Asks the inspector of an agent, on this machine or by way of a node: what `piko requests` and `piko replay` share.
+//! Client for an agent's inspector, reached locally or through a node.
 
 use std::time::Duration;
 
@@ -15,34 +15,34 @@ use url::form_urlencoded;
 use crate::commands::admin::{Admin, AdminArgs};
 use crate::commands::unanswered::Unanswered;
 
-/// The whole answer. Longer than the inspector waits for news.
+/// Timeout for a whole request. Longer than the inspector's long poll.
 const WITHIN: Duration = Duration::from_secs(40);
-/// Largest answer read, bytes: the inspector keeps less.
+/// Maximum response size in bytes, more than the inspector stores.
 const MAX_ANSWER: usize = 256 << 20;
 
-/// The argument that says which agent of this machine is asked.
+/// The flag that selects a local agent.
 #[derive(clap::Args)]
 pub(super) struct InspectorArgs {
-    /// The inspector of the agent, as the agent says when it starts.
+    /// URL of the agent's inspector, as printed when the agent starts.
     #[arg(id = "inspector_url", long = "url", value_name = "URL", default_value = "http://127.0.0.1:4040")]
     url: String,
 }
 
-/// An agent that a node knows.
+/// Flags that select a remote agent through a node.
 #[derive(clap::Args)]
 pub(super) struct FarArgs {
-    /// Criteria a node for the requests of the agent that has this tunnel (`piko tunnels`), not an agent on this machine. The
-    /// agent has to permit it: `inspect.nodes`.
+    /// Query the agent with this tunnel (see `piko tunnels`) through a node, instead of a local agent. The agent must
+    /// allow this with `inspect.nodes`.
     #[arg(long, global = true, value_name = "NUMBER")]
     tunnel: Option<u64>,
     #[command(flatten)]
     admin: AdminArgs,
 }
 
-/// Where requests are read.
+/// The source of captured requests.
 pub(super) enum Source {
     Here(Inspector),
-    /// A node, and the number of the tunnel.
+    /// A node and a tunnel ID.
     Far(Admin, u64),
 }
 
@@ -54,7 +54,7 @@ impl Source {
         })
     }
 
-    /// `path`: as the inspector has it.
+    /// Fetches `path` of the inspector's API.
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
         let (admin, tunnel) = match self {
             Source::Here(inspector) => return inspector.get(path).await,
@@ -83,10 +83,10 @@ impl Inspector {
         self.ask(Method::GET, path, None).await
     }
 
-    /// Changes something, with the token that the inspector gives to this machine's programs.
+    /// Sends a POST request with the token that the inspector issues to local programs.
     pub(super) async fn post(&self, path: &str) -> anyhow::Result<Value> {
         let token = self.get("/api/token").await?;
-        let token = token["token"].as_str().context("the answer has no token; is this an inspector?")?;
+        let token = token["token"].as_str().context("the response has no token; is this an inspector?")?;
         self.ask(Method::POST, path, Some(token)).await
     }
 
@@ -98,16 +98,16 @@ impl Inspector {
         }
         let request = request.body(Full::default());
         let request =
-            request.with_context(|| format!("{url:?} is no URL; write it like http://127.0.0.1:4040"))?;
+            request.with_context(|| format!("{url:?} is not a valid URL; expected a URL like http://127.0.0.1:4040"))?;
         let exchange = async {
             let response = self.client.request(request).await;
             let response =
                 response.map_err(|e| Unanswered::unreachable(url, "an agent with an inspector", &e))?;
             let status = response.status();
             let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await;
-            let body = body.map_err(|e| anyhow::anyhow!("read answer: {e}"))?.to_bytes();
+            let body = body.map_err(|e| anyhow::anyhow!("read response: {e}"))?.to_bytes();
             let answer: Value =
-                serde_json::from_slice(&body).context("answer is no JSON; is this an inspector?")?;
+                serde_json::from_slice(&body).context("response is not JSON; is this an inspector?")?;
             match (status.is_success(), answer["error"].as_str()) {
                 (true, _) => Ok(answer),
                 (false, Some(words)) => bail!("{words}"),

@@ -1,4 +1,4 @@
-//! Whose configuration a file is: a node's, an agent's or a forwarder's.
+//! Detection of whether a configuration file is for a node, an agent or a forwarder.
 
 use std::any::TypeId;
 use std::path::Path;
@@ -16,13 +16,12 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Whose file it is; a node's, if it does not say.
+    /// Infers the kind of a file, defaulting to `Server`.
     pub(crate) fn of(path: &Path) -> Kind {
         Kind::said_in(path).unwrap_or(Kind::Server)
     }
 
-    /// Whose file it is, by its keys: only a forwarder has ports; only an agent has listeners, endpoints or a cluster to
-    /// connect to; only a node has ports for others.
+    /// Infers the kind of a file from the top-level keys that are specific to each kind.
     fn said_in(path: &Path) -> Option<Kind> {
         // A file that cannot be parsed gets the same error for every kind.
         let root = text::read_yaml(path).ok()?;
@@ -37,7 +36,7 @@ impl Kind {
         known.map(|(kind, _)| kind)
     }
 
-    /// The command that a file is for, where a node was given the file of who connects to one, or the other way round.
+    /// The right command for a file, if a node was given an agent's or forwarder's file, or vice versa.
     pub(crate) fn other_command<T: 'static>(path: &Path) -> Option<&'static str> {
         let (command, is_nodes) = match Kind::said_in(path)? {
             Kind::Server => ("piko server", true),
@@ -55,7 +54,7 @@ mod tests {
 
     use super::*;
 
-    /// `piko migrate` took a forwarder's file for an agent's, and left out all of its ports.
+    /// A forwarder's file also has `connect`. If it were read as an agent's, `piko migrate` would drop its ports.
     #[test]
     fn a_file_says_by_its_keys_whose_it_is() {
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -71,7 +70,6 @@ mod tests {
         }
     }
 
-    /// "unknown key" was all that was said.
     #[test]
     fn the_file_of_another_command_is_told() {
         let file = tempfile::NamedTempFile::new().unwrap();
@@ -82,6 +80,6 @@ mod tests {
         };
         assert_eq!(commands("connect: {}\nproxy: {}"), (Some("piko agent"), None));
         assert_eq!(commands("cluster: {join: [a]}"), (None, Some("piko server")));
-        assert_eq!(commands("log: {level: debug}"), (None, None), "it may be anybody's");
+        assert_eq!(commands("log: {level: debug}"), (None, None), "valid for any kind");
     }
 }

@@ -1,11 +1,11 @@
-//! What to write instead of what people type who come from ngrok, frp, cloudflared or Piko in Go. The nearest word of ours,
-//! which clap would name, is another one: `top` for `http`.
+//! Suggestions for commands and flags from ngrok, frp, cloudflared and the original Piko. clap's closest match would be
+//! misleading, such as `top` for `http`.
 
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Where a command should be: what is typed, and what is meant.
+/// Unknown subcommands and their equivalents.
 const COMMANDS: [(&str, &str); 10] = [
     ("http", "piko agent http 8080"),
     ("tcp", "piko agent tcp my-endpoint 22"),
@@ -19,12 +19,12 @@ const COMMANDS: [(&str, &str); 10] = [
     ("version", "piko --version"),
 ];
 
-/// The same for flags, of agents and forwarders but for the first two.
+/// Unknown flags and their equivalents. All apply to agents and forwarders; the first two also apply to the server.
 const FLAGS: [(&str, &str); 10] = [
     ("-c", "--config.path FILE"),
     ("--config", "--config.path FILE"),
-    ("--url", "--connect.url URL, where the nodes are"),
-    ("--server", "--connect.url URL, where the nodes are"),
+    ("--url", "--connect.url URL, the address of the nodes"),
+    ("--server", "--connect.url URL, the address of the nodes"),
     ("--token", "--connect.token-file FILE"),
     ("--authtoken", "--connect.token-file FILE"),
     ("--domain", NAME),
@@ -34,7 +34,7 @@ const FLAGS: [(&str, &str); 10] = [
 ];
 const NAME: &str = "piko agent http NAME 8080, where NAME is the first label of the host";
 
-/// The error with what is meant, where that is known.
+/// Replaces clap's suggestion in `error` if a better one is known.
 pub(super) fn with_what_is_meant(mut error: clap::Error, typed: &[OsString]) -> clap::Error {
     let typed: Vec<_> = typed.iter().map(|word| word.to_string_lossy()).collect();
     let typed: Vec<&str> = typed.iter().map(AsRef::as_ref).collect();
@@ -58,13 +58,13 @@ pub(super) fn with_what_is_meant(mut error: clap::Error, typed: &[OsString]) -> 
     if let Some(meant) = meant {
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::SuggestedArg);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![format!("write {meant}").into()]));
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![format!("use {meant}").into()]));
     }
     error
 }
 
-/// `piko agent 8080` lacks only the kind of listener, and `piko forward 5432 my-database` that of port. A file is named by
-/// a flag.
+/// Completes a command that lacks only the protocol (`piko agent 8080`, `piko forward 5432 my-database`) or the
+/// `--config.path` before a file.
 fn without_kind(typed: &[&str], wrong: &str) -> Option<String> {
     let is_file = wrong.ends_with(".yaml") || wrong.ends_with(".yml");
     let kind = match *typed.get(1)? {
@@ -98,19 +98,18 @@ mod tests {
     use super::*;
     use crate::commands::command as whole;
 
-    /// `piko http 8080` was answered with a hint at `piko top`.
     #[test]
     fn words_of_other_tools_lead_to_ours() {
         for (typed, meant) in [
-            ("piko http 8080", "tip: write piko agent http 8080\n"),
-            ("piko tunnel --url http://localhost:8080", "tip: write piko agent http 8080\n"),
-            ("piko bench http", "tip: write make bench"),
-            ("piko agent 8080", "tip: write piko agent http 8080\n"),
-            ("/bin/piko agent my-endpoint 8080", "tip: write piko agent http my-endpoint 8080\n"),
-            ("piko forward 5432 my-database", "tip: write piko forward tcp 5432 my-database\n"),
-            ("piko agent http 8080 --url http://node:8001", "tip: write --connect.url URL"),
-            ("piko server -c server.yaml", "tip: write --config.path FILE\n"),
-            ("piko server server.yaml", "tip: write piko server --config.path server.yaml\n"),
+            ("piko http 8080", "tip: use piko agent http 8080\n"),
+            ("piko tunnel --url http://localhost:8080", "tip: use piko agent http 8080\n"),
+            ("piko bench http", "tip: use make bench"),
+            ("piko agent 8080", "tip: use piko agent http 8080\n"),
+            ("/bin/piko agent my-endpoint 8080", "tip: use piko agent http my-endpoint 8080\n"),
+            ("piko forward 5432 my-database", "tip: use piko forward tcp 5432 my-database\n"),
+            ("piko agent http 8080 --url http://node:8001", "tip: use --connect.url URL"),
+            ("piko server -c server.yaml", "tip: use --config.path FILE\n"),
+            ("piko server server.yaml", "tip: use piko server --config.path server.yaml\n"),
             ("piko agent htp 8080", "exist: 'help', 'http'"),
             ("piko status endpoint", "similar subcommand exists: 'endpoints'"),
             ("piko server --proxy-bind-addr :1", "similar argument exists: '--proxy.bind-addr'"),

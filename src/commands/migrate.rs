@@ -1,4 +1,4 @@
-//! `piko migrate`: a configuration of Piko in Go, frp, ngrok or cloudflared, in today's words.
+//! The `piko migrate` command.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -13,21 +13,20 @@ use crate::commands::exit::BAD_CONFIG;
 use crate::commands::kind::Kind;
 use crate::commands::{process, secrets};
 
-/// Write a configuration file of Piko in Go, frp, ngrok or cloudflared in today's words, and say what has no place in
-/// it.
+/// Convert a configuration file from Piko in Go, frp, ngrok or cloudflared, and report unsupported settings.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples: piko migrate old.yaml --out server.yaml && piko config check server.yaml\n          \
                   piko migrate frpc.toml --out agent.yaml\n          \
                   piko migrate ~/.config/ngrok/ngrok.yml --out agent.yaml\n\
-                  What else is different: docs/migrate-from-piko.md, docs/migrate-from-others.md"
+                  Other differences: docs/guides/migrate-from-piko.md, docs/guides/migrate-from-others.md"
 )]
 pub(crate) struct Args {
     file: String,
-    /// Of a file of Piko in Go; guessed from the keys if not given.
+    /// Type of a file from Piko in Go; inferred from the keys by default.
     #[arg(long, value_name = "kind")]
     kind: Option<Kind>,
-    /// Made, for its owner alone to read; must not be there. Default: standard output.
+    /// File to create, readable only by its owner; must not exist. Default: standard output.
     #[arg(long, short, value_name = "FILE")]
     out: Option<String>,
 }
@@ -36,11 +35,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let path = Path::new(&args.file);
     let out = args.out.as_deref();
     if let Some((tool, translation)) = foreign::translated::<AgentConfig>(path)? {
-        let text = format!("an agent's configuration, made of one of {}:\n", tool.name());
+        let text = format!("agent configuration converted from {}:\n", tool.name());
         let mut report = Report { text, failed: false };
-        report.add("not taken", &translation.left_out);
-        report.add_errors("to mend, as it decides who gets in", &translation.kept);
-        report.add_errors("to mend", &translation.errors);
+        report.add("not converted", &translation.left_out);
+        report.add_errors("must be fixed, affects access control", &translation.kept);
+        report.add_errors("must be fixed", &translation.errors);
         return report.finish(&translation.yaml, out);
     }
     match args.kind.unwrap_or_else(|| Kind::of(path)) {
@@ -53,13 +52,13 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 fn write<T: ConfigSpec>(path: &Path, out: Option<&str>) -> anyhow::Result<ExitCode> {
     let migrated = migrated::<T>(path)?;
     let mut report = Report::default();
-    report.add("renamed", migrated.renamed.iter().map(|(old, now)| format!("{old} is {now} now")));
+    report.add("renamed", migrated.renamed.iter().map(|(old, now)| format!("{old} is now {now}")));
     report.add("left out", &migrated.left_out);
-    report.add_errors("to mend, as it may decide who gets in", &migrated.kept);
+    report.add_errors("must be fixed, may affect access control", &migrated.kept);
     report.finish(&migrated.yaml, out)
 }
 
-/// The messages for stderr, one a line.
+/// Messages for stderr, one per line.
 #[derive(Default)]
 struct Report {
     text: String,

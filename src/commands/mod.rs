@@ -1,4 +1,4 @@
-//! The command line: one file a command, and the exit codes. What commands share is in `process`.
+//! The command line: one module per command. Shared code is in `client` and `support`.
 
 mod admin;
 mod agent;
@@ -49,18 +49,18 @@ use piko_gateway::StartError;
 use exit::{BAD_CONFIG, BadConfig, NOT_PERMITTED, NotPermitted, UNREACHABLE};
 use unanswered::Unanswered;
 
-/// The work failed.
+/// Exit code for any other failure.
 const FAILED: u8 = 1;
 
-/// A tunnelling gateway: services behind NAT open outbound tunnels, a cluster of nodes carries traffic to them.
+/// A tunneling gateway: services behind NAT open outbound tunnels, and a cluster of nodes routes traffic to them.
 #[derive(Parser)]
 #[command(
     name = "piko",
     version,
     disable_version_flag = true,
     args_override_self = true,
-    after_help = "Exit codes: 0 done, 1 failed, 2 usage, 69 nobody answers, 77 not permitted, 78 bad configuration.\n\
-                  From nothing: piko server, then piko agent http my-endpoint 4000, then piko status endpoints."
+    after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 69 unreachable, 77 not permitted, 78 invalid configuration.\n\
+        To get started: piko server, then piko agent http my-endpoint 4000, then piko status endpoints."
 )]
 struct Piko {
     /// Print version
@@ -111,19 +111,18 @@ enum Command {
     Man(words::ManArgs),
 }
 
-/// Runs what was typed. Exit codes: 0 done, 1 failed, 2 usage, 69 unreachable, 77 not
-/// permitted, 78 bad configuration.
+/// Parses the command line, runs the command and returns its exit code.
 pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // Piko in Go accepts an explicit value for this switch.
     let switch =
         |arg: OsString| if arg == "--config.expand-env=true" { "--config.expand-env".into() } else { arg };
     let args: Vec<OsString> = args.into_iter().map(switch).collect();
-    // Its first reload may come while it still reads its words and its file.
+    // The first SIGHUP may arrive while the arguments and configuration are still being read.
     #[cfg(unix)]
     if args.get(1).is_some_and(|command| command == "server") {
         crate::signal::outlive_hangups();
     }
-    // clap itself ends the process with 2 and says why where the words are wrong.
+    // On a usage error, clap prints the message and exits with 2.
     let matches = command().try_get_matches_from(&args);
     let matches = matches.unwrap_or_else(|e| meant::with_what_is_meant(e, &args).exit());
     let typed = Piko::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
@@ -159,7 +158,7 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     match done {
         Ok(code) => code,
         Err(error) => {
-            // What was logged before the error is read before it.
+            // Flush the log so that earlier lines appear before the error.
             drop(crate::log::Flush);
             let (mut stderr, told) = (std::io::stderr(), process::error_chain(&error));
             let _ = writeln!(stderr, "error: {told}{}", advice(&told, is_service()));
@@ -168,23 +167,23 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Did systemd start this process itself (systemd.exec(5))?
+/// Whether systemd started this process directly (systemd.exec(5)).
 fn is_service() -> bool {
     std::env::var("SYSTEMD_EXEC_PID").is_ok_and(|pid| pid == std::process::id().to_string())
 }
 
-/// What helps a service that may not read a file: it has a user of its own, and keys and tokens are root's alone.
+/// A hint for a systemd service that cannot read a file: it runs as its own user, while keys and tokens belong to root.
 fn advice(told: &str, is_service: bool) -> &'static str {
     match is_service && told.contains("Permission denied") && !told.contains("cannot listen") {
         true => {
-            " (this service has a user of its own: LoadCredential= in its unit hands it a file; see \"With systemd\" in \
-             docs/operations.md)"
+            " (this service runs as its own user: pass the file with LoadCredential= in its unit; see \
+                docs/guides/systemd.md)"
         }
         false => "",
     }
 }
 
-/// Whose fault an error is, as an exit code.
+/// Maps an error to an exit code.
 fn code(error: &anyhow::Error) -> u8 {
     let of = |cause: &(dyn std::error::Error + 'static)| {
         let start = cause.downcast_ref::<StartError>().is_some_and(StartError::is_config);

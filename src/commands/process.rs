@@ -1,4 +1,4 @@
-//! What commands share: how they get their configuration, their threads and their output.
+//! Process setup shared by commands: configuration, logging, runtimes and output.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::num::NonZero;
@@ -20,22 +20,22 @@ use tracing::warn;
 use crate::commands::kind::Kind;
 use crate::{log, memory};
 
-/// Holds a token for the admin port.
+/// Environment variable with the admin token.
 pub(super) const TOKEN_VARIABLE: &str = "PIKO_STATUS_TOKEN";
 
-/// Holds what an agent's clients log in with.
+/// Environment variable with an agent's basic auth credentials.
 pub(super) const LOGIN_VARIABLE: &str = "PIKO_BASIC_AUTH";
-/// Holds the key that signs tokens, or checks them.
+/// Environment variable with the key that signs or verifies tokens.
 pub(super) const KEY_VARIABLE: &str = "PIKO_TOKEN_KEY";
 
-/// How long what still runs on threads of its own may go on when a command is done.
+/// How long to wait for blocking tasks after a command finishes.
 const LAST: Duration = Duration::from_secs(1);
 
-/// How long nobody is accepted after that has failed.
+/// Delay after a failed `accept`.
 #[cfg(unix)]
 const NAP: Duration = Duration::from_millis(100);
 
-/// The next connection to a small service that a command runs itself.
+/// Accepts the next connection, retrying on errors. For the small servers built into commands.
 #[cfg(unix)]
 pub(super) async fn accept<S, A, F>(next: impl Fn() -> F) -> S
 where
@@ -45,7 +45,7 @@ where
         match next().await {
             Ok((stream, _)) => return stream,
             Err(e) => {
-                // Most likely clients hold all descriptors of the process. They give them back.
+                // Most likely out of file descriptors, which free up as clients disconnect.
                 debug!(error = %e, "cannot accept a connection");
                 tokio::time::sleep(NAP).await;
             }
@@ -53,12 +53,12 @@ where
     }
 }
 
-/// Writes to stdout. A reader that has had enough, as `head` has, is no failure.
+/// Writes to stdout. A broken pipe, as with `head`, is not an error.
 pub(super) fn print(text: &[u8]) -> std::io::Result<()> {
     print_on(text).map(drop)
 }
 
-/// The same for a command that goes on. Returns false where nobody reads any more: it can end.
+/// Like [`print`], but returns false on a broken pipe so that a long-running command can exit.
 pub(super) fn print_on(text: &[u8]) -> std::io::Result<bool> {
     match std::io::stdout().write_all(text) {
         Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
@@ -66,7 +66,7 @@ pub(super) fn print_on(text: &[u8]) -> std::io::Result<bool> {
     }
 }
 
-/// The same for a command that writes piece by piece.
+/// A writer that goes through [`print`].
 pub(super) struct Printer;
 
 impl std::io::Write for Printer {
@@ -79,7 +79,7 @@ impl std::io::Write for Printer {
     }
 }
 
-/// The whole chain of an error. Most of ours tell their cause themselves: it is not said twice.
+/// Formats an error and its causes, skipping causes that an outer message already includes.
 pub(super) fn error_chain(error: &anyhow::Error) -> String {
     error.chain().map(ToString::to_string).fold(String::new(), |told, cause| match told.as_str() {
         "" => cause,
@@ -88,7 +88,7 @@ pub(super) fn error_chain(error: &anyhow::Error) -> String {
     })
 }
 
-/// The configuration of a command, complete and checked.
+/// Loads and validates a command's configuration.
 pub(super) fn load<T: ConfigSpec + 'static>(flags: &Flags<T>) -> anyhow::Result<T> {
     settings::load(flags).map_err(|error| {
         let path = flags.path().unwrap_or_default();
@@ -99,19 +99,19 @@ pub(super) fn load<T: ConfigSpec + 'static>(flags: &Flags<T>) -> anyhow::Result<
     })
 }
 
-/// What a command that stays does before anything else, its configuration in hand.
+/// Initializes a long-running command: logging, core dumps, the file descriptor limit and configuration warnings.
 pub(super) fn begin<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T) {
     log::init(log, on_terminal());
     memory::keep_private();
     fd_limit::raise();
-    // One environment may serve several commands.
+    // Several commands may share an environment, so do not warn about each other's variables.
     let mut known = [settings::variables::<Config>(), settings::variables::<AgentConfig>()].concat();
     known.extend(settings::variables::<ForwardConfig>());
     known.extend([TOKEN_VARIABLE, LOGIN_VARIABLE, KEY_VARIABLE].map(str::to_owned));
     settings::warnings(flags, config, &known).iter().for_each(|told| warn!("{told}"));
 }
 
-/// Threads for what the machine is there for: one a core, or as many as `TOKIO_WORKER_THREADS` says.
+/// Number of worker threads: `TOKIO_WORKER_THREADS`, or one per core.
 pub(super) fn threads() -> anyhow::Result<NonZero<usize>> {
     Ok(wanted_threads()?.unwrap_or_else(cores))
 }
@@ -120,26 +120,26 @@ fn wanted_threads() -> anyhow::Result<Option<NonZero<usize>>> {
     const NAME: &str = "TOKIO_WORKER_THREADS";
     let Some(value) = std::env::var_os(NAME) else { return Ok(None) };
     let number = value.to_str().and_then(|value| value.parse().ok());
-    Ok(Some(number.with_context(|| format!("{NAME} is {value:?}: it has to be a number above 0"))?))
+    Ok(Some(number.with_context(|| format!("{NAME} is {value:?}: must be a number above 0"))?))
 }
 
 fn cores() -> NonZero<usize> {
     std::thread::available_parallelism().unwrap_or(NonZero::<usize>::MIN)
 }
 
-/// Runs a command on the runtime of the process. A node's traffic has threads of its own.
+/// Runs a command on a multi-threaded runtime. A node's traffic runs on separate worker threads.
 pub(super) fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     run_on(Builder::new_multi_thread().worker_threads(threads()?.get()), work)
 }
 
-/// The same with half the cores, for a command that lives beside what the machine is there for.
+/// Like [`block_on`] with half the cores, for a command that shares the machine with its main workload.
 pub(super) fn block_on_beside<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
-    // Fewer threads hand less to each other: measured 1.1 times the requests a second on two cores.
+    // Fewer threads mean fewer handoffs: about 10% more requests per second on two cores.
     let half = || NonZero::new(cores().get() / 2).unwrap_or(NonZero::<usize>::MIN);
     run_on(Builder::new_multi_thread().worker_threads(wanted_threads()?.unwrap_or_else(half).get()), work)
 }
 
-/// The same on the thread that calls, for a command whose traffic has threads of its own.
+/// Like [`block_on`] on the current thread, for a command that handles traffic on other threads or has none.
 pub(super) fn block_on_one<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     run_on(&mut Builder::new_current_thread(), work)
 }
@@ -147,12 +147,12 @@ pub(super) fn block_on_one<T>(work: impl Future<Output = T>) -> anyhow::Result<T
 fn run_on<T>(builder: &mut Builder, work: impl Future<Output = T>) -> anyhow::Result<T> {
     let runtime = builder.enable_all().build()?;
     let done = runtime.block_on(work);
-    // Dropped, it would wait for a plugin that is being compiled, or a name that is looked up, for up to half a minute.
+    // Dropping the runtime would wait up to 30 seconds for a plugin compilation or a DNS lookup.
     runtime.shutdown_timeout(LAST);
     Ok(done)
 }
 
-/// Is a person watching?
+/// Whether stderr is a terminal.
 pub(super) fn on_terminal() -> bool {
     std::io::stderr().is_terminal()
 }

@@ -1,4 +1,4 @@
-//! `piko reload`: have a node read its configuration again, by its admin port.
+//! The `piko reload` command.
 
 use std::process::ExitCode;
 
@@ -7,10 +7,10 @@ use hyper::Method;
 use crate::commands::admin::{Admin, AdminArgs};
 use crate::commands::process;
 
-/// Have a node read its configuration again.
+/// Reload a node's configuration.
 #[derive(clap::Args)]
 #[command(after_help = "Example: PIKO_STATUS_TOKEN=… piko reload --server.url http://localhost:8002\n\
-                  What is taken: docs/operations.md, \"Reload\". SIGHUP does the same without a token.")]
+                  For the reloadable keys, see docs/operate/reload.md. SIGHUP does the same without a token.")]
 pub(crate) struct Args {
     #[command(flatten)]
     admin: AdminArgs,

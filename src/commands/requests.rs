@@ -1,4 +1,4 @@
-//! `piko requests` and `piko replay`: what an agent's inspector shows, in a terminal.
+//! The `piko requests` and `piko replay` commands: terminal clients for an agent's inspector.
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
@@ -13,10 +13,10 @@ use url::form_urlencoded::Serializer;
 use crate::commands::inspector::{FarArgs, Inspector, InspectorArgs, Source};
 use crate::commands::process;
 
-/// Between two looks of many: each costs a busy agent a list of all that it keeps.
+/// Delay between polls, each of which makes the agent list all captured requests.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// Show the requests that came through the agent on this machine, or, with --tunnel, through one that a node knows.
+/// Show the requests captured by the local agent or, with --tunnel, by a remote one.
 #[derive(clap::Args)]
 #[command(
     args_conflicts_with_subcommands = true,
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(150);
                   PIKO_STATUS_TOKEN=… piko requests --tunnel 7 --server.url https://admin.example.com"
 )]
 pub(crate) struct Args {
-    /// Show one whole, with heads and bodies.
+    /// Show this request in full, with headers and bodies.
     #[arg(conflicts_with = "follow")]
     id: Option<u64>,
     #[command(flatten)]
@@ -34,38 +34,38 @@ pub(crate) struct Args {
     filter: Filter,
     #[command(flatten)]
     far: FarArgs,
-    /// Go on with each request that ends, until Ctrl-C.
+    /// Keep printing requests as they complete, until Ctrl-C.
     #[arg(long, short)]
     follow: bool,
-    /// JSON, one request a line.
+    /// Print JSON, one request per line.
     #[arg(long)]
     json: bool,
     #[command(subcommand)]
     command: Option<Command>,
 }
 
-/// Which requests are asked for. The inspector's query has the same names.
+/// Request filters. The field names match the inspector's query parameters.
 #[derive(clap::Args, Serialize)]
 struct Filter {
     /// Only requests with this method.
     #[arg(long)]
     method: Option<String>,
-    /// Only those to this endpoint.
+    /// Only requests to this endpoint.
     #[arg(long, value_name = "NAME")]
     endpoint: Option<String>,
-    /// Only those with this in their path.
+    /// Only requests whose path contains this text.
     #[arg(long, value_name = "TEXT")]
     path: Option<String>,
-    /// Only those with this status: 404, 5xx, or `error` where the service did not answer or a gRPC call has failed.
+    /// Only requests with this status: 404, 5xx, or `error` if the service did not respond or a gRPC call failed.
     #[arg(long)]
     status: Option<String>,
-    /// Only those that took this long at least.
+    /// Only requests that took at least this long.
     #[arg(long, value_name = "MS")]
     min_ms: Option<String>,
-    /// Only those with this in endpoint, path, headers or bodies.
+    /// Only requests with this text in the endpoint, path, headers or bodies.
     #[arg(long)]
     text: Option<String>,
-    /// How many at most: with --follow, of those that are over already.
+    /// Maximum number of requests. With --follow, applies only to those that have already completed.
     #[arg(long, value_name = "N", default_value = "50")]
     #[serde(skip)]
     limit: usize,
@@ -76,33 +76,33 @@ enum Command {
     Diff(DiffArgs),
 }
 
-/// Say how two requests and their answers differ: headers, and bodies of JSON by value.
+/// Compare two requests and their responses. JSON bodies are compared by value.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko requests diff 17 18\n\
-                  Exit codes: 0 they are the same, 1 they differ, or are not kept whole")]
+                  Exit codes: 0 identical, 1 different or not fully captured")]
 struct DiffArgs {
-    /// One request.
+    /// ID of the first request.
     #[arg(value_name = "ID")]
     a: u64,
-    /// The other one.
+    /// ID of the second request.
     #[arg(value_name = "ID")]
     b: u64,
     #[command(flatten)]
     inspector: InspectorArgs,
-    /// JSON, one request a line.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
 
-/// Send a request that came through the agent once more.
+/// Resend a request that the agent captured.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko replay 17")]
 pub(crate) struct ReplayArgs {
-    /// Its number, as `piko requests` lists it.
+    /// ID of the request, as listed by `piko requests`.
     id: u64,
     #[command(flatten)]
     inspector: InspectorArgs,
-    /// JSON, one request a line.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
 }
@@ -137,7 +137,7 @@ async fn show(source: &Source, id: u64, json: bool) -> anyhow::Result<ExitCode> 
 
 async fn list(source: &Source, filter: &Filter, follow: bool, json: bool) -> anyhow::Result<ExitCode> {
     let mut query = Serializer::new(String::new());
-    // Followed, one that takes long ends when many others have begun: it would not be among the newest.
+    // When following, list everything: a slow request is no longer among the newest when it completes.
     let listed = if follow { usize::MAX } else { filter.limit };
     query.append_pair("limit", &listed.to_string());
     let words = serde_json::to_value(filter)?;
@@ -151,8 +151,8 @@ async fn list(source: &Source, filter: &Filter, follow: bool, json: bool) -> any
     loop {
         let found = source.get(&path).await?;
         let requests =
-            found["requests"].as_array().context("the answer has no list; is this an inspector?")?;
-        // Followed, each is said once: when it is over.
+            found["requests"].as_array().context("the response has no request list; is this an inspector?")?;
+        // When following, print each request once, on completion.
         let due = requests.iter().filter(|one| !follow || !one["duration_ms"].is_null());
         let due: Vec<_> = due.map(|one| (one["id"].as_u64(), one)).collect();
         let new: Vec<_> = due.iter().filter(|(id, _)| !said.contains(id)).take(most).collect();
@@ -171,13 +171,13 @@ async fn compare(source: &Source, args: &DiffArgs) -> anyhow::Result<ExitCode> {
     let path = format!("/api/requests/{}/diff/{}", args.a, args.b);
     let told = source.get(&path).await?;
     let found =
-        told["differences"].as_array().context("the answer has no differences; is this an inspector?")?;
+        told["differences"].as_array().context("the response has no differences; is this an inspector?")?;
     let shown = if args.json { crate::json::line(&told) } else { found.iter().map(difference).collect() };
     process::print(shown.as_bytes())?;
     Ok(ExitCode::from(u8::from(!found.is_empty())))
 }
 
-/// What differs, and each side of it on lines of its own, as diff(1) marks them.
+/// Formats one difference in the style of diff(1).
 fn difference(one: &Value) -> String {
     let side = |mark: char, text: &Value| -> String {
         let lines = text.as_str().into_iter().flat_map(|text| text.split('\n'));
@@ -192,7 +192,7 @@ async fn once_more(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
     let begun = inspector.post(&format!("/api/requests/{}/replay", args.id)).await?;
     let path = format!("/api/requests/{}", begun["id"]);
     loop {
-        // Before the look: what changes after it is news.
+        // Read the version first, so that the long poll below sees any later change.
         let version = inspector.get("/api/requests?limit=0").await?["version"].clone();
         let one = inspector.get(&path).await?;
         if !one["duration_ms"].is_null() {
@@ -210,7 +210,7 @@ fn line(one: &Value) -> String {
     let took = one["duration_ms"].as_f64().map_or_else(|| "…".to_owned(), |ms| format!("{ms:.1} ms"));
     let status = one["status"].as_u64().map_or_else(|| "…".to_owned(), |status| status.to_string());
     let path = one["grpc_method"].as_str().map_or_else(|| word("path"), str::to_owned);
-    // The time of day as logs have it.
+    // UTC time of day, as in logs.
     let second = one["started_ms"].as_u64().unwrap_or_default() / 1000 % 86_400;
     let mut line = format!(
         "{:>6}  {:02}:{:02}:{:02}Z  {:<6} {status:>3} {took:>11}  {}  {path}",
@@ -224,7 +224,7 @@ fn line(one: &Value) -> String {
     if word("kind") != "http" {
         let _ = write!(line, "  {}", word("kind"));
     }
-    // The HTTP status is 200 all the same.
+    // A failed gRPC call still has HTTP status 200.
     if let Some(status) = one["grpc_status"].as_str().filter(|status| *status != "0") {
         let _ = write!(line, " status {status}");
     }
@@ -237,7 +237,7 @@ fn line(one: &Value) -> String {
     plain(&line) + "\n"
 }
 
-/// Heads and bodies, as HTTP/1.1 would have them.
+/// Formats a request and its response in the style of HTTP/1.1.
 fn whole(one: &Value) -> String {
     let word = |name: &str| one[name].as_str().unwrap_or_default();
     let mut text = line(one);
@@ -265,16 +265,16 @@ fn message(message: &Value) -> String {
             let _ = writeln!(text, "\n{}", plain(body));
         }
         (None, bytes) => {
-            let _ = writeln!(text, "\n({bytes} bytes that are no text, or packed; --json has them)");
+            let _ = writeln!(text, "\n({bytes} bytes of binary or compressed data; use --json to get them)");
         }
     }
     if message["cut"] == true {
-        let _ = writeln!(text, "(cut: {} of {} bytes are kept)", message["kept"], message["size"]);
+        let _ = writeln!(text, "(truncated: {} of {} bytes captured)", message["kept"], message["size"]);
     }
     text
 }
 
-/// Without what a terminal takes for commands: strangers wrote it.
+/// Replaces terminal control characters in untrusted text.
 fn plain(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && !matches!(c, '\n' | '\t') { '·' } else { c }).collect()
 }
@@ -303,7 +303,7 @@ mod tests {
         let shown = whole(&one);
         assert!(!shown.contains(['\u{1b}', '\u{7}']), "{shown:?}");
         for part in
-            ["x-a: ·[2J", "one\ntwo·]0;evil·", "(cut: 9 of 12 bytes are kept)", "(1 bytes that are no text"]
+            ["x-a: ·[2J", "one\ntwo·]0;evil·", "(truncated: 9 of 12 bytes captured)", "(1 bytes of binary"]
         {
             assert!(shown.contains(part), "{part}: {shown}");
         }

@@ -1,5 +1,5 @@
-//! Secrets in and out of commands: read from a file, standard input or a variable, written to files that their owner
-//! alone can read. Never an argument: every user of a machine can list those.
+//! Reading and writing of secrets. They come from a file, standard input or an environment variable, never from an
+//! argument, which other local users could see. They are written to files readable only by their owner.
 
 use std::io::Write as _;
 #[cfg(unix)]
@@ -13,21 +13,21 @@ use piko_auth::sign;
 use rand::TryRngCore as _;
 use rand::rngs::OsRng;
 
-/// 32 random bytes as text, as `openssl rand -base64 32` makes them.
+/// Generates 32 random bytes in base64, like `openssl rand -base64 32`.
 pub(super) fn random() -> anyhow::Result<String> {
     let mut bytes = [0; 32];
-    OsRng.try_fill_bytes(&mut bytes).context("the system gives no random bytes")?;
+    OsRng.try_fill_bytes(&mut bytes).context("the system's random number generator failed")?;
     Ok(STANDARD.encode(bytes))
 }
 
-/// The text of a file, or of standard input where it is `-`.
+/// Reads a file, or standard input for `-`.
 pub(super) fn read(file: &str) -> anyhow::Result<String> {
     let name = if file == "-" { "standard input" } else { file };
     piko_units::file::read_secret(Path::new(file)).with_context(|| format!("read {name}"))
 }
 
-/// Writes files that belong together, each with its text and whether it is private. Where one of them is there already or
-/// cannot be written, none is left: half of a pair fits nothing.
+/// Creates a set of files, each given as `(path, text, private)`. If one exists or cannot be written, none are created,
+/// since half of a key pair is useless.
 pub(super) fn write_all_new(files: &[(&Path, &str, bool)]) -> anyhow::Result<()> {
     if let Some((path, ..)) = files.iter().find(|(path, ..)| path.exists()) {
         bail!(is_there(path));
@@ -39,11 +39,11 @@ pub(super) fn write_all_new(files: &[(&Path, &str, bool)]) -> anyhow::Result<()>
 }
 
 fn is_there(path: &Path) -> String {
-    format!("{} is there already, and what uses it would stop working: name another file", path.display())
+    format!("{} already exists and may be in use: choose another file", path.display())
 }
 
-/// Writes a token, in place of an older one: whole at any moment, since agents read it when they connect, and for the same
-/// readers. Any other file that is there stays.
+/// Writes a token. An existing token is replaced atomically, since agents read the file when they connect, and keeps
+/// its owner and permissions. Any other existing file is an error.
 pub(super) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
     if !path.exists() {
         return write_new(path, text, true);
@@ -56,7 +56,7 @@ pub(super) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
     write_new(&aside, text, true)?;
     let replaced = std::fs::metadata(path).and_then(|old| {
         std::fs::set_permissions(&aside, old.permissions())?;
-        // Only root may give a file away; nobody else has to.
+        // Only root can change the owner, and other users do not need to.
         #[cfg(unix)]
         let _ = std::os::unix::fs::chown(&aside, Some(old.uid()), Some(old.gid()));
         std::fs::rename(&aside, path)
@@ -66,8 +66,8 @@ pub(super) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
         .with_context(|| format!("write {}", path.display()))
 }
 
-/// Writes a new file; one that is there stays. `private`: its owner alone can read it. On Windows, it has its
-/// folder's rights.
+/// Creates a file, failing if it exists. `private` makes it readable only by its owner; on Windows it inherits the
+/// directory's permissions.
 pub(super) fn write_new(path: &Path, text: &str, private: bool) -> anyhow::Result<()> {
     let mut options = std::fs::OpenOptions::new();
     #[cfg(unix)]
@@ -79,19 +79,19 @@ pub(super) fn write_new(path: &Path, text: &str, private: bool) -> anyhow::Resul
         Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => bail!(is_there(path)),
         opened => opened.with_context(|| format!("write {}", path.display()))?,
     };
-    // What a full disk leaves would be in the way of the next try.
+    // Remove a partial file, as on a full disk, which would block the next attempt.
     let written = file.write_all(text.as_bytes()).inspect_err(|_| drop(std::fs::remove_file(path)));
     written.with_context(|| format!("write {}", path.display()))
 }
 
-/// `30d` and what durations are else; 0 is none.
+/// Parses a duration, also accepting days (`30d`). 0 means no expiry.
 pub(super) fn lifetime(text: &str) -> Result<std::time::Duration, String> {
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
     match days {
         Some(days) => Ok(std::time::Duration::from_secs(u64::from(days) * 24 * 3600)),
         None => match text.parse::<piko_units::HumanDuration>() {
             Ok(duration) => Ok(duration.get()),
-            Err(_) => Err(format!("{text:?} is no time; write it like 90d, 12h or 30m; 0 is for ever")),
+            Err(_) => Err(format!("{text:?} is not a valid duration; use a value like 90d, 12h or 30m, or 0 for no expiry")),
         },
     }
 }
@@ -112,12 +112,12 @@ mod tests {
         write_new(&file, "one", true).unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
         let again = write_new(&file, "two", true).unwrap_err().to_string();
-        assert!(again.contains("is there already"), "{again}");
+        assert!(again.contains("already exists"), "{again}");
         assert_eq!(read(file.to_str().unwrap()).unwrap(), "one");
         assert!(random().unwrap().len() >= 32 && random().unwrap() != random().unwrap());
     }
 
-    /// `cron` could not renew one.
+    /// Allows unattended renewal, as from `cron`.
     #[test]
     fn a_token_replaces_a_token_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
@@ -131,21 +131,21 @@ mod tests {
         assert_eq!(
             std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
             0o640,
-            "others read it, too"
+            "permissions are preserved"
         );
         std::fs::write(&key, "a secret").unwrap();
-        assert!(write_token(&key, &token("{}")).unwrap_err().to_string().contains("is there already"));
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "nothing is left beside them");
+        assert!(write_token(&key, &token("{}")).unwrap_err().to_string().contains("already exists"));
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary file remains");
     }
 
-    /// A key that was there stayed, and the public half of another one lay beside it.
+    /// An existing private key must not end up next to the public key of a different pair.
     #[test]
     fn files_that_belong_together_are_all_new_or_none_is() {
         let dir = tempfile::tempdir().unwrap();
         let [key, public] = ["key", "key.pub"].map(|name| dir.path().join(name));
         let pair = [(&*public, "public", false), (&*key, "private", true)];
         std::fs::write(&key, "old").unwrap();
-        assert!(write_all_new(&pair).unwrap_err().to_string().contains("is there already"));
+        assert!(write_all_new(&pair).unwrap_err().to_string().contains("already exists"));
         assert!(!public.exists());
         std::fs::remove_file(&key).unwrap();
         write_all_new(&pair).unwrap();

@@ -1,4 +1,4 @@
-//! `piko server`: run a node until it is told to stop.
+//! The `piko server` command.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::{log, signal, traces};
 /// Run a node.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples: piko server                                        alone, for a first try\n          \
+    after_help = "Examples: piko server                                        # a single node\n          \
                         piko server --config.path /etc/piko/server.yaml\n          \
                         piko server --cluster.join piko-1,piko-2 --cluster.secret-file cluster.secret"
 )]
@@ -27,7 +27,7 @@ pub(crate) struct Args {
     command: Option<Command>,
 }
 
-// Piko in Go has `status` here.
+// For compatibility with `piko server status` of Piko in Go.
 #[derive(clap::Subcommand)]
 enum Command {
     Status(status::Args),
@@ -47,11 +47,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn serve(config: Config, workers: Arc<Workers>, flags: &Flags<Config>) -> anyhow::Result<ExitCode> {
     let signals = signal::shutdown();
     let mut hangup = signal::hangup().context("listen for SIGHUP")?;
-    // What the node runs with, to say later what of it is no longer in the file.
+    // Kept so that a reload can report changed keys that need a restart.
     let seen = piko_config::seen(flags)?;
     let (traces, unsent) = traces::new(&config.traces)?;
     let traced = config.traces.clone();
-    // It may wait for plugins that are compiled.
+    // Startup may wait for plugins to compile.
     let starting = Node::start(config, workers, traces.clone());
     let Some(node) = signals.first.run_until_cancelled(starting).await else {
         return Ok(ExitCode::SUCCESS);
@@ -76,7 +76,7 @@ async fn serve(config: Config, workers: Arc<Workers>, flags: &Flags<Config>) -> 
                 joined = true;
                 continue;
             }
-            // It may take a reload: keys do not come from a wrong address.
+            // Readiness may need a reload, for example to correct a JWKS URL.
             () = node.be_ready(), if joined && !ready => {
                 ready = true;
                 continue;
@@ -84,7 +84,7 @@ async fn serve(config: Config, workers: Arc<Workers>, flags: &Flags<Config>) -> 
             Some(()) = hangup.recv() => None,
             Order::Reload(reply) = node.order() => Some(reply),
         };
-        // Compiling a plugin may take longer than a node has to stop.
+        // Compiling a plugin may take longer than the shutdown grace period.
         let reload = reload(&node, &traces, flags, &seen);
         let Some(done) = signals.first.run_until_cancelled(reload).await else { break };
         match &done {
@@ -96,14 +96,14 @@ async fn serve(config: Config, workers: Arc<Workers>, flags: &Flags<Config>) -> 
             Err(why) => warn!("reload: configuration refused, nothing changed: {why}"),
         }
         if let Some(reply) = reply {
-            // Who gave the order may be gone.
+            // The admin client may have disconnected.
             let _ = reply.send(done);
         }
     }
     drop(joining);
     tokio::select! {
         () = node.shutdown() => {}
-        () = signals.second.cancelled() => warn!("second signal: stopping at once"),
+        () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
     }
     if let Some(export) = export {
         export.finish().await;
@@ -111,8 +111,8 @@ async fn serve(config: Config, workers: Arc<Workers>, flags: &Flags<Config>) -> 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads the configuration again and takes what a running node can take (docs/operations.md, "Reload"). All of it or,
-/// where one thing is wrong, nothing.
+/// Rereads the configuration and applies the reloadable keys (docs/operate/reload.md). On any error, nothing is
+/// applied.
 async fn reload(
     node: &Node,
     traces: &Traces,
@@ -121,9 +121,9 @@ async fn reload(
 ) -> ReloadResult {
     let read = process::load(flags).and_then(|config| Ok((config, piko_config::seen(flags)?)));
     let (config, now) = read.map_err(|e| process::error_chain(&e))?;
-    // A full disk leaves such a file, and so does who writes it just now. The defaults let everybody in.
+    // An empty file may be due to a full disk or a write in progress, and the defaults disable authentication.
     if now.is_empty() && !started_with.is_empty() {
-        return Err("the file says nothing any more; if that is meant, restart the node".to_owned());
+        return Err("the configuration file is now empty; if that is intended, restart the node".to_owned());
     }
     let (log, ratio) = (config.log.clone(), traces::sample_ratio(&config.traces));
     let done = node.reload(config).await.map_err(|e| e.to_string())?;

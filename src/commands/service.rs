@@ -1,4 +1,4 @@
-//! `piko service install|uninstall`: the shipped, hardened systemd unit for this program and a configuration.
+//! The `piko service` command, which installs the hardened systemd units.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command as Process, ExitCode};
@@ -14,33 +14,33 @@ use piko_units::file::expand_home;
 use crate::commands::exit::BadConfig;
 use crate::commands::process;
 
-/// The units of the Debian package. What is told apart for this machine are program and configuration.
+/// The units from the Debian package. Only the program and configuration paths are substituted.
 const SERVER: &str = include_str!("../../deploy/systemd/piko-server.service");
 const AGENT: &str = include_str!("../../deploy/systemd/piko-agent.service");
-/// The program, as the units name it.
+/// The program path in the units.
 const PROGRAM: &str = "/usr/local/bin/piko";
-/// Where an administrator's own units are (systemd.unit(5)).
+/// Directory for locally installed units (systemd.unit(5)).
 const UNITS: &str = "/etc/systemd/system";
 
-/// What the units hide from a service (`ProtectHome`, `PrivateTmp`).
+/// Directories that the units hide from the service (`ProtectHome`, `PrivateTmp`).
 const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
-/// Run a node or an agent by systemd, from boot on.
+/// Run a node or an agent as a systemd service.
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Write the unit, once the configuration is right; it is started by the command that is told.
+    /// Validate the configuration, write the unit and print the command that starts it.
     #[command(after_help = "Example: piko service install agent --config.path /etc/piko/agent.yaml")]
     Install {
-        /// Its configuration [default: /etc/piko/server.yaml or agent.yaml].
+        /// Configuration file [default: /etc/piko/server.yaml or agent.yaml].
         #[arg(long = "config.path", value_name = "FILE")]
         config: Option<String>,
         #[command(flatten)]
         unit: Unit,
-        /// Print the unit, write nothing.
+        /// Print the unit instead of writing it.
         #[arg(long)]
         print: bool,
     },
-    /// Stop it and remove the unit; its configuration stays.
+    /// Stop the service and remove its unit. The configuration is kept.
     #[command(after_help = "Example: piko service uninstall agent")]
     Uninstall(Unit),
 }
@@ -49,8 +49,9 @@ pub(crate) enum Command {
 pub(crate) struct Unit {
     #[arg(value_name = "kind", value_parser = ["server", "agent"])]
     kind: String,
-    /// Where the unit goes, for images and packages: systemd is told nothing [default: /etc/systemd/system].
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory for the unit, for building images and packages; if set, systemctl is not run [default:
+    /// /etc/systemd/system].
+    #[arg(long, value_name = "DIR")]
     unit_dir: Option<String>,
 }
 
@@ -63,7 +64,7 @@ impl Unit {
         Path::new(self.unit_dir.as_deref().unwrap_or(UNITS)).join(self.name())
     }
 
-    /// Is it where this machine's systemd finds it?
+    /// Whether the unit is for this machine's systemd.
     fn is_live(&self) -> bool {
         self.unit_dir.is_none()
     }
@@ -93,7 +94,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The unit with this machine's paths.
+/// Renders the unit with the given paths.
 fn unit_for(kind: &str, program: &Path, config: &Path) -> anyhow::Result<String> {
     let (unit, default) = match kind {
         "agent" => (AGENT, "/etc/piko/agent.yaml"),
@@ -102,7 +103,7 @@ fn unit_for(kind: &str, program: &Path, config: &Path) -> anyhow::Result<String>
     // systemd rejects these in the name of a program, quoted or not, and expands no `$$` there.
     if program.to_string_lossy().contains(['"', '\'', '\\', '$']) {
         bail!(
-            "{program:?}: systemd runs no program with a quote, a backslash or $ in its path; copy it to {PROGRAM}"
+            "{program:?}: systemd cannot run a program with a quote, a backslash or $ in its path; copy it to {PROGRAM}"
         );
     }
     let (program, config) = (quote(program)?, quote(config)?);
@@ -111,7 +112,7 @@ fn unit_for(kind: &str, program: &Path, config: &Path) -> anyhow::Result<String>
     Ok(parts.join(&program))
 }
 
-/// A path as one word of a command line (systemd.service(5), "Command lines").
+/// Quotes a path as one word of a command line (systemd.service(5), "Command lines").
 fn quote(path: &Path) -> anyhow::Result<String> {
     let Some(text) = path.to_str().filter(|text| !text.contains(char::is_control)) else {
         bail!(
@@ -138,13 +139,13 @@ fn check_path(PathSetting { key, written, resolved }: &PathSetting) -> anyhow::R
     Err(BadConfig(escape(&format!("{key}: {}: {reason}; {hint}", written.display()))).into())
 }
 
-/// Fails for a file that a service would not find, though it is there. `better`: where it would.
+/// Fails if the unit's sandbox hides `path` from the service. The error suggests `better` instead.
 fn check_seen(path: &Path, better: &str) -> anyhow::Result<()> {
-    // One that is not there is told of by who reads it.
+    // A missing file is reported when it is read.
     let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
     if HIDDEN.iter().any(|folder| real.starts_with(folder)) {
         bail!(
-            "{} is hidden from services, as all below {}: copy it to {better}",
+            "{} is hidden from services, like everything under {}: copy it to {better}",
             real.display(),
             HIDDEN.join(", ")
         );
@@ -164,7 +165,7 @@ fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
         }
     }
     // From here on, relative paths resolve as they will for the service.
-    let file = std::path::absolute(unit.path()).context("find the unit's folder")?;
+    let file = std::path::absolute(unit.path()).context("find the unit directory")?;
     std::env::set_current_dir("/").context("change to /")?;
     let paths = match unit.kind.as_str() {
         "agent" => check::<AgentConfig>(config)?,
@@ -192,12 +193,12 @@ fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
     let warning = match readable_by_all(config) {
         true => String::new(),
         false => format!(
-            "The unit runs as a user of its own, which has to be able to read {}.\n",
+            "The service runs as its own user, which must be able to read {}.\n",
             config.display()
         ),
     };
     Ok(format!(
-        "{path}: written\n{warning}Start it, now and at boot: systemctl enable --now piko-{}\n",
+        "{path}: written\n{warning}To start it now and at boot: systemctl enable --now piko-{}\n",
         unit.kind
     ))
 }
@@ -210,7 +211,7 @@ fn readable_by_all(path: &Path) -> bool {
 fn uninstall(unit: &Unit) -> anyhow::Result<String> {
     let path = unit.path();
     if !path.exists() {
-        bail!("{} is not there: nothing to remove", path.display());
+        bail!("{} does not exist: nothing to remove", path.display());
     }
     if unit.is_live() {
         systemctl(&["disable", "--now", &unit.name()])?;
@@ -225,7 +226,7 @@ fn uninstall(unit: &Unit) -> anyhow::Result<String> {
 fn systemctl(words: &[&str]) -> anyhow::Result<()> {
     let line = words.join(" ");
     let status = Process::new("systemctl").args(words).status();
-    let status = status.with_context(|| format!("systemctl {line}: is this machine run by systemd?"))?;
+    let status = status.with_context(|| format!("systemctl {line}: does this machine use systemd?"))?;
     if !status.success() {
         bail!("systemctl {line} failed: {status}");
     }
@@ -261,7 +262,7 @@ mod tests {
         assert_eq!(exec_start("/o'neill/piko", "/a.yaml"), None);
     }
 
-    /// The unit was written, and failed to start: 203/EXEC.
+    /// Such a unit would fail to start with 203/EXEC.
     #[test]
     fn what_a_service_would_not_see_is_refused() {
         for kind in [SERVER, AGENT] {

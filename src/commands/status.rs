@@ -1,4 +1,4 @@
-//! `piko status`: what the cluster knows, asked on an admin port.
+//! The `piko status` command.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
@@ -12,18 +12,18 @@ use crate::commands::admin::{Admin, AdminArgs};
 use crate::commands::process;
 use crate::commands::table::{Look, table};
 
-/// Show what the cluster knows.
+/// Show the status of the cluster.
 #[derive(clap::Args)]
 #[command(after_help = "Examples: piko status endpoints\n          \
                   piko status cluster nodes -o table --watch\n\
-                  Exit codes: 69 nobody answers, 77 the port wants a token or refuses it, 1 anything else")]
+                  Exit codes: 69 node unreachable, 77 token missing or rejected, 1 any other error")]
 pub(crate) struct Args {
     #[command(flatten)]
     admin: AdminArgs,
-    /// Of `endpoints` and with --watch: table, if nothing is said [default: yaml].
+    /// Output format [default: table for `endpoints` and with --watch, otherwise yaml].
     #[arg(long, short, global = true, value_name = "output")]
     output: Option<Output>,
-    /// Criteria again every SECONDS (2), until Ctrl-C.
+    /// Refresh every SECONDS (default 2), until Ctrl-C.
     #[arg(long, short, global = true, value_name = "SECONDS", num_args = 0..=1, require_equals = true,
           default_missing_value = "2", value_parser = value_parser!(u64).range(1..=3600))]
     watch: Option<u64>,
@@ -40,75 +40,75 @@ enum Output {
 
 #[derive(Subcommand)]
 enum Subject {
-    /// Every endpoint of the cluster: its upstreams, and on which nodes.
+    /// List the cluster's endpoints with their upstreams and nodes.
     Endpoints,
-    /// Nodes.
+    /// Inspect the cluster's nodes.
     #[command(subcommand)]
     Cluster(ClusterSubject),
-    /// Endpoints.
+    /// Inspect a node's endpoints.
     #[command(subcommand)]
     Proxy(ProxySubject),
-    /// Upstreams.
+    /// Inspect a node's upstreams.
     #[command(subcommand)]
     Upstream(UpstreamSubject),
-    /// Plugins of a node: versions, state, calls, errors.
+    /// List a node's plugins with their versions, state, calls and errors.
     Plugins,
-    /// Membership.
+    /// Inspect gossip membership.
     #[command(subcommand)]
     Gossip(GossipSubject),
 }
 
 #[derive(Subcommand)]
 enum ClusterSubject {
-    /// Every known node.
+    /// List all known nodes.
     Nodes {
         /// Only nodes in this state.
         #[arg(long, value_name = "status", value_parser = ["active", "unreachable", "left"])]
         status: Option<String>,
     },
-    /// One node and its endpoints.
+    /// Show one node and its endpoints.
     #[command(after_help = "Example: piko status cluster node local")]
     Node {
-        /// A node's id, or `local`.
+        /// Node ID, or `local`.
         id: String,
     },
 }
 
 #[derive(Subcommand)]
 enum ProxySubject {
-    /// Endpoints of a node, with the addresses of agents' connections.
+    /// List a node's endpoints with the addresses of their agents.
     Endpoints,
 }
 
 #[derive(Subcommand)]
 enum UpstreamSubject {
-    /// Endpoints of a node, with the number of upstreams.
+    /// List a node's endpoints with their upstream counts.
     Endpoints,
-    /// Agents of a node: their tunnels to it, and the other nodes they have some to.
+    /// List a node's agents with their tunnels, and the other nodes they are connected to.
     Agents,
-    /// Upstreams of a node that are set aside: why, until when.
+    /// List a node's ejected upstreams with the reason and duration.
     Health,
 }
 
 #[derive(Subcommand)]
 enum GossipSubject {
-    /// Every known node, as gossip sees it.
+    /// List all nodes known to gossip.
     Nodes,
-    /// One node's entries.
+    /// Show one node's gossip entries.
     #[command(after_help = "Example: piko status gossip node local")]
     Node {
-        /// A node's id, or `local`.
+        /// Node ID, or `local`.
         id: String,
     },
 }
 
-/// How a subject is asked for.
+/// The admin API query for a subject.
 struct Question {
-    /// As errors call it.
+    /// Name used in error messages.
     name: &'static str,
-    /// Below `/status/`.
+    /// Path relative to `/status/`.
     path: String,
-    /// YAML gives a list a name.
+    /// Key that wraps the result in YAML output.
     list: Option<&'static str>,
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Ok(match (output, list) {
             (Output::Json, _) => crate::json::pretty(&answer)?,
             (Output::Table, Some("endpoints")) if answer.as_array().is_some_and(Vec::is_empty) => {
-                "no agent listens on an endpoint\n".to_owned()
+                "no endpoints are registered\n".to_owned()
             }
             (Output::Table, _) => table(&answer, Look::of_stdout()),
             (Output::Yaml, Some(list)) => serde_yaml::to_string(&serde_json::json!({ list: answer }))?,
@@ -175,7 +175,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             let asked = admin.ask(&path).await;
             show(asked.with_context(|| format!("failed to get {name}"))?)
         };
-        // What is wrong from the start is no reason to watch.
+        // Fail immediately if the first request fails, even with --watch.
         let mut text = ask().await?;
         let Some(pause) = watch else { return process::print(text.as_bytes()).map_err(anyhow::Error::from) };
         while process::print_on(frame(&text).as_bytes())? {
@@ -187,10 +187,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// One look of many: in place of the last one on a terminal, else below it.
+/// One refresh of `--watch`. It replaces the previous one on a terminal, and is appended otherwise.
 fn frame(text: &str) -> String {
     match std::io::stdout().is_terminal() {
-        // Home, and what is below cleared: no flicker (ECMA-48, CUP and ED).
+        // Move the cursor home and erase below it, which avoids flicker (ECMA-48, CUP and ED).
         true => format!("\x1b[H\x1b[J{text}"),
         false => format!("{text}\n"),
     }

@@ -1,4 +1,4 @@
-//! `piko tunnels`: the tunnels of a node's agents, and an end in good order for one of them.
+//! The `piko tunnels` command.
 
 use std::process::ExitCode;
 
@@ -8,16 +8,16 @@ use crate::commands::admin::{Admin, AdminArgs};
 use crate::commands::process;
 use crate::commands::table::{Look, table};
 
-/// Show the tunnels of a node's agents, or have one agent connect anew.
+/// List a node's tunnels, or make an agent reconnect.
 #[derive(clap::Args)]
 #[command(after_help = "Examples: piko tunnels --node piko-1-abcdefg\n          \
                   PIKO_STATUS_TOKEN=… piko tunnels kick 7\n\
-                  An agent that is kicked opens its new tunnel first, and finishes what it has on the old one.\n\
-                  Exit codes: 1 no such tunnel, 69 no node answers, 77 the port wants a token or refuses it")]
+                  A kicked agent opens a new tunnel first, and finishes in-flight requests on the old one.\n\
+                  Exit codes: 1 no such tunnel, 69 node unreachable, 77 token missing or rejected")]
 pub(crate) struct Args {
     #[command(flatten)]
     admin: AdminArgs,
-    /// For programs.
+    /// Print JSON.
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
@@ -26,12 +26,12 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Each with its agent, endpoints and round trip (the default).
+    /// List tunnels with their agent, endpoints and round-trip time (the default).
     List,
-    /// Send an agent to another node, or back to this one where there is no other.
+    /// Make an agent reconnect to another node, or to this one if there is no other.
     #[command(after_help = "Example: piko tunnels kick 7")]
     Kick {
-        /// The tunnel's number, as `piko tunnels` shows it.
+        /// ID of the tunnel, as listed by `piko tunnels`.
         id: u64,
     },
 }
@@ -41,7 +41,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Some(Command::Kick { id }) = args.command {
         let id = id.to_string();
         process::block_on_one(admin.send(Method::POST, "/tunnels/kick", &[("id", &id)]))??;
-        process::print(format!("tunnel {id}: its agent is told to connect anew\n").as_bytes())?;
+        process::print(format!("tunnel {id}: asked its agent to reconnect\n").as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
     let tunnels = process::block_on_one(admin.ask("/status/upstream/tunnels"))??;

@@ -1,34 +1,34 @@
-//! Why an admin port or an inspector gave no answer, in words that say what to do.
+//! Errors from requests to an admin port or an inspector, with hints.
 
 use std::error::Error;
 use std::time::Duration;
 
 use hyper::StatusCode;
 
-/// What a command asked, and got nothing of.
+/// A failed request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unanswered {
-    #[error("no answer from {url}: {why}")]
+    #[error("no response from {url}: {why}")]
     Unreachable { url: String, why: String },
-    #[error("no answer from {url} within {within:?}")]
+    #[error("no response from {url} within {within:?}")]
     Late { url: String, within: Duration },
-    #[error("{url} answers {}{words}{}", .status.as_u16(), cure(*.status, .words))]
+    #[error("{url} responded with {}{words}{}", .status.as_u16(), cure(*.status, .words))]
     Status { url: String, status: StatusCode, words: String },
 }
 
 impl Unanswered {
-    /// There is no connection, or what answers speaks no HTTP. `program`: who should have answered.
+    /// A connection or protocol error. `program` names the expected server in the hint.
     pub(crate) fn unreachable(url: &str, program: &str, error: &(dyn Error + 'static)) -> Unanswered {
         let mut last = error;
         while let Some(cause) = last.source() {
             last = cause;
         }
-        // What helps an agent that connects helps here, too; only the keys are flags.
+        // Reuse the agent's connection hints, with its configuration keys replaced by flags.
         let advice = piko_agent::advice(error).replace("connect.tls", "--tls").replace("the node", program);
         Unanswered::Unreachable { url: url.to_owned(), why: format!("{last}{advice}") }
     }
 
-    /// An answer that is none. `words`: what it says, if that is known.
+    /// An error response, with the `message` from its body if there is one.
     pub(crate) fn status(url: &str, status: StatusCode, words: Option<&str>) -> Unanswered {
         let words = words.map(|words| format!(": {words}")).unwrap_or_default();
         Unanswered::Status { url: url.to_owned(), status, words }
@@ -46,15 +46,15 @@ impl Unanswered {
 fn cure(status: StatusCode, words: &str) -> &'static str {
     match status {
         StatusCode::BAD_REQUEST if words.contains("missing endpoint") => {
-            " (that port is for clients; the admin port is 8002 if nobody changed it)"
+            " (that port is for clients; the admin port is 8002 by default)"
         }
         StatusCode::NOT_FOUND if words.contains("agents connect to") => {
-            " (that port is for agents; the admin port is 8002 if nobody changed it)"
+            " (that port is for agents; the admin port is 8002 by default)"
         }
         StatusCode::NOT_FOUND if words.is_empty() => " (no such node, or no such path)",
-        StatusCode::UNAUTHORIZED => " (give a token with --token-file or PIKO_STATUS_TOKEN)",
+        StatusCode::UNAUTHORIZED => " (pass a token with --token-file or PIKO_STATUS_TOKEN)",
         StatusCode::MISDIRECTED_REQUEST => {
-            " (the port does not answer to this name: see admin.allowed_hosts)"
+            " (the port does not accept this host name: see admin.allowed_hosts)"
         }
         _ => "",
     }
@@ -72,7 +72,7 @@ mod tests {
         let said = Unanswered::unreachable("http://a:1", "the agent", &refused).to_string();
         assert_eq!(
             said,
-            "no answer from http://a:1: connection refused (nobody listens there: is the agent running, is the port right?)"
+            "no response from http://a:1: connection refused (nobody listens there: is the agent running, is the port right?)"
         );
         let says = |status: u16, words| {
             let status = StatusCode::from_u16(status).unwrap_or_default();
@@ -80,10 +80,10 @@ mod tests {
         };
         assert_eq!(
             says(401, Some("invalid token")),
-            "http://a:1 answers 401: invalid token (give a token with --token-file or PIKO_STATUS_TOKEN)"
+            "http://a:1 responded with 401: invalid token (pass a token with --token-file or PIKO_STATUS_TOKEN)"
         );
         assert!(says(400, Some("missing endpoint id")).contains("that port is for clients"));
         assert!(says(404, Some("no such path; agents connect to /x")).contains("for agents"));
-        assert_eq!(says(404, Some("no such tunnel")), "http://a:1 answers 404: no such tunnel");
+        assert_eq!(says(404, Some("no such tunnel")), "http://a:1 responded with 404: no such tunnel");
     }
 }

@@ -1,4 +1,4 @@
-//! `piko completions` and `piko man`: the command line in a shell's words and in man pages.
+//! The `piko completions` and `piko man` commands.
 
 use std::process::ExitCode;
 
@@ -18,11 +18,12 @@ pub(crate) struct CompletionsArgs {
     shell: Shell,
 }
 
-/// Write man pages, one for each command, into a folder.
+/// Write a man page for each command to a directory.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko man ~/.local/share/man/man1")]
 pub(crate) struct ManArgs {
-    /// Made if it is not there.
+    /// Output directory; created if missing.
+    #[arg(value_name = "DIR")]
     folder: String,
 }
 
@@ -35,7 +36,7 @@ pub(crate) fn completions(args: &CompletionsArgs, mut piko: Command) -> anyhow::
 
 pub(crate) fn man(args: &ManArgs, piko: Command) -> anyhow::Result<ExitCode> {
     let folder = &args.folder;
-    std::fs::create_dir_all(folder).with_context(|| format!("make {folder}"))?;
+    std::fs::create_dir_all(folder).with_context(|| format!("create {folder}"))?;
     clap_mangen::generate_to(piko, folder).with_context(|| format!("write man pages into {folder}"))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,7 +1,7 @@
-//! Log lines as JSON, one object a line.
+//! JSON log format, one object per line.
 //!
-//! The words are those of tracing-subscriber's own format. That one hands each quote and comma on by itself, through four
-//! layers: with it, a request's line costs a node more than a quarter of all that it does for the request.
+//! The output matches tracing-subscriber's JSON format. That formatter passes every quote and comma through four layers
+//! of writers, which makes the access log more than a quarter of the cost of a request.
 
 use std::fmt::{self, Debug};
 
@@ -15,10 +15,10 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::json::escape_controls;
 
-/// About what a line of the access log has, bytes.
+/// Typical size of an access log line in bytes.
 const LINE: usize = 512;
 
-/// One object an event.
+/// Formats each event as a JSON object.
 pub(super) struct Json;
 
 impl<S, N> FormatEvent<S, N> for Json
@@ -32,9 +32,9 @@ where
     }
 }
 
-/// The line of an event: time, level, the event's own fields, and where it is from.
+/// Serializes an event: timestamp, level, fields and target.
 fn line(time: &str, event: &Event<'_>) -> Vec<u8> {
-    // Lines of the `log` crate, which Pingora writes, say where they are from in fields.
+    // Events from the `log` crate, which Pingora uses, carry their metadata in fields.
     let said = event.normalized_metadata();
     let about = said.as_ref().unwrap_or_else(|| event.metadata());
     let mut line = Line(Vec::with_capacity(LINE));
@@ -49,12 +49,12 @@ fn line(time: &str, event: &Event<'_>) -> Vec<u8> {
 struct Line(Vec<u8>);
 
 impl Line {
-    /// `key` is a name in our code, which needs no escape.
+    /// `key` is an identifier from the source code, so it needs no escaping.
     fn put(&mut self, before: &str, key: &str, value: impl Serialize) {
         for part in [before, "\"", key, "\":"] {
             self.0.extend_from_slice(part.as_bytes());
         }
-        // A vector takes all, and text and numbers are always JSON.
+        // Writing a string or number to a `Vec` cannot fail.
         let _ = serde_json::to_writer(&mut self.0, &value);
     }
 }
@@ -116,7 +116,7 @@ mod tests {
             std::io::Seek::rewind(file).unwrap();
             let mut text = String::new();
             file.read_to_string(&mut text).unwrap();
-            // Without the time, which is not the same.
+            // Strip the timestamp, which differs.
             text.lines().map(|line| line.split_once(',').unwrap().1.to_owned()).collect::<Vec<_>>()
         };
         let lines = read(&mut ours);

@@ -1,4 +1,4 @@
-//! Log lines as `key=value`, which Loki, Splunk and `grep` read alike.
+//! The logfmt (`key=value`) log format.
 
 use std::fmt::{self, Debug};
 
@@ -10,7 +10,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::{text, time};
 
-/// One line an event: time, level, message, the event's own fields, and where it is from.
+/// Formats each event as one line: time, level, message, fields and target.
 pub(super) struct Logfmt;
 
 impl<S, N> FormatEvent<S, N> for Logfmt
@@ -50,8 +50,8 @@ impl Visit for Fields<'_, '_> {
     }
 }
 
-/// Writes one pair. What could end a value, a line or a terminal's patience is quoted and escaped: paths and headers are
-/// a stranger's words.
+/// Writes one pair. Paths and headers are untrusted, so anything that could end the value or the line, or control a
+/// terminal, is quoted and escaped.
 fn pair(to: &mut impl fmt::Write, key: &str, value: &str) -> fmt::Result {
     let plain = |char: char| !char.is_control() && !matches!(char, ' ' | '"' | '=' | '\\');
     if !value.is_empty() && value.chars().all(plain) {

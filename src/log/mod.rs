@@ -1,4 +1,4 @@
-//! Log lines on stderr: JSON or logfmt for machines, words for people.
+//! Logging to stderr as JSON, logfmt or text.
 
 mod json;
 mod logfmt;
@@ -17,17 +17,15 @@ use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 use crate::colours;
 pub(crate) use writer::Flush;
 
-/// Changes the filter of the process's log.
+/// Replaces the global log filter.
 type Set = Box<dyn Fn(&LogConfig) + Send + Sync>;
 
-/// The process has one log, and one filter of it.
+/// Set once by [`init`].
 static SET: OnceLock<Set> = OnceLock::new();
 
-/// Sets the process's log up, once its configuration is checked. `terminal`: a person reads it, unless the configuration
-/// says otherwise.
+/// Initializes logging from a validated configuration. `terminal` selects the text format if the format is `auto`.
 pub(crate) fn init(config: &LogConfig, terminal: bool) {
-    // A line that cannot be written (full disk, closed stderr) is lost, and no more than that: to tell of it on stderr
-    // as well would end the thread.
+    // Drop lines that cannot be written (full disk, closed stderr). Reporting that on stderr would panic the thread.
     let lines = tracing_subscriber::fmt::layer().with_writer(writer::start).log_internal_errors(false);
     let lines = lines.with_timer(time::TIMER);
     let for_people = match config.format {
@@ -44,13 +42,13 @@ pub(crate) fn init(config: &LogConfig, terminal: bool) {
         lines.event_format(json::Json).boxed()
     };
     let (filter_now, handle) = reload::Layer::new(filter(config, terminal));
-    // A second start in one process (tests) keeps the first log, and its filter.
+    // A second call in one process, as in tests, keeps the first subscriber and its filter.
     if tracing_subscriber::registry().with(lines).with(filter_now).try_init().is_ok() {
         let _ = SET.set(Box::new(move |config| drop(handle.reload(filter(config, terminal)))));
     }
 }
 
-/// Changes what the log is told, while the process runs.
+/// Updates the log filter at runtime.
 pub(crate) fn set(config: &LogConfig) {
     if let Some(set) = SET.get() {
         set(config);
@@ -59,13 +57,13 @@ pub(crate) fn set(config: &LogConfig) {
 
 fn filter(config: &LogConfig, terminal: bool) -> EnvFilter {
     let level = &config.level;
-    // Third parties are heard from warn on, whatever our level: at info they are not about us. Pingora has a line at
-    // error for each request that fails and each client that leaves; the access log has those, under their names. h2 and
-    // rustls warn of each frame and each name that a stranger gets wrong: anybody could fill the disk.
+    // Dependencies log at warn and above, regardless of the configured level. Pingora logs an error for every failed
+    // request and client disconnect, which the access log already covers. h2 and rustls warn about every invalid frame
+    // or server name, which would let any client fill the disk.
     let mut filter = format!(
         "warn,piko={level},piko_gateway={level},piko_agent={level},piko_tunnel={level},piko_net={level},memberlist_core=error,memberlist_net=error,pingora_proxy=off,pingora_core=error,h2=error,rustls=error"
     );
-    // A person reads that on the screen of `piko agent`, in words.
+    // On a terminal, `piko agent` prints these events itself.
     if terminal && level == "info" {
         filter.push_str(",piko_agent::agent=off,piko_agent::run=off,piko_agent::supervisor=off");
     }
@@ -96,7 +94,7 @@ mod tests {
         );
     }
 
-    /// A thousand PING answers that nobody had asked for were a thousand lines, of any client.
+    /// A client must not be able to flood the log, for example with unsolicited PING acknowledgments.
     #[test]
     fn what_strangers_get_wrong_is_not_logged_piece_by_piece() {
         let log = tracing_subscriber::registry().with(filter(&LogConfig::default(), false));

@@ -1,4 +1,4 @@
-//! The fields of log lines for people. What comes from outside ends no line, and gives no terminal orders.
+//! Field formatting for text logs. Untrusted input cannot end a line or control the terminal.
 
 use std::fmt::{self, Debug, Write};
 
@@ -7,15 +7,15 @@ use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
-/// Fields as tracing's own format has them, but for control characters: that one leaves line breaks as they are, and in
-/// values all others, too.
+/// Like tracing's default field format, but escapes all control characters. The default leaves line breaks in messages,
+/// and every control character in values.
 pub(super) fn fields() -> impl for<'w> FormatFields<'w> + 'static {
     debug_fn(field).delimited(" ")
 }
 
 fn field(to: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> fmt::Result {
     match field.name() {
-        // Of the `log` crate: they are in the line already.
+        // Metadata from the `log` crate, which is already in the line.
         name if name.starts_with("log.") => return Ok(()),
         "message" => {}
         name if to.has_ansi_escapes() => write!(to, "\x1b[3m{name}\x1b[0m\x1b[2m=\x1b[0m")?,
@@ -32,7 +32,7 @@ impl Write for Escaped<'_, '_> {
     }
 }
 
-/// Writes a character, or the escape of one that controls something.
+/// Writes a character, escaping control characters.
 pub(super) fn put(to: &mut impl Write, char: char) -> fmt::Result {
     match char {
         '\n' => to.write_str("\\n"),
@@ -65,7 +65,7 @@ mod tests {
         }
     }
 
-    /// A plugin's line with a line break in it looked like two, the second of them the node's own.
+    /// A line break in a plugin's message must not forge a log line of the node.
     #[test]
     fn nothing_from_outside_forges_a_line() {
         let lines = Lines::default();

@@ -1,16 +1,16 @@
-//! The time of a log line.
+//! Log timestamps.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use tracing_subscriber::fmt::format::Writer;
 
-/// The time in UTC, to the microsecond (RFC 3339). tracing-subscriber writes the same, but takes a third of a line's work
-/// for it.
+/// The current UTC time in RFC 3339 format, with microseconds. tracing-subscriber's timer has the same output, but
+/// takes a third of the time spent on a line.
 pub(super) fn now() -> impl fmt::Display {
-    // humantime panics for a clock that is set before 1970.
+    // humantime panics on times before 1970.
     humantime::format_rfc3339_micros(SystemTime::now().max(UNIX_EPOCH))
 }
 
-/// The same, as tracing-subscriber asks for it.
+/// [`now`] as a tracing-subscriber timer.
 pub(super) const TIMER: fn(&mut Writer<'_>) -> fmt::Result = |to| write!(to, "{}", now());

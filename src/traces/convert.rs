@@ -1,4 +1,4 @@
-//! A span in the types of OpenTelemetry's exporters.
+//! Conversion of spans to OpenTelemetry's types.
 
 use opentelemetry::trace::{self as otel, SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId};
 use opentelemetry::{InstrumentationScope, KeyValue};

@@ -1,4 +1,4 @@
-//! Sends spans to a collector, by OTLP. docs/observability.md, "Traces", says what is in them.
+//! OTLP span export. See docs/operate/tracing.md for the contents of the spans.
 
 mod convert;
 mod environment;
@@ -18,23 +18,23 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
-/// Spans of one message: some 500 KiB at most, where collectors take 4 MiB.
+/// Maximum spans per batch: about 500 KiB, well below the 4 MiB that collectors accept.
 const BATCH: usize = 512;
 
-/// How long the first span of a message waits for others.
+/// How long the first span of a batch waits for more.
 const GATHER: Duration = Duration::from_secs(1);
 
-/// How often others are looked for meanwhile. If each span woke this task, a busy node would work more for that than for
-/// the spans. They have room to wait for so long.
+/// Poll interval while a batch fills; the queue is large enough to cover it. Waking for every span would cost a busy
+/// node more than the spans themselves.
 const NAP: Duration = Duration::from_millis(50);
 
-/// How long a program that ends waits for the last message.
+/// How long shutdown waits for the final batch.
 const LAST: Duration = Duration::from_secs(3);
 
-/// What goes wrong at the collector is said at most this often.
+/// Minimum interval between warnings about dropped spans.
 const SAY_EVERY: Duration = Duration::from_secs(60);
 
-/// Spans that are not sent yet.
+/// The span queue and its exporter, before the export task starts.
 pub(crate) struct UnsentSpans {
     traces: Traces,
     spans: Receiver<Span>,
@@ -43,16 +43,16 @@ pub(crate) struct UnsentSpans {
     endpoint: String,
 }
 
-/// Sends spans, until it is told to finish.
+/// Handle to the export task.
 pub(crate) struct Export {
     stop: CancellationToken,
     task: AbortOnDropHandle<()>,
 }
 
-/// Traces as they are configured. `None`: there are none, and nothing is to be sent.
+/// Sets up tracing. The second value is `None` if tracing is off.
 ///
 /// # Errors
-/// If a file of its TLS cannot be read, or the address is none.
+/// If a TLS file is unreadable or the endpoint is invalid.
 pub(crate) fn new(config: &TracesConfig) -> anyhow::Result<(Traces, Option<UnsentSpans>)> {
     let Some(settings) = environment::settings(config, &environment::process)? else {
         return Ok((Traces::default(), None));
@@ -70,7 +70,7 @@ pub(crate) fn sample_ratio(config: &TracesConfig) -> f64 {
 }
 
 impl UnsentSpans {
-    /// Sends them as the program `name`, if the configuration has none, or this `instance` of it.
+    /// Starts the export task. `name` is the default `service.name`, and `instance` the `service.instance.id`.
     pub(crate) fn start(self, config: &TracesConfig, name: &str, instance: &str) -> Export {
         let UnsentSpans { traces, spans, mut exporter, endpoint } = self;
         let defaults = [
@@ -89,11 +89,11 @@ impl UnsentSpans {
 }
 
 impl Export {
-    /// Sends what is there, and ends.
+    /// Flushes the queued spans and stops the task.
     pub(crate) async fn finish(self) {
         self.stop.cancel();
         if timeout(LAST, self.task).await.is_err() {
-            warn!(within = ?LAST, "traces: the collector did not take the last spans");
+            warn!(within = ?LAST, "traces: timed out exporting the final spans");
         }
     }
 }
@@ -117,19 +117,19 @@ async fn send(
         let failed = match sent {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(error.to_string()),
-            Err(_) => Some("no answer".to_owned()),
+            Err(_) => Some("timed out".to_owned()),
         };
         let lost = traces.take_lost();
         unsent += lost + if failed.is_some() { size } else { 0 };
         if unsent > 0 && said.is_none_or(|said| said.elapsed() >= SAY_EVERY) {
-            let error = failed.unwrap_or_else(|| "more spans than it took".to_owned());
-            warn!(%endpoint, spans = unsent, %error, "traces: spans are lost: is the collector there, and has it room?");
+            let error = failed.unwrap_or_else(|| "export queue is full".to_owned());
+            warn!(%endpoint, spans = unsent, %error, "traces: dropped spans; check that the collector is reachable and not overloaded");
             (unsent, said) = (0, Some(Instant::now()));
         }
     }
 }
 
-/// The next spans; none when there will be no more.
+/// Collects the next batch. It is empty once there are no more spans.
 async fn gather(spans: &mut Receiver<Span>, stop: &CancellationToken) -> Vec<Span> {
     let mut batch = Vec::new();
     let more = async {
@@ -146,7 +146,7 @@ async fn gather(spans: &mut Receiver<Span>, stop: &CancellationToken) -> Vec<Spa
     batch
 }
 
-/// Those that are there, as far as a message has room.
+/// Moves queued spans into `batch` until it is full.
 fn take(spans: &mut Receiver<Span>, batch: &mut Vec<Span>) {
     let room = BATCH - batch.len();
     batch.extend(std::iter::from_fn(|| spans.try_recv().ok()).take(room));
@@ -169,11 +169,11 @@ mod tests {
         let (batch, ()) = tokio::join!(gather(&mut spans, &stop), later);
         assert_eq!(batch.len(), BATCH);
         let start = Instant::now();
-        assert_eq!(gather(&mut spans, &stop).await.len(), 1, "the one that had no room");
+        assert_eq!(gather(&mut spans, &stop).await.len(), 1, "the span that did not fit");
         assert!(start.elapsed() <= GATHER + NAP);
         begin();
         stop.cancel();
-        assert_eq!(gather(&mut spans, &stop).await.len(), 1, "what is there when it stops");
+        assert_eq!(gather(&mut spans, &stop).await.len(), 1, "queued spans are flushed on stop");
         assert!(gather(&mut spans, &stop).await.is_empty());
     }
 }

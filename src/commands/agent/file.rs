@@ -1,4 +1,4 @@
-//! The response to a request for a file of a served folder.
+//! Static file responses for `--serve`.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom};
@@ -47,7 +47,7 @@ pub(super) fn respond(root: &Path, request: &Parts) -> Response<Body> {
     found.unwrap_or_else(|error| {
         let (status, message) = match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied => {
-                (StatusCode::NOT_FOUND, "There is no such file here.\n")
+                (StatusCode::NOT_FOUND, "File not found.\n")
             }
             _ if fd_limit::is_exhausted(&error) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "Too many files are open.\n")
@@ -106,8 +106,8 @@ fn send(mut file: File, name: &Path, request: &HeaderMap) -> io::Result<Response
         .map_err(io::Error::other)
 }
 
-/// The one range that `Range` asks for, empty if it is unsatisfiable. `None` for several ranges, other units and bad syntax,
-/// which get the whole file (RFC 9110, section 14.2).
+/// Parses a single-range `Range` header. The range is empty if unsatisfiable. Returns `None` for multiple ranges, other
+/// units and invalid syntax, which get the whole file (RFC 9110, section 14.2).
 fn byte_range(value: &str, size: u64) -> Option<Range<u64>> {
     let (first, last) = value.strip_prefix("bytes=").filter(|_| size > 0)?.trim().split_once('-')?;
     match (first.parse::<u64>(), last.parse::<u64>()) {

@@ -1,4 +1,4 @@
-//! `--serve DIR`: an HTTP server for a folder, inside the agent's process. It has no socket, so only the tunnel reaches it.
+//! In-process HTTP file server for `--serve DIR`. It has no socket, so it is only reachable through the tunnel.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -19,14 +19,14 @@ use super::file;
 /// Further connections wait in the accept queue. Each may hold an open file and its buffers.
 const MAX_CONNECTIONS: usize = 1024;
 
-/// A folder to serve.
+/// A directory to serve.
 pub(super) struct Folder(PathBuf);
 
 impl Folder {
     pub(super) fn new(path: &str) -> anyhow::Result<Folder> {
         let metadata = std::fs::metadata(path).with_context(|| format!("--serve {path}"))?;
         if !metadata.is_dir() {
-            bail!("--serve {path}: that is a file; name the folder it is in");
+            bail!("--serve {path}: not a directory; specify the directory that contains the file");
         }
         Ok(Folder(path.into()))
     }
@@ -50,11 +50,11 @@ impl Folder {
             });
             connections.spawn(async move {
                 if let Err(e) = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await {
-                    debug!(error = %e, "a connection to the served folder ended");
+                    debug!(error = %e, "file server connection failed");
                 }
             });
         }
-        // The agent is gone, and the caller is about to learn why.
+        // The agent has stopped; the caller gets the reason from it.
         std::future::pending().await
     }
 }

@@ -1,29 +1,29 @@
-//! The mapping from a request path to a file of a served folder, and the rule for what is never served.
+//! Mapping of request paths to files in the served directory.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
 use percent_encoding::percent_decode_str;
 
-/// The only hidden folder that is meant for others (RFC 8615).
+/// The only hidden directory that is served (RFC 8615).
 const WELL_KNOWN: &str = ".well-known";
 
-/// What a request path names.
+/// The target of a request path.
 pub(super) enum Entry {
     File {
-        /// With all links resolved.
+        /// The path with all symlinks resolved.
         path: PathBuf,
-        /// As it was requested. Its extension gives the media type.
+        /// The requested name, whose extension determines the media type.
         name: PathBuf,
     },
-    /// A folder, requested without a trailing slash.
+    /// A directory, requested without a trailing slash.
     Folder,
 }
 
-/// Looks up a request path. Returns `None` for what is missing or must not be served: hidden names (`.git`, `.env`), links
-/// to those or out of `root`, and special files such as pipes, which would block.
+/// Looks up a request path. Returns `None` if it is missing or must not be served: hidden names (`.git`, `.env`),
+/// symlinks to those or out of `root`, and special files such as pipes, which would block.
 pub(super) fn find(root: &Path, path: &str) -> Option<Entry> {
-    // For each request: `root` may be a link that a deployment swaps.
+    // Resolved per request, since `root` may be a symlink that a deployment swaps.
     let root = root.canonicalize().ok()?;
     let mut name = PathBuf::from(&*percent_decode_str(path.trim_start_matches('/')).decode_utf8().ok()?);
     if name.has_root() || name.iter().any(|part| is_hidden(part) && part != ".") {
@@ -134,7 +134,7 @@ mod tests {
             );
             std::fs::remove_file(volume.join("..data")).unwrap();
             symlink("..2026_01_01/index.html", volume.join("other")).unwrap();
-            assert!(!found("/other"), "without ..data it is a hidden folder like any other");
+            assert!(!found("/other"), "without ..data it is a hidden directory like any other");
         }
     }
 }

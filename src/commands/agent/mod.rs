@@ -1,5 +1,5 @@
-//! `piko agent`: keep a service's endpoints registered. Both spellings: Piko's
-//! `--endpoints my-endpoint/localhost:4000` and today's `agent http my-endpoint 4000`.
+//! The `piko agent` command. Supports both `agent http my-endpoint 4000` and the original Piko's `--endpoints
+//! my-endpoint/localhost:4000`.
 
 #[cfg(unix)]
 mod file;
@@ -32,20 +32,20 @@ use crate::{signal, traces};
 use folder::Folder;
 use screen::{Line, Screen};
 
-/// Where the inspector is, for who starts an agent by hand.
+/// Default inspector address for `agent http`.
 const INSPECTOR: &str = "127.0.0.1:4040";
 
-/// The listener's `addr` with `--serve`. Never dialled: the folder is served in this process.
+/// The listener's `addr` with `--serve`. Never dialed: the directory is served in this process.
 const FOLDER_ADDR: &str = "http://localhost";
 
-/// What `agent http` and `agent tcp` take.
-const WHAT: &str = "The endpoint's name (left out: one is made up), and the service: 4000, host:port, \
-                    unix:/run/app.sock, or for http a URL";
+/// Help for the positional arguments of `agent http` and `agent tcp`.
+const WHAT: &str = "Endpoint name (generated if omitted) and service address: 4000, host:port, \
+    unix:/run/app.sock or, for http, a URL";
 
-/// Keep endpoints registered and forward their traffic to services.
+/// Register endpoints and forward their traffic to local services.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples: piko agent http 4000                             a name is made up\n          \
+    after_help = "Examples: piko agent http 4000                             # generates an endpoint name\n          \
                   piko agent http my-endpoint 4000\n          \
                   piko agent http --serve ./site --basic-auth-file login\n          \
                   piko agent --endpoints my-endpoint/localhost:4000"
@@ -60,23 +60,23 @@ pub(crate) struct Args {
 #[derive(clap::Subcommand)]
 enum Command {
     Http(HttpArgs),
-    /// One TCP listener.
+    /// Expose a TCP service.
     #[command(after_help = "Example: piko agent tcp my-database 5432")]
     Tcp {
         #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required = true, help = WHAT)]
         what: Vec<String>,
-        /// Tell the service who its client is, by the PROXY protocol. The service has to expect it.
+        /// Send the client's address to the service with the PROXY protocol. The service must expect it.
         #[arg(long, value_name = "v1|v2")]
         proxy_protocol: Option<ProxyProtocol>,
         #[command(flatten)]
         flags: Flags<AgentConfig>,
     },
-    /// All listeners of the configuration file.
+    /// Start all listeners in the configuration file.
     #[command(after_help = "Example: piko agent start --config.path agent.yaml")]
     Start(Flags<AgentConfig>),
 }
 
-/// One HTTP listener.
+/// Expose an HTTP service.
 #[derive(clap::Args)]
 #[command(after_help = "Examples: piko agent http 4000 --qr\n          \
                         piko agent http my-endpoint https://localhost:8443 --insecure-service")]
@@ -85,24 +85,24 @@ struct HttpArgs {
     what: Vec<String>,
     #[command(flatten)]
     flags: Flags<AgentConfig>,
-    /// Serve the files of a folder (index.html, no listings) instead of a service at ADDR. Hidden ones (`.git`, `.env`)
-    /// are left out, except for `.well-known`, and so is what links fetch from outside of the folder.
-    #[arg(long, value_name = "FOLDER")]
+    /// Serve the files in a directory (index.html, no listings) instead of a service at ADDR. Hidden files (`.git`,
+    /// `.env`) other than `.well-known` are not served, nor are symlinks that lead out of the directory.
+    #[arg(long, value_name = "DIR")]
     serve: Option<String>,
-    /// Clients have to log in: USER:PASSWORD is in the file; `-` is standard input
-    /// [env: PIKO_BASIC_AUTH holds it itself].
+    /// Require HTTP basic authentication, with USER:PASSWORD read from this file; `-` is standard input [env:
+    /// PIKO_BASIC_AUTH, the credentials themselves].
     #[arg(long, value_name = "FILE")]
     basic_auth_file: Option<String>,
-    /// What the service is called in Host, for servers that refuse names they do not know.
+    /// Host header to send to the service, for servers that reject unknown host names.
     #[arg(long, value_name = "keep|service|NAME")]
     host_header: Option<String>,
-    /// Map redirects and cookies of the service back to the client's host.
+    /// Rewrite the service's redirects and cookies to the host that the client requested.
     #[arg(long)]
     rewrite_responses: bool,
-    /// Take any certificate of an https service, as of one that has signed its own.
+    /// Skip certificate verification for an https service, such as one with a self-signed certificate.
     #[arg(long)]
     insecure_service: bool,
-    /// Show the public URL as a QR code, too.
+    /// Also show the public URL as a QR code.
     #[arg(long)]
     qr: bool,
 }
@@ -138,15 +138,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         refuse_unused_login(&config)?;
     }
     process::begin(&config.log, &flags, &config);
-    // Its traffic has threads of its own.
     let qr = matches!(&args.command, Some(Command::Http(http)) if http.qr);
     process::block_on_one(serve(config, folder, qr, process::threads()?))?
 }
 
-/// What was typed, completed: a name is made up where there is none, and a folder is the service itself.
+/// Resolves the positional arguments. The endpoint name is generated if omitted, and `--serve` replaces the address.
 fn endpoint_and_addr(what: &[String], folder: Option<&Folder>) -> anyhow::Result<(String, String)> {
     Ok(match (what, folder) {
-        ([endpoint, _, ..], Some(_)) => bail!("--serve is the service: give {endpoint} alone, without ADDR"),
+        ([endpoint, _, ..], Some(_)) => bail!("--serve cannot be used with ADDR: specify only the endpoint, {endpoint}"),
         ([endpoint], Some(_)) => (endpoint.clone(), FOLDER_ADDR.into()),
         ([], Some(_)) => (name::made_up(), FOLDER_ADDR.into()),
         ([addr], None) => (name::made_up(), addr.clone()),
@@ -155,7 +154,7 @@ fn endpoint_and_addr(what: &[String], folder: Option<&Folder>) -> anyhow::Result
     })
 }
 
-/// Whoever has set the variable takes the services for closed.
+/// Fails if `PIKO_BASIC_AUTH` is set but would be ignored, since the user would believe the services are protected.
 fn refuse_unused_login(config: &AgentConfig) -> Result<(), ConfigError> {
     if std::env::var_os(LOGIN_VARIABLE).is_none() {
         return Ok(());
@@ -164,8 +163,8 @@ fn refuse_unused_login(config: &AgentConfig) -> Result<(), ConfigError> {
     if listeners.iter().all(|listener| listener.basic_auth.is_some()) {
         return Ok(());
     }
-    let words = "is for `piko agent http` alone, so nobody would have to log in here; unset it, and give the listeners a \
-                 basic_auth in the file";
+    let words = "only applies to `piko agent http`, so these listeners would be unprotected; unset it and set \
+        basic_auth on each listener in the configuration file";
     Err(ConfigError::Invalid(Invalid::new(LOGIN_VARIABLE, words)))
 }
 
@@ -178,7 +177,7 @@ impl HttpArgs {
         listener.rewrite_responses = self.rewrite_responses;
         if self.insecure_service && !listener.addr.starts_with("https://") {
             bail!(
-                "--insecure-service is for a service that speaks TLS: write it as https://{}",
+                "--insecure-service requires a TLS service: use https://{}",
                 listener.addr
             );
         }
@@ -186,7 +185,7 @@ impl HttpArgs {
         Ok(listener)
     }
 
-    /// What clients have to log in with. Not an argument: every user of a machine can list those.
+    /// Reads the basic auth credentials. They are never passed as an argument, which other local users could see.
     fn basic_auth(&self) -> anyhow::Result<Option<Secret>> {
         let text = match (&self.basic_auth_file, std::env::var_os(LOGIN_VARIABLE)) {
             (Some(file), _) => secrets::read(file)?,
@@ -224,7 +223,7 @@ async fn serve(
     let tell = move |event: Event| {
         if process::on_terminal() {
             let again = matches!(event, Event::Connected { .. }) && greeted.swap(true, Relaxed);
-            // Nobody reads it where it cannot be written.
+            // There is nowhere to report a failed write to stderr.
             let _ = std::io::stderr().write_all(screen.words(&event, again).as_bytes());
         }
     };
@@ -245,7 +244,7 @@ async fn serve(
         done = agent.run(signals.first.clone(), tell) => done.context("failed to run agent")?,
         () = leaving => {}
         never = serving => match never {},
-        () = signals.second.cancelled() => warn!("second signal: stopping at once"),
+        () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
     }
     if let Some(export) = export {
         export.finish().await;

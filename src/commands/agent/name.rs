@@ -1,6 +1,6 @@
-//! A name for an endpoint that was given none: to be said over a telephone, and not met twice.
+//! Random endpoint names that are easy to read aloud and unlikely to collide.
 
-/// Short, and none sounds like another.
+/// Short words that sound distinct.
 const FIRST: [&str; 32] = [
     "amber", "brave", "calm", "clear", "cosy", "dry", "early", "fair", "fast", "fine", "fresh", "glad",
     "gold", "grand", "green", "happy", "keen", "kind", "light", "lucky", "mild", "neat", "noble", "quick",
@@ -11,10 +11,10 @@ const SECOND: [&str; 32] = [
     "falcon", "fern", "field", "forest", "garden", "harbor", "hill", "island", "lake", "maple", "meadow",
     "moon", "otter", "pine", "pond", "river", "robin", "stone", "tiger", "valley", "wave",
 ];
-/// Without those that are read for another: 0, o, 1, l.
+/// Omits the easily confused 0, o, 1 and l.
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
-/// `quiet-otter-x7k2`: one of a thousand million.
+/// Generates a name like `quiet-otter-x7k2`, one of 2^30.
 pub(super) fn made_up() -> String {
     let number: u32 = rand::random();
     let five = |from: u32| (number >> from & 31) as usize;

@@ -13,7 +13,7 @@ pub(super) enum Folder {}
 impl Folder {
     pub(super) fn new(_: &str) -> anyhow::Result<Folder> {
         bail!(
-            "--serve is not available on this system: start a web server for the folder, and give its address"
+            "--serve is not available on this system: run a web server for the directory and pass its address"
         )
     }
 

@@ -1,4 +1,4 @@
-//! What a person at a terminal reads of an agent: what is reachable and where, and why it is not.
+//! The agent's terminal output: connection state and where its endpoints are reachable.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -10,22 +10,22 @@ use qrcode::QrCode;
 use qrcode::render::unicode::Dense1x2;
 use url::Url;
 
-/// Said at the first Ctrl-C.
+/// Printed on the first Ctrl-C.
 pub(super) const LEAVING: &str =
-    "\nLeaving when the requests under way are done. Ctrl-C once more ends them, and the agent, at once.\n";
+    "\nShutting down after in-flight requests finish. Press Ctrl-C again to exit immediately.\n";
 
-/// The lines about one agent.
+/// Renders agent events for a terminal.
 pub(super) struct Screen {
     lines: Vec<Line>,
-    /// Where the agent connects to, as it may be shown.
+    /// The connect URL, in a form that is safe to display.
     url: String,
-    /// Where the inspector listens.
+    /// The inspector's listen address.
     inspector: Option<SocketAddr>,
-    /// Is the first listener's URL shown as a picture, too?
+    /// Whether to also show the first listener's URL as a QR code.
     qr: bool,
 }
 
-/// What a person is told of a listener.
+/// The displayed details of a listener.
 pub(super) struct Line {
     endpoint: String,
     service: String,
@@ -45,7 +45,7 @@ impl Screen {
         Screen { lines, url, inspector, qr }
     }
 
-    /// What an event is to a person. `again`: what is served was said when the first tunnel opened.
+    /// Renders an event. `again` omits the listeners, which were printed when the first tunnel opened.
     pub(super) fn words(&self, event: &Event, again: bool) -> String {
         let url = &self.url;
         match event {
@@ -55,16 +55,16 @@ impl Screen {
                 let first = self.lines.first();
                 let try_it = first
                     .map_or_else(String::new, |line| format!("\nTry: {}\n\n", self.try_it(line, public)));
-                let inspector = self.inspector.map(|addr| format!("\nEvery request: http://{addr}\n"));
+                let inspector = self.inspector.map(|addr| format!("\nInspector: http://{addr}\n"));
                 let inspector = inspector.unwrap_or_default();
                 let picture =
                     first.filter(|_| self.qr).map_or_else(String::new, |line| picture(line, public));
                 format!("\nConnected to {url} (node {node_id})\n\n{served}{picture}{inspector}{try_it}")
             }
             Event::Failed { reason, tries, pause } => {
-                format!("Not connected: {reason}\n  try {tries} failed; the next one in {}\n", rough(*pause))
+                format!("Not connected: {reason}\n  attempt {tries} failed; retrying in {}\n", rough(*pause))
             }
-            Event::Disconnected { reason } => format!("Disconnected ({reason}); connecting again\n"),
+            Event::Disconnected { reason } => format!("Disconnected ({reason}); reconnecting\n"),
         }
     }
 
@@ -76,7 +76,7 @@ impl Screen {
         }
     }
 
-    /// A command that reaches a listener. Where the node does not say by which URL, its default port is a guess.
+    /// An example command to reach a listener. Assumes the default proxy port if the node advertises no URL.
     fn try_it(&self, Line { endpoint, tcp, .. }: &Line, public: &BTreeMap<String, Public>) -> String {
         let told = public.get(endpoint).cloned().unwrap_or_default();
         if let Some(url) = told.url {
@@ -101,19 +101,19 @@ impl Screen {
 fn picture(line: &Line, public: &BTreeMap<String, Public>) -> String {
     let url = public.get(&line.endpoint).and_then(|public| public.url.as_ref());
     match url.and_then(|url| QrCode::new(url).ok()) {
-        // Black on white, whatever the terminal's own colours are: not every camera reads it the other way round.
+        // Force black on white: some cameras cannot read inverted codes.
         Some(code) => {
             let lines = code.render::<Dense1x2>().build();
             lines.lines().fold("\n".to_owned(), |all, line| all + "  \x1b[30;107m" + line + "\x1b[0m\n")
         }
         None => {
-            "\nNo QR code: the endpoint has no URL of its own. `proxy.public_url: https://*.example.com` on the nodes gives it one.\n"
+            "\nNo QR code: the endpoint has no public URL. Set `proxy.public_url: https://*.example.com` on the nodes.\n"
                 .to_owned()
         }
     }
 }
 
-/// As people say it.
+/// Formats a delay in milliseconds or seconds.
 fn rough(pause: Duration) -> String {
     match pause.as_secs_f64() {
         seconds if seconds < 0.95 => format!("{} ms", pause.as_millis()),
@@ -136,7 +136,7 @@ mod tests {
         Event::Connected { node_id: NodeId::unnamed(), public: BTreeMap::from([("db".into(), public)]) }
     }
 
-    /// An agent has two tunnels: all of it was said for each.
+    /// An agent opens two tunnels, but must list its listeners only once.
     #[test]
     fn what_is_served_is_said_once() {
         let screen = screen(false, "http://localhost:8001");
@@ -150,7 +150,7 @@ mod tests {
         let mut screen = screen(false, "http://localhost:8001");
         screen.inspector = Some(([127, 0, 0, 1], 4041).into());
         let said = screen.words(&connected(Public::default()), false);
-        assert!(said.contains("localhost:1\n\nEvery request: http://127.0.0.1:4041\n\nTry: "), "{said}");
+        assert!(said.contains("localhost:1\n\nInspector: http://127.0.0.1:4041\n\nTry: "), "{said}");
     }
 
     #[test]
@@ -162,7 +162,7 @@ mod tests {
         screen.qr = true;
         let said = screen.words(&url, false);
         let rows = said.lines().filter(|line| line.starts_with("  \x1b[30;107m")).count();
-        // 25 squares high with 4 of margin on both sides, two to a line.
+        // 25 modules plus a margin of 4 on each side, two rows per line.
         assert_eq!(rows, 17, "{said}");
         assert!(screen.words(&public(None), false).contains("\nNo QR code: "));
     }
@@ -192,6 +192,6 @@ mod tests {
     fn a_failed_try_is_said_with_its_number_and_the_next() {
         let event = Event::Failed { reason: "because".into(), tries: 3, pause: Duration::from_millis(1250) };
         let said = screen(false, "http://x").words(&event, false);
-        assert_eq!(said, "Not connected: because\n  try 3 failed; the next one in 1.2 s\n");
+        assert_eq!(said, "Not connected: because\n  attempt 3 failed; retrying in 1.2 s\n");
     }
 }

@@ -1,4 +1,4 @@
-//! The load balancer of the demo: round robin over the nodes that say they are ready.
+//! The demo's load balancer: round robin over ready nodes.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -23,18 +23,18 @@ use tokio::time::{sleep, timeout};
 
 use crate::commands::process;
 
-/// How often nodes are asked whether they are ready, and how long they may take to say so.
+/// Interval and timeout of readiness checks.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// Nodes tried before the client hears of it.
+/// Connection attempts before the client's connection is closed.
 const MAX_TRIES: usize = 3;
 
-/// A node as the balancer sees it: its proxy, upstream and admin ports, and where it is asked.
+/// A node's proxy, upstream and admin addresses, and the address for readiness checks.
 pub(super) struct Member {
     pub(super) ports: [SocketAddr; 3],
     pub(super) admin: SocketAddr,
 }
 
-/// Three ports in front of all nodes.
+/// A TCP load balancer for the proxy, upstream and admin ports.
 pub(super) struct Balancer(JoinSet<()>);
 
 impl Balancer {
@@ -58,7 +58,7 @@ impl Balancer {
     }
 }
 
-/// Asks the nodes again and again whether they are ready, until dropped.
+/// Runs readiness checks until dropped.
 async fn check(nodes: Arc<LoadBalancer<RoundRobin>>) {
     loop {
         nodes.backends().run_health_check(true).await;
@@ -66,7 +66,7 @@ async fn check(nodes: Arc<LoadBalancer<RoundRobin>>) {
     }
 }
 
-/// Passes connections on, until dropped.
+/// Accepts and forwards connections until dropped.
 async fn serve(listener: TcpListener, nodes: Arc<LoadBalancer<RoundRobin>>) {
     let mut connections = JoinSet::new();
     loop {
@@ -79,22 +79,22 @@ async fn serve(listener: TcpListener, nodes: Arc<LoadBalancer<RoundRobin>>) {
     }
 }
 
-/// Passes one connection on to a node, byte by byte. Pingora's own HTTP proxy ends one connection of many right after its
-/// upgrade, when the 101 is there before it has noted that the request has no body.
+/// Forwards one connection to a node at the TCP level. Pingora's HTTP proxy is unsuitable: it occasionally closes an
+/// upgraded connection if the 101 arrives before it has seen that the request has no body.
 async fn pass(mut client: TcpStream, nodes: Arc<LoadBalancer<RoundRobin>>) {
     for _ in 0..MAX_TRIES {
         let node = nodes.select(b"", 16).and_then(|node| node.addr.as_inet().copied());
         let Some(addr) = node else { return };
         if let Ok(mut node) = TcpStream::connect(addr).await {
             let _ = (client.set_nodelay(true), node.set_nodelay(true));
-            // Whoever broke off: the other end sees it.
+            // The other side sees an error as a closed connection.
             let _ = copy_bidirectional(&mut client, &mut node).await;
             return;
         }
     }
 }
 
-/// The nodes' n-th port, each with its node's admin port at hand for the check.
+/// Builds a load balancer over each node's `n`th port. Backends carry their admin address for the readiness check.
 async fn balanced(members: &[Member], n: usize) -> anyhow::Result<Arc<LoadBalancer<RoundRobin>>> {
     let backends = members.iter().map(|member| {
         let mut backend = Backend::new(&member.ports[n].to_string())?;
@@ -108,7 +108,7 @@ async fn balanced(members: &[Member], n: usize) -> anyhow::Result<Arc<LoadBalanc
     Ok(Arc::new(nodes))
 }
 
-/// A node is in while its admin port says `/ready`.
+/// A health check against the admin port's `/ready`.
 struct Ready;
 
 #[async_trait]
@@ -127,7 +127,7 @@ impl HealthCheck for Ready {
     }
 }
 
-/// Does the admin port at `addr` say that its node is ready?
+/// Whether the admin port at `addr` reports ready.
 async fn is_ready(addr: SocketAddr) -> bool {
     let exchange = async {
         let stream = TcpStream::connect(addr).await.ok()?;
@@ -138,7 +138,7 @@ async fn is_ready(addr: SocketAddr) -> bool {
         let mut answer = pin!(sender.send_request(request));
         tokio::select! {
             answer = &mut answer => answer.ok(),
-            // The answer may have come with its end.
+            // The response may have arrived just before the connection closed.
             _ = connection => answer.await.ok(),
         }
     };
@@ -152,7 +152,6 @@ mod tests {
 
     use super::*;
 
-    /// Pingora's HTTP proxy, which was here before, ended one upgraded connection of a hundred at once.
     #[tokio::test]
     async fn bytes_pass_both_ways_and_a_node_that_is_gone_is_left_out() {
         let any = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();

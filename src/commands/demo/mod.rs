@@ -1,4 +1,4 @@
-//! `piko demo`: a whole cluster in one process, on loopback: nodes, a load balancer, a service and its agent.
+//! The `piko demo` command: nodes, a load balancer, a service and an agent in one process, on loopback.
 
 mod balancer;
 mod service;
@@ -26,14 +26,14 @@ use crate::commands::process;
 use crate::{log, signal};
 
 const ENDPOINT: &str = "my-endpoint";
-/// Nobody waits for long-running requests of a demo.
+/// Short, so that the demo exits promptly.
 const GRACE: HumanDuration = HumanDuration::secs(2);
 
 /// Run a whole cluster on this machine: nodes, a load balancer, an agent and a service.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko demo --nodes 5 --port-base 9000")]
 pub(crate) struct Args {
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, value_name = "nodes", default_value = "3", value_parser = value_parser!(u16).range(1..=16))]
     nodes: u16,
     /// The load balancer's proxy port; the upstream and admin ports are the next two.
@@ -51,7 +51,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 async fn demo(count: u16, base: u16) -> anyhow::Result<()> {
     let signals = signal::shutdown();
     let ports = [base, base + 1, base + 2].map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    // First of all: where a port is in use, nothing is started.
+    // Bind first, so that nothing is started if a port is in use.
     let listeners = bind(ports)?;
     let service = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let endpoint = format!("{ENDPOINT}/{}", service.local_addr()?);
@@ -70,7 +70,7 @@ async fn demo(count: u16, base: u16) -> anyhow::Result<()> {
     let mut agent = tokio::spawn(agent.run(leave.clone(), tell));
     tokio::select! {
         Ok(_) = up.wait_for(|up| *up) => {}
-        ended = &mut agent => bail!("the agent ended: {ended:?}"),
+        ended = &mut agent => bail!("the agent exited: {ended:?}"),
         () = signals.first.cancelled() => {}
     }
     tokio::select! {
@@ -110,10 +110,10 @@ fn bind(ports: [SocketAddr; 3]) -> anyhow::Result<[std::net::TcpListener; 3]> {
     }
 }
 
-/// That many nodes on free ports, one cluster, whose clients come by the port `proxy`.
+/// Starts a cluster of `count` nodes on free ports. `proxy` is the port of its public URL.
 async fn start_nodes(count: u16, proxy: u16) -> anyhow::Result<Vec<Node>> {
     let workers = Workers::start(process::threads()?).context("failed to start threads")?;
-    // Nobody else on this machine joins.
+    // A random secret keeps other local processes from joining.
     let secret = (0..4).map(|_| format!("{:016x}", rand::random::<u64>())).collect::<String>();
     let mut nodes: Vec<Node> = Vec::new();
     for n in 1..=count {
@@ -140,7 +140,7 @@ async fn start_nodes(count: u16, proxy: u16) -> anyhow::Result<Vec<Node>> {
     Ok(nodes)
 }
 
-/// Waits until every node has heard of the endpoint: the first curl should work.
+/// Waits until every node knows the endpoint, so that the first request succeeds.
 async fn known(nodes: &[Node]) {
     let Ok(endpoint) = ENDPOINT.parse() else { return };
     for node in nodes {
@@ -159,7 +159,7 @@ fn agent(endpoint: String, upstream: SocketAddr) -> anyhow::Result<Agent> {
     Ok(Agent::new(config)?)
 }
 
-/// What to type to start this program: `piko` where a shell finds it by that name, else its path.
+/// The shell command for this program: `piko` if that resolves to it on `PATH`, otherwise its path.
 fn typed() -> String {
     let Ok(program) = std::env::current_exe() else { return "piko".into() };
     let found = |dir: PathBuf| dir.join("piko").canonicalize().is_ok_and(|piko| piko == program);
@@ -185,7 +185,7 @@ fn welcome(nodes: &[Node], base: u16) -> std::io::Result<()> {
     writeln!(out, "  upstream  http://localhost:{}       where agents connect", base + 1)?;
     writeln!(
         out,
-        "  admin     http://localhost:{}       the cluster's page; status, health, metrics\n",
+        "  admin     http://localhost:{}       web UI, status, health, metrics\n",
         base + 2
     )?;
     for node in nodes {
@@ -200,8 +200,8 @@ fn welcome(nodes: &[Node], base: u16) -> std::io::Result<()> {
         "  curl --connect-to {ENDPOINT}.example.com:{port}:localhost:{port} http://{ENDPOINT}.example.com:{port}"
     )?;
     writeln!(out, "  {piko} status cluster nodes --server.url http://localhost:{admin}\n")?;
-    writeln!(out, "A service of your own, say on port 4000, as the endpoint `mine`:\n")?;
+    writeln!(out, "To expose your own service on port 4000 as the endpoint `mine`:\n")?;
     writeln!(out, "  {piko} agent http mine 4000 --connect.url http://localhost:{}\n", base + 1)?;
-    writeln!(out, "Ctrl-C stops it all.")?;
+    writeln!(out, "Press Ctrl-C to stop.")?;
     out.flush()
 }

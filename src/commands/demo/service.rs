@@ -1,4 +1,4 @@
-//! The example service of the demo: says what it was asked.
+//! The demo's example service, which echoes the request line.
 
 use std::convert::Infallible;
 
@@ -22,7 +22,7 @@ pub(super) async fn serve(listener: TcpListener) {
                 let http = hyper::server::conn::http1::Builder::new();
                 connections.spawn(http.serve_connection(TokioIo::new(stream), service_fn(hello)));
             }
-            // A connection that broke is the agent's to notice.
+            // The agent reports connection errors.
             Some(_) = connections.join_next() => {}
         }
     }
@@ -31,10 +31,10 @@ pub(super) async fn serve(listener: TcpListener) {
 async fn hello(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
     let from = request.headers().get("x-forwarded-for").and_then(|from| from.to_str().ok());
     let text = format!(
-        "Hello from a service behind piko!\n{} {} (asked by {})\n",
+        "Hello from a service behind piko!\n{} {} (from {})\n",
         request.method(),
         request.uri(),
-        from.unwrap_or("someone"),
+        from.unwrap_or("unknown"),
     );
     Ok(Response::new(Full::new(Bytes::from(text))))
 }

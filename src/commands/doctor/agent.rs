@@ -1,4 +1,4 @@
-//! The agent's side: the way to the nodes step by step, what a balancer on it lets through, and the services.
+//! Agent checks: connectivity to the nodes, tunnel transports and local services.
 
 use piko_agent::AgentError;
 use piko_agent::checkup::{self, ReachedNode};
@@ -8,49 +8,49 @@ use super::report::Report;
 use super::{common, net};
 use crate::commands::world::World;
 
-/// Tries everything that an agent with this configuration needs.
+/// Runs all checks for an agent with this configuration.
 pub(super) async fn examine(config: &AgentConfig) -> Report {
     let mut report = Report::default();
-    // An agent that runs here has its port, and what names are reached by is looked at below.
+    // Not a live check: a running agent holds its port, and names are resolved below.
     common::examine(&mut report, &World::of_agent(config), false);
     match checkup::proxy(&config.connect) {
         Ok(Some(proxy)) => {
-            let words = format!("nodes are reached through {proxy}, which looks up and connects");
+            let words = format!("nodes are reached through {proxy}, which resolves names and connects");
             report.skip("dns, tcp, tls", words);
         }
         Ok(None) => way(&mut report, &config.connect).await,
-        Err(e) => report.problem("proxy", e.to_string(), "write connect.proxy_url right"),
+        Err(e) => report.problem("proxy", e.to_string(), "correct connect.proxy_url"),
     }
     tunnel(&mut report, &config.connect).await;
     services(&mut report, config).await;
     report
 }
 
-/// Name, port, TLS and clock of what `connect.url` names.
+/// Checks DNS, TCP, TLS and clock skew for `connect.url`.
 async fn way(report: &mut Report, connect: &ConnectConfig) {
     let Ok(url) = connect.parsed_url() else { return };
     let host = url.host();
     let found = net::addresses(report, host, url.port()).await;
-    let cure = "is connect.url right, and does a node (upstream port, 8001) or balancer listen there?";
+    let cure = "check connect.url, and that a node (upstream port, 8001) or load balancer is listening there";
     let open = net::connects(report, &found, cure).await;
     let Some(addr) = open.first() else { return };
     if url.scheme() == "https" {
         match checkup::tls(*addr, host, &connect.tls).await {
             Ok(shown) => net::certificates(report, host, &shown),
             Err(e) => {
-                let cure = "does the port speak TLS (upstream.tls)? Else write http:// in connect.url";
+                let cure = "if the port does not use TLS (upstream.tls), use http:// in connect.url";
                 report.problem(&format!("tls {host}"), e.to_string(), cure);
             }
         }
     }
-    // What it answers does not matter: its date does.
+    // Only the response's `Date` header matters.
     match net::get(&url.uri().to_string(), &connect.tls).await {
         Ok(answer) => net::clock(report, host, &answer),
-        Err(e) => report.skip("clock", format!("{host} gives no answer to compare with: {e}")),
+        Err(e) => report.skip("clock", format!("no response from {host} to compare with: {e}")),
     }
 }
 
-/// Does a node take the agent, and by which transport?
+/// Checks that a node accepts a tunnel over each transport.
 async fn tunnel(report: &mut Report, connect: &ConnectConfig) {
     let upgrade = checkup::reach(connect, Transport::Upgrade).await;
     let websocket = checkup::reach(connect, Transport::Websocket).await;
@@ -60,15 +60,15 @@ async fn tunnel(report: &mut Report, connect: &ConnectConfig) {
         (Err(e), Ok(_)) if connect.transport == Transport::Upgrade => report.problem(
             "tunnel by upgrade",
             e.to_string(),
-            "something on the way strips `Upgrade: piko-tunnel`: set connect.transport to auto, or have it pass upgrades",
+            "an intermediary strips `Upgrade: piko-tunnel`: set connect.transport to auto, or configure it to pass upgrades",
         ),
         (Err(e), Ok(_)) => report.warn(
             "tunnel by upgrade",
-            format!("something on the way passes WebSockets only: {e}"),
-            "it works; `connect.transport: websocket` saves the failed try before each tunnel",
+            format!("an intermediary only passes WebSockets: {e}"),
+            "set `connect.transport: websocket` to avoid a failed attempt before each tunnel",
         ),
         (Err(e), Err(_)) if refused(e) => {
-            report.problem("tunnel", e.to_string(), "`piko token show FILE` says what is in the token");
+            report.problem("tunnel", e.to_string(), "inspect the token with `piko token show FILE`");
         }
         (Err(e), Err(_)) => report.problem("tunnel by upgrade", e.to_string(), ""),
     }
@@ -77,7 +77,7 @@ async fn tunnel(report: &mut Report, connect: &ConnectConfig) {
         (Err(e), Ok(_)) if connect.transport == Transport::Websocket => report.problem(
             "tunnel by WebSocket",
             e.to_string(),
-            "set connect.transport to auto: the upgrade gets through",
+            "set connect.transport to auto, since the upgrade transport works",
         ),
         (Err(e), Ok(_)) => report.skip("tunnel by WebSocket", format!("not needed: {e}")),
         (Err(e), Err(other)) if !refused(other) => report.problem("tunnel by WebSocket", e.to_string(), ""),
@@ -89,20 +89,20 @@ async fn tunnel(report: &mut Report, connect: &ConnectConfig) {
 
 fn met(reached: &ReachedNode) -> String {
     let ReachedNode { node_id, addr, .. } = reached;
-    format!("node {node_id} at {addr} takes it")
+    format!("accepted by node {node_id} at {addr}")
 }
 
-/// Both ends of one major version work together; the newest of both has all that is written in docs/.
+/// A mismatch is only a warning: releases of one major version interoperate, but the older may lack features.
 fn version(report: &mut Report, theirs: Option<&str>) {
     let ours = env!("CARGO_PKG_VERSION");
     match theirs {
-        Some(theirs) if theirs == ours => report.good("version", format!("{ours}, as the node's")),
+        Some(theirs) if theirs == ours => report.good("version", format!("{ours}, same as the node")),
         Some(theirs) => {
-            report.warn("version", format!("this is {ours}, the node {theirs}"), "upgrade the older one");
+            report.warn("version", format!("the agent is {ours}, the node is {theirs}"), "upgrade the older one");
         }
         None => report.warn(
             "version",
-            format!("this is {ours}, the node does not say its own"),
+            format!("the agent is {ours}, the node does not report its version"),
             "upgrade the node",
         ),
     }
@@ -116,7 +116,7 @@ async fn services(report: &mut Report, config: &AgentConfig) {
     for listener in &listeners {
         let name = format!("service of {}", listener.endpoint);
         match checkup::service(listener).await {
-            Ok(()) => report.good(&name, format!("{} takes connections", listener.service)),
+            Ok(()) => report.good(&name, format!("{} accepts connections", listener.service)),
             Err(trouble) => {
                 let words = format!("{}: {} ({})", listener.service, trouble.words, trouble.code);
                 report.problem(&name, words, trouble.cure);

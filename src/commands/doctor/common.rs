@@ -1,14 +1,14 @@
-//! What both ends need of their machine: what the configuration names there, and descriptors.
+//! Checks shared by nodes and agents: preflight checks and the file descriptor limit.
 
 use piko_net::fd_limit;
 
 use super::report::Report;
 use crate::commands::world::World;
 
-/// With fewer descriptors than that, a flood of clients is felt soon; nodes warn below it.
+/// Below this file descriptor limit, a burst of clients soon exhausts it. Nodes log a warning too.
 const FEW: u64 = 4096;
 
-/// Files, certificates, names and ports, and how many descriptors this process may have. `live`: the ports have to be free.
+/// Checks files, certificates and the file descriptor limit. With `live`, also checks names and that ports are free.
 pub(super) fn examine(report: &mut Report, world: &World, live: bool) {
     let findings = world.findings(live);
     let none = findings.is_empty();
@@ -21,16 +21,16 @@ pub(super) fn examine(report: &mut Report, world: &World, live: bool) {
         }
     }
     if none {
-        report.good("config", "files, certificates and names are as it says".to_owned());
+        report.good("config", "no problems with files, certificates or names".to_owned());
     }
-    // The hard limit: a node raises the soft one to it.
+    // The hard limit counts, since a node raises its soft limit to it.
     match fd_limit::hard_limit() {
         Some(most) if most < FEW => report.warn(
             "descriptors",
-            format!("this process may have {most} open: each connection takes one"),
-            "raise the hard limit: LimitNOFILE= in the unit, `ulimit -Hn`, or the container's",
+            format!("the limit is only {most} open files, and each connection uses one"),
+            "raise the hard limit: LimitNOFILE= in the unit, `ulimit -Hn`, or the container's ulimit",
         ),
-        Some(most) => report.good("descriptors", format!("{most} may be open")),
-        None => report.good("descriptors", "there is no limit".to_owned()),
+        Some(most) => report.good("descriptors", format!("the limit is {most} open files")),
+        None => report.good("descriptors", "unlimited".to_owned()),
     }
 }

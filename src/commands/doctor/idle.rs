@@ -1,5 +1,5 @@
-//! Does something between clients and nodes cut what is silent? An agent and a service of our own answer a request that
-//! comes the way of clients, with a pause in the middle of the answer, as event streams and WebSockets have.
+//! Idle timeout check for intermediaries between clients and nodes. A temporary agent and service respond to a request
+//! on the public URL and pause mid-response, as event streams and WebSockets do.
 
 use std::time::Duration;
 
@@ -21,26 +21,26 @@ use tokio_util::task::AbortOnDropHandle;
 use super::net;
 use super::report::Report;
 
-/// Registered for as long as this takes.
+/// Registered for the duration of the check.
 const ENDPOINT: &str = "piko-doctor-idle";
-/// An event stream that consists of one comment, which comes in two parts. No time limit of a node or an agent is for it.
+/// An event stream with one comment, sent in two parts. Node and agent timeouts do not apply to event streams.
 const BEFORE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nContent-Length: 2\r\n\r\n:";
 const AFTER: &[u8] = b"\n";
 
 pub(super) async fn examine(report: &mut Report, config: &Config, url: &str, silent: Duration) {
     let name = "public idle";
     match answer(config, url, silent).await {
-        Ok(Ok(())) => report.good(name, format!("an answer that is silent for {silent:?} comes whole")),
+        Ok(Ok(())) => report.good(name, format!("a response that is idle for {silent:?} completes")),
         Ok(Err(e)) => report.problem(
             name,
-            format!("an answer that is silent for {silent:?} does not come whole: {e}"),
-            "raise the balancer's limits on silence (NGINX: `proxy_read_timeout 1h;`); see \"Behind a balancer\" in docs/operations.md",
+            format!("a response that is idle for {silent:?} does not complete: {e}"),
+            "raise the load balancer's idle timeout (NGINX: `proxy_read_timeout 1h;`); see docs/guides/load-balancer.md",
         ),
-        Err(e) => report.skip(name, format!("needs an agent, and this node takes none: {e:#}")),
+        Err(e) => report.skip(name, format!("cannot connect a test agent to this node: {e:#}")),
     }
 }
 
-/// Whether the answer came whole, unless the agent cannot do its part.
+/// The inner result is the outcome of the check. The outer one fails if the test agent cannot run.
 async fn answer(config: &Config, url: &str, silent: Duration) -> anyhow::Result<Result<(), String>> {
     let service = TcpListener::bind(("127.0.0.1", 0)).await?;
     let scheme = if config.upstream.tls.cert.is_some() { "https" } else { "http" };
@@ -59,7 +59,7 @@ async fn answer(config: &Config, url: &str, silent: Duration) -> anyhow::Result<
     tokio::select! {
         ended = Agent::new(agent)?.run(CancellationToken::new(), tell) => {
             ended?;
-            anyhow::bail!("the agent has ended")
+            anyhow::bail!("the agent exited")
         }
         came = async { connected.notified().await; ask(url, silent).await } => Ok(came),
     }
@@ -72,7 +72,7 @@ async fn ask(url: &str, silent: Duration) -> Result<(), String> {
         let request = request.map_err(|e| e.to_string())?;
         let answer = net::ask(request, &ClientTlsConfig::default(), within).await?;
         match net::code(&answer) {
-            // The balancer has chosen a node that has not heard of the endpoint yet.
+            // The load balancer picked a node that does not know the endpoint yet.
             Some(_) if began.elapsed() < net::WITHIN => sleep(Duration::from_millis(50)).await,
             Some(code) => return Err(code.to_owned()),
             None => break answer,
@@ -82,22 +82,22 @@ async fn ask(url: &str, silent: Duration) -> Result<(), String> {
     let body = async { answer.into_body().collect().await.map(|body| body.to_bytes()) };
     match timeout(within, body).await {
         Ok(Ok(body)) if body.ends_with(AFTER) => Ok(()),
-        Ok(Ok(_)) => Err(format!("something on the way answers {}", status.as_u16())),
-        Ok(Err(e)) => Err(format!("it breaks off: {e}")),
-        Err(_) => Err("its end does not come".to_owned()),
+        Ok(Ok(_)) => Err(format!("an intermediary responded with {}", status.as_u16())),
+        Ok(Err(e)) => Err(format!("truncated: {e}")),
+        Err(_) => Err("timed out reading the body".to_owned()),
     }
 }
 
 async fn serve(listener: TcpListener, silent: Duration) {
     while let Ok((stream, _)) = listener.accept().await {
-        // A connection that breaks is seen at the other end.
+        // The client side reports connection errors.
         tokio::spawn(async move { pause(stream, silent).await });
     }
 }
 
 async fn pause(stream: TcpStream, silent: Duration) -> std::io::Result<()> {
     let (mut stream, mut line) = (BufReader::new(stream), String::new());
-    // To the empty line: closed with something unread, the connection would lose the answer's end.
+    // Read the whole request head: closing with unread data resets the connection and truncates the response.
     while stream.read_line(&mut line).await? > 2 {
         line.clear();
     }

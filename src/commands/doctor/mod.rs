@@ -1,4 +1,4 @@
-//! `piko doctor`: what a node or an agent needs of the world, tried one thing after the other, each finding with its cure.
+//! The `piko doctor` command: environment checks for a node or an agent, with a hint for each problem.
 
 mod agent;
 mod common;
@@ -17,31 +17,31 @@ use piko_units::{ConfigSpec, HumanDuration};
 
 use crate::commands::process;
 
-/// Try what a node or an agent needs of the world: names, ports, TLS, clocks, balancers, limits.
+/// Diagnose a node or an agent: DNS, ports, TLS, clocks, load balancers and limits.
 #[derive(clap::Subcommand)]
 #[command(
-    after_help = "Takes the flags, variables and file of the command it is for. Changes and registers nothing, but for what --idle says.\n\
+    after_help = "Accepts the same configuration as the command being checked. Changes nothing, except that --idle registers an endpoint.\n\
                   Examples: piko doctor server --config.path server.yaml\n          \
                   piko doctor agent --connect.url https://tunnel.example.com --json\n\
-                  Exit codes: 0 nothing is wrong (there may be warnings), 1 something is, 78 the configuration is"
+                  Exit codes: 0 no problems (there may be warnings), 1 problems found, 78 invalid configuration"
 )]
 pub(crate) enum Command {
-    /// For a node: before it starts, or while it runs.
+    /// Check a node, before it starts or while it runs.
     Server {
-        /// Have an answer to clients pause for so long, too: does a balancer before the node cut it? For that time an endpoint
-        /// `piko-doctor-idle` is registered.
+        /// Also check that the load balancer keeps a response open that is idle for this long. Registers the endpoint
+        /// `piko-doctor-idle` for the duration.
         #[arg(long, value_name = "TIME")]
         idle: Option<HumanDuration>,
         #[command(flatten)]
         args: Args<Config>,
     },
-    /// For an agent: the way to the nodes, and to its services.
+    /// Check an agent's connectivity to the nodes and to its services.
     Agent(Args<AgentConfig>),
 }
 
 #[derive(clap::Args)]
 pub(crate) struct Args<T: ConfigSpec> {
-    /// For programs.
+    /// Print JSON.
     #[arg(long)]
     json: bool,
     #[command(flatten)]

@@ -1,4 +1,4 @@
-//! Names, connections, TLS and clocks, each tried by itself.
+//! DNS, TCP, TLS and clock checks.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, SystemTime};
@@ -19,21 +19,21 @@ use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate};
 
 use super::report::Report;
 
-/// For each thing that is tried.
+/// Timeout of each check.
 pub(super) const WITHIN: Duration = Duration::from_secs(5);
-/// A clock further off is a fault. Tokens have their times in seconds, and HTTP's dates no fractions.
+/// Maximum clock skew. Token times and HTTP dates only have a resolution of one second.
 const SKEW: Duration = Duration::from_secs(30);
-/// A certificate is to be renewed before it has so few days left.
+/// Certificates with fewer days left get a warning.
 const SOON_DAYS: i64 = 14;
 
-/// Where this machine reaches a port that is bound so.
+/// The local address at which a port bound to `bound` is reachable.
 pub(super) fn from_here(bound: SocketAddr) -> SocketAddr {
-    // One for every IPv6 address takes IPv4, too.
+    // A socket bound to `[::]` also accepts IPv4.
     let ip = if bound.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bound.ip() };
     SocketAddr::new(ip, bound.port())
 }
 
-/// The addresses of a name. None: it was said why.
+/// Resolves a name. On failure, reports the problem and returns no addresses.
 pub(super) async fn addresses(report: &mut Report, host: &str, port: u16) -> Vec<SocketAddr> {
     let name = format!("dns {host}");
     match timeout(WITHIN, lookup_host((host, port))).await {
@@ -44,7 +44,7 @@ pub(super) async fn addresses(report: &mut Report, host: &str, port: u16) -> Vec
                 true => report.problem(
                     &name,
                     "the name has no address".to_owned(),
-                    "look at the zone, and at /etc/hosts",
+                    "check the DNS zone and /etc/hosts",
                 ),
                 false => report.good(&name, shown.join(", ")),
             }
@@ -53,24 +53,24 @@ pub(super) async fn addresses(report: &mut Report, host: &str, port: u16) -> Vec
         Ok(Err(e)) => {
             report.problem(
                 &name,
-                format!("no address: {e}"),
-                "`getent hosts NAME` on this machine; is the name right?",
+                format!("cannot resolve: {e}"),
+                "check the spelling, and try `getent hosts NAME` on this machine",
             );
             Vec::new()
         }
         Err(_) => {
             report.problem(
                 &name,
-                format!("no answer within {WITHIN:?}"),
-                "look at the name servers in /etc/resolv.conf",
+                format!("no response within {WITHIN:?}"),
+                "check the name servers in /etc/resolv.conf",
             );
             Vec::new()
         }
     }
 }
 
-/// Those of a name's addresses that take a TCP connection. One that refuses it does no harm beside them: the next is tried at
-/// once. `localhost` has two, and a node may listen on one.
+/// Returns the addresses that accept a TCP connection. A refusal is harmless if another address connects, since clients
+/// fall back immediately: `localhost` has two addresses, and a node may listen on only one.
 pub(super) async fn connects(report: &mut Report, addresses: &[SocketAddr], cure: &str) -> Vec<SocketAddr> {
     let (mut open, mut refused) = (Vec::new(), Vec::new());
     for addr in addresses {
@@ -83,8 +83,8 @@ pub(super) async fn connects(report: &mut Report, addresses: &[SocketAddr], cure
             }
             Ok(Err(e)) => refused.push((name, e.to_string())),
             Err(_) => {
-                let words = format!("no answer within {WITHIN:?}: something on the way drops it");
-                report.problem(&name, words, "open the port in the firewalls on the way");
+                let words = format!("no response within {WITHIN:?}: packets are being dropped");
+                report.problem(&name, words, "open the port in any firewalls in between");
             }
         }
     }
@@ -97,7 +97,7 @@ pub(super) async fn connects(report: &mut Report, addresses: &[SocketAddr], cure
     open
 }
 
-/// What a server's certificates say, and what it speaks over TLS.
+/// Reports a server's TLS version, ALPN protocol and certificate validity.
 pub(super) fn certificates(report: &mut Report, name: &str, shown: &ShownTls) {
     let version = shown.version.as_deref().unwrap_or("an unknown version");
     let alpn = shown.alpn.as_deref().map_or_else(|| "none".to_owned(), str::to_owned);
@@ -108,19 +108,19 @@ pub(super) fn certificates(report: &mut Report, name: &str, shown: &ShownTls) {
         let Ok((_, certificate)) = X509Certificate::from_der(der) else {
             report.problem(
                 &label,
-                format!("number {i} of the chain is none"),
-                "let whoever runs the server look at its file",
+                format!("certificate {i} of the chain cannot be parsed"),
+                "check the server's certificate file",
             );
             continue;
         };
         let (until, now) = (certificate.validity().not_after, ASN1Time::now());
         let days = (until.timestamp() - now.timestamp()) / (24 * 3600);
-        let words = format!("{}, by {}, until {until}", certificate.subject(), certificate.issuer());
+        let words = format!("{}, issued by {}, valid until {until}", certificate.subject(), certificate.issuer());
         if !certificate.validity().is_valid() {
             report.problem(
                 &label,
                 format!("not valid now: {words}"),
-                "renew it; or this machine's clock is wrong",
+                "renew it, or correct this machine's clock",
             );
         } else if days < SOON_DAYS {
             report.warn(&label, format!("{days} days left: {words}"), "renew it");
@@ -130,12 +130,12 @@ pub(super) fn certificates(report: &mut Report, name: &str, shown: &ShownTls) {
     }
 }
 
-/// The answer to a GET, whatever it is. `tls`: for `https`.
+/// Sends a GET request and returns the response, whatever its status.
 pub(super) async fn get(url: &str, tls: &ClientTlsConfig) -> Result<Response<Incoming>, String> {
     ask(Request::get(url).body(Full::default()).map_err(|e| e.to_string())?, tls, WITHIN).await
 }
 
-/// The answer to a request, once its head is here. `tls`: for `https`.
+/// Sends a request and waits for the response head.
 pub(super) async fn ask(
     request: Request<Full<Bytes>>,
     tls: &ClientTlsConfig,
@@ -148,20 +148,20 @@ pub(super) async fn ask(
             let cause = std::error::Error::source(&e).map(ToString::to_string);
             cause.unwrap_or_else(|| e.to_string())
         }),
-        Err(_) => Err(format!("no answer within {within:?}")),
+        Err(_) => Err(format!("no response within {within:?}")),
     }
 }
 
-/// The code of a node's own answer. `None`: something else has answered.
+/// The error code of a response generated by a node, or `None` if something else responded.
 pub(super) fn code<B>(answer: &Response<B>) -> Option<&str> {
     answer.headers().get(headers::ERROR)?.to_str().ok()
 }
 
-/// Compares this machine's clock with the date of an answer.
+/// Compares the local clock with a response's `Date` header.
 pub(super) fn clock<B>(report: &mut Report, whose: &str, answer: &Response<B>) {
     let date = answer.headers().get(header::DATE).and_then(|date| date.to_str().ok());
     let Some(theirs) = date.and_then(|date| httpdate::parse_http_date(date).ok()) else {
-        return report.skip("clock", format!("{whose} says no date"));
+        return report.skip("clock", format!("{whose} sent no Date header"));
     };
     let (ours, name) = (SystemTime::now(), format!("clock against {whose}"));
     let (off, word) = match ours.duration_since(theirs) {
@@ -172,10 +172,10 @@ pub(super) fn clock<B>(report: &mut Report, whose: &str, answer: &Response<B>) {
         true => report.problem(
             &name,
             format!(
-                "this machine is {} s {word} it: tokens and certificates are judged by the wrong time",
+                "this machine is {} s {word} it: tokens and certificates are validated against the wrong time",
                 off.as_secs()
             ),
-            "set both clocks by NTP (`timedatectl`, chrony)",
+            "synchronize both clocks with NTP (`timedatectl`, chrony)",
         ),
         false => report.good(&name, format!("within {} s", SKEW.as_secs())),
     }
@@ -186,7 +186,7 @@ pub(super) fn clock<B>(report: &mut Report, whose: &str, answer: &Response<B>) {
 mod tests {
     use super::*;
 
-    /// What is said of a server whose clock is so far off.
+    /// Runs the clock check against a response with this date.
     fn said(date: Option<SystemTime>) -> (bool, String) {
         let mut answer = Response::builder();
         if let Some(date) = date {
@@ -206,10 +206,10 @@ mod tests {
             let (well, told) = said(Some(date));
             assert!(!well && told.contains(words) && told.contains("NTP"), "{told}");
         }
-        assert!(said(None).1.contains("skipped"), "a server may say none");
+        assert!(said(None).1.contains("skipped"), "the Date header is optional");
     }
 
-    /// `localhost` is `::1`, too, where nodes do not listen unless they are told to.
+    /// `localhost` also resolves to `::1`, where nodes do not listen by default.
     #[tokio::test]
     async fn an_address_that_refuses_is_a_problem_if_no_other_connects() {
         let node = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

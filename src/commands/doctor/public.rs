@@ -1,5 +1,5 @@
-//! The way of clients (`proxy.public_url`): is there a node at its end, and what does a balancer on it do to requests? What
-//! a node answers has its code in `x-piko-error`; an answer without one is somebody else's.
+//! Checks of `proxy.public_url`: that it reaches a node, and that the load balancer passes upgrades and uploads. A
+//! node's own responses carry `x-piko-error`; any other response comes from an intermediary.
 
 use std::time::Duration;
 
@@ -15,17 +15,17 @@ use piko_wire::headers;
 use super::report::Report;
 use super::{idle, net};
 
-/// An endpoint that nobody has: a node says so, and no service is bothered.
+/// An unregistered endpoint, so that the node responds and no service sees the request.
 const NOBODY: &str = "piko-doctor";
-/// A path for bytes, on which a node answers 426 `upgrade_required` where no upgrade arrives.
+/// A TCP route, for which a node responds with 426 `upgrade_required` if the upgrade headers were stripped.
 const BYTES: &str = "/_piko/v1/tcp/piko-doctor";
-/// An upload above the limit that NGINX has by default, 1 MiB.
+/// Upload size, above NGINX's default limit of 1 MiB.
 const UPLOAD: usize = 2 << 20;
 
-/// Tries the way. `silent`: have an answer pause for so long, too.
+/// Runs the checks. `idle_time` enables the idle timeout check.
 pub(super) async fn examine(report: &mut Report, config: &Config, silent: Option<Duration>) {
     if config.proxy.public_url.is_empty() {
-        return report.skip("public url", "proxy.public_url does not say where clients come".to_owned());
+        return report.skip("public url", "proxy.public_url is not set".to_owned());
     }
     let url = config.proxy.public_url.replacen('*', NOBODY, 1);
     let url = url.trim_end_matches('/');
@@ -34,14 +34,14 @@ pub(super) async fn examine(report: &mut Report, config: &Config, silent: Option
         Ok(answer) => {
             net::clock(report, url, &answer);
             if net::code(&answer).is_none() {
-                let words = format!("{url} is answered {}, and not by a node", answer.status().as_u16());
-                let cure = "look at the balancer before the proxy ports: does it pass this host on?";
+                let words = format!("{url} responded with {}, but not from a node", answer.status().as_u16());
+                let cure = "check that the load balancer routes this host to the proxy ports";
                 return report.warn("public url", words, cure);
             }
-            report.good("public url", format!("a node answers at {url}"));
+            report.good("public url", format!("a node responds at {url}"));
         }
         Err(e) => {
-            let cure = "look at the name, the balancer and its certificate";
+            let cure = "check DNS, the load balancer and its certificate";
             return report.problem("public url", format!("{url}: {e}"), cure);
         }
     }
@@ -65,38 +65,38 @@ async fn ask(request: Builder, body: Bytes) -> Result<Response<Incoming>, String
 fn upgrade<B>(report: &mut Report, answer: Result<Response<B>, String>) {
     let wrong = match answer {
         Ok(answer) => match net::code(&answer) {
-            Some("upgrade_required") => "is taken out of requests on the way".to_owned(),
+            Some("upgrade_required") => "is stripped by an intermediary".to_owned(),
             Some(_) => {
-                return report.good("public upgrade", "a request for a WebSocket arrives as one".to_owned());
+                return report.good("public upgrade", "WebSocket upgrades reach the node".to_owned());
             }
-            None => format!("is answered {} on the way", answer.status().as_u16()),
+            None => format!("gets status {} from an intermediary", answer.status().as_u16()),
         },
-        Err(e) => format!("gets no answer: {e}"),
+        Err(e) => format!("gets no response: {e}"),
     };
     report.problem(
         "public upgrade",
-        format!("`Upgrade: websocket` {wrong}: clients have neither WebSockets nor `piko forward`"),
-        "have the balancer pass `Upgrade` and `Connection`, by HTTP/1.1; see \"Behind a balancer\" in docs/operations.md",
+        format!("`Upgrade: websocket` {wrong}: WebSockets and `piko forward` will not work"),
+        "configure the load balancer to pass `Upgrade` and `Connection` over HTTP/1.1; see docs/guides/load-balancer.md",
     );
 }
 
 fn upload<B>(report: &mut Report, answer: Result<Response<B>, String>) {
-    let cure = "raise the balancer's limit on bodies (NGINX: `client_max_body_size 0;`)";
+    let cure = "raise the load balancer's body size limit (NGINX: `client_max_body_size 0;`)";
     match answer {
         Ok(answer) if net::code(&answer).is_some() => {
             report.good("public upload", format!("a body of {} MiB passes", UPLOAD >> 20));
         }
         Ok(answer) if answer.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-            let words = format!("a body of {} MiB is refused on the way (413)", UPLOAD >> 20);
+            let words = format!("a body of {} MiB is rejected by an intermediary (413)", UPLOAD >> 20);
             report.problem("public upload", words, cure);
         }
         Ok(answer) => {
             let words =
-                format!("a body of {} MiB is answered {} on the way", UPLOAD >> 20, answer.status().as_u16());
+                format!("a body of {} MiB gets status {} from an intermediary", UPLOAD >> 20, answer.status().as_u16());
             report.warn("public upload", words, cure);
         }
         Err(e) => {
-            report.warn("public upload", format!("a body of {} MiB gets no answer: {e}", UPLOAD >> 20), cure)
+            report.warn("public upload", format!("a body of {} MiB gets no response: {e}", UPLOAD >> 20), cure)
         }
     }
 }

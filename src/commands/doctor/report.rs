@@ -1,23 +1,23 @@
-//! What was found: for people, and for programs.
+//! Check results, as text or JSON.
 
 use std::fmt::Write as _;
 
 use serde::Serialize;
 
-/// How one thing is.
+/// The outcome of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum State {
     Good,
-    /// It works, and may soon not, or not as well as it could.
+    /// Works, but is degraded or may fail soon.
     Warning,
-    /// It does not work.
+    /// Does not work.
     Problem,
-    /// It could not be tried.
+    /// Could not be checked.
     Skipped,
 }
 
-/// One thing that was tried.
+/// The result of one check. The field names are part of the `--json` output.
 #[derive(Debug, Serialize)]
 struct Check {
     name: String,
@@ -27,7 +27,7 @@ struct Check {
     cure: Option<String>,
 }
 
-/// All that was tried, in order.
+/// All check results, in order.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Report {
     checks: Vec<Check>,
@@ -55,12 +55,12 @@ impl Report {
         self.checks.push(Check { name: name.to_owned(), state, message, cure });
     }
 
-    /// Is nothing a problem?
+    /// Whether no check found a problem.
     pub(super) fn is_well(&self) -> bool {
         !self.checks.iter().any(|check| check.state == State::Problem)
     }
 
-    /// One thing a line, its cure below it.
+    /// Renders one line per check, with its hint below.
     pub(super) fn told(&self) -> String {
         let mut text = String::new();
         for Check { name, state, message, cure } in &self.checks {
@@ -73,7 +73,7 @@ impl Report {
             // Writing to a string does not fail.
             let _ = writeln!(text, "{state:<8} {}: {}", clean(name), clean(message));
             if let Some(cure) = cure {
-                let _ = writeln!(text, "{:<8} cure: {}", "", clean(cure));
+                let _ = writeln!(text, "{:<8} hint: {}", "", clean(cure));
             }
         }
         let count = |state| self.checks.iter().filter(|check| check.state == state).count();
@@ -83,7 +83,7 @@ impl Report {
     }
 }
 
-/// Without control characters: some words are a server's.
+/// Replaces control characters, since some text comes from a remote server.
 fn clean(text: &str) -> String {
     text.chars().map(|char| if char.is_control() { ' ' } else { char }).collect()
 }
@@ -103,7 +103,7 @@ mod tests {
         let told = report.told();
         assert_eq!(
             told,
-            "ok       dns: it has an address\nWARNING  clock: late [2J\n         cure: set it\n\
+            "ok       dns: it has an address\nWARNING  clock: late [2J\n         hint: set it\n\
              PROBLEM  tcp: refused\n1 problems, 1 warnings\n"
         );
     }

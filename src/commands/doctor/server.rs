@@ -1,5 +1,5 @@
-//! The node's side. While it runs, it is asked how the cluster is; before, its ports have to be free and the nodes that it
-//! joins reachable.
+//! Node checks. A running node is queried for the state of the cluster. Otherwise its ports must be free and its join
+//! addresses reachable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use crate::commands::admin::Admin;
 use crate::commands::unanswered::Unanswered;
 use crate::commands::world::World;
 
-/// Where nodes gossip if a join says no port.
+/// Default port of a join address.
 const GOSSIP_PORT: u16 = 8003;
 
-/// Tries everything that a node with this configuration needs. `silent`: how long an answer to clients is to pause.
+/// Runs all checks for a node with this configuration. `idle_time` enables the idle timeout check.
 pub(super) async fn examine(config: &Config, silent: Option<Duration>) -> Report {
     let mut report = Report::default();
     let admin = admin(config);
@@ -26,34 +26,34 @@ pub(super) async fn examine(config: &Config, silent: Option<Duration>) -> Report
         Ok(nodes) => (nodes.as_array().cloned(), true),
         Err(e) => (None, !e.downcast_ref::<Unanswered>().is_some_and(Unanswered::is_unreachable)),
     };
-    // The ports of a node that runs are its own.
+    // A running node holds its own ports.
     common::examine(&mut report, &World::of_server(config), !running);
     match (&asked, nodes) {
         (_, Some(nodes)) => {
-            report.good("node", format!("runs; its admin port at {} answers", admin.url));
+            report.good("node", format!("running; its admin port at {} responds", admin.url));
             cluster(&mut report, &admin, &nodes).await;
         }
         (Err(e), None) if running => report.warn(
             "node",
-            format!("something answers, and says nothing of the cluster: {e:#}"),
-            "put an admin token into PIKO_STATUS_TOKEN; or another program has the port",
+            format!("the admin port responds, but not with the cluster state: {e:#}"),
+            "set PIKO_STATUS_TOKEN to an admin token, or check whether another program uses the port",
         ),
-        _ => report.skip("node", format!("does not run here: nothing answers at {}", admin.url)),
+        _ => report.skip("node", format!("not running here: no response from {}", admin.url)),
     }
     join(&mut report, config, running).await;
     public::examine(&mut report, config, silent).await;
     report
 }
 
-/// The admin port of the node on this machine.
+/// A client for the local node's admin port.
 fn admin(config: &Config) -> Admin {
     let scheme = if config.admin.tls.cert.is_some() { "https" } else { "http" };
-    // Its certificate is for its name, and this is its address on this machine.
+    // The certificate is for the node's public name, not its local address.
     let tls = ClientTlsConfig { insecure_skip_verify: true, ..ClientTlsConfig::default() };
     Admin::at(format!("{scheme}://{}", net::from_here(config.admin.bind_addr.socket())), tls)
 }
 
-/// Links, gossip and versions, as the running node sees them.
+/// Checks peer links, gossip and versions as seen by the running node.
 async fn cluster(report: &mut Report, admin: &Admin, nodes: &[Value]) {
     let word = |node: &Value, key: &str| node[key].as_str().unwrap_or_default().to_owned();
     let local = admin.ask("/status/cluster/nodes/local").await.unwrap_or_default();
@@ -66,29 +66,29 @@ async fn cluster(report: &mut Report, admin: &Admin, nodes: &[Value]) {
         match status.as_str() {
             "active" if linked.contains(&node["id"]) => {
                 active += 1;
-                report.good(&format!("peer {id}"), "active, and the link to it answers".to_owned());
+                report.good(&format!("peer {id}"), "active, and the link is up".to_owned());
             }
             "active" => {
                 active += 1;
                 report.problem(
                     &format!("peer {id}"),
-                    "active by gossip, but there is no link to it".to_owned(),
-                    "open its peer port (8004/TCP) to this node; see PikoLinkDown in docs/operations.md",
+                    "active in gossip, but the link is down".to_owned(),
+                    "open its peer port (8004/TCP) to this node; see PikoLinkDown in docs/operate/alerts.md",
                 );
             }
             "unreachable" => report.warn(
                 &format!("peer {id}"),
-                "does not answer gossip, and did not say that it leaves".to_owned(),
-                "if its process runs, open 8003 (TCP and UDP) and 8004 between the two",
+                "does not respond to gossip, and did not announce that it was leaving".to_owned(),
+                "if it is running, open 8003 (TCP and UDP) and 8004 between the two nodes",
             ),
             _ => {}
         }
     }
     let Ok(figures) = admin.text("/metrics", &[]).await else {
-        return report.skip("gossip", "the node shows no metrics".to_owned());
+        return report.skip("gossip", "cannot fetch the node's metrics".to_owned());
     };
     if active == 0 {
-        report.good("gossip", "no other node is active: this one serves alone".to_owned());
+        report.good("gossip", "no other node is active: this one is running alone".to_owned());
     } else {
         gossip(report, &figures);
     }
@@ -111,40 +111,40 @@ async fn cluster(report: &mut Report, admin: &Admin, nodes: &[Value]) {
             let words = each.collect::<Vec<_>>().join("; ");
             report.warn(
                 "version",
-                format!("nodes of several versions: {words}"),
-                "go on with the upgrade; see \"Upgrades\"",
+                format!("nodes run different versions: {words}"),
+                "finish the upgrade; see docs/guides/upgrades.md",
             );
         }
     }
 }
 
-/// Both ways in which tables come.
+/// Checks inbound gossip over UDP and TCP.
 fn gossip(report: &mut Report, figures: &str) {
     let came = |name: &str| sum(figures, name) > 0.0;
     match came("piko_gossip_packet_bytes_inbound_total") {
-        true => report.good("gossip by UDP", "packets of other nodes come".to_owned()),
+        true => report.good("gossip by UDP", "receiving packets from other nodes".to_owned()),
         false => report.problem(
             "gossip by UDP",
-            "no packet of another node has come yet".to_owned(),
-            "open 8003/UDP between the nodes; a container has to publish it as UDP, too",
+            "no packets received from other nodes yet".to_owned(),
+            "open 8003/UDP between the nodes; containers must also publish the port as UDP",
         ),
     }
     match came("piko_gossip_connections_inbound_total") {
-        true => report.good("gossip by TCP", "connections of other nodes come".to_owned()),
-        // They are for what packets do not carry, and may not have been needed yet.
+        true => report.good("gossip by TCP", "receiving connections from other nodes".to_owned()),
+        // TCP only carries what does not fit in packets, so it may not have been needed yet.
         false => report.skip("gossip by TCP", "no other node has connected yet".to_owned()),
     }
     let refused = sum(figures, "piko_gossip_dropped_total{reason=\"unproved\"}");
     if refused > 0.0 {
         report.warn(
             "gossip secret",
-            format!("{refused} packets came that nobody with this cluster's secret sent"),
-            "give all nodes the same cluster.secret; see PikoGossipRefused in docs/operations.md",
+            format!("{refused} packets were not authenticated with this cluster's secret"),
+            "give all nodes the same cluster.secret; see PikoGossipRefused in docs/operate/alerts.md",
         );
     }
 }
 
-/// A metric, over all its labels.
+/// Sums a metric over all its labels.
 fn sum(figures: &str, name: &str) -> f64 {
     let values = figures
         .lines()
@@ -157,7 +157,7 @@ fn version(figures: &str) -> String {
     label.and_then(|rest| rest.split('"').next()).unwrap_or("unknown").to_owned()
 }
 
-/// The nodes to join: while the node runs, what it says of its links is better.
+/// Checks the join addresses. Skipped for a running node, whose link state is more informative.
 async fn join(report: &mut Report, config: &Config, running: bool) {
     if running {
         return;
@@ -168,11 +168,11 @@ async fn join(report: &mut Report, config: &Config, running: bool) {
             None => (host.as_str(), GOSSIP_PORT),
         };
         let found = net::addresses(report, name.trim_matches(['[', ']']), port).await;
-        let cure = "does a node run there (gossip port, 8003)? The first of a cluster has nobody to join yet";
+        let cure = "check that a node is running there (gossip port, 8003); this is expected for the first node of a cluster";
         net::connects(report, &found, cure).await;
     }
     if !config.cluster.join.is_empty() {
-        report.skip("gossip by UDP", "looked at while the node runs".to_owned());
+        report.skip("gossip by UDP", "only checked while the node is running".to_owned());
     }
 }
 

@@ -1,4 +1,4 @@
-//! `piko plugin bench`: microseconds a call costs, with instances that are used again and with fresh ones.
+//! The `piko plugin bench` command: per-call latency with pooled and fresh instances.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -12,24 +12,24 @@ use piko_telemetry::log::LogConfig;
 use super::trial::{self, Trial};
 use crate::commands::process::Printer;
 
-/// Calls before it is measured.
+/// Number of unmeasured warm-up calls.
 const WARM_UP: usize = 200;
-/// How long each way is measured.
+/// Measurement time per isolation mode.
 const MEASURE: Duration = Duration::from_secs(1);
 
-/// Measure a plugin on a request: pooled and fresh.
+/// Measure a plugin's latency on a request, with pooled and fresh instances.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko plugin bench plugin.wasm --chain 4")]
 pub(crate) struct Args {
     #[command(flatten)]
     trial: trial::Args,
-    /// That many of it, one after the other.
+    /// Number of copies of the plugin to chain.
     #[arg(long, value_name = "N", default_value = "1", value_parser = value_parser!(u32).range(1..=32))]
     chain: u32,
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    // Where the plugin fails, the log says why; what it says of each call would be measured, too.
+    // Log failures, but not per-call output, which would distort the measurement.
     crate::log::init(&LogConfig { level: "warn".into(), ..LogConfig::default() }, true);
     let head = args.trial.head()?;
     let trial = Trial::new(&args.trial)?;
@@ -49,7 +49,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
             let (outcome, _) = chain.clone().on_request(head).await;
             let elapsed = started.elapsed();
             if matches!(outcome, Outcome::Failed) {
-                bail!("the plugin failed on this request; the log lines above say why");
+                bail!("the plugin failed on this request; see the log above");
             }
             if n >= WARM_UP {
                 took.push(elapsed);

@@ -1,4 +1,4 @@
-//! `piko plugin test`: requests from a file, and whether the plugin makes of each what the file says.
+//! The `piko plugin test` command: test cases from a YAML file.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -20,7 +20,7 @@ use crate::commands::process::Printer;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Cases {
-    /// The component, from the file's own folder.
+    /// Path of the component, relative to the cases file.
     plugin: PathBuf,
     #[serde(default)]
     config: Value,
@@ -30,7 +30,7 @@ struct Cases {
     cases: Vec<Case>,
 }
 
-/// A request, and what is to become of it.
+/// A request and its expected outcome.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Case {
@@ -43,32 +43,32 @@ struct Case {
     expect: Expect,
 }
 
-/// What is left out may be anything.
+/// The expected outcome. Omitted fields are not checked.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Expect {
-    /// The plugin answers with it. Left out: the request goes on.
+    /// Status of the plugin's response. If omitted, the request must be forwarded.
     status: Option<u16>,
-    /// Of the answer, or of the request that goes on. `null`: there is none of that name.
+    /// Headers of the response or the forwarded request. `null` means that the header must be absent.
     #[serde(default)]
     headers: BTreeMap<String, Option<String>>,
-    /// Where the request goes on to.
+    /// Endpoint that the request is forwarded to.
     endpoint: Option<String>,
-    /// The answer's.
+    /// Body of the response.
     body: Option<String>,
 }
 
-/// Do requests in a file become what the file says?
+/// Run a plugin against the test cases in a file.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko plugin test cases.yaml")]
 pub(crate) struct Args {
-    /// YAML: `plugin`, `config`, `cases`; piko plugin new writes one.
+    /// YAML file with `plugin`, `config` and `cases`; `piko plugin new` creates one.
     pub(super) file: PathBuf,
 }
 
-/// Exit codes: 0 where all is as expected, 1 where something is not, 78 where the file or its plugin is no good.
+/// Exits with 0 if all cases pass, 1 if any fails, and 78 if the file or the plugin is invalid.
 pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
-    // What the plugin says is of interest where it breaks.
+    // Only log plugin failures.
     crate::log::init(&LogConfig { level: "warn".into(), ..LogConfig::default() }, true);
     let wrong = |why: &dyn Display| BadConfig(format!("{}: {why}", path.display()));
     // Applies the input limits. The typed parse below keeps line numbers in its errors.
@@ -82,7 +82,7 @@ pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
     }
     let plugin = path.parent().unwrap_or(Path::new("")).join(&file.plugin);
     let trial = Trial { file: plugin, config: file.config, live: file.live };
-    // One for all: a later case sees in `kv` what an earlier one left there, as requests of a node do.
+    // All cases share one host, so `kv` state carries over between them, as it does on a node.
     let host = trial.host(Isolation::Pooled, 1).await.map_err(|e| wrong(&e))?;
     let chain = host.current();
     let mut out = Printer;
@@ -108,20 +108,20 @@ impl Case {
 }
 
 impl Expect {
-    /// Would it say anything that cannot come true?
+    /// Rejects expectations that can never be met.
     fn check(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.status.is_some() || self.body.is_none(),
-            "expect.body is an answer's, and an answer has a status: add expect.status"
+            "expect.body only applies to a response: add expect.status"
         );
         anyhow::ensure!(
             self.status.is_none() || self.endpoint.is_none(),
-            "expect has status and endpoint: a request is answered by the plugin, or goes on"
+            "expect has both status and endpoint: a plugin either responds to a request or forwards it"
         );
         Ok(())
     }
 
-    /// What differs, a line each.
+    /// Runs the request and returns one line per mismatch.
     async fn compare(&self, chain: &Arc<Chain>, head: RequestHead) -> Vec<String> {
         let mut differs = Vec::new();
         let mut differ = |what: &str, wanted: &dyn Display, got: &dyn Display| {
@@ -130,7 +130,7 @@ impl Expect {
         let mut headers = HeaderMap::clone(&head.headers);
         match (chain.clone().on_request(head).await.0, self.status) {
             (Outcome::Failed, _) => {
-                return vec!["the plugin failed; the log lines above say why".into()];
+                return vec!["the plugin failed; see the log above".into()];
             }
             (Outcome::Next { edits, endpoint }, None) => {
                 edits.into_iter().for_each(|edit| edit.apply(&mut headers));
@@ -140,14 +140,14 @@ impl Expect {
                 }
             }
             (Outcome::Next { .. }, Some(wanted)) => {
-                return vec![format!("expected an answer with status {wanted}, but the request goes on")];
+                return vec![format!("expected a response with status {wanted}, but the request was forwarded")];
             }
             (Outcome::Answer(answer), wanted) => {
                 let body = String::from_utf8_lossy(&answer.body);
                 let Some(wanted) = wanted else {
                     let status = answer.status.as_u16();
                     return vec![format!(
-                        "expected the request to go on, but it is answered {status}: {body:?}"
+                        "expected the request to be forwarded, but the plugin responded with {status}: {body:?}"
                     )];
                 };
                 if wanted != answer.status.as_u16() {

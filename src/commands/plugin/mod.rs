@@ -1,4 +1,4 @@
-//! `piko plugin`: for authors. Start one, check it, try it on a request, measure it; no node needed.
+//! The `piko plugin` command: tools for plugin authors that work without a node.
 
 mod bench;
 mod cases;
@@ -15,18 +15,18 @@ use piko_plugin_host::{LoadError, inspect};
 
 use crate::commands::process::{self, Printer};
 
-/// Write, check, try and measure plugins.
+/// Create, check, test and benchmark plugins.
 #[derive(Subcommand)]
 pub(crate) enum Command {
     New(new::Args),
-    /// Does a file fit the contract? What does it import?
+    /// Check that a file implements the plugin interface, and list its imports.
     #[command(after_help = "Example: piko plugin check plugin.wasm")]
     Check {
-        /// A component.
+        /// WebAssembly component.
         file: PathBuf,
     },
     Test(cases::Args),
-    /// Show what a plugin makes of a request.
+    /// Run a plugin on one request and show the result.
     #[command(
         after_help = "Example: piko plugin run plugin.wasm --request 'GET /a?b=c' -H 'host: shop.example.com'"
     )]
@@ -50,7 +50,7 @@ fn check(path: &Path) -> anyhow::Result<ExitCode> {
         Err(e) => return refuse(path, &e),
     };
     let mut out = Printer;
-    writeln!(out, "{}: fits piko:plugin@0.1.0", path.display())?;
+    writeln!(out, "{}: implements piko:plugin@0.1.0", path.display())?;
     let hooks = [(found.hooks.request, "on-request"), (found.hooks.response, "on-response")];
     let hooks: Vec<_> = hooks.into_iter().filter(|(has, _)| *has).map(|(_, name)| name).collect();
     writeln!(out, "hooks:   {}", hooks.join(", "))?;

@@ -1,4 +1,4 @@
-//! `piko plugin new`: a folder that builds with its language's usual tool.
+//! The `piko plugin new` command: project scaffolding.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -6,16 +6,16 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
 
-/// The contract, as this program speaks it.
+/// The plugin interface that this build implements.
 const WIT: &str = include_str!("../../../wit/plugin.wit");
-/// The same few requests for the plugin of each language: they all do the same.
+/// Test cases shared by all templates, which behave identically.
 const CASES: &str = include_str!("templates/cases.yaml");
 
-/// Files of a language: where each goes and what is in it. `{{name}}` is the plugin's name, `{{ident}}` the same as
-/// an identifier, `{{wasm}}` where its component is built.
+/// Paths and contents of a template's files. `{{name}}` expands to the plugin's name, `{{ident}}` to the name as an
+/// identifier and `{{wasm}}` to the path of the built component.
 type Template = &'static [(&'static str, &'static str)];
 
-/// With the SDK as this program was built with it: no registry and no checkout has to be found.
+/// Vendors this build's SDK, so that the project needs no registry or checkout for it.
 const RUST: Template = &[
     ("Cargo.toml", include_str!("templates/rust/Cargo.toml.in")),
     (".cargo/config.toml", include_str!("templates/rust/config.toml")),
@@ -49,13 +49,13 @@ const PYTHON: Template = &[
     ("wit/plugin.wit", WIT),
 ];
 
-/// Make a folder with a plugin that builds.
+/// Create a plugin project in a new directory.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko plugin new my-plugin --lang python")]
 pub(crate) struct Args {
-    /// Letters, digits and -.
+    /// Plugin name: lowercase letters, digits and -.
     name: String,
-    /// What it is written in.
+    /// Programming language.
     #[arg(long, value_name = "lang", default_value = "rust")]
     lang: Lang,
 }
@@ -71,11 +71,11 @@ enum Lang {
 pub(super) fn run(Args { name, lang }: &Args) -> anyhow::Result<ExitCode> {
     let word = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
     if !word || !name.starts_with(|c: char| c.is_ascii_lowercase()) {
-        bail!("{name:?} is no name for a plugin: use small letters, digits and -, beginning with a letter");
+        bail!("{name:?} is not a valid plugin name: use lowercase letters, digits and -, starting with a letter");
     }
     let folder = Path::new(name);
     if folder.exists() {
-        bail!("{name} is there already; nothing was changed");
+        bail!("{name} already exists; nothing was changed");
     }
     let ident = name.replace('-', "_");
     let (template, built) = match lang {
@@ -88,10 +88,10 @@ pub(super) fn run(Args { name, lang }: &Args) -> anyhow::Result<ExitCode> {
     for (path, text) in template.iter().chain(&[("cases.yaml", CASES)]) {
         let path = folder.join(path);
         let parent = path.parent().unwrap_or(folder);
-        std::fs::create_dir_all(parent).with_context(|| format!("make {}", parent.display()))?;
+        std::fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
         let text = text.replace("{{name}}", name).replace("{{ident}}", &ident).replace("{{wasm}}", &wasm);
         std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
     }
-    writeln!(std::io::stdout(), "made {name}/; {name}/README.md says how to build and try it")?;
+    writeln!(std::io::stdout(), "created {name}/; see {name}/README.md for how to build and test it")?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! `piko plugin run`: one request, and what the plugin makes of it.
+//! The `piko plugin run` command.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -9,7 +9,7 @@ use super::trial::{Args, Trial};
 use crate::commands::process::Printer;
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
-    // Lines the plugin logs, and why it failed.
+    // Show the plugin's log output and failures.
     crate::log::init(&Default::default(), true);
     let head = args.head()?;
     let before = head.endpoint.clone();
@@ -39,7 +39,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
             out.write_all(&answer.body)?;
         }
         Outcome::Failed => {
-            writeln!(out, "verdict: failed; the log lines above say why")?;
+            writeln!(out, "verdict: failed; see the log above")?;
             return Ok(ExitCode::FAILURE);
         }
     }

@@ -1,4 +1,4 @@
-//! What `piko plugin run`, `bench` and `test` try: a plugin in a host without others, and requests for it.
+//! Harness for `piko plugin run`, `bench` and `test`: a standalone plugin host and synthetic requests.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use piko_units::HumanDuration;
 use piko_wire::EndpointKey;
 use serde_yaml::Value;
 
-/// A cluster of these endpoints, one upstream each.
+/// A fake cluster with one upstream for each of these endpoints.
 struct Live(Vec<String>);
 
 impl Directory for Live {
@@ -31,31 +31,31 @@ impl Directory for Live {
     }
 }
 
-/// What `piko plugin run` and `bench` take.
+/// Arguments of `piko plugin run` and `bench`.
 #[derive(clap::Args)]
-#[group(id = "trial")]
+#[group(id = "harness")]
 pub(crate) struct Args {
-    /// A component.
+    /// WebAssembly component.
     file: PathBuf,
-    /// What init gets: YAML, or @ and the name of a file that has it.
+    /// Configuration passed to init: YAML text, or @FILE to read it from a file.
     #[arg(long, value_name = "TEXT|@FILE")]
     config: Option<String>,
-    /// Such as 'GET /a?b=c'.
+    /// Request method and target, such as 'GET /a?b=c'.
     #[arg(long, value_name = "METHOD TARGET", default_value = "GET /")]
     request: String,
-    /// A header, as curl takes it; again for more.
+    /// Request header, as in curl; may be repeated.
     #[arg(long, short = 'H', value_name = "NAME: VALUE")]
     header: Vec<String>,
-    /// Where the client wants it to go.
+    /// Endpoint that the client requested.
     #[arg(long, value_name = "ID")]
     endpoint: Option<String>,
-    /// Endpoints that have an upstream, for plugins that ask.
+    /// Endpoints to report to the plugin as having an upstream.
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     live: Vec<String>,
 }
 
 impl Args {
-    /// The request, as a plugin sees it.
+    /// Builds the request head passed to the plugin.
     pub(super) fn head(&self) -> anyhow::Result<RequestHead> {
         let mut headers = Vec::new();
         for header in &self.header {
@@ -65,17 +65,17 @@ impl Args {
     }
 }
 
-/// A plugin, and what it meets.
+/// A plugin and its simulated environment.
 pub(super) struct Trial {
     pub(super) file: PathBuf,
-    /// What its `init` gets.
+    /// Configuration passed to `init`.
     pub(super) config: Value,
     /// Endpoints that have an upstream.
     pub(super) live: Vec<String>,
 }
 
 impl Trial {
-    /// The plugin of the command line.
+    /// Creates a harness from command-line arguments.
     pub(super) fn new(args: &Args) -> anyhow::Result<Trial> {
         let config = match &args.config {
             None => Value::Null,
@@ -86,20 +86,20 @@ impl Trial {
                     }
                     None => text.clone(),
                 };
-                serde_yaml::from_str(&text).context("--config is no YAML")?
+                serde_yaml::from_str(&text).context("--config is not valid YAML")?
             }
         };
         Ok(Trial { file: args.file.clone(), config, live: args.live.clone() })
     }
 
-    /// Loads it into a host without others, `count` times over.
+    /// Starts a host with a chain of `count` copies of the plugin.
     pub(super) async fn host(&self, isolation: Isolation, count: u32) -> Result<Host, HostError> {
         let mut plugin = PluginConfig::new("plugin", &self.file);
         plugin.isolation = isolation;
         plugin.config = self.config.clone();
-        // A node's own limit is its configuration's.
+        // Generous, since a node takes its limit from its configuration.
         plugin.memory.0 = 128 << 20;
-        // What is measured or tried here is the plugin, not how busy this machine is.
+        // Generous, so that a busy machine does not fail the plugin.
         plugin.timeout = HumanDuration::secs(1);
         let options = HostOptions {
             directory: Arc::new(Live(self.live.clone())),
@@ -112,7 +112,7 @@ impl Trial {
     }
 }
 
-/// A request as a client on this machine sends it. `line`: method and target, such as `GET /a`.
+/// Builds a request from a local client. `line` is the method and target, such as `GET /a`.
 pub(super) fn head<'a>(
     line: &str,
     fields: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -130,12 +130,12 @@ pub(super) fn head<'a>(
     }
     let authority =
         headers.get(http::header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
-    // As a node knows a client that came by way of a load balancer.
+    // Derive the client address as a node behind a load balancer would.
     let way = headers
         .get("x-forwarded-for")
         .and_then(|way| way.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
     Ok(RequestHead {
-        method: method.parse().with_context(|| format!("request {line:?}: the method"))?,
+        method: method.parse().with_context(|| format!("request {line:?}: invalid method"))?,
         target: target.into(),
         authority: authority.into(),
         scheme: "http".into(),

@@ -1,4 +1,4 @@
-//! `piko token key`: a new key in a file, and what to tell the nodes of it.
+//! The `piko token key` command.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -7,15 +7,15 @@ use piko_auth::sign::{self, Signer};
 
 use crate::commands::{process, secrets};
 
-/// Make a key for tokens, in a file that its owner alone can read.
+/// Generate a token signing key, in a file readable only by its owner.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko token key agents.key\n\
-                  Of a pair, the public half is written to FILE.pub (PEM) and FILE.jwks.json (a key set).\n\
+                  For a key pair, the public key is written to FILE.pub (PEM) and FILE.jwks.json (JWKS).\n\
                   RSA keys: openssl genpkey -algorithm RSA -pkeyopt rsa_keygen_bits:3072 -out FILE")]
 pub(crate) struct Args {
-    /// Made; must not be there.
+    /// File to create; must not exist.
     file: String,
-    /// HS256: one secret makes and checks tokens. The others: nodes have the public half alone.
+    /// With HS256, one secret signs and verifies tokens. With the others, nodes only need the public key.
     #[arg(long, short, value_name = "algorithm", default_value = "HS256",
           value_parser = ["HS256", "ES256", "ES384", "EdDSA"])]
     algorithm: String,
@@ -26,7 +26,7 @@ pub(super) fn run(Args { file, algorithm }: &Args) -> anyhow::Result<ExitCode> {
         "HS256" => {
             secrets::write_new(Path::new(file), &(secrets::random()? + "\n"), true)?;
             format!(
-                "{file} is a secret: it makes tokens, and nodes check them with it. For a node (or proxy.auth, admin.auth):\n\n  \
+                "{file} is a secret: it both signs and verifies tokens. Node configuration (likewise proxy.auth, admin.auth):\n\n  \
                  upstream:\n    auth:\n      hmac_secret_key: ${{PIKO_AGENTS_KEY}}\n\n  \
                  PIKO_AGENTS_KEY=\"$(cat {file})\" piko server --config.path server.yaml --config.expand-env\n"
             )
@@ -56,8 +56,8 @@ fn pair(file: &str, algorithm: &str) -> anyhow::Result<String> {
         ),
     };
     Ok(format!(
-        "{file} makes tokens: keep it from everyone, nodes too. {public_file} and {set_file} check them.\n\
-         For a node (or proxy.auth, admin.auth):\n\n  \
+        "{file} signs tokens: keep it private, even from nodes. {public_file} and {set_file} verify them.\n\
+         Node configuration (likewise proxy.auth, admin.auth):\n\n  \
          upstream:\n    auth:\n      jwks: {{endpoint: \"file://{}\"}}\n\n{by_pem}",
         at.display()
     ))

@@ -1,4 +1,4 @@
-//! `piko token`: make keys, make tokens with them, read them, ask whether a node would take them.
+//! The `piko token` command: key generation, and signing, decoding and verification of tokens.
 
 mod key;
 mod new;
@@ -9,10 +9,10 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-/// Make, read and check the tokens that ports ask for.
+/// Create, inspect and verify authentication tokens.
 #[derive(Subcommand)]
-#[command(after_help = "From nothing to a token:\n  \
-                  piko token key agents.key                                    # a secret, for the nodes and for you\n  \
+#[command(after_help = "Example:\n  \
+                  piko token key agents.key                                    # a secret shared with the nodes\n  \
                   piko token new --key-file agents.key --endpoints my-endpoint --out agent.token\n  \
                   piko agent http my-endpoint 4000 --connect.token-file agent.token")]
 pub(crate) enum Command {

@@ -1,4 +1,4 @@
-//! `piko token new`: a token, signed, on standard output.
+//! The `piko token new` command.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -12,49 +12,49 @@ use serde_json::{Map, Value, json};
 use crate::commands::process::KEY_VARIABLE;
 use crate::commands::{process, secrets};
 
-/// Make a token.
+/// Create a signed token.
 #[derive(clap::Args)]
 #[command(
     after_help = "Example: piko token new --key-file agents.key --endpoints my-endpoint --expires 90d --out agent.token"
 )]
 pub(crate) struct Args {
-    /// The secret, or the private key in PEM text; `-` is standard input [env: PIKO_TOKEN_KEY holds it itself].
+    /// File with the secret or PEM private key; `-` is standard input [env: PIKO_TOKEN_KEY, the key itself].
     #[arg(long, short, value_name = "FILE")]
     key_file: Option<String>,
-    /// What it is good for; *.name is all below. Without any: for nothing.
+    /// Endpoints that the token permits; *.name permits all names under it. By default it permits none.
     #[arg(long, short, value_name = "NAME,...", value_delimiter = ',')]
     endpoints: Vec<String>,
-    /// Whose it is (piko.tenant).
+    /// Tenant that the token belongs to (piko.tenant).
     #[arg(long, value_name = "TEXT")]
     tenant: Option<String>,
-    /// Further tenants that it may ask for (piko.tenants).
+    /// Additional tenants that the token may access (piko.tenants).
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     tenants: Vec<String>,
-    /// How long it is good, such as 12h or 90d; 0: for ever.
+    /// Lifetime, such as 12h or 90d; 0 for no expiry.
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = secrets::lifetime)]
     expires: Duration,
-    /// iss.
+    /// Issuer claim (iss).
     #[arg(long, value_name = "TEXT")]
     issuer: Option<String>,
-    /// aud.
+    /// Audience claim (aud).
     #[arg(long, value_name = "TEXT")]
     audience: Option<String>,
-    /// sub: who has it, for the access log's readers.
+    /// Subject claim (sub), which identifies the holder in the access log.
     #[arg(long, value_name = "TEXT")]
     subject: Option<String>,
-    /// Which key of a set it is; default: the thumbprint of the public key.
+    /// Key ID. Default: the thumbprint of the public key.
     #[arg(long, value_name = "TEXT")]
     kid: Option<String>,
-    /// Default: what the key is for (a secret: HS256, RSA: RS256).
+    /// Signing algorithm. Default: inferred from the key (HS256 for a secret, RS256 for RSA).
     #[arg(long, short, value_name = "algorithm", value_parser = ALGORITHMS)]
     algorithm: Option<String>,
-    /// For the admin port, which asks for no endpoints.
+    /// Create a token for the admin port, which needs no endpoints.
     #[arg(long, conflicts_with = "endpoints")]
     admin: bool,
-    /// A JSON object with further claims, for plugins.
+    /// File with a JSON object of additional claims, for plugins.
     #[arg(long, value_name = "FILE")]
     claims_file: Option<String>,
-    /// Made, for its owner alone to read; an older token there is replaced. Default: standard output.
+    /// File to write, readable only by its owner; an existing token is replaced. Default: standard output.
     #[arg(long, short, value_name = "FILE")]
     out: Option<String>,
 }
@@ -65,7 +65,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         None => match std::env::var(KEY_VARIABLE) {
             Ok(key) => key,
             Err(_) => bail!(
-                "no key: name its file with --key-file, or have it in {KEY_VARIABLE}; `piko token key FILE` makes one"
+                "no key: use --key-file or set {KEY_VARIABLE}; `piko token key FILE` generates one"
             ),
         },
     };
@@ -84,7 +84,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 fn claims(args: &Args) -> anyhow::Result<Map<String, Value>> {
     let mut claims: Map<String, Value> = match &args.claims_file {
         Some(file) => serde_json::from_str(&secrets::read(file)?)
-            .with_context(|| format!("{file} is no JSON object"))?,
+            .with_context(|| format!("{file} is not a JSON object"))?,
         None => Map::new(),
     };
     let Args { endpoints, tenants, tenant, .. } = args;
@@ -95,7 +95,7 @@ fn claims(args: &Args) -> anyhow::Result<Map<String, Value>> {
         tenant.parse::<TenantId>().with_context(|| format!("tenant {tenant:?}"))?;
     }
     if endpoints.is_empty() && !args.admin && !claims.contains_key("piko") {
-        bail!("it would be good for nothing: name what it is for with --endpoints, or say --admin");
+        bail!("the token would permit nothing: specify --endpoints or --admin");
     }
     if !endpoints.is_empty() || !tenants.is_empty() || tenant.is_some() {
         let mut piko = Map::new();

@@ -1,4 +1,4 @@
-//! `piko token show`: what a token says, in words. Nothing of it is checked.
+//! The `piko token show` command.
 
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::commands::{process, secrets};
 
-/// The argument that says which token to look at. It names a file: every user of a machine can list arguments.
+/// The token argument. It names a file, since other local users can see arguments.
 #[derive(clap::Args)]
 pub(crate) struct TokenArgs {
     /// File with the token; `-` is standard input.
@@ -22,7 +22,7 @@ impl TokenArgs {
     }
 }
 
-/// Say what is in a token, without checking it.
+/// Show a token's claims without verifying it.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko token show agent.token")]
 pub(crate) struct Args {
@@ -33,14 +33,14 @@ pub(crate) struct Args {
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let read = sign::read(&args.token.read()?)?;
     let text = format!(
-        "{}\n\nNot checked: anyone can write such a token. `piko token verify` says whether a node takes it.\n",
+        "{}\n\nNot verified: anyone could have created this token. Use `piko token verify` to check that a node accepts it.\n",
         words(&read, SystemTime::now())
     );
     process::print(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// A line for each thing that a node looks at, then all claims.
+/// Formats one line for each claim that a node uses, followed by all claims as JSON.
 pub(super) fn words(read: &Read, now: SystemTime) -> String {
     let list = |value: &Value| {
         let names = value.as_array().map(|names| names.iter().filter_map(Value::as_str).collect::<Vec<_>>());
@@ -58,7 +58,7 @@ pub(super) fn words(read: &Read, now: SystemTime) -> String {
     let lines = [
         ("signed by", of_header("alg")),
         ("key (kid)", of_header("kid")),
-        ("endpoints", Some(list(&piko["endpoints"]).unwrap_or_else(|| "none: good for no endpoint".into()))),
+        ("endpoints", Some(list(&piko["endpoints"]).unwrap_or_else(|| "none: not valid for any endpoint".into()))),
         ("tenant", piko["tenant"].as_str().map(str::to_owned)),
         ("tenants", list(&piko["tenants"])),
         ("issuer", text("iss")),
@@ -72,17 +72,17 @@ pub(super) fn words(read: &Read, now: SystemTime) -> String {
     lines.chain([format!("\n{}", claims.trim_end())]).collect::<Vec<_>>().join("\n")
 }
 
-/// A time of a token, from here.
+/// Formats a token timestamp relative to `now`.
 fn when(seconds: f64, now: SystemTime) -> String {
     let at = Duration::try_from_secs_f64(seconds).ok().and_then(|since| UNIX_EPOCH.checked_add(since));
-    let Some(at) = at else { return format!("{seconds}, which is no time") };
+    let Some(at) = at else { return format!("{seconds} (invalid timestamp)") };
     match at.duration_since(now) {
         Ok(left) => format!("in {}", rough(left)),
         Err(past) => format!("{} ago", rough(past.duration())),
     }
 }
 
-/// Rounded, so that 30 days are not 29 a second later.
+/// Rounds to the nearest unit, so that 30 days does not show as 29 a second later.
 fn rough(time: Duration) -> String {
     const HOUR: u64 = 3600;
     const DAY: u64 = 24 * HOUR;
@@ -114,6 +114,6 @@ mod tests {
         assert!(said(0).contains("expires     in 17 minutes"), "{}", said(0));
         assert!(said(1_060).contains("expires     60 seconds ago"), "{}", said(1_060));
         let empty = Read { header: json!({}), claims: serde_json::Map::new() };
-        assert!(words(&empty, UNIX_EPOCH).contains("good for no endpoint"));
+        assert!(words(&empty, UNIX_EPOCH).contains("not valid for any endpoint"));
     }
 }

@@ -1,4 +1,4 @@
-//! `piko token verify`: would a node take this token, and for what? Asked of the node's own code.
+//! The `piko token verify` command, which uses the same verifier as a node.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -14,33 +14,32 @@ use crate::commands::exit::NotPermitted;
 use crate::commands::process::KEY_VARIABLE;
 use crate::commands::{process, secrets};
 
-/// Say whether a node would take a token: exit code 0, or 77 and why not.
+/// Check whether a node would accept a token. Exits with 0 if so, or with 77 and the reason.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko token verify agent.token --key-file agents.key --endpoint my-endpoint")]
 pub(crate) struct Args {
     #[command(flatten)]
     token: TokenArgs,
-    /// The secret, the public key in PEM text, or a key set (JSON); `-` is standard input
-    /// [env: PIKO_TOKEN_KEY holds it itself].
+    /// File with the secret, PEM public key or JWKS; `-` is standard input [env: PIKO_TOKEN_KEY, the key itself].
     #[arg(long, short, value_name = "FILE")]
     key_file: Option<String>,
-    /// Check as a node with this configuration does.
+    /// Verify as a node with this configuration would.
     #[arg(long = "config.path", value_name = "FILE", conflicts_with = "key_file")]
     config: Option<String>,
-    /// Which of its ports.
+    /// Port whose authentication settings to use.
     #[arg(long, value_name = "port", requires = "config", default_value = "upstream",
           value_parser = ["upstream", "proxy", "admin"])]
     port: String,
-    /// Is it good for this endpoint?
+    /// Also check that the token permits this endpoint.
     #[arg(long, value_name = "TEXT")]
     endpoint: Option<String>,
-    /// As this tenant's (connect.tenant_id, x-piko-tenant-id).
+    /// Verify for this tenant (connect.tenant_id, x-piko-tenant-id).
     #[arg(long, value_name = "TEXT")]
     tenant: Option<String>,
-    /// What iss has to be.
+    /// Required issuer (iss).
     #[arg(long, value_name = "TEXT", conflicts_with = "config")]
     issuer: Option<String>,
-    /// What aud has to contain.
+    /// Required audience (aud).
     #[arg(long, value_name = "TEXT", conflicts_with = "config")]
     audience: Option<String>,
 }
@@ -51,7 +50,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (verifier, own) = match &args.config {
         Some(file) => {
             let (auth, own) = of_port(file, &args.port, tenant.as_ref())?;
-            (Verifier::new(&auth).context("read the key")?.context("no key is given to check it with")?, own)
+            (Verifier::new(&auth).context("read the key")?.context("no verification key is configured")?, own)
         }
         None => {
             let auth = AuthConfig {
@@ -69,28 +68,28 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Some(tenant) = tenant.as_ref().filter(|_| own) {
         let of_tenant = claims.by_key_of(tenant);
         claims = of_tenant
-            .ok_or_else(|| NotPermitted("refused: the token says that it is another tenant's".into()))?;
+            .ok_or_else(|| NotPermitted("refused: the token belongs to another tenant".into()))?;
     }
     if let (Some(file), Some(said), false) = (&args.config, claims.tenant(), own)
         && of_port(file, &args.port, Some(said))?.1
     {
-        return Err(NotPermitted(format!("refused: the tenant {said} has keys of its own")).into());
+        return Err(NotPermitted(format!("refused: the tenant {said} has its own keys")).into());
     }
     if let Some(endpoint) = args.endpoint {
         let endpoint = endpoint.parse().with_context(|| format!("--endpoint: {endpoint:?}"))?;
         let tenant = tenant.or_else(|| claims.tenant().cloned());
         let key = EndpointKey { tenant, endpoint };
         if !claims.permits(&key) {
-            return Err(NotPermitted(format!("refused: the token is good, but not for {key}")).into());
+            return Err(NotPermitted(format!("refused: the token is valid, but not for {key}")).into());
         }
     }
     let read = sign::read(token)?;
     let words = show::words(&read, std::time::SystemTime::now());
-    process::print(format!("good: a node takes it\n\n{words}\n").as_bytes())?;
+    process::print(format!("valid: a node would accept this token\n\n{words}\n").as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Checks a token; fetches published keys meanwhile.
+/// Verifies a token, fetching the JWKS first if one is configured.
 async fn check(verifier: &Verifier, token: &str) -> Result<Claims, Flaw> {
     let stop = CancellationToken::new();
     let set = verifier.key_set();
@@ -101,13 +100,13 @@ async fn check(verifier: &Verifier, token: &str) -> Result<Claims, Flaw> {
     let checked = verifier.check(token).await;
     stop.cancel();
     if let Some(keeping) = keeping {
-        // It ends at once: it was told to.
+        // Returns immediately, since it was canceled.
         let _ = keeping.await;
     }
     checked
 }
 
-/// What a port of a node asks for. `true`: the key is the tenant's own.
+/// Returns a port's authentication settings, and whether they are the tenant's own.
 fn of_port(file: &str, port: &str, tenant: Option<&TenantId>) -> anyhow::Result<(AuthConfig, bool)> {
     let config: Config = piko_config::check_file(Path::new(file), true)?;
     let own = tenant.and_then(|tenant| match port {
@@ -124,22 +123,22 @@ fn of_port(file: &str, port: &str, tenant: Option<&TenantId>) -> anyhow::Result<
         "proxy" => config.proxy.auth,
         "admin" => config.admin.auth,
         _ if !config.upstream.tenants.is_empty() => {
-            bail!("{file} has upstream.tenants: say with --tenant whose agents the token is for")
+            bail!("{file} has upstream.tenants: specify the token's tenant with --tenant")
         }
         _ => config.upstream.auth,
     };
     if !auth.is_enabled() {
-        bail!("{file} has no key in {port}.auth: that port takes everyone");
+        bail!("{file} has no key in {port}.auth: that port does not require a token");
     }
     Ok((auth, false))
 }
 
-/// What checks tokens with this key. `auth`: what else a token has to say.
+/// Builds a verifier from a key and the claim requirements in `auth`.
 fn of_key(file: Option<String>, mut auth: AuthConfig) -> anyhow::Result<Verifier> {
     let text = match &file {
         Some(file) => secrets::read(file)?,
         None => std::env::var(KEY_VARIABLE).with_context(|| {
-            format!("no key: name its file with --key-file, or have it in {KEY_VARIABLE}")
+            format!("no key: use --key-file or set {KEY_VARIABLE}")
         })?,
     };
     let key = text.trim();
@@ -148,19 +147,19 @@ fn of_key(file: Option<String>, mut auth: AuthConfig) -> anyhow::Result<Verifier
         return of_set(key);
     }
     if key.contains("PRIVATE KEY-----") {
-        // Its public half is what a node has.
-        let set = sign::Signer::from_text(key)?.key_set().context("the key has no public half")?;
+        // Verify with the public key, as a node would.
+        let set = sign::Signer::from_text(key)?.key_set().context("cannot derive a public key")?;
         return of_set(&set.to_string());
     }
     if !key.contains("-----BEGIN") {
         auth.hmac_secret_key = serde_json::from_value(key.into())?;
-        return Verifier::new(&auth).context("read the secret")?.context("the file with the key is empty");
+        return Verifier::new(&auth).context("read the secret")?.context("the key file is empty");
     }
     let rsa = AuthConfig { rsa_public_key: key.to_owned(), ..auth.clone() };
     let ecdsa = AuthConfig { ecdsa_public_key: key.to_owned(), ..auth };
     let found = [rsa, ecdsa].iter().find_map(|auth| Verifier::new(auth).ok().flatten());
     found.context(
-        "no public key of use: expected RSA of 2048 bits or more, P-256 or P-384 in PEM text; \
-         for Ed25519 give the key set (FILE.jwks.json)",
+        "unsupported public key: expected RSA of 2048 bits or more, P-256 or P-384 in PEM format; \
+            for Ed25519, use the key set (FILE.jwks.json)",
     )
 }

@@ -1,15 +1,14 @@
-//! What `piko top` shows of nodes, endpoints, tunnels and plugins: columns, the most telling first. A narrow terminal has those
-//! that fit.
+//! Table columns of `piko top`, most important first. A narrow terminal shows only those that fit.
 
 use serde_json::Value;
 
-/// A column of a table. It shows nothing that would move a cursor: that is ratatui's to see to.
+/// A table column. ratatui strips control characters from its text.
 pub(super) struct Column {
     pub(super) title: &'static str,
-    /// Characters. The first column has at least as many, and all that is left.
+    /// Width in characters. The first column also gets any remaining space.
     pub(super) width: u16,
     pub(super) text: fn(&Value) -> String,
-    /// Is it a reason to look?
+    /// Whether to highlight the cell as a problem.
     pub(super) bad: fn(&Value) -> bool,
 }
 
@@ -30,10 +29,10 @@ pub(super) const ENDPOINTS: &[Column] = &[
     column("ENDPOINT", 14, |one| word(&one["endpoint"])),
     column("REQ/S", 6, |one| rate(&one["per_s"])),
     watched("FAIL/S", 6, |one| rate(&one["failed_per_s"]), |one| number(&one["failed_per_s"]) > 0.0),
-    column("TAKES", 8, took),
+    column("LATENCY", 8, took),
     watched("UPS", 4, |one| word(&one["upstreams"]), |one| one["upstreams"] == 0),
-    watched("ASIDE", 5, |one| word(&one["aside"]), |one| one["aside"] != 0),
-    column("FLIGHT", 6, |one| word(&one["in_flight"])),
+    watched("EJECTED", 7, |one| word(&one["aside"]), |one| one["aside"] != 0),
+    column("ACTIVE", 6, |one| word(&one["in_flight"])),
     column("NODES", 16, |one| list(&one["nodes"])),
 ];
 
@@ -43,15 +42,15 @@ pub(super) const NODES: &[Column] = &[
     column("REQ/S", 6, |one| rate(&one["per_s"])),
     column("TUNNELS", 7, |one| word(&one["tunnels"])),
     column("LINKS", 5, |one| one["links"].as_array().map_or(0, Vec::len).to_string()),
-    column("FLIGHT", 6, |one| word(&one["requests"])),
+    column("ACTIVE", 6, |one| word(&one["requests"])),
     column("VERSION", 8, |one| word(&one["version"])),
 ];
 
 pub(super) const TUNNELS: &[Column] = &[
     column("AGENT", 14, |one| word(&one["agent"])),
     column("ID", 5, |one| word(&one["id"])),
-    column("TRIP", 8, |one| millis(one["rtt_ms"].as_f64())),
-    column("FLIGHT", 6, |one| word(&one["inflight"])),
+    column("RTT", 8, |one| millis(one["rtt_ms"].as_f64())),
+    column("ACTIVE", 6, |one| word(&one["inflight"])),
     column("ENDPOINTS", 20, |one| list(&one["endpoints"])),
     column("NODE", 16, |one| word(&one["node"])),
 ];
@@ -65,7 +64,7 @@ pub(super) const PLUGINS: &[Column] = &[
     column("NODE", 16, |one| word(&one["node"])),
 ];
 
-/// The columns that `room` characters have place for, with one between them.
+/// The leading columns that fit in `room` characters, with one space between them.
 pub(super) fn fitting(columns: &'static [Column], room: u16) -> &'static [Column] {
     let mut left = room;
     let fits = columns.iter().take_while(|column| match left.checked_sub(column.width) {
@@ -78,7 +77,7 @@ pub(super) fn fitting(columns: &'static [Column], room: u16) -> &'static [Column
     &columns[..fits.count().max(1)]
 }
 
-/// A value as people read it.
+/// Formats a JSON value for display.
 pub(super) fn word(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
@@ -91,7 +90,7 @@ pub(super) fn number(value: &Value) -> f64 {
     value.as_f64().unwrap_or(0.0)
 }
 
-/// So many a second, or a minute.
+/// Formats a rate.
 pub(super) fn rate(value: &Value) -> String {
     match number(value) {
         0.0 => "0".to_owned(),
@@ -110,7 +109,7 @@ fn millis(value: Option<f64>) -> String {
     }
 }
 
-/// How long a request takes on average.
+/// Formats an endpoint's mean request latency.
 fn took(endpoint: &Value) -> String {
     let per_s = number(&endpoint["per_s"]);
     millis((per_s > 0.0).then(|| 1000.0 * number(&endpoint["busy"]) / per_s))
@@ -119,7 +118,7 @@ fn took(endpoint: &Value) -> String {
 fn phase(node: &Value) -> String {
     let silent = node["phase"].is_null();
     match node["status"].as_str() {
-        Some("active") if silent => "no answer".to_owned(),
+        Some("active") if silent => "no response".to_owned(),
         Some(away) if away != "active" => away.to_owned(),
         _ => word(&node["phase"]),
     }

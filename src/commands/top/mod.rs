@@ -1,4 +1,4 @@
-//! `piko top`: the cluster in a terminal, as its page (`/ui`) has it, asked for again and again.
+//! The `piko top` command: a live terminal view of the data on the `/ui` page.
 
 mod columns;
 mod screen;
@@ -22,16 +22,16 @@ use terminal::Keys;
 
 const WHAT: &str = "/status/overview";
 
-/// Watch nodes, endpoints, tunnels, errors and plugins of the cluster.
+/// Watch the cluster's nodes, endpoints, tunnels, errors and plugins.
 #[derive(clap::Args)]
 #[command(after_help = "Example: piko top --server.url http://gateway:8002\n\
-                  Keys: Tab or 1 to 5 what is shown, arrows to scroll, q to leave.\n\
-                  The same in a browser: http://localhost:8002/ui. For programs: piko status.\n\
-                  Exit codes: 69 no node answers, 77 the port wants a token or refuses it")]
+                  Keys: Tab or 1 to 5 to switch tabs, arrows to scroll, q to quit.\n\
+                  In a browser: http://localhost:8002/ui. For scripts: piko status.\n\
+                  Exit codes: 69 node unreachable, 77 token missing or rejected")]
 pub(crate) struct Args {
     #[command(flatten)]
     admin: AdminArgs,
-    /// How often the node is asked.
+    /// Refresh interval.
     #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = value_parser!(u64).range(1..=3600))]
     every: u64,
 }
@@ -40,18 +40,18 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let admin = Admin::new(args.admin)?;
     let every = Duration::from_secs(args.every);
     process::block_on_one(async {
-        // Before the screen is taken: what is wrong from the start is said where it stays.
+        // Fetch before entering the alternate screen, so that an initial error stays visible.
         let first = admin.ask(WHAT).await;
-        let first = first.context("failed to ask for the cluster")?;
+        let first = first.context("failed to get the cluster overview")?;
         if !std::io::stdout().is_terminal() {
-            bail!("piko top needs a terminal; for programs there is `piko status`, and GET {WHAT}");
+            bail!("piko top needs a terminal; in scripts, use `piko status` or GET {WHAT}");
         }
         watch(&admin, every, first).await
     })??;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Until somebody leaves, by a key or by a signal.
+/// Runs the UI until a quit key or a signal.
 async fn watch(admin: &Admin, every: Duration, first: Value) -> anyhow::Result<()> {
     let (ended, mut hangup) = (signal::shutdown().first, signal::hangup()?);
     let mut resized = unix::signal(SignalKind::window_change())?;

@@ -1,4 +1,4 @@
-//! What `piko top` draws, from 40×10 characters on: one part of the cluster, which part, and what is wrong.
+//! Rendering of `piko top`, for terminals of at least 40×10 characters.
 
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::columns::{self, Column, fitting, number, rate, word};
 
-/// The parts, as the keys 1 to 5 have them.
+/// Title and overview field of each tab, in the order of the keys 1 to 5.
 const PARTS: [(&str, &str); 5] = [
     ("Endpoints", "endpoints"),
     ("Nodes", "nodes"),
@@ -19,7 +19,7 @@ const PARTS: [(&str, &str); 5] = [
 ];
 const ERRORS: usize = 3;
 
-/// What somebody wants.
+/// A keyboard action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Key {
     Leave,
@@ -29,14 +29,14 @@ pub(super) enum Key {
     Scroll(isize),
 }
 
-/// What is shown by now.
+/// The UI state.
 pub(super) struct Screen {
     url: String,
     overview: Value,
-    /// Why the last question had no answer. What is shown is older then.
+    /// The error of the last refresh, if it failed and the data is stale.
     problem: Option<String>,
     part: usize,
-    /// Rows that are above the screen.
+    /// Number of rows scrolled off the top.
     above: usize,
     colours: bool,
 }
@@ -49,11 +49,11 @@ impl Screen {
         screen
     }
 
-    /// Takes an answer, or says why there is none.
+    /// Applies the result of a refresh.
     pub(super) fn take(&mut self, told: anyhow::Result<Value>) {
         match told {
             Ok(overview) => (self.overview, self.problem) = (overview, None),
-            Err(error) => self.problem = Some(format!("old figures: {error:#}")),
+            Err(error) => self.problem = Some(format!("stale data: {error:#}")),
         }
         let busiest = |name: &str, by: &str, overview: &mut Value| {
             if let Some(rows) = overview[name].as_array_mut() {
@@ -120,7 +120,7 @@ impl Screen {
         ])
     }
 
-    /// All names where there is room; else the chosen one, and the others' numbers.
+    /// The tab bar. If not all titles fit, inactive tabs show only their number.
     fn tabs(&self, room: u16) -> Line<'static> {
         let whole = PARTS.iter().map(|(name, _)| name.len() + 3).sum::<usize>() <= usize::from(room);
         let tab = |(n, (name, _)): (usize, &(&'static str, &str))| {
@@ -134,7 +134,7 @@ impl Screen {
 
     fn none(&self) -> &'static str {
         match self.part {
-            0 => "No agent listens. To start one:\npiko agent http my-endpoint 4000",
+            0 => "No endpoints are registered. To start an agent:\npiko agent http my-endpoint 4000",
             2 => "No agent is connected.",
             ERRORS => "No request has failed.",
             4 => "No plugin is configured.",
@@ -160,13 +160,13 @@ impl Screen {
         frame.render_widget(Table::new(rows, widths).header(head).column_spacing(1), area);
     }
 
-    /// Each code with what it means and what helps, which takes more than a line.
+    /// Draws each error code with its description and hint, which need several lines.
     fn errors(&self, frame: &mut Frame, area: Rect) {
         let entry = |one: &Value| {
             let look = if number(&one["per_minute"]) > 0.0 { self.bad() } else { Style::new() };
             let often = format!("  {}/min, {} since start", rate(&one["per_minute"]), word(&one["total"]));
             let code = Span::styled(word(&one["code"]), look.add_modifier(Modifier::BOLD));
-            // A later version's codes have no words here.
+            // Codes from a newer version have no description.
             let words = ["means", "helps"].into_iter().filter_map(|name| one[name].as_str());
             let mut lines = vec![Line::from(vec![code, often.into()])];
             lines.extend(words.map(|text| Line::from(text.to_owned())));
@@ -179,12 +179,11 @@ impl Screen {
     fn foot(&self) -> Line<'_> {
         match &self.problem {
             Some(problem) => Line::styled(problem.as_str(), self.bad()),
-            None => Line::from("Tab part  \u{2191}\u{2193} scroll  q leave"),
+            None => Line::from("Tab switch  \u{2191}\u{2193} scroll  q quit"),
         }
     }
 
     fn bad(&self) -> Style {
-        // Without colours, it is bold.
         if self.colours { Style::new().fg(Color::Red) } else { Style::new().add_modifier(Modifier::BOLD) }
     }
 }
@@ -238,8 +237,8 @@ mod tests {
         assert!(lines[2].starts_with("ENDPOINT") && lines[2].contains("NODES"), "{lines:#?}");
         let shop: Vec<_> = lines[3].split_whitespace().collect();
         assert_eq!(shop, ["shop", "40", "2.0", "12", "ms", "2", "1", "3", "piko-1-abcdefg"]);
-        assert!(lines[4].starts_with("quiet[2J"), "what moves a cursor is left out: {:?}", lines[4]);
-        assert_eq!(lines[23], "Tab part  \u{2191}\u{2193} scroll  q leave");
+        assert!(lines[4].starts_with("quiet[2J"), "control characters are stripped: {:?}", lines[4]);
+        assert_eq!(lines[23], "Tab switch  \u{2191}\u{2193} scroll  q quit");
     }
 
     #[test]
@@ -250,11 +249,11 @@ mod tests {
             screen.press(Key::Part(part));
             let lines = drawn(&screen, 40, 10);
             assert!(lines[1].contains(name), "{lines:#?}");
-            assert!(lines[9].contains("q leave"), "{lines:#?}");
+            assert!(lines[9].contains("q quit"), "{lines:#?}");
             seen.push(lines[2..9].join("\n"));
         }
         assert!(seen[0].contains("shop") && seen[0].contains("FAIL/S"), "{}", seen[0]);
-        assert!(seen[1].contains("no answer") && seen[1].contains("serving"), "{}", seen[1]);
+        assert!(seen[1].contains("no response") && seen[1].contains("serving"), "{}", seen[1]);
         assert!(seen[2].contains("agent-1") && seen[2].contains("1.2 ms"), "{}", seen[2]);
         assert!(seen[3].contains("service_refused") && seen[3].contains("listener's addr"), "{}", seen[3]);
         assert!(seen[4].contains("No plugin"), "{}", seen[4]);
@@ -263,14 +262,14 @@ mod tests {
     #[test]
     fn what_is_wrong_is_said_and_the_last_answer_stays() {
         let mut screen = Screen::new("http://localhost:8002", overview(), true);
-        screen.take(Err(anyhow::anyhow!("no answer within 15s")));
+        screen.take(Err(anyhow::anyhow!("no response within 15s")));
         let lines = drawn(&screen, 80, 24);
         assert!(
-            lines[3].starts_with("shop") && lines[23] == "old figures: no answer within 15s",
+            lines[3].starts_with("shop") && lines[23] == "stale data: no response within 15s",
             "{lines:#?}"
         );
         screen.take(Ok(overview()));
-        assert!(drawn(&screen, 80, 24)[23].contains("q leave"));
+        assert!(drawn(&screen, 80, 24)[23].contains("q quit"));
         screen.press(Key::Scroll(1));
         assert!(drawn(&screen, 80, 24)[3].starts_with("quiet"));
         screen.press(Key::Scroll(10));

@@ -1,4 +1,4 @@
-//! The terminal that `piko top` draws on: taken as it is, and given back as it was at every end, a panic's too.
+//! Terminal setup for `piko top`. The terminal is restored on every exit, including a panic.
 
 use std::io::{Stderr, Stdout, Write, stderr, stdin, stdout};
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use tokio::sync::mpsc;
 
 use super::screen::Key;
 
-/// Keys that wait to be read. More are dropped: somebody leans on the keyboard.
+/// Maximum number of queued key presses. Further ones are dropped.
 const MAX_KEYS: usize = 32;
 
-/// A screen that is taken. Fields drop in their order: first it is given back, then what a panic had to say is said, or it
-/// would be gone with the screen.
+/// The alternate screen. Field order matters: the terminal must be restored before a panic message is printed, or the
+/// message would disappear with the screen.
 pub(super) struct FullScreen<T, W: Write> {
     pub(super) screen: T,
     _last_words: LastWords<W>,
@@ -26,7 +26,7 @@ pub(super) struct FullScreen<T, W: Write> {
 
 type Display = Terminal<TermionBackend<AlternateScreen<RawTerminal<Stdout>>>>;
 
-/// Takes the terminal of this process.
+/// Switches the terminal to raw mode and the alternate screen.
 pub(super) fn open() -> std::io::Result<FullScreen<Display, Stderr>> {
     take(stderr(), || Terminal::new(TermionBackend::new(stdout().into_raw_mode()?.into_alternate_screen()?)))
 }
@@ -37,13 +37,13 @@ fn take<T, W: Write>(
 ) -> std::io::Result<FullScreen<T, W>> {
     let said = Arc::<Mutex<String>>::default();
     let panicked = said.clone();
-    // For the rest of the process, which ends with the screen.
+    // The hook is never removed, since the process exits when the screen closes.
     std::panic::set_hook(Box::new(move |panic| *panicked.lock() = panic.to_string()));
     let _last_words = LastWords { said, say };
     Ok(FullScreen { screen: screen()?, _last_words })
 }
 
-/// What a panic said, told when this drops.
+/// Prints the captured panic message, if any, on drop.
 struct LastWords<W: Write> {
     said: Arc<Mutex<String>>,
     say: W,
@@ -53,7 +53,7 @@ impl<W: Write> Drop for LastWords<W> {
     fn drop(&mut self) {
         let said = self.said.lock();
         if !said.is_empty() {
-            // There is nobody left to tell if this fails.
+            // There is nowhere to report a failed write.
             let _ = writeln!(self.say, "{said}");
         }
     }
@@ -62,11 +62,11 @@ impl<W: Write> Drop for LastWords<W> {
 pub(super) struct Keys(mpsc::Receiver<Key>);
 
 impl Keys {
-    /// Reads them on a thread that ends with the process: nothing else interrupts a read of a terminal.
+    /// Reads keys on a detached thread, since a blocking terminal read cannot be interrupted.
     pub(super) fn read() -> Keys {
         let (sender, receiver) = mpsc::channel(MAX_KEYS);
         std::thread::spawn(move || {
-            // A sequence that is no key is an error, too, but not the end.
+            // An unrecognized escape sequence is also an error, but must not end the loop.
             let gone = |error: &std::io::Error| error.raw_os_error().is_some();
             let keys = stdin().keys().take_while(|key| !key.as_ref().is_err_and(gone));
             for key in keys.filter_map(|key| meant(key.ok()?)) {
@@ -78,7 +78,7 @@ impl Keys {
         Keys(receiver)
     }
 
-    /// The next one. Returns `None` once the terminal is gone.
+    /// Returns the next key, or `None` once the terminal is closed.
     pub(super) async fn next(&mut self) -> Option<Key> {
         self.0.recv().await
     }
@@ -103,7 +103,7 @@ fn meant(key: event::Key) -> Option<Key> {
 mod tests {
     use super::*;
 
-    /// What is written to the terminal and to stderr, in order.
+    /// Captures terminal and stderr output, in order.
     #[derive(Clone, Default)]
     struct Paper(Arc<Mutex<Vec<u8>>>);
 
@@ -123,12 +123,12 @@ mod tests {
         let (out, say) = (paper.clone(), paper.clone());
         let ended = std::thread::spawn(move || {
             let _screen = take(say, || out.into_alternate_screen()).unwrap();
-            panic!("a fault of ours");
+            panic!("test panic");
         });
         assert!(ended.join().is_err());
         let _ = std::panic::take_hook();
         let text = String::from_utf8_lossy(&paper.0.lock()).into_owned();
-        let back = text.rfind("\x1b[?1049l").expect("the screen is given back");
-        assert!(text.rfind("a fault of ours").is_some_and(|at| at > back), "{text:?}");
+        let back = text.rfind("\x1b[?1049l").expect("the screen is restored");
+        assert!(text.rfind("test panic").is_some_and(|at| at > back), "{text:?}");
     }
 }

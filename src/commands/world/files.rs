@@ -1,4 +1,4 @@
-//! Files that a configuration names: are they there, and are certificates what they have to be?
+//! Checks of the files and certificates that a configuration refers to.
 
 use std::path::Path;
 
@@ -9,10 +9,10 @@ use x509_parser::time::ASN1Time;
 
 use super::finding::Finding;
 
-/// So many days before its end, a certificate ought to have been renewed: a third of what Let's Encrypt gives.
+/// Certificates with fewer days left get a warning, since they should have been renewed by then.
 const SOON_DAYS: i64 = 14;
 
-/// Can it be read by this user?
+/// Checks that the current user can read `path`.
 pub(super) fn readable(key: &str, path: &Path) -> Option<Finding> {
     let path = &*file::expand_home(path);
     let opened = match std::fs::metadata(path) {
@@ -24,7 +24,7 @@ pub(super) fn readable(key: &str, path: &Path) -> Option<Finding> {
     opened.err().map(|e| Finding::new(key, format!("cannot read {}: {e}", path.display())))
 }
 
-/// The certificate of a port.
+/// Checks a port's TLS files.
 pub(super) fn server(key: &str, tls: &ServerTlsConfig) -> Vec<Finding> {
     let files = [("cert", &tls.cert), ("key", &tls.key), ("client_cas", &tls.client_cas)];
     let mut all: Vec<_> = missing(key, &files);
@@ -38,7 +38,7 @@ pub(super) fn server(key: &str, tls: &ServerTlsConfig) -> Vec<Finding> {
     all
 }
 
-/// What somebody connects with.
+/// Checks a client's TLS files.
 pub(super) fn client(key: &str, tls: &ClientTlsConfig) -> Vec<Finding> {
     let files = [("root_cas", &tls.root_cas), ("cert", &tls.cert), ("key", &tls.key)];
     let mut all: Vec<_> = missing(key, &files);
@@ -60,7 +60,7 @@ fn missing(key: &str, files: &[(&str, &Option<std::path::PathBuf>)]) -> Vec<Find
     files.iter().filter_map(each).collect()
 }
 
-/// From when until when the certificates of a file are good. A file that is no PEM was told already.
+/// Checks the validity period of each certificate in a file. Invalid PEM is reported by the caller.
 fn dates(key: &str, path: &Path) -> Vec<Finding> {
     let Ok(text) = file::read_pem(path) else { return Vec::new() };
     let now = ASN1Time::now();
@@ -74,9 +74,9 @@ fn dates(key: &str, path: &Path) -> Vec<Finding> {
         let name = format!("the certificate of {} in {}", certificate.subject(), path.display());
         let days = (until.timestamp() - now.timestamp()) / (24 * 3600);
         if now > until {
-            Some(Finding::new(key, format!("{name} has expired on {until}: renew it")))
+            Some(Finding::new(key, format!("{name} has expired ({until}): renew it")))
         } else if now < from {
-            Some(Finding::new(key, format!("{name} is good from {from} on: is this machine's clock right?")))
+            Some(Finding::new(key, format!("{name} is not valid until {from}: check this machine's clock")))
         } else if days < SOON_DAYS {
             Some(Finding::new(key, format!("{name} expires on {until}, in {days} days: renew it")).harmless())
         } else {

@@ -1,14 +1,14 @@
-//! One thing in the world that is not as a configuration says.
+//! Preflight check results.
 
-/// Something that is not as the configuration says.
+/// A mismatch between the configuration and the environment.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::commands) struct Finding {
     pub(in crate::commands) key: String,
-    /// What is wrong, and what would be right.
+    /// The problem and how to fix it.
     pub(in crate::commands) message: String,
-    /// It is no reason not to start.
+    /// The problem does not prevent startup.
     pub(in crate::commands) harmless: bool,
-    /// It is wrong on any machine.
+    /// The problem would occur on any machine.
     pub(in crate::commands) anywhere: bool,
 }
 

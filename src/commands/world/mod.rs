@@ -1,7 +1,7 @@
-//! What a configuration says of the world, compared with it: files, certificates, and, if asked, ports and names.
+//! Preflight checks of a configuration against its environment: files, certificates and, optionally, ports and names.
 //!
-//! A file may be checked on another machine than the one it is for. So what is missing here is a warning, unless the
-//! check was told that this is the machine (`--live`).
+//! A configuration may be checked on a different machine than it is meant for, so a missing resource is only a warning
+//! unless `--live` is set.
 
 mod files;
 mod finding;
@@ -16,21 +16,21 @@ use piko_units::BindAddr;
 
 use finding::Finding;
 
-/// What a configuration names in the world.
+/// The external resources that a configuration refers to, each with its key.
 #[derive(Default)]
 pub(super) struct World {
-    /// Files whose content is looked at elsewhere.
+    /// Files that are only checked for readability.
     files: Vec<(String, PathBuf)>,
-    /// Ports that are opened. `true`: UDP as well.
+    /// Addresses to bind. The flag is set if UDP is bound too.
     ports: Vec<(String, BindAddr, bool)>,
     server_tls: Vec<(String, ServerTlsConfig)>,
     client_tls: Vec<(String, ClientTlsConfig)>,
-    /// Names of hosts, with or without a port.
+    /// Host names, with or without a port.
     hosts: Vec<(String, String)>,
 }
 
 impl World {
-    /// What is not as the configuration says. `live`: this is the machine it is for.
+    /// Runs the checks. `live` means that the configuration is meant for this machine.
     pub(super) fn findings(&self, live: bool) -> Vec<Finding> {
         let mut all = net::twice(&self.ports);
         all.extend(self.files.iter().filter_map(|(key, path)| files::readable(key, path)));
@@ -125,7 +125,7 @@ impl World {
     }
 }
 
-/// The host of a URL or of `host:port`. `None`: it names none.
+/// The `host[:port]` of a URL or address, or `None` if it has none.
 fn host_of(text: &str) -> Option<String> {
     let rest = text.split_once("://").map_or(text, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Ports and names that a configuration names: are they free, are they known?
+//! Checks of the ports and host names that a configuration refers to.
 
 use std::net::{IpAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 
@@ -6,7 +6,7 @@ use piko_units::BindAddr;
 
 use super::finding::Finding;
 
-/// Ports that are given to two.
+/// Finds conflicting bind addresses.
 pub(super) fn twice(ports: &[(String, BindAddr, bool)]) -> Vec<Finding> {
     let mut all = Vec::new();
     for (i, (key, addr, _)) in ports.iter().enumerate() {
@@ -20,7 +20,7 @@ pub(super) fn twice(ports: &[(String, BindAddr, bool)]) -> Vec<Finding> {
             all.push(
                 Finding::new(
                     key,
-                    format!("{addr} is {other} ({other_addr}), too: each port needs one of its own"),
+                    format!("{addr} conflicts with {other} ({other_addr}): use a different port"),
                 )
                 .anywhere(),
             );
@@ -29,7 +29,7 @@ pub(super) fn twice(ports: &[(String, BindAddr, bool)]) -> Vec<Finding> {
     all
 }
 
-/// Can it be opened now?
+/// Checks that `addr` can be bound.
 pub(super) fn free(key: &str, addr: &BindAddr, udp: bool) -> Option<Finding> {
     let socket = addr.socket();
     let tcp = TcpListener::bind(socket).map(drop);
@@ -37,7 +37,7 @@ pub(super) fn free(key: &str, addr: &BindAddr, udp: bool) -> Option<Finding> {
     opened.err().map(|e| Finding::new(key, format!("cannot listen on {addr}: {e}")))
 }
 
-/// Does the name have an address?
+/// Checks that `host` resolves.
 pub(super) fn resolves(key: &str, host: &str) -> Option<Finding> {
     let bare = host.trim_matches(['[', ']']);
     if bare.parse::<IpAddr>().is_ok() {
@@ -52,7 +52,7 @@ pub(super) fn resolves(key: &str, host: &str) -> Option<Finding> {
     match found {
         Ok(Some(_)) => None,
         Ok(None) => Some(Finding::new(key, format!("{name} has no address")).harmless()),
-        // Names may come and go while a node or an agent runs: it tries again.
+        // Harmless, since nodes and agents retry and the name may resolve later.
         Err(e) => Some(Finding::new(key, format!("{name} has no address: {e}")).harmless()),
     }
 }
@@ -68,7 +68,7 @@ mod tests {
         let ports = [port("a", ":8000"), port("b", "127.0.0.1:8000"), port("c", ":0"), port("d", ":0")];
         let all = twice(&ports);
         assert_eq!(all.len(), 1, "{all:?}");
-        assert!(all[0].key == "b" && all[0].message.contains("is a (:8000), too"), "{all:?}");
+        assert!(all[0].key == "b" && all[0].message.contains("conflicts with a (:8000)"), "{all:?}");
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = held.local_addr().unwrap().to_string().parse::<BindAddr>().unwrap();
         assert!(free("x", &addr, false).unwrap().message.contains("in use"));
