@@ -8,30 +8,30 @@ use tracing::warn;
 /// program.
 ///
 /// The cost is no core dump after a crash, and no `gdb` or `strace` as the same user. A panic still logs its location.
-pub(crate) fn keep_private() {
+pub(crate) fn protect_secrets() {
     if std::env::var(DUMPABLE).is_ok_and(|value| value == "true") {
         return warn!("{DUMPABLE} is set: core dumps and debuggers can expose the keys and tokens in memory");
     }
-    if let Err(e) = forbid_dumps() {
+    if let Err(e) = disable_core_dumps() {
         warn!(error = %e, "cannot disable core dumps");
     }
 }
 
 #[cfg(target_os = "linux")]
-fn forbid_dumps() -> rustix::io::Result<()> {
+fn disable_core_dumps() -> rustix::io::Result<()> {
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)
 }
 
 /// macOS does not pipe core dumps to programs, and debuggers need the user's consent.
 #[cfg(all(unix, not(target_os = "linux")))]
-fn forbid_dumps() -> rustix::io::Result<()> {
+fn disable_core_dumps() -> rustix::io::Result<()> {
     use rustix::process::{Resource, Rlimit, setrlimit};
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })
 }
 
 /// Windows stores crash dumps in a directory that is private to the user.
 #[cfg(windows)]
-fn forbid_dumps() -> std::io::Result<()> {
+fn disable_core_dumps() -> std::io::Result<()> {
     Ok(())
 }
 
@@ -43,8 +43,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_core_dump_has_our_keys() {
-        keep_private();
+    fn disables_core_dumps() {
+        protect_secrets();
         assert!(matches!(rustix::process::dumpable_behavior(), Ok(DumpableBehavior::NotDumpable)));
     }
 }

@@ -5,7 +5,7 @@
 use std::io::{IsTerminal as _, stderr, stdin, stdout};
 
 #[cfg(unix)]
-pub(crate) use unix::{hangup, outlive_hangups};
+pub(crate) use unix::{hangup, ignore_early_hangups};
 #[cfg(unix)]
 use unix::{has_terminal, interrupt, terminate};
 
@@ -107,7 +107,7 @@ mod unix {
     }
 
     /// Keeps SIGHUP from killing the process before its runtime starts. Tokio never removes a handler once installed.
-    pub(crate) fn outlive_hangups() {
+    pub(crate) fn ignore_early_hangups() {
         if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() {
             let _here = runtime.enter();
             let _ = hangup();

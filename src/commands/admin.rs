@@ -18,12 +18,12 @@ use serde_json::Value;
 use url::Url;
 
 use crate::commands::process::TOKEN_VARIABLE;
-use crate::commands::unanswered::Unanswered;
+use crate::commands::unanswered::ClientError;
 
 /// Timeout for a whole request, including the response body.
-const WITHIN: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum response size in bytes.
-const MAX_ANSWER: usize = 64 << 20;
+const MAX_RESPONSE: usize = 64 << 20;
 
 /// Flags for connecting to an admin port. They are global, so they may also follow a subcommand.
 #[derive(clap::Args)]
@@ -88,9 +88,9 @@ impl Admin {
         tls.validate("--tls").map_err(ConfigError::Invalid)?;
         // Warn here rather than per request, since some commands poll indefinitely.
         if token.is_some() && args.url.parse().is_ok_and(|url: ServerUrl| url.is_in_clear()) {
-            let words =
+            let message =
                 "warning: --server.url is not encrypted, so the token is sent in plaintext; use https";
-            let _ = writeln!(std::io::stderr(), "{words}");
+            let _ = writeln!(std::io::stderr(), "{message}");
         }
         Ok(Admin { url: args.url, token, tls, forward: args.forward })
     }
@@ -102,12 +102,12 @@ impl Admin {
     }
 
     /// Forwards all further requests to `node`. A load balancer may otherwise pick a different node each time.
-    pub(crate) fn stay_with(&mut self, node: &str) {
+    pub(crate) fn pin_to_node(&mut self, node: &str) {
         self.forward = Some(node.to_owned());
     }
 
     /// Fetches `path` as JSON.
-    pub(crate) async fn ask(&self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.send(Method::GET, path, &[]).await
     }
 
@@ -129,8 +129,9 @@ impl Admin {
 
     async fn bytes(&self, method: Method, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Bytes> {
         let url = &self.url;
-        let wrong = || format!("{url:?} is not a valid admin URL; expected a URL like http://localhost:8002");
-        let mut target = Url::parse(url).with_context(wrong)?;
+        let invalid_url =
+            || format!("{url:?} is not a valid admin URL; expected a URL like http://localhost:8002");
+        let mut target = Url::parse(url).with_context(invalid_url)?;
         target.set_path(&format!("{}{path}", target.path().trim_end_matches('/')));
         let forward = self.forward.as_deref().map(|node| ("forward", node));
         for (name, value) in query.iter().copied().chain(forward) {
@@ -139,16 +140,16 @@ impl Admin {
         let tls = match target.scheme() {
             "https" => ClientTls::load(&self.tls)?,
             "http" => ClientTls::untrusting()?,
-            _ => bail!(wrong()),
+            _ => bail!(invalid_url()),
         };
         let mut request = Request::builder().method(method).uri(target.as_str());
         if let Some(token) = &self.token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(Empty::<Bytes>::new()).with_context(wrong)?;
-        match tokio::time::timeout(WITHIN, exchange(url, request, tls)).await {
-            Ok(done) => done,
-            Err(_) => Err(Unanswered::Late { url: url.clone(), within: WITHIN }.into()),
+        let request = request.body(Empty::<Bytes>::new()).with_context(invalid_url)?;
+        match tokio::time::timeout(TIMEOUT, exchange(url, request, tls)).await {
+            Ok(result) => result,
+            Err(_) => Err(ClientError::TimedOut { url: url.clone(), within: TIMEOUT }.into()),
         }
     }
 }
@@ -156,13 +157,13 @@ impl Admin {
 async fn exchange(url: &str, request: Request<Empty<Bytes>>, tls: ClientTls) -> anyhow::Result<Bytes> {
     let client = Client::builder(TokioExecutor::new()).build(tls.connector(HttpConnector::new(), false));
     let response = client.request(request).await;
-    let response = response.map_err(|e| Unanswered::unreachable(url, "the node", &e))?;
+    let response = response.map_err(|e| ClientError::unreachable(url, "the node", &e))?;
     let status = response.status();
-    let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await;
+    let body = Limited::new(response.into_body(), MAX_RESPONSE).collect().await;
     if !status.is_success() {
-        let words = body.ok().and_then(|body| serde_json::from_slice::<Value>(&body.to_bytes()).ok());
-        let words = words.as_ref().and_then(|words| words["error"].as_str());
-        return Err(Unanswered::status(url, status, words).into());
+        let message = body.ok().and_then(|body| serde_json::from_slice::<Value>(&body.to_bytes()).ok());
+        let message = message.as_ref().and_then(|message| message["error"].as_str());
+        return Err(ClientError::status(url, status, message).into());
     }
     Ok(body.map_err(|e| anyhow::anyhow!("read response: {e}"))?.to_bytes())
 }

@@ -100,27 +100,32 @@ async fn tunnels(url: &str, count: u32) -> anyhow::Result<()> {
 
 /// Measures how soon another node serves a new endpoint, over 100 runs.
 async fn routable(url: &str, proxy: SocketAddr, service: SocketAddr) -> anyhow::Result<()> {
-    let mut took = Vec::new();
+    let mut latencies = Vec::new();
     for n in 0..100 {
         let endpoint = format!("routable-{n}");
         let endpoints = vec![format!("{endpoint}/{service}")];
         let mut config = AgentConfig { endpoints, ..AgentConfig::default() };
         config.connect.url = url.to_owned();
         let (stop, (connected, mut listening)) = (CancellationToken::new(), watch::channel(None));
-        let tell = move |event: Event| {
+        let on_event = move |event: Event| {
             if matches!(event, Event::Connected { .. }) {
                 let _ = connected.send_replace(Some(Instant::now()));
             }
         };
-        let agent = tokio::spawn(Agent::new(config)?.run(stop.clone(), tell));
+        let agent = tokio::spawn(Agent::new(config)?.run(stop.clone(), on_event));
         let since = (*listening.wait_for(Option::is_some).await?).context("no agent")?;
         while !serves(proxy, &endpoint).await? {}
-        took.push(since.elapsed().as_secs_f64() * 1e3);
+        latencies.push(since.elapsed().as_secs_f64() * 1e3);
         stop.cancel();
         agent.await??;
     }
-    took.sort_by(f64::total_cmp);
-    writeln!(std::io::stdout(), "{:.1} {:.1}", took[took.len() / 2], took[took.len() - 1])?;
+    latencies.sort_by(f64::total_cmp);
+    writeln!(
+        std::io::stdout(),
+        "{:.1} {:.1}",
+        latencies[latencies.len() / 2],
+        latencies[latencies.len() - 1]
+    )?;
     Ok(())
 }
 
@@ -131,7 +136,7 @@ async fn serves(proxy: SocketAddr, endpoint: &str) -> anyhow::Result<bool> {
     let request = Request::get("/").header("host", "x").header("x-piko-endpoint", endpoint);
     let request = request.body(Full::<Bytes>::default())?;
     tokio::select! {
-        answer = sender.send_request(request) => Ok(answer?.status().is_success()),
+        response = sender.send_request(request) => Ok(response?.status().is_success()),
         ended = connection => { ended?; Ok(false) }
     }
 }
@@ -146,12 +151,12 @@ async fn origin(bind: SocketAddr) -> anyhow::Result<()> {
         // Detached: the process runs until it is killed.
         tokio::spawn(
             hyper::server::conn::http1::Builder::new()
-                .serve_connection(TokioIo::new(stream), service_fn(answer)),
+                .serve_connection(TokioIo::new(stream), service_fn(respond)),
         );
     }
 }
 
-async fn answer(request: Request<Incoming>) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
+async fn respond(request: Request<Incoming>) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
     let wanted = request.uri().path().strip_prefix("/bytes/").and_then(|n| n.parse::<u64>().ok());
     if let Some(bytes) = wanted {
         return Ok(Response::new(zeros(bytes)));

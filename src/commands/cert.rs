@@ -31,12 +31,12 @@ const CA_NAME: &str = "piko development CA";
                   --connect.tls.root-cas certs/ca.pem --connect.tls.cert certs/agent-1.pem --connect.tls.key certs/agent-1-key.pem")]
 pub(crate) enum Command {
     /// Create a CA: the certificate ca.pem and the signing key ca-key.pem.
-    Ca(FolderArgs),
+    Ca(DirArgs),
     New(NewArgs),
 }
 
 #[derive(clap::Args)]
-pub(crate) struct FolderArgs {
+pub(crate) struct DirArgs {
     /// Directory for certificates and keys; created if missing.
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: String,
@@ -58,15 +58,14 @@ pub(crate) struct NewArgs {
     #[arg(long, conflicts_with = "host")]
     client: bool,
     /// Validity period.
-    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = secrets::lifetime)]
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = secrets::parse_lifetime)]
     expires: Duration,
     #[command(flatten)]
-    folder: FolderArgs,
+    location: DirArgs,
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (Command::Ca(FolderArgs { dir }) | Command::New(NewArgs { folder: FolderArgs { dir }, .. })) =
-        &command;
+    let (Command::Ca(DirArgs { dir }) | Command::New(NewArgs { location: DirArgs { dir }, .. })) = &command;
     let dir = Path::new(dir);
     std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
     let text = match &command {
@@ -103,12 +102,12 @@ fn ca_params() -> CertificateParams {
     params.distinguished_name.push(DnType::CommonName, CA_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    last(&mut params, Duration::from_secs(u64::from(CA_DAYS) * 24 * 3600));
+    set_validity(&mut params, Duration::from_secs(u64::from(CA_DAYS) * 24 * 3600));
     params
 }
 
 /// Sets the validity period, backdated by a day to allow for clock skew.
-fn last(params: &mut CertificateParams, lifetime: Duration) {
+fn set_validity(params: &mut CertificateParams, lifetime: Duration) {
     let now = SystemTime::now();
     params.not_before = (now - Duration::from_secs(24 * 3600)).into();
     params.not_after = (now + lifetime).into();
@@ -117,13 +116,10 @@ fn last(params: &mut CertificateParams, lifetime: Duration) {
 fn new(dir: &Path, args: &NewArgs) -> anyhow::Result<String> {
     let name = args.name.as_str();
     if name.is_empty() || name.contains('/') || name.starts_with('.') || name == "ca" {
-        bail!(
-            "invalid NAME for files in {}: {name:?}; use a name like node or agent-1",
-            dir.display()
-        );
+        bail!("invalid NAME for files in {}: {name:?}; use a name like node or agent-1", dir.display());
     }
-    let made_ca = !dir.join("ca-key.pem").exists();
-    if made_ca {
+    let created_ca = !dir.join("ca-key.pem").exists();
+    if created_ca {
         new_ca(dir)?;
     }
     let path = dir.join("ca-key.pem");
@@ -154,15 +150,19 @@ fn new(dir: &Path, args: &NewArgs) -> anyhow::Result<String> {
     if args.expires.is_zero() {
         bail!("--expires: must be greater than 0, such as 90d");
     }
-    last(&mut params, args.expires);
+    set_validity(&mut params, args.expires);
     let key = KeyPair::generate().context("generate a key")?;
     let cert = params.signed_by(&key, &issuer).context("create a certificate")?;
     let (cert_file, key_file) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")));
     secrets::write_all_new(&[(&key_file, &key.serialize_pem(), true), (&cert_file, &cert.pem(), false)])?;
-    let made = if made_ca { format!("created the CA certificate {}\n", file(dir, "ca.pem")) } else { String::new() };
-    let of = if args.client { "client authentication".to_owned() } else { hosts.join(", ") };
+    let ca_note = if created_ca {
+        format!("created the CA certificate {}\n", file(dir, "ca.pem"))
+    } else {
+        String::new()
+    };
+    let purpose = if args.client { "client authentication".to_owned() } else { hosts.join(", ") };
     Ok(format!(
-        "{made}created {} with the key {} for {of}\nTo trust it, use the CA certificate {}\n",
+        "{ca_note}created {} with the key {} for {purpose}\nTo trust it, use the CA certificate {}\n",
         cert_file.display(),
         key_file.display(),
         file(dir, "ca.pem")

@@ -13,7 +13,7 @@ use piko_units::ConfigSpec;
 use crate::commands::exit::BAD_CONFIG;
 use crate::commands::kind::Kind;
 use crate::commands::process;
-use crate::commands::world::World;
+use crate::commands::world::Preflight;
 
 /// Check and print configuration.
 #[derive(Subcommand)]
@@ -87,43 +87,45 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 /// Renders the effective configuration for `flags`.
 fn effective<T: ConfigSpec>(flags: &[String]) -> anyhow::Result<String> {
-    let words = std::iter::once("piko").chain(flags.iter().map(String::as_str));
-    let flags = Flags::<T>::parse(words).unwrap_or_else(|e| e.exit());
+    let argv = std::iter::once("piko").chain(flags.iter().map(String::as_str));
+    let flags = Flags::<T>::parse(argv).unwrap_or_else(|e| e.exit());
     Ok(config::effective(&flags)?)
 }
 
 fn check(path: &Path, kind: Option<Kind>, expand: bool, live: bool) -> anyhow::Result<ExitCode> {
     match kind.unwrap_or_else(|| Kind::of(path)) {
-        Kind::Server => tell(path, live, config::check_all::<Config>(path, expand), World::of_server),
-        Kind::Agent => tell(path, live, config::check_all::<AgentConfig>(path, expand), World::of_agent),
+        Kind::Server => report(path, live, config::check_all::<Config>(path, expand), Preflight::for_server),
+        Kind::Agent => {
+            report(path, live, config::check_all::<AgentConfig>(path, expand), Preflight::for_agent)
+        }
         Kind::Forward => {
-            tell(path, live, config::check_all::<ForwardConfig>(path, expand), World::of_forward)
+            report(path, live, config::check_all::<ForwardConfig>(path, expand), Preflight::for_forward)
         }
     }
 }
 
 /// Reports validation errors and preflight findings.
-fn tell<T>(
+fn report<T>(
     path: &Path,
     live: bool,
     checked: CheckResult<T>,
-    world: impl Fn(&T) -> World,
+    preflight: impl Fn(&T) -> Preflight,
 ) -> anyhow::Result<ExitCode> {
     let shown = path.display();
     let mut errors: Vec<String> = checked.mistakes.iter().map(ToString::to_string).collect();
     let mut warnings = checked.notes;
-    let findings = checked.config.as_ref().map(|config| world(config).findings(live)).unwrap_or_default();
+    let findings = checked.config.as_ref().map(|config| preflight(config).findings(live)).unwrap_or_default();
     for finding in findings {
         let at = checked.places.show(&finding.key).unwrap_or_else(|| shown.to_string());
-        let told = format!("config: {at}: {}: {}", finding.key, finding.message);
+        let message = format!("config: {at}: {}: {}", finding.key, finding.message);
         // The file may be meant for another machine, but a port conflict is an error on any.
         match finding.harmless || !(live || finding.anywhere) {
-            true => warnings.push(told),
-            false => errors.push(told),
+            true => warnings.push(message),
+            false => errors.push(message),
         }
     }
-    let lines = warnings.iter().map(|told| format!("warning: {}\n", config::escape(told)));
-    let lines = lines.chain(errors.iter().map(|told| format!("error: {}\n", config::escape(told))));
+    let lines = warnings.iter().map(|message| format!("warning: {}\n", config::escape(message)));
+    let lines = lines.chain(errors.iter().map(|message| format!("error: {}\n", config::escape(message))));
     // If stderr is closed, the exit code still carries the result.
     let _ = std::io::stderr().write_all(lines.collect::<String>().as_bytes());
     if errors.is_empty() {

@@ -12,7 +12,7 @@ use crate::commands::admin::{Admin, AdminArgs};
 use crate::commands::process;
 
 /// Interval between progress checks.
-const EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Move a node's agents and clients to other nodes before stopping it.
 #[derive(clap::Args)]
@@ -36,25 +36,26 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { admin, undo, within } = args;
     let mut admin = Admin::new(admin)?;
     let deadline = Instant::now() + Duration::from_secs(within);
-    process::block_on_one(async {
+    process::block_on_current_thread(async {
         if undo {
             let now = admin.send(Method::DELETE, "/drain", &[]).await?;
             process::print(format!("{} is ready again\n", id(&now)).as_bytes())?;
             return Ok(ExitCode::SUCCESS);
         }
         let mut now = admin.send(Method::POST, "/drain", &[]).await?;
-        admin.stay_with(id(&now));
+        admin.pin_to_node(id(&now));
         loop {
-            let left = now["tunnels"].as_u64().context("the response has no tunnel count; is this a node?")?;
+            let remaining =
+                now["tunnels"].as_u64().context("the response has no tunnel count; is this a node?")?;
             if now["phase"] == "serving" {
                 bail!("{} is ready again: the drain was canceled", id(&now));
             }
-            if left == 0 || Instant::now() >= deadline {
-                process::print(told(&now, left).as_bytes())?;
-                return Ok(ExitCode::from(u8::from(left > 0)));
+            if remaining == 0 || Instant::now() >= deadline {
+                process::print(summary(&now, remaining).as_bytes())?;
+                return Ok(ExitCode::from(u8::from(remaining > 0)));
             }
-            tokio::time::sleep(EVERY).await;
-            now = admin.ask("/status/node").await?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            now = admin.get("/status/node").await?;
         }
     })?
 }
@@ -63,12 +64,12 @@ fn id(now: &Value) -> &str {
     now["id"].as_str().unwrap_or("the node")
 }
 
-fn told(now: &Value, left: u64) -> String {
+fn summary(now: &Value, remaining: u64) -> String {
     let (id, requests) = (id(now), &now["requests"]);
-    match left {
+    match remaining {
         0 => format!("{id} is drained: no agents remain, {requests} client requests are in flight\n"),
-        left => format!(
-            "{id} is drained, but {left} tunnels remain: long-lived streams, or agents that found no other node \
+        remaining => format!(
+            "{id} is drained, but {remaining} tunnels remain: long-lived streams, or agents that found no other node \
                 (see `piko tunnels`)\n"
         ),
     }

@@ -39,11 +39,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let admin = Admin::new(args.admin)?;
     let tcp = args.tcp || target.tcp;
     let query = [target.query(), ("protocol", if tcp { "tcp" } else { "http" })];
-    let asked = process::block_on(admin.send(Method::GET, "/status/explain", &query))?;
-    let explained = asked.with_context(|| format!("failed to explain {text}"))?;
+    let result = process::block_on(admin.send(Method::GET, "/status/explain", &query))?;
+    let explained = result.with_context(|| format!("failed to explain {text}"))?;
     let shown = match args.json {
         true => crate::json::pretty(&explained)?,
-        false => told(text, &explained),
+        false => render(text, &explained),
     };
     process::print(shown.as_bytes())?;
     Ok(ExitCode::from(u8::from(explained["served"] != true)))
@@ -80,33 +80,30 @@ impl Target {
 }
 
 /// Renders the explanation as text.
-fn told(asked: &str, explained: &Value) -> String {
-    let word = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+fn render(request: &str, explained: &Value) -> String {
+    let as_text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let list = |name: &str| explained[name].as_array().cloned().unwrap_or_default();
     let mut text = String::new();
-    let mut line = |name: &str, words: String| {
+    let mut line = |name: &str, detail: String| {
         // Writing to a string does not fail.
-        let _ = writeln!(text, "{name:<10} {words}");
+        let _ = writeln!(text, "{name:<10} {detail}");
     };
-    line("request", asked.to_owned());
-    line("node", word(&explained["node"]));
-    line("rule", word(&explained["rule"]));
+    line("request", request.to_owned());
+    line("node", as_text(&explained["node"]));
+    line("rule", as_text(&explained["rule"]));
     if let Some(endpoint) = explained["endpoint"].as_str() {
         let wildcard = explained["listener"].as_str().map(|listener| format!(", served by {listener}"));
         line("endpoint", format!("{endpoint}{}", wildcard.unwrap_or_default()));
     }
-    let plugins: Vec<_> = list("plugins").iter().map(word).collect();
+    let plugins: Vec<_> = list("plugins").iter().map(as_text).collect();
     if !plugins.is_empty() {
-        line(
-            "plugins",
-            format!("{}: run first, and may respond or reroute the request", plugins.join(", ")),
-        );
+        line("plugins", format!("{}: run first, and may respond or reroute the request", plugins.join(", ")));
     }
     for limit in list("limits") {
-        let (at, most) = (word(&limit["at"]), &limit["most"]);
+        let (at, max) = (as_text(&limit["at"]), &limit["most"]);
         line(
             "limit",
-            format!("{} of {most} in flight at the {at}, {} waiting", limit["at_work"], limit["waiting"]),
+            format!("{} of {max} in flight at the {at}, {} waiting", limit["at_work"], limit["waiting"]),
         );
     }
     let error = &explained["error"];
@@ -119,17 +116,17 @@ fn told(asked: &str, explained: &Value) -> String {
                 format!(
                     "none: {} {code}: {}{gone} (docs/reference/errors.md)",
                     error["status"],
-                    word(&error["words"])
+                    as_text(&error["words"])
                 ),
             );
         }
         None => line("served by", "one of the following, weighted by share".to_owned()),
     }
     for note in list("notes") {
-        line("note", word(&note));
+        line("note", as_text(&note));
     }
-    if error["code"].is_string() && !asked.contains("://") && asked.contains(['.', ':']) {
-        line("note", format!("this was treated as an endpoint name; for a host, write http://{asked}"));
+    if error["code"].is_string() && !request.contains("://") && request.contains(['.', ':']) {
+        line("note", format!("this was treated as an endpoint name; for a host, write http://{request}"));
     }
     if !list("ways").is_empty() {
         text.push('\n');
@@ -144,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_url_is_asked_by_its_host_and_a_name_as_it_is() {
+    fn url_is_queried_by_host_and_name_by_endpoint() {
         let query = |text: &str| {
             let target = Target::parse(text).unwrap();
             let (name, value) = target.query();
@@ -159,13 +156,13 @@ mod tests {
 
     /// A bare host is treated as an endpoint name, so `endpoint_unknown` alone would be misleading.
     #[test]
-    fn who_asks_for_a_host_without_its_scheme_is_told_how_to_write_it() {
-        let nobody =
+    fn host_without_scheme_gets_a_hint() {
+        let unserved =
             serde_json::json!({ "node": "n", "error": { "code": "endpoint_unknown", "status": 502 } });
-        assert!(told("web.example.com", &nobody).contains("write http://web.example.com"));
-        for asked in ["web", "http://web.example.com"] {
-            assert!(!told(asked, &nobody).contains("write http"), "{asked}");
+        assert!(render("web.example.com", &unserved).contains("write http://web.example.com"));
+        for request in ["web", "http://web.example.com"] {
+            assert!(!render(request, &unserved).contains("write http"), "{request}");
         }
-        assert!(!told("photos.s3", &serde_json::json!({ "node": "n" })).contains("write http"));
+        assert!(!render("photos.s3", &serde_json::json!({ "node": "n" })).contains("write http"));
     }
 }

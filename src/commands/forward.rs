@@ -51,17 +51,17 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         let (PortConfig { addr, endpoint_id }, is_port) = (&port, |text: &str| text.parse::<u16>().is_ok());
         if is_port(endpoint_id) && !is_port(addr) && !addr.contains(':') {
-            let words = format!("the port comes first: piko forward tcp {endpoint_id} {addr}");
-            return Err(BadConfig(words).into());
+            let message = format!("the port comes first: piko forward tcp {endpoint_id} {addr}");
+            return Err(BadConfig(message).into());
         }
         config.ports = vec![port];
         config.validate().map_err(ConfigError::Invalid)?;
     }
-    process::begin(&config.log, &flags, &config);
+    process::init(&config.log, &flags, &config);
     if piped {
-        return process::block_on_one(pipe(config))?;
+        return process::block_on_current_thread(pipe(config))?;
     }
-    process::block_on_beside(serve(config))?
+    process::block_on_half_cores(serve(config))?
 }
 
 async fn serve(config: ForwardConfig) -> anyhow::Result<ExitCode> {
@@ -80,22 +80,22 @@ async fn serve(config: ForwardConfig) -> anyhow::Result<ExitCode> {
 /// Forwards standard input and output over one connection, until the remote side closes it.
 async fn pipe(config: ForwardConfig) -> anyhow::Result<ExitCode> {
     /// Linux's pipe capacity in bytes. Each stdio read and write goes through another thread, so small ones are slow.
-    const PIECE: usize = 64 << 10;
+    const CHUNK_SIZE: usize = 64 << 10;
     let signals = signal::shutdown().or_hangup();
     let port = config.resolve().map_err(ConfigError::Invalid)?.pop().context("an endpoint")?;
     let dialer = Dialer::new(&config.connect())?.keep_alive();
-    let far = dialer.dial(&port.endpoint).await.context("failed to run forward")?;
-    let (from_far, mut to_far) = split(far);
+    let remote = dialer.dial(&port.endpoint).await.context("failed to run forward")?;
+    let (from_remote, mut to_remote) = split(remote);
     let up = async {
         // Keep reading after a failed write: the remote side may still send an error message.
-        if copy_buf(&mut BufReader::with_capacity(PIECE, stdin()), &mut to_far).await.is_ok() {
-            let _ = to_far.shutdown().await;
+        if copy_buf(&mut BufReader::with_capacity(CHUNK_SIZE, stdin()), &mut to_remote).await.is_ok() {
+            let _ = to_remote.shutdown().await;
         }
         std::future::pending::<()>().await;
     };
     let down = async {
         let mut out = stdout();
-        let copied = copy_buf(&mut BufReader::with_capacity(PIECE, from_far), &mut out).await;
+        let copied = copy_buf(&mut BufReader::with_capacity(CHUNK_SIZE, from_remote), &mut out).await;
         copied.and(out.flush().await)
     };
     tokio::select! {

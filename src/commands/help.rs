@@ -5,7 +5,7 @@ use clap::Command;
 use crate::commands::table::{Look, wrap};
 
 /// Maximum line width, matching clap's.
-const WIDEST: usize = 100;
+const MAX_WIDTH: usize = 100;
 /// The column at which command descriptions start.
 const INDENT: usize = 15;
 /// The command groups in `piko --help`. Some commands are unavailable on Windows.
@@ -18,8 +18,8 @@ const GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// Adds the grouped command list and default examples to `command`.
-pub(super) fn arranged(command: Command) -> Command {
-    let listed = grouped(&command, Look::of_stdout().width.unwrap_or(WIDEST));
+pub(super) fn with_layout(command: Command) -> Command {
+    let listed = grouped(&command, Look::of_stdout().width.unwrap_or(MAX_WIDTH));
     with_examples(command, "").help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{listed}Options:\n{{options}}{{after-help}}\n"
     ))
@@ -27,7 +27,7 @@ pub(super) fn arranged(command: Command) -> Command {
 
 /// Renders the commands by group, wrapped to the terminal's `width`.
 fn grouped(command: &Command, width: usize) -> String {
-    let room = width.min(WIDEST).saturating_sub(INDENT).max(INDENT);
+    let room = width.min(MAX_WIDTH).saturating_sub(INDENT).max(INDENT);
     let line = |name: &&str| {
         let about = command.find_subcommand(name)?.get_about().map(ToString::to_string).unwrap_or_default();
         let about = wrap(&about, room).join(&format!("\n{:INDENT$}", ""));
@@ -41,14 +41,15 @@ fn grouped(command: &Command, width: usize) -> String {
 }
 
 /// Gives each command without required arguments or an example its bare invocation as the example.
-fn with_examples(command: Command, above: &str) -> Command {
-    let typed = format!("{above}{}", command.get_name());
-    let is_whole = !command.has_subcommands() && !command.get_positionals().any(|arg| arg.is_required_set());
+fn with_examples(command: Command, prefix: &str) -> Command {
+    let invocation = format!("{prefix}{}", command.get_name());
+    let needs_no_args =
+        !command.has_subcommands() && !command.get_positionals().any(|arg| arg.is_required_set());
     let command = match command.get_after_help() {
-        None if is_whole => command.after_help(format!("Example: {typed}")),
+        None if needs_no_args => command.after_help(format!("Example: {invocation}")),
         _ => command,
     };
-    command.mut_subcommands(|below| with_examples(below, &format!("{typed} ")))
+    command.mut_subcommands(|subcommand| with_examples(subcommand, &format!("{invocation} ")))
 }
 
 #[cfg(test)]
@@ -59,7 +60,7 @@ mod tests {
     use crate::commands::command;
 
     #[test]
-    fn each_command_is_in_one_group_and_the_line_is_right() {
+    fn each_command_is_in_exactly_one_group() {
         let command = command();
         command.clone().debug_assert();
         let shown = command.get_subcommands().filter(|one| !one.is_hide_set());
@@ -76,27 +77,24 @@ mod tests {
         for (width, fits) in [(80, 80), (60, 60), (500, 100)] {
             let listed = grouped(&command(), width);
             assert!(listed.lines().all(|line| line.chars().count() <= fits), "{width}:\n{listed}");
-            assert!(
-                listed.contains("\n               "),
-                "{width}: continuation lines are indented"
-            );
+            assert!(listed.contains("\n               "), "{width}: continuation lines are indented");
         }
     }
 
     /// Commands that only group subcommands are exempt.
     #[test]
     fn each_command_has_an_example_in_its_help() {
-        fn look(command: &Command, path: &str, without: &mut Vec<String>) {
+        fn visit(command: &Command, path: &str, without: &mut Vec<String>) {
             let (name, path) = (command.get_name(), format!("{path} {}", command.get_name()));
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             let shows = |line: &str| line.contains("piko ") && line.contains(&format!(" {name}"));
             if !command.is_subcommand_required_set() && !help.lines().any(shows) {
                 without.push(path.clone());
             }
-            command.get_subcommands().for_each(|below| look(below, &path, without));
+            command.get_subcommands().for_each(|subcommand| visit(subcommand, &path, without));
         }
         let mut without = Vec::new();
-        command().get_subcommands().for_each(|command| look(command, "piko", &mut without));
+        command().get_subcommands().for_each(|command| visit(command, "piko", &mut without));
         assert_eq!(without, [""; 0]);
     }
 }

@@ -13,12 +13,12 @@ use serde_json::Value;
 use url::form_urlencoded;
 
 use crate::commands::admin::{Admin, AdminArgs};
-use crate::commands::unanswered::Unanswered;
+use crate::commands::unanswered::ClientError;
 
 /// Timeout for a whole request. Longer than the inspector's long poll.
-const WITHIN: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// Maximum response size in bytes, more than the inspector stores.
-const MAX_ANSWER: usize = 256 << 20;
+const MAX_RESPONSE: usize = 256 << 20;
 
 /// The flag that selects a local agent.
 #[derive(clap::Args)]
@@ -30,7 +30,7 @@ pub(super) struct InspectorArgs {
 
 /// Flags that select a remote agent through a node.
 #[derive(clap::Args)]
-pub(super) struct FarArgs {
+pub(super) struct RemoteArgs {
     /// Query the agent with this tunnel (see `piko tunnels`) through a node, instead of a local agent. The agent must
     /// allow this with `inspect.nodes`.
     #[arg(long, global = true, value_name = "NUMBER")]
@@ -41,30 +41,30 @@ pub(super) struct FarArgs {
 
 /// The source of captured requests.
 pub(super) enum Source {
-    Here(Inspector),
+    Local(Inspector),
     /// A node and a tunnel ID.
-    Far(Admin, u64),
+    Remote(Admin, u64),
 }
 
 impl Source {
-    pub(super) fn new(here: &InspectorArgs, far: FarArgs) -> anyhow::Result<Source> {
-        Ok(match far.tunnel {
-            Some(tunnel) => Source::Far(Admin::new(far.admin)?, tunnel),
-            None => Source::Here(Inspector::new(here)),
+    pub(super) fn new(local: &InspectorArgs, remote: RemoteArgs) -> anyhow::Result<Source> {
+        Ok(match remote.tunnel {
+            Some(tunnel) => Source::Remote(Admin::new(remote.admin)?, tunnel),
+            None => Source::Local(Inspector::new(local)),
         })
     }
 
     /// Fetches `path` of the inspector's API.
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
         let (admin, tunnel) = match self {
-            Source::Here(inspector) => return inspector.get(path).await,
-            Source::Far(admin, tunnel) => (admin, tunnel),
+            Source::Local(inspector) => return inspector.get(path).await,
+            Source::Remote(admin, tunnel) => (admin, tunnel),
         };
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
         let query: Vec<_> = form_urlencoded::parse(query.as_bytes()).collect();
         let query: Vec<_> = query.iter().map(|(name, value)| (&**name, &**value)).collect();
-        let asked = path.trim_start_matches("/api/");
-        admin.send(Method::GET, &format!("/status/upstream/tunnels/{tunnel}/{asked}"), &query).await
+        let resource = path.trim_start_matches("/api/");
+        admin.send(Method::GET, &format!("/status/upstream/tunnels/{tunnel}/{resource}"), &query).await
     }
 }
 
@@ -80,43 +80,44 @@ impl Inspector {
     }
 
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
-        self.ask(Method::GET, path, None).await
+        self.request_json(Method::GET, path, None).await
     }
 
     /// Sends a POST request with the token that the inspector issues to local programs.
     pub(super) async fn post(&self, path: &str) -> anyhow::Result<Value> {
         let token = self.get("/api/token").await?;
         let token = token["token"].as_str().context("the response has no token; is this an inspector?")?;
-        self.ask(Method::POST, path, Some(token)).await
+        self.request_json(Method::POST, path, Some(token)).await
     }
 
-    async fn ask(&self, method: Method, path: &str, token: Option<&str>) -> anyhow::Result<Value> {
+    async fn request_json(&self, method: Method, path: &str, token: Option<&str>) -> anyhow::Result<Value> {
         let url = &self.url;
         let mut request = Request::builder().method(method).uri(format!("{url}{path}"));
         if let Some(token) = token {
             request = request.header("x-piko-inspect-token", token);
         }
         let request = request.body(Full::default());
-        let request =
-            request.with_context(|| format!("{url:?} is not a valid URL; expected a URL like http://127.0.0.1:4040"))?;
+        let request = request.with_context(|| {
+            format!("{url:?} is not a valid URL; expected a URL like http://127.0.0.1:4040")
+        })?;
         let exchange = async {
             let response = self.client.request(request).await;
             let response =
-                response.map_err(|e| Unanswered::unreachable(url, "an agent with an inspector", &e))?;
+                response.map_err(|e| ClientError::unreachable(url, "an agent with an inspector", &e))?;
             let status = response.status();
-            let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await;
+            let body = Limited::new(response.into_body(), MAX_RESPONSE).collect().await;
             let body = body.map_err(|e| anyhow::anyhow!("read response: {e}"))?.to_bytes();
-            let answer: Value =
+            let json: Value =
                 serde_json::from_slice(&body).context("response is not JSON; is this an inspector?")?;
-            match (status.is_success(), answer["error"].as_str()) {
-                (true, _) => Ok(answer),
-                (false, Some(words)) => bail!("{words}"),
-                (false, None) => Err(Unanswered::status(url, status, None).into()),
+            match (status.is_success(), json["error"].as_str()) {
+                (true, _) => Ok(json),
+                (false, Some(message)) => bail!("{message}"),
+                (false, None) => Err(ClientError::status(url, status, None).into()),
             }
         };
-        match tokio::time::timeout(WITHIN, exchange).await {
-            Ok(done) => done,
-            Err(_) => Err(Unanswered::Late { url: url.clone(), within: WITHIN }.into()),
+        match tokio::time::timeout(TIMEOUT, exchange).await {
+            Ok(result) => result,
+            Err(_) => Err(ClientError::TimedOut { url: url.clone(), within: TIMEOUT }.into()),
         }
     }
 }

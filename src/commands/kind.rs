@@ -18,11 +18,11 @@ pub(crate) enum Kind {
 impl Kind {
     /// Infers the kind of a file, defaulting to `Server`.
     pub(crate) fn of(path: &Path) -> Kind {
-        Kind::said_in(path).unwrap_or(Kind::Server)
+        Kind::detect(path).unwrap_or(Kind::Server)
     }
 
     /// Infers the kind of a file from the top-level keys that are specific to each kind.
-    fn said_in(path: &Path) -> Option<Kind> {
+    fn detect(path: &Path) -> Option<Kind> {
         // A file that cannot be parsed gets the same error for every kind.
         let root = text::read_yaml(path).ok()?;
         let has = |keys: &[&str]| keys.iter().any(|key| root.get(*key).is_some());
@@ -38,12 +38,12 @@ impl Kind {
 
     /// The right command for a file, if a node was given an agent's or forwarder's file, or vice versa.
     pub(crate) fn other_command<T: 'static>(path: &Path) -> Option<&'static str> {
-        let (command, is_nodes) = match Kind::said_in(path)? {
+        let (command, is_server) = match Kind::detect(path)? {
             Kind::Server => ("piko server", true),
             Kind::Agent => ("piko agent", false),
             Kind::Forward => ("piko forward start", false),
         };
-        (is_nodes != (TypeId::of::<T>() == TypeId::of::<Config>())).then_some(command)
+        (is_server != (TypeId::of::<T>() == TypeId::of::<Config>())).then_some(command)
     }
 }
 
@@ -56,7 +56,7 @@ mod tests {
 
     /// A forwarder's file also has `connect`. If it were read as an agent's, `piko migrate` would drop its ports.
     #[test]
-    fn a_file_says_by_its_keys_whose_it_is() {
+    fn kind_is_inferred_from_keys() {
         let file = tempfile::NamedTempFile::new().unwrap();
         for (text, kind) in [
             ("connect: {url: 'http://a'}\nports: [{addr: 1, endpoint_id: a}]", Kind::Forward),
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_of_another_command_is_told() {
+    fn names_the_right_command_for_a_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let commands = |text: &str| {
             std::fs::write(file.path(), text).unwrap();

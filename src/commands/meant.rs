@@ -35,72 +35,75 @@ const FLAGS: [(&str, &str); 10] = [
 const NAME: &str = "piko agent http NAME 8080, where NAME is the first label of the host";
 
 /// Replaces clap's suggestion in `error` if a better one is known.
-pub(super) fn with_what_is_meant(mut error: clap::Error, typed: &[OsString]) -> clap::Error {
-    let typed: Vec<_> = typed.iter().map(|word| word.to_string_lossy()).collect();
-    let typed: Vec<&str> = typed.iter().map(AsRef::as_ref).collect();
-    let wrong = |kind| match error.get(kind) {
-        Some(ContextValue::String(wrong)) => wrong.clone(),
+pub(super) fn with_suggestion(mut error: clap::Error, args: &[OsString]) -> clap::Error {
+    let args: Vec<_> = args.iter().map(|word| word.to_string_lossy()).collect();
+    let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
+    let unknown = |kind| match error.get(kind) {
+        Some(ContextValue::String(unknown)) => unknown.clone(),
         _ => String::new(),
     };
-    let is_misspelt = error.get(ContextKind::SuggestedSubcommand).is_some();
-    let meant = match error.kind() {
-        ErrorKind::InvalidSubcommand if typed.get(1) == Some(&"bench") => {
+    let is_misspelled = error.get(ContextKind::SuggestedSubcommand).is_some();
+    let suggestion = match error.kind() {
+        ErrorKind::InvalidSubcommand if args.get(1) == Some(&"bench") => {
             Some("make bench, in a checkout of the source".to_owned())
         }
         ErrorKind::InvalidSubcommand => {
-            let wrong = wrong(ContextKind::InvalidSubcommand);
-            let kind = if is_misspelt { None } else { without_kind(&typed, &wrong) };
-            kind.or_else(|| find(&COMMANDS, &wrong))
+            let unknown = unknown(ContextKind::InvalidSubcommand);
+            let kind = if is_misspelled { None } else { complete_command(&args, &unknown) };
+            kind.or_else(|| find(&COMMANDS, &unknown))
         }
-        ErrorKind::UnknownArgument => flag(&typed, &wrong(ContextKind::InvalidArg)),
+        ErrorKind::UnknownArgument => flag(&args, &unknown(ContextKind::InvalidArg)),
         _ => None,
     };
-    if let Some(meant) = meant {
+    if let Some(suggestion) = suggestion {
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::SuggestedArg);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![format!("use {meant}").into()]));
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![format!("use {suggestion}").into()]),
+        );
     }
     error
 }
 
 /// Completes a command that lacks only the protocol (`piko agent 8080`, `piko forward 5432 my-database`) or the
 /// `--config.path` before a file.
-fn without_kind(typed: &[&str], wrong: &str) -> Option<String> {
-    let is_file = wrong.ends_with(".yaml") || wrong.ends_with(".yml");
-    let kind = match *typed.get(1)? {
+fn complete_command(args: &[&str], unknown: &str) -> Option<String> {
+    let is_file = unknown.ends_with(".yaml") || unknown.ends_with(".yml");
+    let kind = match *args.get(1)? {
         command @ ("agent" | "server") if is_file => {
-            return Some(format!("piko {command} --config.path {wrong}"));
+            return Some(format!("piko {command} --config.path {unknown}"));
         }
-        "forward" if is_file => return Some(format!("piko forward start --config.path {wrong}")),
+        "forward" if is_file => return Some(format!("piko forward start --config.path {unknown}")),
         "agent" => "http",
         "forward" => "tcp",
         _ => return None,
     };
-    let (before, after) = typed.split_at(typed.iter().position(|word| *word == wrong)?);
+    let (before, after) = args.split_at(args.iter().position(|word| *word == unknown)?);
     Some([&["piko"][..], &before[1..], &[kind], after].concat().join(" "))
 }
 
-fn flag(typed: &[&str], wrong: &str) -> Option<String> {
-    let known = match typed.get(1) {
+fn flag(args: &[&str], unknown: &str) -> Option<String> {
+    let known = match args.get(1) {
         Some(&("agent" | "forward")) => &FLAGS[..],
         Some(&"server") => &FLAGS[..2],
         _ => &[],
     };
-    find(known, wrong)
+    find(known, unknown)
 }
 
-fn find(known: &[(&str, &str)], wrong: &str) -> Option<String> {
-    known.iter().find(|(known, _)| *known == wrong).map(|(_, meant)| (*meant).to_owned())
+fn find(known: &[(&str, &str)], unknown: &str) -> Option<String> {
+    known.iter().find(|(known, _)| *known == unknown).map(|(_, suggestion)| (*suggestion).to_owned())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::command as whole;
+    use crate::commands::command as cli;
 
     #[test]
-    fn words_of_other_tools_lead_to_ours() {
-        for (typed, meant) in [
+    fn suggests_equivalents_for_other_tools() {
+        for (args, suggestion) in [
             ("piko http 8080", "tip: use piko agent http 8080\n"),
             ("piko tunnel --url http://localhost:8080", "tip: use piko agent http 8080\n"),
             ("piko bench http", "tip: use make bench"),
@@ -114,11 +117,11 @@ mod tests {
             ("piko status endpoint", "similar subcommand exists: 'endpoints'"),
             ("piko server --proxy-bind-addr :1", "similar argument exists: '--proxy.bind-addr'"),
         ] {
-            let words: Vec<_> = typed.split(' ').map(OsString::from).collect();
-            let error = whole().try_get_matches_from(&words).expect_err(typed);
-            let said = with_what_is_meant(error, &words).to_string();
-            assert!(said.contains(meant), "{typed}: {said}");
-            assert_eq!(said.matches("tip:").count(), 1, "{said}");
+            let argv: Vec<_> = args.split(' ').map(OsString::from).collect();
+            let error = cli().try_get_matches_from(&argv).expect_err(args);
+            let output = with_suggestion(error, &argv).to_string();
+            assert!(output.contains(suggestion), "{args}: {output}");
+            assert_eq!(output.matches("tip:").count(), 1, "{output}");
         }
     }
 }

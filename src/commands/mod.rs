@@ -47,7 +47,7 @@ use piko_config::ConfigError;
 use piko_gateway::StartError;
 
 use exit::{BAD_CONFIG, BadConfig, NOT_PERMITTED, NotPermitted, UNREACHABLE};
-use unanswered::Unanswered;
+use unanswered::ClientError;
 
 /// Exit code for any other failure.
 const FAILED: u8 = 1;
@@ -120,13 +120,13 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     // The first SIGHUP may arrive while the arguments and configuration are still being read.
     #[cfg(unix)]
     if args.get(1).is_some_and(|command| command == "server") {
-        crate::signal::outlive_hangups();
+        crate::signal::ignore_early_hangups();
     }
     // On a usage error, clap prints the message and exits with 2.
     let matches = command().try_get_matches_from(&args);
-    let matches = matches.unwrap_or_else(|e| meant::with_what_is_meant(e, &args).exit());
-    let typed = Piko::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
-    let done = match typed.command {
+    let matches = matches.unwrap_or_else(|e| meant::with_suggestion(e, &args).exit());
+    let cli = Piko::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
+    let result = match cli.command {
         Command::Server(args) => server::run(args),
         Command::Agent(args) => agent::run(args),
         Command::Forward(command) => forward::run(command),
@@ -155,14 +155,14 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Completions(args) => words::completions(&args, self::command()),
         Command::Man(args) => words::man(&args, self::command()),
     };
-    match done {
+    match result {
         Ok(code) => code,
         Err(error) => {
             // Flush the log so that earlier lines appear before the error.
             drop(crate::log::Flush);
-            let (mut stderr, told) = (std::io::stderr(), process::error_chain(&error));
-            let _ = writeln!(stderr, "error: {told}{}", advice(&told, is_service()));
-            ExitCode::from(code(&error))
+            let (mut stderr, message) = (std::io::stderr(), process::error_chain(&error));
+            let _ = writeln!(stderr, "error: {message}{}", permission_hint(&message, is_service()));
+            ExitCode::from(exit_code(&error))
         }
     }
 }
@@ -173,8 +173,8 @@ fn is_service() -> bool {
 }
 
 /// A hint for a systemd service that cannot read a file: it runs as its own user, while keys and tokens belong to root.
-fn advice(told: &str, is_service: bool) -> &'static str {
-    match is_service && told.contains("Permission denied") && !told.contains("cannot listen") {
+fn permission_hint(message: &str, is_service: bool) -> &'static str {
+    match is_service && message.contains("Permission denied") && !message.contains("cannot listen") {
         true => {
             " (this service runs as its own user: pass the file with LoadCredential= in its unit; see \
                 docs/guides/systemd.md)"
@@ -184,11 +184,11 @@ fn advice(told: &str, is_service: bool) -> &'static str {
 }
 
 /// Maps an error to an exit code.
-fn code(error: &anyhow::Error) -> u8 {
+fn exit_code(error: &anyhow::Error) -> u8 {
     let of = |cause: &(dyn std::error::Error + 'static)| {
         let start = cause.downcast_ref::<StartError>().is_some_and(StartError::is_config);
         let agent = cause.downcast_ref::<AgentError>();
-        let asked = cause.downcast_ref::<Unanswered>();
+        let client = cause.downcast_ref::<ClientError>();
         if start
             || cause.is::<ConfigError>()
             || cause.is::<BadConfig>()
@@ -197,11 +197,11 @@ fn code(error: &anyhow::Error) -> u8 {
             Some(BAD_CONFIG)
         } else if cause.is::<NotPermitted>()
             || agent.is_some_and(AgentError::is_not_permitted)
-            || asked.is_some_and(Unanswered::is_not_permitted)
+            || client.is_some_and(ClientError::is_not_permitted)
         {
             Some(NOT_PERMITTED)
         } else if agent.is_some_and(AgentError::is_unreachable)
-            || asked.is_some_and(Unanswered::is_unreachable)
+            || client.is_some_and(ClientError::is_unreachable)
         {
             Some(UNREACHABLE)
         } else {
@@ -212,19 +212,19 @@ fn code(error: &anyhow::Error) -> u8 {
 }
 
 fn command() -> clap::Command {
-    help::arranged(Piko::command())
+    help::with_layout(Piko::command())
 }
 
 #[cfg(test)]
 mod tests {
-    use super::advice;
+    use super::permission_hint;
 
     #[test]
-    fn a_service_that_may_not_read_a_file_is_told_what_helps() {
-        let told =
+    fn unreadable_file_in_a_service_gets_a_hint() {
+        let message =
             "failed to run server: cluster.secret_file: /etc/piko/secret: Permission denied (os error 13)";
-        assert!(advice(told, true).contains("LoadCredential="));
-        assert_eq!(advice(told, false), "");
-        assert_eq!(advice("cannot listen on :443: Permission denied (os error 13)", true), "");
+        assert!(permission_hint(message, true).contains("LoadCredential="));
+        assert_eq!(permission_hint(message, false), "");
+        assert_eq!(permission_hint("cannot listen on :443: Permission denied (os error 13)", true), "");
     }
 }

@@ -24,16 +24,16 @@ use crate::{log, memory};
 pub(super) const TOKEN_VARIABLE: &str = "PIKO_STATUS_TOKEN";
 
 /// Environment variable with an agent's basic auth credentials.
-pub(super) const LOGIN_VARIABLE: &str = "PIKO_BASIC_AUTH";
+pub(super) const BASIC_AUTH_VARIABLE: &str = "PIKO_BASIC_AUTH";
 /// Environment variable with the key that signs or verifies tokens.
 pub(super) const KEY_VARIABLE: &str = "PIKO_TOKEN_KEY";
 
 /// How long to wait for blocking tasks after a command finishes.
-const LAST: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay after a failed `accept`.
 #[cfg(unix)]
-const NAP: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts the next connection, retrying on errors. For the small servers built into commands.
 #[cfg(unix)]
@@ -47,7 +47,7 @@ where
             Err(e) => {
                 // Most likely out of file descriptors, which free up as clients disconnect.
                 debug!(error = %e, "cannot accept a connection");
-                tokio::time::sleep(NAP).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
@@ -55,11 +55,11 @@ where
 
 /// Writes to stdout. A broken pipe, as with `head`, is not an error.
 pub(super) fn print(text: &[u8]) -> std::io::Result<()> {
-    print_on(text).map(drop)
+    try_print(text).map(drop)
 }
 
 /// Like [`print`], but returns false on a broken pipe so that a long-running command can exit.
-pub(super) fn print_on(text: &[u8]) -> std::io::Result<bool> {
+pub(super) fn try_print(text: &[u8]) -> std::io::Result<bool> {
     match std::io::stdout().write_all(text) {
         Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
         written => written.map(|()| true),
@@ -81,10 +81,10 @@ impl std::io::Write for Printer {
 
 /// Formats an error and its causes, skipping causes that an outer message already includes.
 pub(super) fn error_chain(error: &anyhow::Error) -> String {
-    error.chain().map(ToString::to_string).fold(String::new(), |told, cause| match told.as_str() {
+    error.chain().map(ToString::to_string).fold(String::new(), |message, cause| match message.as_str() {
         "" => cause,
-        _ if told.contains(&cause) => told,
-        _ => format!("{told}: {cause}"),
+        _ if message.contains(&cause) => message,
+        _ => format!("{message}: {cause}"),
     })
 }
 
@@ -100,23 +100,23 @@ pub(super) fn load<T: ConfigSpec + 'static>(flags: &Flags<T>) -> anyhow::Result<
 }
 
 /// Initializes a long-running command: logging, core dumps, the file descriptor limit and configuration warnings.
-pub(super) fn begin<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T) {
+pub(super) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T) {
     log::init(log, on_terminal());
-    memory::keep_private();
+    memory::protect_secrets();
     fd_limit::raise();
     // Several commands may share an environment, so do not warn about each other's variables.
     let mut known = [settings::variables::<Config>(), settings::variables::<AgentConfig>()].concat();
     known.extend(settings::variables::<ForwardConfig>());
-    known.extend([TOKEN_VARIABLE, LOGIN_VARIABLE, KEY_VARIABLE].map(str::to_owned));
-    settings::warnings(flags, config, &known).iter().for_each(|told| warn!("{told}"));
+    known.extend([TOKEN_VARIABLE, BASIC_AUTH_VARIABLE, KEY_VARIABLE].map(str::to_owned));
+    settings::warnings(flags, config, &known).iter().for_each(|message| warn!("{message}"));
 }
 
 /// Number of worker threads: `TOKIO_WORKER_THREADS`, or one per core.
 pub(super) fn threads() -> anyhow::Result<NonZero<usize>> {
-    Ok(wanted_threads()?.unwrap_or_else(cores))
+    Ok(configured_threads()?.unwrap_or_else(cores))
 }
 
-fn wanted_threads() -> anyhow::Result<Option<NonZero<usize>>> {
+fn configured_threads() -> anyhow::Result<Option<NonZero<usize>>> {
     const NAME: &str = "TOKIO_WORKER_THREADS";
     let Some(value) = std::env::var_os(NAME) else { return Ok(None) };
     let number = value.to_str().and_then(|value| value.parse().ok());
@@ -133,23 +133,23 @@ pub(super) fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
 }
 
 /// Like [`block_on`] with half the cores, for a command that shares the machine with its main workload.
-pub(super) fn block_on_beside<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
+pub(super) fn block_on_half_cores<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     // Fewer threads mean fewer handoffs: about 10% more requests per second on two cores.
     let half = || NonZero::new(cores().get() / 2).unwrap_or(NonZero::<usize>::MIN);
-    run_on(Builder::new_multi_thread().worker_threads(wanted_threads()?.unwrap_or_else(half).get()), work)
+    run_on(Builder::new_multi_thread().worker_threads(configured_threads()?.unwrap_or_else(half).get()), work)
 }
 
 /// Like [`block_on`] on the current thread, for a command that handles traffic on other threads or has none.
-pub(super) fn block_on_one<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
+pub(super) fn block_on_current_thread<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     run_on(&mut Builder::new_current_thread(), work)
 }
 
 fn run_on<T>(builder: &mut Builder, work: impl Future<Output = T>) -> anyhow::Result<T> {
     let runtime = builder.enable_all().build()?;
-    let done = runtime.block_on(work);
+    let output = runtime.block_on(work);
     // Dropping the runtime would wait up to 30 seconds for a plugin compilation or a DNS lookup.
-    runtime.shutdown_timeout(LAST);
-    Ok(done)
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    Ok(output)
 }
 
 /// Whether stderr is a terminal.

@@ -18,13 +18,13 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let admin = Admin::new(args.admin)?;
-    let told = process::block_on_one(admin.send(Method::POST, "/reload", &[]))??;
-    let left = told["needs_restart"].as_array().into_iter().flatten().filter_map(|key| key.as_str());
-    let left = left.collect::<Vec<_>>().join(", ");
-    let said = match left.as_str() {
+    let response = process::block_on_current_thread(admin.send(Method::POST, "/reload", &[]))??;
+    let pending = response["needs_restart"].as_array().into_iter().flatten().filter_map(|key| key.as_str());
+    let pending = pending.collect::<Vec<_>>().join(", ");
+    let output = match pending.as_str() {
         "" => "reloaded\n".to_owned(),
         keys => format!("reloaded; these keys need a restart: {keys}\n"),
     };
-    process::print(said.as_bytes())?;
+    process::print(output.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }

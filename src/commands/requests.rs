@@ -10,11 +10,11 @@ use serde::Serialize;
 use serde_json::Value;
 use url::form_urlencoded::Serializer;
 
-use crate::commands::inspector::{FarArgs, Inspector, InspectorArgs, Source};
+use crate::commands::inspector::{Inspector, InspectorArgs, RemoteArgs, Source};
 use crate::commands::process;
 
 /// Delay between polls, each of which makes the agent list all captured requests.
-const PAUSE: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Show the requests captured by the local agent or, with --tunnel, by a remote one.
 #[derive(clap::Args)]
@@ -33,7 +33,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     filter: Filter,
     #[command(flatten)]
-    far: FarArgs,
+    remote: RemoteArgs,
     /// Keep printing requests as they complete, until Ctrl-C.
     #[arg(long, short)]
     follow: bool,
@@ -108,29 +108,29 @@ pub(crate) struct ReplayArgs {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { id, inspector, filter, far, follow, json, command } = args;
+    let Args { id, inspector, filter, remote, follow, json, command } = args;
     match command {
         Some(Command::Diff(diff)) => {
-            let source = Source::new(&diff.inspector, far)?;
-            process::block_on_one(compare(&source, &diff))?
+            let source = Source::new(&diff.inspector, remote)?;
+            process::block_on_current_thread(compare(&source, &diff))?
         }
         None => {
-            let source = Source::new(&inspector, far)?;
+            let source = Source::new(&inspector, remote)?;
             match id {
-                Some(id) => process::block_on_one(show(&source, id, json))?,
-                None => process::block_on_one(list(&source, &filter, follow, json))?,
+                Some(id) => process::block_on_current_thread(show(&source, id, json))?,
+                None => process::block_on_current_thread(list(&source, &filter, follow, json))?,
             }
         }
     }
 }
 
 pub(crate) fn replay(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
-    process::block_on_one(once_more(args))?
+    process::block_on_current_thread(resend(args))?
 }
 
 async fn show(source: &Source, id: u64, json: bool) -> anyhow::Result<ExitCode> {
-    let one = source.get(&format!("/api/requests/{id}")).await?;
-    let shown = if json { crate::json::line(&one) } else { whole(&one) };
+    let entry = source.get(&format!("/api/requests/{id}")).await?;
+    let shown = if json { crate::json::line(&entry) } else { details(&entry) };
     process::print(shown.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -140,114 +140,123 @@ async fn list(source: &Source, filter: &Filter, follow: bool, json: bool) -> any
     // When following, list everything: a slow request is no longer among the newest when it completes.
     let listed = if follow { usize::MAX } else { filter.limit };
     query.append_pair("limit", &listed.to_string());
-    let words = serde_json::to_value(filter)?;
-    for (name, value) in words.as_object().into_iter().flatten() {
+    let params = serde_json::to_value(filter)?;
+    for (name, value) in params.as_object().into_iter().flatten() {
         if let Some(value) = value.as_str() {
             query.append_pair(name, value);
         }
     }
     let path = format!("/api/requests?{}", query.finish());
-    let (mut said, mut most) = (HashSet::new(), filter.limit);
+    let (mut printed, mut max) = (HashSet::new(), filter.limit);
     loop {
         let found = source.get(&path).await?;
-        let requests =
-            found["requests"].as_array().context("the response has no request list; is this an inspector?")?;
+        let requests = found["requests"]
+            .as_array()
+            .context("the response has no request list; is this an inspector?")?;
         // When following, print each request once, on completion.
-        let due = requests.iter().filter(|one| !follow || !one["duration_ms"].is_null());
-        let due: Vec<_> = due.map(|one| (one["id"].as_u64(), one)).collect();
-        let new: Vec<_> = due.iter().filter(|(id, _)| !said.contains(id)).take(most).collect();
-        let shown = new.iter().rev().map(|(_, one)| if json { crate::json::line(one) } else { line(one) });
-        let is_read = process::print_on(shown.collect::<String>().as_bytes())?;
+        let ready = requests.iter().filter(|entry| !follow || !entry["duration_ms"].is_null());
+        let ready: Vec<_> = ready.map(|entry| (entry["id"].as_u64(), entry)).collect();
+        let new: Vec<_> = ready.iter().filter(|(id, _)| !printed.contains(id)).take(max).collect();
+        let shown =
+            new.iter().rev().map(|(_, entry)| if json { crate::json::line(entry) } else { line(entry) });
+        let is_read = process::try_print(shown.collect::<String>().as_bytes())?;
         if !follow || !is_read {
             return Ok(ExitCode::SUCCESS);
         }
-        (said, most) = (due.iter().map(|(id, _)| *id).collect(), usize::MAX);
-        tokio::time::sleep(PAUSE).await;
+        (printed, max) = (ready.iter().map(|(id, _)| *id).collect(), usize::MAX);
+        tokio::time::sleep(POLL_INTERVAL).await;
         source.get(&format!("/api/news?after={}", found["version"])).await?;
     }
 }
 
 async fn compare(source: &Source, args: &DiffArgs) -> anyhow::Result<ExitCode> {
     let path = format!("/api/requests/{}/diff/{}", args.a, args.b);
-    let told = source.get(&path).await?;
-    let found =
-        told["differences"].as_array().context("the response has no differences; is this an inspector?")?;
-    let shown = if args.json { crate::json::line(&told) } else { found.iter().map(difference).collect() };
+    let response = source.get(&path).await?;
+    let found = response["differences"]
+        .as_array()
+        .context("the response has no differences; is this an inspector?")?;
+    let shown = if args.json { crate::json::line(&response) } else { found.iter().map(difference).collect() };
     process::print(shown.as_bytes())?;
     Ok(ExitCode::from(u8::from(!found.is_empty())))
 }
 
 /// Formats one difference in the style of diff(1).
-fn difference(one: &Value) -> String {
+fn difference(entry: &Value) -> String {
     let side = |mark: char, text: &Value| -> String {
         let lines = text.as_str().into_iter().flat_map(|text| text.split('\n'));
-        lines.map(|line| format!("{mark} {}\n", plain(line))).collect()
+        lines.map(|line| format!("{mark} {}\n", sanitize(line))).collect()
     };
-    let what = plain(one["what"].as_str().unwrap_or_default());
-    format!("{what}\n{}{}", side('-', &one["a"]), side('+', &one["b"]))
+    let what = sanitize(entry["what"].as_str().unwrap_or_default());
+    format!("{what}\n{}{}", side('-', &entry["a"]), side('+', &entry["b"]))
 }
 
-async fn once_more(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
+async fn resend(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
     let (inspector, json) = (Inspector::new(&args.inspector), args.json);
     let begun = inspector.post(&format!("/api/requests/{}/replay", args.id)).await?;
     let path = format!("/api/requests/{}", begun["id"]);
     loop {
         // Read the version first, so that the long poll below sees any later change.
         let version = inspector.get("/api/requests?limit=0").await?["version"].clone();
-        let one = inspector.get(&path).await?;
-        if !one["duration_ms"].is_null() {
-            let shown = if json { crate::json::line(&one) } else { line(&one) };
+        let entry = inspector.get(&path).await?;
+        if !entry["duration_ms"].is_null() {
+            let shown = if json { crate::json::line(&entry) } else { line(&entry) };
             process::print(shown.as_bytes())?;
-            return Ok(if one["error"].is_null() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+            return Ok(if entry["error"].is_null() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         inspector.get(&format!("/api/news?after={version}")).await?;
     }
 }
 
 /// `17  08:29:54Z  POST  502  12.3 ms  shop  /orders  service_refused`
-fn line(one: &Value) -> String {
-    let word = |name: &str| one[name].as_str().unwrap_or_default().to_owned();
-    let took = one["duration_ms"].as_f64().map_or_else(|| "…".to_owned(), |ms| format!("{ms:.1} ms"));
-    let status = one["status"].as_u64().map_or_else(|| "…".to_owned(), |status| status.to_string());
-    let path = one["grpc_method"].as_str().map_or_else(|| word("path"), str::to_owned);
+fn line(entry: &Value) -> String {
+    let field = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
+    let duration = entry["duration_ms"].as_f64().map_or_else(|| "…".to_owned(), |ms| format!("{ms:.1} ms"));
+    let status = entry["status"].as_u64().map_or_else(|| "…".to_owned(), |status| status.to_string());
+    let path = entry["grpc_method"].as_str().map_or_else(|| field("path"), str::to_owned);
     // UTC time of day, as in logs.
-    let second = one["started_ms"].as_u64().unwrap_or_default() / 1000 % 86_400;
+    let second = entry["started_ms"].as_u64().unwrap_or_default() / 1000 % 86_400;
     let mut line = format!(
-        "{:>6}  {:02}:{:02}:{:02}Z  {:<6} {status:>3} {took:>11}  {}  {path}",
-        one["id"].to_string(),
+        "{:>6}  {:02}:{:02}:{:02}Z  {:<6} {status:>3} {duration:>11}  {}  {path}",
+        entry["id"].to_string(),
         second / 3600,
         second / 60 % 60,
         second % 60,
-        word("method"),
-        word("endpoint")
+        field("method"),
+        field("endpoint")
     );
-    if word("kind") != "http" {
-        let _ = write!(line, "  {}", word("kind"));
+    if field("kind") != "http" {
+        let _ = write!(line, "  {}", field("kind"));
     }
     // A failed gRPC call still has HTTP status 200.
-    if let Some(status) = one["grpc_status"].as_str().filter(|status| *status != "0") {
+    if let Some(status) = entry["grpc_status"].as_str().filter(|status| *status != "0") {
         let _ = write!(line, " status {status}");
     }
-    if let Some(error) = one["error"].as_str() {
+    if let Some(error) = entry["error"].as_str() {
         let _ = write!(line, "  {error}");
     }
-    if let Some(first) = one["replay_of"].as_u64() {
+    if let Some(first) = entry["replay_of"].as_u64() {
         let _ = write!(line, "  replay of {first}");
     }
-    plain(&line) + "\n"
+    sanitize(&line) + "\n"
 }
 
 /// Formats a request and its response in the style of HTTP/1.1.
-fn whole(one: &Value) -> String {
-    let word = |name: &str| one[name].as_str().unwrap_or_default();
-    let mut text = line(one);
-    if let (Some(means), Some(helps)) = (one["means"].as_str(), one["helps"].as_str()) {
+fn details(entry: &Value) -> String {
+    let field = |name: &str| entry[name].as_str().unwrap_or_default();
+    let mut text = line(entry);
+    if let (Some(means), Some(helps)) = (entry["means"].as_str(), entry["helps"].as_str()) {
         let _ = writeln!(text, "        {means}{}{helps}", if helps.is_empty() { "" } else { ": " });
     }
-    let _ = write!(text, "\n{} {}\nhost: {}\n", word("method"), plain(word("path")), plain(word("host")));
-    text += &message(&one["request"]);
-    if !one["response"].is_null() {
-        let _ = write!(text, "\n{}\n{}", one["status"], message(&one["response"]));
+    let _ = write!(
+        text,
+        "\n{} {}\nhost: {}\n",
+        field("method"),
+        sanitize(field("path")),
+        sanitize(field("host"))
+    );
+    text += &message(&entry["request"]);
+    if !entry["response"].is_null() {
+        let _ = write!(text, "\n{}\n{}", entry["status"], message(&entry["response"]));
     }
     text
 }
@@ -256,13 +265,13 @@ fn message(message: &Value) -> String {
     let mut text = String::new();
     let rows = |name: &str| message[name].as_array().cloned().unwrap_or_default();
     for row in rows("headers").iter().chain(&rows("trailers")) {
-        let part = |n: usize| plain(row[n].as_str().unwrap_or_default());
+        let part = |n: usize| sanitize(row[n].as_str().unwrap_or_default());
         let _ = writeln!(text, "{}: {}", part(0), part(1));
     }
     match (message["text"].as_str(), message["kept"].as_u64().unwrap_or_default()) {
         (_, 0) => {}
         (Some(body), _) => {
-            let _ = writeln!(text, "\n{}", plain(body));
+            let _ = writeln!(text, "\n{}", sanitize(body));
         }
         (None, bytes) => {
             let _ = writeln!(text, "\n({bytes} bytes of binary or compressed data; use --json to get them)");
@@ -275,7 +284,7 @@ fn message(message: &Value) -> String {
 }
 
 /// Replaces terminal control characters in untrusted text.
-fn plain(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && !matches!(c, '\n' | '\t') { '·' } else { c }).collect()
 }
 
@@ -286,21 +295,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_terminal_takes_nothing_of_a_request_for_a_command() {
-        let one = json!({
+    fn control_characters_are_replaced() {
+        let entry = json!({
             "id": 7, "started_ms": 1_795_719_300_007_u64, "method": "POST", "path": "/a", "status": 502, "duration_ms": 1.25, "endpoint": "web", "host": "h",
             "kind": "http", "error": "service_refused", "replay_of": 3,
             "request": {"headers": [["x-a", "\u{1b}[2J"]], "text": "one\ntwo\u{1b}]0;evil\u{7}", "kept": 9, "size": 12, "cut": true},
             "response": {"headers": [], "base64": "/w==", "kept": 1, "size": 1, "cut": false},
         });
         assert_eq!(
-            line(&one),
+            line(&entry),
             "     7  18:55:00Z  POST   502      1.2 ms  web  /a  service_refused  replay of 3\n"
         );
         let call =
             json!({ "id": 8, "kind": "grpc", "grpc_method": "a.B/C", "grpc_status": "5", "status": 200 });
         assert!(line(&call).ends_with("  a.B/C  grpc status 5\n"), "{}", line(&call));
-        let shown = whole(&one);
+        let shown = details(&entry);
         assert!(!shown.contains(['\u{1b}', '\u{7}']), "{shown:?}");
         for part in
             ["x-a: ·[2J", "one\ntwo·]0;evil·", "(truncated: 9 of 12 bytes captured)", "(1 bytes of binary"]

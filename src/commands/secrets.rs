@@ -30,7 +30,7 @@ pub(super) fn read(file: &str) -> anyhow::Result<String> {
 /// since half of a key pair is useless.
 pub(super) fn write_all_new(files: &[(&Path, &str, bool)]) -> anyhow::Result<()> {
     if let Some((path, ..)) = files.iter().find(|(path, ..)| path.exists()) {
-        bail!(is_there(path));
+        bail!(exists_message(path));
     }
     files.iter().enumerate().try_for_each(|(n, (path, text, private))| {
         let remove = |(path, ..): &(&Path, &str, bool)| drop(std::fs::remove_file(path));
@@ -38,7 +38,7 @@ pub(super) fn write_all_new(files: &[(&Path, &str, bool)]) -> anyhow::Result<()>
     })
 }
 
-fn is_there(path: &Path) -> String {
+fn exists_message(path: &Path) -> String {
     format!("{} already exists and may be in use: choose another file", path.display())
 }
 
@@ -50,19 +50,19 @@ pub(super) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
     }
     let is_token = |old: String| old.trim().is_empty() || sign::read(&old).is_ok();
     if piko_units::file::is_stream(path) || !piko_units::file::read_text(path).is_ok_and(is_token) {
-        bail!(is_there(path));
+        bail!(exists_message(path));
     }
-    let aside = path.with_added_extension(format!("new-{}", std::process::id()));
-    write_new(&aside, text, true)?;
+    let temp = path.with_added_extension(format!("new-{}", std::process::id()));
+    write_new(&temp, text, true)?;
     let replaced = std::fs::metadata(path).and_then(|old| {
-        std::fs::set_permissions(&aside, old.permissions())?;
+        std::fs::set_permissions(&temp, old.permissions())?;
         // Only root can change the owner, and other users do not need to.
         #[cfg(unix)]
-        let _ = std::os::unix::fs::chown(&aside, Some(old.uid()), Some(old.gid()));
-        std::fs::rename(&aside, path)
+        let _ = std::os::unix::fs::chown(&temp, Some(old.uid()), Some(old.gid()));
+        std::fs::rename(&temp, path)
     });
     replaced
-        .inspect_err(|_| drop(std::fs::remove_file(&aside)))
+        .inspect_err(|_| drop(std::fs::remove_file(&temp)))
         .with_context(|| format!("write {}", path.display()))
 }
 
@@ -76,7 +76,7 @@ pub(super) fn write_new(path: &Path, text: &str, private: bool) -> anyhow::Resul
     let _ = private;
     let opened = options.write(true).create_new(true).open(path);
     let mut file = match opened {
-        Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => bail!(is_there(path)),
+        Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => bail!(exists_message(path)),
         opened => opened.with_context(|| format!("write {}", path.display()))?,
     };
     // Remove a partial file, as on a full disk, which would block the next attempt.
@@ -85,13 +85,15 @@ pub(super) fn write_new(path: &Path, text: &str, private: bool) -> anyhow::Resul
 }
 
 /// Parses a duration, also accepting days (`30d`). 0 means no expiry.
-pub(super) fn lifetime(text: &str) -> Result<std::time::Duration, String> {
+pub(super) fn parse_lifetime(text: &str) -> Result<std::time::Duration, String> {
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
     match days {
         Some(days) => Ok(std::time::Duration::from_secs(u64::from(days) * 24 * 3600)),
         None => match text.parse::<piko_units::HumanDuration>() {
             Ok(duration) => Ok(duration.get()),
-            Err(_) => Err(format!("{text:?} is not a valid duration; use a value like 90d, 12h or 30m, or 0 for no expiry")),
+            Err(_) => Err(format!(
+                "{text:?} is not a valid duration; use a value like 90d, 12h or 30m, or 0 for no expiry"
+            )),
         },
     }
 }
@@ -106,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_its_owners_and_replaces_none() {
+    fn secret_is_private_and_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("secret");
         write_new(&file, "one", true).unwrap();
@@ -140,7 +142,7 @@ mod tests {
 
     /// An existing private key must not end up next to the public key of a different pair.
     #[test]
-    fn files_that_belong_together_are_all_new_or_none_is() {
+    fn related_files_are_created_all_or_nothing() {
         let dir = tempfile::tempdir().unwrap();
         let [key, public] = ["key", "key.pub"].map(|name| dir.path().join(name));
         let pair = [(&*public, "public", false), (&*key, "private", true)];
@@ -154,9 +156,9 @@ mod tests {
 
     #[test]
     fn a_lifetime_may_be_days() {
-        assert_eq!(lifetime("2d").unwrap().as_secs(), 2 * 24 * 3600);
-        assert_eq!(lifetime("90m").unwrap().as_secs(), 90 * 60);
-        assert!(lifetime("0").unwrap().is_zero());
-        assert!(lifetime("soon").unwrap_err().contains("90d"));
+        assert_eq!(parse_lifetime("2d").unwrap().as_secs(), 2 * 24 * 3600);
+        assert_eq!(parse_lifetime("90m").unwrap().as_secs(), 90 * 60);
+        assert!(parse_lifetime("0").unwrap().is_zero());
+        assert!(parse_lifetime("soon").unwrap_err().contains("90d"));
     }
 }

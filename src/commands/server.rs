@@ -39,7 +39,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         None => args.flags,
     };
     let config = process::load(&flags)?;
-    process::begin(&config.log, &flags, &config);
+    process::init(&config.log, &flags, &config);
     let workers = Workers::start(process::threads()?).context("failed to start threads")?;
     process::block_on(serve(config, workers, &flags))?
 }
@@ -50,21 +50,21 @@ async fn serve(config: Config, workers: Arc<Workers>, flags: &Flags<Config>) -> 
     // Kept so that a reload can report changed keys that need a restart.
     let seen = piko_config::seen(flags)?;
     let (traces, unsent) = traces::new(&config.traces)?;
-    let traced = config.traces.clone();
+    let traces_config = config.traces.clone();
     // Startup may wait for plugins to compile.
     let starting = Node::start(config, workers, traces.clone());
     let Some(node) = signals.first.run_until_cancelled(starting).await else {
         return Ok(ExitCode::SUCCESS);
     };
     let node = node.context("failed to run server")?;
-    let export = unsent.map(|unsent| unsent.start(&traced, "piko-server", node.id()));
+    let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-server", node.id()));
     let mut joining = Box::pin(node.join());
     let (mut joined, mut ready) = (false, false);
     loop {
         let reply = tokio::select! {
             () = signals.first.cancelled() => break,
-            done = &mut joining, if !joined => {
-                match done {
+            result = &mut joining, if !joined => {
+                match result {
                     Ok(0) => info!(node.id = node.id(), "running alone"),
                     Ok(nodes) => info!(node.id = node.id(), nodes, "joined the cluster"),
                     Err(e) => {
@@ -86,18 +86,18 @@ async fn serve(config: Config, workers: Arc<Workers>, flags: &Flags<Config>) -> 
         };
         // Compiling a plugin may take longer than the shutdown grace period.
         let reload = reload(&node, &traces, flags, &seen);
-        let Some(done) = signals.first.run_until_cancelled(reload).await else { break };
-        match &done {
+        let Some(result) = signals.first.run_until_cancelled(reload).await else { break };
+        match &result {
             Ok(ReloadReport { needs_restart, .. }) if needs_restart.is_empty() => {}
             Ok(ReloadReport { needs_restart, .. }) => {
                 let keys = needs_restart.join(", ");
                 warn!(keys, "reload: these keys have changed since the start and need a restart");
             }
-            Err(why) => warn!("reload: configuration refused, nothing changed: {why}"),
+            Err(error) => warn!("reload: configuration refused, nothing changed: {error}"),
         }
         if let Some(reply) = reply {
             // The admin client may have disconnected.
-            let _ = reply.send(done);
+            let _ = reply.send(result);
         }
     }
     drop(joining);
@@ -126,10 +126,10 @@ async fn reload(
         return Err("the configuration file is now empty; if that is intended, restart the node".to_owned());
     }
     let (log, ratio) = (config.log.clone(), traces::sample_ratio(&config.traces));
-    let done = node.reload(config).await.map_err(|e| e.to_string())?;
+    let result = node.reload(config).await.map_err(|e| e.to_string())?;
     log::set(&log);
     traces.set_ratio(ratio);
-    info!(loaded = done.loaded, plugins = done.total, log.level = log.level, "reloaded");
+    info!(loaded = result.loaded, plugins = result.total, log.level = log.level, "reloaded");
     let needs_restart = started_with.changed(&now).into_iter().filter(|key| !is_taken(key)).collect();
-    Ok(ReloadReport { loaded_plugins: done.loaded, needs_restart })
+    Ok(ReloadReport { loaded_plugins: result.loaded, needs_restart })
 }

@@ -82,8 +82,8 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
                 text
             } else {
                 if unit.is_live() {
-                    check_seen(&program, PROGRAM)?;
-                    check_seen(&config, &format!("/etc/piko/{}.yaml", unit.kind))?;
+                    check_visible(&program, PROGRAM)?;
+                    check_visible(&config, &format!("/etc/piko/{}.yaml", unit.kind))?;
                 }
                 install(&unit, &config, &text)?
             }
@@ -139,13 +139,13 @@ fn check_path(PathSetting { key, written, resolved }: &PathSetting) -> anyhow::R
     Err(BadConfig(escape(&format!("{key}: {}: {reason}; {hint}", written.display()))).into())
 }
 
-/// Fails if the unit's sandbox hides `path` from the service. The error suggests `better` instead.
-fn check_seen(path: &Path, better: &str) -> anyhow::Result<()> {
+/// Fails if the unit's sandbox hides `path` from the service. The error suggests copying it to `suggestion`.
+fn check_visible(path: &Path, suggestion: &str) -> anyhow::Result<()> {
     // A missing file is reported when it is read.
     let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    if HIDDEN.iter().any(|folder| real.starts_with(folder)) {
+    if HIDDEN.iter().any(|dir| real.starts_with(dir)) {
         bail!(
-            "{} is hidden from services, like everything under {}: copy it to {better}",
+            "{} is hidden from services, like everything under {}: copy it to {suggestion}",
             real.display(),
             HIDDEN.join(", ")
         );
@@ -180,7 +180,7 @@ fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
             Ok(()) => {}
         }
         if unit.is_live() && path.resolved.exists() {
-            check_seen(&path.resolved, "/etc/piko").with_context(|| escape(&path.key))?;
+            check_visible(&path.resolved, "/etc/piko").with_context(|| escape(&path.key))?;
         }
     }
     let shown = unit.path();
@@ -192,10 +192,9 @@ fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
     systemctl(&["daemon-reload"])?;
     let warning = match readable_by_all(config) {
         true => String::new(),
-        false => format!(
-            "The service runs as its own user, which must be able to read {}.\n",
-            config.display()
-        ),
+        false => {
+            format!("The service runs as its own user, which must be able to read {}.\n", config.display())
+        }
     };
     Ok(format!(
         "{path}: written\n{warning}To start it now and at boot: systemctl enable --now piko-{}\n",
@@ -223,9 +222,9 @@ fn uninstall(unit: &Unit) -> anyhow::Result<String> {
     Ok(format!("{}: removed\n", path.display()))
 }
 
-fn systemctl(words: &[&str]) -> anyhow::Result<()> {
-    let line = words.join(" ");
-    let status = Process::new("systemctl").args(words).status();
+fn systemctl(args: &[&str]) -> anyhow::Result<()> {
+    let line = args.join(" ");
+    let status = Process::new("systemctl").args(args).status();
     let status = status.with_context(|| format!("systemctl {line}: does this machine use systemd?"))?;
     if !status.success() {
         bail!("systemctl {line} failed: {status}");
@@ -243,7 +242,7 @@ mod tests {
         for kind in ["server", "agent"] {
             let unit = unit_for(kind, Path::new("/opt/piko"), Path::new("/srv/my.yaml")).unwrap();
             let line = format!("ExecStart=/opt/piko {kind} --config.path /srv/my.yaml");
-            assert!(unit.lines().any(|told| told.starts_with(&line)), "{unit}");
+            assert!(unit.lines().any(|actual| actual.starts_with(&line)), "{unit}");
             assert!(unit.contains("NoNewPrivileges=yes") && !unit.contains(PROGRAM));
         }
     }
@@ -264,14 +263,14 @@ mod tests {
 
     /// Such a unit would fail to start with 203/EXEC.
     #[test]
-    fn what_a_service_would_not_see_is_refused() {
+    fn paths_hidden_from_the_service_are_rejected() {
         for kind in [SERVER, AGENT] {
             assert!(kind.contains("\nProtectHome=yes\n") && kind.contains("\nPrivateTmp=yes\n"));
         }
-        let refused = check_seen(Path::new("/home/me/bin/piko"), PROGRAM).unwrap_err().to_string();
+        let refused = check_visible(Path::new("/home/me/bin/piko"), PROGRAM).unwrap_err().to_string();
         assert!(refused.ends_with("copy it to /usr/local/bin/piko"), "{refused}");
-        for seen in ["/usr/local/bin/piko", "/opt/home/piko", "/homes/piko"] {
-            assert!(check_seen(Path::new(seen), PROGRAM).is_ok(), "{seen}");
+        for visible in ["/usr/local/bin/piko", "/opt/home/piko", "/homes/piko"] {
+            assert!(check_visible(Path::new(visible), PROGRAM).is_ok(), "{visible}");
         }
     }
 }

@@ -103,7 +103,7 @@ enum GossipSubject {
 }
 
 /// The admin API query for a subject.
-struct Question {
+struct Query {
     /// Name used in error messages.
     name: &'static str,
     /// Path relative to `/status/`.
@@ -113,8 +113,8 @@ struct Question {
 }
 
 impl Subject {
-    fn question(&self) -> Question {
-        let of = |name, path: &str, list| Question { name, path: path.to_owned(), list };
+    fn query(&self) -> Query {
+        let of = |name, path: &str, list| Query { name, path: path.to_owned(), list };
         match self {
             Subject::Endpoints => of("endpoints", "cluster/endpoints", Some("endpoints")),
             Subject::Cluster(ClusterSubject::Nodes { .. }) => {
@@ -141,7 +141,7 @@ impl Subject {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Question { name, path, list } = args.subject.question();
+    let Query { name, path, list } = args.subject.query();
     let path = format!("/status/{path}");
     let admin = Admin::new(args.admin)?;
     let watch = args.watch.map(Duration::from_secs);
@@ -154,33 +154,33 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Subject::Cluster(ClusterSubject::Nodes { status }) => status.as_deref(),
         _ => None,
     };
-    let show = |mut answer: Value| -> anyhow::Result<String> {
+    let show = |mut response: Value| -> anyhow::Result<String> {
         if let Some(status) = status
-            && let Some(nodes) = answer.as_array_mut()
+            && let Some(nodes) = response.as_array_mut()
         {
             nodes.retain(|node| node["status"] == status);
         }
         Ok(match (output, list) {
-            (Output::Json, _) => crate::json::pretty(&answer)?,
-            (Output::Table, Some("endpoints")) if answer.as_array().is_some_and(Vec::is_empty) => {
+            (Output::Json, _) => crate::json::pretty(&response)?,
+            (Output::Table, Some("endpoints")) if response.as_array().is_some_and(Vec::is_empty) => {
                 "no endpoints are registered\n".to_owned()
             }
-            (Output::Table, _) => table(&answer, Look::of_stdout()),
-            (Output::Yaml, Some(list)) => serde_yaml::to_string(&serde_json::json!({ list: answer }))?,
-            (Output::Yaml, None) => serde_yaml::to_string(&answer)?,
+            (Output::Table, _) => table(&response, Look::of_stdout()),
+            (Output::Yaml, Some(list)) => serde_yaml::to_string(&serde_json::json!({ list: response }))?,
+            (Output::Yaml, None) => serde_yaml::to_string(&response)?,
         })
     };
     process::block_on(async {
-        let ask = || async {
-            let asked = admin.ask(&path).await;
-            show(asked.with_context(|| format!("failed to get {name}"))?)
+        let fetch = || async {
+            let result = admin.get(&path).await;
+            show(result.with_context(|| format!("failed to get {name}"))?)
         };
         // Fail immediately if the first request fails, even with --watch.
-        let mut text = ask().await?;
+        let mut text = fetch().await?;
         let Some(pause) = watch else { return process::print(text.as_bytes()).map_err(anyhow::Error::from) };
-        while process::print_on(frame(&text).as_bytes())? {
+        while process::try_print(frame(&text).as_bytes())? {
             tokio::time::sleep(pause).await;
-            text = ask().await.unwrap_or_else(|e| format!("{e:#}\n"));
+            text = fetch().await.unwrap_or_else(|e| format!("{e:#}\n"));
         }
         Ok(())
     })??;

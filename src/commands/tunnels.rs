@@ -40,11 +40,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let admin = Admin::new(args.admin)?;
     if let Some(Command::Kick { id }) = args.command {
         let id = id.to_string();
-        process::block_on_one(admin.send(Method::POST, "/tunnels/kick", &[("id", &id)]))??;
+        process::block_on_current_thread(admin.send(Method::POST, "/tunnels/kick", &[("id", &id)]))??;
         process::print(format!("tunnel {id}: asked its agent to reconnect\n").as_bytes())?;
         return Ok(ExitCode::SUCCESS);
     }
-    let tunnels = process::block_on_one(admin.ask("/status/upstream/tunnels"))??;
+    let tunnels = process::block_on_current_thread(admin.get("/status/upstream/tunnels"))??;
     let shown = match args.json {
         true => crate::json::pretty(&tunnels)?,
         false if tunnels.as_array().is_some_and(Vec::is_empty) => {

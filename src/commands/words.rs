@@ -24,19 +24,19 @@ pub(crate) struct CompletionsArgs {
 pub(crate) struct ManArgs {
     /// Output directory; created if missing.
     #[arg(value_name = "DIR")]
-    folder: String,
+    dir: String,
 }
 
 pub(crate) fn completions(args: &CompletionsArgs, mut piko: Command) -> anyhow::Result<ExitCode> {
-    let mut words = Vec::new();
-    clap_complete::generate(args.shell, &mut piko, "piko", &mut words);
-    process::print(&words)?;
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut piko, "piko", &mut script);
+    process::print(&script)?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub(crate) fn man(args: &ManArgs, piko: Command) -> anyhow::Result<ExitCode> {
-    let folder = &args.folder;
-    std::fs::create_dir_all(folder).with_context(|| format!("create {folder}"))?;
-    clap_mangen::generate_to(piko, folder).with_context(|| format!("write man pages into {folder}"))?;
+    let dir = &args.dir;
+    std::fs::create_dir_all(dir).with_context(|| format!("create {dir}"))?;
+    clap_mangen::generate_to(piko, dir).with_context(|| format!("write man pages into {dir}"))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -16,7 +16,7 @@ use tracing_subscriber::registry::LookupSpan;
 use crate::json::escape_controls;
 
 /// Typical size of an access log line in bytes.
-const LINE: usize = 512;
+const LINE_CAPACITY: usize = 512;
 
 /// Formats each event as a JSON object.
 pub(super) struct Json;
@@ -35,13 +35,13 @@ where
 /// Serializes an event: timestamp, level, fields and target.
 fn line(time: &str, event: &Event<'_>) -> Vec<u8> {
     // Events from the `log` crate, which Pingora uses, carry their metadata in fields.
-    let said = event.normalized_metadata();
-    let about = said.as_ref().unwrap_or_else(|| event.metadata());
-    let mut line = Line(Vec::with_capacity(LINE));
+    let normalized = event.normalized_metadata();
+    let metadata = normalized.as_ref().unwrap_or_else(|| event.metadata());
+    let mut line = Line(Vec::with_capacity(LINE_CAPACITY));
     line.put("{", "timestamp", time);
-    line.put(",", "level", about.level().as_str());
+    line.put(",", "level", metadata.level().as_str());
     event.record(&mut line);
-    line.put(",", "target", about.target());
+    line.put(",", "target", metadata.target());
     line.0.extend_from_slice(b"}\n");
     line.0
 }

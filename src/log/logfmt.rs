@@ -21,22 +21,22 @@ where
     fn format_event(&self, _: &FmtContext<'_, S, N>, mut to: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         write!(to, "ts={}", time::now())?;
         write!(to, " level={}", event.metadata().level().as_str().to_ascii_lowercase())?;
-        let mut fields = Fields { to: &mut to, done: Ok(()) };
+        let mut fields = Fields { to: &mut to, result: Ok(()) };
         event.record(&mut fields);
-        fields.done?;
+        fields.result?;
         writeln!(to, " target={}", event.metadata().target())
     }
 }
 
 struct Fields<'a, 'w> {
     to: &'a mut Writer<'w>,
-    done: fmt::Result,
+    result: fmt::Result,
 }
 
 impl Fields<'_, '_> {
     fn put(&mut self, field: &Field, value: &str) {
         let key = if field.name() == "message" { "msg" } else { field.name() };
-        self.done = self.done.and_then(|()| pair(self.to, key, value));
+        self.result = self.result.and_then(|()| pair(self.to, key, value));
     }
 }
 

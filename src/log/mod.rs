@@ -18,22 +18,22 @@ use crate::colours;
 pub(crate) use writer::Flush;
 
 /// Replaces the global log filter.
-type Set = Box<dyn Fn(&LogConfig) + Send + Sync>;
+type SetFilter = Box<dyn Fn(&LogConfig) + Send + Sync>;
 
 /// Set once by [`init`].
-static SET: OnceLock<Set> = OnceLock::new();
+static SET_FILTER: OnceLock<SetFilter> = OnceLock::new();
 
 /// Initializes logging from a validated configuration. `terminal` selects the text format if the format is `auto`.
 pub(crate) fn init(config: &LogConfig, terminal: bool) {
     // Drop lines that cannot be written (full disk, closed stderr). Reporting that on stderr would panic the thread.
     let lines = tracing_subscriber::fmt::layer().with_writer(writer::start).log_internal_errors(false);
     let lines = lines.with_timer(time::TIMER);
-    let for_people = match config.format {
+    let is_text = match config.format {
         LogFormat::Auto => terminal,
         LogFormat::Text => true,
         LogFormat::Json | LogFormat::Logfmt => false,
     };
-    let lines: Box<dyn Layer<Registry> + Send + Sync> = if for_people {
+    let lines: Box<dyn Layer<Registry> + Send + Sync> = if is_text {
         let colours = std::io::stderr().is_terminal() && colours::are_wanted();
         lines.fmt_fields(text::fields()).with_target(false).with_ansi(colours).boxed()
     } else if config.format == LogFormat::Logfmt {
@@ -44,13 +44,13 @@ pub(crate) fn init(config: &LogConfig, terminal: bool) {
     let (filter_now, handle) = reload::Layer::new(filter(config, terminal));
     // A second call in one process, as in tests, keeps the first subscriber and its filter.
     if tracing_subscriber::registry().with(lines).with(filter_now).try_init().is_ok() {
-        let _ = SET.set(Box::new(move |config| drop(handle.reload(filter(config, terminal)))));
+        let _ = SET_FILTER.set(Box::new(move |config| drop(handle.reload(filter(config, terminal)))));
     }
 }
 
 /// Updates the log filter at runtime.
 pub(crate) fn set(config: &LogConfig) {
-    if let Some(set) = SET.get() {
+    if let Some(set) = SET_FILTER.get() {
         set(config);
     }
 }
@@ -96,7 +96,7 @@ mod tests {
 
     /// A client must not be able to flood the log, for example with unsolicited PING acknowledgments.
     #[test]
-    fn what_strangers_get_wrong_is_not_logged_piece_by_piece() {
+    fn client_protocol_errors_are_not_logged() {
         let log = tracing_subscriber::registry().with(filter(&LogConfig::default(), false));
         tracing::subscriber::with_default(log, || {
             assert!(!enabled!(target: "h2::proto::ping_pong", Level::WARN));

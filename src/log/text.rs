@@ -67,7 +67,7 @@ mod tests {
 
     /// A line break in a plugin's message must not forge a log line of the node.
     #[test]
-    fn nothing_from_outside_forges_a_line() {
+    fn untrusted_input_cannot_forge_a_line() {
         let lines = Lines::default();
         let to = lines.clone();
         let layer =

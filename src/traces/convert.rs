@@ -14,7 +14,7 @@ pub(super) fn span(span: Span) -> SpanData {
         false,
         otel::TraceState::default(),
     );
-    let mut attributes = facts(span.attributes);
+    let mut attributes = key_values(span.attributes);
     attributes.extend(span.failure.map(|code| KeyValue::new("error.type", code)));
     let mut events = SpanEvents::default();
     events.events = span.events.into_iter().map(event).collect();
@@ -39,13 +39,13 @@ pub(super) fn span(span: Span) -> SpanData {
 }
 
 fn event(event: Event) -> otel::Event {
-    otel::Event::new(event.name, event.at, facts(event.attributes), 0)
+    otel::Event::new(event.name, event.at, key_values(event.attributes), 0)
 }
 
-fn facts(facts: Vec<Attribute>) -> Vec<KeyValue> {
-    let fact = |(name, value)| match value {
+fn key_values(attributes: Vec<Attribute>) -> Vec<KeyValue> {
+    let key_value = |(name, value)| match value {
         Value::Text(text) => KeyValue::new(name, String::from(text)),
         Value::Number(number) => KeyValue::new(name, number),
     };
-    facts.into_iter().map(fact).collect()
+    attributes.into_iter().map(key_value).collect()
 }

@@ -19,20 +19,20 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 /// Maximum spans per batch: about 500 KiB, well below the 4 MiB that collectors accept.
-const BATCH: usize = 512;
+const MAX_BATCH: usize = 512;
 
 /// How long the first span of a batch waits for more.
-const GATHER: Duration = Duration::from_secs(1);
+const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Poll interval while a batch fills; the queue is large enough to cover it. Waking for every span would cost a busy
 /// node more than the spans themselves.
-const NAP: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long shutdown waits for the final batch.
-const LAST: Duration = Duration::from_secs(3);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Minimum interval between warnings about dropped spans.
-const SAY_EVERY: Duration = Duration::from_secs(60);
+const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The span queue and its exporter, before the export task starts.
 pub(crate) struct UnsentSpans {
@@ -92,8 +92,8 @@ impl Export {
     /// Flushes the queued spans and stops the task.
     pub(crate) async fn finish(self) {
         self.stop.cancel();
-        if timeout(LAST, self.task).await.is_err() {
-            warn!(within = ?LAST, "traces: timed out exporting the final spans");
+        if timeout(FLUSH_TIMEOUT, self.task).await.is_err() {
+            warn!(within = ?FLUSH_TIMEOUT, "traces: timed out exporting the final spans");
         }
     }
 }
@@ -105,9 +105,9 @@ async fn send(
     endpoint: String,
     stop: CancellationToken,
 ) {
-    let (mut unsent, mut said) = (0, None::<Instant>);
+    let (mut unsent, mut last_warning) = (0, None::<Instant>);
     loop {
-        let batch = gather(&mut spans, &stop).await;
+        let batch = next_batch(&mut spans, &stop).await;
         if batch.is_empty() {
             return;
         }
@@ -121,34 +121,34 @@ async fn send(
         };
         let lost = traces.take_lost();
         unsent += lost + if failed.is_some() { size } else { 0 };
-        if unsent > 0 && said.is_none_or(|said| said.elapsed() >= SAY_EVERY) {
+        if unsent > 0 && last_warning.is_none_or(|last_warning| last_warning.elapsed() >= WARN_INTERVAL) {
             let error = failed.unwrap_or_else(|| "export queue is full".to_owned());
             warn!(%endpoint, spans = unsent, %error, "traces: dropped spans; check that the collector is reachable and not overloaded");
-            (unsent, said) = (0, Some(Instant::now()));
+            (unsent, last_warning) = (0, Some(Instant::now()));
         }
     }
 }
 
 /// Collects the next batch. It is empty once there are no more spans.
-async fn gather(spans: &mut Receiver<Span>, stop: &CancellationToken) -> Vec<Span> {
+async fn next_batch(spans: &mut Receiver<Span>, stop: &CancellationToken) -> Vec<Span> {
     let mut batch = Vec::new();
     let more = async {
-        spans.recv_many(&mut batch, BATCH).await;
-        let until = Instant::now() + GATHER;
-        while batch.len() < BATCH && Instant::now() < until && !spans.is_closed() {
-            sleep(NAP).await;
-            take(spans, &mut batch);
+        spans.recv_many(&mut batch, MAX_BATCH).await;
+        let until = Instant::now() + BATCH_DELAY;
+        while batch.len() < MAX_BATCH && Instant::now() < until && !spans.is_closed() {
+            sleep(POLL_INTERVAL).await;
+            fill_batch(spans, &mut batch);
         }
     };
     if stop.run_until_cancelled(more).await.is_none() {
-        take(spans, &mut batch);
+        fill_batch(spans, &mut batch);
     }
     batch
 }
 
 /// Moves queued spans into `batch` until it is full.
-fn take(spans: &mut Receiver<Span>, batch: &mut Vec<Span>) {
-    let room = BATCH - batch.len();
+fn fill_batch(spans: &mut Receiver<Span>, batch: &mut Vec<Span>) {
+    let room = MAX_BATCH - batch.len();
     batch.extend(std::iter::from_fn(|| spans.try_recv().ok()).take(room));
 }
 
@@ -157,23 +157,23 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn spans_of_a_second_travel_together() {
+    async fn batches_spans_within_the_delay() {
         let (traces, mut spans) = Traces::new(1.0);
         let stop = CancellationToken::new();
         let begin = || drop(traces.begin(None, || "GET".into()));
         let later = async {
             begin();
-            sleep(GATHER / 2).await;
-            (0..BATCH).for_each(|_| begin());
+            sleep(BATCH_DELAY / 2).await;
+            (0..MAX_BATCH).for_each(|_| begin());
         };
-        let (batch, ()) = tokio::join!(gather(&mut spans, &stop), later);
-        assert_eq!(batch.len(), BATCH);
+        let (batch, ()) = tokio::join!(next_batch(&mut spans, &stop), later);
+        assert_eq!(batch.len(), MAX_BATCH);
         let start = Instant::now();
-        assert_eq!(gather(&mut spans, &stop).await.len(), 1, "the span that did not fit");
-        assert!(start.elapsed() <= GATHER + NAP);
+        assert_eq!(next_batch(&mut spans, &stop).await.len(), 1, "the span that did not fit");
+        assert!(start.elapsed() <= BATCH_DELAY + POLL_INTERVAL);
         begin();
         stop.cancel();
-        assert_eq!(gather(&mut spans, &stop).await.len(), 1, "queued spans are flushed on stop");
-        assert!(gather(&mut spans, &stop).await.is_empty());
+        assert_eq!(next_batch(&mut spans, &stop).await.len(), 1, "queued spans are flushed on stop");
+        assert!(next_batch(&mut spans, &stop).await.is_empty());
     }
 }

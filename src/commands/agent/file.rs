@@ -34,7 +34,7 @@ pub(super) fn respond(root: &Path, request: &Parts) -> Response<Body> {
         Some(_) if !matches!(request.method, Method::GET | Method::HEAD) => {
             Ok(empty(StatusCode::METHOD_NOT_ALLOWED, header::ALLOW, "GET,HEAD"))
         }
-        Some(Entry::Folder) => {
+        Some(Entry::Directory) => {
             // One leading slash: `//folder/` and `/\folder/` would name another host.
             let path = request.uri.path().trim_start_matches('/').replace('\\', "%5C");
             let query = request.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_folder_redirects_to_the_same_host() {
+    async fn directory_redirects_to_the_same_host() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("evil.example")).unwrap();
         let response = get(dir.path(), "///evil.example?a=//b", &[]).await;

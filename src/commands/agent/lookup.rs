@@ -17,7 +17,7 @@ pub(super) enum Entry {
         name: PathBuf,
     },
     /// A directory, requested without a trailing slash.
-    Folder,
+    Directory,
 }
 
 /// Looks up a request path. Returns `None` if it is missing or must not be served: hidden names (`.git`, `.env`),
@@ -43,7 +43,7 @@ pub(super) fn find(root: &Path, path: &str) -> Option<Entry> {
     let metadata = target.metadata().ok()?;
     match metadata.is_file() {
         true => Some(Entry::File { path: target, name }),
-        false => (metadata.is_dir() && !path.ends_with('/')).then_some(Entry::Folder),
+        false => (metadata.is_dir() && !path.ends_with('/')).then_some(Entry::Directory),
     }
 }
 
@@ -64,11 +64,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_files_of_the_folder_that_are_not_hidden_are_shown() {
+    fn serves_only_visible_files_under_root() {
         let dir = tempfile::tempdir().unwrap();
         let site = dir.path().join("site");
-        for folder in ["sub", ".git", ".well-known", "empty"] {
-            std::fs::create_dir_all(site.join(folder)).unwrap();
+        for directory in ["sub", ".git", ".well-known", "empty"] {
+            std::fs::create_dir_all(site.join(directory)).unwrap();
         }
         for file in
             ["index.html", "a b", "sub/index.html", ".env", ".git/config", ".well-known/x", "../outside"]
@@ -81,11 +81,11 @@ mod tests {
         symlink(".env", site.join("env")).unwrap();
         symlink(&site, dir.path().join("current")).unwrap();
         let _pipe = std::process::Command::new("mkfifo").arg(site.join("pipe")).status().unwrap();
-        for folder in [site, dir.path().join("current")] {
+        for directory in [site, dir.path().join("current")] {
             for path in
                 ["/", "/a%20b", "/sub", "/sub/", "//sub", "/in/index.html", "/.well-known/x", "/empty"]
             {
-                assert!(find(&folder, path).is_some(), "{path}");
+                assert!(find(&directory, path).is_some(), "{path}");
             }
             for path in [
                 "/.env",
@@ -106,7 +106,7 @@ mod tests {
                 "/%ff",
                 "/%00",
             ] {
-                assert!(find(&folder, path).is_none(), "{path}");
+                assert!(find(&directory, path).is_none(), "{path}");
             }
         }
     }

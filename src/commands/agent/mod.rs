@@ -1,10 +1,10 @@
 //! The `piko agent` command. Supports both `agent http my-endpoint 4000` and the original Piko's `--endpoints
 //! my-endpoint/localhost:4000`.
 
+#[cfg_attr(not(unix), path = "no_directory.rs")]
+mod directory;
 #[cfg(unix)]
 mod file;
-#[cfg_attr(not(unix), path = "no_folder.rs")]
-mod folder;
 #[cfg(unix)]
 mod lookup;
 mod name;
@@ -26,20 +26,20 @@ use piko_units::{ConfigSpec as _, Invalid, Secret};
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use crate::commands::process::LOGIN_VARIABLE;
+use crate::commands::process::BASIC_AUTH_VARIABLE;
 use crate::commands::{process, secrets};
 use crate::{signal, traces};
-use folder::Folder;
+use directory::Directory;
 use screen::{Line, Screen};
 
 /// Default inspector address for `agent http`.
-const INSPECTOR: &str = "127.0.0.1:4040";
+const DEFAULT_INSPECTOR_ADDR: &str = "127.0.0.1:4040";
 
 /// The listener's `addr` with `--serve`. Never dialed: the directory is served in this process.
-const FOLDER_ADDR: &str = "http://localhost";
+const DIRECTORY_ADDR: &str = "http://localhost";
 
 /// Help for the positional arguments of `agent http` and `agent tcp`.
-const WHAT: &str = "Endpoint name (generated if omitted) and service address: 4000, host:port, \
+const TARGET_HELP: &str = "Endpoint name (generated if omitted) and service address: 4000, host:port, \
     unix:/run/app.sock or, for http, a URL";
 
 /// Register endpoints and forward their traffic to local services.
@@ -63,7 +63,7 @@ enum Command {
     /// Expose a TCP service.
     #[command(after_help = "Example: piko agent tcp my-database 5432")]
     Tcp {
-        #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required = true, help = WHAT)]
+        #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required = true, help = TARGET_HELP)]
         what: Vec<String>,
         /// Send the client's address to the service with the PROXY protocol. The service must expect it.
         #[arg(long, value_name = "v1|v2")]
@@ -81,7 +81,7 @@ enum Command {
 #[command(after_help = "Examples: piko agent http 4000 --qr\n          \
                         piko agent http my-endpoint https://localhost:8443 --insecure-service")]
 struct HttpArgs {
-    #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required_unless_present = "serve", help = WHAT)]
+    #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required_unless_present = "serve", help = TARGET_HELP)]
     what: Vec<String>,
     #[command(flatten)]
     flags: Flags<AgentConfig>,
@@ -115,7 +115,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
     };
     let mut config = process::load(&flags)?;
-    let mut folder = None;
+    let mut directory = None;
     let listener = match &args.command {
         None | Some(Command::Start(_)) => None,
         Some(Command::Tcp { what, proxy_protocol, .. }) => {
@@ -124,9 +124,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Some(ListenerConfig { proxy_protocol: *proxy_protocol, ..listener })
         }
         Some(Command::Http(http)) => {
-            folder = http.serve.as_deref().map(Folder::new).transpose()?;
-            config.inspect.bind_addr.get_or_insert(INSPECTOR.parse().expect("a constant address is valid"));
-            Some(http.listener(folder.as_ref())?)
+            directory = http.serve.as_deref().map(Directory::new).transpose()?;
+            config
+                .inspect
+                .bind_addr
+                .get_or_insert(DEFAULT_INSPECTOR_ADDR.parse().expect("a constant address is valid"));
+            Some(http.listener(directory.as_ref())?)
         }
     };
     if let Some(listener) = listener {
@@ -135,51 +138,50 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         config.validate().map_err(ConfigError::Invalid)?;
     }
     if !matches!(args.command, Some(Command::Http(_))) {
-        refuse_unused_login(&config)?;
+        reject_unused_basic_auth(&config)?;
     }
-    process::begin(&config.log, &flags, &config);
+    process::init(&config.log, &flags, &config);
     let qr = matches!(&args.command, Some(Command::Http(http)) if http.qr);
-    process::block_on_one(serve(config, folder, qr, process::threads()?))?
+    process::block_on_current_thread(serve(config, directory, qr, process::threads()?))?
 }
 
 /// Resolves the positional arguments. The endpoint name is generated if omitted, and `--serve` replaces the address.
-fn endpoint_and_addr(what: &[String], folder: Option<&Folder>) -> anyhow::Result<(String, String)> {
-    Ok(match (what, folder) {
-        ([endpoint, _, ..], Some(_)) => bail!("--serve cannot be used with ADDR: specify only the endpoint, {endpoint}"),
-        ([endpoint], Some(_)) => (endpoint.clone(), FOLDER_ADDR.into()),
-        ([], Some(_)) => (name::made_up(), FOLDER_ADDR.into()),
-        ([addr], None) => (name::made_up(), addr.clone()),
+fn endpoint_and_addr(what: &[String], directory: Option<&Directory>) -> anyhow::Result<(String, String)> {
+    Ok(match (what, directory) {
+        ([endpoint, _, ..], Some(_)) => {
+            bail!("--serve cannot be used with ADDR: specify only the endpoint, {endpoint}")
+        }
+        ([endpoint], Some(_)) => (endpoint.clone(), DIRECTORY_ADDR.into()),
+        ([], Some(_)) => (name::generate(), DIRECTORY_ADDR.into()),
+        ([addr], None) => (name::generate(), addr.clone()),
         ([endpoint, addr, ..], None) => (endpoint.clone(), addr.clone()),
         ([], None) => unreachable!("clap requires one"),
     })
 }
 
 /// Fails if `PIKO_BASIC_AUTH` is set but would be ignored, since the user would believe the services are protected.
-fn refuse_unused_login(config: &AgentConfig) -> Result<(), ConfigError> {
-    if std::env::var_os(LOGIN_VARIABLE).is_none() {
+fn reject_unused_basic_auth(config: &AgentConfig) -> Result<(), ConfigError> {
+    if std::env::var_os(BASIC_AUTH_VARIABLE).is_none() {
         return Ok(());
     }
     let listeners = config.resolve().map_err(ConfigError::Invalid)?;
     if listeners.iter().all(|listener| listener.basic_auth.is_some()) {
         return Ok(());
     }
-    let words = "only applies to `piko agent http`, so these listeners would be unprotected; unset it and set \
+    let message = "only applies to `piko agent http`, so these listeners would be unprotected; unset it and set \
         basic_auth on each listener in the configuration file";
-    Err(ConfigError::Invalid(Invalid::new(LOGIN_VARIABLE, words)))
+    Err(ConfigError::Invalid(Invalid::new(BASIC_AUTH_VARIABLE, message)))
 }
 
 impl HttpArgs {
-    fn listener(&self, folder: Option<&Folder>) -> anyhow::Result<ListenerConfig> {
-        let (endpoint, addr) = endpoint_and_addr(&self.what, folder)?;
+    fn listener(&self, directory: Option<&Directory>) -> anyhow::Result<ListenerConfig> {
+        let (endpoint, addr) = endpoint_and_addr(&self.what, directory)?;
         let mut listener = ListenerConfig::new(endpoint, addr, Protocol::Http);
         listener.basic_auth = self.basic_auth()?;
         listener.host_header = HostHeader::from(self.host_header.clone().unwrap_or_default());
         listener.rewrite_responses = self.rewrite_responses;
         if self.insecure_service && !listener.addr.starts_with("https://") {
-            bail!(
-                "--insecure-service requires a TLS service: use https://{}",
-                listener.addr
-            );
+            bail!("--insecure-service requires a TLS service: use https://{}", listener.addr);
         }
         listener.tls.insecure_skip_verify = self.insecure_service;
         Ok(listener)
@@ -187,10 +189,10 @@ impl HttpArgs {
 
     /// Reads the basic auth credentials. They are never passed as an argument, which other local users could see.
     fn basic_auth(&self) -> anyhow::Result<Option<Secret>> {
-        let text = match (&self.basic_auth_file, std::env::var_os(LOGIN_VARIABLE)) {
+        let text = match (&self.basic_auth_file, std::env::var_os(BASIC_AUTH_VARIABLE)) {
             (Some(file), _) => secrets::read(file)?,
             (None, Some(login)) => {
-                login.into_string().ok().with_context(|| format!("{LOGIN_VARIABLE} is not UTF-8"))?
+                login.into_string().ok().with_context(|| format!("{BASIC_AUTH_VARIABLE} is not UTF-8"))?
             }
             (None, None) => return Ok(None),
         };
@@ -200,49 +202,49 @@ impl HttpArgs {
 
 async fn serve(
     config: AgentConfig,
-    folder: Option<Folder>,
+    directory: Option<Directory>,
     qr: bool,
     threads: NonZero<usize>,
 ) -> anyhow::Result<ExitCode> {
     let signals = signal::shutdown().or_hangup();
     let url = config.connect.shown_url();
     let (traces, unsent) = traces::new(&config.traces)?;
-    let traced = config.traces.clone();
-    let (to_folder, incoming) = mpsc::channel(1);
-    let agent = match folder {
-        Some(_) => Agent::in_process(config, threads, &traces, to_folder),
+    let traces_config = config.traces.clone();
+    let (to_directory, incoming) = mpsc::channel(1);
+    let agent = match directory {
+        Some(_) => Agent::in_process(config, threads, &traces, to_directory),
         None => Agent::with_threads(config, threads, &traces),
     };
     let agent = agent.context("failed to run agent")?;
     let instance = format!("{:016x}", rand::random::<u64>());
-    let export = unsent.map(|unsent| unsent.start(&traced, "piko-agent", &instance));
-    let shown = folder.as_ref().map(|folder| folder.path().display().to_string());
-    let lines = agent.listeners().iter().map(|listener| Line::of(listener, shown.as_deref())).collect();
+    let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-agent", &instance));
+    let shown = directory.as_ref().map(|directory| directory.path().display().to_string());
+    let lines = agent.listeners().iter().map(|listener| Line::new(listener, shown.as_deref())).collect();
     let screen = Screen::new(lines, url, agent.inspector(), qr);
-    let greeted = AtomicBool::new(false);
-    let tell = move |event: Event| {
+    let announced = AtomicBool::new(false);
+    let on_event = move |event: Event| {
         if process::on_terminal() {
-            let again = matches!(event, Event::Connected { .. }) && greeted.swap(true, Relaxed);
+            let is_repeat = matches!(event, Event::Connected { .. }) && announced.swap(true, Relaxed);
             // There is nowhere to report a failed write to stderr.
-            let _ = std::io::stderr().write_all(screen.words(&event, again).as_bytes());
+            let _ = std::io::stderr().write_all(screen.render(&event, is_repeat).as_bytes());
         }
     };
     let serving = async {
-        match &folder {
-            Some(folder) => folder.serve(incoming).await,
+        match &directory {
+            Some(directory) => directory.serve(incoming).await,
             None => std::future::pending().await,
         }
     };
-    let leaving = async {
+    let shutdown_notice = async {
         signals.first.cancelled().await;
         if process::on_terminal() {
-            let _ = std::io::stderr().write_all(screen::LEAVING.as_bytes());
+            let _ = std::io::stderr().write_all(screen::SHUTTING_DOWN.as_bytes());
         }
         std::future::pending().await
     };
     tokio::select! {
-        done = agent.run(signals.first.clone(), tell) => done.context("failed to run agent")?,
-        () = leaving => {}
+        result = agent.run(signals.first.clone(), on_event) => result.context("failed to run agent")?,
+        () = shutdown_notice => {}
         never = serving => match never {},
         () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
     }

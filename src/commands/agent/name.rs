@@ -1,12 +1,12 @@
 //! Random endpoint names that are easy to read aloud and unlikely to collide.
 
 /// Short words that sound distinct.
-const FIRST: [&str; 32] = [
+const ADJECTIVES: [&str; 32] = [
     "amber", "brave", "calm", "clear", "cosy", "dry", "early", "fair", "fast", "fine", "fresh", "glad",
     "gold", "grand", "green", "happy", "keen", "kind", "light", "lucky", "mild", "neat", "noble", "quick",
     "quiet", "round", "sharp", "silver", "smart", "sunny", "warm", "wise",
 ];
-const SECOND: [&str; 32] = [
+const NOUNS: [&str; 32] = [
     "apple", "badger", "beach", "birch", "brook", "cedar", "cloud", "comet", "coral", "crane", "dune",
     "falcon", "fern", "field", "forest", "garden", "harbor", "hill", "island", "lake", "maple", "meadow",
     "moon", "otter", "pine", "pond", "river", "robin", "stone", "tiger", "valley", "wave",
@@ -15,11 +15,11 @@ const SECOND: [&str; 32] = [
 const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
 
 /// Generates a name like `quiet-otter-x7k2`, one of 2^30.
-pub(super) fn made_up() -> String {
+pub(super) fn generate() -> String {
     let number: u32 = rand::random();
-    let five = |from: u32| (number >> from & 31) as usize;
-    let end: String = (0..4).map(|i| char::from(LETTERS[five(10 + 5 * i)])).collect();
-    format!("{}-{}-{end}", FIRST[five(0)], SECOND[five(5)])
+    let five_bits = |from: u32| (number >> from & 31) as usize;
+    let end: String = (0..4).map(|i| char::from(LETTERS[five_bits(10 + 5 * i)])).collect();
+    format!("{}-{}-{end}", ADJECTIVES[five_bits(0)], NOUNS[five_bits(5)])
 }
 
 #[cfg(test)]
@@ -27,8 +27,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_one_label_of_a_host_and_another_each_time() {
-        let names: std::collections::HashSet<String> = (0..100).map(|_| made_up()).collect();
+    fn names_are_unique_dns_labels() {
+        let names: std::collections::HashSet<String> = (0..100).map(|_| generate()).collect();
         assert!(names.len() > 98, "{names:?}");
         for name in names {
             assert!(

@@ -11,7 +11,7 @@ use qrcode::render::unicode::Dense1x2;
 use url::Url;
 
 /// Printed on the first Ctrl-C.
-pub(super) const LEAVING: &str =
+pub(super) const SHUTTING_DOWN: &str =
     "\nShutting down after in-flight requests finish. Press Ctrl-C again to exit immediately.\n";
 
 /// Renders agent events for a terminal.
@@ -33,7 +33,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    pub(super) fn of(listener: &Listener, shown: Option<&str>) -> Line {
+    pub(super) fn new(listener: &Listener, shown: Option<&str>) -> Line {
         let tcp = matches!(listener.service, ServiceAddr::Tcp(_));
         let service = shown.map_or_else(|| listener.service.to_string(), str::to_owned);
         Line { endpoint: listener.endpoint.to_string(), service, tcp }
@@ -45,24 +45,30 @@ impl Screen {
         Screen { lines, url, inspector, qr }
     }
 
-    /// Renders an event. `again` omits the listeners, which were printed when the first tunnel opened.
-    pub(super) fn words(&self, event: &Event, again: bool) -> String {
+    /// Renders an event. `is_repeat` omits the listeners, which were printed when the first tunnel opened.
+    pub(super) fn render(&self, event: &Event, is_repeat: bool) -> String {
         let url = &self.url;
         match event {
-            Event::Connected { node_id, .. } if again => format!("Connected to {url} (node {node_id})\n"),
+            Event::Connected { node_id, .. } if is_repeat => format!("Connected to {url} (node {node_id})\n"),
             Event::Connected { node_id, public } => {
                 let served: String = self.lines.iter().map(|line| self.served(line, public)).collect();
                 let first = self.lines.first();
-                let try_it = first
-                    .map_or_else(String::new, |line| format!("\nTry: {}\n\n", self.try_it(line, public)));
+                let example_command = first.map_or_else(String::new, |line| {
+                    format!("\nTry: {}\n\n", self.example_command(line, public))
+                });
                 let inspector = self.inspector.map(|addr| format!("\nInspector: http://{addr}\n"));
                 let inspector = inspector.unwrap_or_default();
-                let picture =
-                    first.filter(|_| self.qr).map_or_else(String::new, |line| picture(line, public));
-                format!("\nConnected to {url} (node {node_id})\n\n{served}{picture}{inspector}{try_it}")
+                let qr_code =
+                    first.filter(|_| self.qr).map_or_else(String::new, |line| qr_code(line, public));
+                format!(
+                    "\nConnected to {url} (node {node_id})\n\n{served}{qr_code}{inspector}{example_command}"
+                )
             }
             Event::Failed { reason, tries, pause } => {
-                format!("Not connected: {reason}\n  attempt {tries} failed; retrying in {}\n", rough(*pause))
+                format!(
+                    "Not connected: {reason}\n  attempt {tries} failed; retrying in {}\n",
+                    format_delay(*pause)
+                )
             }
             Event::Disconnected { reason } => format!("Disconnected ({reason}); reconnecting\n"),
         }
@@ -77,13 +83,17 @@ impl Screen {
     }
 
     /// An example command to reach a listener. Assumes the default proxy port if the node advertises no URL.
-    fn try_it(&self, Line { endpoint, tcp, .. }: &Line, public: &BTreeMap<String, Public>) -> String {
-        let told = public.get(endpoint).cloned().unwrap_or_default();
-        if let Some(url) = told.url {
+    fn example_command(
+        &self,
+        Line { endpoint, tcp, .. }: &Line,
+        public: &BTreeMap<String, Public>,
+    ) -> String {
+        let advertised = public.get(endpoint).cloned().unwrap_or_default();
+        if let Some(url) = advertised.url {
             return format!("curl {url}");
         }
         let host = Url::parse(&self.url).ok().and_then(|url| url.host().map(|host| host.to_string()));
-        let (proxy, words) = match told.proxy {
+        let (proxy, caveat) = match advertised.proxy {
             Some(proxy) => (proxy, ""),
             None => (
                 format!("http://{}:8000", host.as_deref().unwrap_or("localhost")),
@@ -91,14 +101,14 @@ impl Screen {
             ),
         };
         match tcp {
-            true => format!("piko forward tcp 127.0.0.1:9000 {endpoint} --connect.url {proxy}{words}"),
-            false => format!("curl {proxy} -H \"x-piko-endpoint: {endpoint}\"{words}"),
+            true => format!("piko forward tcp 127.0.0.1:9000 {endpoint} --connect.url {proxy}{caveat}"),
+            false => format!("curl {proxy} -H \"x-piko-endpoint: {endpoint}\"{caveat}"),
         }
     }
 }
 
 /// The public URL of a listener as a QR code.
-fn picture(line: &Line, public: &BTreeMap<String, Public>) -> String {
+fn qr_code(line: &Line, public: &BTreeMap<String, Public>) -> String {
     let url = public.get(&line.endpoint).and_then(|public| public.url.as_ref());
     match url.and_then(|url| QrCode::new(url).ok()) {
         // Force black on white: some cameras cannot read inverted codes.
@@ -114,7 +124,7 @@ fn picture(line: &Line, public: &BTreeMap<String, Public>) -> String {
 }
 
 /// Formats a delay in milliseconds or seconds.
-fn rough(pause: Duration) -> String {
+fn format_delay(pause: Duration) -> String {
     match pause.as_secs_f64() {
         seconds if seconds < 0.95 => format!("{} ms", pause.as_millis()),
         seconds => format!("{seconds:.1} s"),
@@ -138,60 +148,60 @@ mod tests {
 
     /// An agent opens two tunnels, but must list its listeners only once.
     #[test]
-    fn what_is_served_is_said_once() {
+    fn lists_listeners_once() {
         let screen = screen(false, "http://localhost:8001");
-        let said = |again| screen.words(&connected(Public::default()), again);
-        assert!(said(false).contains("  db → localhost:1\n\nTry: curl "), "{}", said(false));
-        assert_eq!(said(true), "Connected to http://localhost:8001 (node unnamed)\n");
+        let output = |is_repeat| screen.render(&connected(Public::default()), is_repeat);
+        assert!(output(false).contains("  db → localhost:1\n\nTry: curl "), "{}", output(false));
+        assert_eq!(output(true), "Connected to http://localhost:8001 (node unnamed)\n");
     }
 
     #[test]
-    fn where_the_inspector_is_is_said() {
+    fn shows_inspector_address() {
         let mut screen = screen(false, "http://localhost:8001");
         screen.inspector = Some(([127, 0, 0, 1], 4041).into());
-        let said = screen.words(&connected(Public::default()), false);
-        assert!(said.contains("localhost:1\n\nInspector: http://127.0.0.1:4041\n\nTry: "), "{said}");
+        let output = screen.render(&connected(Public::default()), false);
+        assert!(output.contains("localhost:1\n\nInspector: http://127.0.0.1:4041\n\nTry: "), "{output}");
     }
 
     #[test]
-    fn a_qr_code_is_shown_of_a_public_url_if_wanted() {
+    fn shows_qr_code_for_public_url() {
         let public = |url: Option<&str>| connected(Public { url: url.map(str::to_owned), proxy: None });
         let mut screen = screen(false, "http://localhost:8001");
         let url = public(Some("https://db.example.com"));
-        assert!(!screen.words(&url, false).contains('\u{2588}'));
+        assert!(!screen.render(&url, false).contains('\u{2588}'));
         screen.qr = true;
-        let said = screen.words(&url, false);
-        let rows = said.lines().filter(|line| line.starts_with("  \x1b[30;107m")).count();
+        let output = screen.render(&url, false);
+        let rows = output.lines().filter(|line| line.starts_with("  \x1b[30;107m")).count();
         // 25 modules plus a margin of 4 on each side, two rows per line.
-        assert_eq!(rows, 17, "{said}");
-        assert!(screen.words(&public(None), false).contains("\nNo QR code: "));
+        assert_eq!(rows, 17, "{output}");
+        assert!(screen.render(&public(None), false).contains("\nNo QR code: "));
     }
 
     #[test]
-    fn what_is_told_to_try_fits_listener_and_node() {
-        let said = |tcp, url: &str, public| screen(tcp, url).words(&connected(public), false);
+    fn example_command_matches_listener_and_node() {
+        let output = |tcp, url: &str, public| screen(tcp, url).render(&connected(public), false);
         let nothing = Public::default;
-        let http = said(false, "http://gateway.example.com:8001", nothing());
+        let http = output(false, "http://gateway.example.com:8001", nothing());
         assert!(
             http.contains("Try: curl http://gateway.example.com:8000 -H \"x-piko-endpoint: db\"   (if the"),
             "{http}"
         );
-        let tcp = said(true, "http://[::1]:8001", nothing());
+        let tcp = output(true, "http://[::1]:8001", nothing());
         assert!(tcp.contains("piko forward tcp 127.0.0.1:9000 db --connect.url http://[::1]:8000"), "{tcp}");
         let public = Public { url: Some("https://db.example.com".into()), proxy: None };
-        let by_name = said(false, "http://x:8001", public);
+        let by_name = output(false, "http://x:8001", public);
         assert!(
             by_name.contains("  https://db.example.com → localhost:1\n\nTry: curl https://db.example.com\n")
         );
         let public = Public { url: None, proxy: Some("https://gateway".into()) };
-        let by_header = said(true, "http://x:8001", public);
+        let by_header = output(true, "http://x:8001", public);
         assert!(by_header.contains("--connect.url https://gateway\n"), "{by_header}");
     }
 
     #[test]
-    fn a_failed_try_is_said_with_its_number_and_the_next() {
+    fn shows_failed_attempt_and_retry_delay() {
         let event = Event::Failed { reason: "because".into(), tries: 3, pause: Duration::from_millis(1250) };
-        let said = screen(false, "http://x").words(&event, false);
-        assert_eq!(said, "Not connected: because\n  attempt 3 failed; retrying in 1.2 s\n");
+        let output = screen(false, "http://x").render(&event, false);
+        assert_eq!(output, "Not connected: because\n  attempt 3 failed; retrying in 1.2 s\n");
     }
 }

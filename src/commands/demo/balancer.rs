@@ -24,9 +24,9 @@ use tokio::time::{sleep, timeout};
 use crate::commands::process;
 
 /// Interval and timeout of readiness checks.
-const CHECK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Connection attempts before the client's connection is closed.
-const MAX_TRIES: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 /// A node's proxy, upstream and admin addresses, and the address for readiness checks.
 pub(super) struct Member {
@@ -45,7 +45,7 @@ impl Balancer {
     ) -> anyhow::Result<Balancer> {
         let mut tasks = JoinSet::new();
         for (n, listener) in listeners.into_iter().enumerate() {
-            let nodes = balanced(members, n).await?;
+            let nodes = build_pool(members, n).await?;
             listener.set_nonblocking(true)?;
             tasks.spawn(check(nodes.clone()));
             tasks.spawn(serve(TcpListener::from_std(listener)?, nodes));
@@ -62,7 +62,7 @@ impl Balancer {
 async fn check(nodes: Arc<LoadBalancer<RoundRobin>>) {
     loop {
         nodes.backends().run_health_check(true).await;
-        sleep(CHECK_EVERY).await;
+        sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -72,7 +72,7 @@ async fn serve(listener: TcpListener, nodes: Arc<LoadBalancer<RoundRobin>>) {
     loop {
         tokio::select! {
             client = process::accept(|| listener.accept()) => {
-                connections.spawn(pass(client, nodes.clone()));
+                connections.spawn(forward(client, nodes.clone()));
             }
             Some(_) = connections.join_next() => {}
         }
@@ -81,8 +81,8 @@ async fn serve(listener: TcpListener, nodes: Arc<LoadBalancer<RoundRobin>>) {
 
 /// Forwards one connection to a node at the TCP level. Pingora's HTTP proxy is unsuitable: it occasionally closes an
 /// upgraded connection if the 101 arrives before it has seen that the request has no body.
-async fn pass(mut client: TcpStream, nodes: Arc<LoadBalancer<RoundRobin>>) {
-    for _ in 0..MAX_TRIES {
+async fn forward(mut client: TcpStream, nodes: Arc<LoadBalancer<RoundRobin>>) {
+    for _ in 0..MAX_ATTEMPTS {
         let node = nodes.select(b"", 16).and_then(|node| node.addr.as_inet().copied());
         let Some(addr) = node else { return };
         if let Ok(mut node) = TcpStream::connect(addr).await {
@@ -95,7 +95,7 @@ async fn pass(mut client: TcpStream, nodes: Arc<LoadBalancer<RoundRobin>>) {
 }
 
 /// Builds a load balancer over each node's `n`th port. Backends carry their admin address for the readiness check.
-async fn balanced(members: &[Member], n: usize) -> anyhow::Result<Arc<LoadBalancer<RoundRobin>>> {
+async fn build_pool(members: &[Member], n: usize) -> anyhow::Result<Arc<LoadBalancer<RoundRobin>>> {
     let backends = members.iter().map(|member| {
         let mut backend = Backend::new(&member.ports[n].to_string())?;
         backend.ext.insert(member.admin);
@@ -116,7 +116,7 @@ impl HealthCheck for Ready {
     async fn check(&self, target: &Backend) -> Result<()> {
         let admin = target.ext.get::<SocketAddr>().copied();
         let admin = admin.ok_or_else(|| Error::new_str("a backend without an admin port"))?;
-        match timeout(CHECK_EVERY, is_ready(admin)).await {
+        match timeout(CHECK_INTERVAL, is_ready(admin)).await {
             Ok(true) => Ok(()),
             _ => Err(Error::explain(ErrorType::CustomCode("not ready", 503), target.addr.to_string())),
         }
@@ -135,14 +135,14 @@ async fn is_ready(addr: SocketAddr) -> bool {
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.ok()?;
         let request = Request::get("/ready").header(header::HOST, addr.to_string());
         let request = request.body(Empty::<Bytes>::new()).ok()?;
-        let mut answer = pin!(sender.send_request(request));
+        let mut response = pin!(sender.send_request(request));
         tokio::select! {
-            answer = &mut answer => answer.ok(),
+            response = &mut response => response.ok(),
             // The response may have arrived just before the connection closed.
-            _ = connection => answer.await.ok(),
+            _ = connection => response.await.ok(),
         }
     };
-    exchange.await.is_some_and(|answer| answer.status().is_success())
+    exchange.await.is_some_and(|response| response.status().is_success())
 }
 
 #[cfg(test)]
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_pass_both_ways_and_a_node_that_is_gone_is_left_out() {
+    async fn forwards_both_directions_and_skips_dead_node() {
         let any = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let admin = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -169,8 +169,8 @@ mod tests {
                     }
                     Ok((mut stream, _)) = admin.accept() => {
                         let _ = stream.read(&mut [0; 1024]).await;
-                        let answer = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-                        stream.write_all(answer).await.unwrap();
+                        let response = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+                        stream.write_all(response).await.unwrap();
                     }
                 }
             }

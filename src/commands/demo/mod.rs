@@ -61,26 +61,26 @@ async fn demo(count: u16, base: u16) -> anyhow::Result<()> {
     let members: Vec<_> = nodes.iter().map(member).collect();
     let balancer = Balancer::start(listeners, &members).await?;
 
-    let leave = CancellationToken::new();
+    let stop_agent = CancellationToken::new();
     let (connected, mut up) = watch::channel(false);
     let agent = agent(endpoint, ports[1])?;
-    let tell = move |event| {
+    let on_event = move |event| {
         let _ = connected.send_replace(matches!(event, Event::Connected { .. }));
     };
-    let mut agent = tokio::spawn(agent.run(leave.clone(), tell));
+    let mut agent = tokio::spawn(agent.run(stop_agent.clone(), on_event));
     tokio::select! {
         Ok(_) = up.wait_for(|up| *up) => {}
         ended = &mut agent => bail!("the agent exited: {ended:?}"),
         () = signals.first.cancelled() => {}
     }
     tokio::select! {
-        () = known(&nodes) => welcome(&nodes, base)?,
+        () = wait_for_endpoint(&nodes) => print_welcome(&nodes, base)?,
         () = signals.first.cancelled() => {}
     }
     signals.first.cancelled().await;
 
     let stop = async {
-        leave.cancel();
+        stop_agent.cancel();
         let _ = agent.await;
         balancer.stop().await;
         for node in nodes {
@@ -141,7 +141,7 @@ async fn start_nodes(count: u16, proxy: u16) -> anyhow::Result<Vec<Node>> {
 }
 
 /// Waits until every node knows the endpoint, so that the first request succeeds.
-async fn known(nodes: &[Node]) {
+async fn wait_for_endpoint(nodes: &[Node]) {
     let Ok(endpoint) = ENDPOINT.parse() else { return };
     for node in nodes {
         node.knows(&endpoint).await;
@@ -160,7 +160,7 @@ fn agent(endpoint: String, upstream: SocketAddr) -> anyhow::Result<Agent> {
 }
 
 /// The shell command for this program: `piko` if that resolves to it on `PATH`, otherwise its path.
-fn typed() -> String {
+fn program_command() -> String {
     let Ok(program) = std::env::current_exe() else { return "piko".into() };
     let found = |dir: PathBuf| dir.join("piko").canonicalize().is_ok_and(|piko| piko == program);
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -177,17 +177,13 @@ fn typed() -> String {
     }
 }
 
-fn welcome(nodes: &[Node], base: u16) -> std::io::Result<()> {
+fn print_welcome(nodes: &[Node], base: u16) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
-    let piko = typed();
+    let piko = program_command();
     writeln!(out, "A piko cluster of {} behind a load balancer:\n", nodes.len())?;
     writeln!(out, "  proxy     http://localhost:{base}       where clients send requests")?;
     writeln!(out, "  upstream  http://localhost:{}       where agents connect", base + 1)?;
-    writeln!(
-        out,
-        "  admin     http://localhost:{}       web UI, status, health, metrics\n",
-        base + 2
-    )?;
+    writeln!(out, "  admin     http://localhost:{}       web UI, status, health, metrics\n", base + 2)?;
     for node in nodes {
         let local = node.local();
         writeln!(out, "  node {}   proxy {}   admin {}", node.id(), local.proxy, local.admin)?;

@@ -6,19 +6,19 @@ use piko_agent::config::{AgentConfig, ConnectConfig, Transport};
 
 use super::report::Report;
 use super::{common, net};
-use crate::commands::world::World;
+use crate::commands::world::Preflight;
 
 /// Runs all checks for an agent with this configuration.
-pub(super) async fn examine(config: &AgentConfig) -> Report {
+pub(super) async fn check(config: &AgentConfig) -> Report {
     let mut report = Report::default();
     // Not a live check: a running agent holds its port, and names are resolved below.
-    common::examine(&mut report, &World::of_agent(config), false);
+    common::check(&mut report, &Preflight::for_agent(config), false);
     match checkup::proxy(&config.connect) {
         Ok(Some(proxy)) => {
-            let words = format!("nodes are reached through {proxy}, which resolves names and connects");
-            report.skip("dns, tcp, tls", words);
+            let message = format!("nodes are reached through {proxy}, which resolves names and connects");
+            report.skip("dns, tcp, tls", message);
         }
-        Ok(None) => way(&mut report, &config.connect).await,
+        Ok(None) => connectivity(&mut report, &config.connect).await,
         Err(e) => report.problem("proxy", e.to_string(), "correct connect.proxy_url"),
     }
     tunnel(&mut report, &config.connect).await;
@@ -27,25 +27,25 @@ pub(super) async fn examine(config: &AgentConfig) -> Report {
 }
 
 /// Checks DNS, TCP, TLS and clock skew for `connect.url`.
-async fn way(report: &mut Report, connect: &ConnectConfig) {
+async fn connectivity(report: &mut Report, connect: &ConnectConfig) {
     let Ok(url) = connect.parsed_url() else { return };
     let host = url.host();
     let found = net::addresses(report, host, url.port()).await;
-    let cure = "check connect.url, and that a node (upstream port, 8001) or load balancer is listening there";
-    let open = net::connects(report, &found, cure).await;
+    let hint = "check connect.url, and that a node (upstream port, 8001) or load balancer is listening there";
+    let open = net::connects(report, &found, hint).await;
     let Some(addr) = open.first() else { return };
     if url.scheme() == "https" {
         match checkup::tls(*addr, host, &connect.tls).await {
             Ok(shown) => net::certificates(report, host, &shown),
             Err(e) => {
-                let cure = "if the port does not use TLS (upstream.tls), use http:// in connect.url";
-                report.problem(&format!("tls {host}"), e.to_string(), cure);
+                let hint = "if the port does not use TLS (upstream.tls), use http:// in connect.url";
+                report.problem(&format!("tls {host}"), e.to_string(), hint);
             }
         }
     }
     // Only the response's `Date` header matters.
     match net::get(&url.uri().to_string(), &connect.tls).await {
-        Ok(answer) => net::clock(report, host, &answer),
+        Ok(response) => net::clock(report, host, &response),
         Err(e) => report.skip("clock", format!("no response from {host} to compare with: {e}")),
     }
 }
@@ -56,7 +56,7 @@ async fn tunnel(report: &mut Report, connect: &ConnectConfig) {
     let websocket = checkup::reach(connect, Transport::Websocket).await;
     let refused = |e: &AgentError| e.is_not_permitted();
     match (&upgrade, &websocket) {
-        (Ok(reached), _) => report.good("tunnel by upgrade", met(reached)),
+        (Ok(reached), _) => report.good("tunnel by upgrade", describe(reached)),
         (Err(e), Ok(_)) if connect.transport == Transport::Upgrade => report.problem(
             "tunnel by upgrade",
             e.to_string(),
@@ -73,7 +73,7 @@ async fn tunnel(report: &mut Report, connect: &ConnectConfig) {
         (Err(e), Err(_)) => report.problem("tunnel by upgrade", e.to_string(), ""),
     }
     match (&websocket, &upgrade) {
-        (Ok(reached), _) => report.good("tunnel by WebSocket", met(reached)),
+        (Ok(reached), _) => report.good("tunnel by WebSocket", describe(reached)),
         (Err(e), Ok(_)) if connect.transport == Transport::Websocket => report.problem(
             "tunnel by WebSocket",
             e.to_string(),
@@ -87,7 +87,7 @@ async fn tunnel(report: &mut Report, connect: &ConnectConfig) {
     version(report, reached.node_version.as_deref());
 }
 
-fn met(reached: &ReachedNode) -> String {
+fn describe(reached: &ReachedNode) -> String {
     let ReachedNode { node_id, addr, .. } = reached;
     format!("accepted by node {node_id} at {addr}")
 }
@@ -98,7 +98,11 @@ fn version(report: &mut Report, theirs: Option<&str>) {
     match theirs {
         Some(theirs) if theirs == ours => report.good("version", format!("{ours}, same as the node")),
         Some(theirs) => {
-            report.warn("version", format!("the agent is {ours}, the node is {theirs}"), "upgrade the older one");
+            report.warn(
+                "version",
+                format!("the agent is {ours}, the node is {theirs}"),
+                "upgrade the older one",
+            );
         }
         None => report.warn(
             "version",
@@ -118,8 +122,8 @@ async fn services(report: &mut Report, config: &AgentConfig) {
         match checkup::service(listener).await {
             Ok(()) => report.good(&name, format!("{} accepts connections", listener.service)),
             Err(trouble) => {
-                let words = format!("{}: {} ({})", listener.service, trouble.words, trouble.code);
-                report.problem(&name, words, trouble.cure);
+                let message = format!("{}: {} ({})", listener.service, trouble.words, trouble.code);
+                report.problem(&name, message, trouble.cure);
             }
         }
     }

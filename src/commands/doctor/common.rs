@@ -3,21 +3,21 @@
 use piko_net::fd_limit;
 
 use super::report::Report;
-use crate::commands::world::World;
+use crate::commands::world::Preflight;
 
 /// Below this file descriptor limit, a burst of clients soon exhausts it. Nodes log a warning too.
-const FEW: u64 = 4096;
+const MIN_FILE_DESCRIPTORS: u64 = 4096;
 
 /// Checks files, certificates and the file descriptor limit. With `live`, also checks names and that ports are free.
-pub(super) fn examine(report: &mut Report, world: &World, live: bool) {
-    let findings = world.findings(live);
+pub(super) fn check(report: &mut Report, preflight: &Preflight, live: bool) {
+    let findings = preflight.findings(live);
     let none = findings.is_empty();
     for finding in findings {
         let (name, message) = (format!("config {}", finding.key), finding.message);
-        let cure = "see `piko config check --live`";
+        let hint = "see `piko config check --live`";
         match finding.harmless {
-            true => report.warn(&name, message, cure),
-            false => report.problem(&name, message, cure),
+            true => report.warn(&name, message, hint),
+            false => report.problem(&name, message, hint),
         }
     }
     if none {
@@ -25,12 +25,12 @@ pub(super) fn examine(report: &mut Report, world: &World, live: bool) {
     }
     // The hard limit counts, since a node raises its soft limit to it.
     match fd_limit::hard_limit() {
-        Some(most) if most < FEW => report.warn(
+        Some(limit) if limit < MIN_FILE_DESCRIPTORS => report.warn(
             "descriptors",
-            format!("the limit is only {most} open files, and each connection uses one"),
+            format!("the limit is only {limit} open files, and each connection uses one"),
             "raise the hard limit: LimitNOFILE= in the unit, `ulimit -Hn`, or the container's ulimit",
         ),
-        Some(most) => report.good("descriptors", format!("the limit is {most} open files")),
+        Some(limit) => report.good("descriptors", format!("the limit is {limit} open files")),
         None => report.good("descriptors", "unlimited".to_owned()),
     }
 }

@@ -27,13 +27,13 @@ const ENDPOINT: &str = "piko-doctor-idle";
 const BEFORE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nContent-Length: 2\r\n\r\n:";
 const AFTER: &[u8] = b"\n";
 
-pub(super) async fn examine(report: &mut Report, config: &Config, url: &str, silent: Duration) {
+pub(super) async fn check(report: &mut Report, config: &Config, url: &str, idle_time: Duration) {
     let name = "public idle";
-    match answer(config, url, silent).await {
-        Ok(Ok(())) => report.good(name, format!("a response that is idle for {silent:?} completes")),
+    match probe(config, url, idle_time).await {
+        Ok(Ok(())) => report.good(name, format!("a response that is idle for {idle_time:?} completes")),
         Ok(Err(e)) => report.problem(
             name,
-            format!("a response that is idle for {silent:?} does not complete: {e}"),
+            format!("a response that is idle for {idle_time:?} does not complete: {e}"),
             "raise the load balancer's idle timeout (NGINX: `proxy_read_timeout 1h;`); see docs/guides/load-balancer.md",
         ),
         Err(e) => report.skip(name, format!("cannot connect a test agent to this node: {e:#}")),
@@ -41,45 +41,45 @@ pub(super) async fn examine(report: &mut Report, config: &Config, url: &str, sil
 }
 
 /// The inner result is the outcome of the check. The outer one fails if the test agent cannot run.
-async fn answer(config: &Config, url: &str, silent: Duration) -> anyhow::Result<Result<(), String>> {
+async fn probe(config: &Config, url: &str, idle_time: Duration) -> anyhow::Result<Result<(), String>> {
     let service = TcpListener::bind(("127.0.0.1", 0)).await?;
     let scheme = if config.upstream.tls.cert.is_some() { "https" } else { "http" };
-    let node = net::from_here(config.upstream.bind_addr.socket());
+    let node = net::local_addr_of(config.upstream.bind_addr.socket());
     let endpoints = vec![format!("{ENDPOINT}/{}", service.local_addr()?)];
     let mut agent = AgentConfig { endpoints, ..AgentConfig::default() };
     agent.connect.url = format!("{scheme}://{node}");
     agent.connect.tls.insecure_skip_verify = config.upstream.tls.cert.is_some();
-    let _serving = AbortOnDropHandle::new(tokio::spawn(serve(service, silent)));
+    let _serving = AbortOnDropHandle::new(tokio::spawn(serve(service, idle_time)));
     let connected = Notify::new();
-    let tell = |event| {
+    let on_event = |event| {
         if let Event::Connected { .. } = event {
             connected.notify_one();
         }
     };
     tokio::select! {
-        ended = Agent::new(agent)?.run(CancellationToken::new(), tell) => {
+        ended = Agent::new(agent)?.run(CancellationToken::new(), on_event) => {
             ended?;
             anyhow::bail!("the agent exited")
         }
-        came = async { connected.notified().await; ask(url, silent).await } => Ok(came),
+        result = async { connected.notified().await; fetch(url, idle_time).await } => Ok(result),
     }
 }
 
-async fn ask(url: &str, silent: Duration) -> Result<(), String> {
-    let (began, within) = (Instant::now(), silent + net::WITHIN);
-    let answer = loop {
+async fn fetch(url: &str, idle_time: Duration) -> Result<(), String> {
+    let (start, within) = (Instant::now(), idle_time + net::TIMEOUT);
+    let response = loop {
         let request = Request::get(url).header(headers::ENDPOINT, ENDPOINT).body(Full::<Bytes>::default());
         let request = request.map_err(|e| e.to_string())?;
-        let answer = net::ask(request, &ClientTlsConfig::default(), within).await?;
-        match net::code(&answer) {
+        let response = net::send(request, &ClientTlsConfig::default(), within).await?;
+        match net::code(&response) {
             // The load balancer picked a node that does not know the endpoint yet.
-            Some(_) if began.elapsed() < net::WITHIN => sleep(Duration::from_millis(50)).await,
+            Some(_) if start.elapsed() < net::TIMEOUT => sleep(Duration::from_millis(50)).await,
             Some(code) => return Err(code.to_owned()),
-            None => break answer,
+            None => break response,
         }
     };
-    let status = answer.status();
-    let body = async { answer.into_body().collect().await.map(|body| body.to_bytes()) };
+    let status = response.status();
+    let body = async { response.into_body().collect().await.map(|body| body.to_bytes()) };
     match timeout(within, body).await {
         Ok(Ok(body)) if body.ends_with(AFTER) => Ok(()),
         Ok(Ok(_)) => Err(format!("an intermediary responded with {}", status.as_u16())),
@@ -88,20 +88,20 @@ async fn ask(url: &str, silent: Duration) -> Result<(), String> {
     }
 }
 
-async fn serve(listener: TcpListener, silent: Duration) {
+async fn serve(listener: TcpListener, idle_time: Duration) {
     while let Ok((stream, _)) = listener.accept().await {
         // The client side reports connection errors.
-        tokio::spawn(async move { pause(stream, silent).await });
+        tokio::spawn(async move { pause(stream, idle_time).await });
     }
 }
 
-async fn pause(stream: TcpStream, silent: Duration) -> std::io::Result<()> {
+async fn pause(stream: TcpStream, idle_time: Duration) -> std::io::Result<()> {
     let (mut stream, mut line) = (BufReader::new(stream), String::new());
     // Read the whole request head: closing with unread data resets the connection and truncates the response.
     while stream.read_line(&mut line).await? > 2 {
         line.clear();
     }
     stream.write_all(BEFORE).await?;
-    sleep(silent).await;
+    sleep(idle_time).await;
     stream.write_all(AFTER).await
 }

@@ -51,17 +51,17 @@ pub(crate) struct Args<T: ConfigSpec> {
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (report, json) = match command {
         Command::Agent(Args { json, flags }) => {
-            (process::block_on(agent::examine(&process::load(&flags)?))?, json)
+            (process::block_on(agent::check(&process::load(&flags)?))?, json)
         }
         Command::Server { idle, args: Args { json, flags } } => {
-            let silent = idle.map(HumanDuration::get);
-            (process::block_on(server::examine(&process::load(&flags)?, silent))?, json)
+            let idle_time = idle.map(HumanDuration::get);
+            (process::block_on(server::check(&process::load(&flags)?, idle_time))?, json)
         }
     };
     let shown = match json {
         true => crate::json::pretty(&report)?,
-        false => report.told(),
+        false => report.render(),
     };
     process::print(shown.as_bytes())?;
-    Ok(ExitCode::from(u8::from(!report.is_well())))
+    Ok(ExitCode::from(u8::from(!report.is_healthy())))
 }

@@ -20,14 +20,14 @@ use x509_parser::prelude::{ASN1Time, FromDer as _, X509Certificate};
 use super::report::Report;
 
 /// Timeout of each check.
-pub(super) const WITHIN: Duration = Duration::from_secs(5);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum clock skew. Token times and HTTP dates only have a resolution of one second.
-const SKEW: Duration = Duration::from_secs(30);
+const MAX_SKEW: Duration = Duration::from_secs(30);
 /// Certificates with fewer days left get a warning.
-const SOON_DAYS: i64 = 14;
+const EXPIRY_WARNING_DAYS: i64 = 14;
 
 /// The local address at which a port bound to `bound` is reachable.
-pub(super) fn from_here(bound: SocketAddr) -> SocketAddr {
+pub(super) fn local_addr_of(bound: SocketAddr) -> SocketAddr {
     // A socket bound to `[::]` also accepts IPv4.
     let ip = if bound.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { bound.ip() };
     SocketAddr::new(ip, bound.port())
@@ -36,7 +36,7 @@ pub(super) fn from_here(bound: SocketAddr) -> SocketAddr {
 /// Resolves a name. On failure, reports the problem and returns no addresses.
 pub(super) async fn addresses(report: &mut Report, host: &str, port: u16) -> Vec<SocketAddr> {
     let name = format!("dns {host}");
-    match timeout(WITHIN, lookup_host((host, port))).await {
+    match timeout(TIMEOUT, lookup_host((host, port))).await {
         Ok(Ok(found)) => {
             let found: Vec<_> = found.collect();
             let shown: Vec<_> = found.iter().map(|addr| addr.ip().to_string()).collect();
@@ -61,7 +61,7 @@ pub(super) async fn addresses(report: &mut Report, host: &str, port: u16) -> Vec
         Err(_) => {
             report.problem(
                 &name,
-                format!("no response within {WITHIN:?}"),
+                format!("no response within {TIMEOUT:?}"),
                 "check the name servers in /etc/resolv.conf",
             );
             Vec::new()
@@ -71,27 +71,27 @@ pub(super) async fn addresses(report: &mut Report, host: &str, port: u16) -> Vec
 
 /// Returns the addresses that accept a TCP connection. A refusal is harmless if another address connects, since clients
 /// fall back immediately: `localhost` has two addresses, and a node may listen on only one.
-pub(super) async fn connects(report: &mut Report, addresses: &[SocketAddr], cure: &str) -> Vec<SocketAddr> {
+pub(super) async fn connects(report: &mut Report, addresses: &[SocketAddr], hint: &str) -> Vec<SocketAddr> {
     let (mut open, mut refused) = (Vec::new(), Vec::new());
     for addr in addresses {
-        let began = std::time::Instant::now();
+        let start = std::time::Instant::now();
         let name = format!("tcp {addr}");
-        match timeout(WITHIN, TcpStream::connect(addr)).await {
+        match timeout(TIMEOUT, TcpStream::connect(addr)).await {
             Ok(Ok(_)) => {
-                report.good(&name, format!("connected in {:.1} ms", began.elapsed().as_secs_f64() * 1e3));
+                report.good(&name, format!("connected in {:.1} ms", start.elapsed().as_secs_f64() * 1e3));
                 open.push(*addr);
             }
             Ok(Err(e)) => refused.push((name, e.to_string())),
             Err(_) => {
-                let words = format!("no response within {WITHIN:?}: packets are being dropped");
-                report.problem(&name, words, "open the port in any firewalls in between");
+                let message = format!("no response within {TIMEOUT:?}: packets are being dropped");
+                report.problem(&name, message, "open the port in any firewalls in between");
             }
         }
     }
-    for (name, words) in refused {
+    for (name, message) in refused {
         match open.is_empty() {
-            true => report.problem(&name, words, cure),
-            false => report.skip(&name, format!("not needed, another address connects: {words}")),
+            true => report.problem(&name, message, hint),
+            false => report.skip(&name, format!("not needed, another address connects: {message}")),
         }
     }
     open
@@ -115,69 +115,70 @@ pub(super) fn certificates(report: &mut Report, name: &str, shown: &ShownTls) {
         };
         let (until, now) = (certificate.validity().not_after, ASN1Time::now());
         let days = (until.timestamp() - now.timestamp()) / (24 * 3600);
-        let words = format!("{}, issued by {}, valid until {until}", certificate.subject(), certificate.issuer());
+        let message =
+            format!("{}, issued by {}, valid until {until}", certificate.subject(), certificate.issuer());
         if !certificate.validity().is_valid() {
             report.problem(
                 &label,
-                format!("not valid now: {words}"),
+                format!("not valid now: {message}"),
                 "renew it, or correct this machine's clock",
             );
-        } else if days < SOON_DAYS {
-            report.warn(&label, format!("{days} days left: {words}"), "renew it");
+        } else if days < EXPIRY_WARNING_DAYS {
+            report.warn(&label, format!("{days} days left: {message}"), "renew it");
         } else {
-            report.good(&label, words);
+            report.good(&label, message);
         }
     }
 }
 
 /// Sends a GET request and returns the response, whatever its status.
 pub(super) async fn get(url: &str, tls: &ClientTlsConfig) -> Result<Response<Incoming>, String> {
-    ask(Request::get(url).body(Full::default()).map_err(|e| e.to_string())?, tls, WITHIN).await
+    send(Request::get(url).body(Full::default()).map_err(|e| e.to_string())?, tls, TIMEOUT).await
 }
 
 /// Sends a request and waits for the response head.
-pub(super) async fn ask(
+pub(super) async fn send(
     request: Request<Full<Bytes>>,
     tls: &ClientTlsConfig,
-    within: Duration,
+    limit: Duration,
 ) -> Result<Response<Incoming>, String> {
     let tls = ClientTls::load(tls).map_err(|e| e.to_string())?;
     let client = Client::builder(TokioExecutor::new()).build(tls.connector(HttpConnector::new(), false));
-    match timeout(within, client.request(request)).await {
-        Ok(answer) => answer.map_err(|e| {
+    match timeout(limit, client.request(request)).await {
+        Ok(response) => response.map_err(|e| {
             let cause = std::error::Error::source(&e).map(ToString::to_string);
             cause.unwrap_or_else(|| e.to_string())
         }),
-        Err(_) => Err(format!("no response within {within:?}")),
+        Err(_) => Err(format!("no response within {limit:?}")),
     }
 }
 
 /// The error code of a response generated by a node, or `None` if something else responded.
-pub(super) fn code<B>(answer: &Response<B>) -> Option<&str> {
-    answer.headers().get(headers::ERROR)?.to_str().ok()
+pub(super) fn code<B>(response: &Response<B>) -> Option<&str> {
+    response.headers().get(headers::ERROR)?.to_str().ok()
 }
 
 /// Compares the local clock with a response's `Date` header.
-pub(super) fn clock<B>(report: &mut Report, whose: &str, answer: &Response<B>) {
-    let date = answer.headers().get(header::DATE).and_then(|date| date.to_str().ok());
+pub(super) fn clock<B>(report: &mut Report, server: &str, response: &Response<B>) {
+    let date = response.headers().get(header::DATE).and_then(|date| date.to_str().ok());
     let Some(theirs) = date.and_then(|date| httpdate::parse_http_date(date).ok()) else {
-        return report.skip("clock", format!("{whose} sent no Date header"));
+        return report.skip("clock", format!("{server} sent no Date header"));
     };
-    let (ours, name) = (SystemTime::now(), format!("clock against {whose}"));
-    let (off, word) = match ours.duration_since(theirs) {
+    let (ours, name) = (SystemTime::now(), format!("clock against {server}"));
+    let (off, direction) = match ours.duration_since(theirs) {
         Ok(ahead) => (ahead, "ahead of"),
         Err(e) => (e.duration(), "behind"),
     };
-    match off > SKEW {
+    match off > MAX_SKEW {
         true => report.problem(
             &name,
             format!(
-                "this machine is {} s {word} it: tokens and certificates are validated against the wrong time",
+                "this machine is {} s {direction} it: tokens and certificates are validated against the wrong time",
                 off.as_secs()
             ),
             "synchronize both clocks with NTP (`timedatectl`, chrony)",
         ),
-        false => report.good(&name, format!("within {} s", SKEW.as_secs())),
+        false => report.good(&name, format!("within {} s", MAX_SKEW.as_secs())),
     }
 }
 
@@ -187,26 +188,26 @@ mod tests {
     use super::*;
 
     /// Runs the clock check against a response with this date.
-    fn said(date: Option<SystemTime>) -> (bool, String) {
-        let mut answer = Response::builder();
+    fn check_clock(date: Option<SystemTime>) -> (bool, String) {
+        let mut response = Response::builder();
         if let Some(date) = date {
-            answer = answer.header(header::DATE, httpdate::fmt_http_date(date));
+            response = response.header(header::DATE, httpdate::fmt_http_date(date));
         }
         let mut report = Report::default();
-        clock(&mut report, "node", &answer.body(()).unwrap());
-        (report.is_well(), report.told())
+        clock(&mut report, "node", &response.body(()).unwrap());
+        (report.is_healthy(), report.render())
     }
 
     #[test]
-    fn a_clock_that_is_wrong_is_a_problem_either_way() {
+    fn clock_skew_is_a_problem_in_both_directions() {
         let now = SystemTime::now();
         let hour = Duration::from_secs(3600);
-        assert!(said(Some(now)).0 && said(Some(now + Duration::from_secs(5))).0);
-        for (date, words) in [(now + hour, "s behind it"), (now - hour, "s ahead of it")] {
-            let (well, told) = said(Some(date));
-            assert!(!well && told.contains(words) && told.contains("NTP"), "{told}");
+        assert!(check_clock(Some(now)).0 && check_clock(Some(now + Duration::from_secs(5))).0);
+        for (date, message) in [(now + hour, "s behind it"), (now - hour, "s ahead of it")] {
+            let (healthy, output) = check_clock(Some(date));
+            assert!(!healthy && output.contains(message) && output.contains("NTP"), "{output}");
         }
-        assert!(said(None).1.contains("skipped"), "the Date header is optional");
+        assert!(check_clock(None).1.contains("skipped"), "the Date header is optional");
     }
 
     /// `localhost` also resolves to `::1`, where nodes do not listen by default.
@@ -217,12 +218,12 @@ mod tests {
         let mut report = Report::default();
         let alive = node.local_addr().unwrap();
         assert_eq!(connects(&mut report, &[dead, alive], "").await, [alive]);
-        assert!(report.is_well(), "{}", report.told());
-        assert!(connects(&mut report, &[dead], "").await.is_empty() && !report.is_well());
+        assert!(report.is_healthy(), "{}", report.render());
+        assert!(connects(&mut report, &[dead], "").await.is_empty() && !report.is_healthy());
     }
 
     #[test]
-    fn certificates_that_end_are_said_before_they_do() {
+    fn warns_before_certificate_expiry() {
         let shown = |days: i64| {
             let mut params = rcgen::CertificateParams::new(vec!["node.example.com".to_owned()]).unwrap();
             let day = Duration::from_secs(24 * 3600);
@@ -234,7 +235,7 @@ mod tests {
             let mut report = Report::default();
             let shown = ShownTls { version: None, alpn: Some("h2".to_owned()), chain: vec![der] };
             certificates(&mut report, "node", &shown);
-            (report.is_well(), report.told())
+            (report.is_healthy(), report.render())
         };
         assert!(shown(60).0 && shown(60).1.contains("ALPN h2") && !shown(60).1.contains("WARNING"));
         assert!(shown(5).0 && shown(5).1.contains("5 days left"));

@@ -56,12 +56,12 @@ impl Report {
     }
 
     /// Whether no check found a problem.
-    pub(super) fn is_well(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         !self.checks.iter().any(|check| check.state == State::Problem)
     }
 
     /// Renders one line per check, with its hint below.
-    pub(super) fn told(&self) -> String {
+    pub(super) fn render(&self) -> String {
         let mut text = String::new();
         for Check { name, state, message, cure } in &self.checks {
             let state = match state {
@@ -71,9 +71,9 @@ impl Report {
                 State::Skipped => "skipped",
             };
             // Writing to a string does not fail.
-            let _ = writeln!(text, "{state:<8} {}: {}", clean(name), clean(message));
+            let _ = writeln!(text, "{state:<8} {}: {}", sanitize(name), sanitize(message));
             if let Some(cure) = cure {
-                let _ = writeln!(text, "{:<8} hint: {}", "", clean(cure));
+                let _ = writeln!(text, "{:<8} hint: {}", "", sanitize(cure));
             }
         }
         let count = |state| self.checks.iter().filter(|check| check.state == state).count();
@@ -84,7 +84,7 @@ impl Report {
 }
 
 /// Replaces control characters, since some text comes from a remote server.
-fn clean(text: &str) -> String {
+fn sanitize(text: &str) -> String {
     text.chars().map(|char| if char.is_control() { ' ' } else { char }).collect()
 }
 
@@ -93,16 +93,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_are_no_problems_and_cures_stand_below() {
+    fn warnings_are_not_problems_and_hints_follow() {
         let mut report = Report::default();
         report.good("dns", "it has an address".to_owned());
         report.warn("clock", "late\x1b[2J".to_owned(), "set it");
-        assert!(report.is_well());
+        assert!(report.is_healthy());
         report.problem("tcp", "refused".to_owned(), "");
-        assert!(!report.is_well());
-        let told = report.told();
+        assert!(!report.is_healthy());
+        let output = report.render();
         assert_eq!(
-            told,
+            output,
             "ok       dns: it has an address\nWARNING  clock: late [2J\n         hint: set it\n\
              PROBLEM  tcp: refused\n1 problems, 1 warnings\n"
         );

@@ -11,24 +11,24 @@ use serde_json::Value;
 use super::report::Report;
 use super::{common, net, public};
 use crate::commands::admin::Admin;
-use crate::commands::unanswered::Unanswered;
-use crate::commands::world::World;
+use crate::commands::unanswered::ClientError;
+use crate::commands::world::Preflight;
 
 /// Default port of a join address.
 const GOSSIP_PORT: u16 = 8003;
 
 /// Runs all checks for a node with this configuration. `idle_time` enables the idle timeout check.
-pub(super) async fn examine(config: &Config, silent: Option<Duration>) -> Report {
+pub(super) async fn check(config: &Config, idle_time: Option<Duration>) -> Report {
     let mut report = Report::default();
     let admin = admin(config);
-    let asked = admin.ask("/status/cluster/nodes").await;
-    let (nodes, running) = match &asked {
+    let result = admin.get("/status/cluster/nodes").await;
+    let (nodes, running) = match &result {
         Ok(nodes) => (nodes.as_array().cloned(), true),
-        Err(e) => (None, !e.downcast_ref::<Unanswered>().is_some_and(Unanswered::is_unreachable)),
+        Err(e) => (None, !e.downcast_ref::<ClientError>().is_some_and(ClientError::is_unreachable)),
     };
     // A running node holds its own ports.
-    common::examine(&mut report, &World::of_server(config), !running);
-    match (&asked, nodes) {
+    common::check(&mut report, &Preflight::for_server(config), !running);
+    match (&result, nodes) {
         (_, Some(nodes)) => {
             report.good("node", format!("running; its admin port at {} responds", admin.url));
             cluster(&mut report, &admin, &nodes).await;
@@ -41,7 +41,7 @@ pub(super) async fn examine(config: &Config, silent: Option<Duration>) -> Report
         _ => report.skip("node", format!("not running here: no response from {}", admin.url)),
     }
     join(&mut report, config, running).await;
-    public::examine(&mut report, config, silent).await;
+    public::check(&mut report, config, idle_time).await;
     report
 }
 
@@ -50,19 +50,19 @@ fn admin(config: &Config) -> Admin {
     let scheme = if config.admin.tls.cert.is_some() { "https" } else { "http" };
     // The certificate is for the node's public name, not its local address.
     let tls = ClientTlsConfig { insecure_skip_verify: true, ..ClientTlsConfig::default() };
-    Admin::at(format!("{scheme}://{}", net::from_here(config.admin.bind_addr.socket())), tls)
+    Admin::at(format!("{scheme}://{}", net::local_addr_of(config.admin.bind_addr.socket())), tls)
 }
 
 /// Checks peer links, gossip and versions as seen by the running node.
 async fn cluster(report: &mut Report, admin: &Admin, nodes: &[Value]) {
-    let word = |node: &Value, key: &str| node[key].as_str().unwrap_or_default().to_owned();
-    let local = admin.ask("/status/cluster/nodes/local").await.unwrap_or_default();
-    let own = word(&local, "id");
-    let others: Vec<_> = nodes.iter().filter(|node| word(node, "id") != own).collect();
+    let field = |node: &Value, key: &str| node[key].as_str().unwrap_or_default().to_owned();
+    let local = admin.get("/status/cluster/nodes/local").await.unwrap_or_default();
+    let own = field(&local, "id");
+    let others: Vec<_> = nodes.iter().filter(|node| field(node, "id") != own).collect();
     let linked = local["links"].as_array().cloned().unwrap_or_default();
     let mut active = 0;
     for node in &others {
-        let (id, status) = (word(node, "id"), word(node, "status"));
+        let (id, status) = (field(node, "id"), field(node, "status"));
         match status.as_str() {
             "active" if linked.contains(&node["id"]) => {
                 active += 1;
@@ -84,20 +84,20 @@ async fn cluster(report: &mut Report, admin: &Admin, nodes: &[Value]) {
             _ => {}
         }
     }
-    let Ok(figures) = admin.text("/metrics", &[]).await else {
+    let Ok(metrics) = admin.text("/metrics", &[]).await else {
         return report.skip("gossip", "cannot fetch the node's metrics".to_owned());
     };
     if active == 0 {
         report.good("gossip", "no other node is active: this one is running alone".to_owned());
     } else {
-        gossip(report, &figures);
+        gossip(report, &metrics);
     }
     let mut versions: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    versions.entry(version(&figures)).or_default().push(own);
-    for node in others.iter().filter(|node| word(node, "status") == "active") {
-        let id = word(node, "id");
-        let Ok(figures) = admin.text("/metrics", &[("forward", &id)]).await else { continue };
-        versions.entry(version(&figures)).or_default().push(id);
+    versions.entry(version(&metrics)).or_default().push(own);
+    for node in others.iter().filter(|node| field(node, "status") == "active") {
+        let id = field(node, "id");
+        let Ok(metrics) = admin.text("/metrics", &[("forward", &id)]).await else { continue };
+        versions.entry(version(&metrics)).or_default().push(id);
     }
     let ours = env!("CARGO_PKG_VERSION").to_owned();
     match versions.len() {
@@ -108,10 +108,10 @@ async fn cluster(report: &mut Report, admin: &Admin, nodes: &[Value]) {
         }
         _ => {
             let each = versions.iter().map(|(version, nodes)| format!("{version}: {}", nodes.join(", ")));
-            let words = each.collect::<Vec<_>>().join("; ");
+            let summary = each.collect::<Vec<_>>().join("; ");
             report.warn(
                 "version",
-                format!("nodes run different versions: {words}"),
+                format!("nodes run different versions: {summary}"),
                 "finish the upgrade; see docs/guides/upgrades.md",
             );
         }
@@ -119,9 +119,9 @@ async fn cluster(report: &mut Report, admin: &Admin, nodes: &[Value]) {
 }
 
 /// Checks inbound gossip over UDP and TCP.
-fn gossip(report: &mut Report, figures: &str) {
-    let came = |name: &str| sum(figures, name) > 0.0;
-    match came("piko_gossip_packet_bytes_inbound_total") {
+fn gossip(report: &mut Report, metrics: &str) {
+    let received = |name: &str| sum(metrics, name) > 0.0;
+    match received("piko_gossip_packet_bytes_inbound_total") {
         true => report.good("gossip by UDP", "receiving packets from other nodes".to_owned()),
         false => report.problem(
             "gossip by UDP",
@@ -129,12 +129,12 @@ fn gossip(report: &mut Report, figures: &str) {
             "open 8003/UDP between the nodes; containers must also publish the port as UDP",
         ),
     }
-    match came("piko_gossip_connections_inbound_total") {
+    match received("piko_gossip_connections_inbound_total") {
         true => report.good("gossip by TCP", "receiving connections from other nodes".to_owned()),
         // TCP only carries what does not fit in packets, so it may not have been needed yet.
         false => report.skip("gossip by TCP", "no other node has connected yet".to_owned()),
     }
-    let refused = sum(figures, "piko_gossip_dropped_total{reason=\"unproved\"}");
+    let refused = sum(metrics, "piko_gossip_dropped_total{reason=\"unproved\"}");
     if refused > 0.0 {
         report.warn(
             "gossip secret",
@@ -145,15 +145,15 @@ fn gossip(report: &mut Report, figures: &str) {
 }
 
 /// Sums a metric over all its labels.
-fn sum(figures: &str, name: &str) -> f64 {
-    let values = figures
+fn sum(metrics: &str, name: &str) -> f64 {
+    let values = metrics
         .lines()
         .filter(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '{', ','])));
     values.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
 }
 
-fn version(figures: &str) -> String {
-    let label = figures.lines().find_map(|line| line.strip_prefix("piko_build_info{version=\""));
+fn version(metrics: &str) -> String {
+    let label = metrics.lines().find_map(|line| line.strip_prefix("piko_build_info{version=\""));
     label.and_then(|rest| rest.split('"').next()).unwrap_or("unknown").to_owned()
 }
 
@@ -168,8 +168,8 @@ async fn join(report: &mut Report, config: &Config, running: bool) {
             None => (host.as_str(), GOSSIP_PORT),
         };
         let found = net::addresses(report, name.trim_matches(['[', ']']), port).await;
-        let cure = "check that a node is running there (gossip port, 8003); this is expected for the first node of a cluster";
-        net::connects(report, &found, cure).await;
+        let hint = "check that a node is running there (gossip port, 8003); this is expected for the first node of a cluster";
+        net::connects(report, &found, hint).await;
     }
     if !config.cluster.join.is_empty() {
         report.skip("gossip by UDP", "only checked while the node is running".to_owned());
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_off_the_text_format() {
+    fn parses_prometheus_text_format() {
         let text = "# HELP x y\npiko_build_info{version=\"1.2.3\"} 1\nx{a=\"b\"} 2\nx{a=\"c\"} 3\nxy 9\n";
         assert_eq!(version(text), "1.2.3");
         assert!((sum(text, "x") - 5.0).abs() < 1e-9 && (sum(text, "x{a=\"c\"}") - 3.0).abs() < 1e-9);

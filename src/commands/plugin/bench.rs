@@ -9,7 +9,7 @@ use clap::value_parser;
 use piko_plugin_host::{Isolation, Outcome};
 use piko_telemetry::log::LogConfig;
 
-use super::trial::{self, Trial};
+use super::trial::{self, Harness};
 use crate::commands::process::Printer;
 
 /// Number of unmeasured warm-up calls.
@@ -22,7 +22,7 @@ const MEASURE: Duration = Duration::from_secs(1);
 #[command(after_help = "Example: piko plugin bench plugin.wasm --chain 4")]
 pub(crate) struct Args {
     #[command(flatten)]
-    trial: trial::Args,
+    harness: trial::Args,
     /// Number of copies of the plugin to chain.
     #[arg(long, value_name = "N", default_value = "1", value_parser = value_parser!(u32).range(1..=32))]
     chain: u32,
@@ -31,14 +31,14 @@ pub(crate) struct Args {
 pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     // Log failures, but not per-call output, which would distort the measurement.
     crate::log::init(&LogConfig { level: "warn".into(), ..LogConfig::default() }, true);
-    let head = args.trial.head()?;
-    let trial = Trial::new(&args.trial)?;
+    let head = args.harness.head()?;
+    let harness = Harness::new(&args.harness)?;
     let mut out = Printer;
     writeln!(out, "{:<8} {:>9} {:>9} {:>9} {:>9}", "", "calls", "p50 µs", "p90 µs", "p99 µs")?;
     for (name, isolation) in [("pooled", Isolation::Pooled), ("fresh", Isolation::PerRequest)] {
-        let host = trial.host(isolation, args.chain).await?;
+        let host = harness.host(isolation, args.chain).await?;
         let chain = host.current();
-        let mut took = Vec::new();
+        let mut latencies = Vec::new();
         let began = Instant::now();
         for n in 0.. {
             if n > WARM_UP && began.elapsed() > MEASURE {
@@ -52,12 +52,21 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
                 bail!("the plugin failed on this request; see the log above");
             }
             if n >= WARM_UP {
-                took.push(elapsed);
+                latencies.push(elapsed);
             }
         }
-        took.sort_unstable();
-        let at = |share: f64| took[((took.len() - 1) as f64 * share) as usize].as_nanos() as f64 / 1000.0;
-        writeln!(out, "{name:<8} {:>9} {:>9.1} {:>9.1} {:>9.1}", took.len(), at(0.5), at(0.9), at(0.99))?;
+        latencies.sort_unstable();
+        let at = |share: f64| {
+            latencies[((latencies.len() - 1) as f64 * share) as usize].as_nanos() as f64 / 1000.0
+        };
+        writeln!(
+            out,
+            "{name:<8} {:>9} {:>9.1} {:>9.1} {:>9.1}",
+            latencies.len(),
+            at(0.5),
+            at(0.9),
+            at(0.99)
+        )?;
     }
     Ok(ExitCode::SUCCESS)
 }

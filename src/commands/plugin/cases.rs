@@ -13,7 +13,7 @@ use piko_telemetry::log::LogConfig;
 use serde::Deserialize;
 use serde_yaml::Value;
 
-use super::trial::{Trial, head};
+use super::trial::{Harness, head};
 use crate::commands::exit::BadConfig;
 use crate::commands::process::Printer;
 
@@ -70,31 +70,31 @@ pub(crate) struct Args {
 pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
     // Only log plugin failures.
     crate::log::init(&LogConfig { level: "warn".into(), ..LogConfig::default() }, true);
-    let wrong = |why: &dyn Display| BadConfig(format!("{}: {why}", path.display()));
+    let invalid = |why: &dyn Display| BadConfig(format!("{}: {why}", path.display()));
     // Applies the input limits. The typed parse below keeps line numbers in its errors.
     piko_config::text::read_yaml(path)?;
-    let text = piko_units::file::read_text(path).map_err(|e| wrong(&e))?;
-    let file: Cases = serde_yaml::from_str(&text).map_err(|e| wrong(&e))?;
+    let text = piko_units::file::read_text(path).map_err(|e| invalid(&e))?;
+    let file: Cases = serde_yaml::from_str(&text).map_err(|e| invalid(&e))?;
     let mut requests = Vec::new();
     for (at, case) in file.cases.iter().enumerate() {
         let checked = case.head().and_then(|head| case.expect.check().map(|()| head));
-        requests.push(checked.map_err(|e| wrong(&format!("cases[{at}]: {e:#}")))?);
+        requests.push(checked.map_err(|e| invalid(&format!("cases[{at}]: {e:#}")))?);
     }
     let plugin = path.parent().unwrap_or(Path::new("")).join(&file.plugin);
-    let trial = Trial { file: plugin, config: file.config, live: file.live };
+    let harness = Harness { file: plugin, config: file.config, live: file.live };
     // All cases share one host, so `kv` state carries over between them, as it does on a node.
-    let host = trial.host(Isolation::Pooled, 1).await.map_err(|e| wrong(&e))?;
+    let host = harness.host(Isolation::Pooled, 1).await.map_err(|e| invalid(&e))?;
     let chain = host.current();
     let mut out = Printer;
     let mut failed = 0;
     for (case, head) in file.cases.iter().zip(requests) {
-        let differs = case.expect.compare(&chain, head).await;
+        let mismatches = case.expect.compare(&chain, head).await;
         let name = case.name.as_deref().unwrap_or(&case.request);
-        writeln!(out, "{:<4} {name}", if differs.is_empty() { "ok" } else { "FAIL" })?;
-        for line in &differs {
+        writeln!(out, "{:<4} {name}", if mismatches.is_empty() { "ok" } else { "FAIL" })?;
+        for line in &mismatches {
             writeln!(out, "       {line}")?;
         }
-        failed += usize::from(!differs.is_empty());
+        failed += usize::from(!mismatches.is_empty());
     }
     writeln!(out, "{} of {} as expected", file.cases.len() - failed, file.cases.len())?;
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -123,9 +123,9 @@ impl Expect {
 
     /// Runs the request and returns one line per mismatch.
     async fn compare(&self, chain: &Arc<Chain>, head: RequestHead) -> Vec<String> {
-        let mut differs = Vec::new();
-        let mut differ = |what: &str, wanted: &dyn Display, got: &dyn Display| {
-            differs.push(format!("{what}: expected {wanted}, got {got}"));
+        let mut mismatches = Vec::new();
+        let mut mismatch = |what: &str, expected: &dyn Display, got: &dyn Display| {
+            mismatches.push(format!("{what}: expected {expected}, got {got}"));
         };
         let mut headers = HeaderMap::clone(&head.headers);
         match (chain.clone().on_request(head).await.0, self.status) {
@@ -135,41 +135,43 @@ impl Expect {
             (Outcome::Next { edits, endpoint }, None) => {
                 edits.into_iter().for_each(|edit| edit.apply(&mut headers));
                 let got = endpoint.as_deref().unwrap_or("none");
-                if let Some(wanted) = self.endpoint.as_deref().filter(|wanted| *wanted != got) {
-                    differ("endpoint", &wanted, &got);
+                if let Some(expected) = self.endpoint.as_deref().filter(|expected| *expected != got) {
+                    mismatch("endpoint", &expected, &got);
                 }
             }
-            (Outcome::Next { .. }, Some(wanted)) => {
-                return vec![format!("expected a response with status {wanted}, but the request was forwarded")];
+            (Outcome::Next { .. }, Some(expected)) => {
+                return vec![format!(
+                    "expected a response with status {expected}, but the request was forwarded"
+                )];
             }
-            (Outcome::Answer(answer), wanted) => {
-                let body = String::from_utf8_lossy(&answer.body);
-                let Some(wanted) = wanted else {
-                    let status = answer.status.as_u16();
+            (Outcome::Answer(response), expected) => {
+                let body = String::from_utf8_lossy(&response.body);
+                let Some(expected) = expected else {
+                    let status = response.status.as_u16();
                     return vec![format!(
                         "expected the request to be forwarded, but the plugin responded with {status}: {body:?}"
                     )];
                 };
-                if wanted != answer.status.as_u16() {
-                    differ("status", &wanted, &answer.status.as_u16());
+                if expected != response.status.as_u16() {
+                    mismatch("status", &expected, &response.status.as_u16());
                 }
-                if let Some(wanted) = self.body.as_deref().filter(|wanted| *wanted != body) {
-                    differ("body", &format!("{wanted:?}"), &format!("{body:?}"));
+                if let Some(expected) = self.body.as_deref().filter(|expected| *expected != body) {
+                    mismatch("body", &format!("{expected:?}"), &format!("{body:?}"));
                 }
-                headers = answer.headers;
+                headers = response.headers;
             }
         }
-        for (name, wanted) in &self.headers {
+        for (name, expected) in &self.headers {
             let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
             let got: Vec<_> = headers.get_all(name).iter().map(text).collect();
-            if got.iter().ne(wanted) {
+            if got.iter().ne(expected) {
                 let shown = |values: &[String]| match values {
                     [] => "none".to_owned(),
                     values => format!("{:?}", values.join(", ")),
                 };
-                differ(&format!("header {name}"), &shown(wanted.as_slice()), &shown(&got));
+                mismatch(&format!("header {name}"), &shown(expected.as_slice()), &shown(&got));
             }
         }
-        differs
+        mismatches
     }
 }

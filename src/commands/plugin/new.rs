@@ -69,12 +69,14 @@ enum Lang {
 }
 
 pub(super) fn run(Args { name, lang }: &Args) -> anyhow::Result<ExitCode> {
-    let word = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-    if !word || !name.starts_with(|c: char| c.is_ascii_lowercase()) {
-        bail!("{name:?} is not a valid plugin name: use lowercase letters, digits and -, starting with a letter");
+    let is_valid = name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+    if !is_valid || !name.starts_with(|c: char| c.is_ascii_lowercase()) {
+        bail!(
+            "{name:?} is not a valid plugin name: use lowercase letters, digits and -, starting with a letter"
+        );
     }
-    let folder = Path::new(name);
-    if folder.exists() {
+    let dir = Path::new(name);
+    if dir.exists() {
         bail!("{name} already exists; nothing was changed");
     }
     let ident = name.replace('-', "_");
@@ -86,8 +88,8 @@ pub(super) fn run(Args { name, lang }: &Args) -> anyhow::Result<ExitCode> {
     };
     let wasm = format!("{built}{ident}.wasm");
     for (path, text) in template.iter().chain(&[("cases.yaml", CASES)]) {
-        let path = folder.join(path);
-        let parent = path.parent().unwrap_or(folder);
+        let path = dir.join(path);
+        let parent = path.parent().unwrap_or(dir);
         std::fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
         let text = text.replace("{{name}}", name).replace("{{ident}}", &ident).replace("{{wasm}}", &wasm);
         std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use piko_plugin_host::{Edit, Isolation, Outcome};
 
-use super::trial::{Args, Trial};
+use super::trial::{Args, Harness};
 use crate::commands::process::Printer;
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
@@ -13,7 +13,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     crate::log::init(&Default::default(), true);
     let head = args.head()?;
     let before = head.endpoint.clone();
-    let host = Trial::new(args)?.host(Isolation::Pooled, 1).await?;
+    let host = Harness::new(args)?.host(Isolation::Pooled, 1).await?;
     let (outcome, _) = host.current().on_request(head).await;
     let mut out = Printer;
     match outcome {
@@ -30,13 +30,13 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
                 }
             }
         }
-        Outcome::Answer(answer) => {
-            writeln!(out, "verdict: respond {}", answer.status)?;
-            for (name, value) in &answer.headers {
+        Outcome::Answer(response) => {
+            writeln!(out, "verdict: respond {}", response.status)?;
+            for (name, value) in &response.headers {
                 writeln!(out, "{name}: {}", String::from_utf8_lossy(value.as_bytes()))?;
             }
             writeln!(out)?;
-            out.write_all(&answer.body)?;
+            out.write_all(&response.body)?;
         }
         Outcome::Failed => {
             writeln!(out, "verdict: failed; see the log above")?;

@@ -12,9 +12,9 @@ use piko_wire::EndpointKey;
 use serde_yaml::Value;
 
 /// A fake cluster with one upstream for each of these endpoints.
-struct Live(Vec<String>);
+struct FakeDirectory(Vec<String>);
 
-impl Directory for Live {
+impl Directory for FakeDirectory {
     fn endpoints(&self, prefix: &str, limit: usize) -> Vec<String> {
         let mut found: Vec<_> = self.0.iter().filter(|name| name.starts_with(prefix)).cloned().collect();
         found.sort();
@@ -66,7 +66,7 @@ impl Args {
 }
 
 /// A plugin and its simulated environment.
-pub(super) struct Trial {
+pub(super) struct Harness {
     pub(super) file: PathBuf,
     /// Configuration passed to `init`.
     pub(super) config: Value,
@@ -74,9 +74,9 @@ pub(super) struct Trial {
     pub(super) live: Vec<String>,
 }
 
-impl Trial {
+impl Harness {
     /// Creates a harness from command-line arguments.
-    pub(super) fn new(args: &Args) -> anyhow::Result<Trial> {
+    pub(super) fn new(args: &Args) -> anyhow::Result<Harness> {
         let config = match &args.config {
             None => Value::Null,
             Some(text) => {
@@ -89,7 +89,7 @@ impl Trial {
                 serde_yaml::from_str(&text).context("--config is not valid YAML")?
             }
         };
-        Ok(Trial { file: args.file.clone(), config, live: args.live.clone() })
+        Ok(Harness { file: args.file.clone(), config, live: args.live.clone() })
     }
 
     /// Starts a host with a chain of `count` copies of the plugin.
@@ -102,7 +102,7 @@ impl Trial {
         // Generous, so that a busy machine does not fail the plugin.
         plugin.timeout = HumanDuration::secs(1);
         let options = HostOptions {
-            directory: Arc::new(Live(self.live.clone())),
+            directory: Arc::new(FakeDirectory(self.live.clone())),
             registry: Default::default(),
             cache: default_cache(),
         };
@@ -124,22 +124,22 @@ pub(super) fn head<'a>(
     }
     let mut headers = http::HeaderMap::new();
     for (name, value) in fields {
-        let wrong = || format!("header {name:?}: {value:?}");
-        let name = http::HeaderName::try_from(name.trim()).with_context(wrong)?;
-        headers.append(name, http::HeaderValue::try_from(value.trim()).with_context(wrong)?);
+        let invalid = || format!("header {name:?}: {value:?}");
+        let name = http::HeaderName::try_from(name.trim()).with_context(invalid)?;
+        headers.append(name, http::HeaderValue::try_from(value.trim()).with_context(invalid)?);
     }
     let authority =
         headers.get(http::header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
     // Derive the client address as a node behind a load balancer would.
-    let way = headers
+    let forwarded_for = headers
         .get("x-forwarded-for")
-        .and_then(|way| way.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
+        .and_then(|value| value.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
     Ok(RequestHead {
         method: method.parse().with_context(|| format!("request {line:?}: invalid method"))?,
         target: target.into(),
         authority: authority.into(),
         scheme: "http".into(),
-        client: way.or(Some(std::net::Ipv4Addr::LOCALHOST.into())),
+        client: forwarded_for.or(Some(std::net::Ipv4Addr::LOCALHOST.into())),
         claims: None,
         tenant: None,
         endpoint: endpoint.map(Into::into),

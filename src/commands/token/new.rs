@@ -31,7 +31,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     tenants: Vec<String>,
     /// Lifetime, such as 12h or 90d; 0 for no expiry.
-    #[arg(long, value_name = "TIME", default_value = "30d", value_parser = secrets::lifetime)]
+    #[arg(long, value_name = "TIME", default_value = "30d", value_parser = secrets::parse_lifetime)]
     expires: Duration,
     /// Issuer claim (iss).
     #[arg(long, value_name = "TEXT")]
@@ -64,9 +64,9 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Some(file) => secrets::read(file)?,
         None => match std::env::var(KEY_VARIABLE) {
             Ok(key) => key,
-            Err(_) => bail!(
-                "no key: use --key-file or set {KEY_VARIABLE}; `piko token key FILE` generates one"
-            ),
+            Err(_) => {
+                bail!("no key: use --key-file or set {KEY_VARIABLE}; `piko token key FILE` generates one")
+            }
         },
     };
     let mut signer = Signer::from_text(&key).context("read the key")?;

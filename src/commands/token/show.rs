@@ -34,14 +34,14 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let read = sign::read(&args.token.read()?)?;
     let text = format!(
         "{}\n\nNot verified: anyone could have created this token. Use `piko token verify` to check that a node accepts it.\n",
-        words(&read, SystemTime::now())
+        describe(&read, SystemTime::now())
     );
     process::print(text.as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Formats one line for each claim that a node uses, followed by all claims as JSON.
-pub(super) fn words(read: &Read, now: SystemTime) -> String {
+pub(super) fn describe(read: &Read, now: SystemTime) -> String {
     let list = |value: &Value| {
         let names = value.as_array().map(|names| names.iter().filter_map(Value::as_str).collect::<Vec<_>>());
         names.filter(|names| !names.is_empty()).map(|names| names.join(", "))
@@ -52,19 +52,22 @@ pub(super) fn words(read: &Read, now: SystemTime) -> String {
     };
     let of_header = |name: &str| read.header[name].as_str().map(str::to_owned);
     let expires = match read.claims.get("exp").and_then(Value::as_f64) {
-        Some(at) => when(at, now),
+        Some(at) => relative_time(at, now),
         None => "never".into(),
     };
     let lines = [
         ("signed by", of_header("alg")),
         ("key (kid)", of_header("kid")),
-        ("endpoints", Some(list(&piko["endpoints"]).unwrap_or_else(|| "none: not valid for any endpoint".into()))),
+        (
+            "endpoints",
+            Some(list(&piko["endpoints"]).unwrap_or_else(|| "none: not valid for any endpoint".into())),
+        ),
         ("tenant", piko["tenant"].as_str().map(str::to_owned)),
         ("tenants", list(&piko["tenants"])),
         ("issuer", text("iss")),
         ("audience", text("aud")),
         ("subject", text("sub")),
-        ("not before", read.claims.get("nbf").and_then(Value::as_f64).map(|at| when(at, now))),
+        ("not before", read.claims.get("nbf").and_then(Value::as_f64).map(|at| relative_time(at, now))),
         ("expires", Some(expires)),
     ];
     let lines = lines.into_iter().filter_map(|(name, value)| Some(format!("{name:<12}{}", value?)));
@@ -73,17 +76,17 @@ pub(super) fn words(read: &Read, now: SystemTime) -> String {
 }
 
 /// Formats a token timestamp relative to `now`.
-fn when(seconds: f64, now: SystemTime) -> String {
+fn relative_time(seconds: f64, now: SystemTime) -> String {
     let at = Duration::try_from_secs_f64(seconds).ok().and_then(|since| UNIX_EPOCH.checked_add(since));
     let Some(at) = at else { return format!("{seconds} (invalid timestamp)") };
     match at.duration_since(now) {
-        Ok(left) => format!("in {}", rough(left)),
-        Err(past) => format!("{} ago", rough(past.duration())),
+        Ok(left) => format!("in {}", format_duration(left)),
+        Err(past) => format!("{} ago", format_duration(past.duration())),
     }
 }
 
 /// Rounds to the nearest unit, so that 30 days does not show as 29 a second later.
-fn rough(time: Duration) -> String {
+fn format_duration(time: Duration) -> String {
     const HOUR: u64 = 3600;
     const DAY: u64 = 24 * HOUR;
     match time.as_secs() {
@@ -102,18 +105,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_token_is_good_for_is_said_in_words() {
+    fn describes_claims() {
         let claims = json!({ "piko": { "endpoints": ["a", "b"], "tenant": "acme" }, "exp": 1_000, "x": 1 });
         let read = Read { header: json!({ "alg": "HS256" }), claims: claims.as_object().unwrap().clone() };
-        let said = |now| words(&read, UNIX_EPOCH + Duration::from_secs(now));
+        let output = |now| describe(&read, UNIX_EPOCH + Duration::from_secs(now));
         assert!(
-            said(0).contains("endpoints   a, b\n") && said(0).contains("tenant      acme\n"),
+            output(0).contains("endpoints   a, b\n") && output(0).contains("tenant      acme\n"),
             "{}",
-            said(0)
+            output(0)
         );
-        assert!(said(0).contains("expires     in 17 minutes"), "{}", said(0));
-        assert!(said(1_060).contains("expires     60 seconds ago"), "{}", said(1_060));
+        assert!(output(0).contains("expires     in 17 minutes"), "{}", output(0));
+        assert!(output(1_060).contains("expires     60 seconds ago"), "{}", output(1_060));
         let empty = Read { header: json!({}), claims: serde_json::Map::new() };
-        assert!(words(&empty, UNIX_EPOCH).contains("not valid for any endpoint"));
+        assert!(describe(&empty, UNIX_EPOCH).contains("not valid for any endpoint"));
     }
 }

@@ -49,7 +49,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let tenant: Option<TenantId> = tenant.transpose()?;
     let (verifier, own) = match &args.config {
         Some(file) => {
-            let (auth, own) = of_port(file, &args.port, tenant.as_ref())?;
+            let (auth, own) = port_auth(file, &args.port, tenant.as_ref())?;
             (Verifier::new(&auth).context("read the key")?.context("no verification key is configured")?, own)
         }
         None => {
@@ -58,7 +58,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 audience: args.audience.unwrap_or_default(),
                 ..AuthConfig::default()
             };
-            (of_key(args.key_file, auth)?, false)
+            (key_verifier(args.key_file, auth)?, false)
         }
     };
     let token = args.token.read()?;
@@ -66,14 +66,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let claims = process::block_on(check(&verifier, token))?;
     let mut claims = claims.map_err(|flaw| NotPermitted(format!("refused: the token {flaw}")))?;
     if let Some(tenant) = tenant.as_ref().filter(|_| own) {
-        let of_tenant = claims.by_key_of(tenant);
-        claims = of_tenant
+        let tenant_claims = claims.by_key_of(tenant);
+        claims = tenant_claims
             .ok_or_else(|| NotPermitted("refused: the token belongs to another tenant".into()))?;
     }
-    if let (Some(file), Some(said), false) = (&args.config, claims.tenant(), own)
-        && of_port(file, &args.port, Some(said))?.1
+    if let (Some(file), Some(claimed), false) = (&args.config, claims.tenant(), own)
+        && port_auth(file, &args.port, Some(claimed))?.1
     {
-        return Err(NotPermitted(format!("refused: the tenant {said} has its own keys")).into());
+        return Err(NotPermitted(format!("refused: the tenant {claimed} has its own keys")).into());
     }
     if let Some(endpoint) = args.endpoint {
         let endpoint = endpoint.parse().with_context(|| format!("--endpoint: {endpoint:?}"))?;
@@ -84,8 +84,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
     }
     let read = sign::read(token)?;
-    let words = show::words(&read, std::time::SystemTime::now());
-    process::print(format!("valid: a node would accept this token\n\n{words}\n").as_bytes())?;
+    let description = show::describe(&read, std::time::SystemTime::now());
+    process::print(format!("valid: a node would accept this token\n\n{description}\n").as_bytes())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -93,21 +93,21 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn check(verifier: &Verifier, token: &str) -> Result<Claims, Flaw> {
     let stop = CancellationToken::new();
     let set = verifier.key_set();
-    let keeping = set.clone().map(|set| tokio::spawn(Jwks::keep(set, stop.clone())));
+    let refresh_task = set.clone().map(|set| tokio::spawn(Jwks::keep(set, stop.clone())));
     if let Some(set) = set {
         set.fetched_once().await;
     }
     let checked = verifier.check(token).await;
     stop.cancel();
-    if let Some(keeping) = keeping {
+    if let Some(refresh_task) = refresh_task {
         // Returns immediately, since it was canceled.
-        let _ = keeping.await;
+        let _ = refresh_task.await;
     }
     checked
 }
 
 /// Returns a port's authentication settings, and whether they are the tenant's own.
-fn of_port(file: &str, port: &str, tenant: Option<&TenantId>) -> anyhow::Result<(AuthConfig, bool)> {
+fn port_auth(file: &str, port: &str, tenant: Option<&TenantId>) -> anyhow::Result<(AuthConfig, bool)> {
     let config: Config = piko_config::check_file(Path::new(file), true)?;
     let own = tenant.and_then(|tenant| match port {
         "upstream" => {
@@ -134,12 +134,11 @@ fn of_port(file: &str, port: &str, tenant: Option<&TenantId>) -> anyhow::Result<
 }
 
 /// Builds a verifier from a key and the claim requirements in `auth`.
-fn of_key(file: Option<String>, mut auth: AuthConfig) -> anyhow::Result<Verifier> {
+fn key_verifier(file: Option<String>, mut auth: AuthConfig) -> anyhow::Result<Verifier> {
     let text = match &file {
         Some(file) => secrets::read(file)?,
-        None => std::env::var(KEY_VARIABLE).with_context(|| {
-            format!("no key: use --key-file or set {KEY_VARIABLE}")
-        })?,
+        None => std::env::var(KEY_VARIABLE)
+            .with_context(|| format!("no key: use --key-file or set {KEY_VARIABLE}"))?,
     };
     let key = text.trim();
     let of_set = |set: &str| Verifier::of_set(set.as_bytes(), &auth).map_err(anyhow::Error::from);

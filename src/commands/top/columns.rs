@@ -16,7 +16,7 @@ const fn column(title: &'static str, width: u16, text: fn(&Value) -> String) -> 
     Column { title, width, text, bad: |_| false }
 }
 
-const fn watched(
+const fn highlighted(
     title: &'static str,
     width: u16,
     text: fn(&Value) -> String,
@@ -26,42 +26,42 @@ const fn watched(
 }
 
 pub(super) const ENDPOINTS: &[Column] = &[
-    column("ENDPOINT", 14, |one| word(&one["endpoint"])),
-    column("REQ/S", 6, |one| rate(&one["per_s"])),
-    watched("FAIL/S", 6, |one| rate(&one["failed_per_s"]), |one| number(&one["failed_per_s"]) > 0.0),
-    column("LATENCY", 8, took),
-    watched("UPS", 4, |one| word(&one["upstreams"]), |one| one["upstreams"] == 0),
-    watched("EJECTED", 7, |one| word(&one["aside"]), |one| one["aside"] != 0),
-    column("ACTIVE", 6, |one| word(&one["in_flight"])),
-    column("NODES", 16, |one| list(&one["nodes"])),
+    column("ENDPOINT", 14, |item| display(&item["endpoint"])),
+    column("REQ/S", 6, |item| rate(&item["per_s"])),
+    highlighted("FAIL/S", 6, |item| rate(&item["failed_per_s"]), |item| number(&item["failed_per_s"]) > 0.0),
+    column("LATENCY", 8, latency),
+    highlighted("UPS", 4, |item| display(&item["upstreams"]), |item| item["upstreams"] == 0),
+    highlighted("EJECTED", 7, |item| display(&item["aside"]), |item| item["aside"] != 0),
+    column("ACTIVE", 6, |item| display(&item["in_flight"])),
+    column("NODES", 16, |item| list(&item["nodes"])),
 ];
 
 pub(super) const NODES: &[Column] = &[
-    column("NODE", 14, |one| word(&one["id"])),
-    watched("PHASE", 11, phase, |one| one["phase"] != "serving"),
-    column("REQ/S", 6, |one| rate(&one["per_s"])),
-    column("TUNNELS", 7, |one| word(&one["tunnels"])),
-    column("LINKS", 5, |one| one["links"].as_array().map_or(0, Vec::len).to_string()),
-    column("ACTIVE", 6, |one| word(&one["requests"])),
-    column("VERSION", 8, |one| word(&one["version"])),
+    column("NODE", 14, |item| display(&item["id"])),
+    highlighted("PHASE", 11, phase, |item| item["phase"] != "serving"),
+    column("REQ/S", 6, |item| rate(&item["per_s"])),
+    column("TUNNELS", 7, |item| display(&item["tunnels"])),
+    column("LINKS", 5, |item| item["links"].as_array().map_or(0, Vec::len).to_string()),
+    column("ACTIVE", 6, |item| display(&item["requests"])),
+    column("VERSION", 8, |item| display(&item["version"])),
 ];
 
 pub(super) const TUNNELS: &[Column] = &[
-    column("AGENT", 14, |one| word(&one["agent"])),
-    column("ID", 5, |one| word(&one["id"])),
-    column("RTT", 8, |one| millis(one["rtt_ms"].as_f64())),
-    column("ACTIVE", 6, |one| word(&one["inflight"])),
-    column("ENDPOINTS", 20, |one| list(&one["endpoints"])),
-    column("NODE", 16, |one| word(&one["node"])),
+    column("AGENT", 14, |item| display(&item["agent"])),
+    column("ID", 5, |item| display(&item["id"])),
+    column("RTT", 8, |item| millis(item["rtt_ms"].as_f64())),
+    column("ACTIVE", 6, |item| display(&item["inflight"])),
+    column("ENDPOINTS", 20, |item| list(&item["endpoints"])),
+    column("NODE", 16, |item| display(&item["node"])),
 ];
 
 pub(super) const PLUGINS: &[Column] = &[
-    column("PLUGIN", 14, |one| word(&one["name"])),
-    watched("STATE", 7, |one| word(&one["state"]), |one| one["state"] != "active"),
-    column("CALLS", 9, |one| word(&one["calls"])),
-    watched("ERRORS", 7, |one| errors(one).to_string(), |one| errors(one) > 0),
-    column("DENIALS", 8, |one| word(&one["denials"])),
-    column("NODE", 16, |one| word(&one["node"])),
+    column("PLUGIN", 14, |item| display(&item["name"])),
+    highlighted("STATE", 7, |item| display(&item["state"]), |item| item["state"] != "active"),
+    column("CALLS", 9, |item| display(&item["calls"])),
+    highlighted("ERRORS", 7, |item| errors(item).to_string(), |item| errors(item) > 0),
+    column("DENIALS", 8, |item| display(&item["denials"])),
+    column("NODE", 16, |item| display(&item["node"])),
 ];
 
 /// The leading columns that fit in `room` characters, with one space between them.
@@ -78,7 +78,7 @@ pub(super) fn fitting(columns: &'static [Column], room: u16) -> &'static [Column
 }
 
 /// Formats a JSON value for display.
-pub(super) fn word(value: &Value) -> String {
+pub(super) fn display(value: &Value) -> String {
     match value {
         Value::String(text) => text.clone(),
         Value::Null => "-".to_owned(),
@@ -110,7 +110,7 @@ fn millis(value: Option<f64>) -> String {
 }
 
 /// Formats an endpoint's mean request latency.
-fn took(endpoint: &Value) -> String {
+fn latency(endpoint: &Value) -> String {
     let per_s = number(&endpoint["per_s"]);
     millis((per_s > 0.0).then(|| 1000.0 * number(&endpoint["busy"]) / per_s))
 }
@@ -120,13 +120,13 @@ fn phase(node: &Value) -> String {
     match node["status"].as_str() {
         Some("active") if silent => "no response".to_owned(),
         Some(away) if away != "active" => away.to_owned(),
-        _ => word(&node["phase"]),
+        _ => display(&node["phase"]),
     }
 }
 
 fn list(value: &Value) -> String {
-    let words: Vec<_> = value.as_array().into_iter().flatten().map(word).collect();
-    words.join(" ")
+    let items: Vec<_> = value.as_array().into_iter().flatten().map(display).collect();
+    items.join(" ")
 }
 
 fn errors(plugin: &Value) -> u64 {

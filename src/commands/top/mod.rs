@@ -20,7 +20,7 @@ use crate::{colours, signal};
 use screen::{Key, Screen};
 use terminal::Keys;
 
-const WHAT: &str = "/status/overview";
+const OVERVIEW_PATH: &str = "/status/overview";
 
 /// Watch the cluster's nodes, endpoints, tunnels, errors and plugins.
 #[derive(clap::Args)]
@@ -39,12 +39,12 @@ pub(crate) struct Args {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let admin = Admin::new(args.admin)?;
     let every = Duration::from_secs(args.every);
-    process::block_on_one(async {
+    process::block_on_current_thread(async {
         // Fetch before entering the alternate screen, so that an initial error stays visible.
-        let first = admin.ask(WHAT).await;
+        let first = admin.get(OVERVIEW_PATH).await;
         let first = first.context("failed to get the cluster overview")?;
         if !std::io::stdout().is_terminal() {
-            bail!("piko top needs a terminal; in scripts, use `piko status` or GET {WHAT}");
+            bail!("piko top needs a terminal; in scripts, use `piko status` or GET {OVERVIEW_PATH}");
         }
         watch(&admin, every, first).await
     })??;
@@ -59,22 +59,22 @@ async fn watch(admin: &Admin, every: Duration, first: Value) -> anyhow::Result<(
     let mut terminal = terminal::open()?;
     let mut keys = Keys::read();
     let mut next = Instant::now() + every;
-    let mut asking = None;
+    let mut refresh = None;
     loop {
         terminal.screen.draw(|frame| screen.draw(frame))?;
         tokio::select! {
             key = keys.next() => match key {
-                Some(Key::Leave) | None => return Ok(()),
+                Some(Key::Quit) | None => return Ok(()),
                 Some(key) => screen.press(key),
             },
             _ = resized.recv() => {}
             () = ended.cancelled() => return Ok(()),
             _ = hangup.recv() => return Ok(()),
-            () = sleep_until(next), if asking.is_none() => asking = Some(Box::pin(admin.ask(WHAT))),
-            told = async { asking.as_mut().expect("polled only while there is one").await }, if asking.is_some() => {
-                asking = None;
+            () = sleep_until(next), if refresh.is_none() => refresh = Some(Box::pin(admin.get(OVERVIEW_PATH))),
+            result = async { refresh.as_mut().expect("polled only while there is one").await }, if refresh.is_some() => {
+                refresh = None;
                 next = Instant::now() + every;
-                screen.take(told);
+                screen.update(result);
             }
         }
     }

@@ -7,25 +7,25 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Cell, Paragraph, Row, Table, Wrap};
 use serde_json::Value;
 
-use super::columns::{self, Column, fitting, number, rate, word};
+use super::columns::{self, Column, display, fitting, number, rate};
 
 /// Title and overview field of each tab, in the order of the keys 1 to 5.
-const PARTS: [(&str, &str); 5] = [
+const TABS: [(&str, &str); 5] = [
     ("Endpoints", "endpoints"),
     ("Nodes", "nodes"),
     ("Tunnels", "tunnels"),
     ("Errors", "errors"),
     ("Plugins", "plugins"),
 ];
-const ERRORS: usize = 3;
+const ERRORS_TAB: usize = 3;
 
 /// A keyboard action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Key {
-    Leave,
+    Quit,
     Next,
-    Back,
-    Part(usize),
+    Previous,
+    Tab(usize),
     Scroll(isize),
 }
 
@@ -35,23 +35,29 @@ pub(super) struct Screen {
     overview: Value,
     /// The error of the last refresh, if it failed and the data is stale.
     problem: Option<String>,
-    part: usize,
+    active_tab: usize,
     /// Number of rows scrolled off the top.
-    above: usize,
-    colours: bool,
+    scroll: usize,
+    color: bool,
 }
 
 impl Screen {
-    pub(super) fn new(url: &str, overview: Value, colours: bool) -> Screen {
-        let mut screen =
-            Screen { url: url.to_owned(), overview: Value::Null, problem: None, part: 0, above: 0, colours };
-        screen.take(Ok(overview));
+    pub(super) fn new(url: &str, overview: Value, color: bool) -> Screen {
+        let mut screen = Screen {
+            url: url.to_owned(),
+            overview: Value::Null,
+            problem: None,
+            active_tab: 0,
+            scroll: 0,
+            color,
+        };
+        screen.update(Ok(overview));
         screen
     }
 
     /// Applies the result of a refresh.
-    pub(super) fn take(&mut self, told: anyhow::Result<Value>) {
-        match told {
+    pub(super) fn update(&mut self, result: anyhow::Result<Value>) {
+        match result {
             Ok(overview) => (self.overview, self.problem) = (overview, None),
             Err(error) => self.problem = Some(format!("stale data: {error:#}")),
         }
@@ -66,21 +72,21 @@ impl Screen {
 
     pub(super) fn press(&mut self, key: Key) {
         let to = match key {
-            Key::Leave => return,
-            Key::Next => (self.part + 1) % PARTS.len(),
-            Key::Back => (self.part + PARTS.len() - 1) % PARTS.len(),
-            Key::Part(part) => part.min(PARTS.len() - 1),
+            Key::Quit => return,
+            Key::Next => (self.active_tab + 1) % TABS.len(),
+            Key::Previous => (self.active_tab + TABS.len() - 1) % TABS.len(),
+            Key::Tab(tab) => tab.min(TABS.len() - 1),
             Key::Scroll(by) => {
-                let most = self.rows().len().saturating_sub(1);
-                self.above = self.above.saturating_add_signed(by).min(most);
+                let max = self.rows().len().saturating_sub(1);
+                self.scroll = self.scroll.saturating_add_signed(by).min(max);
                 return;
             }
         };
-        (self.part, self.above) = (to, 0);
+        (self.active_tab, self.scroll) = (to, 0);
     }
 
     fn rows(&self) -> &[Value] {
-        self.overview[PARTS[self.part].1].as_array().map(Vec::as_slice).unwrap_or_default()
+        self.overview[TABS[self.active_tab].1].as_array().map(Vec::as_slice).unwrap_or_default()
     }
 
     pub(super) fn draw(&self, frame: &mut Frame) {
@@ -90,53 +96,53 @@ impl Screen {
             Constraint::Min(1),
             Constraint::Length(1),
         ]);
-        let [head, tabs, body, foot] = parts.areas(frame.area());
+        let [head, tabs, body, footer] = parts.areas(frame.area());
         frame.render_widget(self.head(), head);
         frame.render_widget(self.tabs(tabs.width), tabs);
-        match self.part {
-            _ if self.rows().is_empty() => frame.render_widget(Paragraph::new(self.none()), body),
-            ERRORS => self.errors(frame, body),
+        match self.active_tab {
+            _ if self.rows().is_empty() => frame.render_widget(Paragraph::new(self.empty_message()), body),
+            ERRORS_TAB => self.errors(frame, body),
             0 => self.table(frame, body, columns::ENDPOINTS),
             1 => self.table(frame, body, columns::NODES),
             2 => self.table(frame, body, columns::TUNNELS),
             _ => self.table(frame, body, columns::PLUGINS),
         }
-        frame.render_widget(self.foot(), foot);
+        frame.render_widget(self.footer(), footer);
     }
 
     fn head(&self) -> Line<'_> {
         let sum = |name: &str, by: &str| -> f64 {
-            self.overview[name].as_array().into_iter().flatten().map(|one| number(&one[by])).sum()
+            self.overview[name].as_array().into_iter().flatten().map(|item| number(&item[by])).sum()
         };
         let nodes = self.overview["nodes"].as_array().map_or(0, Vec::len);
         let requests = rate(&sum("nodes", "per_s").into());
         let errors = sum("errors", "per_minute");
-        let errors_look = if errors > 0.0 { self.bad() } else { Style::new() };
+        let errors_style = if errors > 0.0 { self.bad() } else { Style::new() };
         Line::from(vec![
             Span::styled("piko", Style::new().add_modifier(Modifier::BOLD)),
             format!("  {nodes} nodes  {requests} req/s  ").into(),
-            Span::styled(format!("{} errors/min", rate(&errors.into())), errors_look),
+            Span::styled(format!("{} errors/min", rate(&errors.into())), errors_style),
             format!("  {}", self.url).into(),
         ])
     }
 
     /// The tab bar. If not all titles fit, inactive tabs show only their number.
     fn tabs(&self, room: u16) -> Line<'static> {
-        let whole = PARTS.iter().map(|(name, _)| name.len() + 3).sum::<usize>() <= usize::from(room);
+        let whole = TABS.iter().map(|(name, _)| name.len() + 3).sum::<usize>() <= usize::from(room);
         let tab = |(n, (name, _)): (usize, &(&'static str, &str))| {
-            let chosen = n == self.part;
+            let chosen = n == self.active_tab;
             let text = if whole || chosen { format!("{} {name}", n + 1) } else { (n + 1).to_string() };
-            let look = if chosen { Style::new().add_modifier(Modifier::REVERSED) } else { Style::new() };
-            [Span::styled(text, look), Span::raw(" ")]
+            let style = if chosen { Style::new().add_modifier(Modifier::REVERSED) } else { Style::new() };
+            [Span::styled(text, style), Span::raw(" ")]
         };
-        Line::from(PARTS.iter().enumerate().flat_map(tab).collect::<Vec<_>>())
+        Line::from(TABS.iter().enumerate().flat_map(tab).collect::<Vec<_>>())
     }
 
-    fn none(&self) -> &'static str {
-        match self.part {
+    fn empty_message(&self) -> &'static str {
+        match self.active_tab {
             0 => "No endpoints are registered. To start an agent:\npiko agent http my-endpoint 4000",
             2 => "No agent is connected.",
-            ERRORS => "No request has failed.",
+            ERRORS_TAB => "No request has failed.",
             4 => "No plugin is configured.",
             _ => "No node is known.",
         }
@@ -148,35 +154,36 @@ impl Screen {
             0 => Constraint::Min(column.width),
             _ => Constraint::Length(column.width),
         });
-        let row = |one: &Value| {
+        let row = |item: &Value| {
             Row::new(columns.iter().map(|column| {
-                let look = if (column.bad)(one) { self.bad() } else { Style::new() };
-                Cell::new((column.text)(one)).style(look)
+                let style = if (column.bad)(item) { self.bad() } else { Style::new() };
+                Cell::new((column.text)(item)).style(style)
             }))
         };
         let head = Row::new(columns.iter().map(|column| column.title));
         let head = head.style(Style::new().add_modifier(Modifier::BOLD));
-        let rows = self.rows().iter().skip(self.above).take(area.height.into()).map(row);
+        let rows = self.rows().iter().skip(self.scroll).take(area.height.into()).map(row);
         frame.render_widget(Table::new(rows, widths).header(head).column_spacing(1), area);
     }
 
     /// Draws each error code with its description and hint, which need several lines.
     fn errors(&self, frame: &mut Frame, area: Rect) {
-        let entry = |one: &Value| {
-            let look = if number(&one["per_minute"]) > 0.0 { self.bad() } else { Style::new() };
-            let often = format!("  {}/min, {} since start", rate(&one["per_minute"]), word(&one["total"]));
-            let code = Span::styled(word(&one["code"]), look.add_modifier(Modifier::BOLD));
+        let entry = |item: &Value| {
+            let style = if number(&item["per_minute"]) > 0.0 { self.bad() } else { Style::new() };
+            let frequency =
+                format!("  {}/min, {} since start", rate(&item["per_minute"]), display(&item["total"]));
+            let code = Span::styled(display(&item["code"]), style.add_modifier(Modifier::BOLD));
             // Codes from a newer version have no description.
-            let words = ["means", "helps"].into_iter().filter_map(|name| one[name].as_str());
-            let mut lines = vec![Line::from(vec![code, often.into()])];
-            lines.extend(words.map(|text| Line::from(text.to_owned())));
+            let descriptions = ["means", "helps"].into_iter().filter_map(|name| item[name].as_str());
+            let mut lines = vec![Line::from(vec![code, frequency.into()])];
+            lines.extend(descriptions.map(|text| Line::from(text.to_owned())));
             lines
         };
-        let lines: Vec<_> = self.rows().iter().skip(self.above).flat_map(entry).collect();
+        let lines: Vec<_> = self.rows().iter().skip(self.scroll).flat_map(entry).collect();
         frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }), area);
     }
 
-    fn foot(&self) -> Line<'_> {
+    fn footer(&self) -> Line<'_> {
         match &self.problem {
             Some(problem) => Line::styled(problem.as_str(), self.bad()),
             None => Line::from("Tab switch  \u{2191}\u{2193} scroll  q quit"),
@@ -184,7 +191,7 @@ impl Screen {
     }
 
     fn bad(&self) -> Style {
-        if self.colours { Style::new().fg(Color::Red) } else { Style::new().add_modifier(Modifier::BOLD) }
+        if self.color { Style::new().fg(Color::Red) } else { Style::new().add_modifier(Modifier::BOLD) }
     }
 }
 
@@ -242,11 +249,11 @@ mod tests {
     }
 
     #[test]
-    fn every_part_fits_40_by_10() {
+    fn every_tab_fits_40_by_10() {
         let mut screen = Screen::new("http://localhost:8002", overview(), false);
         let mut seen = Vec::new();
-        for (part, (name, _)) in PARTS.iter().enumerate() {
-            screen.press(Key::Part(part));
+        for (tab, (name, _)) in TABS.iter().enumerate() {
+            screen.press(Key::Tab(tab));
             let lines = drawn(&screen, 40, 10);
             assert!(lines[1].contains(name), "{lines:#?}");
             assert!(lines[9].contains("q quit"), "{lines:#?}");
@@ -260,15 +267,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_and_the_last_answer_stays() {
+    fn failed_refresh_shows_error_and_keeps_data() {
         let mut screen = Screen::new("http://localhost:8002", overview(), true);
-        screen.take(Err(anyhow::anyhow!("no response within 15s")));
+        screen.update(Err(anyhow::anyhow!("no response within 15s")));
         let lines = drawn(&screen, 80, 24);
         assert!(
             lines[3].starts_with("shop") && lines[23] == "stale data: no response within 15s",
             "{lines:#?}"
         );
-        screen.take(Ok(overview()));
+        screen.update(Ok(overview()));
         assert!(drawn(&screen, 80, 24)[23].contains("q quit"));
         screen.press(Key::Scroll(1));
         assert!(drawn(&screen, 80, 24)[3].starts_with("quiet"));

@@ -21,40 +21,40 @@ const MAX_KEYS: usize = 32;
 /// message would disappear with the screen.
 pub(super) struct FullScreen<T, W: Write> {
     pub(super) screen: T,
-    _last_words: LastWords<W>,
+    _panic_message: PanicMessage<W>,
 }
 
 type Display = Terminal<TermionBackend<AlternateScreen<RawTerminal<Stdout>>>>;
 
 /// Switches the terminal to raw mode and the alternate screen.
 pub(super) fn open() -> std::io::Result<FullScreen<Display, Stderr>> {
-    take(stderr(), || Terminal::new(TermionBackend::new(stdout().into_raw_mode()?.into_alternate_screen()?)))
+    enter(stderr(), || Terminal::new(TermionBackend::new(stdout().into_raw_mode()?.into_alternate_screen()?)))
 }
 
-fn take<T, W: Write>(
-    say: W,
+fn enter<T, W: Write>(
+    errors: W,
     screen: impl FnOnce() -> std::io::Result<T>,
 ) -> std::io::Result<FullScreen<T, W>> {
-    let said = Arc::<Mutex<String>>::default();
-    let panicked = said.clone();
+    let message = Arc::<Mutex<String>>::default();
+    let panicked = message.clone();
     // The hook is never removed, since the process exits when the screen closes.
     std::panic::set_hook(Box::new(move |panic| *panicked.lock() = panic.to_string()));
-    let _last_words = LastWords { said, say };
-    Ok(FullScreen { screen: screen()?, _last_words })
+    let _panic_message = PanicMessage { message, errors };
+    Ok(FullScreen { screen: screen()?, _panic_message })
 }
 
 /// Prints the captured panic message, if any, on drop.
-struct LastWords<W: Write> {
-    said: Arc<Mutex<String>>,
-    say: W,
+struct PanicMessage<W: Write> {
+    message: Arc<Mutex<String>>,
+    errors: W,
 }
 
-impl<W: Write> Drop for LastWords<W> {
+impl<W: Write> Drop for PanicMessage<W> {
     fn drop(&mut self) {
-        let said = self.said.lock();
-        if !said.is_empty() {
+        let message = self.message.lock();
+        if !message.is_empty() {
             // There is nowhere to report a failed write.
-            let _ = writeln!(self.say, "{said}");
+            let _ = writeln!(self.errors, "{message}");
         }
     }
 }
@@ -69,7 +69,7 @@ impl Keys {
             // An unrecognized escape sequence is also an error, but must not end the loop.
             let gone = |error: &std::io::Error| error.raw_os_error().is_some();
             let keys = stdin().keys().take_while(|key| !key.as_ref().is_err_and(gone));
-            for key in keys.filter_map(|key| meant(key.ok()?)) {
+            for key in keys.filter_map(|key| map_key(key.ok()?)) {
                 if let Err(mpsc::error::TrySendError::Closed(_)) = sender.try_send(key) {
                     return;
                 }
@@ -84,16 +84,16 @@ impl Keys {
     }
 }
 
-fn meant(key: event::Key) -> Option<Key> {
+fn map_key(key: event::Key) -> Option<Key> {
     Some(match key {
-        event::Key::Char('q') | event::Key::Esc | event::Key::Ctrl('c' | 'd') => Key::Leave,
+        event::Key::Char('q') | event::Key::Esc | event::Key::Ctrl('c' | 'd') => Key::Quit,
         event::Key::Char('\t') | event::Key::Right => Key::Next,
-        event::Key::BackTab | event::Key::Left => Key::Back,
+        event::Key::BackTab | event::Key::Left => Key::Previous,
         event::Key::Char('j') | event::Key::Down => Key::Scroll(1),
         event::Key::Char('k') | event::Key::Up => Key::Scroll(-1),
         event::Key::Char(' ') | event::Key::PageDown => Key::Scroll(10),
         event::Key::PageUp => Key::Scroll(-10),
-        event::Key::Char(digit @ '1'..='5') => Key::Part(digit as usize - '1' as usize),
+        event::Key::Char(digit @ '1'..='5') => Key::Tab(digit as usize - '1' as usize),
         _ => return None,
     })
 }
@@ -105,9 +105,9 @@ mod tests {
 
     /// Captures terminal and stderr output, in order.
     #[derive(Clone, Default)]
-    struct Paper(Arc<Mutex<Vec<u8>>>);
+    struct Capture(Arc<Mutex<Vec<u8>>>);
 
-    impl Write for Paper {
+    impl Write for Capture {
         fn write(&mut self, part: &[u8]) -> std::io::Result<usize> {
             self.0.lock().write(part)
         }
@@ -118,16 +118,16 @@ mod tests {
     }
 
     #[test]
-    fn a_panic_gives_the_screen_back_and_is_read_after_that() {
-        let paper = Paper::default();
-        let (out, say) = (paper.clone(), paper.clone());
+    fn panic_message_follows_screen_restore() {
+        let capture = Capture::default();
+        let (out, errors) = (capture.clone(), capture.clone());
         let ended = std::thread::spawn(move || {
-            let _screen = take(say, || out.into_alternate_screen()).unwrap();
+            let _screen = enter(errors, || out.into_alternate_screen()).unwrap();
             panic!("test panic");
         });
         assert!(ended.join().is_err());
         let _ = std::panic::take_hook();
-        let text = String::from_utf8_lossy(&paper.0.lock()).into_owned();
+        let text = String::from_utf8_lossy(&capture.0.lock()).into_owned();
         let back = text.rfind("\x1b[?1049l").expect("the screen is restored");
         assert!(text.rfind("test panic").is_some_and(|at| at > back), "{text:?}");
     }

@@ -10,7 +10,7 @@ use x509_parser::time::ASN1Time;
 use super::finding::Finding;
 
 /// Certificates with fewer days left get a warning, since they should have been renewed by then.
-const SOON_DAYS: i64 = 14;
+const EXPIRY_WARNING_DAYS: i64 = 14;
 
 /// Checks that the current user can read `path`.
 pub(super) fn readable(key: &str, path: &Path) -> Option<Finding> {
@@ -67,7 +67,7 @@ fn dates(key: &str, path: &Path) -> Vec<Finding> {
     let certificates = Pem::iter_from_buffer(text.as_bytes())
         .filter_map(Result::ok)
         .filter(|pem| pem.label == "CERTIFICATE");
-    let told = certificates.filter_map(|pem| {
+    let findings = certificates.filter_map(|pem| {
         let certificate = pem.parse_x509().ok()?;
         let validity = certificate.validity();
         let (from, until) = (validity.not_before, validity.not_after);
@@ -77,13 +77,13 @@ fn dates(key: &str, path: &Path) -> Vec<Finding> {
             Some(Finding::new(key, format!("{name} has expired ({until}): renew it")))
         } else if now < from {
             Some(Finding::new(key, format!("{name} is not valid until {from}: check this machine's clock")))
-        } else if days < SOON_DAYS {
+        } else if days < EXPIRY_WARNING_DAYS {
             Some(Finding::new(key, format!("{name} expires on {until}, in {days} days: renew it")).harmless())
         } else {
             None
         }
     });
-    told.collect()
+    findings.collect()
 }
 
 #[cfg(test)]
@@ -111,30 +111,30 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_there_fits_its_key_and_is_good_now() {
+    fn checks_certificate_presence_key_and_validity() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let good = pair(dir, "good", (-1, 90));
         assert_eq!(server("proxy.tls", &good), []);
-        let told = |tls: &ServerTlsConfig| {
+        let findings = |tls: &ServerTlsConfig| {
             let all = server("proxy.tls", tls);
             assert_eq!(all.len(), 1, "{all:?}");
             (all[0].key.clone(), all[0].message.clone(), all[0].harmless)
         };
-        let (key, message, harmless) = told(&pair(dir, "old", (-90, -1)));
+        let (key, message, harmless) = findings(&pair(dir, "old", (-90, -1)));
         assert!(key == "proxy.tls.cert" && message.contains("has expired") && !harmless, "{message}");
-        let (_, message, harmless) = told(&pair(dir, "soon", (-90, 7)));
+        let (_, message, harmless) = findings(&pair(dir, "soon", (-90, 7)));
         assert!(
             message.contains("expires on") && message.contains(" days: renew it") && harmless,
             "{message}"
         );
-        let (_, message, _) = told(&pair(dir, "early", (2, 90)));
+        let (_, message, _) = findings(&pair(dir, "early", (2, 90)));
         assert!(message.contains("clock"), "{message}");
         let other = ServerTlsConfig { key: pair(dir, "other", (-1, 90)).key, ..good.clone() };
-        let (key, message, _) = told(&other);
+        let (key, message, _) = findings(&other);
         assert!(key == "proxy.tls" && message.contains("certificate and key"), "{message}");
         let gone = ServerTlsConfig { key: Some(dir.join("gone")), ..good };
-        let (key, message, _) = told(&gone);
+        let (key, message, _) = findings(&gone);
         assert!(key == "proxy.tls.key" && message.contains("No such file"), "{message}");
     }
 }

@@ -18,7 +18,7 @@ use finding::Finding;
 
 /// The external resources that a configuration refers to, each with its key.
 #[derive(Default)]
-pub(super) struct World {
+pub(super) struct Preflight {
     /// Files that are only checked for readability.
     files: Vec<(String, PathBuf)>,
     /// Addresses to bind. The flag is set if UDP is bound too.
@@ -29,10 +29,10 @@ pub(super) struct World {
     hosts: Vec<(String, String)>,
 }
 
-impl World {
+impl Preflight {
     /// Runs the checks. `live` means that the configuration is meant for this machine.
     pub(super) fn findings(&self, live: bool) -> Vec<Finding> {
-        let mut all = net::twice(&self.ports);
+        let mut all = net::conflicts(&self.ports);
         all.extend(self.files.iter().filter_map(|(key, path)| files::readable(key, path)));
         all.extend(self.server_tls.iter().flat_map(|(key, tls)| files::server(key, tls)));
         all.extend(self.client_tls.iter().flat_map(|(key, tls)| files::client(key, tls)));
@@ -52,27 +52,27 @@ impl World {
         self.file(format!("{key}.jwks.endpoint"), path);
     }
 
-    pub(super) fn of_server(config: &Config) -> World {
-        let mut world = World::default();
+    pub(super) fn for_server(config: &Config) -> Preflight {
+        let mut preflight = Preflight::default();
         let cluster = &config.cluster;
-        world.ports = vec![
+        preflight.ports = vec![
             ("proxy.bind_addr".into(), config.proxy.bind_addr.clone(), false),
             ("upstream.bind_addr".into(), config.upstream.bind_addr.clone(), false),
             ("admin.bind_addr".into(), config.admin.bind_addr.clone(), false),
             ("cluster.gossip.bind_addr".into(), cluster.gossip_bind(), true),
             ("cluster.peer.bind_addr".into(), cluster.peer_bind(), false),
         ];
-        world.server_tls = vec![
+        preflight.server_tls = vec![
             ("proxy.tls".into(), config.proxy.tls.clone()),
             ("upstream.tls".into(), config.upstream.tls.clone()),
             ("admin.tls".into(), config.admin.tls.clone()),
             ("cluster.peer.tls".into(), cluster.peer.tls.server()),
         ];
-        world.client_tls = vec![("cluster.peer.tls.client".into(), cluster.peer.tls.client.clone())];
-        world.file("cluster.secret_file", cluster.secret_file.clone());
-        world.file("proxy.error_pages.dir", config.proxy.error_pages.dir.clone());
+        preflight.client_tls = vec![("cluster.peer.tls.client".into(), cluster.peer.tls.client.clone())];
+        preflight.file("cluster.secret_file", cluster.secret_file.clone());
+        preflight.file("proxy.error_pages.dir", config.proxy.error_pages.dir.clone());
         for (i, plugin) in config.plugins.iter().enumerate() {
-            world.file(format!("plugins[{i}].path"), Some(plugin.path.clone()));
+            preflight.file(format!("plugins[{i}].path"), Some(plugin.path.clone()));
         }
         let ports = [
             ("proxy", &config.proxy.auth),
@@ -80,28 +80,28 @@ impl World {
             ("admin", &config.admin.auth),
         ];
         for (port, auth) in ports {
-            world.jwks(format!("{port}.auth"), &auth.jwks.endpoint);
+            preflight.jwks(format!("{port}.auth"), &auth.jwks.endpoint);
         }
         for (i, tenant) in config.upstream.tenants.iter().enumerate() {
-            world.jwks(format!("upstream.tenants[{i}].auth"), &tenant.auth.jwks.endpoint);
+            preflight.jwks(format!("upstream.tenants[{i}].auth"), &tenant.auth.jwks.endpoint);
         }
         for (id, tenant) in &config.proxy.tenants {
-            world.jwks(format!("proxy.tenants.{id}.auth"), &tenant.auth.jwks.endpoint);
+            preflight.jwks(format!("proxy.tenants.{id}.auth"), &tenant.auth.jwks.endpoint);
         }
-        world.hosts = cluster.join.iter().map(|host| ("cluster.join".to_owned(), host.clone())).collect();
-        world
+        preflight.hosts = cluster.join.iter().map(|host| ("cluster.join".to_owned(), host.clone())).collect();
+        preflight
     }
 
-    pub(super) fn of_agent(config: &AgentConfig) -> World {
-        let mut world = World::default();
+    pub(super) fn for_agent(config: &AgentConfig) -> Preflight {
+        let mut preflight = Preflight::default();
         if config.server.enabled {
-            world.ports.push(("server.bind_addr".into(), config.server.bind_addr.clone(), false));
+            preflight.ports.push(("server.bind_addr".into(), config.server.bind_addr.clone(), false));
         }
-        world.client_tls.push(("connect.tls".into(), config.connect.tls.clone()));
-        world.file("connect.token_file", config.connect.token_file.clone());
-        world.hosts.extend(host_of(&config.connect.url).map(|host| ("connect.url".to_owned(), host)));
+        preflight.client_tls.push(("connect.tls".into(), config.connect.tls.clone()));
+        preflight.file("connect.token_file", config.connect.token_file.clone());
+        preflight.hosts.extend(host_of(&config.connect.url).map(|host| ("connect.url".to_owned(), host)));
         for (i, listener) in config.listeners.iter().enumerate() {
-            world.client_tls.push((format!("listeners[{i}].tls"), listener.tls.clone()));
+            preflight.client_tls.push((format!("listeners[{i}].tls"), listener.tls.clone()));
         }
         let short = config.listeners.len();
         for (i, listener) in config.resolve().unwrap_or_default().iter().enumerate() {
@@ -109,19 +109,19 @@ impl World {
                 None => format!("listeners[{i}].addr"),
                 Some(i) => format!("endpoints[{i}]"),
             };
-            world.hosts.extend(host_of(&listener.service.to_string()).map(|host| (key, host)));
+            preflight.hosts.extend(host_of(&listener.service.to_string()).map(|host| (key, host)));
         }
-        world
+        preflight
     }
 
-    pub(super) fn of_forward(config: &ForwardConfig) -> World {
-        let mut world = World::default();
-        world.client_tls.push(("connect.tls".into(), config.connect.tls.clone()));
-        world.file("connect.token_file", config.connect.token_file.clone());
-        world.hosts.extend(host_of(&config.connect.url).map(|host| ("connect.url".to_owned(), host)));
+    pub(super) fn for_forward(config: &ForwardConfig) -> Preflight {
+        let mut preflight = Preflight::default();
+        preflight.client_tls.push(("connect.tls".into(), config.connect.tls.clone()));
+        preflight.file("connect.token_file", config.connect.token_file.clone());
+        preflight.hosts.extend(host_of(&config.connect.url).map(|host| ("connect.url".to_owned(), host)));
         let ports = config.resolve().unwrap_or_default().into_iter().enumerate();
-        world.ports.extend(ports.map(|(i, port)| (format!("ports[{i}].addr"), port.addr, false)));
-        world
+        preflight.ports.extend(ports.map(|(i, port)| (format!("ports[{i}].addr"), port.addr, false)));
+        preflight
     }
 }
 

@@ -7,7 +7,7 @@ use piko_units::BindAddr;
 use super::finding::Finding;
 
 /// Finds conflicting bind addresses.
-pub(super) fn twice(ports: &[(String, BindAddr, bool)]) -> Vec<Finding> {
+pub(super) fn conflicts(ports: &[(String, BindAddr, bool)]) -> Vec<Finding> {
     let mut all = Vec::new();
     for (i, (key, addr, _)) in ports.iter().enumerate() {
         let own = addr.socket();
@@ -63,10 +63,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_given_once_and_free() {
+    fn detects_conflicting_and_busy_ports() {
         let port = |key: &str, addr: &str| (key.to_owned(), addr.parse::<BindAddr>().unwrap(), false);
         let ports = [port("a", ":8000"), port("b", "127.0.0.1:8000"), port("c", ":0"), port("d", ":0")];
-        let all = twice(&ports);
+        let all = conflicts(&ports);
         assert_eq!(all.len(), 1, "{all:?}");
         assert!(all[0].key == "b" && all[0].message.contains("conflicts with a (:8000)"), "{all:?}");
         let held = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_an_address() {
+    fn detects_unresolvable_names() {
         for known in ["localhost", "localhost:80", "127.0.0.1", "[::1]:80", "::1", "10.0.0.1:1"] {
             assert_eq!(resolves("x", known), None, "{known}");
         }

@@ -20,15 +20,15 @@ use super::file;
 const MAX_CONNECTIONS: usize = 1024;
 
 /// A directory to serve.
-pub(super) struct Folder(PathBuf);
+pub(super) struct Directory(PathBuf);
 
-impl Folder {
-    pub(super) fn new(path: &str) -> anyhow::Result<Folder> {
+impl Directory {
+    pub(super) fn new(path: &str) -> anyhow::Result<Directory> {
         let metadata = std::fs::metadata(path).with_context(|| format!("--serve {path}"))?;
         if !metadata.is_dir() {
             bail!("--serve {path}: not a directory; specify the directory that contains the file");
         }
-        Ok(Folder(path.into()))
+        Ok(Directory(path.into()))
     }
 
     pub(super) fn path(&self) -> &Path {

@@ -8,10 +8,10 @@ use tokio::io::DuplexStream;
 use tokio::sync::mpsc;
 
 /// Cannot be constructed.
-pub(super) enum Folder {}
+pub(super) enum Directory {}
 
-impl Folder {
-    pub(super) fn new(_: &str) -> anyhow::Result<Folder> {
+impl Directory {
+    pub(super) fn new(_: &str) -> anyhow::Result<Directory> {
         bail!(
             "--serve is not available on this system: run a web server for the directory and pass its address"
         )
