@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::commands::process;
+use crate::commands::support::process;
 
 /// Fixtures for `make bench`.
 #[derive(Subcommand)]

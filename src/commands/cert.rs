@@ -13,7 +13,7 @@ use rcgen::{
     KeyUsagePurpose, SanType,
 };
 
-use crate::commands::{process, secrets};
+use crate::commands::support::{process, secrets};
 
 /// The CA's lifetime, longer than that of the certificates it signs.
 const CA_DAYS: u32 = 3650;

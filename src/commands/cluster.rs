@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::commands::{process, secrets};
+use crate::commands::support::{process, secrets};
 
 /// Set up a cluster.
 #[derive(Subcommand)]

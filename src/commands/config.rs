@@ -10,10 +10,10 @@ use piko_config::{self as config, CheckResult, Flags};
 use piko_gateway::config::Config;
 use piko_units::ConfigSpec;
 
-use crate::commands::exit::BAD_CONFIG;
-use crate::commands::kind::Kind;
-use crate::commands::process;
-use crate::commands::world::Preflight;
+use crate::commands::support::config_kind::Kind;
+use crate::commands::support::exit::BAD_CONFIG;
+use crate::commands::support::preflight::Preflight;
+use crate::commands::support::process;
 
 /// Check and print configuration.
 #[derive(Subcommand)]

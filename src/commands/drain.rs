@@ -8,8 +8,8 @@ use clap::value_parser;
 use hyper::Method;
 use serde_json::Value;
 
-use crate::commands::admin::{Admin, AdminArgs};
-use crate::commands::process;
+use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::support::process;
 
 /// Interval between progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -8,8 +8,8 @@ use http::Method;
 use serde_json::Value;
 use url::Url;
 
-use crate::commands::admin::{Admin, AdminArgs};
-use crate::commands::process;
+use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::support::process;
 use crate::commands::table::{Look, table};
 
 /// Show how a request would be routed, and why.

@@ -12,8 +12,8 @@ use piko_units::ConfigSpec as _;
 use tokio::io::{AsyncWriteExt as _, BufReader, copy_buf, split, stdin, stdout};
 use tracing::info;
 
-use crate::commands::exit::BadConfig;
-use crate::commands::process;
+use crate::commands::support::exit::BadConfig;
+use crate::commands::support::process;
 use crate::signal;
 
 /// Forward local TCP ports to endpoints.

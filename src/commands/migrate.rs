@@ -9,9 +9,9 @@ use piko_config::{escape, foreign, migrated};
 use piko_gateway::config::Config;
 use piko_units::ConfigSpec;
 
-use crate::commands::exit::BAD_CONFIG;
-use crate::commands::kind::Kind;
-use crate::commands::{process, secrets};
+use crate::commands::support::config_kind::Kind;
+use crate::commands::support::exit::BAD_CONFIG;
+use crate::commands::support::{process, secrets};
 
 /// Convert a configuration file from Piko in Go, frp, ngrok or cloudflared, and report unsupported settings.
 #[derive(clap::Args)]

@@ -1,41 +1,33 @@
 //! The command line: one module per command. Shared code is in `client` and `support`.
 
-mod admin;
 mod agent;
 #[cfg(unix)]
 mod bench;
 mod cert;
+mod client;
 mod cluster;
 mod config;
 #[cfg(unix)]
 mod demo;
 mod doctor;
 mod drain;
-mod exit;
 mod explain;
 mod forward;
-mod help;
-mod inspector;
-mod kind;
-mod meant;
 mod migrate;
 mod plugin;
-mod process;
 mod reload;
 mod requests;
-mod secrets;
 mod server;
 #[cfg(unix)]
 mod service;
+mod shell;
 mod status;
+mod support;
 pub(crate) mod table;
 mod token;
 #[cfg(unix)]
 mod top;
 mod tunnels;
-mod unanswered;
-mod words;
-mod world;
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -46,8 +38,8 @@ use piko_agent::AgentError;
 use piko_config::ConfigError;
 use piko_gateway::StartError;
 
-use exit::{BAD_CONFIG, BadConfig, NOT_PERMITTED, NotPermitted, UNREACHABLE};
-use unanswered::ClientError;
+use client::error::ClientError;
+use support::exit::{BAD_CONFIG, BadConfig, NOT_PERMITTED, NotPermitted, UNREACHABLE};
 
 /// Exit code for any other failure.
 const FAILED: u8 = 1;
@@ -107,8 +99,8 @@ enum Command {
     #[cfg(unix)]
     #[command(subcommand)]
     Bench(bench::Command),
-    Completions(words::CompletionsArgs),
-    Man(words::ManArgs),
+    Completions(shell::CompletionsArgs),
+    Man(shell::ManArgs),
 }
 
 /// Parses the command line, runs the command and returns its exit code.
@@ -124,7 +116,7 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     // On a usage error, clap prints the message and exits with 2.
     let matches = command().try_get_matches_from(&args);
-    let matches = matches.unwrap_or_else(|e| meant::with_suggestion(e, &args).exit());
+    let matches = matches.unwrap_or_else(|e| support::suggest::with_suggestion(e, &args).exit());
     let cli = Piko::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     let result = match cli.command {
         Command::Server(args) => server::run(args),
@@ -152,15 +144,15 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Plugin(command) => plugin::run(command),
         #[cfg(unix)]
         Command::Bench(command) => bench::run(command),
-        Command::Completions(args) => words::completions(&args, self::command()),
-        Command::Man(args) => words::man(&args, self::command()),
+        Command::Completions(args) => shell::completions(&args, self::command()),
+        Command::Man(args) => shell::man(&args, self::command()),
     };
     match result {
         Ok(code) => code,
         Err(error) => {
             // Flush the log so that earlier lines appear before the error.
             drop(crate::log::Flush);
-            let (mut stderr, message) = (std::io::stderr(), process::error_chain(&error));
+            let (mut stderr, message) = (std::io::stderr(), support::process::error_chain(&error));
             let _ = writeln!(stderr, "error: {message}{}", permission_hint(&message, is_service()));
             ExitCode::from(exit_code(&error))
         }
@@ -212,7 +204,7 @@ fn exit_code(error: &anyhow::Error) -> u8 {
 }
 
 fn command() -> clap::Command {
-    help::with_layout(Piko::command())
+    support::help::with_layout(Piko::command())
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use hyper::Method;
 
-use crate::commands::admin::{Admin, AdminArgs};
-use crate::commands::process;
+use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::support::process;
 
 /// Reload a node's configuration.
 #[derive(clap::Args)]

@@ -10,8 +10,8 @@ use serde::Serialize;
 use serde_json::Value;
 use url::form_urlencoded::Serializer;
 
-use crate::commands::inspector::{Inspector, InspectorArgs, RemoteArgs, Source};
-use crate::commands::process;
+use crate::commands::client::inspector::{Inspector, InspectorArgs, RemoteArgs, Source};
+use crate::commands::support::process;
 
 /// Delay between polls, each of which makes the agent list all captured requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);

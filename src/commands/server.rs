@@ -10,7 +10,8 @@ use piko_gateway::{Node, Order, ReloadReport, ReloadResult, Workers, is_taken};
 use piko_telemetry::traces::Traces;
 use tracing::{info, warn};
 
-use crate::commands::{process, status};
+use crate::commands::status;
+use crate::commands::support::process;
 use crate::{log, signal, traces};
 
 /// Run a node.

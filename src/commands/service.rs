@@ -11,8 +11,8 @@ use piko_gateway::config::Config;
 use piko_units::ConfigSpec;
 use piko_units::file::expand_home;
 
-use crate::commands::exit::BadConfig;
-use crate::commands::process;
+use crate::commands::support::exit::BadConfig;
+use crate::commands::support::process;
 
 /// The units from the Debian package. Only the program and configuration paths are substituted.
 const SERVER: &str = include_str!("../../deploy/systemd/piko-server.service");

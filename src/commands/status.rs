@@ -8,8 +8,8 @@ use anyhow::Context as _;
 use clap::{Subcommand, ValueEnum, value_parser};
 use serde_json::Value;
 
-use crate::commands::admin::{Admin, AdminArgs};
-use crate::commands::process;
+use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::support::process;
 use crate::commands::table::{Look, table};
 
 /// Show the status of the cluster.

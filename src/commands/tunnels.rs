@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use hyper::Method;
 
-use crate::commands::admin::{Admin, AdminArgs};
-use crate::commands::process;
+use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::support::process;
 use crate::commands::table::{Look, table};
 
 /// List a node's tunnels, or make an agent reconnect.

@@ -1,5 +1,5 @@
-//! The `piko agent` command. Supports both `agent http my-endpoint 4000` and the original Piko's `--endpoints
-//! my-endpoint/localhost:4000`.
+//! The `piko agent` command. Supports both `agent http my-endpoint 4000` and the original Piko's
+//! `--endpoints my-endpoint/localhost:4000`.
 
 #[cfg_attr(not(unix), path = "no_directory.rs")]
 mod directory;
@@ -26,8 +26,8 @@ use piko_units::{ConfigSpec as _, Invalid, Secret};
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use crate::commands::process::BASIC_AUTH_VARIABLE;
-use crate::commands::{process, secrets};
+use crate::commands::support::process::BASIC_AUTH_VARIABLE;
+use crate::commands::support::{process, secrets};
 use crate::{signal, traces};
 use directory::Directory;
 use screen::{Line, Screen};

@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::commands::process;
+use crate::commands::support::process;
 
 /// Interval and timeout of readiness checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

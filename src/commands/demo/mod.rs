@@ -22,7 +22,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::commands::process;
+use crate::commands::support::process;
 use crate::{log, signal};
 
 const ENDPOINT: &str = "my-endpoint";

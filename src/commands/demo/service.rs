@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::commands::process;
+use crate::commands::support::process;
 
 /// Serves until dropped.
 pub(super) async fn serve(listener: TcpListener) {

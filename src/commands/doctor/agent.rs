@@ -6,7 +6,7 @@ use piko_agent::config::{AgentConfig, ConnectConfig, Transport};
 
 use super::report::Report;
 use super::{common, net};
-use crate::commands::world::Preflight;
+use crate::commands::support::preflight::Preflight;
 
 /// Runs all checks for an agent with this configuration.
 pub(super) async fn check(config: &AgentConfig) -> Report {

@@ -3,7 +3,7 @@
 use piko_net::fd_limit;
 
 use super::report::Report;
-use crate::commands::world::Preflight;
+use crate::commands::support::preflight::Preflight;
 
 /// Below this file descriptor limit, a burst of clients soon exhausts it. Nodes log a warning too.
 const MIN_FILE_DESCRIPTORS: u64 = 4096;

@@ -15,7 +15,7 @@ use piko_config::Flags;
 use piko_gateway::config::Config;
 use piko_units::{ConfigSpec, HumanDuration};
 
-use crate::commands::process;
+use crate::commands::support::process;
 
 /// Diagnose a node or an agent: DNS, ports, TLS, clocks, load balancers and limits.
 #[derive(clap::Subcommand)]

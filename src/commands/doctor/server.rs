@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use super::report::Report;
 use super::{common, net, public};
-use crate::commands::admin::Admin;
-use crate::commands::unanswered::ClientError;
-use crate::commands::world::Preflight;
+use crate::commands::client::admin::Admin;
+use crate::commands::client::error::ClientError;
+use crate::commands::support::preflight::Preflight;
 
 /// Default port of a join address.
 const GOSSIP_PORT: u16 = 8003;

@@ -9,8 +9,8 @@ use clap::value_parser;
 use piko_plugin_host::{Isolation, Outcome};
 use piko_telemetry::log::LogConfig;
 
-use super::trial::{self, Harness};
-use crate::commands::process::Printer;
+use super::harness::{self, Harness};
+use crate::commands::support::process::Printer;
 
 /// Number of unmeasured warm-up calls.
 const WARM_UP: usize = 200;
@@ -22,7 +22,7 @@ const MEASURE: Duration = Duration::from_secs(1);
 #[command(after_help = "Example: piko plugin bench plugin.wasm --chain 4")]
 pub(crate) struct Args {
     #[command(flatten)]
-    harness: trial::Args,
+    harness: harness::Args,
     /// Number of copies of the plugin to chain.
     #[arg(long, value_name = "N", default_value = "1", value_parser = value_parser!(u32).range(1..=32))]
     chain: u32,

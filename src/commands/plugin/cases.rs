@@ -13,9 +13,9 @@ use piko_telemetry::log::LogConfig;
 use serde::Deserialize;
 use serde_yaml::Value;
 
-use super::trial::{Harness, head};
-use crate::commands::exit::BadConfig;
-use crate::commands::process::Printer;
+use super::harness::{Harness, head};
+use crate::commands::support::exit::BadConfig;
+use crate::commands::support::process::Printer;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

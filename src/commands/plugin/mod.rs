@@ -2,9 +2,9 @@
 
 mod bench;
 mod cases;
+mod harness;
 mod new;
 mod run;
-mod trial;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use piko_plugin_host::{LoadError, inspect};
 
-use crate::commands::process::{self, Printer};
+use crate::commands::support::process::{self, Printer};
 
 /// Create, check, test and benchmark plugins.
 #[derive(Subcommand)]
@@ -30,7 +30,7 @@ pub(crate) enum Command {
     #[command(
         after_help = "Example: piko plugin run plugin.wasm --request 'GET /a?b=c' -H 'host: shop.example.com'"
     )]
-    Run(trial::Args),
+    Run(harness::Args),
     Bench(bench::Args),
 }
 

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 
 use piko_plugin_host::{Edit, Isolation, Outcome};
 
-use super::trial::{Args, Harness};
-use crate::commands::process::Printer;
+use super::harness::{Args, Harness};
+use crate::commands::support::process::Printer;
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     // Show the plugin's log output and failures.

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use piko_auth::sign::{self, Signer};
 
-use crate::commands::{process, secrets};
+use crate::commands::support::{process, secrets};
 
 /// Generate a token signing key, in a file readable only by its owner.
 #[derive(clap::Args)]

@@ -9,8 +9,8 @@ use piko_auth::sign::{ALGORITHMS, Signer};
 use piko_wire::{EndpointId, TenantId};
 use serde_json::{Map, Value, json};
 
-use crate::commands::process::KEY_VARIABLE;
-use crate::commands::{process, secrets};
+use crate::commands::support::process::KEY_VARIABLE;
+use crate::commands::support::{process, secrets};
 
 /// Create a signed token.
 #[derive(clap::Args)]

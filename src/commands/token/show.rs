@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use piko_auth::sign::{self, Read};
 use serde_json::Value;
 
-use crate::commands::{process, secrets};
+use crate::commands::support::{process, secrets};
 
 /// The token argument. It names a file, since other local users can see arguments.
 #[derive(clap::Args)]

@@ -10,9 +10,9 @@ use piko_wire::{EndpointKey, TenantId};
 use tokio_util::sync::CancellationToken;
 
 use super::show::{self, TokenArgs};
-use crate::commands::exit::NotPermitted;
-use crate::commands::process::KEY_VARIABLE;
-use crate::commands::{process, secrets};
+use crate::commands::support::exit::NotPermitted;
+use crate::commands::support::process::KEY_VARIABLE;
+use crate::commands::support::{process, secrets};
 
 /// Check whether a node would accept a token. Exits with 0 if so, or with 77 and the reason.
 #[derive(clap::Args)]

@@ -14,8 +14,8 @@ use serde_json::Value;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep_until};
 
-use crate::commands::admin::{Admin, AdminArgs};
-use crate::commands::process;
+use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::support::process;
 use crate::{colours, signal};
 use screen::{Key, Screen};
 use terminal::Keys;

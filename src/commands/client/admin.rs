@@ -17,8 +17,8 @@ use piko_net::tls::{ClientTls, ClientTlsConfig};
 use serde_json::Value;
 use url::Url;
 
-use crate::commands::process::TOKEN_VARIABLE;
-use crate::commands::unanswered::ClientError;
+use super::error::ClientError;
+use crate::commands::support::process::TOKEN_VARIABLE;
 
 /// Timeout for a whole request, including the response body.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -74,7 +74,7 @@ impl Admin {
     /// If the token file is unreadable, or only one of certificate and key is given.
     pub(crate) fn new(args: AdminArgs) -> anyhow::Result<Admin> {
         let token = match &args.token_file {
-            Some(file) => Some(super::secrets::read(file)?),
+            Some(file) => Some(crate::commands::support::secrets::read(file)?),
             None => std::env::var(TOKEN_VARIABLE).ok(),
         };
         let token = token.map(|token| token.trim().to_owned()).filter(|token| !token.is_empty());

@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use clap::Command;
 use clap_complete::Shell;
 
-use crate::commands::process;
+use crate::commands::support::process;
 
 /// Print completions for a shell.
 #[derive(clap::Args)]

@@ -18,7 +18,7 @@ use finding::Finding;
 
 /// The external resources that a configuration refers to, each with its key.
 #[derive(Default)]
-pub(super) struct Preflight {
+pub(crate) struct Preflight {
     /// Files that are only checked for readability.
     files: Vec<(String, PathBuf)>,
     /// Addresses to bind. The flag is set if UDP is bound too.
@@ -31,7 +31,7 @@ pub(super) struct Preflight {
 
 impl Preflight {
     /// Runs the checks. `live` means that the configuration is meant for this machine.
-    pub(super) fn findings(&self, live: bool) -> Vec<Finding> {
+    pub(crate) fn findings(&self, live: bool) -> Vec<Finding> {
         let mut all = net::conflicts(&self.ports);
         all.extend(self.files.iter().filter_map(|(key, path)| files::readable(key, path)));
         all.extend(self.server_tls.iter().flat_map(|(key, tls)| files::server(key, tls)));
@@ -52,7 +52,7 @@ impl Preflight {
         self.file(format!("{key}.jwks.endpoint"), path);
     }
 
-    pub(super) fn for_server(config: &Config) -> Preflight {
+    pub(crate) fn for_server(config: &Config) -> Preflight {
         let mut preflight = Preflight::default();
         let cluster = &config.cluster;
         preflight.ports = vec![
@@ -92,7 +92,7 @@ impl Preflight {
         preflight
     }
 
-    pub(super) fn for_agent(config: &AgentConfig) -> Preflight {
+    pub(crate) fn for_agent(config: &AgentConfig) -> Preflight {
         let mut preflight = Preflight::default();
         if config.server.enabled {
             preflight.ports.push(("server.bind_addr".into(), config.server.bind_addr.clone(), false));
@@ -114,7 +114,7 @@ impl Preflight {
         preflight
     }
 
-    pub(super) fn for_forward(config: &ForwardConfig) -> Preflight {
+    pub(crate) fn for_forward(config: &ForwardConfig) -> Preflight {
         let mut preflight = Preflight::default();
         preflight.client_tls.push(("connect.tls".into(), config.connect.tls.clone()));
         preflight.file("connect.token_file", config.connect.token_file.clone());

@@ -35,7 +35,7 @@ const FLAGS: [(&str, &str); 10] = [
 const NAME: &str = "piko agent http NAME 8080, where NAME is the first label of the host";
 
 /// Replaces clap's suggestion in `error` if a better one is known.
-pub(super) fn with_suggestion(mut error: clap::Error, args: &[OsString]) -> clap::Error {
+pub(crate) fn with_suggestion(mut error: clap::Error, args: &[OsString]) -> clap::Error {
     let args: Vec<_> = args.iter().map(|word| word.to_string_lossy()).collect();
     let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
     let unknown = |kind| match error.get(kind) {

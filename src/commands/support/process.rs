@@ -17,16 +17,16 @@ use tokio::runtime::Builder;
 use tracing::debug;
 use tracing::warn;
 
-use crate::commands::kind::Kind;
+use super::config_kind::Kind;
 use crate::{log, memory};
 
 /// Environment variable with the admin token.
-pub(super) const TOKEN_VARIABLE: &str = "PIKO_STATUS_TOKEN";
+pub(crate) const TOKEN_VARIABLE: &str = "PIKO_STATUS_TOKEN";
 
 /// Environment variable with an agent's basic auth credentials.
-pub(super) const BASIC_AUTH_VARIABLE: &str = "PIKO_BASIC_AUTH";
+pub(crate) const BASIC_AUTH_VARIABLE: &str = "PIKO_BASIC_AUTH";
 /// Environment variable with the key that signs or verifies tokens.
-pub(super) const KEY_VARIABLE: &str = "PIKO_TOKEN_KEY";
+pub(crate) const KEY_VARIABLE: &str = "PIKO_TOKEN_KEY";
 
 /// How long to wait for blocking tasks after a command finishes.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts the next connection, retrying on errors. For the small servers built into commands.
 #[cfg(unix)]
-pub(super) async fn accept<S, A, F>(next: impl Fn() -> F) -> S
+pub(crate) async fn accept<S, A, F>(next: impl Fn() -> F) -> S
 where
     F: Future<Output = std::io::Result<(S, A)>>,
 {
@@ -54,12 +54,12 @@ where
 }
 
 /// Writes to stdout. A broken pipe, as with `head`, is not an error.
-pub(super) fn print(text: &[u8]) -> std::io::Result<()> {
+pub(crate) fn print(text: &[u8]) -> std::io::Result<()> {
     try_print(text).map(drop)
 }
 
 /// Like [`print`], but returns false on a broken pipe so that a long-running command can exit.
-pub(super) fn try_print(text: &[u8]) -> std::io::Result<bool> {
+pub(crate) fn try_print(text: &[u8]) -> std::io::Result<bool> {
     match std::io::stdout().write_all(text) {
         Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
         written => written.map(|()| true),
@@ -67,7 +67,7 @@ pub(super) fn try_print(text: &[u8]) -> std::io::Result<bool> {
 }
 
 /// A writer that goes through [`print`].
-pub(super) struct Printer;
+pub(crate) struct Printer;
 
 impl std::io::Write for Printer {
     fn write(&mut self, text: &[u8]) -> std::io::Result<usize> {
@@ -80,7 +80,7 @@ impl std::io::Write for Printer {
 }
 
 /// Formats an error and its causes, skipping causes that an outer message already includes.
-pub(super) fn error_chain(error: &anyhow::Error) -> String {
+pub(crate) fn error_chain(error: &anyhow::Error) -> String {
     error.chain().map(ToString::to_string).fold(String::new(), |message, cause| match message.as_str() {
         "" => cause,
         _ if message.contains(&cause) => message,
@@ -89,7 +89,7 @@ pub(super) fn error_chain(error: &anyhow::Error) -> String {
 }
 
 /// Loads and validates a command's configuration.
-pub(super) fn load<T: ConfigSpec + 'static>(flags: &Flags<T>) -> anyhow::Result<T> {
+pub(crate) fn load<T: ConfigSpec + 'static>(flags: &Flags<T>) -> anyhow::Result<T> {
     settings::load(flags).map_err(|error| {
         let path = flags.path().unwrap_or_default();
         match Kind::other_command::<T>(Path::new(&path)) {
@@ -100,7 +100,7 @@ pub(super) fn load<T: ConfigSpec + 'static>(flags: &Flags<T>) -> anyhow::Result<
 }
 
 /// Initializes a long-running command: logging, core dumps, the file descriptor limit and configuration warnings.
-pub(super) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T) {
+pub(crate) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T) {
     log::init(log, on_terminal());
     memory::protect_secrets();
     fd_limit::raise();
@@ -112,7 +112,7 @@ pub(super) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T)
 }
 
 /// Number of worker threads: `TOKIO_WORKER_THREADS`, or one per core.
-pub(super) fn threads() -> anyhow::Result<NonZero<usize>> {
+pub(crate) fn threads() -> anyhow::Result<NonZero<usize>> {
     Ok(configured_threads()?.unwrap_or_else(cores))
 }
 
@@ -128,19 +128,19 @@ fn cores() -> NonZero<usize> {
 }
 
 /// Runs a command on a multi-threaded runtime. A node's traffic runs on separate worker threads.
-pub(super) fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
+pub(crate) fn block_on<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     run_on(Builder::new_multi_thread().worker_threads(threads()?.get()), work)
 }
 
 /// Like [`block_on`] with half the cores, for a command that shares the machine with its main workload.
-pub(super) fn block_on_half_cores<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
+pub(crate) fn block_on_half_cores<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     // Fewer threads mean fewer handoffs: about 10% more requests per second on two cores.
     let half = || NonZero::new(cores().get() / 2).unwrap_or(NonZero::<usize>::MIN);
     run_on(Builder::new_multi_thread().worker_threads(configured_threads()?.unwrap_or_else(half).get()), work)
 }
 
 /// Like [`block_on`] on the current thread, for a command that handles traffic on other threads or has none.
-pub(super) fn block_on_current_thread<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
+pub(crate) fn block_on_current_thread<T>(work: impl Future<Output = T>) -> anyhow::Result<T> {
     run_on(&mut Builder::new_current_thread(), work)
 }
 
@@ -153,6 +153,6 @@ fn run_on<T>(builder: &mut Builder, work: impl Future<Output = T>) -> anyhow::Re
 }
 
 /// Whether stderr is a terminal.
-pub(super) fn on_terminal() -> bool {
+pub(crate) fn on_terminal() -> bool {
     std::io::stderr().is_terminal()
 }

@@ -18,7 +18,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// Adds the grouped command list and default examples to `command`.
-pub(super) fn with_layout(command: Command) -> Command {
+pub(crate) fn with_layout(command: Command) -> Command {
     let listed = grouped(&command, Look::of_stdout().width.unwrap_or(MAX_WIDTH));
     with_examples(command, "").help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{listed}Options:\n{{options}}{{after-help}}\n"

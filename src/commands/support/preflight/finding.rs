@@ -2,14 +2,14 @@
 
 /// A mismatch between the configuration and the environment.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::commands) struct Finding {
-    pub(in crate::commands) key: String,
+pub(crate) struct Finding {
+    pub(crate) key: String,
     /// The problem and how to fix it.
-    pub(in crate::commands) message: String,
+    pub(crate) message: String,
     /// The problem does not prevent startup.
-    pub(in crate::commands) harmless: bool,
+    pub(crate) harmless: bool,
     /// The problem would occur on any machine.
-    pub(in crate::commands) anywhere: bool,
+    pub(crate) anywhere: bool,
 }
 
 impl Finding {

@@ -14,21 +14,21 @@ use rand::TryRngCore as _;
 use rand::rngs::OsRng;
 
 /// Generates 32 random bytes in base64, like `openssl rand -base64 32`.
-pub(super) fn random() -> anyhow::Result<String> {
+pub(crate) fn random() -> anyhow::Result<String> {
     let mut bytes = [0; 32];
     OsRng.try_fill_bytes(&mut bytes).context("the system's random number generator failed")?;
     Ok(STANDARD.encode(bytes))
 }
 
 /// Reads a file, or standard input for `-`.
-pub(super) fn read(file: &str) -> anyhow::Result<String> {
+pub(crate) fn read(file: &str) -> anyhow::Result<String> {
     let name = if file == "-" { "standard input" } else { file };
     piko_units::file::read_secret(Path::new(file)).with_context(|| format!("read {name}"))
 }
 
 /// Creates a set of files, each given as `(path, text, private)`. If one exists or cannot be written, none are created,
 /// since half of a key pair is useless.
-pub(super) fn write_all_new(files: &[(&Path, &str, bool)]) -> anyhow::Result<()> {
+pub(crate) fn write_all_new(files: &[(&Path, &str, bool)]) -> anyhow::Result<()> {
     if let Some((path, ..)) = files.iter().find(|(path, ..)| path.exists()) {
         bail!(exists_message(path));
     }
@@ -44,7 +44,7 @@ fn exists_message(path: &Path) -> String {
 
 /// Writes a token. An existing token is replaced atomically, since agents read the file when they connect, and keeps
 /// its owner and permissions. Any other existing file is an error.
-pub(super) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
+pub(crate) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
     if !path.exists() {
         return write_new(path, text, true);
     }
@@ -68,7 +68,7 @@ pub(super) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
 
 /// Creates a file, failing if it exists. `private` makes it readable only by its owner; on Windows it inherits the
 /// directory's permissions.
-pub(super) fn write_new(path: &Path, text: &str, private: bool) -> anyhow::Result<()> {
+pub(crate) fn write_new(path: &Path, text: &str, private: bool) -> anyhow::Result<()> {
     let mut options = std::fs::OpenOptions::new();
     #[cfg(unix)]
     std::os::unix::fs::OpenOptionsExt::mode(&mut options, if private { 0o600 } else { 0o644 });
@@ -85,7 +85,7 @@ pub(super) fn write_new(path: &Path, text: &str, private: bool) -> anyhow::Resul
 }
 
 /// Parses a duration, also accepting days (`30d`). 0 means no expiry.
-pub(super) fn parse_lifetime(text: &str) -> Result<std::time::Duration, String> {
+pub(crate) fn parse_lifetime(text: &str) -> Result<std::time::Duration, String> {
     let days = text.strip_suffix('d').and_then(|days| days.parse::<u32>().ok());
     match days {
         Some(days) => Ok(std::time::Duration::from_secs(u64::from(days) * 24 * 3600)),

@@ -12,8 +12,8 @@ use hyper_util::rt::TokioExecutor;
 use serde_json::Value;
 use url::form_urlencoded;
 
-use crate::commands::admin::{Admin, AdminArgs};
-use crate::commands::unanswered::ClientError;
+use super::admin::{Admin, AdminArgs};
+use super::error::ClientError;
 
 /// Timeout for a whole request. Longer than the inspector's long poll.
 const TIMEOUT: Duration = Duration::from_secs(40);
@@ -22,7 +22,7 @@ const MAX_RESPONSE: usize = 256 << 20;
 
 /// The flag that selects a local agent.
 #[derive(clap::Args)]
-pub(super) struct InspectorArgs {
+pub(crate) struct InspectorArgs {
     /// URL of the agent's inspector, as printed when the agent starts.
     #[arg(id = "inspector_url", long = "url", value_name = "URL", default_value = "http://127.0.0.1:4040")]
     url: String,
@@ -30,7 +30,7 @@ pub(super) struct InspectorArgs {
 
 /// Flags that select a remote agent through a node.
 #[derive(clap::Args)]
-pub(super) struct RemoteArgs {
+pub(crate) struct RemoteArgs {
     /// Query the agent with this tunnel (see `piko tunnels`) through a node, instead of a local agent. The agent must
     /// allow this with `inspect.nodes`.
     #[arg(long, global = true, value_name = "NUMBER")]
@@ -40,14 +40,14 @@ pub(super) struct RemoteArgs {
 }
 
 /// The source of captured requests.
-pub(super) enum Source {
+pub(crate) enum Source {
     Local(Inspector),
     /// A node and a tunnel ID.
     Remote(Admin, u64),
 }
 
 impl Source {
-    pub(super) fn new(local: &InspectorArgs, remote: RemoteArgs) -> anyhow::Result<Source> {
+    pub(crate) fn new(local: &InspectorArgs, remote: RemoteArgs) -> anyhow::Result<Source> {
         Ok(match remote.tunnel {
             Some(tunnel) => Source::Remote(Admin::new(remote.admin)?, tunnel),
             None => Source::Local(Inspector::new(local)),
@@ -55,7 +55,7 @@ impl Source {
     }
 
     /// Fetches `path` of the inspector's API.
-    pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
         let (admin, tunnel) = match self {
             Source::Local(inspector) => return inspector.get(path).await,
             Source::Remote(admin, tunnel) => (admin, tunnel),
@@ -68,23 +68,23 @@ impl Source {
     }
 }
 
-pub(super) struct Inspector {
+pub(crate) struct Inspector {
     url: String,
     client: Client<HttpConnector, Full<Bytes>>,
 }
 
 impl Inspector {
-    pub(super) fn new(args: &InspectorArgs) -> Inspector {
+    pub(crate) fn new(args: &InspectorArgs) -> Inspector {
         let client = Client::builder(TokioExecutor::new()).build(HttpConnector::new());
         Inspector { url: args.url.trim_end_matches('/').to_owned(), client }
     }
 
-    pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn get(&self, path: &str) -> anyhow::Result<Value> {
         self.request_json(Method::GET, path, None).await
     }
 
     /// Sends a POST request with the token that the inspector issues to local programs.
-    pub(super) async fn post(&self, path: &str) -> anyhow::Result<Value> {
+    pub(crate) async fn post(&self, path: &str) -> anyhow::Result<Value> {
         let token = self.get("/api/token").await?;
         let token = token["token"].as_str().context("the response has no token; is this an inspector?")?;
         self.request_json(Method::POST, path, Some(token)).await

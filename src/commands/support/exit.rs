@@ -1,18 +1,18 @@
 //! Exit codes from sysexits.h, and the errors that map to them.
 
 /// The server is unreachable (`EX_UNAVAILABLE`).
-pub(super) const UNREACHABLE: u8 = 69;
+pub(crate) const UNREACHABLE: u8 = 69;
 /// Permission was denied (`EX_NOPERM`).
-pub(super) const NOT_PERMITTED: u8 = 77;
+pub(crate) const NOT_PERMITTED: u8 = 77;
 /// The configuration is invalid (`EX_CONFIG`).
-pub(super) const BAD_CONFIG: u8 = 78;
+pub(crate) const BAD_CONFIG: u8 = 78;
 
 /// An error that exits with [`BAD_CONFIG`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct BadConfig(pub(super) String);
+pub(crate) struct BadConfig(pub(crate) String);
 
 /// An error that exits with [`NOT_PERMITTED`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct NotPermitted(pub(super) String);
+pub(crate) struct NotPermitted(pub(crate) String);

@@ -1,0 +1,9 @@
+//! Helpers shared by the commands.
+
+pub(crate) mod config_kind;
+pub(crate) mod exit;
+pub(crate) mod help;
+pub(crate) mod preflight;
+pub(crate) mod process;
+pub(crate) mod secrets;
+pub(crate) mod suggest;
