@@ -103,7 +103,7 @@ async fn status_endpoints_shows_all_nodes() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    assert_eq!(list_endpoints(&[]), "no agent listens on an endpoint\n");
+    assert_eq!(list_endpoints(&[]), "no endpoints are registered\n");
     let tunnels = "--connect.tunnels=1";
     let _here = agent(piko(), nodes[0].upstream, &format!("a/{}", service.addr), &[tunnels]);
     let _there = agent(piko(), nodes[1].upstream, &format!("b/{}", service.addr), &[tunnels]);

@@ -127,7 +127,7 @@ async fn drain_loses_no_request_and_can_be_undone() {
         tokio::spawn(async move { get(proxy, "/slow/1500", &[("x-piko-endpoint", "my-endpoint")]).await });
 
     let (code, output) = operator.cli(other, &["drain", "--node", &id]).await;
-    assert!(code == Some(0) && output.contains("no agent is left"), "{code:?} {output}");
+    assert!(code == Some(0) && output.contains("no agents remain"), "{code:?} {output}");
     assert_eq!(operator.get(node, "/ready").await.unwrap().status, 503);
     assert_eq!(operator.status(node, "/status/node").await["tunnels"], 0);
     load.more(200).await;

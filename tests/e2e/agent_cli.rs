@@ -102,7 +102,11 @@ async fn unusable_basic_auth_prevents_startup() {
         (&["agent", "http", "web", "4000"], Some(""), "is empty, so nobody would"),
         (&["agent", "http", "web", "4000"], Some("anna:a\nben:b\n"), "one USER:PASSWORD, on one line"),
         (&["agent", "http", "web", "4000"], Some("anna:$apr1$a$b"), "is an htpasswd hash"),
-        (&["agent", "--endpoints=web/4000"], Some("me:secret"), "PIKO_BASIC_AUTH: is for `piko agent http`"),
+        (
+            &["agent", "--endpoints=web/4000"],
+            Some("me:secret"),
+            "PIKO_BASIC_AUTH: only applies to `piko agent http`",
+        ),
     ] {
         let args: Vec<String> = args.iter().map(ToString::to_string).collect();
         let login: Vec<_> = login.map(|login| ("PIKO_BASIC_AUTH", login.to_owned())).into_iter().collect();
@@ -233,7 +237,7 @@ async fn agent_prints_the_public_url_from_its_node() {
         "{printed}"
     );
     assert!(printed.contains('\u{2588}'), "the URL as a QR code, too: {printed}");
-    assert!(printed.contains("Ctrl-C once more ends them"), "printed at the first signal: {printed}");
+    assert!(printed.contains("Press Ctrl-C again"), "printed at the first signal: {printed}");
     let again = printed.lines().filter(|line| line.contains("INFO") && !line.contains(" request"));
     assert_eq!(again.count(), 0, "not repeated as log lines: {printed}");
 
@@ -243,7 +247,7 @@ async fn agent_prints_the_public_url_from_its_node() {
     let printed = read(child);
     let expected = format!(
         "Not connected: connect to http://{nobody}/: Connection refused (os error 111) (nobody listens there: is the node \
-         running, is the port right?)\n  try 1 failed; the next one in "
+         running, is the port right?)\n  attempt 1 failed; retrying in "
     );
     assert!(printed.contains(&expected), "{printed}");
 }

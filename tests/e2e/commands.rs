@@ -36,7 +36,7 @@ fn each_command_has_a_man_page() {
     let man_dir = dir.path().join("man1");
     assert!(run(piko(), &["man", man_dir.to_str().unwrap()]).status.success());
     for (page, expected) in [
-        ("piko.1", "tunnelling"),
+        ("piko.1", "tunneling"),
         ("piko-server.1", "proxy.bind"),
         ("piko-status-cluster-nodes.1", "forward"),
         ("piko-agent-http.1", "ENDPOINT"),
@@ -80,7 +80,7 @@ fn migrate_renames_legacy_keys() {
     let output = run(piko(), &["migrate", old, "--out", new]);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{stderr}");
-    assert!(stderr.contains("renamed: proxy.gateway_timeout is proxy.timeout now"), "{stderr}");
+    assert!(stderr.contains("renamed: proxy.gateway_timeout is now proxy.timeout"), "{stderr}");
     assert!(stderr.contains(&format!("left out: {old}:8:3: usage.disable: was removed")), "{stderr}");
     let written = std::fs::read_to_string(new).unwrap();
     for line in ["  timeout: 15s", "    hmac_secret_key: 0123456789abcdef0123456789abcdef"] {
@@ -101,7 +101,7 @@ fn migrate_keeps_and_rejects_a_short_secret() {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(78), "{stderr}");
     assert!(
-        stderr.contains("to mend, as it may decide who gets in: ") && !stderr.contains("my-secret-key"),
+        stderr.contains("must be fixed, may affect access control: ") && !stderr.contains("my-secret-key"),
         "{stderr}"
     );
     let checked = run(piko(), &["config", "check", "--kind", "server", new]);

@@ -116,7 +116,7 @@ adnim: {}
     }
     // Follow-on errors are suppressed: the public gossip port is not also reported as lacking a secret.
     let errors = stderr.lines().filter(|line| line.starts_with("error: ")).count();
-    assert!(stderr.ends_with(": 9 mistakes\n") && errors == 9, "{stderr}");
+    assert!(stderr.ends_with(": 9 errors\n") && errors == 9, "{stderr}");
 }
 
 /// Problems that depend on the local machine are warnings by default, and errors with `--live`.
@@ -166,7 +166,7 @@ fn check_validates_files_ports_and_host_names() {
     let output = run(piko(), &["config", "check", &twice]);
     assert_eq!(output.status.code(), Some(78), "a port conflict is an error on any machine");
     assert!(
-        stderr_of(&output).contains(":1:1: admin.bind_addr: 127.0.0.1:8000 is proxy.bind_addr (:8000), too")
+        stderr_of(&output).contains(":1:1: admin.bind_addr: 127.0.0.1:8000 conflicts with proxy.bind_addr (:8000)")
     );
 
     let unset = at("unset.yaml");
@@ -507,7 +507,7 @@ fn another_tools_file_is_recognized_and_migrated() {
     );
     let migrated = run(piko(), &["migrate", frp.to_str().unwrap(), "--out", migrated_file.to_str().unwrap()]);
     assert!(
-        migrated.status.success() && stderr_of(&migrated).contains("made of one of frp"),
+        migrated.status.success() && stderr_of(&migrated).contains("converted from frp"),
         "{}",
         stderr_of(&migrated)
     );

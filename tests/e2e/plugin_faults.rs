@@ -328,7 +328,7 @@ fn check_run_and_bench_work_without_a_node() {
     let (keys, routes) = (component("api-key"), component("path-router"));
     let (keys, routes) = (keys.to_str().unwrap(), routes.to_str().unwrap());
     let checked = cli(&["check", keys], 0);
-    assert!(checked.contains("fits piko:plugin@0.1.0") && checked.contains("on-request"), "{checked}");
+    assert!(checked.contains("implements piko:plugin@0.1.0") && checked.contains("on-request"), "{checked}");
     assert!(cli(&["check", "Cargo.toml"], 78).contains("is not a WebAssembly component"));
     let config = "{routes: [{path: /a, endpoint: x, only_if_live: true}]}";
     let run = ["run", routes, "--config", config, "--request", "GET /a/b", "--live", "x"];
@@ -375,7 +375,7 @@ fn plugin_test_runs_cases_from_a_file() {
     for line in [
         "endpoint: expected y, got x",
         "header x-a: expected \"b\", got none",
-        "it is answered 404",
+        "the plugin responded with 404",
         "1 of 3",
     ] {
         assert!(printed.contains(line), "{line}: {printed}");
@@ -409,6 +409,6 @@ fn plugin_new_creates_a_directory_and_overwrites_nothing() {
         assert!(readme.contains(&format!("my_{lang}.wasm")) && !readme.contains("{{"), "{readme}");
     }
     let again = new(&["my-rust"]);
-    assert!(String::from_utf8_lossy(&again.stderr).contains("there already; nothing was changed"));
+    assert!(String::from_utf8_lossy(&again.stderr).contains("already exists; nothing was changed"));
     assert!(!new(&["../x"]).status.success() && !new(&["My_Plugin"]).status.success());
 }

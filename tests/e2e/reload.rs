@@ -47,7 +47,7 @@ async fn reload_applies_the_log_level_and_lists_restart_keys() {
     // A full disk can leave an empty file. Applying the defaults would disable authentication on every port.
     write("");
     node.program.signal("HUP");
-    wait_for_log("the file says nothing any more").await;
+    wait_for_log("the configuration file is now empty").await;
 }
 
 /// A JavaScript plugin takes half a minute to compile, which must not delay SIGTERM. A FIFO without a writer simulates

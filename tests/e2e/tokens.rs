@@ -58,7 +58,7 @@ async fn generated_tokens_authenticate_agents() {
 
         let checked_by = if algorithm == "HS256" { key.clone() } else { format!("{key}.jwks.json") };
         let verify = format!("token verify {token} -k {checked_by}");
-        assert!(succeed(dir, &format!("{verify} --endpoint my-endpoint")).starts_with("good"));
+        assert!(succeed(dir, &format!("{verify} --endpoint my-endpoint")).starts_with("valid"));
         let other = refused(dir, &format!("{verify} --endpoint other"));
         assert!(other.contains("not for other"), "{other}");
     }
@@ -104,7 +104,7 @@ fn verify_explains_why_a_token_is_invalid() {
     std::fs::write(dir.join("clients.yaml"), both).unwrap();
     succeed(dir, "token verify t --config.path clients.yaml --port proxy --tenant acme");
     let common = refused(dir, "token verify t --config.path clients.yaml --port proxy");
-    assert!(common.contains("acme has keys of its own"), "{common}");
+    assert!(common.contains("acme has its own keys"), "{common}");
 }
 
 /// Arguments are visible to every local user, so keys and tokens cannot be passed as arguments.

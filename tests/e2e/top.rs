@@ -43,7 +43,7 @@ async fn top_restores_the_terminal_after_a_key_or_a_signal() {
         let (taken, rest) = text.split_once("\x1b[?1049h").expect("top enters the alternate screen");
         assert!(!taken.contains("Endpoints"), "{text:?}");
         let (drawn, after) = rest.rsplit_once("\x1b[?1049l").expect("top leaves the alternate screen");
-        assert!(drawn.contains("listens."), "{drawn:?}");
+        assert!(drawn.contains("registered."), "{drawn:?}");
         assert!(after.contains(&format!("ended {code}")), "{before} {keys:?}: {after:?}");
         assert!(!after.contains("-icanon") && !after.contains("-echo "), "{before} {keys:?}: {after:?}");
     }
