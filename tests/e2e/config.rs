@@ -166,7 +166,8 @@ fn check_validates_files_ports_and_host_names() {
     let output = run(piko(), &["config", "check", &twice]);
     assert_eq!(output.status.code(), Some(78), "a port conflict is an error on any machine");
     assert!(
-        stderr_of(&output).contains(":1:1: admin.bind_addr: 127.0.0.1:8000 conflicts with proxy.bind_addr (:8000)")
+        stderr_of(&output)
+            .contains(":1:1: admin.bind_addr: 127.0.0.1:8000 conflicts with proxy.bind_addr (:8000)")
     );
 
     let unset = at("unset.yaml");
@@ -268,7 +269,11 @@ fn flags_before_a_subcommand_apply_unless_overridden() {
 fn invalid_flags_and_variables_are_reported() {
     let flag = run(piko(), &["server", "--proxy.timeout=never"]);
     assert_eq!(flag.status.code(), Some(78));
-    assert!(stderr_of(&flag).contains("--proxy.timeout: \"never\" is not a valid duration"), "{}", stderr_of(&flag));
+    assert!(
+        stderr_of(&flag).contains("--proxy.timeout: \"never\" is not a valid duration"),
+        "{}",
+        stderr_of(&flag)
+    );
     let variable = Command::new(piko()).arg("server").env("PIKO_PROXY_TIMEOUT", "never").output().unwrap();
     assert_eq!(variable.status.code(), Some(78));
     assert!(stderr_of(&variable).contains("PIKO_PROXY_TIMEOUT"), "{}", stderr_of(&variable));

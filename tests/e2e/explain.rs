@@ -102,7 +102,9 @@ async fn explanation_shows_why_a_candidate_is_skipped() {
     let url = format!("--server.url=http://{}", nodes[1].admin);
     let Output { stdout, status, .. } = run(piko(), &["explain", "my-endpoint", &url]);
     let text = String::from_utf8_lossy(&stdout);
-    for expected in ["served by  one of the following", "set_aside", "`x-piko-endpoint: my-endpoint` names it"] {
+    for expected in
+        ["served by  one of the following", "set_aside", "`x-piko-endpoint: my-endpoint` names it"]
+    {
         assert!(text.contains(expected), "{expected}: {text}");
     }
     assert!(status.success());
