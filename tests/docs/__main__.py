@@ -1,0 +1,85 @@
+"""Runs the examples of the manual: `python3 tests/docs PIKO [PAGE...]`. README.md describes the markers."""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from examples import Command, Config, File, Step, parse
+from shell import ExampleError, Shell
+
+ROOT = Path(__file__).resolve().parents[2]
+# A private network gives each page the documented ports and keeps its traffic away from the host.
+NAMESPACE = ["unshare", "--net", "--map-root-user", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+SEARCH_PATH = f"{os.environ['PATH']}:/usr/sbin:/sbin"
+
+
+def has_namespaces() -> bool:
+    if not shutil.which("unshare", path=SEARCH_PATH):
+        return False
+    return subprocess.run([*NAMESPACE, "true"], env={"PATH": SEARCH_PATH}, capture_output=True).returncode == 0
+
+
+def run_step(step: Step, shell: Shell, directory: Path) -> None:
+    if isinstance(step, File):
+        path = directory / step.name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(step.text)
+    elif isinstance(step, Config):
+        (directory / "fragment.yaml").write_text(step.text)
+        shell.run(Command(step.line, f"piko config check --kind {step.kind} fragment.yaml"), retry=False)
+    else:
+        shell.run(step)
+
+
+def run_page(page: Path, steps: list[Step], piko: Path, isolated: bool) -> str | None:
+    """Run the steps of one page in a fresh directory, and return the first failure."""
+    with tempfile.TemporaryDirectory(prefix="piko-docs-") as temporary:
+        home = Path(temporary)
+        directory = home / "work"
+        directory.mkdir()
+        (home / "bin").mkdir()
+        (home / "bin/piko").symlink_to(piko)
+        for name in ("config", "plugins"):
+            (directory / name).symlink_to(ROOT / name)
+        env = {"PATH": f"{home}/bin:{SEARCH_PATH}", "HOME": str(home), "LC_ALL": "C.UTF-8"}
+        with Shell(NAMESPACE if isolated else [], directory, home, env) as shell:
+            for step in steps:
+                if isinstance(step, Command) and not isolated:
+                    continue
+                try:
+                    run_step(step, shell, directory)
+                except ExampleError as error:
+                    return f"{os.path.relpath(page, ROOT)}:{step.line}: {error}"
+    return None
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("piko", type=Path, help="the binary to test")
+    parser.add_argument("pages", type=Path, nargs="*", help="default: README.md and all of docs/")
+    args = parser.parse_args()
+    piko = args.piko.resolve(strict=True)
+    paths = args.pages or [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
+    pages = {path: steps for path in paths if (steps := parse(path))}
+    if not pages:
+        sys.exit("no marked examples found")
+
+    isolated = has_namespaces()
+    if not isolated:
+        print("SKIPPED: commands need a network namespace (unshare, ip); checking configuration examples only")
+    with ThreadPoolExecutor(max_workers=4) as pool:
+        results = pool.map(lambda page: run_page(page, pages[page], piko, isolated), pages)
+        failures = [failure for failure in results if failure]
+    for failure in failures:
+        print(failure, end="\n\n")
+    print(f"{len(pages) - len(failures)} of {len(pages)} pages passed")
+    sys.exit(1 if failures else 0)
+
+
+if __name__ == "__main__":
+    main()
