@@ -292,7 +292,7 @@ def report(all_results, not_here):
         "# Compatibility\n",
         "Programs that people put behind a tunnel, unchanged, with the clients that people use. Each does the same steps without Piko and",
         "through it: by one node, by two, by one that speaks HTTPS, and by three behind each balancer with its",
-        "[shipped configuration](operations.md#behind-a-balancer). \"9 of 10\" are nine steps of ten whose outcome was the same as without Piko;",
+        "[shipped configuration](guides/load-balancer.md). \"9 of 10\" are nine steps of ten whose outcome was the same as without Piko;",
         "the tenth is [below](#what-differs), with its reason. Written by `make programs`.\n",
         f"Last run on {datetime.date.today()}, {common.sh([PIKO, '--version'])}, {build()}.\n",
         "| Program | " + " | ".join(WAYS[1:]) + " |",
