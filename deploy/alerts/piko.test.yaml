@@ -1,4 +1,4 @@
-# promtool test rules: each alert fires on what it is for, and is silent on what looks like it.
+# For `promtool test rules`: each alert fires on its condition and stays silent on similar but harmless ones.
 rule_files: [piko.yaml]
 evaluation_interval: 1m
 
@@ -67,30 +67,30 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: piko, instance: a}
             exp_annotations: &down
-              summary: Node a does not answer on its admin port
-              runbook: docs/operations.md#pikonodedown
+              summary: Node a is not responding on its admin port
+              runbook: docs/operate/alerts.md#pikonodedown
       - eval_time: 15m
         alertname: PikoNodeUnreachable
         exp_alerts:
           - exp_labels: {severity: page, job: piko}
             exp_annotations:
-              summary: 1 nodes are unreachable to others, though nobody said that they leave
-              runbook: docs/operations.md#pikonodeunreachable
+              summary: 1 nodes are unreachable and did not shut down gracefully
+              runbook: docs/operate/alerts.md#pikonodeunreachable
       - eval_time: 15m
         alertname: PikoNodesDisagree
         exp_alerts:
           - exp_labels: {severity: page, job: piko}
             exp_annotations:
-              summary: "Nodes do not count the same number of active nodes: the cluster may be in parts"
-              runbook: docs/operations.md#pikonodesdisagree
+              summary: "Nodes disagree on the number of active nodes: the cluster may be partitioned"
+              runbook: docs/operate/alerts.md#pikonodesdisagree
       - {eval_time: 60m, alertname: PikoVersionsMixed, exp_alerts: []}
       - eval_time: 150m
         alertname: PikoVersionsMixed
         exp_alerts:
           - exp_labels: {severity: ticket, job: piko}
             exp_annotations:
-              summary: "Nodes have run 2 versions for two hours: an upgrade has stopped half way"
-              runbook: docs/operations.md#pikoversionsmixed
+              summary: "Nodes have run 2 versions for two hours: an upgrade is incomplete"
+              runbook: docs/operate/alerts.md#pikoversionsmixed
 
   - name: agents of two versions, which are their owners', and nodes of one
     interval: 1m
@@ -119,61 +119,61 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, instance: a, port: proxy}
             exp_annotations:
-              summary: a has no places or descriptors left on its proxy port
-              runbook: docs/operations.md#pikoportfull
+              summary: a is out of connection slots or file descriptors on its proxy port
+              runbook: docs/operate/alerts.md#pikoportfull
       - eval_time: 12m
         alertname: PikoPluginFailing
         exp_alerts:
           - exp_labels: {severity: page, instance: a, plugin: keys}
             exp_annotations:
-              summary: Plugin keys fails so often that a leaves it alone
-              runbook: docs/operations.md#pikopluginfailing
+              summary: Plugin keys keeps failing, so a has opened its circuit breaker
+              runbook: docs/operate/alerts.md#pikopluginfailing
       - eval_time: 30m
         alertname: PikoGossipRefused
         exp_alerts:
           - exp_labels: {severity: ticket, instance: a, reason: unproved}
             exp_annotations:
-              summary: a hears gossip of somebody without its secret (unproved)
-              runbook: docs/operations.md#pikogossiprefused
+              summary: a receives gossip from a sender without the cluster secret (unproved)
+              runbook: docs/operate/alerts.md#pikogossiprefused
       - eval_time: 90m
         alertname: PikoCertificateExpires
         exp_alerts:
           - exp_labels: {severity: ticket, job: piko, instance: a, port: proxy}
             exp_annotations:
               summary: The certificate of a's proxy port expires in 10d 8h 30m 0s
-              runbook: docs/operations.md#pikocertificateexpires
+              runbook: docs/operate/alerts.md#pikocertificateexpires
           - exp_labels: {severity: ticket, job: piko, instance: b, port: upstream}
             exp_annotations:
               summary: The certificate of b's upstream port expires in -1h 20m 0s
-              runbook: docs/operations.md#pikocertificateexpires
+              runbook: docs/operate/alerts.md#pikocertificateexpires
       - eval_time: 90m
         alertname: PikoCertificateEnds
         exp_alerts:
           - exp_labels: {severity: page, job: piko, instance: b, port: upstream}
             exp_annotations:
-              summary: The certificate of b's upstream port is good for less than a day, or not any more
-              runbook: docs/operations.md#pikocertificateends
+              summary: The certificate of b's upstream port expires within a day or has expired
+              runbook: docs/operate/alerts.md#pikocertificateends
       - eval_time: 15m
         alertname: PikoLinkDown
         exp_alerts:
           - exp_labels: {severity: ticket, job: piko, instance: a, node_id: b}
             exp_annotations:
-              summary: "a has no link to node b: requests between them go round by others"
-              runbook: docs/operations.md#pikolinkdown
+              summary: "a has no link to node b: requests detour through other nodes"
+              runbook: docs/operate/alerts.md#pikolinkdown
       - eval_time: 12m
         alertname: PikoDescriptorsLow
         exp_alerts:
           - exp_labels: {severity: page, job: piko, instance: a}
             exp_annotations:
-              summary: a has more than 90 % of its descriptors open
-              runbook: docs/operations.md#pikodescriptorslow
+              summary: a uses more than 90% of its file descriptors
+              runbook: docs/operate/alerts.md#pikodescriptorslow
       - eval_time: 15m
         alertname: PikoLogLinesLost
         exp_alerts:
           - exp_labels: {severity: ticket, job: piko, instance: a}
             exp_annotations:
-              summary: "a loses log lines: whoever reads its stderr is too slow"
-              runbook: docs/operations.md#pikologlineslost
+              summary: "a is dropping log lines because stderr is too slow"
+              runbook: docs/operate/alerts.md#pikologlineslost
 
   - name: requests that fail
     interval: 1m
@@ -191,28 +191,28 @@ tests:
           - exp_labels: {severity: ticket, job: piko, endpoint: one}
             exp_annotations:
               summary: More than half of the requests to one end with a 5xx
-              runbook: docs/operations.md#pikoendpointfailing
+              runbook: docs/operate/alerts.md#pikoendpointfailing
       - eval_time: 20m
         alertname: PikoNoUpstream
         exp_alerts:
           - exp_labels: {severity: page, job: piko}
             exp_annotations:
-              summary: More than 5 % of requests are for endpoints that no agent listens on
-              runbook: docs/operations.md#pikonoupstream
+              summary: More than 5% of requests are for endpoints without an agent
+              runbook: docs/operate/alerts.md#pikonoupstream
       - eval_time: 70m
         alertname: PikoErrorsBurnFast
         exp_alerts:
           - exp_labels: {severity: page, job: piko}
             exp_annotations:
-              summary: So many 5xx that two days of them are all that a month allows
-              runbook: docs/operations.md#pikoerrorsburnfast
+              summary: The 5xx rate would use the monthly error budget in two days
+              runbook: docs/operate/alerts.md#pikoerrorsburnfast
       - eval_time: 395m
         alertname: PikoErrorsBurnSlow
         exp_alerts:
           - exp_labels: {severity: ticket, job: piko}
             exp_annotations:
-              summary: So many 5xx that five days of them are all that a month allows
-              runbook: docs/operations.md#pikoerrorsburnslow
+              summary: The 5xx rate would use the monthly error budget in five days
+              runbook: docs/operate/alerts.md#pikoerrorsburnslow
 
   - name: agents that are gone
     interval: 1m
@@ -225,12 +225,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, job: piko}
             exp_annotations:
-              summary: Less than half of the agents of 15 minutes ago are connected
-              runbook: docs/operations.md#pikoagentsgone
+              summary: Fewer than half as many agents are connected as 15 minutes ago
+              runbook: docs/operate/alerts.md#pikoagentsgone
       - eval_time: 15m
         alertname: PikoAgentDisconnected
         exp_alerts:
           - exp_labels: {severity: ticket, job: agents, instance: x}
             exp_annotations:
               summary: Agent x has no tunnel
-              runbook: docs/operations.md#pikoagentdisconnected
+              runbook: docs/operate/alerts.md#pikoagentdisconnected

@@ -1,6 +1,6 @@
-# Prometheus alerts for nodes and agents. What to do about each is docs/operations.md, "Alerts", under the alert's name.
+# Prometheus alerts for nodes and agents. Runbooks: docs/operate/alerts.md.
 # They expect nodes under job="piko" (docs/demo/config/prometheus.yaml, the chart's ServiceMonitor). Tested by tools/alerts.
-# `severity: page` wakes somebody: clients notice it now. `ticket` is for working hours.
+# `severity: page` means that clients are affected now. `ticket` can wait for working hours.
 groups:
   - name: piko-nodes
     rules:
@@ -9,90 +9,90 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "Node {{ $labels.instance }} does not answer on its admin port"
-          runbook: docs/operations.md#pikonodedown
+          summary: "Node {{ $labels.instance }} is not responding on its admin port"
+          runbook: docs/operate/alerts.md#pikonodedown
 
       - alert: PikoNodeUnreachable
         expr: max by (job) (piko_cluster_nodes{status="unreachable"}) > 0
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} nodes are unreachable to others, though nobody said that they leave"
-          runbook: docs/operations.md#pikonodeunreachable
+          summary: "{{ $value }} nodes are unreachable and did not shut down gracefully"
+          runbook: docs/operate/alerts.md#pikonodeunreachable
 
       - alert: PikoNodesDisagree
         expr: max by (job) (piko_cluster_nodes{status="active"}) != min by (job) (piko_cluster_nodes{status="active"})
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "Nodes do not count the same number of active nodes: the cluster may be in parts"
-          runbook: docs/operations.md#pikonodesdisagree
+          summary: "Nodes disagree on the number of active nodes: the cluster may be partitioned"
+          runbook: docs/operate/alerts.md#pikonodesdisagree
 
       - alert: PikoGossipRefused
         expr: sum by (instance, reason) (rate(piko_gossip_dropped_total{reason=~"unproved|stranger"}[10m])) > 0.01
         for: 10m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} hears gossip of somebody without its secret ({{ $labels.reason }})"
-          runbook: docs/operations.md#pikogossiprefused
+          summary: "{{ $labels.instance }} receives gossip from a sender without the cluster secret ({{ $labels.reason }})"
+          runbook: docs/operate/alerts.md#pikogossiprefused
 
       - alert: PikoPortFull
         expr: sum by (instance, port) (increase(piko_port_cut_total{reason=~"full|accept_failed"}[5m])) > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has no places or descriptors left on its {{ $labels.port }} port"
-          runbook: docs/operations.md#pikoportfull
+          summary: "{{ $labels.instance }} is out of connection slots or file descriptors on its {{ $labels.port }} port"
+          runbook: docs/operate/alerts.md#pikoportfull
 
       - alert: PikoVersionsMixed
         expr: count by (job) (count by (job, version) (piko_build_info{job="piko"})) > 1
         for: 2h
         labels: {severity: ticket}
         annotations:
-          summary: "Nodes have run {{ $value }} versions for two hours: an upgrade has stopped half way"
-          runbook: docs/operations.md#pikoversionsmixed
+          summary: "Nodes have run {{ $value }} versions for two hours: an upgrade is incomplete"
+          runbook: docs/operate/alerts.md#pikoversionsmixed
 
-      # 0: it could not be read.
+      # 0 means that the certificate could not be read.
       - alert: PikoCertificateExpires
         expr: (piko_tls_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
         for: 1h
         labels: {severity: ticket}
         annotations:
           summary: "The certificate of {{ $labels.instance }}'s {{ $labels.port }} port expires in {{ $value | humanizeDuration }}"
-          runbook: docs/operations.md#pikocertificateexpires
+          runbook: docs/operate/alerts.md#pikocertificateexpires
 
-      # Clients and agents turn away from an expired one, and no request fails that could be counted.
+      # An expired certificate fails the TLS handshake, so no request metric shows it.
       - alert: PikoCertificateEnds
         expr: (piko_tls_certificate_expiry_timestamp_seconds > 0) - time() < 86400
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "The certificate of {{ $labels.instance }}'s {{ $labels.port }} port is good for less than a day, or not any more"
-          runbook: docs/operations.md#pikocertificateends
+          summary: "The certificate of {{ $labels.instance }}'s {{ $labels.port }} port expires within a day or has expired"
+          runbook: docs/operate/alerts.md#pikocertificateends
 
       - alert: PikoLinkDown
         expr: piko_cluster_links == 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} has no link to node {{ $labels.node_id }}: requests between them go round by others"
-          runbook: docs/operations.md#pikolinkdown
+          summary: "{{ $labels.instance }} has no link to node {{ $labels.node_id }}: requests detour through other nodes"
+          runbook: docs/operate/alerts.md#pikolinkdown
 
       - alert: PikoDescriptorsLow
         expr: process_open_fds{job="piko"} > 0.9 * process_max_fds{job="piko"}
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has more than 90 % of its descriptors open"
-          runbook: docs/operations.md#pikodescriptorslow
+          summary: "{{ $labels.instance }} uses more than 90% of its file descriptors"
+          runbook: docs/operate/alerts.md#pikodescriptorslow
 
       - alert: PikoLogLinesLost
         expr: increase(piko_log_lines_lost_total[10m]) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} loses log lines: whoever reads its stderr is too slow"
-          runbook: docs/operations.md#pikologlineslost
+          summary: "{{ $labels.instance }} is dropping log lines because stderr is too slow"
+          runbook: docs/operate/alerts.md#pikologlineslost
 
   - name: piko-requests
     rules:
@@ -103,10 +103,10 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "More than 5 % of requests are for endpoints that no agent listens on"
-          runbook: docs/operations.md#pikonoupstream
+          summary: "More than 5% of requests are for endpoints without an agent"
+          runbook: docs/operate/alerts.md#pikonoupstream
 
-      # 99.9 % of requests are no 5xx, in 30 days. 14.4 times too many for an hour is 2 % of what a month allows.
+      # The objective is 99.9% non-5xx responses over 30 days. A burn rate of 14.4 for an hour uses 2% of the error budget.
       - alert: PikoErrorsBurnFast
         expr: |
           (sum by (job) (rate(piko_proxy_requests_total{status=~"5.."}[5m]))
@@ -117,8 +117,8 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "So many 5xx that two days of them are all that a month allows"
-          runbook: docs/operations.md#pikoerrorsburnfast
+          summary: "The 5xx rate would use the monthly error budget in two days"
+          runbook: docs/operate/alerts.md#pikoerrorsburnfast
 
       - alert: PikoErrorsBurnSlow
         expr: |
@@ -130,8 +130,8 @@ groups:
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "So many 5xx that five days of them are all that a month allows"
-          runbook: docs/operations.md#pikoerrorsburnslow
+          summary: "The 5xx rate would use the monthly error budget in five days"
+          runbook: docs/operate/alerts.md#pikoerrorsburnslow
 
       - alert: PikoEndpointFailing
         expr: |
@@ -141,15 +141,15 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "More than half of the requests to {{ $labels.endpoint }} end with a 5xx"
-          runbook: docs/operations.md#pikoendpointfailing
+          runbook: docs/operate/alerts.md#pikoendpointfailing
 
       - alert: PikoPluginFailing
         expr: sum by (instance, plugin) (increase(piko_plugin_failures_total{cause="open"}[5m])) > 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Plugin {{ $labels.plugin }} fails so often that {{ $labels.instance }} leaves it alone"
-          runbook: docs/operations.md#pikopluginfailing
+          summary: "Plugin {{ $labels.plugin }} keeps failing, so {{ $labels.instance }} has opened its circuit breaker"
+          runbook: docs/operate/alerts.md#pikopluginfailing
 
   - name: piko-agents
     rules:
@@ -158,8 +158,8 @@ groups:
         for: 3m
         labels: {severity: page}
         annotations:
-          summary: "Less than half of the agents of 15 minutes ago are connected"
-          runbook: docs/operations.md#pikoagentsgone
+          summary: "Fewer than half as many agents are connected as 15 minutes ago"
+          runbook: docs/operate/alerts.md#pikoagentsgone
 
       - alert: PikoAgentDisconnected
         expr: piko_agent_connected == 0
@@ -167,4 +167,4 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Agent {{ $labels.instance }} has no tunnel"
-          runbook: docs/operations.md#pikoagentdisconnected
+          runbook: docs/operate/alerts.md#pikoagentdisconnected
