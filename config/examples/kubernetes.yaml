@@ -1,5 +1,5 @@
-# A StatefulSet of three: run with --config.expand-env, POD_NAME, POD_NAMESPACE and POD_IP from the downward API,
-# the secret mounted as a file. `piko` is the headless service.
+# For a StatefulSet of three nodes. Run with --config.expand-env, set POD_NAME, POD_NAMESPACE and POD_IP from the downward
+# API, and mount the secret as a file. `piko` is the headless Service.
 cluster:
   node_id_prefix: "${POD_NAME}-"
   join: [piko]
@@ -13,7 +13,7 @@ cluster:
 # Behind an Ingress or a Gateway, list the addresses of its pods to keep the client's address and scheme.
 proxy:
   trusted_proxies: []
-# Inside the cluster, NAME.NAMESPACE.svc and NAME.NAMESPACE are names of the admin port.
+# Allow the in-cluster names NAME.NAMESPACE.svc and NAME.NAMESPACE on the admin port.
 admin:
   allowed_hosts: ["*.svc", "piko-admin.${POD_NAMESPACE}"]
 # At least one period of the readiness probe (GET /ready on the admin port).

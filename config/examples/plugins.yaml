@@ -1,4 +1,4 @@
-# Routing by path and API keys, on one node. Run from the project's root: paths are relative to where it runs.
+# Path routing and API keys on one node. Run it from the repository root, where the plugin paths resolve.
 plugins:
   - name: routes
     path: plugins/dist/path-router.wasm
@@ -8,7 +8,7 @@ plugins:
           endpoint: api
         - path: /
           endpoint: my-endpoint
-  # After the routes: a key may be good for some endpoints only.
+  # Runs after routing, because a key may be restricted to some endpoints.
   - name: keys
     path: plugins/dist/api-key.wasm
     config:

@@ -1,5 +1,5 @@
-# An agent (piko-agent.service). It does not start before it has a listener. Every key: piko config print agent
-# Secrets go to agent.env, which root alone can read. Before a restart: piko config check --kind agent /etc/piko/agent.yaml
+# Configuration of piko-agent.service, which needs at least one listener. To list all keys: piko config print agent
+# Put secrets in agent.env, which only root can read. Before a restart: piko config check --kind agent /etc/piko/agent.yaml
 #
 # connect:
 #   url: https://upstream.tunnel.example.com

@@ -1,4 +1,4 @@
-# The nodes' configuration: config/examples/kubernetes.yaml. After a change: kubectl rollout restart statefulset/piko
+# Node configuration, a copy of config/examples/kubernetes.yaml. After a change: kubectl rollout restart statefulset/piko
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -19,7 +19,7 @@ data:
     # Behind an Ingress or a Gateway, list the addresses of its pods to keep the client's address and scheme.
     proxy:
       trusted_proxies: []
-    # Inside the cluster, NAME.NAMESPACE.svc and NAME.NAMESPACE are names of the admin port.
+    # Allow the in-cluster names NAME.NAMESPACE.svc and NAME.NAMESPACE on the admin port.
     admin:
       allowed_hosts: ["*.svc", "piko-admin.${POD_NAMESPACE}"]
     # At least one period of the readiness probe.

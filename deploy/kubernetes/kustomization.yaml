@@ -1,5 +1,5 @@
-# The base: three nodes, as the chart's defaults make them (tools/chart compares). kubectl apply --server-side -k deploy/kubernetes
-# An overlay of yours names this folder under `resources:` and sets namespace, image and configuration.
+# Three nodes, matching the chart's defaults (checked by tools/chart): kubectl apply --server-side -k deploy/kubernetes
+# To set the namespace, image or configuration, list this directory under `resources:` in an overlay.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,5 +1,5 @@
-# Gossip and peer ports are for the nodes alone. The others are open: an Ingress, a Gateway and Prometheus come from
-# namespaces of their own. Needs a network plugin that enforces policies.
+# Restricts the gossip and peer ports to the nodes. The other ports stay open, because an Ingress, a Gateway and
+# Prometheus run in other namespaces. Requires a network plugin that enforces policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

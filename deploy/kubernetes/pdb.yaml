@@ -1,4 +1,4 @@
-# Draining machines takes one node at a time.
+# Evict at most one Piko node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# For the nodes alone: the name they find each other by. A node is dialled before it is ready, and while it leaves.
+# Headless Service for node discovery. Nodes must be reachable before they are ready and while they shut down.
 apiVersion: v1
 kind: Service
 metadata:
@@ -13,7 +13,7 @@ spec:
     - {name: gossip-udp, port: 8003, targetPort: gossip-udp, protocol: UDP}
     - {name: peer, port: 8004, targetPort: peer, protocol: TCP}
 ---
-# For clients and agents: what an Ingress, a Gateway or a load balancer points at.
+# For clients and agents: the backend of an Ingress, a Gateway or a load balancer.
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,7 +26,7 @@ spec:
     - {name: proxy, port: 8000, targetPort: proxy, protocol: TCP}
     - {name: upstream, port: 8001, targetPort: upstream, protocol: TCP}
 ---
-# For people, inside the cluster: kubectl port-forward service/piko-admin 8002. Prometheus asks each pod itself.
+# For operators: kubectl port-forward service/piko-admin 8002. Prometheus scrapes each pod directly.
 apiVersion: v1
 kind: Service
 metadata:

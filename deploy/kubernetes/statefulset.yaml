@@ -1,4 +1,4 @@
-# Three nodes. The pods wait for the Secret piko-cluster, which no file here holds:
+# Three nodes. The pods wait for the Secret piko-cluster, which you must create:
 #   openssl rand -base64 32 | kubectl create secret generic piko-cluster --from-file=cluster=/dev/stdin
 apiVersion: apps/v1
 kind: StatefulSet
@@ -8,9 +8,9 @@ metadata:
 spec:
   replicas: 3
   serviceName: piko
-  # Nodes do not wait for each other to start. Updates still take one at a time.
+  # Start all nodes at once. Updates still replace one at a time.
   podManagementPolicy: Parallel
-  # Time for agents to come back before the next node leaves.
+  # Lets agents reconnect before the next node stops.
   minReadySeconds: 10
   selector:
     matchLabels: {app.kubernetes.io/name: piko}
@@ -24,7 +24,7 @@ spec:
       # Above shutdown_delay (5 s) + grace_period (50 s) + 8 s to leave the cluster and close the admin port.
       terminationGracePeriodSeconds: 75
       automountServiceAccountToken: false
-      # Kubernetes would describe the Service `piko-public` in variables that look like ours (PIKO_…).
+      # Service links would set PIKO_* variables, which collide with Piko's configuration.
       enableServiceLinks: false
       securityContext:
         runAsNonRoot: true
@@ -40,7 +40,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: piko}
       containers:
         - name: piko
-          # Built by `make image`: name yours, with the registry it was pushed to.
+          # Built by `make image`. Replace it with the name in your registry.
           image: piko:latest
           imagePullPolicy: IfNotPresent
           args: [server, --config.path, /config/server.yaml, --config.expand-env]
@@ -51,7 +51,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            # Compiled plugins are kept in piko/plugins of this directory.
+            # Compiled plugins are cached in piko/plugins below this directory.
             - {name: XDG_CACHE_HOME, value: /var/cache/piko}
           ports:
             - {name: proxy, containerPort: 8000, protocol: TCP}
@@ -60,12 +60,12 @@ spec:
             - {name: gossip-tcp, containerPort: 8003, protocol: TCP}
             - {name: gossip-udp, containerPort: 8003, protocol: UDP}
             - {name: peer, containerPort: 8004, protocol: TCP}
-          # Ports open once plugins are compiled, which takes half a minute for a plugin in Python or JavaScript.
+          # Ports open after plugins are compiled, which can take half a minute for Python or JavaScript.
           startupProbe:
             httpGet: {path: /health, port: admin}
             periodSeconds: 2
             failureThreshold: 90
-          # One failure is enough: shutdown_delay is one period.
+          # shutdown_delay lasts one period, so a single failure must mark the pod unready.
           readinessProbe:
             httpGet: {path: /ready, port: admin}
             periodSeconds: 5

@@ -3,12 +3,12 @@
 x-node: &node
   image: piko:latest
   networks: [piko]
-  # All that a node writes are compiled plugins.
+  # A node writes only compiled plugins.
   read_only: true
   tmpfs: ["/var/cache/piko:uid=65534,gid=65534,mode=0700"]
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # Longer than a node may take to leave (grace_period and some seconds), or Docker cuts what it still serves.
+  # Longer than a node's shutdown (grace_period plus a few seconds), so that Docker does not abort requests in flight.
   stop_grace_period: 75s
   volumes:
     - ./config/piko.yaml:/etc/piko.yaml:ro
@@ -32,7 +32,7 @@ services:
   load-balancer:
     image: ${NGINX_IMAGE:-nginx:stable}
     networks: [piko]
-    # NGINX looks the nodes' names up once, at its start.
+    # NGINX resolves the nodes' names only at startup.
     depends_on: [piko-1, piko-2, piko-3]
     volumes:
       - ./config/nginx.conf:/etc/nginx/nginx.conf:ro

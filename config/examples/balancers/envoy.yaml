@@ -9,17 +9,17 @@ static_resources:
               typed_config:
                 "@type": type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager
                 stat_prefix: clients
-                # The client's address in X-Forwarded-For is the connection's, whatever the client says.
+                # Take the client's address from the connection, not from its X-Forwarded-For.
                 use_remote_address: true
-                # Nodes and services have limits of their own; 0 is none.
+                # 0 disables the timeout. Nodes and services have their own.
                 stream_idle_timeout: 0s
                 request_timeout: 0s
-                # What the service says of itself is passed as said.
+                # Keep the service's Server header.
                 server_header_transformation: PASS_THROUGH
                 generate_request_id: false
-                # Old clients; trailers.
+                # Accept HTTP/1.0 clients and trailers.
                 http_protocol_options: {accept_http_10: true, enable_trailers: true}
-                # An upgrade that is not named here is refused with 403: name those your services speak.
+                # Unlisted upgrades get 403, so list all that your services use.
                 upgrade_configs: [{upgrade_type: websocket}, {upgrade_type: piko-tcp}]
                 route_config:
                   virtual_hosts:
@@ -54,7 +54,7 @@ static_resources:
     - name: proxy
       type: STRICT_DNS
       lb_policy: LEAST_REQUEST
-      # Envoy's own limits are 1,024 each; the nodes have theirs.
+      # Envoy's defaults are 1,024 each. The nodes enforce their own limits.
       circuit_breakers: {thresholds: [{max_connections: 65536, max_pending_requests: 65536, max_requests: 65536}]}
       # HTTP/2 stays HTTP/2, for gRPC.
       typed_extension_protocol_options:
@@ -62,7 +62,7 @@ static_resources:
           "@type": type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions
           use_downstream_protocol_config:
             http_protocol_options: {enable_trailers: true}
-            # No more streams on a connection than a node takes: others are refused.
+            # Stay below a node's limit of 128 streams per connection.
             http2_protocol_options: {max_concurrent_streams: 100}
       load_assignment:
         cluster_name: proxy
@@ -74,7 +74,7 @@ static_resources:
     - name: upstream
       type: STRICT_DNS
       lb_policy: LEAST_REQUEST
-      # Envoy's own limits are 1,024 each; the nodes have theirs.
+      # Envoy's defaults are 1,024 each. The nodes enforce their own limits.
       circuit_breakers: {thresholds: [{max_connections: 65536, max_pending_requests: 65536, max_requests: 65536}]}
       load_assignment:
         cluster_name: upstream

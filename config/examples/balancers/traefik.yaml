@@ -1,5 +1,5 @@
 # Traefik 3 in front of three nodes: clients on 8000, agents on 8001.
-# This is the dynamic half (`--providers.file.filename=traefik.yaml`). The static half, as arguments:
+# This is the dynamic configuration (`--providers.file.filename=traefik.yaml`). Pass the static one as arguments:
 #   --entrypoints.clients.address=:8000 --entrypoints.agents.address=:8001
 #   --entrypoints.clients.transport.respondingTimeouts.readTimeout=0    else uploads end after 60 s
 #   --entrypoints.agents.transport.respondingTimeouts.readTimeout=0
@@ -7,7 +7,7 @@
 #   --entrypoints.clients.http.encodeQuerySemicolons=true               else ?a=1;b becomes ?a=1&b
 # Traefik cannot forward a semicolon in a query unchanged: with this option the service receives %3B.
 # Keep sanitizePath enabled if you add routers or middlewares that match on the path.
-# Traefik passes Host and upgrades, streams bodies, and sets X-Forwarded-… itself; it believes nobody's.
+# By default, Traefik passes Host and upgrades, streams bodies, and replaces X-Forwarded-* from clients.
 http:
   routers:
     clients:

@@ -1,42 +1,42 @@
-# Values of the Piko chart. `server` is the cluster of nodes, `agent` an agent in this cluster; either can be installed alone.
+# `server` configures the nodes and `agent` an agent. Either can be installed alone.
 
 image:
-  # Made by `make image`; push it to a registry of yours.
+  # Build it with `make image` and push it to your registry.
   repository: piko
   # Empty: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# The secret that nodes know each other by.
+# The secret that authenticates and encrypts traffic between nodes.
 clusterSecret:
-  # A Secret of yours. Empty: the chart makes one at the first install and keeps it, also when the release is removed. With
-  # GitOps, which renders without asking the cluster, name one of yours: else each rendering makes another.
+  # An existing Secret. If empty, the chart generates one at the first install and keeps it, even after an uninstall. Set
+  # this with GitOps tools, which render without cluster access and would generate a new secret each time.
   existingSecret: ""
   key: cluster
 
 server:
   enabled: true
   replicas: 3
-  # Keys of config/server.yaml as they are; they win over the chart's (cluster, admin.allowed_hosts). Times to leave are below.
-  # Secrets do not belong here: see env.
+  # Any key of config/server.yaml. Overrides the chart's values (cluster, admin.allowed_hosts). Shutdown times are set below.
+  # Put secrets in env, not here.
   # The chart defaults proxy.trusted_proxies to [], so X-Forwarded-* headers are replaced. Behind an Ingress or a Gateway, list
   # the addresses of its pods to keep the client's address and scheme: {proxy: {trusted_proxies: [10.244.8.0/24]}}.
   config: {}
-  # Environment of the container, as Kubernetes has it. Secrets by reference:
+  # Container environment, in Kubernetes format. Reference secrets like this:
   # - name: PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY
   #   valueFrom: {secretKeyRef: {name: piko-keys, key: agents}}
   env: []
-  # Secrets of type kubernetes.io/tls for TLS on a port. A renewed one is taken without a restart. That of `upstream` has to
-  # name RELEASE-public where this chart's agent connects (or set agent.config.connect.tls.server_name).
+  # Secrets of type kubernetes.io/tls, one per port. Renewals need no restart. For this chart's agent, the `upstream`
+  # certificate must include the name RELEASE-public (or set agent.config.connect.tls.server_name).
   tls:
     proxy: ""
     upstream: ""
   # Seconds. At least one period of the readiness probe.
   shutdownDelaySeconds: 5
-  # Seconds that requests and agents have to end, once a node leaves.
+  # Seconds that a stopping node waits for requests to finish and agents to move.
   gracePeriodSeconds: 50
-  # In front of the proxy (8000) and the upstream port (8001).
+  # The Service for the proxy (8000) and upstream (8001) ports.
   service:
     type: ClusterIP
     annotations: {}
@@ -46,28 +46,28 @@ server:
   # Expect a PROXY protocol header on both ports of the Service. Requires config.proxy.trusted_proxies; connections from those
   # addresses without the header are closed.
   proxyProtocol: false
-  # With `admin.auth`, probes and Prometheus need a token; with `admin.tls`, scheme HTTPS.
+  # With `admin.auth`, probes and Prometheus need a token. With `admin.tls`, they need the scheme HTTPS.
   probes:
     scheme: HTTP
     httpHeaders: []
   podDisruptionBudget:
     enabled: true
     maxUnavailable: 1
-  # Keeps gossip and peer ports for the nodes. Needs a network plugin that enforces policies.
+  # Restricts the gossip and peer ports to the nodes. Requires a network plugin that enforces policies.
   networkPolicy:
     enabled: true
   autoscaling:
     enabled: false
     minReplicas: 3
     maxReplicas: 9
-    # Of the CPU request. Agents move to new nodes by themselves where upstream.rebalance is set.
+    # Percentage of the CPU request. Set upstream.rebalance to move agents to new nodes.
     targetCPUUtilizationPercentage: 60
-  # Needs the Prometheus Operator. Without: the annotations below.
+  # Requires the Prometheus Operator. Without it, use the annotations below.
   serviceMonitor:
     enabled: false
     interval: 15s
     labels: {}
-    # Where admin.auth asks for tokens: a Secret of this namespace with one (piko token new --admin), and its key in there, as
+    # With admin.auth: a Secret in this namespace that holds a token (piko token new --admin), such as
     # {credentials: {name: piko-scrape, key: token}}.
     authorization: {}
   # The alerts of deploy/alerts, for the Prometheus Operator.
@@ -85,7 +85,7 @@ server:
   tolerations: []
   affinity: {}
   priorityClassName: ""
-  # Plugins from an image or a volume of yours.
+  # For mounting plugins from an image or a volume.
   extraVolumes: []
   extraVolumeMounts: []
 
@@ -104,7 +104,7 @@ agent:
     name: ""
     key: token
   env: []
-  # Seconds that requests have to end.
+  # Seconds that a stopping agent waits for requests to finish.
   gracePeriodSeconds: 60
   podAnnotations:
     prometheus.io/scrape: "true"
@@ -115,6 +115,6 @@ agent:
   tolerations: []
   affinity: {}
   priorityClassName: ""
-  # Files of yours: the roots that config.connect.tls.root_cas names, for one.
+  # For mounting files, such as the CA certificates in config.connect.tls.root_cas.
   extraVolumes: []
   extraVolumeMounts: []

@@ -4,7 +4,7 @@ global:
     cluster: demo
     namespace: demo
 
-# deploy/alerts; what to do about each: docs/operations.md, "Alerts".
+# The rules of deploy/alerts. Runbooks: docs/operate/alerts.md.
 rule_files: [/etc/prometheus/alerts/piko.yaml]
 
 scrape_configs:

@@ -1,4 +1,4 @@
-# An agent alone, in a cluster without nodes.
+# An agent without nodes.
 server: {enabled: false}
 agent:
   enabled: true

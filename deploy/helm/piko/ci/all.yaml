@@ -1,4 +1,4 @@
-# Every switch of the chart at once, for tools/chart.
+# Enables every option of the chart, for tools/chart.
 image: {repository: registry.example.com/piko, tag: "1.2.3", pullPolicy: Always}
 imagePullSecrets: [{name: pull}]
 server:

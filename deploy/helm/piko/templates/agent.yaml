@@ -10,12 +10,12 @@ metadata:
     {{- include "piko.agentSelector" . | nindent 4 }}
     {{- include "piko.common" . | nindent 4 }}
 spec:
-  # Each pod is one more upstream of its endpoints.
+  # Each pod adds an upstream to its endpoints.
   replicas: {{ $agent.replicas }}
   selector:
     matchLabels:
       {{- include "piko.agentSelector" . | nindent 6 }}
-  # The new one listens before the old one leaves.
+  # Start the new agent before stopping the old one.
   strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 0, maxSurge: 1}}
   template:
     metadata:
@@ -50,7 +50,7 @@ spec:
           {{- end }}
           ports:
             - {name: metrics, containerPort: 5000, protocol: TCP}
-          # An agent that gets no tunnel does not take the place of one that has: a rollout waits.
+          # A rollout waits until the new agent has a tunnel.
           readinessProbe:
             httpGet: {path: /ready, port: metrics}
             periodSeconds: 5

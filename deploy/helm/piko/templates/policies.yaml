@@ -1,6 +1,6 @@
 {{- if .Values.server.enabled }}
 {{- if .Values.server.podDisruptionBudget.enabled }}
-# Draining machines takes few nodes at a time.
+# Limits how many Piko nodes are evicted at once.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -16,8 +16,8 @@ spec:
 ---
 {{- end }}
 {{- if .Values.server.networkPolicy.enabled }}
-# Gossip and peer ports are for the nodes alone. The others are open: an Ingress, a Gateway and Prometheus come from
-# namespaces of their own.
+# Restricts the gossip and peer ports to the nodes. The other ports stay open, because an Ingress, a Gateway and
+# Prometheus run in other namespaces.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -62,7 +62,7 @@ spec:
     - type: Resource
       resource: {name: cpu, target: {type: Utilization, averageUtilization: {{ .targetCPUUtilizationPercentage }}}}
   behavior:
-    # Each node that leaves moves its agents: one at a time, with a pause.
+    # Removing a node moves its agents, so scale down one node at a time.
     scaleDown:
       stabilizationWindowSeconds: 600
       policies: [{type: Pods, value: 1, periodSeconds: 120}]

@@ -1,7 +1,7 @@
 {{- if and .Values.server.enabled (not .Values.clusterSecret.existingSecret) }}
 {{- $name := include "piko.clusterSecret" . }}
 {{- $there := lookup "v1" "Secret" .Release.Namespace $name }}
-# Made once: an upgrade finds it and leaves it as it is. Nodes with different secrets are different clusters.
+# Generated once and kept across upgrades, because nodes with different secrets form separate clusters.
 apiVersion: v1
 kind: Secret
 metadata:

@@ -1,5 +1,5 @@
 {{- if .Values.server.enabled }}
-# For the nodes alone: the name they find each other by. A node is dialled before it is ready, and while it leaves.
+# Headless Service for node discovery. Nodes must be reachable before they are ready and while they shut down.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +17,7 @@ spec:
     - {name: gossip-udp, port: 8003, targetPort: gossip-udp, protocol: UDP}
     - {name: peer, port: 8004, targetPort: peer, protocol: TCP}
 ---
-# For clients and agents: what an Ingress, a Gateway or a load balancer points at.
+# For clients and agents: the backend of an Ingress, a Gateway or a load balancer.
 apiVersion: v1
 kind: Service
 metadata:
@@ -44,7 +44,7 @@ spec:
     - {name: proxy, port: 8000, targetPort: proxy, protocol: TCP}
     - {name: upstream, port: 8001, targetPort: upstream, protocol: TCP}
 ---
-# For people, inside the cluster, and for Prometheus, which asks each pod behind it.
+# For operators, and for Prometheus, which scrapes each pod behind it.
 apiVersion: v1
 kind: Service
 metadata:

@@ -12,9 +12,9 @@ spec:
   replicas: {{ $server.replicas }}
   {{- end }}
   serviceName: {{ include "piko.name" . }}
-  # Nodes do not wait for each other to start. Updates still take one at a time.
+  # Start all nodes at once. Updates still replace one at a time.
   podManagementPolicy: Parallel
-  # Time for agents to come back before the next node leaves.
+  # Lets agents reconnect before the next node stops.
   minReadySeconds: 10
   selector:
     matchLabels:
@@ -24,17 +24,17 @@ spec:
       labels:
         {{- include "piko.selector" . | nindent 8 }}
       annotations:
-        # A change of the configuration rolls the nodes.
+        # Restarts the nodes when the configuration changes.
         checksum/config: {{ include "piko.serverConfig" . | sha256sum }}
         {{- with $server.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
     spec:
-      # Above shutdown_delay + grace_period + 8 s to leave the cluster and close the admin port. No preStop: a node does on
-      # SIGTERM what others need one for.
+      # Above shutdown_delay + grace_period + 8 s to leave the cluster and close the admin port. No preStop hook is needed,
+      # because a node drains on SIGTERM.
       terminationGracePeriodSeconds: {{ add $server.shutdownDelaySeconds $server.gracePeriodSeconds 20 }}
       automountServiceAccountToken: false
-      # Kubernetes would describe the Service `piko-public` in variables that look like ours (PIKO_…).
+      # Service links would set PIKO_* variables, which collide with Piko's configuration.
       enableServiceLinks: false
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
@@ -58,14 +58,14 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [server, --config.path, /config/server.yaml, --config.expand-env]
           env:
-            # The pod's name begins the node's id.
+            # The node ID starts with the pod's name.
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            # Compiled plugins are kept in piko/plugins of this directory.
+            # Compiled plugins are cached in piko/plugins below this directory.
             - {name: XDG_CACHE_HOME, value: /var/cache/piko}
             {{- with $server.env }}
             {{- toYaml . | nindent 12 }}
@@ -81,12 +81,12 @@ spec:
           {{- if ne $server.probes.scheme "HTTP" }}{{ $_ := set $more "scheme" $server.probes.scheme }}{{ end }}
           {{- with $server.probes.httpHeaders }}{{ $_ := set $more "httpHeaders" . }}{{ end }}
           {{- $health := merge (dict "path" "/health" "port" "admin") $more }}
-          # Ports open once plugins are compiled, which takes half a minute for a plugin in Python or JavaScript.
+          # Ports open after plugins are compiled, which can take half a minute for Python or JavaScript.
           startupProbe:
             httpGet: {{ toJson $health }}
             periodSeconds: 2
             failureThreshold: 90
-          # One failure is enough: shutdown_delay is one period.
+          # shutdown_delay lasts one period, so a single failure must mark the pod unready.
           readinessProbe:
             httpGet: {{ toJson (merge (dict "path" "/ready" "port" "admin") $more) }}
             periodSeconds: 5
