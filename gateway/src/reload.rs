@@ -68,7 +68,7 @@ impl Guards {
     /// Returns an error if a key is invalid.
     pub(crate) fn new(config: &Config, known: &[Arc<Jwks>]) -> Result<Guards, KeyError> {
         let ready = |mut guard: Guard| {
-            guard.take_over(known);
+            guard.reuse_key_sets(known);
             Arc::new(guard)
         };
         let tenants = config.proxy.tenants().map(|(id, tenant)| (id, &tenant.auth));
@@ -90,7 +90,7 @@ impl Guards {
             ("upstream", &self.agents, &before.agents),
             ("admin", &self.operators, &before.operators),
         ];
-        match ports.into_iter().find(|(_, now, before)| now.opens(before)) {
+        match ports.into_iter().find(|(_, now, before)| now.is_weaker_than(before)) {
             Some((port, ..)) => Err(port),
             None => Ok(()),
         }

@@ -10,7 +10,7 @@ use tracing::{error, info};
 /// Heartbeat interval, well below any stall threshold.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// A thread without a heartbeat for this long is stalled, and `/ready` and `/health` fail.
-pub(crate) const LATE: Duration = Duration::from_secs(2);
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_secs(2);
 
 /// The heartbeat of one runtime. A spinning task or a blocking call stops it.
 pub struct Heartbeat {
@@ -81,7 +81,7 @@ impl Watchdog {
     /// does not look like a stall.
     pub(crate) async fn watch(self: Arc<Self>) {
         let mut seen: Vec<_> = self.hearts.iter().map(|heart| (heart.last(), 0)).collect();
-        let max_missed = (LATE.as_millis() / INTERVAL.as_millis()) as u32;
+        let max_missed = (STALL_THRESHOLD.as_millis() / INTERVAL.as_millis()) as u32;
         loop {
             tokio::time::sleep(INTERVAL).await;
             for (n, heart) in self.hearts.iter().enumerate() {

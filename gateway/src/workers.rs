@@ -12,7 +12,7 @@ use std::thread;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use crate::watchdog::{Heartbeat, LATE};
+use crate::watchdog::{Heartbeat, STALL_THRESHOLD};
 
 thread_local! {
     static INDEX: Cell<Option<usize>> = const { Cell::new(None) };
@@ -72,7 +72,8 @@ impl Workers {
     /// The next worker in round-robin order. Stalled workers are skipped unless all are stalled.
     pub(crate) fn next(&self) -> &Handle {
         let advance = || self.next.fetch_add(1, Relaxed) % self.handles.len();
-        let healthy = (0..self.handles.len()).map(|_| advance()).find(|n| !self.hearts[*n].late(LATE));
+        let healthy =
+            (0..self.handles.len()).map(|_| advance()).find(|n| !self.hearts[*n].late(STALL_THRESHOLD));
         &self.handles[healthy.unwrap_or_else(advance)]
     }
 }

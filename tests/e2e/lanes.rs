@@ -28,7 +28,7 @@ async fn busy(node: &Node, requests: usize, path: &str) -> Vec<u16> {
 
 #[tokio::test]
 async fn a_busy_agent_opens_a_lane_for_each_thread_and_stays_one_upstream() {
-    let (node, _service, _agent) = path().await;
+    let (node, _service, _agent) = setup().await;
     assert_eq!(node.metric("piko_upstream_lanes").await, 0.0, "a quiet agent has its one tunnel");
     let all_open = async || {
         assert_eq!(busy(&node, 40, "/slow/50").await, [200; 40]);
@@ -71,7 +71,7 @@ async fn agent_shutdown_loses_no_request_on_its_lanes() {
 /// The remote node counts each lane as a separate link.
 #[tokio::test]
 async fn a_busy_link_between_nodes_has_a_lane_for_each_thread() {
-    let (far, _service, _agent) = path().await;
+    let (far, _service, _agent) = setup().await;
     let near = Node::start_with(piko(), &[far.gossip], &[], &[("TOKIO_WORKER_THREADS", "4".into())]);
     near.ready().await;
     near.routes("my-endpoint", 200).await;

@@ -111,7 +111,7 @@ impl Claims {
     }
 
     /// Restricts a token signed with a tenant's own key to that tenant. Returns `None` if it claims another tenant.
-    pub fn by_key_of(mut self, tenant: &TenantId) -> Option<Self> {
+    pub fn for_tenant_key(mut self, tenant: &TenantId) -> Option<Self> {
         if self.tenant.as_ref().is_some_and(|claimed| claimed != tenant) {
             return None;
         }

@@ -28,7 +28,7 @@ pub struct AdmittedRequest {
     /// The token's claims, or `None` on an open port. Boxed because idle tunnels retain them.
     pub claims: Option<Box<Claims>>,
     /// The header whose token was consumed here and must not reach the service.
-    pub spent: Option<HeaderName>,
+    pub consumed_header: Option<HeaderName>,
 }
 
 /// A token, and the header it came in.
@@ -80,14 +80,14 @@ impl Guard {
     }
 
     /// Whether the port requires tokens.
-    pub fn asks(&self) -> bool {
+    pub fn requires_token(&self) -> bool {
         self.default_verifier.is_some() || self.tenants_only
     }
 
     /// Whether this guard admits requests without a token that needed one under `before`.
-    pub fn opens(&self, before: &Guard) -> bool {
+    pub fn is_weaker_than(&self, before: &Guard) -> bool {
         let freed = |tenant| !self.tenants.contains_key(tenant);
-        !self.asks() && (before.asks() || before.tenants.keys().any(freed))
+        !self.requires_token() && (before.requires_token() || before.tenants.keys().any(freed))
     }
 
     /// The key sets in use. The caller must run [`Jwks::keep`] for each.
@@ -97,16 +97,16 @@ impl Guard {
 
     /// Waits until the port's shared keys are available. Tenant keys are not awaited, so one tenant's key server cannot
     /// block the others.
-    pub async fn has_keys(&self) {
+    pub async fn wait_for_keys(&self) {
         if let Some(keys) = self.default_verifier.as_ref().and_then(Verifier::key_set) {
             keys.wait_for_keys().await;
         }
     }
 
     /// Replaces its new, empty key sets with matching ones from `known`, whose refresh tasks must already be running.
-    pub fn take_over(&mut self, known: &[Arc<Jwks>]) {
+    pub fn reuse_key_sets(&mut self, known: &[Arc<Jwks>]) {
         let verifiers = self.default_verifier.iter_mut().chain(self.tenants.values_mut());
-        verifiers.for_each(|verifier| verifier.take_over(known));
+        verifiers.for_each(|verifier| verifier.reuse_key_sets(known));
     }
 
     /// Authenticates a request. `domain` is the tenant that owns the requested domain.
@@ -129,12 +129,12 @@ impl Guard {
             if self.tenants_only || named.is_some() {
                 return Err(Denied::UnknownTenant);
             }
-            return Ok(AdmittedRequest { tenant: domain.cloned(), claims: None, spent: None });
+            return Ok(AdmittedRequest { tenant: domain.cloned(), claims: None, consumed_header: None });
         };
         let Bearer { token, header } = bearer(headers)?;
         let claims = verifier.verify(token).await?;
         let claims = match own {
-            Some((tenant, _)) => claims.by_key_of(tenant),
+            Some((tenant, _)) => claims.for_tenant_key(tenant),
             None => claims.for_shared_key(|tenant| self.tenants.contains_key(tenant)),
         };
         let claims = claims.ok_or(Denied::Invalid)?;
@@ -143,8 +143,8 @@ impl Guard {
         }
         let tenant = wanted.or(claims.tenant()).cloned();
         // `x-piko-authorization` is never forwarded, regardless of this setting.
-        let spent = (!verifier.forwards_token()).then_some(header);
-        Ok(AdmittedRequest { tenant, claims: Some(Box::new(claims)), spent })
+        let consumed_header = (!verifier.forwards_token()).then_some(header);
+        Ok(AdmittedRequest { tenant, claims: Some(Box::new(claims)), consumed_header })
     }
 }
 

@@ -21,7 +21,7 @@ pub use denied::Denied;
 pub use guard::{AdmittedRequest, Guard};
 pub use jwks::Jwks;
 pub use jwks::key_set::KeySetError;
-pub use verifier::{Flaw, Verifier};
+pub use verifier::{Verifier, VerifyError};
 
 #[cfg(test)]
 mod tests;

@@ -256,16 +256,16 @@ async fn client_tenant_comes_from_header_domain_or_token() {
 #[tokio::test]
 async fn consumed_token_header_is_reported() {
     let good = format!("Bearer {}", token(Algorithm::HS256, SECRET, json!({})));
-    let spent = async |auth: AuthConfig, pairs: &[(&'static str, &str)]| {
+    let consumed_header = async |auth: AuthConfig, pairs: &[(&'static str, &str)]| {
         let admitted = Guard::new(&auth).unwrap().admit(&headers(pairs), None).await.unwrap();
-        admitted.spent.map(|name| name.to_string())
+        admitted.consumed_header.map(|name| name.to_string())
     };
-    assert_eq!(spent(hmac(), &[("authorization", &good)]).await.unwrap(), "authorization");
+    assert_eq!(consumed_header(hmac(), &[("authorization", &good)]).await.unwrap(), "authorization");
     let both = [("authorization", "Basic eA=="), ("x-piko-authorization", good.as_str())];
-    assert_eq!(spent(hmac(), &both).await.unwrap(), "x-piko-authorization");
+    assert_eq!(consumed_header(hmac(), &both).await.unwrap(), "x-piko-authorization");
     let forward = AuthConfig { forward_authorization: true, ..hmac() };
-    assert_eq!(spent(forward, &[("authorization", &good)]).await, None);
-    assert_eq!(spent(AuthConfig::default(), &[("authorization", &good)]).await, None);
+    assert_eq!(consumed_header(forward, &[("authorization", &good)]).await, None);
+    assert_eq!(consumed_header(AuthConfig::default(), &[("authorization", &good)]).await, None);
 }
 
 #[test]

@@ -39,7 +39,7 @@ pub struct Verifier {
 
 /// The detailed reason a token is invalid. Shown by `piko token verify`, never to clients.
 #[derive(Debug, thiserror::Error)]
-pub enum Flaw {
+pub enum VerifyError {
     /// Not three dot-separated parts, or too long.
     #[error("is malformed")]
     Malformed,
@@ -60,16 +60,16 @@ pub enum Flaw {
     Invalid(jsonwebtoken::errors::Error),
 }
 
-impl Flaw {
+impl VerifyError {
     fn is_bad_signature(&self) -> bool {
-        matches!(self, Flaw::Invalid(e) if matches!(e.kind(), ErrorKind::InvalidSignature))
+        matches!(self, VerifyError::Invalid(e) if matches!(e.kind(), ErrorKind::InvalidSignature))
     }
 
     /// The error reported to the client.
     fn denied(&self) -> Denied {
         match self {
-            Flaw::Key(denied) => *denied,
-            Flaw::Invalid(e) if matches!(e.kind(), ErrorKind::ExpiredSignature) => Denied::Expired,
+            VerifyError::Key(denied) => *denied,
+            VerifyError::Invalid(e) if matches!(e.kind(), ErrorKind::ExpiredSignature) => Denied::Expired,
             _ => Denied::Invalid,
         }
     }
@@ -165,7 +165,7 @@ impl Verifier {
     ///
     /// # Errors
     /// If the input is not a key set or has no usable key.
-    pub fn of_set(set: &[u8], config: &AuthConfig) -> Result<Verifier, KeySetError> {
+    pub fn from_key_set(set: &[u8], config: &AuthConfig) -> Result<Verifier, KeySetError> {
         Ok(Verifier::with(Keys::Set(parse(set)?), config))
     }
 
@@ -192,8 +192,8 @@ impl Verifier {
         }
     }
 
-    /// See [`Guard::take_over`](super::Guard::take_over).
-    pub(super) fn take_over(&mut self, known: &[Arc<Jwks>]) {
+    /// See [`Guard::reuse_key_sets`](super::Guard::take_over).
+    pub(super) fn reuse_key_sets(&mut self, known: &[Arc<Jwks>]) {
         if let Keys::Jwks(jwks) = &mut self.keys {
             *jwks = jwks.clone().reuse_from(known);
         }
@@ -213,13 +213,16 @@ impl Verifier {
     ///
     /// # Errors
     /// If the token is invalid.
-    pub async fn check(&self, token: &str) -> Result<Claims, Flaw> {
+    pub async fn check(&self, token: &str) -> Result<Claims, VerifyError> {
         if token.len() > MAX_TOKEN_LEN {
-            return Err(Flaw::Malformed);
+            return Err(VerifyError::Malformed);
         }
-        let token = &Token::split(token).map_err(|_| Flaw::Malformed)?;
-        let header =
-            token.header::<Header>().ok().filter(|header| header.crit.is_none()).ok_or(Flaw::Malformed)?;
+        let token = &Token::split(token).map_err(|_| VerifyError::Malformed)?;
+        let header = token
+            .header::<Header>()
+            .ok()
+            .filter(|header| header.crit.is_none())
+            .ok_or(VerifyError::Malformed)?;
         let kid = header.kid.as_deref().filter(|kid| !kid.is_empty());
         // The key determines the allowed algorithms, never the token (RFC 8725, section 3.1).
         match &self.keys {
@@ -230,10 +233,11 @@ impl Verifier {
                     Algorithm::ES256 | Algorithm::ES384 => ecdsa,
                     _ => &None,
                 };
-                self.decode(token, header.alg, key.as_ref().ok_or(Flaw::NoKey(header.alg))?)
+                self.decode(token, header.alg, key.as_ref().ok_or(VerifyError::NoKey(header.alg))?)
             }
             Keys::Jwks(jwks) => {
-                let decoded = self.decode_with_any(token, &header, &jwks.keys(kid).await.map_err(Flaw::Key)?);
+                let decoded =
+                    self.decode_with_any(token, &header, &jwks.keys(kid).await.map_err(VerifyError::Key)?);
                 // Without a `kid`, a rotated key shows only as a bad signature.
                 decoded.inspect_err(|flaw| {
                     if kid.is_none() && flaw.is_bad_signature() {
@@ -241,9 +245,11 @@ impl Verifier {
                     }
                 })
             }
-            Keys::Set(keys) => {
-                self.decode_with_any(token, &header, &keys.find(kid).ok_or(Flaw::Key(Denied::Invalid))?)
-            }
+            Keys::Set(keys) => self.decode_with_any(
+                token,
+                &header,
+                &keys.find(kid).ok_or(VerifyError::Key(Denied::Invalid))?,
+            ),
         }
     }
 
@@ -252,12 +258,12 @@ impl Verifier {
         token: &Token<'_>,
         header: &Header,
         keys: &[Arc<JwksKey>],
-    ) -> Result<Claims, Flaw> {
+    ) -> Result<Claims, VerifyError> {
         let candidates = keys.iter().filter(|key| key.supports(header.alg));
         if header.kid.is_none() && candidates.clone().count() > MAX_CANDIDATES {
-            return Err(Flaw::NoKid);
+            return Err(VerifyError::NoKid);
         }
-        let mut last = Flaw::AlgorithmMismatch(header.alg);
+        let mut last = VerifyError::AlgorithmMismatch(header.alg);
         for key in candidates.take(MAX_CANDIDATES) {
             match self.decode(token, header.alg, &key.key) {
                 Err(flaw) if flaw.is_bad_signature() => last = flaw,
@@ -267,11 +273,16 @@ impl Verifier {
         Err(last)
     }
 
-    fn decode(&self, token: &Token<'_>, algorithm: Algorithm, key: &DecodingKey) -> Result<Claims, Flaw> {
-        let payload: Payload = token.verify(algorithm, key).map_err(Flaw::Invalid)?;
+    fn decode(
+        &self,
+        token: &Token<'_>,
+        algorithm: Algorithm,
+        key: &DecodingKey,
+    ) -> Result<Claims, VerifyError> {
+        let payload: Payload = token.verify(algorithm, key).map_err(VerifyError::Invalid)?;
         let claims = payload.claims(self.allow_all_endpoints, self.validation.exp_leeway);
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
-        self.validation.check(claims.json(), now).map_err(Flaw::Invalid)?;
+        self.validation.check(claims.json(), now).map_err(VerifyError::Invalid)?;
         Ok(if self.disconnect_on_expiry { claims } else { claims.without_expiry() })
     }
 }

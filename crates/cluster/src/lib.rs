@@ -26,7 +26,7 @@ pub use hop::Hop;
 pub use message::{Change, Identity, Link, Listing, MAX_AGENTS, Message};
 pub use names::Names;
 pub use node::{Load, RemoteNode, RemoteRoute, Status};
-pub use replicate::{Action, Config, Event, NEWS_AGAIN, NEWS_EVERY, Replicator};
+pub use replicate::{Action, Config, Event, POLL_INTERVAL, POLL_RETRY_DELAY, Replicator};
 pub use state::apply::IgnoreReason;
 pub use state::{Caps, State};
 pub use time::Time;

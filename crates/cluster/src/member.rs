@@ -117,7 +117,7 @@ impl Member {
 
     /// Whether it may be alive: a memberlist member, or reachable over a link. Only such nodes exchange messages with
     /// this one and are safe from eviction.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn may_be_alive(&self) -> bool {
         self.member || self.status == Status::Active
     }
 

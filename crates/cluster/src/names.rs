@@ -52,12 +52,12 @@ impl Names {
             inner.sweep();
         }
         let tenant = inner.tenants.entry(key.tenant.clone()).or_default();
-        let alike = tenant.entry(key.endpoint.as_str().to_ascii_lowercase()).or_default();
-        if let Some(name) = alike.iter_mut().find(|name| name.id == key.endpoint) {
+        let case_variants = tenant.entry(key.endpoint.as_str().to_ascii_lowercase()).or_default();
+        if let Some(name) = case_variants.iter_mut().find(|name| name.id == key.endpoint) {
             inner.gone -= usize::from(name.listeners == 0);
             name.listeners += 1;
-        } else if alike.len() < MAX_CASE_VARIANTS {
-            alike.push(Name { id: key.endpoint.clone(), listeners: 1 });
+        } else if case_variants.len() < MAX_CASE_VARIANTS {
+            case_variants.push(Name { id: key.endpoint.clone(), listeners: 1 });
             inner.total += 1;
             inner.wildcards += usize::from(key.endpoint.is_wildcard());
         }
@@ -71,8 +71,10 @@ impl Names {
         }
         let inner = &mut *self.inner.write();
         let tenant = inner.tenants.get_mut(&key.tenant);
-        let alike = tenant.and_then(|names| names.get_mut(&key.endpoint.as_str().to_ascii_lowercase()));
-        let name = alike.and_then(|alike| alike.iter_mut().find(|name| name.id == key.endpoint));
+        let case_variants =
+            tenant.and_then(|names| names.get_mut(&key.endpoint.as_str().to_ascii_lowercase()));
+        let name = case_variants
+            .and_then(|case_variants| case_variants.iter_mut().find(|name| name.id == key.endpoint));
         if let Some(name) = name.filter(|name| name.listeners > 0) {
             name.listeners -= 1;
             inner.gone += usize::from(name.listeners == 0);
@@ -90,10 +92,10 @@ impl Names {
     }
 
     /// The names that equal `lower`, ignoring case.
-    pub fn alike(&self, tenant: &Option<TenantId>, lower: &str) -> Vec<EndpointId> {
+    pub fn case_variants(&self, tenant: &Option<TenantId>, lower: &str) -> Vec<EndpointId> {
         let inner = self.inner.read();
-        let alike = inner.tenants.get(tenant).and_then(|names| names.get(lower));
-        alike.into_iter().flatten().map(|name| name.id.clone()).collect()
+        let case_variants = inner.tenants.get(tenant).and_then(|names| names.get(lower));
+        case_variants.into_iter().flatten().map(|name| name.id.clone()).collect()
     }
 
     fn count(&self, inner: &Inner) {
@@ -106,9 +108,9 @@ impl Inner {
     /// Removes names without a listener.
     fn sweep(&mut self) {
         for names in self.tenants.values_mut() {
-            names.retain(|_, alike| {
-                alike.retain(|name| name.listeners > 0);
-                !alike.is_empty()
+            names.retain(|_, case_variants| {
+                case_variants.retain(|name| name.listeners > 0);
+                !case_variants.is_empty()
             });
         }
         self.tenants.retain(|_, names| !names.is_empty());
@@ -131,9 +133,9 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn alike(names: &Names, tenant: &str, lower: &str) -> Vec<String> {
+    fn case_variants(names: &Names, tenant: &str, lower: &str) -> Vec<String> {
         let tenant = (!tenant.is_empty()).then(|| tenant.parse().unwrap());
-        names.alike(&tenant, lower).iter().map(ToString::to_string).collect()
+        names.case_variants(&tenant, lower).iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -144,12 +146,12 @@ mod tests {
         for name in ["Shop", "acme/SHOP", "*.s3"] {
             names.learn(&key(name));
         }
-        assert_eq!(alike(&names, "", "shop"), ["Shop"]);
-        assert_eq!(alike(&names, "acme", "shop"), ["SHOP"]);
-        assert_eq!(alike(&names, "", "*.s3"), ["*.s3"]);
+        assert_eq!(case_variants(&names, "", "shop"), ["Shop"]);
+        assert_eq!(case_variants(&names, "acme", "shop"), ["SHOP"]);
+        assert_eq!(case_variants(&names, "", "*.s3"), ["*.s3"]);
         assert!(names.has_wildcards());
         names.forget(&key("Shop"));
-        assert_eq!(alike(&names, "", "shop"), ["Shop"], "its listener may come back");
+        assert_eq!(case_variants(&names, "", "shop"), ["Shop"], "its listener may come back");
     }
 
     #[test]
@@ -159,14 +161,22 @@ mod tests {
             let cased = |(i, c): (usize, char)| if n >> i & 1 == 0 { c } else { c.to_ascii_uppercase() };
             names.learn(&key(&"abcdef".chars().enumerate().map(cased).collect::<String>()));
         }
-        assert_eq!(alike(&names, "", "abcdef").len(), MAX_CASE_VARIANTS);
+        assert_eq!(case_variants(&names, "", "abcdef").len(), MAX_CASE_VARIANTS);
         for n in 0..2 * MAX_GONE + 10 {
             names.learn(&key(&format!("N{n}")));
             names.forget(&key(&format!("N{n}")));
         }
         assert!(names.total.load(Relaxed) <= MAX_GONE + MAX_CASE_VARIANTS);
-        assert_eq!(alike(&names, "", &format!("n{}", 2 * MAX_GONE + 9)).len(), 1, "the newest is kept");
-        assert_eq!(alike(&names, "", "abcdef").len(), MAX_CASE_VARIANTS, "those with a listener stayed");
+        assert_eq!(
+            case_variants(&names, "", &format!("n{}", 2 * MAX_GONE + 9)).len(),
+            1,
+            "the newest is kept"
+        );
+        assert_eq!(
+            case_variants(&names, "", "abcdef").len(),
+            MAX_CASE_VARIANTS,
+            "those with a listener stayed"
+        );
     }
 
     /// Guards against a shared limit that one tenant's mixed-case names could exhaust.
@@ -177,6 +187,6 @@ mod tests {
             names.learn(&key(&format!("acme/N{n}")));
         }
         names.learn(&key("*.s3"));
-        assert_eq!(alike(&names, "", "*.s3"), ["*.s3"]);
+        assert_eq!(case_variants(&names, "", "*.s3"), ["*.s3"]);
     }
 }

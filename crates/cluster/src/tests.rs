@@ -600,13 +600,13 @@ fn silent_node_stays_active_while_a_live_peer_links_to_it() {
     (0..3).for_each(|_| second(false));
     assert_eq!(status(&near, "far"), Some(Status::Unreachable));
     // Its endpoints are unreachable rather than unknown.
-    let out = |text| near.query(|r| r.state().is_out_of_reach(&route(text)));
+    let out = |text| near.query(|r| r.state().is_unreachable(&route(text)));
     assert!(out("a") && !out("b"));
 }
 
 /// The owner's response to a poll over a link.
 fn news(owner: &Node, requester: &Node, far: Link) -> Vec<Message> {
-    let have = requester.query(|r| r.wants_news(far)).expect("a poll is due");
+    let have = requester.query(|r| r.needs_sync(far)).expect("a poll is due");
     let news = owner.step(|r, _| r.news(far.1, have)).0;
     encoding::decode_all(&encoding::encode_all(&news)).unwrap()
 }
@@ -616,11 +616,11 @@ fn healthy_link_keeps_node_active_and_carries_updates() {
     let (near, far, _) = three();
     set(&far, "a", 1);
     near.set_link(FAR, true);
-    assert_eq!(near.query(|r| r.wants_news(FAR)), None, "packets may still arrive");
+    assert_eq!(near.query(|r| r.needs_sync(FAR)), None, "packets may still arrive");
     near.member_down(addr(1));
     let second = || {
         near.tick(addr(2));
-        if near.query(|r| r.wants_news(FAR)).is_some() {
+        if near.query(|r| r.needs_sync(FAR)).is_some() {
             news(&far, &near, FAR).into_iter().for_each(|message| drop(near.apply(addr(1), message)));
         }
     };
@@ -634,9 +634,7 @@ fn healthy_link_keeps_node_active_and_carries_updates() {
     // It still receives heartbeats, and memberlist keeps trying to rejoin it.
     assert!(!near.tick(addr(1)).is_empty());
     assert!(
-        near.query(
-            |r| r.members_out_of_touch().contains(&addr(1)) && !r.members_in_touch().contains(&addr(1))
-        )
+        near.query(|r| r.members_to_rejoin().contains(&addr(1)) && !r.healthy_members().contains(&addr(1)))
     );
     // A goodbye takes effect despite the link.
     assert!(near.apply(addr(1), bye(&far)).is_ok());
@@ -662,7 +660,7 @@ fn duplicate_id_is_reported_once_a_minute() {
     let reported = |seconds| {
         let second = |_| near.step(|r, now| r.handle_timeout(now)).1;
         let actions = (0..seconds).flat_map(second);
-        actions.filter(|action| matches!(action, Action::Twin(at) if *at == addr(1))).count()
+        actions.filter(|action| matches!(action, Action::DuplicateId(at) if *at == addr(1))).count()
     };
     near.member_up(addr(9), identity("near", 1));
     // The previous process at another address, which memberlist still lists.
@@ -683,7 +681,7 @@ fn link_to_new_epoch_does_not_keep_old_epoch_active() {
     let successor = (FAR.0, FAR.1 + 1);
     near.set_link(successor, true);
     assert_eq!(status(&near, "far"), Some(Status::Unreachable));
-    assert_eq!(near.query(|r| r.wants_news(successor)), None);
+    assert_eq!(near.query(|r| r.needs_sync(successor)), None);
     // Messages from the new epoch are ignored too.
     let after = new(identity("far", 2));
     let reported = after.step(|r, _| r.news(1, 0)).0;
@@ -742,8 +740,8 @@ fn first_table_requires_a_completed_pull() {
     let (owner, follower) = pair();
     let first = || follower.query(|r| r.state().first_table());
     let has = || first() == FirstTable::Here;
-    assert_eq!(first(), FirstTable::Awaited);
-    assert_eq!(new(identity("alone", 1)).query(|r| r.state().first_table()), FirstTable::NobodyThere);
+    assert_eq!(first(), FirstTable::Pending);
+    assert_eq!(new(identity("alone", 1)).query(|r| r.state().first_table()), FirstTable::NoPeers);
     assert!(!has());
     follower.apply(addr(1), heartbeat(&owner)).unwrap();
     assert!(!has(), "a heartbeat is not a table");
@@ -760,7 +758,7 @@ fn first_table_requires_a_completed_pull() {
     follower.step(|r, _| r.pulled(addr(1), 1));
     assert!(has());
     follower.member_down(addr(1));
-    assert_eq!(first(), FirstTable::NobodyThere, "only tables of active nodes count");
+    assert_eq!(first(), FirstTable::NoPeers, "only tables of active nodes count");
 }
 
 #[test]

@@ -44,9 +44,9 @@ pub enum FirstTable {
     /// It has the table of at least one other active node.
     Here,
     /// Other nodes are active, but none of their tables has arrived.
-    Awaited,
+    Pending,
     /// No other active node is known.
-    NobodyThere,
+    NoPeers,
 }
 
 impl State {
@@ -132,7 +132,7 @@ impl State {
     }
 
     /// Whether an unreachable node last listed this route.
-    pub fn is_out_of_reach(&self, route: &RouteKey) -> bool {
+    pub fn is_unreachable(&self, route: &RouteKey) -> bool {
         let mut silent = self.members.values().filter(|member| member.status == Status::Unreachable);
         silent.any(|member| member.endpoints.contains_key(route))
     }
@@ -145,11 +145,11 @@ impl State {
     /// The progress of the initial sync.
     pub fn first_table(&self) -> FirstTable {
         if self.active().next().is_none() {
-            FirstTable::NobodyThere
+            FirstTable::NoPeers
         } else if self.active().any(|member| member.synced) {
             FirstTable::Here
         } else {
-            FirstTable::Awaited
+            FirstTable::Pending
         }
     }
 

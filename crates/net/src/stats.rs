@@ -40,7 +40,7 @@ pub enum Reason {
     /// HTTP/2: too many requests reset before their response.
     ResetFlood,
     /// The peer did not authenticate.
-    Unproven,
+    Unauthenticated,
     /// The `accept` call failed.
     AcceptFailed,
 }
@@ -61,7 +61,7 @@ impl Reason {
         Reason::Lifetime,
         Reason::ControlFlood,
         Reason::ResetFlood,
-        Reason::Unproven,
+        Reason::Unauthenticated,
         Reason::AcceptFailed,
     ];
 
@@ -81,7 +81,7 @@ impl Reason {
             Reason::Lifetime => "lifetime",
             Reason::ControlFlood => "control_flood",
             Reason::ResetFlood => "reset_flood",
-            Reason::Unproven => "unproven",
+            Reason::Unauthenticated => "unproven",
             Reason::AcceptFailed => "accept_failed",
         }
     }

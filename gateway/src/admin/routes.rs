@@ -24,7 +24,9 @@ pub(super) async fn handle(request: &Request<Incoming>, state: &State, probes_on
         return busy();
     }
     // The page's files contain no cluster data, so they need no token.
-    if let Some(page) = page::handle(request.method(), request.uri().path(), state.auth.load().asks()) {
+    if let Some(page) =
+        page::handle(request.method(), request.uri().path(), state.auth.load().requires_token())
+    {
         return page;
     }
     match state.auth.load_full().admit(request.headers(), None).await {

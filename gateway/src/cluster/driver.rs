@@ -40,8 +40,8 @@ pub(super) async fn run(
                     });
                 }
                 Action::Pull { .. } => {}
-                Action::Note(addr, id, status) => log_status(addr, &id, status),
-                Action::Twin(addr) => warn!(
+                Action::StatusChanged(addr, id, status) => log_status(addr, &id, status),
+                Action::DuplicateId(addr) => warn!(
                     gossip.addr = %addr,
                     "another node has the same ID, so neither forwards requests to the other; make cluster.node_id \
                      unique, or leave it unset"

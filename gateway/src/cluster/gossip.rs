@@ -29,7 +29,7 @@ use super::transport::{self, Transport};
 use crate::metrics::GossipMetrics;
 
 type Void = VoidDelegate<SmolStr, SocketAddr>;
-type Delegate = CompositeDelegate<SmolStr, SocketAddr, MemberFilter, Void, Events, Former, Node, Void>;
+type Delegate = CompositeDelegate<SmolStr, SocketAddr, MemberFilter, Void, Events, PreviousEpoch, Node, Void>;
 
 const YEARS: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
@@ -64,7 +64,7 @@ enum MemberRejected {
 struct Events(mpsc::UnboundedSender<Event>);
 
 /// Reports the epoch that a joined node has on record for this node's address.
-struct Former {
+struct PreviousEpoch {
     own: SocketAddr,
     events: mpsc::UnboundedSender<Event>,
 }
@@ -91,7 +91,7 @@ impl AliveDelegate for MemberFilter {
     }
 }
 
-impl MergeDelegate for Former {
+impl MergeDelegate for PreviousEpoch {
     type Id = SmolStr;
     type Address = SocketAddr;
     type Error = Infallible;
@@ -100,7 +100,7 @@ impl MergeDelegate for Former {
     async fn notify_merge(&self, peers: Arc<[NodeState<SmolStr, SocketAddr>]>) -> Result<(), Infallible> {
         let own = peers.iter().find(|node| *node.address() == self.own);
         if let Some(identity) = own.and_then(|node| decode_identity(node.meta().as_bytes())) {
-            let _ = self.events.send(Event::Former(identity.epoch));
+            let _ = self.events.send(Event::PreviousEpoch(identity.epoch));
         }
         Ok(())
     }
@@ -175,7 +175,7 @@ impl Gossip {
         let delegate = CompositeDelegate::<SmolStr, SocketAddr>::new()
             .with_alive_delegate(MemberFilter { own: port.advertised, table: table.clone() })
             .with_node_delegate(Node(table.clone()))
-            .with_merge_delegate(Former { own: port.advertised, events: members_tx.clone() })
+            .with_merge_delegate(PreviousEpoch { own: port.advertised, events: members_tx.clone() })
             .with_event_delegate(Events(members_tx));
         let (transport, options) = (port.clone(), options(o));
         let starting =

@@ -26,14 +26,14 @@ pub(super) async fn table(table: &Table, joined: bool) {
         }
         let until = match first {
             FirstTable::Here => return,
-            FirstTable::NobodyThere => seen + if joined { ALONE_TIMEOUT } else { Duration::ZERO },
-            FirstTable::Awaited => seen + WARN_INTERVAL,
+            FirstTable::NoPeers => seen + if joined { ALONE_TIMEOUT } else { Duration::ZERO },
+            FirstTable::Pending => seen + WARN_INTERVAL,
         };
         match timeout_at(until, changes.changed()).await {
             Ok(Ok(())) => {}
             // The node has stopped.
             Ok(Err(_)) => return,
-            Err(_) if first == FirstTable::NobodyThere => {
+            Err(_) if first == FirstTable::NoPeers => {
                 return warn!("no other node found; ready without a remote routing table");
             }
             Err(_) => {

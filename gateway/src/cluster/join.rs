@@ -102,14 +102,14 @@ impl Joiner {
     async fn round(&self) -> Round {
         let mut round = Round { joined: 0, others: 0, failures: Vec::new() };
         let mut missing = BTreeSet::new();
-        let in_touch: BTreeSet<_> = self.table.members_in_touch().into_iter().collect();
+        let in_touch: BTreeSet<_> = self.table.healthy_members().into_iter().collect();
         for name in &self.addresses {
             match self.resolve(name).await {
                 Ok(found) => missing.extend(found),
                 Err(e) => round.failures.push(format!("{name}: {e}")),
             }
         }
-        missing.extend(self.table.members_out_of_touch());
+        missing.extend(self.table.members_to_rejoin());
         missing.remove(&self.gossip.addr());
         for addr in missing {
             round.others += 1;

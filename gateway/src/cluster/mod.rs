@@ -32,8 +32,8 @@ use gossip::Gossip;
 pub(crate) use options::{ClusterError, Options};
 use piko_cluster::Config;
 pub(crate) use piko_cluster::{
-    Caps, Identity, Link, Listing, MAX_AGENTS, NEWS_AGAIN, NEWS_EVERY, NodeView, RemoteNode, RemoteRoute,
-    Status,
+    Caps, Identity, Link, Listing, MAX_AGENTS, NodeView, POLL_INTERVAL, POLL_RETRY_DELAY, RemoteNode,
+    RemoteRoute, Status,
 };
 pub(crate) use table::Table;
 

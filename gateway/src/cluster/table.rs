@@ -60,8 +60,8 @@ impl Table {
     }
 
     /// Returns the local version of a peer's table if updates must be fetched over the link because gossip missed them.
-    pub(crate) fn wants_news(&self, far: Link) -> Option<u64> {
-        self.replicator.read().wants_news(far)
+    pub(crate) fn needs_sync(&self, far: Link) -> Option<u64> {
+        self.replicator.read().needs_sync(far)
     }
 
     /// The updates for a peer that syncs over its link.
@@ -70,7 +70,7 @@ impl Table {
     }
 
     /// Applies a complete response to a sync over a link.
-    pub(crate) fn take_news(&self, far: Link, news: Vec<Message>) -> Result<(), IgnoreReason> {
+    pub(crate) fn apply_updates(&self, far: Link, news: Vec<Message>) -> Result<(), IgnoreReason> {
         self.write(|replicator, now| {
             let mut result = Ok(());
             for message in news {
@@ -92,8 +92,8 @@ impl Table {
     }
 
     /// Whether an unreachable node was last known to serve the route.
-    pub(crate) fn is_out_of_reach(&self, route: &RouteKey) -> bool {
-        self.read(|state| state.is_out_of_reach(route))
+    pub(crate) fn is_unreachable(&self, route: &RouteKey) -> bool {
+        self.read(|state| state.is_unreachable(route))
     }
 
     /// The time since the endpoint disappeared from all tables, or `None` if there is no record of it.
@@ -153,18 +153,18 @@ impl Table {
     }
 
     /// Addresses of the active nodes that memberlist considers alive.
-    pub(super) fn members_in_touch(&self) -> Vec<SocketAddr> {
-        self.replicator.read().members_in_touch()
+    pub(super) fn healthy_members(&self) -> Vec<SocketAddr> {
+        self.replicator.read().healthy_members()
     }
 
     /// Addresses of the remaining known nodes.
-    pub(super) fn members_out_of_touch(&self) -> Vec<SocketAddr> {
-        self.replicator.read().members_out_of_touch()
+    pub(super) fn members_to_rejoin(&self) -> Vec<SocketAddr> {
+        self.replicator.read().members_to_rejoin()
     }
 
     /// Whether the node at `addr` is alive, according to memberlist or a healthy link.
-    pub(super) fn is_there(&self, addr: SocketAddr) -> bool {
-        self.replicator.read().is_there(addr)
+    pub(super) fn may_be_alive(&self, addr: SocketAddr) -> bool {
+        self.replicator.read().may_be_alive(addr)
     }
 
     /// Sets this node's advertised gossip address.
@@ -179,7 +179,7 @@ impl Table {
 
     /// Applies a message. Messages from non-members are dropped without taking the write lock.
     pub(super) fn handle_message(&self, from: SocketAddr, message: Message) -> Result<(), IgnoreReason> {
-        if !self.is_there(from) {
+        if !self.may_be_alive(from) {
             return Err(IgnoreReason::NoMember);
         }
         self.write(|replicator, now| replicator.handle_message(from, message, now))

@@ -122,7 +122,7 @@ impl Port {
                 let stream = Stream::new(io, Some(permit));
                 drop(timeout(HELLO_TIMEOUT, self.queues.connections.0.send(source, stream)).await);
             }
-            PULL if self.table.is_there(from) => {
+            PULL if self.table.may_be_alive(from) => {
                 if let Err(error) = self.serve_pull(&mut io).await {
                     debug!(peer.addr = %from, %error, "failed to send missed table updates");
                 }

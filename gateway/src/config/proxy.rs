@@ -273,7 +273,7 @@ impl ProxyConfig {
     }
 
     /// Whether clients need a token, for at least one tenant.
-    pub(crate) fn asks_for_tokens(&self) -> bool {
+    pub(crate) fn requires_tokens(&self) -> bool {
         self.auth.is_enabled() || self.tenants.values().any(|tenant| tenant.auth.is_enabled())
     }
 

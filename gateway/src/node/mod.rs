@@ -172,8 +172,8 @@ impl Node {
     /// new key sets instead.
     pub async fn be_ready(&self) {
         let guards = self.guards.lock().await.clone();
-        guards.clients.has_keys().await;
-        guards.agents.has_keys().await;
+        guards.clients.wait_for_keys().await;
+        guards.agents.wait_for_keys().await;
         self.parts.lifecycle.joined();
     }
 

@@ -78,7 +78,7 @@ impl Shared {
             workers: self.workers.clone(),
         });
         background.spawn(dialer.run(stop()));
-        background.spawn(self.routing.registry.clone().keep_time(stop()));
+        background.spawn(self.routing.registry.clone().run_timers(stop()));
         background.spawn(self.plugins.clone().watch(stop()));
         for (_, certificate) in tls.certificates() {
             background.spawn(certificate.watch(stop()));

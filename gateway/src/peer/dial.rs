@@ -20,7 +20,7 @@ use tracing::{debug, info, warn};
 use super::connect::{Connection, Connector};
 use super::lanes::Lanes;
 use super::{query, sync};
-use crate::cluster::{self, NEWS_AGAIN, NEWS_EVERY, RemoteNode, Table};
+use crate::cluster::{self, POLL_INTERVAL, POLL_RETRY_DELAY, RemoteNode, Table};
 use crate::route::target::{Kind, Target, Targets};
 use crate::route::{Entry, Links};
 use crate::workers::Workers;
@@ -189,11 +189,11 @@ async fn watch(node: &NodeId, target: &Target, entry: &Entry<'_>) -> Infallible 
 /// table takes its time.
 async fn keep_informed(node: &RemoteNode, target: &Target, table: &Table) -> Infallible {
     let (far, mut needless, mut needed) = (node.as_link(), 0, 0);
-    let mut pause = NEWS_EVERY;
+    let mut pause = POLL_INTERVAL;
     loop {
         sleep(pause).await;
-        pause = NEWS_EVERY;
-        let Some(have) = table.wants_news(far) else {
+        pause = POLL_INTERVAL;
+        let Some(have) = table.needs_sync(far) else {
             needless += 1;
             if needless > SOME_LOST {
                 needed = 0;
@@ -204,7 +204,7 @@ async fn keep_informed(node: &RemoteNode, target: &Target, table: &Table) -> Inf
             Ok(news) => news,
             Err(error) => {
                 debug!(node.id = %node.id, %error, "failed to ask a peer for news");
-                pause = NEWS_AGAIN;
+                pause = POLL_RETRY_DELAY;
                 continue;
             }
         };
@@ -215,7 +215,7 @@ async fn keep_informed(node: &RemoteNode, target: &Target, table: &Table) -> Inf
                 "UDP packets of gossip do not come through from this node: asking it over the peer link"
             );
         }
-        if let Err(ignored) = table.take_news(far, news) {
+        if let Err(ignored) = table.apply_updates(far, news) {
             debug!(node.id = %node.id, reason = ignored.as_str(), "not all of a peer's news was taken");
         }
     }

@@ -138,7 +138,7 @@ async fn link(accepted: AcceptedConnection, shared: Shared) {
         Ok(io) => io,
         Err(e) => {
             let detail = format!("{addr}: refused a peer link: {e}");
-            return permit.counts().record(Reason::Unproven, &detail);
+            return permit.counts().record(Reason::Unauthenticated, &detail);
         }
     };
     // It has proved that it is a node: it is not cut for another any more.

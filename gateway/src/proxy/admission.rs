@@ -96,7 +96,7 @@ pub(super) async fn authenticate(
     let head = session.req_header_mut();
     let tenant = ctx.head.host().and_then(|host| gateway.domains.tenant(host));
     let identity = gateway.auth.admit(&head.headers, tenant).await.map_err(Failure::Denied)?;
-    if let Some(name) = &identity.spent {
+    if let Some(name) = &identity.consumed_header {
         head.remove_header(name);
     }
     ctx.identity = Some(identity);

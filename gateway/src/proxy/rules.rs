@@ -46,7 +46,7 @@ impl Rules {
         Rules {
             domains: Domains::new(&config.domains, tenants),
             policies: Arc::new(Policies::compile(config, &deps)),
-            requires_tokens: config.asks_for_tokens(),
+            requires_tokens: config.requires_tokens(),
             deps,
         }
     }

@@ -202,7 +202,7 @@ impl Router {
         let why = match route.protocol {
             _ if self.is_full(route, tried) => Failure::TunnelOverloaded,
             _ if !tried.is_empty() => Failure::Unreachable,
-            _ if self.table.remote(route).is_some() || self.table.is_out_of_reach(route) => {
+            _ if self.table.remote(route).is_some() || self.table.is_unreachable(route) => {
                 Failure::NodeUnreachable
             }
             _ if !has_other() => match self.gone_for(&route.endpoint) {

@@ -110,8 +110,8 @@ fn by_name(
         return exact;
     }
     let wild = id.wildcards().flat_map(|pattern| {
-        let alike = names.alike(tenant, &pattern.to_ascii_lowercase());
-        alike.into_iter().filter(move |name| name.as_str() == pattern)
+        let case_variants = names.case_variants(tenant, &pattern.to_ascii_lowercase());
+        case_variants.into_iter().filter(move |name| name.as_str() == pattern)
     });
     let wild = wild.map(|pattern| Destination { wildcard: Some(pattern), ..exact.clone() });
     first(lives, std::iter::once(exact.clone()).chain(wild).collect()).unwrap_or(exact)
@@ -136,7 +136,7 @@ fn by_host(
         return Ok(plain);
     }
     // As it was written, else in lower case, else as the first that is registered.
-    let mut exact = names.alike(tenant, &lower);
+    let mut exact = names.case_variants(tenant, &lower);
     exact.push(plain.endpoint.endpoint.clone());
     exact.sort_by_key(|id| (id.as_str() != name, id.as_str() != lower, id.clone()));
     let mut wanted: Vec<_> = exact.into_iter().map(of).collect();
@@ -173,7 +173,7 @@ fn wild(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bool) -> Ve
             if !whole && end != labels.len() {
                 continue;
             }
-            let patterns = names.alike(tenant, &format!("*.{}", labels[start..end].join(".")));
+            let patterns = names.case_variants(tenant, &format!("*.{}", labels[start..end].join(".")));
             let Ok(endpoint) = labels[..end].join(".").parse::<EndpointId>() else { continue };
             found.extend(patterns.into_iter().map(|pattern| Destination {
                 endpoint: EndpointKey { tenant: tenant.clone(), endpoint: endpoint.clone() },

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
-use piko_auth::{AuthConfig, Claims, Flaw, Jwks, Verifier, sign};
+use piko_auth::{AuthConfig, Claims, Jwks, Verifier, VerifyError, sign};
 use piko_gateway::config::Config;
 use piko_wire::{EndpointKey, TenantId};
 use tokio_util::sync::CancellationToken;
@@ -66,7 +66,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let claims = process::block_on(check(&verifier, token))?;
     let mut claims = claims.map_err(|flaw| NotPermitted(format!("refused: the token {flaw}")))?;
     if let Some(tenant) = tenant.as_ref().filter(|_| own) {
-        let tenant_claims = claims.by_key_of(tenant);
+        let tenant_claims = claims.for_tenant_key(tenant);
         claims = tenant_claims
             .ok_or_else(|| NotPermitted("refused: the token belongs to another tenant".into()))?;
     }
@@ -90,7 +90,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Verifies a token, fetching the JWKS first if one is configured.
-async fn check(verifier: &Verifier, token: &str) -> Result<Claims, Flaw> {
+async fn check(verifier: &Verifier, token: &str) -> Result<Claims, VerifyError> {
     let stop = CancellationToken::new();
     let set = verifier.key_set();
     let refresh_task = set.clone().map(|set| tokio::spawn(Jwks::keep(set, stop.clone())));
@@ -141,14 +141,14 @@ fn key_verifier(file: Option<String>, mut auth: AuthConfig) -> anyhow::Result<Ve
             .with_context(|| format!("no key: use --key-file or set {KEY_VARIABLE}"))?,
     };
     let key = text.trim();
-    let of_set = |set: &str| Verifier::of_set(set.as_bytes(), &auth).map_err(anyhow::Error::from);
+    let from_key_set = |set: &str| Verifier::from_key_set(set.as_bytes(), &auth).map_err(anyhow::Error::from);
     if key.starts_with('{') {
-        return of_set(key);
+        return from_key_set(key);
     }
     if key.contains("PRIVATE KEY-----") {
         // Verify with the public key, as a node would.
         let set = sign::Signer::from_text(key)?.key_set().context("cannot derive a public key")?;
-        return of_set(&set.to_string());
+        return from_key_set(&set.to_string());
     }
     if !key.contains("-----BEGIN") {
         auth.hmac_secret_key = serde_json::from_value(key.into())?;

@@ -201,7 +201,7 @@ async fn a_reload_while_the_source_is_down_loses_no_keys() {
     longer.jwks.stale_ttl = HumanDuration::secs(1_000_000);
     for (config, is_known) in [(same, true), (longer, false)] {
         let mut guard = Guard::new(&config).unwrap();
-        guard.take_over(std::slice::from_ref(&known));
+        guard.reuse_key_sets(std::slice::from_ref(&known));
         let set = guard.key_sets().next().unwrap();
         assert_eq!(Arc::ptr_eq(&set, &known), is_known, "one task fetches for both");
         assert!(set.keys(Some("one")).await.is_ok());
@@ -264,7 +264,7 @@ fn with_header(header: Value) -> String {
 
 async fn accepts(keys: Value, header: Value) -> bool {
     let set = json!({ "keys": keys }).to_string();
-    let verifier = Verifier::of_set(set.as_bytes(), &AuthConfig::default()).unwrap();
+    let verifier = Verifier::from_key_set(set.as_bytes(), &AuthConfig::default()).unwrap();
     verifier.verify(&with_header(header)).await.is_ok()
 }
 

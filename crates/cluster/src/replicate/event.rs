@@ -27,7 +27,7 @@ pub enum Event {
     /// memberlist has lost the member at that address.
     Down(SocketAddr),
     /// A member remembers an earlier process with this epoch at the local node's address.
-    Former(u64),
+    PreviousEpoch(u64),
 }
 
 /// An action for the driver to perform.
@@ -46,9 +46,9 @@ pub enum Action {
         have: u64,
     },
     /// Log that a node's status changed.
-    Note(SocketAddr, NodeId, Status),
+    StatusChanged(SocketAddr, NodeId, Status),
     /// Log that a live node at this address has the local node's ID.
-    Twin(SocketAddr),
+    DuplicateId(SocketAddr),
     /// The local epoch advanced: update memberlist and seal packets with the new epoch.
     NewEpoch,
 }

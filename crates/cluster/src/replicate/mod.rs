@@ -3,7 +3,7 @@
 //! - Local changes are batched for [`COALESCE`], then sent to every active member.
 //! - Every [`HEARTBEAT`], each member is sent the local table's version and the local node's links.
 //! - A node that sees a newer version or a gap in the changes pulls from the owner.
-//! - If packets are lost but a link is healthy, the node polls over the link ([`Replicator::wants_news`]).
+//! - If packets are lost but a link is healthy, the node polls over the link ([`Replicator::needs_sync`]).
 
 mod duplicate_id;
 mod event;
@@ -29,11 +29,11 @@ use duplicate_id::DuplicateIds;
 pub(crate) const COALESCE: Duration = Duration::from_millis(20);
 /// Heartbeat interval, which bounds the time to notice a lost final change.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// How often the driver should call [`Replicator::wants_news`] for each healthy link.
-pub const NEWS_EVERY: Duration = Duration::from_secs(1);
+/// How often the driver should call [`Replicator::needs_sync`] for each healthy link.
+pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry delay after a failed poll. A node's reported links expire after five seconds and are two to three seconds old
 /// by then. With one second between attempts, two failures would lose the relay paths through that node.
-pub const NEWS_AGAIN: Duration = Duration::from_millis(250);
+pub const POLL_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Minimum interval between pulls from one node, since its response or delayed packets may still be in flight.
 const MIN_PULL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long an unresponsive node is listed as unreachable.
@@ -119,7 +119,7 @@ impl Replicator {
 
     /// If packets from the node behind this healthy link are being lost, returns the local version of its table. The
     /// driver should then poll it for [`Replicator::news`].
-    pub fn wants_news(&self, far: Link) -> Option<u64> {
+    pub fn needs_sync(&self, far: Link) -> Option<u64> {
         let member = self.state.members.get(&far.0).filter(|member| member.as_link() == far)?;
         member.packets_are_lost().then_some(member.version)
     }
@@ -143,7 +143,7 @@ impl Replicator {
                 self.state.member_down(addr);
                 self.down.insert(addr, now);
             }
-            Event::Former(epoch) => self.advance_epoch(epoch),
+            Event::PreviousEpoch(epoch) => self.advance_epoch(epoch),
         }
         self.report_status_changes();
     }
@@ -169,7 +169,7 @@ impl Replicator {
         message: Message,
         now: Time,
     ) -> Result<(), IgnoreReason> {
-        if !self.state.is_there(from) {
+        if !self.state.may_be_alive(from) {
             return Err(IgnoreReason::NoMember);
         }
         self.state.now = now;
@@ -203,7 +203,7 @@ impl Replicator {
             self.state.tick();
             self.heartbeat();
             self.forget(now);
-            self.actions.extend(self.duplicates.due(now).map(Action::Twin));
+            self.actions.extend(self.duplicates.due(now).map(Action::DuplicateId));
             self.links_at = Some(now);
         }
         if self.links_at.is_some_and(|at| at <= now) {
@@ -230,17 +230,17 @@ impl Replicator {
     }
 
     /// Whether the node at `addr` is a memberlist member or reachable over a link.
-    pub fn is_there(&self, addr: SocketAddr) -> bool {
-        self.state.is_there(addr)
+    pub fn may_be_alive(&self, addr: SocketAddr) -> bool {
+        self.state.may_be_alive(addr)
     }
 
     /// Addresses of active nodes that are memberlist members.
-    pub fn members_in_touch(&self) -> Vec<SocketAddr> {
+    pub fn healthy_members(&self) -> Vec<SocketAddr> {
         self.members_where(Member::is_in_touch)
     }
 
     /// Addresses of all other known nodes. memberlist should try to rejoin them, even if a link keeps them active.
-    pub fn members_out_of_touch(&self) -> Vec<SocketAddr> {
+    pub fn members_to_rejoin(&self) -> Vec<SocketAddr> {
         self.members_where(|member| !member.is_in_touch())
     }
 
@@ -251,7 +251,7 @@ impl Replicator {
 
     /// Addresses to broadcast to. Includes silent members, whose own packets may merely have been lost.
     fn reachable(&self) -> Vec<SocketAddr> {
-        self.members_where(Member::is_there)
+        self.members_where(Member::may_be_alive)
     }
 
     fn pull(&mut self, from: SocketAddr, now: Time) {
@@ -281,6 +281,6 @@ impl Replicator {
 
     fn report_status_changes(&mut self) {
         let changes = self.state.status_changes.drain(..);
-        self.actions.extend(changes.map(|(addr, id, status)| Action::Note(addr, id, status)));
+        self.actions.extend(changes.map(|(addr, id, status)| Action::StatusChanged(addr, id, status)));
     }
 }

@@ -77,7 +77,7 @@ impl State {
 
     /// The member at `from`, if it matches `owner` and `epoch`. A node may only report its own state.
     fn sender(&mut self, from: SocketAddr, owner: &NodeId, epoch: u64) -> Result<&mut Member, IgnoreReason> {
-        let member = self.members.get_mut(&from).filter(|member| member.is_there());
+        let member = self.members.get_mut(&from).filter(|member| member.may_be_alive());
         let is_sender = |member: &&mut Member| member.identity.id == *owner && member.identity.epoch == epoch;
         member.filter(is_sender).ok_or(IgnoreReason::NoMember)
     }
@@ -90,7 +90,7 @@ impl State {
         seq: u64,
     ) -> Result<FollowUp, IgnoreReason> {
         let known =
-            self.members.get(&from).filter(|member| member.is_there()).ok_or(IgnoreReason::NoMember)?;
+            self.members.get(&from).filter(|member| member.may_be_alive()).ok_or(IgnoreReason::NoMember)?;
         let restarted = identity.epoch > known.identity.epoch;
         if restarted {
             // The previous process exited without a goodbye, and memberlist has not noticed.

@@ -163,13 +163,14 @@ impl State {
     }
 
     /// Whether the node at `addr` may be alive, so its messages are accepted.
-    pub(crate) fn is_there(&self, addr: SocketAddr) -> bool {
-        self.members.get(&addr).is_some_and(Member::is_there)
+    pub(crate) fn may_be_alive(&self, addr: SocketAddr) -> bool {
+        self.members.get(&addr).is_some_and(Member::may_be_alive)
     }
 
     /// Whether admitting a node at `addr` stays within the node limit.
     pub fn has_room(&self, addr: SocketAddr) -> bool {
-        let others = || self.members.iter().filter(|(at, member)| member.is_there() && **at != addr).count();
+        let others =
+            || self.members.iter().filter(|(at, member)| member.may_be_alive() && **at != addr).count();
         self.members.len() < self.caps.nodes || others() < self.caps.nodes
     }
 
@@ -178,7 +179,7 @@ impl State {
         if self.members.len() < self.caps.nodes {
             return true;
         }
-        let gone = self.members.iter().find(|(_, member)| !member.is_there()).map(|(addr, _)| *addr);
+        let gone = self.members.iter().find(|(_, member)| !member.may_be_alive()).map(|(addr, _)| *addr);
         if let Some(gone) = gone {
             self.forget(gone);
         }

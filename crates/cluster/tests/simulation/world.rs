@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use piko_cluster::{
-    Action, Caps, Config, Event, Identity, Link, Listing, Message, NEWS_AGAIN, NEWS_EVERY, Replicator,
+    Action, Caps, Config, Event, Identity, Link, Listing, Message, POLL_INTERVAL, POLL_RETRY_DELAY,
+    Replicator,
 };
 use piko_wire::{NodeId, RouteKey};
 use rand::Rng as _;
@@ -284,7 +285,7 @@ impl World {
                     if let (Some(identity), Some(met)) = (&wanted, &mut self.processes[other]) {
                         // Joining exchanges full state over a connection.
                         let former = std::mem::replace(&mut contact.former, identity.epoch);
-                        met.replicator.handle_event(Event::Former(former), time);
+                        met.replicator.handle_event(Event::PreviousEpoch(former), time);
                     }
                     let event = match wanted {
                         Some(identity) => Event::Up(addr(other), identity),
@@ -322,8 +323,8 @@ impl World {
         }
         let far: Option<Link> = contact.link.map(|epoch| (addr(other), epoch));
         if let Some(far) = far.filter(|_| now >= contact.news_due) {
-            contact.news_due = now + NEWS_EVERY.as_millis() as u64;
-            if let Some(have) = process.replicator.wants_news(far) {
+            contact.news_due = now + POLL_INTERVAL.as_millis() as u64;
+            if let Some(have) = process.replicator.needs_sync(far) {
                 let (requester, at) = (process.epoch(), now + self.rng.random_range(1..60));
                 self.queue(
                     at,
@@ -352,7 +353,7 @@ impl World {
                     let request = Delivery::Request { epoch, have, requester, over_link: false };
                     self.queue(at, node, node_at(from), request);
                 }
-                Action::Note(..) | Action::Twin(_) | Action::NewEpoch => {}
+                Action::StatusChanged(..) | Action::DuplicateId(_) | Action::NewEpoch => {}
             }
         }
     }
@@ -396,11 +397,11 @@ impl World {
             Delivery::Request { epoch, have, requester, over_link: true } if lives(epoch, process) => {
                 let news = process.replicator.news(epoch, have);
                 if !self.respond(from, to, epoch, requester, news) {
-                    self.contacts[from][to].news_due = self.now + NEWS_AGAIN.as_millis() as u64;
+                    self.contacts[from][to].news_due = self.now + POLL_RETRY_DELAY.as_millis() as u64;
                 }
             }
             Delivery::Request { epoch, have, requester, over_link: false }
-                if open && process.replicator.is_there(addr(from)) =>
+                if open && process.replicator.may_be_alive(addr(from)) =>
             {
                 let response = process.replicator.answer(epoch, have);
                 self.respond(from, to, epoch, requester, response);

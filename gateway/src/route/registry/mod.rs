@@ -38,7 +38,7 @@ pub(crate) struct Registry {
     rules: ArcSwap<OutlierConfig>,
     /// Held while one is set aside: two that fail at once do not both take the last place.
     deciding: Mutex<()>,
-    /// Those set aside, for [`Registry::keep_time`], which `more` wakes.
+    /// Those set aside, for [`Registry::run_timers`], which `more` wakes.
     aside: Mutex<Vec<Weak<Upstream>>>,
     more: Notify,
     ejections: IntCounterVec,
@@ -174,7 +174,7 @@ impl Registry {
 
     /// Makes upstreams due when their time is over, and tells the cluster, which sends one a request then. Until
     /// stopped.
-    pub(crate) async fn keep_time(self: Arc<Self>, stop: CancellationToken) {
+    pub(crate) async fn run_timers(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let next = async {
                 if self.aside.lock().is_empty() {
