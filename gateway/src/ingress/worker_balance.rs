@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use piko_net::Placement;
 use tokio::runtime::Handle;
 
-use crate::watchdog::{Heartbeat, LATE};
+use crate::watchdog::{Heartbeat, STALL_THRESHOLD};
 use crate::workers::Workers;
 
 /// Connections that a worker may have beyond the one that has fewest. Handing one over wakes another thread, which is
@@ -40,7 +40,8 @@ impl WorkerLoads {
     /// A seat for a connection that the worker `here` accepted.
     pub(crate) fn seat(self: &Arc<Self>, here: usize) -> Placement {
         // A worker whose heartbeat is late gets no new connections.
-        let count = |one: &One| if one.heart.late(LATE) { usize::MAX } else { one.count.load(Relaxed) };
+        let count =
+            |one: &One| if one.heart.late(STALL_THRESHOLD) { usize::MAX } else { one.count.load(Relaxed) };
         let worker = choose(self.workers.iter().map(count), here);
         let One { on, count, .. } = &self.workers[worker];
         count.fetch_add(1, Relaxed);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use piko_net::Placement;
 
-use crate::watchdog::LATE;
+use crate::watchdog::STALL_THRESHOLD;
 use crate::workers::Workers;
 
 /// The connections of the peer port, by worker.
@@ -30,7 +30,7 @@ impl Spread {
         let mut links = self.links.lock();
         let load = |worker: usize| {
             let same = links[worker].iter().filter(|other| **other == from).count();
-            (self.workers.hearts()[worker].late(LATE), same, links[worker].len())
+            (self.workers.hearts()[worker].late(STALL_THRESHOLD), same, links[worker].len())
         };
         let least = self.workers.all().enumerate().min_by_key(|(worker, _)| load(*worker));
         let (worker, on) = least.expect("there is at least one worker");

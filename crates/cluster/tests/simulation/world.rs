@@ -23,7 +23,7 @@ pub(crate) const MAX_NODES: usize = 10;
 pub(crate) type Matrix<T> = [[T; MAX_NODES]; MAX_NODES];
 
 /// Interval at which the memberlist and link models are updated, in milliseconds.
-const POLL_INTERVAL: u64 = 100;
+const POLL_INTERVAL_MS: u64 = 100;
 /// Maximum consecutive lost packets of one kind, and truncated pulls, per pair. These bounds make deadlines checkable.
 /// Five lost heartbeats would count as a silent node, which is a different case.
 const MAX_LOST: u32 = 2;
@@ -218,7 +218,7 @@ impl World {
             self.deliver(from, to, delivery);
         }
         for node in self.nodes() {
-            if self.now.is_multiple_of(POLL_INTERVAL) {
+            if self.now.is_multiple_of(POLL_INTERVAL_MS) {
                 self.nodes()
                     .filter(|other| *other != node)
                     .for_each(|other| self.poll_membership(node, other));
