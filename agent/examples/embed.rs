@@ -32,18 +32,18 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let agent = Agent::new(config)?;
 
     let serving = tokio::spawn(serve(service));
-    let leave = CancellationToken::new();
+    let shutdown = CancellationToken::new();
     let ctrl_c = tokio::spawn({
-        let leave = leave.clone();
+        let shutdown = shutdown.clone();
         async move {
             // Where no signal can be had, the program is ended from outside.
             if tokio::signal::ctrl_c().await.is_ok() {
-                leave.cancel();
+                shutdown.cancel();
             }
         }
     });
     // Returns when it has left well: no new requests, and those under way are answered.
-    let ended = agent.run(leave, |event| report(&event)).await;
+    let ended = agent.run(shutdown, |event| report(&event)).await;
     ctrl_c.abort();
     serving.abort();
     Ok(ended?)
@@ -56,11 +56,11 @@ fn report(event: &Event) {
 
 async fn serve(listener: TcpListener) {
     while let Ok((stream, _)) = listener.accept().await {
-        let answer = service_fn(|_| async {
+        let handler = service_fn(|_| async {
             Ok::<_, Infallible>(Response::new(Full::new(Bytes::from_static(b"from within the program\n"))))
         });
         let connection =
-            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), answer);
+            hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), handler);
         tokio::spawn(connection);
     }
 }

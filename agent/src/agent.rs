@@ -20,7 +20,7 @@ use crate::inspect::ring::Ring;
 use crate::metrics::Metrics;
 use crate::public_url::Public;
 use crate::service::{self, Services};
-use crate::threads::Place;
+use crate::threads::ThreadSlot;
 use crate::tunnel::accept::Streams;
 use crate::tunnel::session::{DialResult, Tunnel};
 
@@ -75,7 +75,7 @@ pub struct Agent {
 impl Agent {
     /// Checks the configuration; connects to nothing yet. The runtime that calls [`Agent::run`] will carry its traffic.
     pub fn new(config: AgentConfig) -> Result<Agent, AgentError> {
-        Agent::on(config, None, &Traces::default(), None)
+        Agent::build(config, None, &Traces::default(), None)
     }
 
     /// The same, with that many threads of its own for its traffic. One a core carries most. Spans of its requests go
@@ -85,7 +85,7 @@ impl Agent {
         threads: NonZero<usize>,
         traces: &Traces,
     ) -> Result<Agent, AgentError> {
-        Agent::on(config, Some(threads), traces, None)
+        Agent::build(config, Some(threads), traces, None)
     }
 
     /// Like [`Agent::with_threads`], but HTTP listeners connect to an HTTP/1.1 server in this process, which accepts its
@@ -97,10 +97,10 @@ impl Agent {
         traces: &Traces,
         server: tokio::sync::mpsc::Sender<tokio::io::DuplexStream>,
     ) -> Result<Agent, AgentError> {
-        Agent::on(config, Some(threads), traces, Some(server))
+        Agent::build(config, Some(threads), traces, Some(server))
     }
 
-    fn on(
+    fn build(
         config: AgentConfig,
         threads: Option<NonZero<usize>>,
         traces: &Traces,
@@ -112,7 +112,7 @@ impl Agent {
         }
         let metrics = Arc::new(Metrics::new());
         let inspector = inspector(&config.inspect)?;
-        let ring = config.inspect.keeps().then(|| Arc::new(Ring::new(&config.inspect)));
+        let ring = config.inspect.is_recording().then(|| Arc::new(Ring::new(&config.inspect)));
         let shared = (&metrics, traces, ring.as_ref());
         let services = service::all(&listeners, shared, threads.map_or(1, NonZero::get), in_process)?;
         let services = services.into_iter().map(|s| (s.endpoint.to_string(), s)).collect();
@@ -150,12 +150,12 @@ impl Agent {
     /// Opens a tunnel to a node that is not among the `known`. `place`: the thread that will carry it.
     pub(crate) async fn open(
         &self,
-        place: Place,
+        slot: ThreadSlot,
         known: Vec<NodeId>,
-    ) -> Result<(DialResult, Place), AgentError> {
+    ) -> Result<(DialResult, ThreadSlot), AgentError> {
         let (services, streams) = (self.services.clone(), self.streams.clone());
         let opening = Tunnel::open(self.cluster.clone(), self.settings.clone(), services, streams, known);
-        Ok((place.run(opening).await?, place))
+        Ok((slot.run(opening).await?, slot))
     }
 }
 
@@ -174,8 +174,8 @@ fn inspector(config: &InspectConfig) -> Result<Option<std::net::TcpListener>, Ag
 }
 
 /// One line a try, each with its number: a person sees that it goes on, and when.
-pub(crate) fn say_failed(error: &AgentError, tries: u32, pause: Duration, tell: &impl Fn(Event)) {
+pub(crate) fn report_dial_failure(error: &AgentError, tries: u32, pause: Duration, on_event: &impl Fn(Event)) {
     let pause = Duration::from_millis(pause.as_millis() as u64);
-    tell(Event::Failed { reason: error.to_string(), tries, pause });
+    on_event(Event::Failed { reason: error.to_string(), tries, pause });
     warn!(%error, tries, "failed to connect; trying again in {pause:?}");
 }

@@ -76,8 +76,8 @@ pub async fn reach(connect: &ConnectConfig, transport: Transport) -> Result<Reac
 /// # Errors
 /// If there is no connection, or no TLS on it.
 pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Result<ShownTls> {
-    let anyone = ClientTlsConfig { root_cas: None, insecure_skip_verify: true, ..own.clone() };
-    let tls = ClientTls::load(&anyone).map_err(io::Error::other)?;
+    let unverified = ClientTlsConfig { root_cas: None, insecure_skip_verify: true, ..own.clone() };
+    let tls = ClientTls::load(&unverified).map_err(io::Error::other)?;
     let name = match tls.server_name {
         Some(name) => name,
         None => ServerName::try_from(host.to_owned()).map_err(io::Error::other)?,
@@ -102,7 +102,7 @@ pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Res
 pub async fn service(listener: &Listener) -> Result<(), Trouble> {
     let connected = match &listener.service {
         ServiceAddr::Tcp(place) => {
-            let connecting = connect::bytes(place, listener.proxy_protocol, None);
+            let connecting = connect::raw(place, listener.proxy_protocol, None);
             let limit = listener.timeout.limit().unwrap_or(crate::limits::CONNECT_TIMEOUT);
             let connecting = tokio::time::timeout(limit, connecting);
             connect::timed(async { connecting.await.unwrap_or_else(|_| Err(connect::timed_out())) })

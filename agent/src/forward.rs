@@ -20,8 +20,8 @@ use crate::config::{ConnectConfig, ForwardConfig};
 use crate::dial::Purpose;
 use crate::dial::cluster::Cluster;
 use crate::error::{AgentError, DialError};
-use crate::io::abort::Unframed;
-use crate::io::copy::splice;
+use crate::io::abort::AbortOnDrop;
+use crate::io::copy::copy_bidirectional;
 
 /// Connections of one port at once: more are closed. It bounds what a program gone wild on this machine makes
 /// the agent and the node hold.
@@ -32,7 +32,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Opens TCP connections to endpoints, through the proxy port of the cluster.
 pub struct Dialer {
     cluster: Cluster,
-    within: Duration,
+    timeout: Duration,
 }
 
 impl Dialer {
@@ -41,7 +41,7 @@ impl Dialer {
     /// # Errors
     /// If the configuration is wrong, or a file of it cannot be read.
     pub fn new(connect: &ConnectConfig) -> Result<Dialer, AgentError> {
-        Ok(Dialer { cluster: Cluster::new(connect)?, within: connect.timeout.into() })
+        Ok(Dialer { cluster: Cluster::new(connect)?, timeout: connect.timeout.into() })
     }
 
     /// Makes `connect.transport: auto` prefer WebSocket, whose pings keep idle connections open through load balancers.
@@ -59,9 +59,9 @@ impl Dialer {
     /// If the cluster or the endpoint cannot be reached, or does not let us.
     pub async fn dial(&self, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
         let purpose = Purpose::Tcp(endpoint.clone());
-        match tokio::time::timeout(self.within, self.cluster.dial(&purpose)).await {
+        match tokio::time::timeout(self.timeout, self.cluster.dial(&purpose)).await {
             Ok(dialed) => Ok(dialed?.io),
-            Err(_) => Err(DialError::Late(endpoint.to_string(), self.within).into()),
+            Err(_) => Err(DialError::Late(endpoint.to_string(), self.timeout).into()),
         }
     }
 }
@@ -143,11 +143,11 @@ async fn listen_on_ipv6_loopback(ipv4: &TcpListener) -> Option<TcpListener> {
 
 async fn accept(port: BoundPort, dialer: Arc<Dialer>, stop: CancellationToken) {
     let open = NetPort::new(LIMITS, Arc::new(Counts::new("forward")), Rejections::default());
-    let (endpoint, cut) = (port.endpoint.clone(), stop.clone());
+    let (endpoint, cancel) = (port.endpoint.clone(), stop.clone());
     let serve = move |accepted| {
-        let (dialer, endpoint, cut) = (dialer.clone(), endpoint.clone(), cut.clone());
+        let (dialer, endpoint, cancel) = (dialer.clone(), endpoint.clone(), cancel.clone());
         async move {
-            cut.run_until_cancelled(forward(accepted, &endpoint, &dialer)).await;
+            cancel.run_until_cancelled(forward(accepted, &endpoint, &dialer)).await;
         }
     };
     let mut listeners = std::iter::once(port.listener).chain(port.ipv6);
@@ -163,13 +163,13 @@ async fn accept(port: BoundPort, dialer: Arc<Dialer>, stop: CancellationToken) {
 
 async fn forward(accepted: AcceptedConnection, endpoint: &EndpointId, dialer: &Dialer) {
     let AcceptedConnection { stream, from, permit } = accepted;
-    let near = Unframed::new(Box::new(stream));
+    let near = AbortOnDrop::new(Box::new(stream));
     // A TCP connection may be silent for days: it is never cut as an idle one.
     permit.set(ConnState::Busy);
     debug!(endpoint = %endpoint, client.addr = %from, "connection opened");
     match dialer.dial(endpoint).await {
         Ok(far) => {
-            let ended = splice(near, far, std::future::pending(), false).await;
+            let ended = copy_bidirectional(near, far, std::future::pending(), false).await;
             debug!(endpoint = %endpoint, ?ended, "connection ended");
         }
         Err(e) => warn!(endpoint = %endpoint, error = %e, "connection refused"),
@@ -194,13 +194,13 @@ mod tests {
         let url = format!("http://{}", node.local_addr().unwrap());
         let headers = serde_json::from_str(r#"["x-api-key: hunter2"]"#).unwrap();
         let dialer = Dialer::new(&ConnectConfig { url, headers, ..ConnectConfig::default() }).unwrap();
-        let asked = async {
+        let received = async {
             let mut lines = BufReader::new(node.accept().await.unwrap().0).lines();
             while lines.next_line().await.unwrap().unwrap() != "x-api-key: hunter2" {}
         };
         let endpoint = "db".parse().unwrap();
         tokio::select! {
-            () = asked => {}
+            () = received => {}
             _ = dialer.dial(&endpoint) => panic!("the node has not answered"),
         }
     }
@@ -212,8 +212,8 @@ mod tests {
         let url = format!("http://{}", node.local_addr().unwrap());
         let connect = ConnectConfig { url, timeout: HumanDuration::secs(25), ..ConnectConfig::default() };
         let dialed = Dialer::new(&connect).unwrap().dial(&"db".parse().unwrap()).await;
-        let late = AgentError::from(DialError::Late("db".into(), Duration::from_secs(25)));
-        assert_eq!(dialed.err().unwrap().to_string(), late.to_string());
+        let timed_out = AgentError::from(DialError::Late("db".into(), Duration::from_secs(25)));
+        assert_eq!(dialed.err().unwrap().to_string(), timed_out.to_string());
     }
 
     /// Accepts a connection, and responds to its request head, which it returns.

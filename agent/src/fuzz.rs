@@ -17,7 +17,7 @@ use piko_wire::framing::Framing;
 use piko_wire::headers;
 use tokio::io::{AsyncReadExt as _, DuplexStream};
 
-use crate::client::request::Criteria;
+use crate::client::request::ServiceRequest;
 use crate::config::{Protocol, parse_addr};
 
 /// Longest body a request of this has, bytes.
@@ -34,8 +34,8 @@ pub fn service_request(input: &[u8]) {
     };
     let body = Bytes::copy_from_slice(&body[..body.len().min(MAX_BODY)]);
     let Some((request, ended)) = request(head) else { return };
-    let Ok(ask) = Criteria::parse(request.into_parts().0, ended) else { return };
-    let (method, framing, upgrade) = (ask.method.clone(), ask.framing, ask.upgrade.is_some());
+    let Ok(head) = ServiceRequest::parse(request.into_parts().0, ended) else { return };
+    let (method, framing, upgrade) = (head.method.clone(), head.framing, head.upgrade.is_some());
     // A body that is not as long as announced ends the connection; that is for the pool's tests.
     let body = match framing {
         Framing::Absent => Bytes::new(),
@@ -43,14 +43,14 @@ pub fn service_request(input: &[u8]) {
         Framing::Length(_) => return,
         Framing::Open => body,
     };
-    let written = ask.http1(&Authority::from_static("service:1"), boxed(framing, body.clone()));
+    let written = head.http1(&Authority::from_static("service:1"), boxed(framing, body.clone()));
     let target = written.uri().to_string();
     let bytes = bytes_of(written);
     if bytes.is_empty() {
         return;
     }
-    let mut fields = [httparse::EMPTY_HEADER; 256];
-    let mut parsed = httparse::Request::new(&mut fields);
+    let mut headers = [httparse::EMPTY_HEADER; 256];
+    let mut parsed = httparse::Request::new(&mut headers);
     let length = match parsed.parse(&bytes) {
         Ok(httparse::Status::Complete(length)) => length,
         other => panic!("no request to httparse, {other:?}: {}", bytes.escape_ascii()),
@@ -73,7 +73,7 @@ pub fn service_request(input: &[u8]) {
     match framing {
         Framing::Open => {
             assert!(lengths.is_empty() && codings == [b"chunked"], "{}", bytes.escape_ascii());
-            assert_eq!(unchunked(rest).as_deref(), Some(&body[..]), "{}", bytes.escape_ascii());
+            assert_eq!(decode_chunked(rest).as_deref(), Some(&body[..]), "{}", bytes.escape_ascii());
         }
         Framing::Length(length) => {
             assert!(codings.is_empty() && lengths == [length.to_string().as_bytes()]);
@@ -120,14 +120,14 @@ fn boxed(framing: Framing, body: Bytes) -> BoxBody<Bytes, Infallible> {
     match framing {
         Framing::Absent => Empty::new().boxed(),
         Framing::Length(_) => Full::new(body).boxed(),
-        Framing::Open => Pieces(body).boxed(),
+        Framing::Open => Chunks(body).boxed(),
     }
 }
 
 /// A body of unknown length, in pieces.
-struct Pieces(Bytes);
+struct Chunks(Bytes);
 
-impl Body for Pieces {
+impl Body for Chunks {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -136,8 +136,8 @@ impl Body for Pieces {
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = self.0.len().min(7);
-        let piece = self.0.split_to(next);
-        Poll::Ready((!piece.is_empty()).then(|| Ok(Frame::data(piece))))
+        let chunk = self.0.split_to(next);
+        Poll::Ready((!chunk.is_empty()).then(|| Ok(Frame::data(chunk))))
     }
 }
 
@@ -151,16 +151,16 @@ fn bytes_of(request: Request<BoxBody<Bytes, Infallible>>) -> Vec<u8> {
     RUNTIME.with_borrow(|runtime| {
         runtime.block_on(async {
             let (near, mut far) = tokio::io::duplex(1 << 20);
-            let shaken = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;
-            let (mut sender, connection) = shaken.expect("nothing is said for it");
+            let handshake = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;
+            let (mut sender, connection) = handshake.expect("nothing is said for it");
             let mut connection = pin!(connection.with_upgrades());
-            let mut answer = pin!(sender.send_request(request));
+            let mut response = pin!(sender.send_request(request));
             for _ in 0..8 {
-                let turn = poll_fn(|cx| {
-                    let done = connection.as_mut().poll(cx).is_ready() || answer.as_mut().poll(cx).is_ready();
+                let step = poll_fn(|cx| {
+                    let done = connection.as_mut().poll(cx).is_ready() || response.as_mut().poll(cx).is_ready();
                     Poll::Ready(done)
                 });
-                if turn.await {
+                if step.await {
                     break;
                 }
                 tokio::task::yield_now().await;
@@ -183,7 +183,7 @@ async fn readable(stream: &mut DuplexStream) -> Vec<u8> {
 }
 
 /// The body of chunks without extensions, if they and their end mark are all there is (RFC 9112, section 7.1).
-fn unchunked(mut rest: &[u8]) -> Option<Vec<u8>> {
+fn decode_chunked(mut rest: &[u8]) -> Option<Vec<u8>> {
     let mut body = Vec::new();
     loop {
         let end = rest.windows(2).position(|pair| pair == b"\r\n")?;

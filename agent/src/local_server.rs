@@ -16,7 +16,7 @@ use piko_net::{Conn, ConnLimits, Counts, LimiterConfig, Placement, Port, Rejecti
 use tokio::runtime::Handle;
 
 /// Connections at once: scrapers and open pages are few. A full port closes the one idle longest for a new one.
-const PLACES: LimiterConfig = LimiterConfig { max: 64, address_share: 1.0, reserve: 0 };
+const CONNECTION_LIMIT: LimiterConfig = LimiterConfig { max: 64, address_share: 1.0, reserve: 0 };
 /// Request heads come at once or not at all, and answers are read as fast.
 const LIMITS: ConnLimits = ConnLimits {
     first_byte: None,
@@ -31,9 +31,9 @@ const LIMITS: ConnLimits = ConnLimits {
 const MAX_HEAD: usize = 32 << 10;
 
 /// A port of the agent's, until it is dropped.
-pub(crate) struct OwnPort(Port);
+pub(crate) struct LocalServer(Port);
 
-impl Drop for OwnPort {
+impl Drop for LocalServer {
     fn drop(&mut self) {
         self.0.close();
         self.0.cut();
@@ -44,23 +44,23 @@ impl Drop for OwnPort {
 ///
 /// # Errors
 /// If the listener cannot be watched.
-pub(crate) fn serve<F, A>(listener: TcpListener, name: &'static str, answer: F) -> std::io::Result<OwnPort>
+pub(crate) fn serve<F, A>(listener: TcpListener, name: &'static str, handler: F) -> std::io::Result<LocalServer>
 where
     F: Fn(Request<Incoming>) -> A + Clone + Send + Sync + 'static,
     A: Future<Output = Response<Full<Bytes>>> + Send,
 {
-    let port = Port::new(PLACES, Arc::new(Counts::new(name)), Rejections::default());
+    let port = Port::new(CONNECTION_LIMIT, Arc::new(Counts::new(name)), Rejections::default());
     port.accept(listener, &Handle::current(), Placement::here, move |accepted| {
-        let answer = answer.clone();
+        let handler = handler.clone();
         async move {
             let Some(conn) = Conn::open(accepted, None, LIMITS).await else { return };
             let watch = conn.watch();
-            let (watch, answer) = (&watch, &answer);
+            let (watch, handler) = (&watch, &handler);
             let service = service_fn(move |request| async move {
                 watch.set(ConnState::Busy);
-                let answered = answer(request).await;
+                let response = handler(request).await;
                 watch.set(ConnState::Idle);
-                Ok::<_, Infallible>(answered)
+                Ok::<_, Infallible>(response)
             });
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
@@ -72,5 +72,5 @@ where
             let _ = connection.await;
         }
     })?;
-    Ok(OwnPort(port))
+    Ok(LocalServer(port))
 }

@@ -21,7 +21,7 @@ use prometheus::{
     GaugeVec, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Registry, TextEncoder,
 };
 
-use crate::local_server::{self, OwnPort};
+use crate::local_server::{self, LocalServer};
 use crate::threads::Threads;
 
 /// All of an agent's metrics, on a registry of their own.
@@ -124,8 +124,8 @@ impl Metrics {
         // Nodes come and go: only those with a tunnel are shown.
         self.rtt.reset();
         for (node_id, round_trip) in round_trips.values() {
-            if let Some(took) = round_trip.last() {
-                self.rtt.with_label_values(&[node_id.as_str()]).set(took.as_secs_f64());
+            if let Some(rtt) = round_trip.last() {
+                self.rtt.with_label_values(&[node_id.as_str()]).set(rtt.as_secs_f64());
             }
         }
         TextEncoder::new().encode_to_string(&self.registry.gather())
@@ -177,29 +177,29 @@ pub(crate) fn serve(
     listener: std::net::TcpListener,
     metrics: Arc<Metrics>,
     threads: Arc<Threads>,
-) -> std::io::Result<OwnPort> {
+) -> std::io::Result<LocalServer> {
     local_server::serve(listener, "metrics", move |request| {
-        let answered = answer(&request, &metrics, &threads);
-        async move { answered }
+        let response = respond(&request, &metrics, &threads);
+        async move { response }
     })
 }
 
-fn answer(request: &Request<Incoming>, metrics: &Metrics, threads: &Threads) -> Response<Full<Bytes>> {
-    let mut answer = Response::new(Full::default());
+fn respond(request: &Request<Incoming>, metrics: &Metrics, threads: &Threads) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::default());
     match request.uri().path() {
         "/metrics" => match metrics.render(threads) {
             Ok(text) => {
-                *answer.body_mut() = Full::new(text.into());
+                *response.body_mut() = Full::new(text.into());
                 let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-                answer.headers_mut().insert(header::CONTENT_TYPE, kind);
+                response.headers_mut().insert(header::CONTENT_TYPE, kind);
             }
-            Err(_) => *answer.status_mut() = StatusCode::INTERNAL_SERVER_ERROR,
+            Err(_) => *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR,
         },
         "/health" => {}
         // What ends the agents of before asks it first: one whose token is no good must not take their place.
         "/ready" if metrics.has_tunnel() => {}
-        "/ready" => *answer.status_mut() = StatusCode::SERVICE_UNAVAILABLE,
-        _ => *answer.status_mut() = StatusCode::NOT_FOUND,
+        "/ready" => *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE,
+        _ => *response.status_mut() = StatusCode::NOT_FOUND,
     }
-    answer
+    response
 }

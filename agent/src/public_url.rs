@@ -16,7 +16,7 @@ pub struct Public {
 
 impl Public {
     /// What a node said. It is shown on a terminal: only what is a URL is believed.
-    pub(crate) fn told(url: Option<&str>, proxy: Option<&str>) -> Public {
+    pub(crate) fn from_node(url: Option<&str>, proxy: Option<&str>) -> Public {
         let checked = |text: &str| {
             let url: ServerUrl = text.parse().ok().filter(|_| text.len() <= MAX_URL)?;
             let is_web = matches!(url.scheme(), "http" | "https");
@@ -32,12 +32,12 @@ mod tests {
 
     #[test]
     fn only_a_url_is_shown() {
-        let told = |text: &str| Public::told(Some(text), None).url;
-        assert_eq!(told("https://a.example.com/"), Some("https://a.example.com".into()));
+        let parse = |text: &str| Public::from_node(Some(text), None).url;
+        assert_eq!(parse("https://a.example.com/"), Some("https://a.example.com".into()));
         // Parsing drops or encodes what moves a terminal's cursor.
-        assert!(told("https://a.example.com/\u{1b}[2J").is_none_or(|url| !url.contains('\u{1b}')));
-        for wrong in ["javascript:alert(1)", "words", "", &format!("http://a/{}", "x".repeat(MAX_URL))] {
-            assert_eq!(told(wrong), None, "{wrong}");
+        assert!(parse("https://a.example.com/\u{1b}[2J").is_none_or(|url| !url.contains('\u{1b}')));
+        for invalid in ["javascript:alert(1)", "words", "", &format!("http://a/{}", "x".repeat(MAX_URL))] {
+            assert_eq!(parse(invalid), None, "{invalid}");
         }
     }
 }

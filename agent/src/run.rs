@@ -12,13 +12,13 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::agent::{Agent, Event, say_failed};
+use crate::agent::{Agent, Event, report_dial_failure};
 use crate::error::AgentError;
 use crate::inspect::api;
-use crate::local_server::OwnPort;
+use crate::local_server::LocalServer;
 use crate::serve::health::{self, UnhealthyEndpoints};
 use crate::service::Target;
-use crate::threads::{Place, Threads};
+use crate::threads::{ThreadSlot, Threads};
 use crate::tunnel::session::{DialResult, Tunnel};
 use crate::{metrics, supervisor};
 
@@ -28,25 +28,25 @@ const MIN_ATTEMPT: Duration = Duration::from_millis(200);
 impl Agent {
     /// Runs until `shutdown`; then leaves well: no new streams, those open finish, up to the grace
     /// period. Fails only before the first success.
-    pub async fn run(self, shutdown: CancellationToken, tell: impl Fn(Event)) -> Result<(), AgentError> {
+    pub async fn run(self, shutdown: CancellationToken, on_event: impl Fn(Event)) -> Result<(), AgentError> {
         let threads = Threads::start(self.threads).map_err(AgentError::Threads)?;
         let _server = self.serve_metrics(&threads).await?;
         let _inspector = self.serve_inspector(&threads)?;
-        let _tidying = self.tidy_pools();
+        let _eviction = self.spawn_idle_eviction();
         let unhealthy = Arc::new(watch::Sender::new(UnhealthyEndpoints::new()));
         let _probing = health::probe_all(&self.services, &unhealthy);
         let first = tokio::select! {
-            first = self.first(&threads, &tell) => first?,
+            first = self.first(&threads, &on_event) => first?,
             () = shutdown.cancelled() => return Ok(()),
         };
-        let (serving, leaves) =
-            supervisor::keep(&self, threads, first, unhealthy.subscribe(), &tell, shutdown).await;
-        self.leave(serving, leaves.into_values()).await;
+        let (serving, drain_tokens) =
+            supervisor::run(&self, threads, first, unhealthy.subscribe(), &on_event, shutdown).await;
+        self.drain(serving, drain_tokens.into_values()).await;
         Ok(())
     }
 
     /// The agent's own port, if it is on, until dropped.
-    async fn serve_metrics(&self, threads: &Arc<Threads>) -> Result<Option<OwnPort>, AgentError> {
+    async fn serve_metrics(&self, threads: &Arc<Threads>) -> Result<Option<LocalServer>, AgentError> {
         if !self.server.enabled {
             return Ok(None);
         }
@@ -63,7 +63,7 @@ impl Agent {
     }
 
     /// The inspector, if there is one, until dropped.
-    fn serve_inspector(&self, threads: &Arc<Threads>) -> Result<Option<OwnPort>, AgentError> {
+    fn serve_inspector(&self, threads: &Arc<Threads>) -> Result<Option<LocalServer>, AgentError> {
         let (Some(listener), Some(ring)) = (&self.inspector, &self.ring) else { return Ok(None) };
         let listener = listener.try_clone();
         let serving = listener
@@ -77,31 +77,31 @@ impl Agent {
     }
 
     /// Closes idle connections to services in time, until dropped.
-    fn tidy_pools(&self) -> JoinSet<()> {
-        let mut tidying = JoinSet::new();
+    fn spawn_idle_eviction(&self) -> JoinSet<()> {
+        let mut eviction = JoinSet::new();
         for service in self.services.values() {
             // Listeners may share a pool; it does not matter to it to be looked after twice.
             if let Target::Http(pool) = &service.target {
                 let pool = pool.clone();
-                tidying.spawn(async move { pool.tidy().await });
+                eviction.spawn(async move { pool.evict_idle().await });
             }
         }
-        tidying
+        eviction
     }
 
     /// The first tunnel: retried within the connect timeout, but not where it cannot help.
     async fn first(
         &self,
         threads: &Arc<Threads>,
-        tell: &impl Fn(Event),
-    ) -> Result<(Tunnel, Place), AgentError> {
+        on_event: &impl Fn(Event),
+    ) -> Result<(Tunnel, ThreadSlot), AgentError> {
         let mut backoff = Backoff::agent();
         let deadline = Instant::now() + self.first_connect;
         let mut last = None;
-        for tries in 1_u32.. {
+        for attempts in 1_u32.. {
             let left = deadline.saturating_duration_since(Instant::now());
             match timeout(left, self.open(threads.first(), Vec::new())).await {
-                Ok(Ok((DialResult::Tunnel(tunnel), place))) => return Ok((*tunnel, place)),
+                Ok(Ok((DialResult::Tunnel(tunnel), slot))) => return Ok((*tunnel, slot)),
                 Ok(Err(e)) if e.is_retryable() => last = Some(e),
                 Ok(Err(e)) => return Err(e),
                 // No node is known yet, so the first cannot come; the second is the end of the time.
@@ -110,7 +110,7 @@ impl Agent {
             let left = deadline.saturating_duration_since(Instant::now());
             let Some(pause) = next_pause(&mut backoff, left) else { break };
             if let Some(error) = &last {
-                say_failed(error, tries, pause, tell);
+                report_dial_failure(error, attempts, pause, on_event);
             }
             sleep(pause).await;
         }
@@ -118,13 +118,13 @@ impl Agent {
         Err(AgentError::ConnectTimeout { within: self.first_connect, last })
     }
 
-    async fn leave(
+    async fn drain(
         &self,
         mut tunnels: JoinSet<SessionError>,
-        leaves: impl Iterator<Item = CancellationToken>,
+        drain_tokens: impl Iterator<Item = CancellationToken>,
     ) {
         info!("leaving: finishing requests");
-        leaves.for_each(|leave| leave.cancel());
+        drain_tokens.for_each(|drain| drain.cancel());
         self.streams.tasks.close();
         let done = async {
             while tunnels.join_next().await.is_some() {}

@@ -11,7 +11,7 @@ use piko_telemetry::traces::Traces;
 use piko_wire::EndpointId;
 
 use crate::client::connect::{Connector, InProcess};
-use crate::client::error::Complaints;
+use crate::client::error::FailureLog;
 use crate::client::pool::Pool;
 use crate::config::{
     Health, HttpAddr, HttpClientConfig, HttpScheme, Listener, Place, ProxyProtocol, ServiceAddr,
@@ -19,8 +19,8 @@ use crate::config::{
 use crate::error::AgentError;
 use crate::inspect::ring::Ring;
 use crate::metrics::Metrics;
-use crate::serve::basic_auth::Login;
-use crate::serve::rewrite::Addressing;
+use crate::serve::basic_auth::BasicAuth;
+use crate::serve::rewrite::RequestRewriter;
 
 /// Where one listener's streams go.
 pub(crate) struct Service {
@@ -33,12 +33,12 @@ pub(crate) struct Service {
     pub(crate) access_log: AccessLog,
     pub(crate) traces: Traces,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) complaints: Complaints,
-    pub(crate) addressing: Addressing,
+    pub(crate) failure_log: FailureLog,
+    pub(crate) rewriter: RequestRewriter,
     /// Protocols that clients may switch to.
     pub(crate) upgrades: Vec<String>,
     /// Who may use it; `None`: whoever gets here.
-    pub(crate) login: Option<Login>,
+    pub(crate) basic_auth: Option<BasicAuth>,
     pub(crate) target: Target,
     /// How it is asked whether it works.
     pub(crate) health: Option<Health>,
@@ -71,17 +71,17 @@ fn service(
     pools: &mut Pools,
     (metrics, traces, inspect): (&Arc<Metrics>, &Traces, Option<&Arc<Ring>>),
 ) -> Result<Service, AgentError> {
-    let (target, addressing) = match &listener.service {
-        ServiceAddr::Tcp(place) => (Target::Tcp(place.clone()), Addressing::default()),
+    let (target, rewriter) = match &listener.service {
+        ServiceAddr::Tcp(place) => (Target::Tcp(place.clone()), RequestRewriter::default()),
         ServiceAddr::Http(addr) => {
-            let addressing = Addressing {
+            let rewriter = RequestRewriter {
                 host: listener.host.clone(),
                 addr: addr.authority(),
                 prefix: addr.prefix.clone(),
                 scheme: if addr.scheme == HttpScheme::Https { "https" } else { "http" },
-                map_back: listener.rewrite_responses,
+                rewrite_responses: listener.rewrite_responses,
             };
-            (Target::Http(pools.get(listener, addr)?), addressing)
+            (Target::Http(pools.get(listener, addr)?), rewriter)
         }
     };
     Ok(Service {
@@ -92,10 +92,10 @@ fn service(
         access_log: AccessLog::new(&listener.access_log, Side::Agent),
         traces: traces.clone(),
         metrics: metrics.clone(),
-        complaints: Complaints::default(),
-        addressing,
+        failure_log: FailureLog::default(),
+        rewriter,
         upgrades: listener.upgrades.clone(),
-        login: listener.basic_auth.as_ref().map(|login| Login::new(login.expose())),
+        basic_auth: listener.basic_auth.as_ref().map(|basic_auth| BasicAuth::new(basic_auth.expose())),
         target,
         health: listener.health.clone(),
         inspect: inspect.cloned(),
@@ -137,16 +137,16 @@ fn pool(
     threads: usize,
     in_process: Option<InProcess>,
 ) -> Result<Pool, AgentError> {
-    let wrong = || AgentError::Service(listener.service.to_string());
+    let invalid = || AgentError::Service(listener.service.to_string());
     // Reading the system's roots takes a while: only where a service needs them.
     let tls = key.tls.as_ref().map(LiveClientTls::load).transpose();
     let tls =
         tls.map_err(|source| AgentError::ServiceTls { endpoint: listener.endpoint.to_string(), source })?;
     let scheme = if tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
-    let authority = key.addr.authority().ok_or_else(wrong)?;
+    let authority = key.addr.authority().ok_or_else(invalid)?;
     let connector = match in_process {
         Some(server) => Connector::in_process(server),
-        None => Connector::new(&key.addr, tls, &key.client).ok_or_else(wrong)?,
+        None => Connector::new(&key.addr, tls, &key.client).ok_or_else(invalid)?,
     };
     let idle = (key.client.idle_conn_timeout.limit(), key.client.max_idle());
     Ok(Pool::new((scheme, authority), connector, idle, threads))

@@ -11,14 +11,14 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::agent::{Agent, Event, say_failed};
+use crate::agent::{Agent, Event, report_dial_failure};
 use crate::dial::Bundle;
 use crate::error::AgentError;
 use crate::serve::health::UnhealthyEndpoints;
-use crate::threads::{Place, Threads};
+use crate::threads::{ThreadSlot, Threads};
 use crate::tunnel::lanes::Lanes;
 use crate::tunnel::plan::{Next, Plan};
-use crate::tunnel::session::{DialResult, Owner, Tunnel};
+use crate::tunnel::session::{DialResult, SupervisorChannels, Tunnel};
 
 /// Requests of nodes to leave them that wait to be read: at most one for each tunnel.
 const MAX_DRAINS: usize = 16;
@@ -26,52 +26,52 @@ const MAX_DRAINS: usize = 16;
 /// Tunnels, and what keeps their lanes.
 type Serving = JoinSet<SessionError>;
 /// By the plan's number of a tunnel: cancelled, it takes no more streams, finishes those it has, and ends.
-type Leaves = HashMap<u64, CancellationToken>;
+type DrainTokens = HashMap<u64, CancellationToken>;
 
 /// Keeps as many tunnels as the agent wants, the first of which is open, until `shutdown`. Returns what is to be left
 /// then.
-pub(crate) async fn keep(
+pub(crate) async fn run(
     agent: &Agent,
     threads: Arc<Threads>,
-    (first, place): (Tunnel, Place),
+    (first, slot): (Tunnel, ThreadSlot),
     unhealthy: watch::Receiver<UnhealthyEndpoints>,
-    tell: &impl Fn(Event),
+    on_event: &impl Fn(Event),
     shutdown: CancellationToken,
-) -> (Serving, Leaves) {
+) -> (Serving, DrainTokens) {
     let (drains, drained) = mpsc::channel(MAX_DRAINS);
-    let mut running = RunningAgent {
+    let mut running = Supervisor {
         agent,
         threads,
         plan: Plan::new(agent.tunnels, Instant::now()),
         serving: JoinSet::new(),
         ids: HashMap::new(),
-        leaves: HashMap::new(),
+        drain_tokens: HashMap::new(),
         drains,
         unhealthy,
-        tell,
+        on_event,
     };
-    running.opened(first, place);
+    running.opened(first, slot);
     running.until(shutdown, drained).await;
-    (running.serving, running.leaves)
+    (running.serving, running.drain_tokens)
 }
 
 /// An agent with its tunnels.
-struct RunningAgent<'a, T> {
+struct Supervisor<'a, T> {
     agent: &'a Agent,
     threads: Arc<Threads>,
     plan: Plan,
     serving: Serving,
     /// The number that the plan knows a tunnel's task by, its node and its bundle.
     ids: HashMap<task::Id, (u64, NodeId, Option<Bundle>)>,
-    leaves: Leaves,
+    drain_tokens: DrainTokens,
     /// The numbers of tunnels whose nodes have asked the agent to leave.
     drains: mpsc::Sender<u64>,
     /// Endpoints whose services do not work.
     unhealthy: watch::Receiver<UnhealthyEndpoints>,
-    tell: &'a T,
+    on_event: &'a T,
 }
 
-impl<T: Fn(Event)> RunningAgent<'_, T> {
+impl<T: Fn(Event)> Supervisor<'_, T> {
     /// Does what the plan says until `shutdown`.
     async fn until(&mut self, shutdown: CancellationToken, mut drained: mpsc::Receiver<u64>) {
         let agent = self.agent;
@@ -82,13 +82,13 @@ impl<T: Fn(Event)> RunningAgent<'_, T> {
                     dial = Some(Box::pin(agent.open(self.threads.first(), self.plan.nodes(Instant::now()))));
                     continue;
                 }
-                Next::Leave(id) => {
-                    if let Some(leave) = self.leaves.remove(&id) {
-                        leave.cancel();
+                Next::Close(id) => {
+                    if let Some(drain) = self.drain_tokens.remove(&id) {
+                        drain.cancel();
                     }
                     continue;
                 }
-                Next::SayFewer => {
+                Next::ReportDegraded => {
                     let (open, wanted) = (self.plan.open(), agent.tunnels);
                     info!(open, wanted, "no other node was found: fewer tunnels than wanted; looking on");
                     continue;
@@ -103,34 +103,34 @@ impl<T: Fn(Event)> RunningAgent<'_, T> {
                     if dial.is_some() =>
                 {
                     dial = None;
-                    self.dialled(opened);
+                    self.dialed(opened);
                 }
                 () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => {}
             }
         }
     }
 
-    fn dialled(&mut self, opened: Result<(DialResult, Place), AgentError>) {
+    fn dialed(&mut self, opened: Result<(DialResult, ThreadSlot), AgentError>) {
         match opened {
-            Ok((DialResult::Tunnel(tunnel), place)) => self.opened(*tunnel, place),
-            Ok((DialResult::Known, _)) => drop(self.plan.missed(Instant::now())),
+            Ok((DialResult::Tunnel(tunnel), slot)) => self.opened(*tunnel, slot),
+            Ok((DialResult::Known, _)) => drop(self.plan.dial_failed(Instant::now())),
             Err(e) => {
-                let (tries, pause) = self.plan.missed(Instant::now());
-                say_failed(&e, tries, pause, self.tell);
+                let (attempts, pause) = self.plan.dial_failed(Instant::now());
+                report_dial_failure(&e, attempts, pause, self.on_event);
             }
         }
     }
 
     /// Serves a tunnel whose listeners are registered.
-    fn opened(&mut self, tunnel: Tunnel, place: Place) {
+    fn opened(&mut self, tunnel: Tunnel, slot: ThreadSlot) {
         let agent = self.agent;
         let (node_id, public) = (tunnel.node_id.clone(), tunnel.public.clone());
         // One that is known by now is dropped.
         let Some(id) = self.plan.opened(&node_id, Instant::now()) else { return };
         info!(node.id = %node_id, listeners = agent.listeners.len(), "connected");
         agent.metrics.opened(id, &node_id, tunnel.round_trip());
-        let leave = CancellationToken::new();
-        self.leaves.insert(id, leave.clone());
+        let drain = CancellationToken::new();
+        self.drain_tokens.insert(id, drain.clone());
         if let Some(bundle) = tunnel.bundle.clone() {
             let lanes = Lanes {
                 cluster: agent.cluster.clone(),
@@ -138,16 +138,16 @@ impl<T: Fn(Event)> RunningAgent<'_, T> {
                 services: agent.services.clone(),
                 streams: agent.streams.clone(),
                 threads: self.threads.clone(),
-                leave: leave.clone(),
+                drain: drain.clone(),
             };
-            self.serving.spawn(lanes.keep(bundle));
+            self.serving.spawn(lanes.run(bundle));
         }
-        let owner = Owner { id, drains: self.drains.clone(), unhealthy: self.unhealthy.clone() };
+        let channels = SupervisorChannels { id, drains: self.drains.clone(), unhealthy: self.unhealthy.clone() };
         let bundle = tunnel.bundle.clone();
-        let serving = tunnel.serve(agent.services.clone(), Some(owner), leave);
-        self.ids.insert(place.spawn(&mut self.serving, serving).id(), (id, node_id.clone(), bundle));
+        let serving = tunnel.serve(agent.services.clone(), Some(channels), drain);
+        self.ids.insert(slot.spawn(&mut self.serving, serving).id(), (id, node_id.clone(), bundle));
         self.count();
-        (self.tell)(Event::Connected { node_id, public });
+        (self.on_event)(Event::Connected { node_id, public });
     }
 
     fn ended(&mut self, ended: Result<(task::Id, SessionError), task::JoinError>) {
@@ -159,9 +159,9 @@ impl<T: Fn(Event)> RunningAgent<'_, T> {
         let Some((id, node_id, bundle)) = self.ids.remove(&task) else { return };
         let alone = self.plan.ended(id, Instant::now());
         self.agent.metrics.closed(id);
-        if let Some(leave) = self.leaves.remove(&id) {
+        if let Some(drain) = self.drain_tokens.remove(&id) {
             // Its lanes are of no use without it.
-            leave.cancel();
+            drain.cancel();
             if let Some(bundle) = &bundle {
                 self.agent.cluster.lost.add(&node_id, bundle);
             }
@@ -169,7 +169,7 @@ impl<T: Fn(Event)> RunningAgent<'_, T> {
         }
         self.count();
         if alone {
-            (self.tell)(Event::Disconnected { reason });
+            (self.on_event)(Event::Disconnected { reason });
         }
     }
 

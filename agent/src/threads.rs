@@ -41,7 +41,7 @@ pub(crate) fn own<T>(all: &[T]) -> &T {
 pub(crate) struct Threads(Vec<Thread>);
 
 struct Thread {
-    on: Handle,
+    handle: Handle,
     /// Tunnels and lanes that it has.
     tunnels: AtomicUsize,
     /// Dropped, it ends the thread's runtime and what runs there.
@@ -52,7 +52,7 @@ impl Threads {
     /// Starts that many. With `None`, the calling runtime carries everything.
     pub(crate) fn start(count: Option<NonZero<usize>>) -> std::io::Result<Arc<Threads>> {
         let threads = match count {
-            None => vec![Thread { on: Handle::current(), tunnels: AtomicUsize::new(0), _running: None }],
+            None => vec![Thread { handle: Handle::current(), tunnels: AtomicUsize::new(0), _running: None }],
             Some(count) => (0..count.get()).map(start_one).collect::<Result<_, _>>()?,
         };
         Ok(Arc::new(Threads(threads)))
@@ -60,32 +60,32 @@ impl Threads {
 
     /// The runtime of each.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Handle> {
-        self.0.iter().map(|thread| &thread.on)
+        self.0.iter().map(|thread| &thread.handle)
     }
 
     /// A place for a tunnel with listeners.
-    pub(crate) fn first(self: &Arc<Self>) -> Place {
-        self.place(0)
+    pub(crate) fn first(self: &Arc<Self>) -> ThreadSlot {
+        self.slot(0)
     }
 
     /// A place for one more lane: where there are fewest.
-    pub(crate) fn next(self: &Arc<Self>) -> Place {
+    pub(crate) fn next(self: &Arc<Self>) -> ThreadSlot {
         let counts = self.0.iter().map(|one| one.tunnels.load(Relaxed));
         // Two calls at once may choose the same thread: lanes need not be spread out exactly.
         let fewest = counts.enumerate().min_by_key(|(_, count)| *count);
-        self.place(fewest.map_or(0, |(index, _)| index))
+        self.slot(fewest.map_or(0, |(index, _)| index))
     }
 
-    fn place(self: &Arc<Self>, index: usize) -> Place {
+    fn slot(self: &Arc<Self>, index: usize) -> ThreadSlot {
         self.0[index].tunnels.fetch_add(1, Relaxed);
-        Place { threads: self.clone(), index }
+        ThreadSlot { threads: self.clone(), index }
     }
 }
 
 /// One thread and its runtime. Nobody waits for it to end: a name that is looked up there may take its time.
 fn start_one(index: usize) -> std::io::Result<Thread> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let on = runtime.handle().clone();
+    let handle = runtime.handle().clone();
     let (running, ended) = oneshot::channel::<()>();
     thread::Builder::new().name("lane".into()).spawn(move || {
         INDEX.set(index);
@@ -93,19 +93,19 @@ fn start_one(index: usize) -> std::io::Result<Thread> {
         let _ = runtime.block_on(ended);
         runtime.shutdown_background();
     })?;
-    Ok(Thread { on, tunnels: AtomicUsize::new(0), _running: Some(running) })
+    Ok(Thread { handle, tunnels: AtomicUsize::new(0), _running: Some(running) })
 }
 
 /// A tunnel's place on a thread, until it is dropped.
-pub(crate) struct Place {
+pub(crate) struct ThreadSlot {
     threads: Arc<Threads>,
     index: usize,
 }
 
-impl Place {
+impl ThreadSlot {
     /// The runtime of its thread.
-    pub(crate) fn on(&self) -> &Handle {
-        &self.threads.0[self.index].on
+    pub(crate) fn handle(&self) -> &Handle {
+        &self.threads.0[self.index].handle
     }
 
     /// Spawns work there, which has the place until it ends.
@@ -114,13 +114,13 @@ impl Place {
         set: &mut JoinSet<T>,
         work: impl Future<Output = T> + Send + 'static,
     ) -> AbortHandle {
-        let on = self.on().clone();
+        let handle = self.handle().clone();
         let work = async move {
             let done = work.await;
             drop(self);
             done
         };
-        set.spawn_on(work, &on)
+        set.spawn_on(work, &handle)
     }
 
     /// Runs work there, until the caller gives it up: what it opens belongs to that runtime.
@@ -128,12 +128,12 @@ impl Place {
         &self,
         work: impl Future<Output = Result<T, AgentError>> + Send + 'static,
     ) -> Result<T, AgentError> {
-        let running = AbortOnDropHandle::new(self.on().spawn(work));
+        let running = AbortOnDropHandle::new(self.handle().spawn(work));
         running.await.unwrap_or_else(|_| Err(SessionError::Closed.into()))
     }
 }
 
-impl Drop for Place {
+impl Drop for ThreadSlot {
     fn drop(&mut self) {
         self.threads.0[self.index].tunnels.fetch_sub(1, Relaxed);
     }
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn tunnels_share_the_first_thread_and_lanes_are_spread_out() {
         let threads = threads(3);
-        let of = |place: &Place| place.index;
+        let of = |slot: &ThreadSlot| slot.index;
         let (one, two) = (threads.first(), threads.first());
         assert_eq!((of(&one), of(&two)), (0, 0));
         let lanes: Vec<_> = (0..4).map(|_| threads.next()).collect();
@@ -164,21 +164,21 @@ mod tests {
     async fn work_runs_on_its_thread_which_ends_with_the_last_place() {
         let threads = threads(2);
         let (first, next) = (threads.first(), threads.next());
-        let index = async |place: &Place| place.run(async { Ok(current()) }).await.unwrap();
+        let index = async |slot: &ThreadSlot| slot.run(async { Ok(current()) }).await.unwrap();
         assert_eq!((index(&first).await, index(&next).await), (0, 1));
-        let (held, cut) = oneshot::channel::<()>();
-        next.on().spawn(async move {
+        let (held, dropped) = oneshot::channel::<()>();
+        next.handle().spawn(async move {
             let _held = held;
             std::future::pending::<()>().await;
         });
         drop((threads, first, next));
-        assert!(cut.await.is_err(), "what ran there was cut");
+        assert!(dropped.await.is_err(), "what ran there was cut");
     }
 
     #[tokio::test]
     async fn without_threads_the_runtime_that_calls_carries_all() {
         let threads = Threads::start(None).unwrap();
         let here = Handle::current().id();
-        assert_eq!([threads.first(), threads.next()].map(|place| place.on().id()), [here; 2]);
+        assert_eq!([threads.first(), threads.next()].map(|slot| slot.handle().id()), [here; 2]);
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use piko_tunnel::stream::receive::ReceiveError;
 
 /// Most that is kept of a body, bytes: as much as a node keeps.
-const MAX_KEPT: usize = 64 << 10;
+const MAX_REPLAY_BYTES: usize = 64 << 10;
 
 /// An observer that records a body as it passes, such as the inspector.
 pub(crate) trait BodyTap: Send + Sync {
@@ -22,22 +22,22 @@ pub(crate) trait BodyTap: Send + Sync {
 /// A request's body: what is here, and then what still comes.
 #[derive(Default)]
 pub(crate) struct Body {
-    here: Bytes,
+    buffered: Bytes,
     /// Boxed: a request's future has room for a body in many places.
-    coming: Option<Box<dyn HttpBody<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin>>,
+    streaming: Option<Box<dyn HttpBody<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin>>,
 }
 
 impl From<Bytes> for Body {
-    fn from(whole: Bytes) -> Body {
-        Body { here: whole, coming: None }
+    fn from(complete: Bytes) -> Body {
+        Body { buffered: complete, streaming: None }
     }
 }
 
 impl Body {
     pub(crate) fn streaming(
-        coming: impl HttpBody<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin + 'static,
+        streaming: impl HttpBody<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin + 'static,
     ) -> Body {
-        Body { here: Bytes::new(), coming: Some(Box::new(coming)) }
+        Body { buffered: Bytes::new(), streaming: Some(Box::new(streaming)) }
     }
 }
 
@@ -49,57 +49,57 @@ impl HttpBody for Body {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ReceiveError>>> {
-        if !self.here.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.here)))));
+        if !self.buffered.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.buffered)))));
         }
-        match &mut self.coming {
-            Some(coming) => Pin::new(coming).poll_frame(cx),
+        match &mut self.streaming {
+            Some(streaming) => Pin::new(streaming).poll_frame(cx),
             None => Poll::Ready(None),
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.here.is_empty() && self.coming.as_ref().is_none_or(HttpBody::is_end_stream)
+        self.buffered.is_empty() && self.streaming.as_ref().is_none_or(HttpBody::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        let coming = self.coming.as_ref().map_or(SizeHint::with_exact(0), HttpBody::size_hint);
-        let whole = coming.exact().map(|coming| SizeHint::with_exact(coming + self.here.len() as u64));
-        whole.unwrap_or_default()
+        let streaming = self.streaming.as_ref().map_or(SizeHint::with_exact(0), HttpBody::size_hint);
+        let complete = streaming.exact().map(|streaming| SizeHint::with_exact(streaming + self.buffered.len() as u64));
+        complete.unwrap_or_default()
     }
 }
 
 /// A body that is being sent, and who may want it back.
 #[derive(Clone)]
-pub(crate) struct KeptBody(Arc<Mutex<Kept>>);
+pub(crate) struct ReplayBody(Arc<Mutex<ReplayState>>);
 
-struct Kept {
+struct ReplayState {
     body: Body,
     /// What was read of it. Copied: a reference to a piece would keep the whole buffer that it was read into. `None`: it
     /// is not kept any more.
     read: Option<BytesMut>,
 }
 
-impl KeptBody {
-    pub(crate) fn new(body: Body) -> KeptBody {
-        KeptBody(Arc::new(Mutex::new(Kept { body, read: Some(BytesMut::new()) })))
+impl ReplayBody {
+    pub(crate) fn new(body: Body) -> ReplayBody {
+        ReplayBody(Arc::new(Mutex::new(ReplayState { body, read: Some(BytesMut::new()) })))
     }
 
     /// The service has answered: it is not asked again.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn release(&self) {
         self.0.lock().read = None;
     }
 
     /// The whole body once more, if all that was read of it is here. Nobody else may send it any more.
-    pub(crate) fn again(&self) -> Option<Body> {
-        let mut kept = self.0.lock();
-        let read = kept.read.take()?.freeze();
-        let body = std::mem::take(&mut kept.body);
-        Some(if read.is_empty() { body } else { Body { here: read, ..body } })
+    pub(crate) fn rewind(&self) -> Option<Body> {
+        let mut state = self.0.lock();
+        let read = state.read.take()?.freeze();
+        let body = std::mem::take(&mut state.body);
+        Some(if read.is_empty() { body } else { Body { buffered: read, ..body } })
     }
 }
 
-impl HttpBody for KeptBody {
+impl HttpBody for ReplayBody {
     type Data = Bytes;
     type Error = ReceiveError;
 
@@ -107,12 +107,12 @@ impl HttpBody for KeptBody {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, ReceiveError>>> {
-        let Kept { body, read } = &mut *self.0.lock();
+        let ReplayState { body, read } = &mut *self.0.lock();
         let Some(frame) = ready!(Pin::new(body).poll_frame(cx)).transpose()? else {
             return Poll::Ready(None);
         };
         match (frame.data_ref(), &mut *read) {
-            (Some(data), Some(kept)) if kept.len() + data.len() <= MAX_KEPT => kept.extend_from_slice(data),
+            (Some(data), Some(state)) if state.len() + data.len() <= MAX_REPLAY_BYTES => state.extend_from_slice(data),
             // Too much, or trailers, which few requests have.
             _ => *read = None,
         }
@@ -137,20 +137,20 @@ mod tests {
 
     #[tokio::test]
     async fn a_small_body_is_whole_again_until_its_service_answers() {
-        let of = |length: usize| KeptBody::new(Bytes::from(vec![b'x'; length]).into());
-        for length in [0, 5, MAX_KEPT] {
+        let of = |length: usize| ReplayBody::new(Bytes::from(vec![b'x'; length]).into());
+        for length in [0, 5, MAX_REPLAY_BYTES] {
             let mut body = of(length);
             for _ in 0..2 {
                 let read = body.clone().collect().await.unwrap().to_bytes();
                 assert_eq!(read.len(), length);
-                let again = body.again().unwrap();
-                assert_eq!(again.size_hint().exact(), Some(length as u64));
-                body = KeptBody::new(again);
+                let rewind = body.rewind().unwrap();
+                assert_eq!(rewind.size_hint().exact(), Some(length as u64));
+                body = ReplayBody::new(rewind);
             }
-            body.forget();
-            assert!(body.again().is_none());
+            body.release();
+            assert!(body.rewind().is_none());
         }
-        let large = of(MAX_KEPT + 1);
-        assert!(large.clone().frame().await.is_some() && large.again().is_none());
+        let large = of(MAX_REPLAY_BYTES + 1);
+        assert!(large.clone().frame().await.is_some() && large.rewind().is_none());
     }
 }

@@ -25,7 +25,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tracing::debug;
 
-use super::error::{Failure, of_connect, of_tls};
+use super::error::{Failure, classify_connect, classify_tls};
 use crate::config::{HttpAddr, HttpClientConfig, HttpScheme, Place, ProxyProtocol};
 use crate::io::dns;
 use crate::io::tls::ServiceTls;
@@ -86,7 +86,7 @@ impl Drop for Connecting {
 
 /// Knows the way to one service.
 pub(crate) struct Connector {
-    way: Way,
+    destination: Destination,
     tls: Option<Tls>,
     /// It speaks HTTP/2 from the first byte.
     pub(crate) prior_knowledge: bool,
@@ -94,12 +94,12 @@ pub(crate) struct Connector {
     http1_required: AtomicBool,
 }
 
-enum Way {
+enum Destination {
     Tcp {
         host: String,
         port: u16,
         /// See [`piko_net::socket::set_keepalive`].
-        silence: Option<Duration>,
+        keepalive: Option<Duration>,
     },
     Unix(PathBuf),
     InProcess(InProcess),
@@ -123,10 +123,10 @@ impl Connector {
         tls: Option<LiveClientTls>,
         client: &HttpClientConfig,
     ) -> Option<Connector> {
-        let way = match &addr.place {
-            Place::Unix(path) => Way::Unix(path.clone()),
+        let destination = match &addr.place {
+            Place::Unix(path) => Destination::Unix(path.clone()),
             Place::Tcp { host, port } => {
-                Way::Tcp { host: host.clone(), port: *port, silence: client.keep_alive_timeout.limit() }
+                Destination::Tcp { host: host.clone(), port: *port, keepalive: client.keep_alive_timeout.limit() }
             }
         };
         let tls = match (tls, &addr.place) {
@@ -135,17 +135,17 @@ impl Connector {
             (None, _) => None,
         };
         let prior_knowledge = addr.scheme == HttpScheme::H2c;
-        Some(Connector { way, tls, prior_knowledge, http1_required: AtomicBool::new(false) })
+        Some(Connector { destination, tls, prior_knowledge, http1_required: AtomicBool::new(false) })
     }
 
     pub(crate) fn in_process(server: InProcess) -> Connector {
-        let way = Way::InProcess(server);
-        Connector { way, tls: None, prior_knowledge: false, http1_required: AtomicBool::new(false) }
+        let destination = Destination::InProcess(server);
+        Connector { destination, tls: None, prior_knowledge: false, http1_required: AtomicBool::new(false) }
     }
 
     /// Connects, within a limit, to speak what the service chooses.
     pub(crate) async fn connect(&self) -> Result<ServiceConnection, Failure> {
-        self.connect_in_time(self.http1_required.load(Relaxed)).await
+        self.connect_with_timeout(self.http1_required.load(Relaxed)).await
     }
 
     /// Speaks HTTP/1.1 alone from now on.
@@ -155,32 +155,32 @@ impl Connector {
 
     /// Connects, within a limit, to speak HTTP/1.1, which alone has upgrades.
     pub(crate) async fn connect_http1(&self) -> Result<ServiceConnection, Failure> {
-        self.connect_in_time(true).await
+        self.connect_with_timeout(true).await
     }
 
-    async fn connect_in_time(&self, http1: bool) -> Result<ServiceConnection, Failure> {
+    async fn connect_with_timeout(&self, http1: bool) -> Result<ServiceConnection, Failure> {
         let _connecting = Connecting(Instant::now());
-        let connected = timeout(CONNECT_TIMEOUT, self.connect_now(http1)).await;
+        let connected = timeout(CONNECT_TIMEOUT, self.connect_inner(http1)).await;
         connected.unwrap_or(Err(Failure::Timeout))
     }
 
     /// A connection and its host's name, where the service's address says that it speaks no TLS.
     pub(crate) async fn without_tls(&self) -> Option<(TcpStream, String)> {
-        let (Way::Tcp { host, port, silence }, None) = (&self.way, &self.tls) else { return None };
-        Some((dial(host, *port, *silence).await.ok()?, host.clone()))
+        let (Destination::Tcp { host, port, keepalive }, None) = (&self.destination, &self.tls) else { return None };
+        Some((dial(host, *port, *keepalive).await.ok()?, host.clone()))
     }
 
-    async fn connect_now(&self, http1: bool) -> Result<ServiceConnection, Failure> {
-        let stream: TcpStream = match &self.way {
-            Way::Tcp { host, port, silence } => dial(host, *port, *silence).await?,
-            Way::Unix(path) => {
+    async fn connect_inner(&self, http1: bool) -> Result<ServiceConnection, Failure> {
+        let stream: TcpStream = match &self.destination {
+            Destination::Tcp { host, port, keepalive } => dial(host, *port, *keepalive).await?,
+            Destination::Unix(path) => {
                 let io = unix(path).await.map_err(|e| {
                     debug!(service = %path.display(), error = %e, "no connection");
-                    of_connect(&e)
+                    classify_connect(&e)
                 })?;
                 return Ok(ServiceConnection { io, http2: false });
             }
-            Way::InProcess(server) => {
+            Destination::InProcess(server) => {
                 let (near, far) = duplex(IN_PROCESS_BUFFER);
                 server.send(far).await.map_err(|_| Failure::Refused)?;
                 return Ok(ServiceConnection { io: Box::new(near), http2: false });
@@ -190,17 +190,17 @@ impl Connector {
             return Ok(ServiceConnection { io: Box::new(stream), http2: self.prior_knowledge && !http1 });
         };
         // The service chooses one of those offered. HTTP/2 has no upgrades.
-        let connector = tls.offering(if http1 { &[HTTP1] } else { &[H2, HTTP1] });
+        let connector = tls.with_alpn(if http1 { &[HTTP1] } else { &[H2, HTTP1] });
         let stream = connector.connect(tls.name.clone(), stream).await.map_err(|e| {
             debug!(error = %e, "TLS handshake with the service failed");
-            of_tls(&e)
+            classify_tls(&e)
         })?;
         let http2 = stream.get_ref().1.alpn_protocol() == Some(H2);
         Ok(ServiceConnection { io: Box::new(ServiceTls(stream)), http2 })
     }
 }
 
-async fn dial(host: &str, port: u16, silence: Option<Duration>) -> Result<TcpStream, Failure> {
+async fn dial(host: &str, port: u16, keepalive: Option<Duration>) -> Result<TcpStream, Failure> {
     let failed = |failure: fn(&io::Error) -> Failure| {
         move |error: io::Error| {
             debug!(host, port, %error, "no connection");
@@ -209,15 +209,15 @@ async fn dial(host: &str, port: u16, silence: Option<Duration>) -> Result<TcpStr
     };
     let resolving = |now| ATTEMPTS.try_with(|attempts| attempts.resolving.set(now)).unwrap_or_default();
     resolving(true);
-    let found = dns::lookup(host, port).await.map_err(failed(|_| of_lookup()))?;
+    let found = dns::lookup(host, port).await.map_err(failed(|_| classify_lookup()))?;
     resolving(false);
-    let stream = dial::connect(found, silence).await.map_err(failed(of_connect))?;
+    let stream = dial::connect(found, keepalive).await.map_err(failed(classify_connect))?;
     loopback::send_unpaced(&stream);
     Ok(stream)
 }
 
 /// Why a name was not found. A resolver that can open neither its files nor a socket says the same as of a wrong name.
-fn of_lookup() -> Failure {
+fn classify_lookup() -> Failure {
     match std::net::UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0)) {
         Err(e) if fd_limit::is_exhausted(&e) => Failure::NoDescriptors,
         _ => Failure::Dns,
@@ -236,22 +236,22 @@ async fn unix(_: &Path) -> io::Result<BoxIo> {
 }
 
 /// A connection to a service of bytes, which is told who its client is, if it wants to know. `None`: the agent itself.
-pub(crate) async fn bytes(
+pub(crate) async fn raw(
     place: &Place,
-    told_by: Option<ProxyProtocol>,
+    proxy_protocol: Option<ProxyProtocol>,
     client: Option<SocketAddr>,
 ) -> Result<BoxIo, Failure> {
     let _connecting = Connecting(Instant::now());
     let mut io: BoxIo = match place {
-        Place::Unix(path) => unix(path).await.map_err(|e| of_connect(&e))?,
+        Place::Unix(path) => unix(path).await.map_err(|e| classify_connect(&e))?,
         Place::Tcp { host, port } => Box::new(dial(host, *port, Some(SILENCE)).await?),
     };
-    if let Some(version) = told_by {
+    if let Some(version) = proxy_protocol {
         let port = match place {
             Place::Tcp { port, .. } => *port,
             Place::Unix(_) => 0,
         };
-        io.write_all(&version.header(client, port)).await.map_err(|e| of_connect(&e))?;
+        io.write_all(&version.header(client, port)).await.map_err(|e| classify_connect(&e))?;
     }
     Ok(io)
 }
@@ -265,7 +265,7 @@ impl Tls {
         Some(Tls { name, live })
     }
 
-    fn offering(&self, protocols: &[&[u8]]) -> TlsConnector {
+    fn with_alpn(&self, protocols: &[&[u8]]) -> TlsConnector {
         let mut config = (*self.live.current().config).clone();
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         TlsConnector::from(Arc::new(config))

@@ -19,30 +19,30 @@ use tokio::time::Instant;
 use tracing::warn;
 
 /// Each failure of a service is said at most this often, with how often it happened since.
-const SAY_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Why a request ends without an answer of its service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NoAnswer {
+pub(crate) enum NoResponse {
     /// Nobody is left to answer.
     ClientGone,
     Failed(Failure),
 }
 
-impl From<Failure> for NoAnswer {
+impl From<Failure> for NoResponse {
     fn from(failure: Failure) -> Self {
-        NoAnswer::Failed(failure)
+        NoResponse::Failed(failure)
     }
 }
 
-impl From<BadFraming> for NoAnswer {
+impl From<BadFraming> for NoResponse {
     fn from(bad: BadFraming) -> Self {
-        NoAnswer::Failed(bad.into())
+        NoResponse::Failed(bad.into())
     }
 }
 
 /// Why there is no connection.
-pub(crate) fn of_connect(error: &io::Error) -> Failure {
+pub(crate) fn classify_connect(error: &io::Error) -> Failure {
     match error.kind() {
         _ if fd_limit::is_exhausted(error) => Failure::NoDescriptors,
         io::ErrorKind::TimedOut => Failure::Timeout,
@@ -58,18 +58,18 @@ pub(crate) fn of_connect(error: &io::Error) -> Failure {
 }
 
 /// Why an answer ended within its body. hyper says of chunks that it cannot read that the input was wrong.
-pub(crate) fn of_body(error: &io::Error) -> Failure {
+pub(crate) fn classify_body(error: &io::Error) -> Failure {
     let causes = std::iter::successors(Some(error as &(dyn Error + 'static)), |&error| error.source());
-    let wrong =
+    let is_invalid =
         |error: &io::Error| matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData);
-    match causes.filter_map(|error| error.downcast_ref()).any(wrong) {
+    match causes.filter_map(|error| error.downcast_ref()).any(is_invalid) {
         true => Failure::BadResponse,
         false => Failure::Truncated,
     }
 }
 
 /// Why there is no TLS on a connection.
-pub(crate) fn of_tls(error: &io::Error) -> Failure {
+pub(crate) fn classify_tls(error: &io::Error) -> Failure {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {
         Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented) => {
@@ -94,23 +94,23 @@ pub(crate) fn is_http2(bytes: &[u8]) -> bool {
 
 /// Says in the log what goes wrong at a service: at once, and then once a minute.
 #[derive(Default)]
-pub(crate) struct Complaints(Mutex<HashMap<Failure, Complaint>>);
+pub(crate) struct FailureLog(Mutex<HashMap<Failure, LastLogged>>);
 
-struct Complaint {
+struct LastLogged {
     at: Instant,
     /// How often it happened since.
-    since: u64,
+    suppressed: u64,
 }
 
-impl Complaints {
+impl FailureLog {
     /// `addr`: the service, as it was configured.
-    pub(crate) fn say(&self, failure: Failure, endpoint: &EndpointId, addr: &str) {
+    pub(crate) fn log(&self, failure: Failure, endpoint: &EndpointId, addr: &str) {
         let row = failure.row();
         if row.hint.is_empty() {
             // The client's fault: the access log has it.
             return;
         }
-        if let Some(times) = self.due(failure, Instant::now()) {
+        if let Some(times) = self.should_log(failure, Instant::now()) {
             warn!(
                 %endpoint, service = %addr, code = row.code, times,
                 "{}: {}", row.message, row.hint
@@ -119,18 +119,18 @@ impl Complaints {
     }
 
     /// How often it happened since it was said last, if it is to be said now.
-    fn due(&self, failure: Failure, now: Instant) -> Option<u64> {
+    fn should_log(&self, failure: Failure, now: Instant) -> Option<u64> {
         let mut all = self.0.lock();
-        let Some(said) = all.get_mut(&failure) else {
-            all.insert(failure, Complaint { at: now, since: 0 });
+        let Some(last) = all.get_mut(&failure) else {
+            all.insert(failure, LastLogged { at: now, suppressed: 0 });
             return Some(1);
         };
-        said.since += 1;
-        if now < said.at + SAY_EVERY {
+        last.suppressed += 1;
+        if now < last.at + LOG_INTERVAL {
             return None;
         }
-        said.at = now;
-        Some(std::mem::take(&mut said.since))
+        last.at = now;
+        Some(std::mem::take(&mut last.suppressed))
     }
 }
 
@@ -140,13 +140,13 @@ pub(crate) fn reply(
     respond: &mut SendResponse<Bytes>,
     method: &Method,
     (grpc, request_id): (Option<&HeaderValue>, Option<&HeaderValue>),
-    why: Failure,
+    failure: Failure,
 ) -> StatusCode {
-    let row = why.row();
+    let row = failure.row();
     if let Some(content_type) = grpc {
-        let answer = grpc::error_response(content_type, grpc::Code::of(row.status), row.message, row.code);
+        let response = grpc::error_response(content_type, grpc::Code::of(row.status), row.message, row.code);
         // A stream that is gone by now needs no answer.
-        let _ = respond.send_response(answer, true);
+        let _ = respond.send_response(response, true);
         return row.status;
     }
     let body = Bytes::from(failure::body(row.message, row.code, None, request_id));
@@ -171,29 +171,29 @@ mod tests {
 
     #[test]
     fn a_failure_is_said_once_a_minute_with_a_count() {
-        let complaints = Complaints::default();
+        let failure_log = FailureLog::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(complaints.due(Failure::Refused, at(0)), Some(1));
-        assert_eq!(complaints.due(Failure::Refused, at(1)), None);
-        assert_eq!(complaints.due(Failure::Refused, at(59)), None);
-        assert_eq!(complaints.due(Failure::Dns, at(59)), Some(1));
-        assert_eq!(complaints.due(Failure::Refused, at(60)), Some(3));
-        assert_eq!(complaints.due(Failure::Refused, at(61)), None);
+        assert_eq!(failure_log.should_log(Failure::Refused, at(0)), Some(1));
+        assert_eq!(failure_log.should_log(Failure::Refused, at(1)), None);
+        assert_eq!(failure_log.should_log(Failure::Refused, at(59)), None);
+        assert_eq!(failure_log.should_log(Failure::Dns, at(59)), Some(1));
+        assert_eq!(failure_log.should_log(Failure::Refused, at(60)), Some(3));
+        assert_eq!(failure_log.should_log(Failure::Refused, at(61)), None);
     }
 
     #[test]
     fn each_error_of_a_connection_is_told_apart() {
-        let of = |kind: io::ErrorKind| of_connect(&kind.into());
+        let of = |kind: io::ErrorKind| classify_connect(&kind.into());
         assert_eq!(of(io::ErrorKind::ConnectionRefused), Failure::Refused);
         assert_eq!(of(io::ErrorKind::NotFound), Failure::Refused);
         assert_eq!(of(io::ErrorKind::TimedOut), Failure::Timeout);
         assert_eq!(of(io::ErrorKind::HostUnreachable), Failure::NoRoute);
         // EMFILE and ENFILE: nothing is wrong with the service.
         for code in [24, 23] {
-            assert_eq!(of_connect(&io::Error::from_raw_os_error(code)), Failure::NoDescriptors);
+            assert_eq!(classify_connect(&io::Error::from_raw_os_error(code)), Failure::NoDescriptors);
         }
-        let tls = |error: rustls::Error| of_tls(&io::Error::new(io::ErrorKind::InvalidData, error));
+        let tls = |error: rustls::Error| classify_tls(&io::Error::new(io::ErrorKind::InvalidData, error));
         let untrusted = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
         assert_eq!(tls(untrusted), Failure::TlsUntrusted);
         assert_eq!(
@@ -204,7 +204,7 @@ mod tests {
             tls(rustls::Error::AlertReceived(rustls::AlertDescription::HandshakeFailure)),
             Failure::Tls
         );
-        assert_eq!(of_tls(&io::ErrorKind::UnexpectedEof.into()), Failure::Tls);
+        assert_eq!(classify_tls(&io::ErrorKind::UnexpectedEof.into()), Failure::Tls);
         assert!(is_tls(b"\x15\x03\x01\x00\x02\x02\x46") && !is_tls(b"HTTP/1.1") && !is_tls(b"\x15"));
     }
 }

@@ -20,17 +20,17 @@ use piko_tunnel::io::BoxIo;
 use piko_tunnel::io::write_buffer::BufferedIo;
 use piko_tunnel::limits::{MAX_FRAME, MAX_HEADER_LIST, MAX_REMEMBERED_RESETS, MAX_SEND_BUFFER};
 use piko_tunnel::stream::send::{SendBodyError, Sender};
-use tokio::sync::Mutex as Turn;
+use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
-use super::body::{Body, KeptBody};
-use super::error::{Failure, NoAnswer};
+use super::body::{Body, ReplayBody};
+use super::error::{Failure, NoResponse};
 use super::h1::ExchangeError;
-use super::informational::Hints;
-use super::keepalive::{self, Contact, OpenRequest};
-use crate::limits::{CONNECTION_WINDOW, FIRST_STREAMS, STREAM_WINDOW};
+use super::informational::InformationalSender;
+use super::keepalive::{self, Activity, OpenRequest};
+use crate::limits::{CONNECTION_WINDOW, INITIAL_MAX_STREAMS, STREAM_WINDOW};
 
 /// The connection that new requests take.
 #[derive(Default)]
@@ -40,9 +40,9 @@ pub(crate) struct Slot(Mutex<Option<SharedConnection>>);
 #[derive(Clone)]
 pub(crate) struct SharedConnection {
     /// One request at a time: those beyond what the service takes wait for their turn, and have not been sent.
-    sender: Arc<Turn<SendRequest<Bytes>>>,
-    contact: Arc<Contact>,
-    moving: Arc<AbortOnDropHandle<()>>,
+    sender: Arc<AsyncMutex<SendRequest<Bytes>>>,
+    activity: Arc<Activity>,
+    driver: Arc<AbortOnDropHandle<()>>,
 }
 
 impl Slot {
@@ -52,7 +52,7 @@ impl Slot {
     }
 
     /// New requests take it no more.
-    pub(crate) fn leave(&self) {
+    pub(crate) fn clear(&self) {
         *self.0.lock() = None;
     }
 
@@ -61,7 +61,7 @@ impl Slot {
         let io = BufferedIo::new(io);
         let (sender, mut connection) = Builder::new()
             .enable_push(false)
-            .initial_max_send_streams(FIRST_STREAMS)
+            .initial_max_send_streams(INITIAL_MAX_STREAMS)
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(MAX_FRAME)
@@ -73,9 +73,9 @@ impl Slot {
             .handshake::<_, Bytes>(io.clone())
             .await
             .map_err(|_| Failure::Closed)?;
-        let contact = Arc::new(Contact::default());
-        let watched = contact.clone();
-        let moving = tokio::spawn(async move {
+        let activity = Arc::new(Activity::default());
+        let watched = activity.clone();
+        let driver = tokio::spawn(async move {
             let Some(pings) = connection.ping_pong() else { return };
             tokio::select! {
                 ended = poll_fn(|cx| io.turn(cx, |cx| Pin::new(&mut connection).poll(cx))) => {
@@ -85,8 +85,8 @@ impl Slot {
                 () = keepalive::watch(pings, &watched) => debug!("service does not answer: connection given up"),
             }
         });
-        let moving = Arc::new(AbortOnDropHandle::new(moving));
-        let started = SharedConnection { sender: Arc::new(Turn::new(sender)), contact, moving };
+        let driver = Arc::new(AbortOnDropHandle::new(driver));
+        let started = SharedConnection { sender: Arc::new(AsyncMutex::new(sender)), activity, driver };
         *self.0.lock() = Some(started.clone());
         Ok(started)
     }
@@ -95,7 +95,7 @@ impl Slot {
 impl SharedConnection {
     /// Does it take requests? A service that says GOAWAY takes none beyond those it has.
     fn is_live(&self) -> bool {
-        if self.moving.is_finished() {
+        if self.driver.is_finished() {
             return false;
         }
         // A request has its turn: it finds out whether the connection still takes one.
@@ -107,9 +107,9 @@ impl SharedConnection {
     pub(crate) async fn exchange(
         self,
         mut request: Request<Body>,
-    ) -> Result<(Response<Http2Body>, Busy), ExchangeError> {
-        let hints = request.extensions_mut().remove::<Hints>();
-        let at_work = self.contact.begin();
+    ) -> Result<(Response<Http2Body>, H2Stream), ExchangeError> {
+        let hints = request.extensions_mut().remove::<InformationalSender>();
+        let in_flight = self.activity.begin();
         let mut sender = self.sender.lock().await;
         if let Err(error) = poll_fn(|cx| sender.poll_ready(cx)).await {
             debug!(%error, "connection to the service is over");
@@ -117,31 +117,31 @@ impl SharedConnection {
         }
         let (parts, body) = request.into_parts();
         let end = body.is_end_stream();
-        let body = KeptBody::new(body);
+        let body = ReplayBody::new(body);
         let sent = sender.send_request(Request::from_parts(parts, ()), end);
         drop(sender);
-        let (mut response, stream) = sent.map_err(|error| why(&error, &body))?;
+        let (mut response, stream) = sent.map_err(|error| classify(&error, &body))?;
         let upload =
             (!end).then(|| Box::pin(Sender::new(stream, FrameSize::ANY).body(body.clone())) as Upload);
-        let mut busy = Busy { upload, _connection: self };
-        let answered = poll_fn(|cx| {
-            if let Poll::Ready(Err(BrokenBody)) = busy.drive(cx) {
-                return Poll::Ready(Err(ExchangeError::Failed(NoAnswer::ClientGone)));
+        let mut stream = H2Stream { upload, _connection: self };
+        let head = poll_fn(|cx| {
+            if let Poll::Ready(Err(UploadAborted)) = stream.drive(cx) {
+                return Poll::Ready(Err(ExchangeError::Failed(NoResponse::ClientGone)));
             }
-            poll_head(&mut response, hints.as_ref(), cx).map_err(|error| why(&error, &body))
+            poll_head(&mut response, hints.as_ref(), cx).map_err(|error| classify(&error, &body))
         })
         .await?;
-        body.forget();
-        at_work.heard();
-        let received = |stream| Http2Body { stream, lent: 0, data_done: false, at_work };
-        Ok((answered.map(received), busy))
+        body.release();
+        in_flight.received();
+        let received = |stream| Http2Body { stream, unreleased: 0, data_done: false, in_flight };
+        Ok((head.map(received), stream))
     }
 }
 
 /// The final head. Informational ones, which come before it, go to `hints`.
 fn poll_head(
     response: &mut ResponseFuture,
-    hints: Option<&Hints>,
+    hints: Option<&InformationalSender>,
     cx: &mut Context<'_>,
 ) -> Poll<Result<Response<RecvStream>, h2::Error>> {
     // The final head is polled for only when no informational one can come before it: h2 drops those it meets then.
@@ -154,19 +154,19 @@ fn poll_head(
 }
 
 /// Why there is no answer to a request with that body.
-fn why(error: &h2::Error, body: &KeptBody) -> ExchangeError {
+fn classify(error: &h2::Error, body: &ReplayBody) -> ExchangeError {
     debug!(%error, "service failed");
     if error.is_remote() && error.reason() == Some(Reason::HTTP_1_1_REQUIRED) {
-        return ExchangeError::Http1Required(body.again());
+        return ExchangeError::Http1Required(body.rewind());
     }
     // h2 fails by a GOAWAY of the service's only the streams that it excludes: nothing was done with them (RFC 9113,
     // section 8.7).
     let refused = error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM);
     if error.is_remote() && refused {
-        return body.again().map_or(ExchangeError::Silent, ExchangeError::Refused);
+        return body.rewind().map_or(ExchangeError::ClosedEarly, ExchangeError::Refused);
     }
     if error.is_go_away() || error.is_io() {
-        return ExchangeError::Silent;
+        return ExchangeError::ClosedEarly;
     }
     ExchangeError::Failed(Failure::BadResponse.into())
 }
@@ -174,22 +174,22 @@ fn why(error: &h2::Error, body: &KeptBody) -> ExchangeError {
 type Upload = Pin<Box<dyn Future<Output = Result<(), SendBodyError<<Body as HttpBody>::Error>>> + Send>>;
 
 /// The client's body broke off: the service must not take it for whole, nor its answer for one to all of it.
-pub(crate) struct BrokenBody;
+pub(crate) struct UploadAborted;
 
 /// A request under way: what of its body is still to be sent, and the connection, which lives no longer than its users.
-pub(crate) struct Busy {
+pub(crate) struct H2Stream {
     upload: Option<Upload>,
     _connection: SharedConnection,
 }
 
-impl Busy {
+impl H2Stream {
     /// Moves the request's body. Ready when it is sent, or the service wants no more of it.
-    pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BrokenBody>> {
+    pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), UploadAborted>> {
         let Some(upload) = &mut self.upload else { return Poll::Ready(Ok(())) };
         let sent = ready!(upload.as_mut().poll(cx));
         self.upload = None;
         match sent {
-            Err(SendBodyError::Source(_)) => Poll::Ready(Err(BrokenBody)),
+            Err(SendBodyError::Source(_)) => Poll::Ready(Err(UploadAborted)),
             // The service has ended the stream: its answer, or the lack of one, says why.
             Ok(()) | Err(SendBodyError::Stream(_)) => Poll::Ready(Ok(())),
         }
@@ -204,9 +204,9 @@ impl Busy {
 /// The body of an answer. The window of a chunk is given back when the next one is asked for.
 pub(crate) struct Http2Body {
     stream: RecvStream,
-    lent: usize,
+    unreleased: usize,
     data_done: bool,
-    at_work: OpenRequest,
+    in_flight: OpenRequest,
 }
 
 impl HttpBody for Http2Body {
@@ -217,16 +217,16 @@ impl HttpBody for Http2Body {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
-        let lent = std::mem::take(&mut self.lent);
-        if lent > 0 {
+        let unreleased = std::mem::take(&mut self.unreleased);
+        if unreleased > 0 {
             // It fails only for more than is held.
-            let _ = self.stream.flow_control().release_capacity(lent);
+            let _ = self.stream.flow_control().release_capacity(unreleased);
         }
         if !self.data_done {
             if let Some(data) = ready!(self.stream.poll_data(cx)) {
-                self.at_work.heard();
+                self.in_flight.received();
                 return Poll::Ready(Some(data.map(|data| {
-                    self.lent = data.len();
+                    self.unreleased = data.len();
                     Frame::data(data)
                 })));
             }

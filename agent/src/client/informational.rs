@@ -17,21 +17,21 @@ use piko_wire::headers;
 
 /// Where the informational answers to one request go.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Hints(Arc<Mutex<VecDeque<Response<()>>>>);
+pub(crate) struct InformationalSender(Arc<Mutex<VecDeque<Response<()>>>>);
 
 /// The other end: those that have come.
-pub(crate) struct HintReceiver {
-    heads: Hints,
+pub(crate) struct InformationalReceiver {
+    heads: InformationalSender,
     /// How many more are passed on: a service that sends them without end is listened to no longer.
-    left: usize,
+    remaining: usize,
 }
 
-pub(crate) fn channel() -> (Hints, HintReceiver) {
-    let heads = Hints::default();
-    (heads.clone(), HintReceiver { heads, left: MAX_INFORMATIONAL })
+pub(crate) fn channel() -> (InformationalSender, InformationalReceiver) {
+    let heads = InformationalSender::default();
+    (heads.clone(), InformationalReceiver { heads, remaining: MAX_INFORMATIONAL })
 }
 
-impl Hints {
+impl InformationalSender {
     /// Listens for the informational answers to this request over HTTP/1.
     pub(crate) fn listen<B>(self, request: &mut Request<B>) {
         hyper::ext::on_informational(request, move |head| self.push(head.status(), head.headers()));
@@ -39,7 +39,7 @@ impl Hints {
 
     /// Takes one. The node has answered an `Expect` itself, so a 100 says nothing new; a 101 over HTTP/2 means nothing
     /// (RFC 9113, section 8.6).
-    pub(crate) fn push(&self, status: StatusCode, fields: &HeaderMap) {
+    pub(crate) fn push(&self, status: StatusCode, headers: &HeaderMap) {
         if matches!(status, StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS) {
             return;
         }
@@ -51,14 +51,14 @@ impl Hints {
         let mut response = Response::new(());
         *response.status_mut() = status;
         *response.version_mut() = Version::HTTP_2;
-        let mut fields = fields.clone();
-        headers::strip(&mut fields);
-        *response.headers_mut() = fields;
+        let mut headers = headers.clone();
+        headers::strip(&mut headers);
+        *response.headers_mut() = headers;
         heads.push_back(response);
     }
 }
 
-impl HintReceiver {
+impl InformationalReceiver {
     /// The next one, if it is there once the request was polled, which has to come first. It never comes where there
     /// are no more: the final head ends the wait. Cancel safe.
     pub(crate) async fn next(&mut self) -> Response<()> {
@@ -66,11 +66,11 @@ impl HintReceiver {
     }
 
     fn pop(&mut self) -> Option<Response<()>> {
-        if self.left == 0 { None } else { self.heads.0.lock().pop_front() }
+        if self.remaining == 0 { None } else { self.heads.0.lock().pop_front() }
     }
 
     /// Passes on what has come together with the final head.
-    pub(crate) fn pass_rest(&mut self, respond: &mut SendResponse<Bytes>) {
+    pub(crate) fn flush(&mut self, respond: &mut SendResponse<Bytes>) {
         while let Some(head) = self.pop() {
             self.send(head, respond);
         }
@@ -78,7 +78,7 @@ impl HintReceiver {
 
     /// Passes one on, and counts it against those that may follow.
     pub(crate) fn send(&mut self, head: Response<()>, respond: &mut SendResponse<Bytes>) {
-        self.left -= 1;
+        self.remaining -= 1;
         // It fails on a stream that is gone, which its reset tells.
         let _ = respond.send_informational(head);
     }

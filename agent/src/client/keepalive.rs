@@ -7,7 +7,7 @@
 //! |---|---|
 //! | first | when nothing has come for [`PING_INTERVAL`] |
 //! | second | the same, if another request has begun since the first: it must not wait for a dead service |
-//! | further | [`PATIENT_INTERVAL`] after the one before, which no server counts |
+//! | further | [`SLOW_PING_INTERVAL`] after the one before, which no server counts |
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -16,37 +16,37 @@ use std::sync::atomic::Ordering::Relaxed;
 use h2::{Ping, PingPong};
 use tokio::time::{Instant, interval, timeout};
 
-use crate::limits::{PATIENT_INTERVAL, PING_INTERVAL, PING_TIMEOUT};
+use crate::limits::{SLOW_PING_INTERVAL, PING_INTERVAL, PING_TIMEOUT};
 
 /// What requests tell of a connection. All of it counts up.
 #[derive(Debug, Default)]
-pub(crate) struct Contact {
-    begun: AtomicU64,
+pub(crate) struct Activity {
+    started: AtomicU64,
     ended: AtomicU64,
-    heard: AtomicU64,
+    received: AtomicU64,
 }
 
 /// A request on the connection, from its head to the end of its answer.
 #[derive(Debug)]
-pub(crate) struct OpenRequest(Arc<Contact>);
+pub(crate) struct OpenRequest(Arc<Activity>);
 
-impl Contact {
-    pub(crate) fn begin(self: &Arc<Contact>) -> OpenRequest {
-        self.begun.fetch_add(1, Relaxed);
+impl Activity {
+    pub(crate) fn begin(self: &Arc<Activity>) -> OpenRequest {
+        self.started.fetch_add(1, Relaxed);
         OpenRequest(self.clone())
     }
 
-    fn seen(&self) -> Counters {
+    fn snapshot(&self) -> Counters {
         // In this order: a request that ends meanwhile is not one too many.
         let ended = self.ended.load(Relaxed);
-        Counters { begun: self.begun.load(Relaxed), ended, heard: self.heard.load(Relaxed) }
+        Counters { started: self.started.load(Relaxed), ended, received: self.received.load(Relaxed) }
     }
 }
 
 impl OpenRequest {
     /// The service has said something.
-    pub(crate) fn heard(&self) {
-        self.0.heard.fetch_add(1, Relaxed);
+    pub(crate) fn received(&self) {
+        self.0.received.fetch_add(1, Relaxed);
     }
 }
 
@@ -59,52 +59,52 @@ impl Drop for OpenRequest {
 /// The counters, read once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Counters {
-    begun: u64,
+    started: u64,
     ended: u64,
-    heard: u64,
+    received: u64,
 }
 
 /// What is known of the silence that goes on.
 #[derive(Debug, Default)]
-struct Silence {
+struct PingSchedule {
     last: Counters,
     /// PINGs since something was heard; when the last one was sent, and what had begun by then.
     pings: u32,
     pinged: Option<(Instant, u64)>,
 }
 
-impl Silence {
+impl PingSchedule {
     /// Is a PING due? Asked once in [`PING_INTERVAL`], so what is the same twice has been so for as long.
-    fn is_over(&mut self, seen: Counters, now: Instant) -> bool {
-        let before = std::mem::replace(&mut self.last, seen);
-        if seen.heard != before.heard {
+    fn should_ping(&mut self, snapshot: Counters, now: Instant) -> bool {
+        let before = std::mem::replace(&mut self.last, snapshot);
+        if snapshot.received != before.received {
             self.pings = 0;
         }
         // A request that began before the last look still waits.
-        let waiting = before.begun > seen.ended;
-        if !waiting || seen.heard != before.heard {
+        let waiting = before.started > snapshot.ended;
+        if !waiting || snapshot.received != before.received {
             return false;
         }
         let due = match (self.pings, self.pinged) {
             (0, _) | (_, None) => true,
-            (1, Some((_, begun))) if before.begun > begun => true,
-            (_, Some((at, _))) => now >= at + PATIENT_INTERVAL,
+            (1, Some((_, started))) if before.started > started => true,
+            (_, Some((at, _))) => now >= at + SLOW_PING_INTERVAL,
         };
         if due {
             self.pings += 1;
-            self.pinged = Some((now, seen.begun));
+            self.pinged = Some((now, snapshot.started));
         }
         due
     }
 }
 
 /// Ends when the service does not answer. Cancel safe.
-pub(crate) async fn watch(mut pings: PingPong, contact: &Contact) {
-    let mut silence = Silence::default();
+pub(crate) async fn watch(mut pings: PingPong, activity: &Activity) {
+    let mut schedule = PingSchedule::default();
     let mut ticks = interval(PING_INTERVAL);
     loop {
         let now = ticks.tick().await;
-        if silence.is_over(contact.seen(), now)
+        if schedule.should_ping(activity.snapshot(), now)
             && !matches!(timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_)))
         {
             return;
@@ -117,13 +117,13 @@ mod tests {
     use super::*;
 
     /// What is looked at each 20 s: requests begun and ended, what was heard; and whether a PING goes out.
-    fn pings(looks: &[(u64, u64, u64)]) -> Vec<bool> {
-        let (mut silence, start) = (Silence::default(), Instant::now());
+    fn pings(samples: &[(u64, u64, u64)]) -> Vec<bool> {
+        let (mut schedule, start) = (PingSchedule::default(), Instant::now());
         let at = |n: usize| start + PING_INTERVAL * u32::try_from(n).unwrap_or_default();
-        let look = |(n, &(begun, ended, heard)): (usize, &(u64, u64, u64))| {
-            silence.is_over(Counters { begun, ended, heard }, at(n))
+        let sample = |(n, &(started, ended, received)): (usize, &(u64, u64, u64))| {
+            schedule.should_ping(Counters { started, ended, received }, at(n))
         };
-        looks.iter().enumerate().map(look).collect()
+        samples.iter().enumerate().map(sample).collect()
     }
 
     #[test]

@@ -15,14 +15,14 @@ use tokio::time::timeout;
 
 use super::body::BodyTap;
 use super::error::Failure;
-use super::h1::Link;
-use super::h2::BrokenBody;
-use super::pool::{AnswerBody, Carrier, Pool};
-use crate::limits::REST_OF_UPLOAD;
+use super::h1::H1Connection;
+use super::h2::UploadAborted;
+use super::pool::{ResponseBody, PooledConnection, Pool};
+use crate::limits::UPLOAD_DRAIN_TIMEOUT;
 
 /// What a response head said of its body, for the connection it came on.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct AnnouncedBody {
+pub(crate) struct BodyFraming {
     /// The body ends here, whatever follows: its length is known, but hyper reads on.
     pub(crate) ends_at: Option<u64>,
     /// The service framed it in a way that leaves no doubt where the next answer begins.
@@ -31,42 +31,42 @@ pub(crate) struct AnnouncedBody {
 
 /// Leaves of a response head what is the client's: no framing but one `Content-Length`, nothing of the hop,
 /// nothing that is ours.
-pub(crate) fn settle(method: &Method, parts: &mut response::Parts) -> Result<AnnouncedBody, Failure> {
+pub(crate) fn normalize(method: &Method, parts: &mut response::Parts) -> Result<BodyFraming, Failure> {
     if parts.status.as_u16() > 599 {
         // RFC 9110, section 15: not a status.
         return Err(Failure::BadResponse);
     }
-    let fields = &mut parts.headers;
-    let length = framing::content_length(fields).map_err(|_| Failure::BadResponse)?;
-    let coding = coding(fields)?;
-    let trailer = fields.remove(header::TRAILER);
-    headers::strip(fields);
+    let headers = &mut parts.headers;
+    let length = framing::content_length(headers).map_err(|_| Failure::BadResponse)?;
+    let coding = coding(headers)?;
+    let trailer = headers.remove(header::TRAILER);
+    headers::strip(headers);
     let bodyless = *method == Method::HEAD || parts.status == StatusCode::NOT_MODIFIED;
-    let said = match (coding, length) {
+    let framing = match (coding, length) {
         // RFC 9112, section 6.3: chunked wins, and the connection is not to be trusted.
         (Coding::Chunked, length) => {
             if let Some(trailer) = trailer {
-                fields.insert(header::TRAILER, trailer);
+                headers.insert(header::TRAILER, trailer);
             }
-            return Ok(AnnouncedBody { ends_at: None, reusable: length.is_none() });
+            return Ok(BodyFraming { ends_at: None, reusable: length.is_none() });
         }
         (Coding::Identity, length) => {
-            AnnouncedBody { ends_at: length.filter(|_| !bodyless), reusable: false }
+            BodyFraming { ends_at: length.filter(|_| !bodyless), reusable: false }
         }
         // RFC 9110, section 6.6.2: over HTTP/2 a body without a length may have trailers.
         (Coding::Absent, None) if parts.version == Version::HTTP_2 => {
             if let Some(trailer) = trailer {
-                fields.insert(header::TRAILER, trailer);
+                headers.insert(header::TRAILER, trailer);
             }
-            return Ok(AnnouncedBody { ends_at: None, reusable: true });
+            return Ok(BodyFraming { ends_at: None, reusable: true });
         }
-        (Coding::Absent, _) => AnnouncedBody { ends_at: None, reusable: true },
+        (Coding::Absent, _) => BodyFraming { ends_at: None, reusable: true },
     };
     // RFC 9110, section 8.6: none with 204.
     if let Some(length) = length.filter(|_| parts.status != StatusCode::NO_CONTENT) {
-        fields.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+        headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
-    Ok(said)
+    Ok(framing)
 }
 
 enum Coding {
@@ -77,9 +77,9 @@ enum Coding {
 }
 
 /// `Transfer-Encoding`. A coding beyond `chunked` would have to be undone, which nobody's service needs.
-fn coding(fields: &HeaderMap) -> Result<Coding, Failure> {
+fn coding(headers: &HeaderMap) -> Result<Coding, Failure> {
     let mut found = Coding::Absent;
-    for value in fields.get_all(header::TRANSFER_ENCODING) {
+    for value in headers.get_all(header::TRANSFER_ENCODING) {
         found = match (found, value.as_bytes().trim_ascii()) {
             (Coding::Absent, word) if word.eq_ignore_ascii_case(b"chunked") => Coding::Chunked,
             (Coding::Absent, word) if word.eq_ignore_ascii_case(b"identity") => Coding::Identity,
@@ -91,41 +91,41 @@ fn coding(fields: &HeaderMap) -> Result<Coding, Failure> {
 
 /// The service wants to log in a connection, not a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Login {
+pub(crate) enum AuthChallenge {
     /// It has begun: what comes next on the connection may count as that user's.
-    Asked,
+    Initial,
     /// A later step: its challenge carries data that belongs to the connection.
     Continued,
 }
 
 /// Does an answer ask to log in its connection (RFC 4559, section 6)?
-pub(crate) fn connection_login(parts: &response::Parts) -> Option<Login> {
+pub(crate) fn auth_challenge(parts: &response::Parts) -> Option<AuthChallenge> {
     let name = match parts.status {
         StatusCode::UNAUTHORIZED => header::WWW_AUTHENTICATE,
         StatusCode::PROXY_AUTHENTICATION_REQUIRED => header::PROXY_AUTHENTICATE,
         _ => return None,
     };
     let challenges = parts.headers.get_all(name).into_iter().filter_map(ntlm::token);
-    let step = |data: &[u8]| if data.is_empty() { Login::Asked } else { Login::Continued };
-    challenges.map(step).reduce(|one, other| if one == Login::Continued { one } else { other })
+    let step = |data: &[u8]| if data.is_empty() { AuthChallenge::Initial } else { AuthChallenge::Continued };
+    challenges.map(step).reduce(|one, other| if one == AuthChallenge::Continued { one } else { other })
 }
 
 /// Sends a body into the tunnel and moves its connection meanwhile, both ways: an upload that goes on is not held
 /// up by a client that does not read, and counts what was passed. Then the request's rest goes out, and its connection back to the pool.
-pub(crate) async fn pass(
-    body: UpTo<'_>,
+pub(crate) async fn forward(
+    body: LimitedBody<'_>,
     stream: Sender,
-    carrier: Carrier,
+    pooled: PooledConnection,
     pool: &Pool,
 ) -> Result<(), SendBodyError<io::Error>> {
     // Pinned before it is wrapped: the wrapper would have room for it twice.
-    moving(pin!(stream.body(body)), carrier, pool).await
+    drive(pin!(stream.body(body)), pooled, pool).await
 }
 
 /// Reads a body that goes nowhere but to its tap.
-pub(crate) async fn read(
-    mut body: UpTo<'_>,
-    carrier: Carrier,
+pub(crate) async fn drain(
+    mut body: LimitedBody<'_>,
+    pooled: PooledConnection,
     pool: &Pool,
 ) -> Result<(), SendBodyError<io::Error>> {
     let reading = async move {
@@ -134,93 +134,93 @@ pub(crate) async fn read(
         }
         Ok(())
     };
-    moving(pin!(reading), carrier, pool).await
+    drive(pin!(reading), pooled, pool).await
 }
 
 /// Takes an answer's body while its connection moves.
-async fn moving(
-    mut taking: Pin<&mut impl Future<Output = Result<(), SendBodyError<io::Error>>>>,
-    carrier: Carrier,
+async fn drive(
+    mut consume: Pin<&mut impl Future<Output = Result<(), SendBodyError<io::Error>>>>,
+    pooled: PooledConnection,
     pool: &Pool,
 ) -> Result<(), SendBodyError<io::Error>> {
-    let mut link = match carrier {
-        Carrier::Http1(link) => Some(link),
-        Carrier::Http2(mut busy) => {
-            std::future::poll_fn(|cx| match busy.drive(cx) {
-                Poll::Ready(Err(BrokenBody)) => {
+    let mut conn = match pooled {
+        PooledConnection::Http1(conn) => Some(conn),
+        PooledConnection::Http2(mut stream) => {
+            std::future::poll_fn(|cx| match stream.drive(cx) {
+                Poll::Ready(Err(UploadAborted)) => {
                     Poll::Ready(Err(SendBodyError::Source(io::ErrorKind::UnexpectedEof.into())))
                 }
-                _ => taking.as_mut().poll(cx),
+                _ => consume.as_mut().poll(cx),
             })
             .await?;
-            busy.finish(REST_OF_UPLOAD).await;
+            stream.finish(UPLOAD_DRAIN_TIMEOUT).await;
             return Ok(());
         }
     };
     std::future::poll_fn(|cx| {
-        if let Poll::Ready(taken) = taking.as_mut().poll(cx) {
-            return Poll::Ready(taken);
+        if let Poll::Ready(result) = consume.as_mut().poll(cx) {
+            return Poll::Ready(result);
         }
-        if let Some(moving) = &mut link
-            && !moving.drive(cx)
+        if let Some(drive) = &mut conn
+            && !drive.drive(cx)
         {
             // It has ended: what of the body is missing now never comes, and dropping it tells the body so.
-            link = None;
+            conn = None;
         }
         // Again in this turn: the connection may just have read more of it.
-        let taken = taking.as_mut().poll(cx);
-        if taken.is_pending()
-            && let Some(moving) = &mut link
-            && !moving.hurry(cx)
+        let result = consume.as_mut().poll(cx);
+        if result.is_pending()
+            && let Some(drive) = &mut conn
+            && !drive.flush_ack(cx)
         {
-            link = None;
+            conn = None;
         }
-        taken
+        result
     })
     .await?;
-    if let Some(link) = link {
-        give_back(link, pool).await;
+    if let Some(conn) = conn {
+        release(conn, pool).await;
     }
     Ok(())
 }
 
 /// Ends a request whose answer has no body, or is sent.
-pub(crate) async fn finish(carrier: Carrier, pool: &Pool) {
-    match carrier {
-        Carrier::Http1(link) => give_back(link, pool).await,
-        Carrier::Http2(busy) => busy.finish(REST_OF_UPLOAD).await,
+pub(crate) async fn finish(pooled: PooledConnection, pool: &Pool) {
+    match pooled {
+        PooledConnection::Http1(conn) => release(conn, pool).await,
+        PooledConnection::Http2(stream) => stream.finish(UPLOAD_DRAIN_TIMEOUT).await,
     }
 }
 
 /// Back to the pool, once the request is sent whole, too.
-async fn give_back(mut link: Box<Link>, pool: &Pool) {
-    if !link.single_use && timeout(REST_OF_UPLOAD, link.finish()).await == Ok(true) {
-        pool.put(link);
+async fn release(mut conn: Box<H1Connection>, pool: &Pool) {
+    if !conn.single_use && timeout(UPLOAD_DRAIN_TIMEOUT, conn.finish()).await == Ok(true) {
+        pool.put(conn);
     }
 }
 
 /// A body, up to a length that its connection does not know of.
-pub(crate) struct UpTo<'a> {
-    body: AnswerBody,
-    left: Option<u64>,
+pub(crate) struct LimitedBody<'a> {
+    body: ResponseBody,
+    remaining: Option<u64>,
     /// Counts its bytes.
-    passed: &'a AtomicU64,
+    bytes_read: &'a AtomicU64,
     /// Where the inspector keeps it.
     tap: Option<Box<dyn BodyTap>>,
 }
 
-impl<'a> UpTo<'a> {
+impl<'a> LimitedBody<'a> {
     pub(crate) fn new(
-        body: AnswerBody,
+        body: ResponseBody,
         ends_at: Option<u64>,
         tap: Option<Box<dyn BodyTap>>,
-        passed: &'a AtomicU64,
-    ) -> UpTo<'a> {
-        UpTo { body, left: ends_at, passed, tap }
+        bytes_read: &'a AtomicU64,
+    ) -> LimitedBody<'a> {
+        LimitedBody { body, remaining: ends_at, bytes_read, tap }
     }
 }
 
-impl Body for UpTo<'_> {
+impl Body for LimitedBody<'_> {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -228,14 +228,14 @@ impl Body for UpTo<'_> {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
-        if self.left == Some(0) {
+        if self.remaining == Some(0) {
             return Poll::Ready(None);
         }
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)).transpose().map_err(io::Error::other);
         let count = |bytes: usize| {
-            self.passed.fetch_add(bytes as u64, Relaxed);
+            self.bytes_read.fetch_add(bytes as u64, Relaxed);
         };
-        let Some(left) = self.left else {
+        let Some(remaining) = self.remaining else {
             frame.iter().flatten().filter_map(Frame::data_ref).for_each(|data| count(data.len()));
             if let (Some(tap), Ok(Some(frame))) = (&self.tap, &frame) {
                 tap.on_frame(frame);
@@ -244,9 +244,9 @@ impl Body for UpTo<'_> {
         };
         Poll::Ready(match frame.map(|frame| frame.and_then(|frame| frame.into_data().ok())) {
             Ok(Some(mut data)) => {
-                data.truncate(usize::try_from(left).unwrap_or(usize::MAX));
+                data.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
                 count(data.len());
-                self.left = Some(left - data.len() as u64);
+                self.remaining = Some(remaining - data.len() as u64);
                 if let Some(tap) = &self.tap {
                     tap.on_data(&data);
                 }
@@ -259,11 +259,11 @@ impl Body for UpTo<'_> {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.left == Some(0) || self.body.is_end_stream()
+        self.remaining == Some(0) || self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.left.map_or_else(|| self.body.size_hint(), SizeHint::with_exact)
+        self.remaining.map_or_else(|| self.body.size_hint(), SizeHint::with_exact)
     }
 }
 
@@ -274,22 +274,22 @@ mod tests {
 
     use super::*;
 
-    fn settled(
+    fn normalized(
         status: u16,
         method: Method,
-        fields: &[(&str, &str)],
-    ) -> Result<(AnnouncedBody, String), Failure> {
+        headers: &[(&str, &str)],
+    ) -> Result<(BodyFraming, String), Failure> {
         let mut response = Response::builder().status(status);
-        for (name, value) in fields {
+        for (name, value) in headers {
             response = response.header(*name, *value);
         }
         let (mut parts, ()) = response.body(()).unwrap().into_parts();
-        let said = settle(&method, &mut parts)?;
+        let framing = normalize(&method, &mut parts)?;
         let length = parts.headers.get_all("content-length").into_iter();
         let lengths: Vec<_> = length.map(|value| value.to_str().unwrap()).collect();
-        let framing = ["transfer-encoding", "connection", "keep-alive", "upgrade"];
-        assert!(framing.iter().all(|name| !parts.headers.contains_key(*name)), "{:?}", parts.headers);
-        Ok((said, lengths.join("+")))
+        let hop_headers = ["transfer-encoding", "connection", "keep-alive", "upgrade"];
+        assert!(hop_headers.iter().all(|name| !parts.headers.contains_key(*name)), "{:?}", parts.headers);
+        Ok((framing, lengths.join("+")))
     }
 
     #[test]
@@ -297,43 +297,43 @@ mod tests {
         let length = |n: &'static str| ("content-length", n);
         let chunked = ("transfer-encoding", "Chunked");
         let identity = ("transfer-encoding", "identity");
-        let plain = AnnouncedBody { ends_at: None, reusable: true };
-        let get = |fields: &[(&str, &str)]| settled(200, Method::GET, fields);
+        let plain = BodyFraming { ends_at: None, reusable: true };
+        let get = |headers: &[(&str, &str)]| normalized(200, Method::GET, headers);
         assert_eq!(get(&[length("3"), length("3")]), Ok((plain, "3".into())));
-        assert_eq!(get(&[chunked]), Ok((AnnouncedBody { ends_at: None, reusable: true }, String::new())));
-        let doubtful = AnnouncedBody { ends_at: None, reusable: false };
-        assert_eq!(get(&[chunked, length("3")]), Ok((doubtful, String::new())));
-        let ends = AnnouncedBody { ends_at: Some(2), reusable: false };
+        assert_eq!(get(&[chunked]), Ok((BodyFraming { ends_at: None, reusable: true }, String::new())));
+        let ambiguous = BodyFraming { ends_at: None, reusable: false };
+        assert_eq!(get(&[chunked, length("3")]), Ok((ambiguous, String::new())));
+        let ends = BodyFraming { ends_at: Some(2), reusable: false };
         assert_eq!(get(&[identity, length("2")]), Ok((ends, "2".into())));
-        for fields in [
+        for headers in [
             &[length("3"), length("4")][..],
             &[length("-3")],
             &[("transfer-encoding", "gzip, chunked")],
             &[("transfer-encoding", "gzip")],
             &[chunked, chunked],
         ] {
-            assert_eq!(get(fields), Err(Failure::BadResponse), "{fields:?}");
+            assert_eq!(get(headers), Err(Failure::BadResponse), "{headers:?}");
         }
     }
 
     #[test]
     fn bodies_that_may_not_be_have_no_length() {
         let length = [("content-length", "3")];
-        assert_eq!(settled(204, Method::GET, &length).unwrap().1, "");
-        assert_eq!(settled(304, Method::GET, &length).unwrap().1, "3");
-        assert_eq!(settled(200, Method::HEAD, &length).unwrap().1, "3");
+        assert_eq!(normalized(204, Method::GET, &length).unwrap().1, "");
+        assert_eq!(normalized(304, Method::GET, &length).unwrap().1, "3");
+        assert_eq!(normalized(200, Method::HEAD, &length).unwrap().1, "3");
         let identity = [("content-length", "3"), ("transfer-encoding", "identity")];
-        assert_eq!(settled(200, Method::HEAD, &identity).unwrap().0.ends_at, None);
-        assert_eq!(settled(999, Method::GET, &[]), Err(Failure::BadResponse));
+        assert_eq!(normalized(200, Method::HEAD, &identity).unwrap().0.ends_at, None);
+        assert_eq!(normalized(999, Method::GET, &[]), Err(Failure::BadResponse));
     }
 
     #[test]
     fn trailers_are_announced_where_the_body_has_no_length() {
-        let announced = |version, fields: &[(&str, &str)]| {
+        let announced = |version, headers: &[(&str, &str)]| {
             let response = Response::builder().version(version).header("trailer", "x-sum");
-            let response = fields.iter().fold(response, |r, (name, value)| r.header(*name, *value));
+            let response = headers.iter().fold(response, |r, (name, value)| r.header(*name, *value));
             let (mut parts, ()) = response.body(()).unwrap().into_parts();
-            settle(&Method::GET, &mut parts).unwrap();
+            normalize(&Method::GET, &mut parts).unwrap();
             parts.headers.contains_key("trailer")
         };
         assert!(announced(Version::HTTP_2, &[]));
@@ -344,16 +344,16 @@ mod tests {
 
     #[test]
     fn a_login_of_a_connection_is_seen() {
-        let login = |status: u16, fields: &[(&str, &str)]| {
+        let challenge = |status: u16, headers: &[(&str, &str)]| {
             let response = Response::builder().status(status);
-            let response = fields.iter().fold(response, |r, (name, value)| r.header(*name, *value));
-            connection_login(&response.body(()).unwrap().into_parts().0)
+            let response = headers.iter().fold(response, |r, (name, value)| r.header(*name, *value));
+            auth_challenge(&response.body(()).unwrap().into_parts().0)
         };
-        assert_eq!(login(401, &[("www-authenticate", "NTLM")]), Some(Login::Asked));
-        assert_eq!(login(407, &[("proxy-authenticate", "Negotiate")]), Some(Login::Asked));
+        assert_eq!(challenge(401, &[("www-authenticate", "NTLM")]), Some(AuthChallenge::Initial));
+        assert_eq!(challenge(407, &[("proxy-authenticate", "Negotiate")]), Some(AuthChallenge::Initial));
         let both = [("www-authenticate", "Negotiate"), ("www-authenticate", "NTLM TlRM")];
-        assert_eq!(login(401, &both), Some(Login::Continued));
-        assert_eq!(login(401, &[("www-authenticate", "Basic realm=ntlm")]), None);
-        assert_eq!(login(200, &[("www-authenticate", "NTLM")]), None);
+        assert_eq!(challenge(401, &both), Some(AuthChallenge::Continued));
+        assert_eq!(challenge(401, &[("www-authenticate", "Basic realm=ntlm")]), None);
+        assert_eq!(challenge(200, &[("www-authenticate", "NTLM")]), None);
     }
 }

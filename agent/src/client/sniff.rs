@@ -13,42 +13,42 @@ use super::connect::Connector;
 use super::error::{Failure, is_http2, is_tls};
 
 /// A service is greeted once in this time, however often it hangs up.
-const EVERY: Duration = Duration::from_secs(60);
+const SNIFF_INTERVAL: Duration = Duration::from_secs(60);
 /// How long it may take: a client waits for it.
-const WITHIN: Duration = Duration::from_secs(1);
+const SNIFF_TIMEOUT: Duration = Duration::from_secs(1);
 /// How HTTP/2 begins (RFC 9113, section 3.4), with SETTINGS that change nothing.
-const HTTP2: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const H2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// What a service said to a greeting, and when.
 #[derive(Default)]
-pub(crate) struct Hello(Mutex<Option<(Instant, Option<Failure>)>>);
+pub(crate) struct ProtocolSniffer(Mutex<Option<(Instant, Option<Failure>)>>);
 
-impl Hello {
+impl ProtocolSniffer {
     /// What is wrong with the service's address, by its answer to a greeting. From memory, if it was greeted within the
     /// last minute.
-    pub(crate) async fn answer(&self, connector: &Connector) -> Option<Failure> {
+    pub(crate) async fn sniff(&self, connector: &Connector) -> Option<Failure> {
         let now = Instant::now();
         {
             let mut last = self.0.lock();
-            if let Some((at, answer)) = *last
-                && now < at + EVERY
+            if let Some((at, result)) = *last
+                && now < at + SNIFF_INTERVAL
             {
-                return answer;
+                return result;
             }
             // Whoever comes meanwhile does not greet it, too.
             *last = Some((now, None));
         }
-        let answer = timeout(WITHIN, greet(connector)).await.ok().flatten();
-        *self.0.lock() = Some((now, answer));
-        answer
+        let result = timeout(SNIFF_TIMEOUT, probe(connector)).await.ok().flatten();
+        *self.0.lock() = Some((now, result));
+        result
     }
 }
 
 /// By TLS, where it was asked by HTTP/1.1; else by HTTP/2 once more, as only its first bytes say what it speaks.
-async fn greet(connector: &Connector) -> Option<Failure> {
+async fn probe(connector: &Connector) -> Option<Failure> {
     let (mut stream, host) = connector.without_tls().await?;
     if connector.prior_knowledge {
-        stream.write_all(HTTP2).await.ok()?;
+        stream.write_all(H2_PREFACE).await.ok()?;
         let mut first = Vec::new();
         // Some hang up instead of an answer.
         let _ = stream.take(9).read_to_end(&mut first).await;

@@ -147,8 +147,8 @@ fn http(addr: &str) -> Result<HttpAddr, String> {
         let (path, prefix) = rest.split_once(':').unwrap_or((rest, ""));
         let place = unix(addr, path)?;
         let url = format!("http://localhost{prefix}").parse().ok();
-        let wrong = || format!("{addr:?}: a path of the service is written like unix:/run/app.sock:/path");
-        let url = url.filter(|_| prefix.is_empty() || prefix.starts_with('/')).ok_or_else(wrong)?;
+        let invalid = || format!("{addr:?}: a path of the service is written like unix:/run/app.sock:/path");
+        let url = url.filter(|_| prefix.is_empty() || prefix.starts_with('/')).ok_or_else(invalid)?;
         return Ok(HttpAddr { scheme: HttpScheme::Http, place, prefix: prefix_of(addr, prefix, &url)? });
     }
     let (scheme, rest) = addr.split_once("://").unwrap_or(("http", addr));
@@ -171,14 +171,14 @@ fn http(addr: &str) -> Result<HttpAddr, String> {
         return Err("user and password in a service's address are not sent; take them out".into());
     }
     if bare && authority.rsplit_once(':').is_none_or(|(_, number)| number.is_empty()) {
-        return Err(unclear(addr));
+        return Err(invalid_address(addr));
     }
     let number = authority.rsplit_once(':').filter(|(_, number)| !number.ends_with(']')).map(|(_, n)| n);
     if number.is_some_and(|number| !number.is_empty() && port(number).is_none()) {
         return Err(format!("{addr:?}: its port is no number from 1 to 65535"));
     }
     // Of `http`, which the parser knows well; h2c's addresses are the same.
-    let url: ServerUrl = format!("http://{rest}").parse().map_err(|_| unclear(addr))?;
+    let url: ServerUrl = format!("http://{rest}").parse().map_err(|_| invalid_address(addr))?;
     let port = number.and_then(port).unwrap_or(scheme.default_port());
     let place = Place::Tcp { host: url.host().to_owned(), port };
     Ok(HttpAddr { scheme, place, prefix: prefix_of(addr, &rest, &url)? })
@@ -215,11 +215,11 @@ fn tcp(addr: &str) -> Result<Place, String> {
     if let Some(port) = port(rest) {
         return Ok(Place::Tcp { host: "localhost".into(), port });
     }
-    let (host, number) = rest.rsplit_once(':').ok_or_else(|| unclear(addr))?;
+    let (host, number) = rest.rsplit_once(':').ok_or_else(|| invalid_address(addr))?;
     let port = port(number).ok_or_else(|| format!("{addr:?}: its port is no number from 1 to 65535"))?;
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     match bare.unwrap_or(host) {
-        host if host.is_empty() || bare.is_none() && host.contains(':') => Err(unclear(addr)),
+        host if host.is_empty() || bare.is_none() && host.contains(':') => Err(invalid_address(addr)),
         host => Ok(Place::Tcp { host: host.to_owned(), port }),
     }
 }
@@ -248,7 +248,7 @@ fn port(text: &str) -> Option<u16> {
     text.parse().ok().filter(|port| digits && *port > 0)
 }
 
-fn unclear(addr: &str) -> String {
+fn invalid_address(addr: &str) -> String {
     format!(
         "{addr:?} is no service; write it like 4000, localhost:4000, https://host:443 or unix:/run/app.sock"
     )
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn what_is_no_address_is_refused_part_by_part() {
-        for (protocol, text, words) in [
+        for (protocol, text, message) in [
             (Protocol::Http, "invalid", "is no service"),
             (Protocol::Http, "", "is no service"),
             (Protocol::Http, ":", "is no service"),
@@ -325,7 +325,7 @@ mod tests {
             (Protocol::Tcp, "unix:run", "absolute"),
         ] {
             let refused = parse_addr(text, protocol).unwrap_err().to_string();
-            assert!(refused.contains(words), "{text}: {refused}");
+            assert!(refused.contains(message), "{text}: {refused}");
             assert!(!refused.contains("hunter2"), "{refused}");
         }
         let long = format!("unix:/{}", "a".repeat(200));

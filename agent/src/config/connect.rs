@@ -80,7 +80,7 @@ impl Default for ConnectConfig {
 impl ConnectConfig {
     /// The URL, parsed.
     pub fn parsed_url(&self) -> Result<ServerUrl, Invalid> {
-        let wrong = || {
+        let invalid = || {
             Invalid::new(
                 "connect.url",
                 format!("invalid url: {:?}; write it like http://localhost:8001", self.shown_url()),
@@ -92,8 +92,8 @@ impl ConnectConfig {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("wss") => format!("https://{rest}"),
             _ => self.url.clone(),
         };
-        let url: ServerUrl = url.parse().map_err(|_| wrong())?;
-        if matches!(url.scheme(), "http" | "https") { Ok(url) } else { Err(wrong()) }
+        let url: ServerUrl = url.parse().map_err(|_| invalid())?;
+        if matches!(url.scheme(), "http" | "https") { Ok(url) } else { Err(invalid()) }
     }
 
     /// The URL as logs may show it.
@@ -124,10 +124,10 @@ impl ConnectConfig {
             return Ok(None);
         }
         // Not repeated in the message: it may hold a password.
-        let words = format!("invalid proxy url; write it like {}", PROXY_URL_FORMS);
-        let wrong = || Invalid::new("connect.proxy_url", words.clone());
-        let url: ServerUrl = self.proxy_url.expose().parse().map_err(|_| wrong())?;
-        if PROXY_SCHEMES.contains(&url.scheme()) { Ok(Some(url)) } else { Err(wrong()) }
+        let message = format!("invalid proxy url; write it like {}", PROXY_URL_FORMS);
+        let invalid = || Invalid::new("connect.proxy_url", message.clone());
+        let url: ServerUrl = self.proxy_url.expose().parse().map_err(|_| invalid())?;
+        if PROXY_SCHEMES.contains(&url.scheme()) { Ok(Some(url)) } else { Err(invalid()) }
     }
 
     pub(super) fn validate(&self) -> Result<(), Invalid> {
@@ -170,8 +170,8 @@ mod tests {
             assert!(warns(url, "t").is_empty(), "{url}");
         }
         assert!(warns("http://piko.example:8001", "").is_empty(), "nothing to read");
-        let said = warns("http://user:hunter2@piko.example:8001", "t");
-        assert_eq!(said.len(), 2, "{said:?}");
-        assert!(said[0].contains("https") && !said.concat().contains("hunter2"), "{said:?}");
+        let warnings = warns("http://user:hunter2@piko.example:8001", "t");
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert!(warnings[0].contains("https") && !warnings.concat().contains("hunter2"), "{warnings:?}");
     }
 }

@@ -107,7 +107,7 @@ mod tests {
             assert!(shown.contains("x-api-key") && !shown.contains("hunter2"), "{shown}");
         }
         assert!(read(r#"{"x-piko-authorization": "Bearer t"}"#).is_ok());
-        for wrong in [
+        for invalid in [
             r#"["hunter2"]"#,
             r#"["connection: hunter2"]"#,
             r#"{"host": "hunter2"}"#,
@@ -115,7 +115,7 @@ mod tests {
             r#"{"x": "hunter2\nx: y"}"#,
             r#"{"x": "${KEY}"}"#,
         ] {
-            let error = read(wrong).unwrap_err().to_string();
+            let error = read(invalid).unwrap_err().to_string();
             assert!(!error.contains("hunter2"), "{error}");
         }
     }

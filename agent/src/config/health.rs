@@ -94,9 +94,9 @@ impl HealthConfig {
         service: &ServiceAddr,
         host: Option<&Authority>,
     ) -> Result<Health, Invalid> {
-        let wrong = |what: &str, message: String| Err(Invalid::new(format!("{key}.{what}"), message));
+        let invalid = |what: &str, message: String| Err(Invalid::new(format!("{key}.{what}"), message));
         let question = match (&self.http, &self.tcp) {
-            (Some(_), Some(_)) => return wrong("tcp", "cannot be set together with http; give one".into()),
+            (Some(_), Some(_)) => return invalid("tcp", "cannot be set together with http; give one".into()),
             (None, None) => {
                 return Err(Invalid::new(key, "asks nothing; give http: {path: /health} or tcp: {}"));
             }
@@ -104,10 +104,10 @@ impl HealthConfig {
             (Some(http), None) => {
                 let host = match service {
                     ServiceAddr::Tcp(_) => {
-                        return wrong("http", "the listener serves TCP; give tcp: {}".into());
+                        return invalid("http", "the listener serves TCP; give tcp: {}".into());
                     }
                     ServiceAddr::Http(http) if http.scheme == HttpScheme::H2c => {
-                        return wrong("http", "h2c services are asked by tcp: {}".into());
+                        return invalid("http", "h2c services are asked by tcp: {}".into());
                     }
                     ServiceAddr::Http(http) => {
                         let host = host.cloned().or_else(|| http.authority());
@@ -117,11 +117,11 @@ impl HealthConfig {
                 let path = http.path.parse().ok().filter(|_| http.path.starts_with('/'));
                 let Some(path) = path else {
                     let message = format!("{:?} is no path; write it like /health", http.path);
-                    return wrong("http.path", message);
+                    return invalid("http.path", message);
                 };
                 let Some(expect) = statuses(&http.expect) else {
                     let message = format!("{:?} is no status; write it like 200 or 200-399", http.expect);
-                    return wrong("http.expect", message);
+                    return invalid("http.expect", message);
                 };
                 Question::Http(path, host, expect)
             }
@@ -129,17 +129,17 @@ impl HealthConfig {
         let (interval, timeout) = (self.interval.get(), self.timeout.get());
         for (what, value) in [("interval", interval), ("timeout", timeout)] {
             if value.is_zero() {
-                return wrong(what, "must be more than 0".into());
+                return invalid(what, "must be more than 0".into());
             }
         }
         if timeout > interval {
-            return wrong("timeout", "must not be longer than the interval".into());
+            return invalid("timeout", "must not be longer than the interval".into());
         }
         for (what, value) in
             [("healthy_after", self.healthy_after), ("unhealthy_after", self.unhealthy_after)]
         {
             if value == 0 {
-                return wrong(what, "must be more than 0".into());
+                return invalid(what, "must be more than 0".into());
             }
         }
         let (healthy_after, unhealthy_after) = (self.healthy_after, self.unhealthy_after);
@@ -183,10 +183,10 @@ mod tests {
     #[test]
     fn what_cannot_work_is_refused_with_what_would() {
         let http = |text: &str| check(text, "4000", Protocol::Http);
-        let good = http(r#"{"http": {"path": "/up?x=1", "expect": 200}, "interval": "1s", "timeout": "1s"}"#);
+        let valid = http(r#"{"http": {"path": "/up?x=1", "expect": 200}, "interval": "1s", "timeout": "1s"}"#);
         let (ok, host) = (StatusCode::OK, "localhost:4000".to_owned());
-        assert_eq!(good.unwrap().question, Question::Http("/up?x=1".parse().unwrap(), host, (ok, ok)));
-        for (wrong, key) in [
+        assert_eq!(valid.unwrap().question, Question::Http("/up?x=1".parse().unwrap(), host, (ok, ok)));
+        for (invalid, key) in [
             ("{}", "health"),
             (r#"{"http": {}, "tcp": {}}"#, "health.tcp"),
             (r#"{"http": {"path": "health"}}"#, "health.http.path"),
@@ -200,7 +200,7 @@ mod tests {
             (r#"{"tcp": {}, "healthy_after": 0}"#, "health.healthy_after"),
             (r#"{"tcp": {}, "unhealthy_after": 0}"#, "health.unhealthy_after"),
         ] {
-            assert_eq!(http(wrong).unwrap_err().key, key, "{wrong}");
+            assert_eq!(http(invalid).unwrap_err().key, key, "{invalid}");
         }
         assert_eq!(check(r#"{"http": {}}"#, "22", Protocol::Tcp).unwrap_err().key, "health.http");
         assert_eq!(check(r#"{"http": {}}"#, "h2c://x:1", Protocol::Http).unwrap_err().key, "health.http");

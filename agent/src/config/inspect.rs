@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Most of one body, so that one request does not push out all others.
-const MOST_OF_A_BODY: u64 = 16 << 20;
+const MAX_BODY_LIMIT: u64 = 16 << 20;
 
 /// The inspector: recent requests and their answers, on a page and an API of this machine.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -52,7 +52,7 @@ impl InspectConfig {
     }
 
     /// Are requests kept at all?
-    pub(crate) fn keeps(&self) -> bool {
+    pub(crate) fn is_recording(&self) -> bool {
         !self.disable && (self.nodes || self.bind_addr.is_some())
     }
 
@@ -60,22 +60,22 @@ impl InspectConfig {
         if let Some(addr) = &self.bind_addr
             && !addr.socket().ip().is_loopback()
         {
-            let words = "has to be on this machine, as 127.0.0.1:4040: whoever reaches it sees every request";
-            return Err(Invalid::new("inspect.bind_addr", words));
+            let message = "has to be on this machine, as 127.0.0.1:4040: whoever reaches it sees every request";
+            return Err(Invalid::new("inspect.bind_addr", message));
         }
         if self.nodes && self.show_secrets {
-            let words = "cannot be together with `inspect.nodes`: secrets stay on this machine";
-            return Err(Invalid::new("inspect.show_secrets", words));
+            let message = "cannot be together with `inspect.nodes`: secrets stay on this machine";
+            return Err(Invalid::new("inspect.show_secrets", message));
         }
-        if self.max_body.0 > MOST_OF_A_BODY {
+        if self.max_body.0 > MAX_BODY_LIMIT {
             return Err(Invalid::new("inspect.max_body", "must be 16MiB at most"));
         }
         if self.memory.0 < 4 * self.max_body.0.max(64 << 10) {
-            let words = "must be four times `inspect.max_body` at least, and 256KiB";
-            return Err(Invalid::new("inspect.memory", words));
+            let message = "must be four times `inspect.max_body` at least, and 256KiB";
+            return Err(Invalid::new("inspect.memory", message));
         }
-        if let Some(wrong) = self.redact.iter().find(|name| name.parse::<HeaderName>().is_err()) {
-            return Err(Invalid::new("inspect.redact", format!("{wrong:?} is no name of a header")));
+        if let Some(invalid) = self.redact.iter().find(|name| name.parse::<HeaderName>().is_err()) {
+            return Err(Invalid::new("inspect.redact", format!("{invalid:?} is no name of a header")));
         }
         Ok(())
     }

@@ -120,9 +120,9 @@ impl HostHeader {
             HostHeader::Service => Ok(http.authority()),
             HostHeader::Name(name) => {
                 let authority = name.parse::<Authority>().ok().filter(|name| !name.as_str().contains('@'));
-                let wrong =
+                let invalid =
                     || format!("{name:?} is no host; write keep, service, or one like localhost:8888");
-                authority.map(Some).ok_or_else(wrong)
+                authority.map(Some).ok_or_else(invalid)
             }
         }
     }

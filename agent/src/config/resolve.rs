@@ -15,7 +15,7 @@ impl AgentConfig {
     /// The listeners of both spellings, checked.
     pub fn resolve(&self) -> Result<Vec<Listener>, Invalid> {
         let mut listeners: Vec<Listener> = Vec::new();
-        let mut places: HashMap<EndpointId, usize> = HashMap::new();
+        let mut positions: HashMap<EndpointId, usize> = HashMap::new();
         let long = self.listeners.iter().enumerate().map(|(i, l)| (format!("listeners[{i}]"), l.clone()));
         let short = self.endpoints.iter().enumerate().map(|(i, text)| {
             let key = format!("endpoints[{i}]");
@@ -47,10 +47,10 @@ impl AgentConfig {
             };
             let host = host.map_err(|e| Invalid::new(format!("{key}.host_header"), e))?;
             if config.proxy_protocol.is_some() && matches!(service, ServiceAddr::Http(_)) {
-                let words = "is for protocol: tcp; an HTTP service reads X-Forwarded-For";
-                return Err(Invalid::new(format!("{key}.proxy_protocol"), words));
+                let message = "is for protocol: tcp; an HTTP service reads X-Forwarded-For";
+                return Err(Invalid::new(format!("{key}.proxy_protocol"), message));
             }
-            let login = config.basic_auth.as_ref().map(|login| check_login(login, &service)).transpose();
+            let login = config.basic_auth.as_ref().map(|login| check_basic_auth(login, &service)).transpose();
             login.map_err(|e| Invalid::new(format!("{key}.basic_auth"), e))?;
             let health = config.health.as_ref();
             let health =
@@ -70,7 +70,7 @@ impl AgentConfig {
                 basic_auth: config.basic_auth,
                 health,
             };
-            match places.get(&listener.endpoint).map(|at| &listeners[*at]) {
+            match positions.get(&listener.endpoint).map(|at| &listeners[*at]) {
                 None if listeners.len() == MAX_LISTENERS => {
                     let list = key.split('[').next().unwrap_or_default();
                     let message = format!(
@@ -79,11 +79,11 @@ impl AgentConfig {
                     return Err(Invalid::new(list, message));
                 }
                 None => {
-                    places.insert(listener.endpoint.clone(), listeners.len());
+                    positions.insert(listener.endpoint.clone(), listeners.len());
                     listeners.push(listener);
                 }
                 Some(same) if *same == listener => {}
-                Some(other) => return Err(Invalid::new(key, contradict(other, &listener))),
+                Some(other) => return Err(Invalid::new(key, conflict_message(other, &listener))),
             }
         }
         Ok(listeners)
@@ -91,7 +91,7 @@ impl AgentConfig {
 }
 
 /// How two listeners on one endpoint contradict each other: the keys of one, its login among them, would be ignored.
-fn contradict(one: &Listener, other: &Listener) -> String {
+fn conflict_message(one: &Listener, other: &Listener) -> String {
     let endpoint = &one.endpoint;
     if one.service == other.service {
         return format!("endpoint {endpoint} has two listeners with different keys; keep one of them");
@@ -100,7 +100,7 @@ fn contradict(one: &Listener, other: &Listener) -> String {
 }
 
 /// Is it `user:password`, and is there somebody to ask for it? What was given is not repeated.
-fn check_login(login: &Secret, service: &ServiceAddr) -> Result<(), &'static str> {
+fn check_basic_auth(login: &Secret, service: &ServiceAddr) -> Result<(), &'static str> {
     match (login.expose().split_once(':'), service) {
         (_, ServiceAddr::Tcp(_)) => Err("is for HTTP; a TCP service is sent bytes, which have no headers"),
         _ if login.is_empty() => {
@@ -197,8 +197,8 @@ mod tests {
         assert_eq!(host("http://app:1", Protocol::Http, "rewrite"), Ok(Some("app:1".into())));
         assert_eq!(host("unix:/run/a", Protocol::Http, "service"), Ok(Some("localhost".into())));
         assert_eq!(host("1", Protocol::Http, "app.example:8080"), Ok(Some("app.example:8080".into())));
-        for wrong in ["http://app", "me@app", "a b"] {
-            let refused = host("1", Protocol::Http, wrong).unwrap_err();
+        for invalid in ["http://app", "me@app", "a b"] {
+            let refused = host("1", Protocol::Http, invalid).unwrap_err();
             assert!(
                 refused.starts_with("listeners[0].host_header: ") && refused.contains("keep"),
                 "{refused}"

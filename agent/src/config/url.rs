@@ -39,16 +39,16 @@ impl FromStr for ServerUrl {
         let (scheme, rest) = text.trim().split_once("://").ok_or(NoServer)?;
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
         // The last one: a password may contain an `@`.
-        let (user, place) = match authority.rsplit_once('@') {
-            Some((user, place)) => (format!("{}@", utf8_percent_encode(user, IN_USER)), place),
+        let (user, host_port) = match authority.rsplit_once('@') {
+            Some((user, host_port)) => (format!("{}@", utf8_percent_encode(user, IN_USER)), host_port),
             None => (String::new(), authority),
         };
-        let place = ascii(place).ok_or(NoServer)?;
+        let host_port = ascii(host_port).ok_or(NoServer)?;
         let path = utf8_percent_encode(path, TO_ENCODE);
-        let uri: Uri = format!("{scheme}://{user}{place}{path}").parse().map_err(|_| NoServer)?;
+        let uri: Uri = format!("{scheme}://{user}{host_port}{path}").parse().map_err(|_| NoServer)?;
         let host = uri.host().filter(|host| !host.is_empty()).ok_or(NoServer)?;
         // `Uri` takes anything for a port, and in brackets.
-        let port = place.strip_prefix(host).ok_or(NoServer)?;
+        let port = host_port.strip_prefix(host).ok_or(NoServer)?;
         let has_port = uri.port_u16().is_some_and(|port| port > 0);
         let is_host =
             host.strip_prefix('[').is_none_or(|ip| ip.trim_end_matches(']').parse::<Ipv6Addr>().is_ok());
@@ -57,11 +57,11 @@ impl FromStr for ServerUrl {
 }
 
 /// A host and its port as the network knows them: names in other scripts have a form in ASCII (RFC 5891).
-fn ascii(place: &str) -> Option<String> {
+fn ascii(host_port: &str) -> Option<String> {
     #[cfg(feature = "idn")]
-    return idna::domain_to_ascii(place).ok();
+    return idna::domain_to_ascii(host_port).ok();
     #[cfg(not(feature = "idn"))]
-    place.is_ascii().then(|| place.to_ascii_lowercase())
+    host_port.is_ascii().then(|| host_port.to_ascii_lowercase())
 }
 
 impl ServerUrl {
@@ -77,17 +77,17 @@ impl ServerUrl {
 
     /// The port, or the scheme's own: 443 for `https`, else 80.
     pub fn port(&self) -> u16 {
-        self.0.port_u16().unwrap_or_else(|| self.usual_port())
+        self.0.port_u16().unwrap_or_else(|| self.default_port())
     }
 
-    fn usual_port(&self) -> u16 {
+    fn default_port(&self) -> u16 {
         if self.scheme() == "https" { 443 } else { 80 }
     }
 
     /// As in `Host`: without a port that goes without saying.
     pub fn authority(&self) -> String {
         let host = self.0.host().unwrap_or_default();
-        if self.port() == self.usual_port() { host.to_owned() } else { format!("{host}:{}", self.port()) }
+        if self.port() == self.default_port() { host.to_owned() } else { format!("{host}:{}", self.port()) }
     }
 
     /// The path, without a slash at its end.
@@ -168,7 +168,7 @@ mod tests {
             assert_eq!(url.authority(), authority, "{text}");
             assert_eq!(url.has_user(), text.contains("me:"), "{text}");
         }
-        for wrong in [
+        for invalid in [
             "",
             "localhost:8001",
             "http://",
@@ -181,7 +181,7 @@ mod tests {
             "javascript:alert(1)",
             "ht tp://host",
         ] {
-            assert_eq!(wrong.parse::<ServerUrl>(), Err(NoServer), "{wrong}");
+            assert_eq!(invalid.parse::<ServerUrl>(), Err(NoServer), "{invalid}");
         }
     }
 
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn credentials_of_a_url_are_never_shown() {
-        for (url, words) in [
+        for (url, message) in [
             ("http://host:8001/a", "http://host:8001/a"),
             ("http://user:hunter2@host:8001/", "http://***@host:8001/"),
             ("https://hunter2@host", "https://***@host"),
@@ -202,7 +202,7 @@ mod tests {
             ("user:hunter2@host:8001", "***@host:8001"),
             ("htps:/user:hunter2@host", "***@host"),
         ] {
-            assert_eq!(shown(url), words);
+            assert_eq!(shown(url), message);
         }
     }
 }

@@ -27,7 +27,7 @@ use tokio_rustls::rustls::{ClientConfig, pki_types::ServerName};
 
 use crate::config::{ServerUrl, Transport};
 use crate::error::dial::{DialError, refused};
-use crate::io::abort::Unframed;
+use crate::io::abort::AbortOnDrop;
 use crate::io::dns;
 pub(crate) use lost::LostTunnels;
 use proxy::Proxy;
@@ -90,30 +90,30 @@ pub(crate) struct NodeConnection {
 /// Dials a node and asks for a connection of that purpose.
 pub(crate) async fn dial(options: &DialOptions, purpose: &Purpose) -> Result<NodeConnection, DialError> {
     match options.transport {
-        Transport::Upgrade => ask(options, purpose, false).await,
-        Transport::Websocket => ask(options, purpose, true).await,
-        Transport::Auto if options.prefer_websocket => match ask(options, purpose, true).await {
-            Err(e) if e.suggests_other_transport() => ask(options, purpose, false).await,
+        Transport::Upgrade => handshake(options, purpose, false).await,
+        Transport::Websocket => handshake(options, purpose, true).await,
+        Transport::Auto if options.prefer_websocket => match handshake(options, purpose, true).await {
+            Err(e) if e.suggests_other_transport() => handshake(options, purpose, false).await,
             // Agents that predate the subprotocol cannot half-close over WebSocket, which would lose data.
             Ok(mut connection) if !connection.has_subprotocol => {
                 let _ = connection.io.shutdown().await;
                 drop(connection);
-                match ask(options, purpose, false).await {
-                    Err(e) if e.suggests_other_transport() => ask(options, purpose, true).await,
+                match handshake(options, purpose, false).await {
+                    Err(e) if e.suggests_other_transport() => handshake(options, purpose, true).await,
                     result => result,
                 }
             }
             result => result,
         },
-        Transport::Auto => match ask(options, purpose, false).await {
-            Err(e) if e.suggests_other_transport() => ask(options, purpose, true).await,
-            answered => answered,
+        Transport::Auto => match handshake(options, purpose, false).await {
+            Err(e) if e.suggests_other_transport() => handshake(options, purpose, true).await,
+            result => result,
         },
     }
 }
 
-async fn ask(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Result<NodeConnection, DialError> {
-    let within = purpose.patience();
+async fn handshake(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Result<NodeConnection, DialError> {
+    let limit = purpose.timeout();
     let forwards = matches!(purpose, Purpose::Tcp(_));
     let (io, addr) = connect(options, purpose).await?;
     let name = options.url.to_string();
@@ -151,15 +151,15 @@ async fn ask(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Resul
         };
         Ok((upgraded.map_err(failed)?, response.into_parts().0.headers))
     };
-    let late = |_| DialError::Late(options.url.to_string(), within);
-    let (upgraded, headers) = tokio::time::timeout(within, exchange).await.map_err(late)??;
+    let timed_out = |_| DialError::Late(options.url.to_string(), limit);
+    let (upgraded, headers) = tokio::time::timeout(limit, exchange).await.map_err(timed_out)??;
     let (mut io, read): (BoxIo, _) = match upgraded.downcast::<TokioIo<BoxIo>>() {
         // hyper may have read on behind the 101. These bytes are the first of the connection.
         Ok(parts) => (parts.io.into_inner(), parts.read_buf),
         Err(upgraded) => (Box::new(TokioIo::new(upgraded)), Bytes::new()),
     };
     if forwards && !websocket {
-        io = Box::new(Unframed::new(io));
+        io = Box::new(AbortOnDrop::new(io));
     }
     let io = io::rewind(read, io);
     let io: BoxIo = match (websocket, forwards) {
@@ -168,12 +168,12 @@ async fn ask(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Resul
         (true, false) => Box::new(websocket::client(io).await),
         (true, true) => Box::new(websocket::client(io).await.agreed(&headers).keep_alive()),
     };
-    let said = |name| headers.get(name).and_then(|value| value.to_str().ok());
+    let header_str = |name| headers.get(name).and_then(|value| value.to_str().ok());
     Ok(NodeConnection {
         bundle: Bundle::of(&headers, addr),
         io,
-        node_id: said(NODE_ID).and_then(|id| id.parse().ok()).unwrap_or_else(NodeId::unnamed),
-        node_version: said(NODE_VERSION).map(str::to_owned),
+        node_id: header_str(NODE_ID).and_then(|id| id.parse().ok()).unwrap_or_else(NodeId::unnamed),
+        node_version: header_str(NODE_VERSION).map(str::to_owned),
         addr,
         traces: headers.contains_key(TRACES),
         has_subprotocol: headers.contains_key(header::SEC_WEBSOCKET_PROTOCOL),
@@ -182,12 +182,12 @@ async fn ask(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Resul
 
 /// TCP, and TLS where the URL says so.
 async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, SocketAddr), DialError> {
-    let (url, within) = (&options.url, purpose.patience());
-    let wrong = || DialError::Url(url.to_string());
+    let (url, limit) = (&options.url, purpose.timeout());
+    let invalid = || DialError::Url(url.to_string());
     let tls = match url.scheme() {
         "http" => None,
-        "https" => Some(options.tls.clone().ok_or_else(wrong)?),
-        _ => return Err(wrong()),
+        "https" => Some(options.tls.clone().ok_or_else(invalid)?),
+        _ => return Err(invalid()),
     };
     let (host, port) = (url.host(), url.port());
     let name = url.to_string();
@@ -207,15 +207,15 @@ async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, Soc
         let Some(tls) = tls else { return Ok((stream, addr)) };
         let server = match &options.server_name {
             Some(name) => name.clone(),
-            None => ServerName::try_from(host.to_owned()).map_err(|_| wrong())?,
+            None => ServerName::try_from(host.to_owned()).map_err(|_| invalid())?,
         };
         match TlsConnector::from(tls).connect(server, stream).await {
             Ok(stream) => Ok((Box::new(stream) as BoxIo, addr)),
             Err(e) => Err(DialError::tls(name.clone(), e)),
         }
     };
-    let late = |_| DialError::Late(options.url.to_string(), within);
-    tokio::time::timeout(within, whole).await.map_err(late)?
+    let timed_out = |_| DialError::Late(options.url.to_string(), limit);
+    tokio::time::timeout(limit, whole).await.map_err(timed_out)?
 }
 
 fn request(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Request<Empty<Bytes>> {

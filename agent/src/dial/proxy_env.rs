@@ -9,29 +9,29 @@ use crate::config::{ConnectConfig, PROXY_SCHEMES, PROXY_URL_FORMS, ServerUrl, is
 use crate::error::AgentError;
 
 /// The proxy to use, if there is one.
-enum WayOut {
+enum ProxyChoice {
     Direct,
     /// Through the proxy that this variable names.
     Through(Intercept, &'static str),
     /// This variable names something that is no proxy we know.
-    Useless(&'static str),
+    Invalid(&'static str),
 }
 
 /// The proxy to dial the cluster through. One of the environment is said in the log, without its password.
 pub(crate) fn proxy(connect: &ConnectConfig, url: &ServerUrl) -> Result<Option<Proxy>, AgentError> {
     if let Some(configured) = connect.parsed_proxy_url().map_err(AgentError::Config)? {
         return intercept(&configured.uri().to_string(), "", url)
-            .map(|found| made(&found, connect))
+            .map(|found| build(&found, connect))
             .transpose();
     }
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    match of_environment(url, variable) {
-        WayOut::Direct => Ok(None),
-        WayOut::Through(found, name) => {
+    match from_env(url, variable) {
+        ProxyChoice::Direct => Ok(None),
+        ProxyChoice::Through(found, name) => {
             info!(proxy = %found.uri(), "connecting through the proxy of {name}");
-            made(&found, connect).map(Some)
+            build(&found, connect).map(Some)
         }
-        WayOut::Useless(name) => {
+        ProxyChoice::Invalid(name) => {
             warn!("{name} is no proxy, connecting without one; write it like {PROXY_URL_FORMS}");
             Ok(None)
         }
@@ -39,7 +39,7 @@ pub(crate) fn proxy(connect: &ConnectConfig, url: &ServerUrl) -> Result<Option<P
 }
 
 /// The proxy of a URL whose scheme is known.
-fn made(found: &Intercept, connect: &ConnectConfig) -> Result<Proxy, AgentError> {
+fn build(found: &Intercept, connect: &ConnectConfig) -> Result<Proxy, AgentError> {
     let (address, authorization) = (found.uri().clone(), found.basic_auth().cloned());
     Ok(match address.scheme_str() {
         Some("http") => Proxy::http(address, authorization),
@@ -52,7 +52,7 @@ fn made(found: &Intercept, connect: &ConnectConfig) -> Result<Proxy, AgentError>
 }
 
 /// `variable` gives what is set and not empty.
-fn of_environment(url: &ServerUrl, variable: impl Fn(&str) -> Option<String>) -> WayOut {
+fn from_env(url: &ServerUrl, variable: impl Fn(&str) -> Option<String>) -> ProxyChoice {
     let names = match url.scheme() {
         "https" => ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"],
         _ => ["HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"],
@@ -61,14 +61,14 @@ fn of_environment(url: &ServerUrl, variable: impl Fn(&str) -> Option<String>) ->
     let no_proxy = variable("NO_PROXY").or_else(|| variable("no_proxy")).unwrap_or_default();
     match named {
         // No proxy leads back to this machine.
-        None => WayOut::Direct,
-        Some(_) if is_loopback(url.host()) => WayOut::Direct,
+        None => ProxyChoice::Direct,
+        Some(_) if is_loopback(url.host()) => ProxyChoice::Direct,
         Some((name, value)) => match (exceptions(&no_proxy, url), intercept(&value, "", url)) {
-            (None, _) => WayOut::Direct,
-            (Some(_), None) => WayOut::Useless(name),
+            (None, _) => ProxyChoice::Direct,
+            (Some(_), None) => ProxyChoice::Invalid(name),
             (Some(no_proxy), Some(_)) => match intercept(&value, &no_proxy, url) {
-                Some(found) => WayOut::Through(found, name),
-                None => WayOut::Direct,
+                Some(found) => ProxyChoice::Through(found, name),
+                None => ProxyChoice::Direct,
             },
         },
     }
@@ -108,15 +108,15 @@ mod tests {
     use super::*;
 
     /// The proxy by which a URL is dialled, where these variables are set.
-    fn way(url: &str, variables: &[(&str, &str)]) -> String {
+    fn choice(url: &str, variables: &[(&str, &str)]) -> String {
         let variable = |name: &str| {
             let set = variables.iter().find(|(known, _)| *known == name);
             set.map(|(_, value)| value.to_string()).filter(|value| !value.is_empty())
         };
-        match of_environment(&url.parse().unwrap(), variable) {
-            WayOut::Direct => "direct".into(),
-            WayOut::Through(found, name) => format!("{name} {}", found.uri()),
-            WayOut::Useless(name) => format!("{name} useless"),
+        match from_env(&url.parse().unwrap(), variable) {
+            ProxyChoice::Direct => "direct".into(),
+            ProxyChoice::Through(found, name) => format!("{name} {}", found.uri()),
+            ProxyChoice::Invalid(name) => format!("{name} useless"),
         }
     }
 
@@ -127,13 +127,13 @@ mod tests {
             ("http_proxy", "plain:2"),
             ("all_proxy", "http://user:hunter2@any:3"),
         ];
-        assert_eq!(way("https://piko.example", &all), "HTTPS_PROXY http://secure:1/");
-        assert_eq!(way("http://piko.example:8001/prefix", &all), "http_proxy http://plain:2/");
-        assert_eq!(way("https://piko.example", &all[1..]), "all_proxy http://any:3/", "and no password");
-        assert_eq!(way("https://piko.example", &[("HTTPS_PROXY", ""), all[2]]), "all_proxy http://any:3/");
-        assert_eq!(way("https://piko.example", &[("HTTP_PROXY", "http://plain:2")]), "direct");
+        assert_eq!(choice("https://piko.example", &all), "HTTPS_PROXY http://secure:1/");
+        assert_eq!(choice("http://piko.example:8001/prefix", &all), "http_proxy http://plain:2/");
+        assert_eq!(choice("https://piko.example", &all[1..]), "all_proxy http://any:3/", "and no password");
+        assert_eq!(choice("https://piko.example", &[("HTTPS_PROXY", ""), all[2]]), "all_proxy http://any:3/");
+        assert_eq!(choice("https://piko.example", &[("HTTP_PROXY", "http://plain:2")]), "direct");
         for loopback in ["http://localhost:8001", "http://127.0.0.1", "https://[::1]:8001"] {
-            assert_eq!(way(loopback, &all), "direct");
+            assert_eq!(choice(loopback, &all), "direct");
         }
     }
 
@@ -141,7 +141,7 @@ mod tests {
     fn no_proxy_names_hosts_networks_and_ports() {
         let with = |no_proxy: &str, url: &str| {
             let variables = [("ALL_PROXY", "http://any:3"), ("no_proxy", no_proxy)];
-            way(url, &variables) == "direct"
+            choice(url, &variables) == "direct"
         };
         for (no_proxy, url) in [
             ("*", "https://10.1.2.3"),
@@ -176,7 +176,7 @@ mod tests {
             ["http://any:1", "https://user:hunter2@any:1", "socks5://any:1", "socks5h://user:hunter2@any:1"]
         {
             let shown = value.replace("user:hunter2@", "");
-            assert_eq!(way("https://piko.example", &[("ALL_PROXY", value)]), format!("ALL_PROXY {shown}/"));
+            assert_eq!(choice("https://piko.example", &[("ALL_PROXY", value)]), format!("ALL_PROXY {shown}/"));
             let connect = ConnectConfig { proxy_url: value.to_owned().into(), ..ConnectConfig::default() };
             let proxy = proxy(&connect, &"https://piko.example".parse().unwrap()).unwrap().unwrap();
             assert!(!format!("{proxy:?}").contains("hunter2"), "{proxy:?}");
@@ -187,7 +187,7 @@ mod tests {
     fn what_is_no_proxy_is_said() {
         for value in ["socks4://any:1", "ftp://any", "http://"] {
             assert_eq!(
-                way("https://piko.example", &[("HTTPS_PROXY", value)]),
+                choice("https://piko.example", &[("HTTPS_PROXY", value)]),
                 "HTTPS_PROXY useless",
                 "{value}"
             );

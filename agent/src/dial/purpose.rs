@@ -13,7 +13,7 @@ use piko_wire::{EndpointId, NodeId};
 use rand::seq::SliceRandom as _;
 
 /// How long connecting may take, TLS included, and then the answer: an agent tries again, and may reach another node.
-const TUNNEL_PATIENCE: Duration = Duration::from_secs(10);
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The use of a connection to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,9 +31,9 @@ pub(crate) enum Purpose {
 
 impl Purpose {
     /// The limit on connecting, and once more on the answer.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn timeout(&self) -> Duration {
         match self {
-            Purpose::Tunnel { .. } | Purpose::Lane(_) => TUNNEL_PATIENCE,
+            Purpose::Tunnel { .. } | Purpose::Lane(_) => TUNNEL_TIMEOUT,
             // `connect.timeout` is the limit on the whole. A node may wait for an agent that comes back.
             Purpose::Tcp(_) => Duration::MAX,
         }

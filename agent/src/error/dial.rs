@@ -6,7 +6,7 @@ use http::{HeaderMap, StatusCode};
 use piko_wire::headers;
 use rustls::AlertDescription;
 
-use super::hint::{is_certificate, of_certificate, of_connect, of_http, of_https, of_refusal};
+use super::hint::{is_certificate, for_certificate, for_connect, for_http, for_https, for_refusal};
 
 /// Why there is no tunnel.
 #[derive(Debug, thiserror::Error)]
@@ -15,19 +15,19 @@ pub enum DialError {
     #[error("connect.url {0}: expected http://host:port or https://host:port")]
     Url(String),
     /// No connection: the name has no address, nothing listens there, TLS broke off, or the proxy refused.
-    #[error("connect to {0}: {1}{cure}", cure = of_connect(.1))]
+    #[error("connect to {0}: {1}{hint}", hint = for_connect(.1))]
     Connect(String, #[source] std::io::Error),
     /// Connecting, or the answer, took longer than its limit.
     #[error("connect to {0}: no answer within {1:?}")]
     Late(String, Duration),
     /// The server's certificate, or ours, was not accepted. Trying again will not help.
-    #[error("connect to {0}: certificate not accepted: {1}{cure}", cure = of_certificate(.1))]
+    #[error("connect to {0}: certificate not accepted: {1}{hint}", hint = for_certificate(.1))]
     Certificate(String, #[source] std::io::Error),
     /// What came back is no HTTP, or the connection ended before the answer was whole.
-    #[error("connect to {0}: {1}{cure}", cure = if .0.starts_with("https:") { of_https(.1) } else { of_http(.1) })]
+    #[error("connect to {0}: {1}{hint}", hint = if .0.starts_with("https:") { for_https(.1) } else { for_http(.1) })]
     Http(String, #[source] hyper::Error),
     /// The node answered something else than 101.
-    #[error("{}: {message}{cure}", status.as_u16(), cure = of_refusal(*status, message, *by_node, *forwards))]
+    #[error("{}: {message}{hint}", status.as_u16(), hint = for_refusal(*status, message, *by_node, *forwards))]
     Refused {
         /// The status that came instead of 101.
         status: StatusCode,
@@ -84,10 +84,10 @@ impl DialError {
 
 /// What a node, or something before it, answered instead of 101.
 pub(crate) fn refused(status: StatusCode, headers: &HeaderMap, body: &[u8], forwards: bool) -> DialError {
-    let words = serde_json::from_slice::<serde_json::Value>(body).ok();
-    let words = words.and_then(|json| json.get("error")?.as_str().map(str::to_owned));
+    let message = serde_json::from_slice::<serde_json::Value>(body).ok();
+    let message = message.and_then(|json| json.get("error")?.as_str().map(str::to_owned));
     let plain = || std::str::from_utf8(body).ok().filter(|text| is_one_line(text)).map(str::to_owned);
-    let message = words.or_else(plain);
+    let message = message.or_else(plain);
     let message = message.unwrap_or_else(|| status.canonical_reason().unwrap_or("refused").to_lowercase());
     DialError::Refused { status, message, by_node: headers.contains_key(headers::ERROR), forwards }
 }
@@ -103,15 +103,15 @@ mod tests {
 
     #[test]
     fn a_refusal_says_what_the_body_says() {
-        let says =
+        let message_of =
             |body: &str| match refused(StatusCode::NOT_FOUND, &HeaderMap::new(), body.as_bytes(), false) {
                 DialError::Refused { message, .. } => message,
                 _ => unreachable!("it is a refusal"),
             };
-        assert_eq!(says(r#"{"error": "no such tenant"}"#), "no such tenant");
-        assert_eq!(says("404 page not found"), "404 page not found");
+        assert_eq!(message_of(r#"{"error": "no such tenant"}"#), "no such tenant");
+        assert_eq!(message_of("404 page not found"), "404 page not found");
         for page in ["<html>404</html>", "two\nlines", "\x1b[2J", &"x".repeat(81), ""] {
-            assert_eq!(says(page), "not found", "{page:?}");
+            assert_eq!(message_of(page), "not found", "{page:?}");
         }
     }
 

@@ -10,10 +10,10 @@ use tokio_rustls::rustls::{self, CertificateError};
 pub fn advice(error: &(dyn Error + 'static)) -> &'static str {
     let mut cause = Some(error);
     while let Some(error) = cause {
-        let of_io = |error| [of_certificate(error), of_connect(error)];
+        let of_io = |error| [for_certificate(error), for_connect(error)];
         let of_io = error.downcast_ref::<io::Error>().map(innermost).map(of_io).unwrap_or_default();
-        let of_http = error.downcast_ref::<hyper::Error>().map(of_http);
-        if let Some(advice) = of_io.into_iter().chain(of_http).find(|advice| !advice.is_empty()) {
+        let for_http = error.downcast_ref::<hyper::Error>().map(for_http);
+        if let Some(advice) = of_io.into_iter().chain(for_http).find(|advice| !advice.is_empty()) {
             return advice;
         }
         cause = error.source();
@@ -30,7 +30,7 @@ fn innermost(mut error: &io::Error) -> &io::Error {
 }
 
 /// For an error below HTTP.
-pub(crate) fn of_connect(error: &io::Error) -> &'static str {
+pub(crate) fn for_connect(error: &io::Error) -> &'static str {
     match tls(error) {
         Some(rustls::Error::InvalidMessage(_)) => " (the port speaks no TLS: write http://)",
         Some(rustls::Error::AlertReceived(_)) => {
@@ -55,7 +55,7 @@ pub(crate) fn of_connect(error: &io::Error) -> &'static str {
 }
 
 /// For a certificate.
-pub(crate) fn of_certificate(error: &io::Error) -> &'static str {
+pub(crate) fn for_certificate(error: &io::Error) -> &'static str {
     match tls(error) {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
             " (nobody we trust signed it: name its CA with connect.tls.root-cas)"
@@ -71,7 +71,7 @@ pub(crate) fn of_certificate(error: &io::Error) -> &'static str {
 }
 
 /// For what is no HTTP, or no answer.
-pub(crate) fn of_http(error: &hyper::Error) -> &'static str {
+pub(crate) fn for_http(error: &hyper::Error) -> &'static str {
     if error.is_parse() {
         " (what answers speaks no HTTP: if it speaks TLS, write https://)"
     } else if error.is_incomplete_message() {
@@ -83,7 +83,7 @@ pub(crate) fn of_http(error: &hyper::Error) -> &'static str {
 
 /// The same where TLS was spoken. A server that misses a certificate of ours hangs up only after the handshake (TLS 1.3,
 /// RFC 8446, section 4.4.2.4), and its alert may be lost with the connection.
-pub(crate) fn of_https(error: &hyper::Error) -> &'static str {
+pub(crate) fn for_https(error: &hyper::Error) -> &'static str {
     if error.is_parse() {
         " (what answers speaks no HTTP: is the port right?)"
     } else {
@@ -92,8 +92,8 @@ pub(crate) fn of_https(error: &hyper::Error) -> &'static str {
 }
 
 /// For an answer that is no tunnel, or to a forwarder no connection.
-pub(crate) fn of_refusal(status: StatusCode, message: &str, by_node: bool, forwards: bool) -> &'static str {
-    let has = |words: &str| message.contains(words);
+pub(crate) fn for_refusal(status: StatusCode, message: &str, by_node: bool, forwards: bool) -> &'static str {
+    let has = |text: &str| message.contains(text);
     match status.as_u16() {
         404 | 421 if forwards && (by_node || has("page not found")) => {
             " (that port takes no clients; they connect to the proxy port, 8000 if nobody changed it)"
@@ -147,19 +147,19 @@ mod tests {
     fn what_may_help_is_said() {
         let tls = |error: rustls::Error| io::Error::new(io::ErrorKind::InvalidData, error);
         let wrong_scheme = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
-        assert!(of_connect(&tls(wrong_scheme)).contains("write http://"));
-        assert!(of_connect(&io::ErrorKind::ConnectionRefused.into()).contains("nobody listens"));
+        assert!(for_connect(&tls(wrong_scheme)).contains("write http://"));
+        assert!(for_connect(&io::ErrorKind::ConnectionRefused.into()).contains("nobody listens"));
         let unknown = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        assert!(of_certificate(&tls(unknown)).contains("root-cas"));
-        let refused = |status, message, by_node| of_refusal(status, message, by_node, false);
+        assert!(for_certificate(&tls(unknown)).contains("root-cas"));
+        let refused = |status, message, by_node| for_refusal(status, message, by_node, false);
         assert!(refused(StatusCode::BAD_REQUEST, "missing endpoint id", true).contains("8001"));
         assert!(refused(StatusCode::UNAUTHORIZED, "missing authorization", true).contains("token-file"));
         assert_eq!(refused(StatusCode::SERVICE_UNAVAILABLE, "draining", true), "");
         assert!(refused(StatusCode::OK, "", false).contains("something else"));
         // `piko forward` was sent to the port that it had tried.
-        let by_plugin = of_refusal(StatusCode::UNAUTHORIZED, "unauthorized", false, true);
+        let by_plugin = for_refusal(StatusCode::UNAUTHORIZED, "unauthorized", false, true);
         assert!(by_plugin.contains("a plugin of the node"), "{by_plugin}");
-        let words = of_refusal(StatusCode::NOT_FOUND, "not found", true, true);
-        assert!(words.contains("proxy port, 8000") && !words.contains("8001"), "{words}");
+        let message = for_refusal(StatusCode::NOT_FOUND, "not found", true, true);
+        assert!(message.contains("proxy port, 8000") && !message.contains("8001"), "{message}");
     }
 }

@@ -32,7 +32,7 @@ use super::replay::{Edit, Replays};
 use super::ring::Ring;
 use super::{guard, shown};
 use crate::local_server;
-use crate::local_server::OwnPort;
+use crate::local_server::LocalServer;
 use crate::service::Services;
 use crate::threads::Threads;
 
@@ -83,7 +83,7 @@ pub(crate) fn serve(
     ring: Arc<Ring>,
     services: Services,
     threads: Arc<Threads>,
-) -> std::io::Result<OwnPort> {
+) -> std::io::Result<LocalServer> {
     let token = format!("{:032x}", rand::random::<u128>());
     let desk = Arc::new(Desk { ring, services, threads, replays: Replays::new(), token });
     local_server::serve(listener, "inspect", move |request| {

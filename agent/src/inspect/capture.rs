@@ -15,7 +15,7 @@ use http_body::{Body, Frame, SizeHint};
 use super::exchange::{Exchange, RequestHead, ResponseHead, weight};
 use super::ring::Ring;
 use crate::client::body::BodyTap;
-use crate::client::request::Criteria;
+use crate::client::request::ServiceRequest;
 
 /// One request that is being kept, until it is over.
 pub(crate) struct RecordedRequest {
@@ -34,21 +34,21 @@ pub(crate) enum Way {
 
 impl RecordedRequest {
     /// What the client asks, before it is addressed to the service.
-    pub(crate) fn of(ring: &Arc<Ring>, endpoint: &str, ask: &Criteria) -> Option<RecordedRequest> {
+    pub(crate) fn of(ring: &Arc<Ring>, endpoint: &str, ask: &ServiceRequest) -> Option<RecordedRequest> {
         RecordedRequest::again(ring, endpoint, ask, None)
     }
 
     pub(super) fn again(
         ring: &Arc<Ring>,
         endpoint: &str,
-        ask: &Criteria,
+        ask: &ServiceRequest,
         replay_of: Option<u64>,
     ) -> Option<RecordedRequest> {
         let asked = RequestHead {
             method: ask.method.clone(),
             path: ask.path.clone(),
-            host: ask.addressed().unwrap_or_default().to_owned(),
-            fields: ask.fields.clone(),
+            host: ask.host().unwrap_or_default().to_owned(),
+            fields: ask.headers.clone(),
             upgrade: ask.upgrade.clone(),
         };
         RecordedRequest::begin(ring, endpoint, asked, replay_of)

@@ -23,13 +23,13 @@ use super::exchange::Exchange;
 use super::redact;
 use super::ring::Ring;
 use crate::client::connect;
-use crate::client::error::{Failure, NoAnswer};
+use crate::client::error::{Failure, NoResponse};
 use crate::client::pool::Pool;
-use crate::client::request::Criteria;
+use crate::client::request::ServiceRequest;
 use crate::client::response;
-use crate::client::response::UpTo;
+use crate::client::response::LimitedBody;
 use crate::service::{Service, Target};
-use crate::threads::Place;
+use crate::threads::ThreadSlot;
 
 /// Replays at once: a person makes one at a time.
 const AT_ONCE: usize = 16;
@@ -65,7 +65,7 @@ impl Replays {
         ring: &Arc<Ring>,
         service: Arc<Service>,
         (exchange, edit): (&Exchange, Edit),
-        place: Place,
+        place: ThreadSlot,
     ) -> Result<u64, Refusal> {
         let busy = || (StatusCode::SERVICE_UNAVAILABLE, "too many at once; try again".to_owned());
         let turn = self.0.clone().try_acquire_owned().map_err(|_| busy())?;
@@ -73,11 +73,11 @@ impl Replays {
         let seen = RecordedRequest::again(ring, service.endpoint.as_str(), &ask, Some(exchange.id))
             .ok_or_else(busy)?;
         let id = seen.id();
-        let on = place.on().clone();
+        let on = place.handle().clone();
         on.spawn(async move {
             if let Target::Http(pool) = &service.target {
                 let failure = match timeout(LASTS, exchanged(&service, pool, &seen, (ask, body))).await {
-                    Ok(Err(NoAnswer::Failed(failure))) => Some(failure),
+                    Ok(Err(NoResponse::Failed(failure))) => Some(failure),
                     Err(_) if !seen.is_answered() => Some(Failure::Timeout),
                     Ok(_) | Err(_) => None,
                 };
@@ -92,7 +92,7 @@ impl Replays {
 }
 
 /// The request as it was, with what somebody changed.
-fn write(exchange: &Exchange, edit: Edit) -> Result<(Criteria, Bytes), Refusal> {
+fn write(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Bytes), Refusal> {
     let wrong = |what: &str| (StatusCode::BAD_REQUEST, format!("{what} makes no request"));
     let asked = &exchange.asked;
     if asked.upgrade.is_some() {
@@ -125,7 +125,7 @@ fn write(exchange: &Exchange, edit: Edit) -> Result<(Criteria, Bytes), Refusal> 
     // A body that is empty is said to be for methods that have one (RFC 9110, section 8.6).
     let has_one = !body.is_empty() || [Method::POST, Method::PUT, Method::PATCH].contains(&method);
     let ask =
-        Criteria::made(method, path, asked.host.parse().ok(), fields, has_one.then_some(body.len() as u64));
+        ServiceRequest::new(method, path, asked.host.parse().ok(), fields, has_one.then_some(body.len() as u64));
     Ok((ask, body))
 }
 
@@ -148,24 +148,24 @@ async fn exchanged(
     service: &Service,
     pool: &Pool,
     seen: &RecordedRequest,
-    (mut ask, body): (Criteria, Bytes),
-) -> Result<(), NoAnswer> {
+    (mut ask, body): (ServiceRequest, Bytes),
+) -> Result<(), NoResponse> {
     seen.tap(Way::Up).take(&body);
-    let way_back = service.addressing.apply(&mut ask)?;
-    let (method, patience) = (ask.method.clone(), ask.patience(service.timeout));
-    let asking = Box::pin(pool.ask(Box::new(ask), body.into()));
+    let way_back = service.rewriter.apply(&mut ask)?;
+    let (method, patience) = (ask.method.clone(), ask.response_timeout(service.timeout));
+    let asking = Box::pin(pool.send(Box::new(ask), body.into()));
     let responded = async { Progress::default().with(patience, asking).await.ok_or_else(connect::timed_out) };
     let (response, mut carrier) = connect::timed(responded).await??;
     let (mut parts, body) = response.into_parts();
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         return Err(Failure::UnexpectedUpgrade.into());
     }
-    let said = response::settle(&method, &mut parts)?;
-    if !said.reusable || response::connection_login(&parts).is_some() {
+    let said = response::normalize(&method, &mut parts)?;
+    if !said.reusable || response::auth_challenge(&parts).is_some() {
         carrier.close_after();
     }
     if let Some(way_back) = way_back {
-        way_back.map(&mut parts.headers);
+        way_back.apply(&mut parts.headers);
     }
     seen.answered(parts.status, &parts.headers);
     if method == Method::HEAD || said.ends_at == Some(0) || body.is_end_stream() {
@@ -173,8 +173,8 @@ async fn exchanged(
         return Ok(());
     }
     let passed = AtomicU64::new(0);
-    let body = UpTo::new(body, said.ends_at, Some(seen.tap(Way::Down)), &passed);
-    response::read(body, carrier, pool).await.map_err(|_| Failure::Closed.into())
+    let body = LimitedBody::new(body, said.ends_at, Some(seen.tap(Way::Down)), &passed);
+    response::drain(body, carrier, pool).await.map_err(|_| Failure::Closed.into())
 }
 
 #[cfg(test)]
@@ -207,8 +207,8 @@ mod tests {
     fn as_it_was_it_has_its_credentials() {
         let (ask, body) = write(&exchange(b"hello"), Edit::default()).unwrap();
         assert_eq!((ask.path.as_str(), &body[..]), ("/a?token=real", &b"hello"[..]));
-        assert_eq!(ask.fields["authorization"], "Bearer real");
-        assert_eq!(ask.addressed(), Some("h"));
+        assert_eq!(ask.headers["authorization"], "Bearer real");
+        assert_eq!(ask.host(), Some("h"));
     }
 
     #[test]
@@ -217,8 +217,8 @@ mod tests {
             "headers": [["authorization", "Bearer ********"], ["x-b", "2"], ["connection", "x-b"]]}"#;
         let (ask, body) = write(&exchange(b"hello"), serde_json::from_str(edit).unwrap()).unwrap();
         assert_eq!((ask.method.as_str(), ask.path.as_str()), ("PUT", "/b?token=real"));
-        assert_eq!(ask.fields["authorization"], "Bearer real");
-        assert!(!ask.fields.contains_key("x-a") && !ask.fields.contains_key("connection"));
+        assert_eq!(ask.headers["authorization"], "Bearer real");
+        assert!(!ask.headers.contains_key("x-a") && !ask.headers.contains_key("connection"));
         assert!(body.is_empty());
     }
 

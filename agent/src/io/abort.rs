@@ -15,12 +15,12 @@ use super::tls::ServiceTls;
 
 /// Such a connection. Closed before its write side was shut down, it is reset, as a stream of a tunnel is: see
 /// [`set_reset_on_close`]. A unix socket knows no reset, and ends.
-pub(crate) struct Unframed(BoxIo);
+pub(crate) struct AbortOnDrop(BoxIo);
 
-impl Unframed {
-    pub(crate) fn new(io: BoxIo) -> Unframed {
+impl AbortOnDrop {
+    pub(crate) fn new(io: BoxIo) -> AbortOnDrop {
         tcp(&*io).into_iter().for_each(|tcp| set_reset_on_close(tcp, true));
-        Unframed(io)
+        AbortOnDrop(io)
     }
 }
 
@@ -39,13 +39,13 @@ pub(crate) fn tcp(io: &dyn Io) -> Option<&TcpStream> {
     any.downcast_ref()
 }
 
-impl AsyncRead for Unframed {
+impl AsyncRead for AbortOnDrop {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, out)
     }
 }
 
-impl AsyncWrite for Unframed {
+impl AsyncWrite for AbortOnDrop {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, data)
     }

@@ -11,9 +11,9 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Such a connection. What is written after a write that failed goes nowhere, until all was read.
-pub(crate) struct HeardOut<I> {
+pub(crate) struct DeferredWriteError<I> {
     io: I,
-    refused: Refused,
+    write_failed: WriteFailed,
     /// Why writing failed, until the reader is told.
     failed: Option<Error>,
     /// There is nothing more to read: from now on a write that fails says so itself.
@@ -22,17 +22,17 @@ pub(crate) struct HeardOut<I> {
 
 /// Has the other end refused to take more?
 #[derive(Clone, Default)]
-pub(crate) struct Refused(Arc<AtomicBool>);
+pub(crate) struct WriteFailed(Arc<AtomicBool>);
 
-impl Refused {
+impl WriteFailed {
     pub(crate) fn get(&self) -> bool {
         self.0.load(Relaxed)
     }
 }
 
-impl<I> HeardOut<I> {
-    pub(crate) fn new(io: I) -> HeardOut<I> {
-        HeardOut { io, refused: Refused::default(), failed: None, ended: false }
+impl<I> DeferredWriteError<I> {
+    pub(crate) fn new(io: I) -> DeferredWriteError<I> {
+        DeferredWriteError { io, write_failed: WriteFailed::default(), failed: None, ended: false }
     }
 
     pub(crate) fn into_inner(self) -> I {
@@ -40,12 +40,12 @@ impl<I> HeardOut<I> {
     }
 
     /// For somebody who does not see the connection.
-    pub(crate) fn refused(&self) -> Refused {
-        self.refused.clone()
+    pub(crate) fn write_failed(&self) -> WriteFailed {
+        self.write_failed.clone()
     }
 }
 
-impl<I: Unpin> HeardOut<I> {
+impl<I: Unpin> DeferredWriteError<I> {
     /// Writes, or counts it as `done` where the reader is to tell why it was not.
     fn write<T>(
         &mut self,
@@ -53,7 +53,7 @@ impl<I: Unpin> HeardOut<I> {
         done: T,
         write: impl FnOnce(Pin<&mut I>, &mut Context<'_>) -> Poll<Result<T>>,
     ) -> Poll<Result<T>> {
-        let error = match self.refused.get() {
+        let error = match self.write_failed.get() {
             true => ErrorKind::BrokenPipe.into(),
             false => match write(Pin::new(&mut self.io), cx) {
                 Poll::Ready(Err(error)) => error,
@@ -63,7 +63,7 @@ impl<I: Unpin> HeardOut<I> {
         if self.ended {
             return Poll::Ready(Err(error));
         }
-        if !self.refused.0.swap(true, Relaxed) {
+        if !self.write_failed.0.swap(true, Relaxed) {
             self.failed = Some(error);
             // Nothing else may wake the reader of a connection that is broken.
             cx.waker().wake_by_ref();
@@ -72,7 +72,7 @@ impl<I: Unpin> HeardOut<I> {
     }
 }
 
-impl<I: AsyncRead + Unpin> AsyncRead for HeardOut<I> {
+impl<I: AsyncRead + Unpin> AsyncRead for DeferredWriteError<I> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<Result<()>> {
         let before = out.filled().len();
         let read = ready!(Pin::new(&mut self.io).poll_read(cx, out));
@@ -89,7 +89,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for HeardOut<I> {
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for HeardOut<I> {
+impl<I: AsyncWrite + Unpin> AsyncWrite for DeferredWriteError<I> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize>> {
         self.write(cx, data.len(), |io, cx| io.poll_write(cx, data))
     }
@@ -126,9 +126,9 @@ mod tests {
     use super::*;
 
     /// A connection, and the other end, which has read nothing of what was sent to it.
-    async fn connection() -> (HeardOut<TcpStream>, TcpStream) {
+    async fn connection() -> (DeferredWriteError<TcpStream>, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut near = HeardOut::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        let mut near = DeferredWriteError::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
         near.write_all(b"an upload").await.unwrap();
         let (far, _) = listener.accept().await.unwrap();
         far.peek(&mut [0]).await.unwrap();
@@ -136,10 +136,10 @@ mod tests {
     }
 
     /// Writes until the other end's refusal is known.
-    async fn write_on(near: &mut HeardOut<TcpStream>) {
-        let refused = near.refused();
+    async fn write_until_failure(near: &mut DeferredWriteError<TcpStream>) {
+        let write_failed = near.write_failed();
         let writing = async {
-            while !refused.get() {
+            while !write_failed.get() {
                 near.write_all(b"more of it").await.unwrap();
                 tokio::task::yield_now().await;
             }
@@ -153,10 +153,10 @@ mod tests {
         far.write_all(b"too large").await.unwrap();
         // With bytes unread: its system resets the connection.
         drop(far);
-        write_on(&mut near).await;
-        let mut answer = [0; 32];
-        assert_eq!(near.read(&mut answer).await.unwrap(), 9);
-        assert_eq!(near.read(&mut answer).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
+        write_until_failure(&mut near).await;
+        let mut response = [0; 32];
+        assert_eq!(near.read(&mut response).await.unwrap(), 9);
+        assert_eq!(near.read(&mut response).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
         assert!(near.write_all(b"into the void").await.is_err(), "there is nobody left to hear out");
     }
 
@@ -168,10 +168,10 @@ mod tests {
         // A drop alone sends no end while a child that another test is starting has a copy of the socket.
         far.shutdown().await.unwrap();
         drop(far);
-        write_on(&mut near).await;
-        let mut answer = Vec::new();
-        near.read_to_end(&mut answer).await.unwrap();
-        assert_eq!(answer, b"that is all");
+        write_until_failure(&mut near).await;
+        let mut response = Vec::new();
+        near.read_to_end(&mut response).await.unwrap();
+        assert_eq!(response, b"that is all");
         assert!(near.write_all(b"into the void").await.is_err());
     }
 }

@@ -22,48 +22,48 @@ const SMALL: usize = 1400;
 const LARGE: usize = 32 << 10;
 
 /// Such a connection.
-pub(crate) struct Prompt {
+pub(crate) struct QuickAck {
     io: BoxIo,
-    haste: Haste,
+    ack: AckState,
     /// Its receive buffer is capped, or is not to be capped.
-    buffer_settled: bool,
+    buffer_capped: bool,
 }
 
 /// What whoever waits for an answer, and its connection, know of each other.
 #[derive(Clone, Default)]
-pub(crate) struct Haste(Arc<State>);
+pub(crate) struct AckState(Arc<State>);
 
 #[derive(Default)]
 struct State {
     /// A small piece came, and nothing was sent since, which would have acknowledged it.
-    owes: AtomicBool,
+    is_pending: AtomicBool,
     /// More of the answer is waited for. Else there is nothing to hurry for.
-    waits: AtomicBool,
+    waiting: AtomicBool,
 }
 
-impl Haste {
+impl AckState {
     /// Would the next part of an answer be kept back?
-    pub(crate) fn owes(&self) -> bool {
-        self.0.owes.load(Relaxed)
+    pub(crate) fn is_pending(&self) -> bool {
+        self.0.is_pending.load(Relaxed)
     }
 
     /// From now on, is a read that finds nothing one for more of an answer?
-    pub(crate) fn set_waits(&self, waits: bool) {
-        self.0.waits.store(waits, Relaxed);
+    pub(crate) fn set_waiting(&self, waiting: bool) {
+        self.0.waiting.store(waiting, Relaxed);
     }
 }
 
-impl Prompt {
-    pub(crate) fn new(io: BoxIo) -> Prompt {
-        Prompt { io, haste: Haste::default(), buffer_settled: false }
+impl QuickAck {
+    pub(crate) fn new(io: BoxIo) -> QuickAck {
+        QuickAck { io, ack: AckState::default(), buffer_capped: false }
     }
 
-    pub(crate) fn haste(&self) -> Haste {
-        self.haste.clone()
+    pub(crate) fn ack(&self) -> AckState {
+        self.ack.clone()
     }
 
-    fn set_owes(&self, owes: bool) {
-        self.haste.0.owes.store(owes, Relaxed);
+    fn set_pending(&self, is_pending: bool) {
+        self.ack.0.is_pending.store(is_pending, Relaxed);
     }
 
     pub(crate) fn into_inner(self) -> BoxIo {
@@ -71,20 +71,20 @@ impl Prompt {
     }
 }
 
-impl AsyncRead for Prompt {
+impl AsyncRead for QuickAck {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<Result<()>> {
         let before = out.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, out);
         match read {
             Poll::Ready(_) => {
                 let bytes = out.filled().len() - before;
-                self.set_owes(bytes < SMALL);
-                if bytes >= LARGE && !self.buffer_settled {
-                    self.buffer_settled = tcp(&*self.io).is_none_or(loopback::cap_receive_buffer);
+                self.set_pending(bytes < SMALL);
+                if bytes >= LARGE && !self.buffer_capped {
+                    self.buffer_capped = tcp(&*self.io).is_none_or(loopback::cap_receive_buffer);
                 }
             }
-            Poll::Pending if self.haste.owes() && self.haste.0.waits.load(Relaxed) => {
-                self.set_owes(false);
+            Poll::Pending if self.ack.is_pending() && self.ack.0.waiting.load(Relaxed) => {
+                self.set_pending(false);
                 #[cfg(target_os = "linux")]
                 if let Some(tcp) = tcp(&*self.io) {
                     // Without it, the rest comes 40 ms later.
@@ -97,9 +97,9 @@ impl AsyncRead for Prompt {
     }
 }
 
-impl AsyncWrite for Prompt {
+impl AsyncWrite for QuickAck {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize>> {
-        self.set_owes(false);
+        self.set_pending(false);
         Pin::new(&mut self.io).poll_write(cx, data)
     }
 
@@ -108,7 +108,7 @@ impl AsyncWrite for Prompt {
         cx: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<Result<usize>> {
-        self.set_owes(false);
+        self.set_pending(false);
         Pin::new(&mut self.io).poll_write_vectored(cx, data)
     }
 
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     /// Polls it once, with nothing there.
-    async fn read_nothing(near: &mut Prompt) {
+    async fn read_nothing(near: &mut QuickAck) {
         let mut byte = [0];
         let polled =
             poll_fn(|cx| Poll::Ready(Pin::new(&mut *near).poll_read(cx, &mut ReadBuf::new(&mut byte))));
@@ -150,37 +150,37 @@ mod tests {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         // As if it had grown: when it does is up to the system.
         socket.set_recv_buffer_size(200 << 10).unwrap();
-        let mut near = Prompt::new(Box::new(socket.connect(listener.local_addr().unwrap()).await.unwrap()));
+        let mut near = QuickAck::new(Box::new(socket.connect(listener.local_addr().unwrap()).await.unwrap()));
         let (mut service, _) = listener.accept().await.unwrap();
-        let mut room = vec![0; 1 << 20];
+        let mut buf = vec![0; 1 << 20];
         service.write_all(b"a head").await.unwrap();
-        near.read_exact(&mut room[..6]).await.unwrap();
-        assert!(!near.buffer_settled, "small answers cost no system call");
-        let body = room.clone();
-        tokio::try_join!(service.write_all(&body), near.read_exact(&mut room)).unwrap();
-        assert!(near.buffer_settled);
+        near.read_exact(&mut buf[..6]).await.unwrap();
+        assert!(!near.buffer_capped, "small answers cost no system call");
+        let body = buf.clone();
+        tokio::try_join!(service.write_all(&body), near.read_exact(&mut buf)).unwrap();
+        assert!(near.buffer_capped);
     }
 
     #[tokio::test]
     async fn only_the_first_part_of_an_answer_is_acknowledged_in_haste() {
         let (near, mut service) = duplex(1 << 16);
-        let mut near = Prompt::new(Box::new(near));
-        let haste = near.haste();
+        let mut near = QuickAck::new(Box::new(near));
+        let ack = near.ack();
         service.write_all(b"a head").await.unwrap();
         near.read_exact(&mut [0; 6]).await.unwrap();
         read_nothing(&mut near).await;
-        assert!(haste.owes(), "nobody waits: it may have been a whole answer");
-        haste.set_waits(true);
+        assert!(ack.is_pending(), "nobody waits: it may have been a whole answer");
+        ack.set_waiting(true);
         read_nothing(&mut near).await;
-        assert!(!haste.owes());
+        assert!(!ack.is_pending());
 
         service.write_all(b"a body").await.unwrap();
         near.read_exact(&mut [0; 6]).await.unwrap();
         near.write_all(b"the next request").await.unwrap();
-        assert!(!haste.owes(), "that acknowledged it");
+        assert!(!ack.is_pending(), "that acknowledged it");
 
         service.write_all(&[0; SMALL]).await.unwrap();
         near.read_exact(&mut [0; SMALL]).await.unwrap();
-        assert!(!haste.owes(), "its system sends the rest by itself");
+        assert!(!ack.is_pending(), "its system sends the rest by itself");
     }
 }

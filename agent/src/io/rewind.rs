@@ -10,33 +10,33 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Chain, ReadBuf};
 
 /// Stands for the connection while hyper asks for the answer again. The service has the request: what is written here goes
 /// nowhere.
-pub(crate) struct Reread {
-    answer: Chain<Cursor<Bytes>, BoxIo>,
+pub(crate) struct Rewind {
+    response: Chain<Cursor<Bytes>, BoxIo>,
     /// hyper has written its request. Nothing is read before that, since hyper takes an answer without a request for an error.
-    asked: bool,
+    request_written: bool,
     reader: Option<Waker>,
 }
 
-impl Reread {
+impl Rewind {
     /// `read`: what came of the answer so far.
-    pub(crate) fn new(read: Bytes, rest: BoxIo) -> Reread {
-        Reread { answer: Cursor::new(read).chain(rest), asked: false, reader: None }
+    pub(crate) fn new(read: Bytes, rest: BoxIo) -> Rewind {
+        Rewind { response: Cursor::new(read).chain(rest), request_written: false, reader: None }
     }
 }
 
-impl AsyncRead for Reread {
+impl AsyncRead for Rewind {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<Result<()>> {
-        if !self.asked {
+        if !self.request_written {
             self.reader = Some(cx.waker().clone());
             return Poll::Pending;
         }
-        Pin::new(&mut self.answer).poll_read(cx, out)
+        Pin::new(&mut self.response).poll_read(cx, out)
     }
 }
 
-impl AsyncWrite for Reread {
+impl AsyncWrite for Rewind {
     fn poll_write(mut self: Pin<&mut Self>, _: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize>> {
-        self.asked = true;
+        self.request_written = true;
         if let Some(reader) = self.reader.take() {
             reader.wake();
         }

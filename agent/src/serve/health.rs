@@ -1,6 +1,6 @@
 //! Asks services whether they work, for the listeners that want that, and tells all tunnels what changed.
 //!
-//! One task a listener, one question at a time; [`Pulse`] turns its results into a state.
+//! One task a listener, one question at a time; [`HealthState`] turns its results into a state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,32 +19,32 @@ pub(crate) type UnhealthyEndpoints = BTreeSet<String>;
 
 /// The result of the probes of one service.
 #[derive(Debug)]
-struct Pulse {
+struct HealthState {
     healthy: bool,
     /// Results in a row that say otherwise.
-    against: u32,
+    streak: u32,
     /// There was one: the first counts alone, so that nobody is sent to a service that never worked.
-    began: bool,
+    has_result: bool,
 }
 
-impl Pulse {
-    fn new() -> Pulse {
-        Pulse { healthy: true, against: 0, began: false }
+impl HealthState {
+    fn new() -> HealthState {
+        HealthState { healthy: true, streak: 0, has_result: false }
     }
 
     /// Takes a result. Returns true if it changed the state.
-    fn note(&mut self, good: bool, rules: &Health) -> bool {
-        let first = !std::mem::replace(&mut self.began, true);
-        if good == self.healthy {
-            self.against = 0;
+    fn record(&mut self, passed: bool, config: &Health) -> bool {
+        let first = !std::mem::replace(&mut self.has_result, true);
+        if passed == self.healthy {
+            self.streak = 0;
             return false;
         }
-        self.against += 1;
-        let enough = if self.healthy { rules.unhealthy_after } else { rules.healthy_after };
-        if self.against < enough && !first {
+        self.streak += 1;
+        let threshold = if self.healthy { config.unhealthy_after } else { config.healthy_after };
+        if self.streak < threshold && !first {
             return false;
         }
-        (self.healthy, self.against) = (good, 0);
+        (self.healthy, self.streak) = (passed, 0);
         true
     }
 }
@@ -56,42 +56,42 @@ pub(crate) fn probe_all(
 ) -> JoinSet<()> {
     let mut probing = JoinSet::new();
     for service in services.values() {
-        if let Some(rules) = service.health.clone() {
-            probing.spawn(probe(service.clone(), rules, unhealthy.clone()));
+        if let Some(config) = service.health.clone() {
+            probing.spawn(probe(service.clone(), config, unhealthy.clone()));
         }
     }
     probing
 }
 
 /// Probes one service for ever.
-async fn probe(service: Arc<Service>, rules: Health, unhealthy: Arc<watch::Sender<UnhealthyEndpoints>>) {
-    let (mut pulse, endpoint) = (Pulse::new(), service.endpoint.to_string());
+async fn probe(service: Arc<Service>, config: Health, unhealthy: Arc<watch::Sender<UnhealthyEndpoints>>) {
+    let (mut state, endpoint) = (HealthState::new(), service.endpoint.to_string());
     loop {
-        let answered = timeout(rules.timeout, ask(&service, &rules.question)).await;
-        let result = answered.unwrap_or_else(|_| Err("no answer in time".into()));
-        if pulse.note(result.is_ok(), &rules) {
+        let outcome = timeout(config.timeout, check(&service, &config.question)).await;
+        let result = outcome.unwrap_or_else(|_| Err("no answer in time".into()));
+        if state.record(result.is_ok(), &config) {
             match &result {
                 Ok(()) => info!(endpoint, "service works again"),
                 Err(why) => warn!(endpoint, why, "service does not work, by its health probe"),
             }
             unhealthy.send_modify(|all| {
-                let _ = if pulse.healthy { all.remove(&endpoint) } else { all.insert(endpoint.clone()) };
+                let _ = if state.healthy { all.remove(&endpoint) } else { all.insert(endpoint.clone()) };
             });
         }
-        sleep(rules.interval).await;
+        sleep(config.interval).await;
     }
 }
 
 /// Asks once. Whatever a service says, it is an answer or a failure.
-async fn ask(service: &Service, question: &Question) -> Result<(), String> {
+async fn check(service: &Service, question: &Question) -> Result<(), String> {
     match (question, &service.target) {
         (Question::Http(path, host, (first, last)), Target::Http(pool)) => {
             let status = pool.probe(path.clone(), host).await?;
-            let good = (first..=last).contains(&&status);
-            if good { Ok(()) } else { Err(format!("answered {}", status.as_u16())) }
+            let passed = (first..=last).contains(&&status);
+            if passed { Ok(()) } else { Err(format!("answered {}", status.as_u16())) }
         }
-        (Question::Tcp, Target::Http(pool)) => pool.reach().await,
-        (_, Target::Tcp(place)) => connect::bytes(place, service.proxy_protocol, None)
+        (Question::Tcp, Target::Http(pool)) => pool.probe_connect().await,
+        (_, Target::Tcp(place)) => connect::raw(place, service.proxy_protocol, None)
             .await
             .map(drop)
             .map_err(|failure| failure.row().message.to_owned()),
@@ -107,16 +107,16 @@ mod tests {
 
     use super::*;
 
-    fn rules(healthy_after: u32, unhealthy_after: u32) -> Health {
+    fn config(healthy_after: u32, unhealthy_after: u32) -> Health {
         let second = Duration::from_secs(1);
         Health { question: Question::Tcp, interval: second, timeout: second, healthy_after, unhealthy_after }
     }
 
     #[test]
     fn a_state_changes_after_so_many_results_in_a_row() {
-        let (mut pulse, rules) = (Pulse::new(), rules(2, 3));
+        let (mut state, config) = (HealthState::new(), config(2, 3));
         let mut states = |results: &[bool]| {
-            results.iter().map(|good| (pulse.note(*good, &rules), pulse.healthy)).collect::<Vec<_>>()
+            results.iter().map(|passed| (state.record(*passed, &config), state.healthy)).collect::<Vec<_>>()
         };
         assert_eq!(states(&[false]), [(true, false)], "the first counts alone");
         assert_eq!(states(&[true, false, true]), [(false, false); 3]);
@@ -129,18 +129,18 @@ mod tests {
     fn whatever_comes_a_state_agrees_with_the_last_results() {
         for seed in 0..300 {
             let mut rng = StdRng::seed_from_u64(seed);
-            let rules = rules(rng.random_range(1..5), rng.random_range(1..5));
-            let (mut pulse, mut row, mut last) = (Pulse::new(), 0, true);
+            let config = config(rng.random_range(1..5), rng.random_range(1..5));
+            let (mut state, mut row, mut last) = (HealthState::new(), 0, true);
             for n in 0..200 {
-                let good = rng.random_bool(0.5);
-                row = if good == last { row + 1 } else { 1 };
-                last = good;
-                let before = pulse.healthy;
-                let changed = pulse.note(good, &rules);
-                assert_eq!(changed, before != pulse.healthy, "seed {seed}");
-                let enough = if good { rules.healthy_after } else { rules.unhealthy_after };
-                assert!(row < enough || pulse.healthy == good, "seed {seed}: {row} in a row are enough");
-                assert!(!changed || row >= enough || n == 0, "seed {seed}: {row} in a row are too few");
+                let passed = rng.random_bool(0.5);
+                row = if passed == last { row + 1 } else { 1 };
+                last = passed;
+                let before = state.healthy;
+                let changed = state.record(passed, &config);
+                assert_eq!(changed, before != state.healthy, "seed {seed}");
+                let threshold = if passed { config.healthy_after } else { config.unhealthy_after };
+                assert!(row < threshold || state.healthy == passed, "seed {seed}: {row} in a row are enough");
+                assert!(!changed || row >= threshold || n == 0, "seed {seed}: {row} in a row are too few");
             }
         }
     }

@@ -6,7 +6,7 @@ use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use piko_wire::failure::Failure;
 
-use crate::client::request::Criteria;
+use crate::client::request::ServiceRequest;
 
 /// Where WebDAV moves and copies to (RFC 4918, section 10.3).
 const DESTINATION: HeaderName = HeaderName::from_static("destination");
@@ -22,7 +22,7 @@ const ORIGINAL_PROTO: HeaderName = HeaderName::from_static("x-original-proto");
 
 /// How requests are rewritten for a listener's service: host and path.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Addressing {
+pub(crate) struct RequestRewriter {
     /// The service's name in `Host`, where it differs from the client's.
     pub(crate) host: Option<Authority>,
     /// The address that the agent connects to.
@@ -32,12 +32,12 @@ pub(crate) struct Addressing {
     /// `http` or `https`: how addresses in its answers begin.
     pub(crate) scheme: &'static str,
     /// Addresses in its answers are mapped back.
-    pub(crate) map_back: bool,
+    pub(crate) rewrite_responses: bool,
 }
 
 /// Maps the addresses in an answer back to the client's.
 #[derive(Debug)]
-pub(crate) struct WayBack {
+pub(crate) struct ResponseRewriter {
     client: Origin,
     /// What the service was sent in `Host`.
     service: Origin,
@@ -54,8 +54,8 @@ struct Origin {
 
 impl Origin {
     /// The origin in the client's address bar. `addressed`: the request's `Host`.
-    fn public(fields: &HeaderMap, addressed: &str) -> Origin {
-        let first = |name| Some(fields.get(name)?.to_str().ok()?.split(',').next()?.trim());
+    fn public(headers: &HeaderMap, addressed: &str) -> Origin {
+        let first = |name| Some(headers.get(name)?.to_str().ok()?.split(',').next()?.trim());
         let https = first(FORWARDED_PROTO).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
         // A trusted load balancer may have replaced `Host`. If it has not, `Host` is more likely to have the port.
         let forwarded = first(FORWARDED_HOST).filter(|forwarded| {
@@ -70,40 +70,40 @@ impl Origin {
     }
 }
 
-impl Addressing {
+impl RequestRewriter {
     /// Rewrites a request for the service. If `Host` changes, so does every header from which a service derives its own
     /// origin, and so do `Origin` and `Referer` if they name the public one. Those of other sites stay as they are, so the
     /// service's CSRF check works as it would without a tunnel.
     ///
     /// # Errors
     /// If the path leads out of the part of the service that is served.
-    pub(crate) fn apply(&self, ask: &mut Criteria) -> Result<Option<Box<WayBack>>, Failure> {
+    pub(crate) fn apply(&self, head: &mut ServiceRequest) -> Result<Option<Box<ResponseRewriter>>, Failure> {
         // To others, a field of that name is the service's own affair.
-        if matches!(ask.method.as_str(), "COPY" | "MOVE")
-            && let Some(named) = ask.fields.get(DESTINATION)
+        if matches!(head.method.as_str(), "COPY" | "MOVE")
+            && let Some(named) = head.headers.get(DESTINATION)
         {
-            let path = self.destination(named, ask.addressed().unwrap_or_default())?;
-            path.map(|path| ask.fields.insert(DESTINATION, path));
+            let path = self.destination(named, head.host().unwrap_or_default())?;
+            path.map(|path| head.headers.insert(DESTINATION, path));
         }
-        if self.host.is_none() && self.prefix.is_empty() && !self.map_back {
+        if self.host.is_none() && self.prefix.is_empty() && !self.rewrite_responses {
             return Ok(None);
         }
-        let addressed = ask.addressed().unwrap_or_default().to_owned();
-        let client = Origin::public(&ask.fields, &addressed);
-        if let Some(path) = below(&self.prefix, &ask.path)? {
-            ask.path = path;
+        let addressed = head.host().unwrap_or_default().to_owned();
+        let client = Origin::public(&head.headers, &addressed);
+        if let Some(path) = with_prefix(&self.prefix, &head.path)? {
+            head.path = path;
         }
         let mut service = Origin { scheme: self.scheme, authority: addressed };
         if let Some(host) = &self.host {
             service.authority = host.to_string();
-            follow(&mut ask.fields, &header::ORIGIN, &client, &service, "");
-            follow(&mut ask.fields, &header::REFERER, &client, &service, &self.prefix);
-            rewrite_forwarded(&mut ask.fields, &client, &service);
-            ask.readdress(host.clone());
+            rewrite_origin(&mut head.headers, &header::ORIGIN, &client, &service, "");
+            rewrite_origin(&mut head.headers, &header::REFERER, &client, &service, &self.prefix);
+            rewrite_forwarded(&mut head.headers, &client, &service);
+            head.set_host(host.clone());
         }
         // Boxed: it is rare, and a request's future would have room for it at each step.
-        Ok(self.map_back.then(|| {
-            Box::new(WayBack { client, service, addr: self.addr.clone(), prefix: self.prefix.clone() })
+        Ok(self.rewrite_responses.then(|| {
+            Box::new(ResponseRewriter { client, service, addr: self.addr.clone(), prefix: self.prefix.clone() })
         }))
     }
 
@@ -120,7 +120,7 @@ impl Addressing {
         };
         match named.to_str().ok().and_then(own) {
             Some(path) => {
-                let path = below(&self.prefix, &path)?.unwrap_or(path);
+                let path = with_prefix(&self.prefix, &path)?.unwrap_or(path);
                 Ok(HeaderValue::from_str(path.as_str()).ok())
             }
             None if self.prefix.is_empty() => Ok(None),
@@ -131,27 +131,27 @@ impl Addressing {
 }
 
 /// A path below the prefix. Returns `None` if it stays as it is.
-fn below(prefix: &str, path: &PathAndQuery) -> Result<Option<PathAndQuery>, Failure> {
+fn with_prefix(prefix: &str, path: &PathAndQuery) -> Result<Option<PathAndQuery>, Failure> {
     // `*` is the whole server (RFC 9110, section 7.1), and below nothing.
     if prefix.is_empty() || path.as_str() == "*" {
         return Ok(None);
     }
-    if leads_up(path.path()) {
+    if has_parent_segment(path.path()) {
         return Err(Failure::PathOutside);
     }
     PathAndQuery::try_from(format!("{prefix}{path}")).map(Some).map_err(|_| Failure::PathOutside)
 }
 
 /// Does a path have a `..` in it, in a spelling that some service takes for one?
-fn leads_up(path: &str) -> bool {
+fn has_parent_segment(path: &str) -> bool {
     let plain = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
     // Tomcat and others take parameters for no part of a segment.
     plain.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
 }
 
 /// Writes the service's origin where a field has the client's.
-fn follow(fields: &mut HeaderMap, name: &HeaderName, client: &Origin, service: &Origin, prefix: &str) {
-    let Some(value) = fields.get(name).and_then(|value| value.to_str().ok()) else { return };
+fn rewrite_origin(headers: &mut HeaderMap, name: &HeaderName, client: &Origin, service: &Origin, prefix: &str) {
+    let Some(value) = headers.get(name).and_then(|value| value.to_str().ok()) else { return };
     let Some((scheme, rest)) = value.split_once("://") else { return };
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
     // An `http` page is another site to an `https` one. The reverse is a load balancer that does not state the scheme.
@@ -162,17 +162,17 @@ fn follow(fields: &mut HeaderMap, name: &HeaderName, client: &Origin, service: &
     if let Ok(value) =
         HeaderValue::try_from(format!("{}://{}{prefix}{path}", service.scheme, service.authority))
     {
-        fields.insert(name, value);
+        headers.insert(name, value);
     }
 }
 
 /// Makes the forwarding headers that a request has name the service's origin. Those about the client's address stay.
-fn rewrite_forwarded(fields: &mut HeaderMap, client: &Origin, service: &Origin) {
+fn rewrite_forwarded(headers: &mut HeaderMap, client: &Origin, service: &Origin) {
     let mut set = |name: HeaderName, value: &str, always: bool| {
-        if (fields.remove(&name).is_some() || always)
+        if (headers.remove(&name).is_some() || always)
             && let Ok(value) = HeaderValue::from_str(value)
         {
-            fields.insert(name, value);
+            headers.insert(name, value);
         }
     };
     let port = split_port(&service.authority).1.unwrap_or(default_port(service.scheme));
@@ -182,9 +182,9 @@ fn rewrite_forwarded(fields: &mut HeaderMap, client: &Origin, service: &Origin) 
     set(ORIGINAL_HOST, &client.authority, true);
     set(ORIGINAL_PROTO, client.scheme, true);
     for name in FORWARDED_ALIASES {
-        fields.remove(name);
+        headers.remove(name);
     }
-    replace(fields, &header::FORWARDED, |value| {
+    replace(headers, &header::FORWARDED, |value| {
         // RFC 7239, section 4. No valid host or scheme has a separator inside its quotes.
         let pairs = value.split_inclusive([',', ';']).map(|pair| {
             let name = pair.split('=').next().unwrap_or_default();
@@ -200,8 +200,8 @@ fn rewrite_forwarded(fields: &mut HeaderMap, client: &Origin, service: &Origin) 
 }
 
 /// Replaces each value of a header for which `map` returns one.
-fn replace(fields: &mut HeaderMap, name: &HeaderName, map: impl Fn(&str) -> Option<String>) {
-    let header::Entry::Occupied(mut values) = fields.entry(name) else { return };
+fn replace(headers: &mut HeaderMap, name: &HeaderName, map: impl Fn(&str) -> Option<String>) {
+    let header::Entry::Occupied(mut values) = headers.entry(name) else { return };
     for value in values.iter_mut() {
         if let Some(Ok(mapped)) =
             str::from_utf8(value.as_bytes()).ok().and_then(&map).map(HeaderValue::try_from)
@@ -234,19 +234,19 @@ fn same_host(one: &str, other: &str, scheme: &str) -> bool {
     bare(one) == bare(other)
 }
 
-impl WayBack {
+impl ResponseRewriter {
     /// Maps the addresses in an answer's head back. What names other hosts stays as it is.
-    pub(crate) fn map(&self, fields: &mut HeaderMap) {
+    pub(crate) fn apply(&self, headers: &mut HeaderMap) {
         for name in [header::LOCATION, header::CONTENT_LOCATION] {
-            replace(fields, &name, |value| self.url(value));
+            replace(headers, &name, |value| self.url(value));
         }
-        replace(fields, &header::REFRESH, |value| {
+        replace(headers, &header::REFRESH, |value| {
             let at = value.to_ascii_lowercase().find("url=")? + "url=".len();
             let (before, url) = value.split_at(at);
             let bare = url.trim_matches(['\'', '"', ' ']);
             Some(format!("{before}{}", url.replacen(bare, &self.url(bare)?, 1)))
         });
-        replace(fields, &header::LINK, |value| {
+        replace(headers, &header::LINK, |value| {
             let links = value.split_inclusive('<').map(|part| {
                 let mapped =
                     part.split_once('>').and_then(|(url, rest)| Some(format!("{}>{rest}", self.url(url)?)));
@@ -254,10 +254,10 @@ impl WayBack {
             });
             Some(links.collect())
         });
-        replace(fields, &header::ACCESS_CONTROL_ALLOW_ORIGIN, |value| {
+        replace(headers, &header::ACCESS_CONTROL_ALLOW_ORIGIN, |value| {
             value.contains("://").then(|| self.url(value))?
         });
-        replace(fields, &header::SET_COOKIE, |value| Some(self.cookie(value)));
+        replace(headers, &header::SET_COOKIE, |value| Some(self.cookie(value)));
     }
 
     /// The hosts by which the service may name itself, other than [`is_local`] ones.
@@ -350,51 +350,51 @@ mod tests {
 
     use super::*;
 
-    fn addressing(host: Option<&'static str>, prefix: &str) -> Addressing {
+    fn rewriter(host: Option<&'static str>, prefix: &str) -> RequestRewriter {
         let host = host.map(Authority::from_static);
         let addr = Some(Authority::from_static("web:8888"));
-        Addressing { host, addr, prefix: prefix.into(), scheme: "http", map_back: true }
+        RequestRewriter { host, addr, prefix: prefix.into(), scheme: "http", rewrite_responses: true }
     }
 
-    fn ask(path: &str, fields: &[(&str, &str)]) -> Criteria {
+    fn head(path: &str, headers: &[(&str, &str)]) -> ServiceRequest {
         let request = Request::builder().uri(format!("http://shop.example{path}"));
-        let request = fields.iter().fold(request, |r, (name, value)| r.header(*name, *value));
-        Criteria::parse(request.body(()).unwrap().into_parts().0, true).unwrap()
+        let request = headers.iter().fold(request, |r, (name, value)| r.header(*name, *value));
+        ServiceRequest::parse(request.body(()).unwrap().into_parts().0, true).unwrap()
     }
 
-    fn written(addressing: &Addressing, mut asked: Criteria) -> http::Request<()> {
-        addressing.apply(&mut asked).unwrap();
-        asked.http1(&Authority::from_static("service:1"), ())
+    fn written(rewriter: &RequestRewriter, mut request: ServiceRequest) -> http::Request<()> {
+        rewriter.apply(&mut request).unwrap();
+        request.http1(&Authority::from_static("service:1"), ())
     }
 
     #[test]
     fn a_service_is_asked_under_its_name_and_below_its_path() {
-        let asked = written(&addressing(Some("localhost:8888"), "/lab"), ask("/a?b=/../c", &[]));
+        let request = written(&rewriter(Some("localhost:8888"), "/lab"), head("/a?b=/../c", &[]));
         assert_eq!(
-            (asked.uri().to_string().as_str(), asked.headers()["host"].to_str().unwrap()),
+            (request.uri().to_string().as_str(), request.headers()["host"].to_str().unwrap()),
             ("/lab/a?b=/../c", "localhost:8888")
         );
-        let asked = written(&addressing(None, ""), ask("/../a", &[]));
+        let request = written(&rewriter(None, ""), head("/../a", &[]));
         assert_eq!(
-            (asked.uri().to_string().as_str(), asked.headers()["host"].to_str().unwrap()),
+            (request.uri().to_string().as_str(), request.headers()["host"].to_str().unwrap()),
             ("/../a", "shop.example")
         );
         for path in
             ["/../a", "/a/..", "/%2E%2e/a", "/.%2e/", "/a/..%2fb", "/..;x=1/a", "/a\\..\\b", "/%5c../b"]
         {
-            let mut asked = ask("/", &[]);
-            asked.path = path.parse().unwrap();
-            let refused = addressing(None, "/lab").apply(&mut asked).unwrap_err();
+            let mut request = head("/", &[]);
+            request.path = path.parse().unwrap();
+            let refused = rewriter(None, "/lab").apply(&mut request).unwrap_err();
             assert_eq!(refused, Failure::PathOutside, "{path}");
         }
-        let asked = written(&addressing(None, "/lab"), ask("?a=b", &[]));
+        let request = written(&rewriter(None, "/lab"), head("?a=b", &[]));
         assert_eq!(
-            asked.uri().to_string(),
+            request.uri().to_string(),
             "/lab/?a=b",
             "also where an earlier node passes it without its slash"
         );
         for path in ["/a..b", "/...", "/a?x=../..", "/.well-known/x"] {
-            assert!(addressing(None, "/lab").apply(&mut ask(path, &[])).is_ok(), "{path}");
+            assert!(rewriter(None, "/lab").apply(&mut head(path, &[])).is_ok(), "{path}");
         }
     }
 
@@ -402,10 +402,10 @@ mod tests {
     #[test]
     fn a_webdav_client_moves_to_a_path_of_what_is_served() {
         let sent = |method: &str, prefix: &str, to: &str| {
-            let mut asked = ask("/a", &[("destination", to)]);
-            asked.method = method.parse().unwrap();
-            addressing(None, prefix).apply(&mut asked)?;
-            Ok(asked.fields["destination"].to_str().unwrap().to_owned())
+            let mut request = head("/a", &[("destination", to)]);
+            request.method = method.parse().unwrap();
+            rewriter(None, prefix).apply(&mut request)?;
+            Ok(request.headers["destination"].to_str().unwrap().to_owned())
         };
         let moved = |prefix: &str, to: &str| sent("MOVE", prefix, to);
         for to in ["https://shop.example/b%20c", "http://SHOP.example:80/b%20c", "/b%20c"] {
@@ -434,18 +434,18 @@ mod tests {
             ("referer", "https://shop.example/a?b", "http://localhost:8888/a?b"),
             ("referer", "https://evil.example/shop.example", "https://evil.example/shop.example"),
         ] {
-            let fields = [(name, value), ("x-forwarded-proto", "https")];
-            let asked = written(&addressing(Some("localhost:8888"), ""), ask("/", &fields));
-            assert_eq!(asked.headers()[name], expected, "{name}: {value}");
-            let kept = written(&addressing(None, "/lab"), ask("/", &fields));
+            let headers = [(name, value), ("x-forwarded-proto", "https")];
+            let request = written(&rewriter(Some("localhost:8888"), ""), head("/", &headers));
+            assert_eq!(request.headers()[name], expected, "{name}: {value}");
+            let kept = written(&rewriter(None, "/lab"), head("/", &headers));
             assert_eq!(kept.headers()[name], value);
         }
     }
 
     #[test]
     fn addresses_in_an_answer_are_mapped_back() {
-        let mut asked = ask("/", &[("x-forwarded-proto", "https")]);
-        let way = addressing(Some("localhost:8888"), "/lab").apply(&mut asked).unwrap().unwrap();
+        let mut request = head("/", &[("x-forwarded-proto", "https")]);
+        let responses = rewriter(Some("localhost:8888"), "/lab").apply(&mut request).unwrap().unwrap();
         for (name, value, expected) in [
             ("location", "http://localhost:8888/lab/tree?a#b", "https://shop.example/tree?a#b"),
             ("location", "http://LOCALHOST:8888", "https://shop.example"),
@@ -469,15 +469,15 @@ mod tests {
             ("set-cookie", "domain=1; Domain=localhost; Path=/lab/; HttpOnly", "domain=1; Path=/; HttpOnly"),
             ("set-cookie", "a=1; domain=.other.example; path=/x", "a=1; domain=.other.example; path=/x"),
         ] {
-            let mut fields = HeaderMap::new();
-            fields.append("set-cookie", HeaderValue::from_static("b=2"));
-            fields.append(HeaderName::from_static(name), value.parse().unwrap());
-            way.map(&mut fields);
-            assert_eq!(fields.get_all(name).into_iter().next_back().unwrap(), expected, "{name}: {value}");
-            assert_eq!(fields["set-cookie"], "b=2");
+            let mut headers = HeaderMap::new();
+            headers.append("set-cookie", HeaderValue::from_static("b=2"));
+            headers.append(HeaderName::from_static(name), value.parse().unwrap());
+            responses.apply(&mut headers);
+            assert_eq!(headers.get_all(name).into_iter().next_back().unwrap(), expected, "{name}: {value}");
+            assert_eq!(headers["set-cookie"], "b=2");
         }
-        let none = Addressing { map_back: false, ..addressing(Some("localhost:8888"), "/lab") };
-        assert!(none.apply(&mut ask("/", &[])).unwrap().is_none());
+        let none = RequestRewriter { rewrite_responses: false, ..rewriter(Some("localhost:8888"), "/lab") };
+        assert!(none.apply(&mut head("/", &[])).unwrap().is_none());
     }
 
     #[test]
@@ -505,9 +505,9 @@ mod tests {
             ("x-original-host", "forged.example", "public.example"),
             ("x-original-proto", "forged", "https"),
         ];
-        let fields = sent.map(|(name, value, _)| (name, value));
-        let rewritten = written(&addressing(Some("localhost:8888"), "/lab"), ask("/", &fields));
-        let kept = written(&addressing(None, "/lab"), ask("/", &fields));
+        let headers = sent.map(|(name, value, _)| (name, value));
+        let rewritten = written(&rewriter(Some("localhost:8888"), "/lab"), head("/", &headers));
+        let kept = written(&rewriter(None, "/lab"), head("/", &headers));
         for (name, value, expected) in sent {
             assert_eq!(
                 rewritten.headers().get(name).map_or("", |value| value.to_str().unwrap()),
@@ -521,24 +521,24 @@ mod tests {
     #[test]
     fn every_spelling_of_the_services_address_is_mapped_back() {
         for host in [None, Some("app.test")] {
-            let way = addressing(host, "").apply(&mut ask("/", &[])).unwrap().unwrap();
+            let responses = rewriter(host, "").apply(&mut head("/", &[])).unwrap().unwrap();
             let sent = host.unwrap_or("shop.example");
             for own in ["web", "LOCALHOST", "127.0.0.1", "[::1]", "0.0.0.0", "[::]", sent] {
                 assert_eq!(
-                    way.url(&format!("http://{own}:8888/a")).unwrap(),
+                    responses.url(&format!("http://{own}:8888/a")).unwrap(),
                     "http://shop.example/a",
                     "{own}"
                 );
-                assert_eq!(way.url(&format!("http://{own}:8889/a")), None, "{own}");
+                assert_eq!(responses.url(&format!("http://{own}:8889/a")), None, "{own}");
             }
-            assert_eq!(way.url(&format!("https://{sent}/a")).unwrap(), "https://shop.example/a");
+            assert_eq!(responses.url(&format!("https://{sent}/a")).unwrap(), "https://shop.example/a");
             for other in
                 ["http://other:8888/", "http://localhost/", "ftp://web:8888/", "http://web:8888@other/"]
             {
-                assert_eq!(way.url(other), None, "{other}");
+                assert_eq!(responses.url(other), None, "{other}");
             }
             for domain in ["web", "localhost", "127.0.0.1", sent] {
-                assert_eq!(way.cookie(&format!("a=1; Domain={domain}; Secure")), "a=1; Secure");
+                assert_eq!(responses.cookie(&format!("a=1; Domain={domain}; Secure")), "a=1; Secure");
             }
         }
     }

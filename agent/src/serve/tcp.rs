@@ -25,12 +25,12 @@ use super::http::{CLIENT_GONE, count};
 use crate::client::connect;
 use crate::client::error::reply;
 use crate::config::Place;
-use crate::io::abort::Unframed;
-use crate::io::copy::splice;
+use crate::io::abort::AbortOnDrop;
+use crate::io::copy::copy_bidirectional;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::service::Service;
 
-/// Connects, and copies both ways: see [`splice`].
+/// Connects, and copies both ways: see [`copy_bidirectional`].
 pub(crate) async fn serve(
     request: Request<Receiver>,
     mut respond: SendResponse<Bytes>,
@@ -42,13 +42,13 @@ pub(crate) async fn serve(
     let limit = service.timeout.unwrap_or(CONNECT_TIMEOUT);
     let client = client(request.headers());
     let connected = tokio::select! {
-        connected = tokio::time::timeout(limit, connect::bytes(place, service.proxy_protocol, client)) => connected,
+        connected = tokio::time::timeout(limit, connect::raw(place, service.proxy_protocol, client)) => connected,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return counted.done(CLIENT_GONE),
     };
-    let far = match connected.unwrap_or_else(|_| Err(connect::timed_out())) {
+    let service_io = match connected.unwrap_or_else(|_| Err(connect::timed_out())) {
         Ok(stream) => stream,
         Err(failure) => {
-            service.complaints.say(failure, &service.endpoint, &service.addr);
+            service.failure_log.log(failure, &service.endpoint, &service.addr);
             counted.done(reply(
                 &mut respond,
                 request.method(),
@@ -69,20 +69,20 @@ pub(crate) async fn serve(
         );
     }
     let (up, down) = (AtomicU64::new(0), AtomicU64::new(0));
-    let far = InspectReader::new(Unframed::new(far), |data| count(&down, data));
-    let far = InspectWriter::new(far, |data| count(&up, data));
-    let in_messages = request.headers().contains_key(headers::UPGRADE);
+    let service_io = InspectReader::new(AbortOnDrop::new(service_io), |data| count(&down, data));
+    let service_io = InspectWriter::new(service_io, |data| count(&up, data));
+    let is_websocket = request.headers().contains_key(headers::UPGRADE);
     let (head, body) = request.into_parts();
     if let Ok(send) = respond.send_response(opened(&head.headers), false) {
-        let near = TunnelStream::new(send, body, Bytes::new());
-        let gone = near.reset();
-        let near: BoxIo = match in_messages {
+        let client_io = TunnelStream::new(send, body, Bytes::new());
+        let gone = client_io.reset();
+        let client_io: BoxIo = match is_websocket {
             // The client asked by WebSocket, so its bytes travel in messages.
-            true => Box::new(websocket::server(near).await.agreed(&head.headers)),
-            false => Box::new(near),
+            true => Box::new(websocket::server(client_io).await.agreed(&head.headers)),
+            false => Box::new(client_io),
         };
         // How a connection ends is no news: both sides have seen it.
-        let ended = splice(near, far, gone, false).await;
+        let ended = copy_bidirectional(client_io, service_io, gone, false).await;
         debug!(endpoint = %service.endpoint, ?ended, "connection ended");
     }
     counted.done(StatusCode::OK);
@@ -99,12 +99,12 @@ pub(crate) async fn serve(
 }
 
 /// The answer that opens the connection. One in messages agrees to half-close, where the client asked for it.
-fn opened(asked: &HeaderMap) -> Response<()> {
-    let mut answer = Response::new(());
-    if lists(asked, SEC_WEBSOCKET_PROTOCOL, WS_TCP_PROTOCOL) {
-        answer.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WS_TCP_PROTOCOL));
+fn opened(request_headers: &HeaderMap) -> Response<()> {
+    let mut response = Response::new(());
+    if lists(request_headers, SEC_WEBSOCKET_PROTOCOL, WS_TCP_PROTOCOL) {
+        response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WS_TCP_PROTOCOL));
     }
-    answer
+    response
 }
 
 /// The client, as the node names it: with its port, unless it came by a proxy.

@@ -23,7 +23,7 @@ async fn a_client_that_goes_after_its_end_ends_the_connection() {
     let upgrade = Request::post("http://x/exec").header("x-piko-upgrade", "tcp");
     let upgrade = upgrade.header("x-piko-listener", "http").body(()).unwrap();
     for (request, upgraded) in [(Request::connect("e").body(()).unwrap(), false), (upgrade, true)] {
-        let (answer, mut stream) = tunnel.send(request, false).await;
+        let (response, mut stream) = tunnel.send(request, false).await;
         let (mut far, _) = within("a connection", service.accept()).await.unwrap();
         if upgraded {
             let mut request = [0; 4096];
@@ -32,14 +32,14 @@ async fn a_client_that_goes_after_its_end_ends_the_connection() {
                 .await
                 .unwrap();
         }
-        let answer = head(answer).await;
-        assert_eq!(answer.status(), 200);
+        let response = head(response).await;
+        assert_eq!(response.status(), 200);
         stream.send_data("input".into(), true).unwrap();
         let mut read = Vec::new();
         within("the client's end", far.read_to_end(&mut read)).await.unwrap();
         assert_eq!(read, b"input");
         stream.send_reset(h2::Reason::CANCEL);
-        drop((answer, stream));
+        drop((response, stream));
         // The service says nothing.
         eventually("the agent lets go", || async { tunnel.streams.tasks.is_empty().then_some(()) }).await;
     }
@@ -53,15 +53,15 @@ async fn a_client_hears_the_last_word_of_a_service_before_its_stream_is_reset() 
     let mut config = AgentConfig::default();
     config.listeners.push(ListenerConfig::new("e", addr, Protocol::Tcp));
     let tunnel = Tunnel::with(config).await;
-    let (answer, mut stream) = tunnel.send(Request::connect("e").body(()).unwrap(), false).await;
+    let (response, mut stream) = tunnel.send(Request::connect("e").body(()).unwrap(), false).await;
     stream.send_data("an upload".into(), false).unwrap();
     let (mut far, _) = within("a connection", service.accept()).await.unwrap();
     within("the upload", far.peek(&mut [0])).await.unwrap();
     far.write_all(b"too large").await.unwrap();
     // With bytes unread: its system resets the connection.
     drop(far);
-    let mut answer = head(answer).await.into_body();
-    assert_eq!(within("its last word", answer.data()).await.unwrap().unwrap(), "too large");
-    let ended = within("the break", answer.data()).await.unwrap().unwrap_err();
+    let mut response = head(response).await.into_body();
+    assert_eq!(within("its last word", response.data()).await.unwrap().unwrap(), "too large");
+    let ended = within("the break", response.data()).await.unwrap().unwrap_err();
     assert_eq!(ended.reason(), Some(h2::Reason::CANCEL));
 }

@@ -8,7 +8,7 @@ use super::recorder::Recorder;
 use super::{Tunnel, read};
 
 const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "BREW"];
-const ANSWERS: [(&str, u16); 14] = [
+const RESPONSES: [(&str, u16); 14] = [
     ("ok", 200),
     ("early", 200),
     ("chunked", 200),
@@ -27,7 +27,7 @@ const ANSWERS: [(&str, u16); 14] = [
 
 /// How a request is framed, and what becomes of it.
 struct Framing {
-    fields: &'static [(&'static str, &'static str)],
+    headers: &'static [(&'static str, &'static str)],
     body: Option<&'static str>,
     /// The stream stays open, as that of an upgrade does.
     open: bool,
@@ -38,17 +38,17 @@ const UPGRADE: (&str, &str) = ("x-piko-upgrade", "websocket");
 const TCP: (&str, &str) = ("x-piko-upgrade", "tcp");
 
 fn framings() -> Vec<Framing> {
-    let sound = |fields, body| Framing { fields, body, open: false, refused: None };
-    let upgrade = |fields, refused| Framing { fields, body: None, open: true, refused };
+    let valid = |headers, body| Framing { headers, body, open: false, refused: None };
+    let upgrade = |headers, refused| Framing { headers, body: None, open: true, refused };
     vec![
-        sound(&[], None),
-        sound(&[("content-length", "0")], None),
-        sound(&[("content-length", "5")], Some("hello")),
-        sound(&[("content-length", "5"), ("content-length", "5")], Some("hello")),
-        sound(&[], Some("hello")),
-        sound(&[("expect", "100-continue"), ("trailer", "x"), ("te", "trailers")], Some("hello")),
+        valid(&[], None),
+        valid(&[("content-length", "0")], None),
+        valid(&[("content-length", "5")], Some("hello")),
+        valid(&[("content-length", "5"), ("content-length", "5")], Some("hello")),
+        valid(&[], Some("hello")),
+        valid(&[("expect", "100-continue"), ("trailer", "x"), ("te", "trailers")], Some("hello")),
         Framing {
-            fields: &[("content-length", "5"), ("content-length", "30")],
+            headers: &[("content-length", "5"), ("content-length", "30")],
             body: Some("hello"),
             open: false,
             // By h2, which resets the stream; the agent would say 400.
@@ -76,22 +76,22 @@ async fn the_next_request_on_a_pooled_connection_arrives_as_it_was_sent() {
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     let mut victims = 0;
     for method in METHODS {
-        for (kind, status) in ANSWERS {
+        for (kind, status) in RESPONSES {
             for framing in framings() {
-                let what = format!("{method} {kind} {:?} {:?}", framing.fields, framing.body);
+                let what = format!("{method} {kind} {:?} {:?}", framing.headers, framing.body);
                 let path = format!("http://client.example/{kind}/attack");
                 let mut request = Request::builder().method(method).uri(path);
-                for (name, value) in framing.fields {
+                for (name, value) in framing.headers {
                     request = request.header(*name, *value);
                 }
                 let request = request.body(()).unwrap();
-                let answer = match framing.open {
-                    false => tunnel.ask(request, framing.body).await,
+                let response = match framing.open {
+                    false => tunnel.request(request, framing.body).await,
                     true => {
-                        let (answer, mut stream) = tunnel.send(request, false).await;
+                        let (response, mut stream) = tunnel.send(request, false).await;
                         // Were it read as a body, it would be a request of its own.
                         // Where a length is announced, h2 itself refuses other bytes.
-                        let length = framing.fields.iter().find(|(name, _)| *name == "content-length");
+                        let length = framing.headers.iter().find(|(name, _)| *name == "content-length");
                         let data = match length {
                             None => Some("GET /ok/smuggled HTTP/1.1\r\n\r\n"),
                             Some((_, "0")) => Some(""),
@@ -103,7 +103,7 @@ async fn the_next_request_on_a_pooled_connection_arrives_as_it_was_sent() {
                         if let Some(data) = data {
                             let _ = stream.send_data(data.into(), true);
                         }
-                        read(answer).await
+                        read(response).await
                     }
                 };
                 let expected = match (framing.refused, kind, framing.open) {
@@ -112,11 +112,11 @@ async fn the_next_request_on_a_pooled_connection_arrives_as_it_was_sent() {
                     (None, "switch", true) => (200, ""),
                     _ => (status, ""),
                 };
-                assert_eq!(answer.code(), expected, "{what}: {answer:?}");
+                assert_eq!(response.code(), expected, "{what}: {response:?}");
                 let bodyless = method == "HEAD" || status == 204 || status == 304;
                 if framing.refused.is_none() && kind != "switch" {
-                    assert_eq!(answer.body, if bodyless { "" } else { "ok" }, "{what}");
-                    assert!(answer.whole, "{what}");
+                    assert_eq!(response.body, if bodyless { "" } else { "ok" }, "{what}");
+                    assert!(response.complete, "{what}");
                 }
                 victims += 1;
                 let victim = tunnel.get(&format!("/ok/victim-{victims}")).await;
@@ -158,9 +158,9 @@ async fn what_a_service_sends_beyond_its_answer_reaches_nobody() {
 async fn a_field_that_goes_on_in_the_next_line_comes_whole() {
     let service = Recorder::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
-    let answer = tunnel.get("/folded/").await;
-    let words: Vec<_> = answer.headers["content-type"].to_str().unwrap().split_whitespace().collect();
-    assert_eq!((words, answer.body.as_str()), (vec!["multipart/mixed;", "boundary=a"], "ok"));
+    let response = tunnel.get("/folded/").await;
+    let words: Vec<_> = response.headers["content-type"].to_str().unwrap().split_whitespace().collect();
+    assert_eq!((words, response.body.as_str()), (vec!["multipart/mixed;", "boundary=a"], "ok"));
 }
 
 #[tokio::test]
@@ -181,17 +181,17 @@ async fn each_way_a_service_fails_has_its_code() {
         ("colon", (200, "")),
         ("many", (200, "")),
     ] {
-        let answer = tunnel.get(&format!("/{kind}/")).await;
-        assert_eq!(answer.code(), expected, "{kind}: {answer:?}");
+        let response = tunnel.get(&format!("/{kind}/")).await;
+        assert_eq!(response.code(), expected, "{kind}: {response:?}");
         assert_eq!(tunnel.get("/ok/").await.body, "ok", "after {kind}");
     }
     let down = Request::get("http://x/").header("x-piko-listener", "down").body(()).unwrap();
-    assert_eq!(tunnel.ask(down, None).await.code(), (502, "service_refused"));
-    assert!(!tunnel.get("/short/").await.whole, "a body that breaks off is seen to");
+    assert_eq!(tunnel.request(down, None).await.code(), (502, "service_refused"));
+    assert!(!tunnel.get("/short/").await.complete, "a body that breaks off is seen to");
     // No body where none may be, from the agent's own answers too.
     let head = Request::head("http://x/empty/").body(()).unwrap();
-    let answer = tunnel.ask(head, None).await;
-    assert_eq!((answer.code(), answer.body.as_str()), ((502, "service_closed"), ""));
+    let response = tunnel.request(head, None).await;
+    assert_eq!((response.code(), response.body.as_str()), ((502, "service_closed"), ""));
 }
 
 /// hyper has room for 100 fields at first. The service has acted on the request by then, and must not get it again.
@@ -201,12 +201,12 @@ async fn an_answer_with_many_fields_comes_whole_and_is_asked_for_once() {
     for method in ["GET", "HEAD", "POST"] {
         let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
         let request = Request::builder().method(method).uri("http://x/many/").body(()).unwrap();
-        let answer = tunnel.ask(request, (method == "POST").then_some("body")).await;
+        let response = tunnel.request(request, (method == "POST").then_some("body")).await;
         let body = if method == "HEAD" { "" } else { "ok" };
-        assert_eq!((answer.code(), answer.body.as_str()), ((200, ""), body), "{method}");
+        assert_eq!((response.code(), response.body.as_str()), ((200, ""), body), "{method}");
         assert_eq!(tunnel.get("/ok/").await.body, "ok", "after {method}");
-        let asked: Vec<_> = service.requests().into_iter().map(|(_, head, _)| head).collect();
-        assert_eq!(asked.iter().filter(|head| head.contains("/many/")).count(), 1, "{asked:?}");
+        let requests: Vec<_> = service.requests().into_iter().map(|(_, head, _)| head).collect();
+        assert_eq!(requests.iter().filter(|head| head.contains("/many/")).count(), 1, "{requests:?}");
     }
 }
 
@@ -224,13 +224,13 @@ async fn a_service_that_wants_tls_without_a_word_is_found_out() {
             }
         }
     };
-    let asking = async {
+    let requesting = async {
         for _ in 0..2 {
             assert_eq!(tunnel.get("/").await.code(), (502, "service_speaks_tls"));
         }
     };
     tokio::select! {
-        () = asking => {}
+        () = requesting => {}
         () = serving => {}
     }
 }
@@ -253,7 +253,7 @@ async fn a_service_that_speaks_another_http_is_told_apart_from_a_broken_one() {
             }
         };
         tokio::select! {
-            answer = tunnel.get("/") => assert_eq!(answer.code(), (502, code)),
+            response = tunnel.get("/") => assert_eq!(response.code(), (502, code)),
             () = serving => {}
         }
     }

@@ -28,15 +28,15 @@ struct Service {
 }
 
 /// SETTINGS, and a GOAWAY by `NO_ERROR` that excludes every stream.
-const GOODBYE: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
+const GOAWAY: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
 /// Answers whatever ends so, and reads on until the other side closes.
-async fn reply(mut stream: TcpStream, end: &[u8], answer: &[u8]) {
+async fn reply(mut stream: TcpStream, end: &[u8], response: &[u8]) {
     let mut read = Vec::new();
     while stream.read_buf(&mut read).await.is_ok_and(|more| more > 0) {
         if read.ends_with(end) {
             read.clear();
-            stream.write_all(answer).await.unwrap();
+            stream.write_all(response).await.unwrap();
         }
     }
 }
@@ -50,29 +50,29 @@ impl Service {
     async fn after(mut left: usize) -> Service {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = format!("h2c://{}", listener.local_addr().unwrap());
-        let (told, ends) = unbounded_channel();
+        let (ends_tx, ends) = unbounded_channel();
         let task = async move {
             let mut tasks = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let told = told.clone();
+                let ends_tx = ends_tx.clone();
                 if left > 0 {
                     left -= 1;
-                    tasks.spawn(reply(stream, b"the end", GOODBYE));
+                    tasks.spawn(reply(stream, b"the end", GOAWAY));
                     continue;
                 }
                 tasks.spawn(async move {
                     let mut first = [0; 3];
                     stream.peek(&mut first).await.unwrap();
                     if &first != b"PRI" {
-                        let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\nHTTP/1.1";
-                        return reply(stream, b"\r\n0\r\n\r\n", answer).await;
+                        let response = b"HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\nHTTP/1.1";
+                        return reply(stream, b"\r\n0\r\n\r\n", response).await;
                     }
                     let mut connection = h2::server::handshake(stream).await.unwrap();
-                    let mut answers = tokio::task::JoinSet::new();
+                    let mut responses = tokio::task::JoinSet::new();
                     while let Some(Ok((request, respond))) = connection.accept().await {
-                        let told = told.clone();
-                        answers.spawn(async move {
-                            let _ = told.send(answer(request, respond).await);
+                        let ends_tx = ends_tx.clone();
+                        responses.spawn(async move {
+                            let _ = ends_tx.send(response(request, respond).await);
                         });
                     }
                 });
@@ -96,7 +96,7 @@ fn status(status: u16) -> Response<()> {
         .unwrap()
 }
 
-async fn answer(
+async fn response(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
 ) -> Result<usize, Option<Reason>> {
@@ -154,13 +154,13 @@ async fn early_hints_of_an_http2_service_reach_the_node_clean_and_not_without_en
     let service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     let get = Request::get("http://client.example/hints").body(()).unwrap();
-    let (mut answer, _) = tunnel.send(get, true).await;
+    let (mut response, _) = tunnel.send(get, true).await;
     let mut seen = Vec::new();
     let last = poll_fn(|cx| {
-        while let Poll::Ready(Some(Ok(hint))) = answer.poll_informational(cx) {
+        while let Poll::Ready(Some(Ok(hint))) = response.poll_informational(cx) {
             seen.push(hint);
         }
-        Pin::new(&mut answer).poll(cx)
+        Pin::new(&mut response).poll(cx)
     });
     let last = timeout(Duration::from_secs(20), last).await.expect("within 20 s").unwrap();
     assert_eq!((seen.len(), last.status().as_u16()), (MAX_INFORMATIONAL, 200));
@@ -175,8 +175,8 @@ async fn early_hints_of_an_http2_service_reach_the_node_clean_and_not_without_en
 async fn an_answer_that_is_reset_does_not_look_whole() {
     let service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
-    let answer = tunnel.get("/breaks").await;
-    assert_eq!((answer.status, answer.body.as_str(), answer.whole), (200, "half", false));
+    let response = tunnel.get("/breaks").await;
+    assert_eq!((response.status, response.body.as_str(), response.complete), (200, "half", false));
     // Its connection serves on.
     assert_eq!(tunnel.get("/ok").await.body, "ok");
 }
@@ -185,10 +185,10 @@ async fn an_answer_that_is_reset_does_not_look_whole() {
 async fn an_answer_before_the_end_of_its_request_is_read_whole() {
     let service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
-    let (answer, mut stream) = tunnel.send(post("/early"), false).await;
+    let (response, mut stream) = tunnel.send(post("/early"), false).await;
     stream.send_data("the first of many".into(), false).unwrap();
-    let answer = read(answer).await;
-    assert_eq!((answer.status, answer.body.as_str(), answer.whole), (413, "too large", true));
+    let response = read(response).await;
+    assert_eq!((response.status, response.body.as_str(), response.complete), (413, "too large", true));
     assert_eq!(tunnel.get("/ok").await.body, "ok");
 }
 
@@ -196,17 +196,17 @@ async fn an_answer_before_the_end_of_its_request_is_read_whole() {
 async fn a_service_sees_that_a_body_broke_off() {
     let mut service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
-    let (mut answer, mut stream) = tunnel.send(post("/upload"), false).await;
+    let (mut response, mut stream) = tunnel.send(post("/upload"), false).await;
     stream.send_data("half".into(), false).unwrap();
     // The service has it: of a request that is still queued nothing would come.
-    poll_fn(|cx| answer.poll_informational(cx)).await.unwrap().unwrap();
+    poll_fn(|cx| response.poll_informational(cx)).await.unwrap().unwrap();
     stream.send_reset(Reason::CANCEL);
-    drop(answer);
+    drop(response);
     assert_eq!(service.end_of_body().await, Err(Some(Reason::CANCEL)));
     // One that ends is whole, and its answer, too.
-    let (answer, mut stream) = tunnel.send(post("/upload"), false).await;
+    let (response, mut stream) = tunnel.send(post("/upload"), false).await;
     stream.send_data("whole".into(), true).unwrap();
-    assert_eq!(head(answer).await.status(), 200);
+    assert_eq!(head(response).await.status(), 200);
     assert_eq!(service.end_of_body().await, Ok(5));
 }
 
@@ -215,9 +215,9 @@ async fn a_service_sees_that_a_body_broke_off() {
 async fn a_request_that_the_service_refused_unseen_is_sent_again_with_its_body() {
     let mut service = Service::after(2).await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
-    assert_eq!(tunnel.ask(post("/upload"), Some("this is the end")).await.body, "ok");
+    assert_eq!(tunnel.request(post("/upload"), Some("this is the end")).await.body, "ok");
     assert_eq!(service.end_of_body().await, Ok(15));
-    assert_eq!(tunnel.ask(post("/second-try"), None).await.body, "ok");
+    assert_eq!(tunnel.request(post("/second-try"), None).await.body, "ok");
 }
 
 /// IIS and Apache reset so what needs a client's certificate.
@@ -225,9 +225,9 @@ async fn a_request_that_the_service_refused_unseen_is_sent_again_with_its_body()
 async fn a_service_that_wants_http1_gets_it_from_then_on() {
     let service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
-    assert_eq!(tunnel.ask(post("/ok"), Some("hello")).await.body, "ok");
-    assert_eq!(tunnel.ask(post("/http1"), Some("hello")).await.body, "HTTP/1.1");
-    assert_eq!(tunnel.ask(post("/ok"), Some("hello")).await.body, "HTTP/1.1");
+    assert_eq!(tunnel.request(post("/ok"), Some("hello")).await.body, "ok");
+    assert_eq!(tunnel.request(post("/http1"), Some("hello")).await.body, "HTTP/1.1");
+    assert_eq!(tunnel.request(post("/ok"), Some("hello")).await.body, "HTTP/1.1");
 }
 
 /// Requests beyond what the service takes at once wait for their turn.
@@ -239,8 +239,8 @@ async fn more_requests_than_the_service_takes_at_once_are_all_answered() {
     for _ in 0..150 {
         open.push(tunnel.send(post("/upload"), false).await);
     }
-    for (answer, mut stream) in open {
+    for (response, mut stream) in open {
         stream.send_data("x".into(), true).unwrap();
-        assert_eq!(read(answer).await.body, "ok");
+        assert_eq!(read(response).await.body, "ok");
     }
 }

@@ -40,16 +40,16 @@ struct Tunnel {
 
 /// What came back.
 #[derive(Debug)]
-struct Answer {
+struct Received {
     status: u16,
     headers: HeaderMap,
     /// As much as came.
     body: String,
     /// It ended as it should.
-    whole: bool,
+    complete: bool,
 }
 
-impl Answer {
+impl Received {
     fn code(&self) -> (u16, &str) {
         let code = self.headers.get("x-piko-error").map(|code| code.to_str().unwrap());
         (self.status, code.unwrap_or_default())
@@ -69,7 +69,7 @@ impl Tunnel {
         for service in &all {
             if let Target::Http(pool) = &service.target {
                 let pool = pool.clone();
-                tasks.spawn(async move { pool.tidy().await });
+                tasks.spawn(async move { pool.evict_idle().await });
             }
         }
         let all: HashMap<_, _> = all.into_iter().map(|s| (s.endpoint.to_string(), s)).collect();
@@ -100,43 +100,43 @@ impl Tunnel {
     }
 
     /// Sends a request and reads its answer.
-    async fn ask(&self, request: Request<()>, body: Option<&'static str>) -> Answer {
-        let (answer, mut stream) = self.send(request, body.is_none()).await;
+    async fn request(&self, request: Request<()>, body: Option<&'static str>) -> Received {
+        let (response, mut stream) = self.send(request, body.is_none()).await;
         if let Some(body) = body {
             // The stream may have been answered and closed by now.
             let _ = stream.send_data(body.into(), true);
         }
-        read(answer).await
+        read(response).await
     }
 
-    async fn get(&self, path: &str) -> Answer {
-        self.ask(Request::get(format!("http://client.example{path}")).body(()).unwrap(), None).await
+    async fn get(&self, path: &str) -> Received {
+        self.request(Request::get(format!("http://client.example{path}")).body(()).unwrap(), None).await
     }
 }
 
-async fn read(answer: ResponseFuture) -> Answer {
+async fn read(response: ResponseFuture) -> Received {
     let reading = async {
-        let Ok(answer) = answer.await else {
+        let Ok(response) = response.await else {
             // h2 drops a head that is still queued when the stream is reset.
-            return Answer { status: 0, headers: HeaderMap::new(), body: String::new(), whole: false };
+            return Received { status: 0, headers: HeaderMap::new(), body: String::new(), complete: false };
         };
-        let (parts, mut body) = answer.into_parts();
-        let (mut text, mut whole) = (Vec::new(), true);
+        let (parts, mut body) = response.into_parts();
+        let (mut text, mut complete) = (Vec::new(), true);
         while let Some(data) = body.data().await {
             match data {
                 Ok(data) => text.extend_from_slice(&data),
-                Err(_) => whole = false,
+                Err(_) => complete = false,
             }
-            if !whole {
+            if !complete {
                 break;
             }
         }
         let body = String::from_utf8_lossy(&text).into_owned();
-        Answer { status: parts.status.as_u16(), headers: parts.headers, body, whole }
+        Received { status: parts.status.as_u16(), headers: parts.headers, body, complete }
     };
     timeout(Duration::from_secs(20), reading).await.expect("an answer, whole or broken, within 20 s")
 }
 
-async fn head(answer: ResponseFuture) -> Response<RecvStream> {
-    timeout(Duration::from_secs(20), answer).await.expect("an answer within 20 s").unwrap()
+async fn head(response: ResponseFuture) -> Response<RecvStream> {
+    timeout(Duration::from_secs(20), response).await.expect("an answer within 20 s").unwrap()
 }

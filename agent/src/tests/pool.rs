@@ -23,7 +23,7 @@ async fn connections_are_used_again() {
     let (service, tunnel) = start().await;
     for n in 0..50 {
         assert_eq!(tunnel.get("/ok/").await.body, "ok");
-        assert_eq!(tunnel.ask(post("/ok/"), Some("hello")).await.body, "ok", "{n}");
+        assert_eq!(tunnel.request(post("/ok/"), Some("hello")).await.body, "ok", "{n}");
     }
     assert!(service.requests().iter().all(|(connection, ..)| *connection == 0));
 }
@@ -39,8 +39,8 @@ async fn a_repeatable_request_that_meets_the_close_goes_on_a_new_connection() {
     // The first once, each other one on the connection that closed and on a new one.
     assert_eq!(read.len(), 9, "{read:?}");
     // What may have been done is not done twice.
-    let answer = tunnel.ask(post("/second/"), Some("hello")).await;
-    assert_eq!(answer.code(), (502, "service_closed"));
+    let response = tunnel.request(post("/second/"), Some("hello")).await;
+    assert_eq!(response.code(), (502, "service_closed"));
     assert_eq!(service.requests().len(), 1);
 }
 
@@ -50,7 +50,7 @@ async fn a_connection_that_closed_while_idle_is_not_used() {
     let (service, tunnel) = start().await;
     for n in 0..10 {
         // The close follows the answer, and nothing announces it.
-        assert_eq!(tunnel.ask(post("/bye/"), Some("hello")).await.body, "ok");
+        assert_eq!(tunnel.request(post("/bye/"), Some("hello")).await.body, "ok");
         let mut seen = Vec::new();
         eventually("the service has closed", || {
             seen.extend(service.read());
@@ -59,7 +59,7 @@ async fn a_connection_that_closed_while_idle_is_not_used() {
         })
         .await;
     }
-    assert_eq!(tunnel.ask(post("/ok/"), Some("hello")).await.body, "ok");
+    assert_eq!(tunnel.request(post("/ok/"), Some("hello")).await.body, "ok");
     assert_eq!(service.requests().len(), 1);
 }
 
@@ -86,7 +86,7 @@ async fn a_connection_that_is_logged_in_serves_nobody_else() {
     };
     assert_eq!(tunnel.get("/ok/").await.body, "ok");
     for scheme in ["NTLM TlRM", "negotiate YII=", "Negotiate"] {
-        assert_eq!(tunnel.ask(with("/ok/", scheme), None).await.body, "ok");
+        assert_eq!(tunnel.request(with("/ok/", scheme), None).await.body, "ok");
         assert_eq!(tunnel.get("/ok/").await.body, "ok");
         let used: Vec<_> = service.requests().into_iter().map(|(connection, ..)| connection).collect();
         assert_ne!(used[used.len() - 2], used[used.len() - 1], "{scheme}");
@@ -97,7 +97,7 @@ async fn a_connection_that_is_logged_in_serves_nobody_else() {
     let used: Vec<_> = service.requests().into_iter().map(|(connection, ..)| connection).collect();
     assert_ne!(used[0], used[1]);
     // A login of several steps cannot work: said instead of asked for again and again.
-    let step = tunnel.ask(with("/ntlm2/", "NTLM TlRM"), None).await;
+    let step = tunnel.request(with("/ntlm2/", "NTLM TlRM"), None).await;
     assert_eq!(step.code(), (501, "service_connection_auth"));
 }
 
@@ -119,10 +119,10 @@ async fn a_login_in_steps_has_a_connection_of_its_clients() {
         requests.into_iter().map(|(connection, ..)| connection).collect::<Vec<_>>()
     };
     for client in ["anna", "bert"] {
-        let ask = |path, step| tunnel.ask(from(client, "10.0.0.1", path, step), None);
-        assert_eq!(ask("/ntlm2/", Some("NTLM step1")).await.status, 401);
-        assert_eq!(ask("/ok/", Some("NTLM step3")).await.body, "ok");
-        assert_eq!(ask("/ok/", None).await.body, "ok");
+        let request = |path, step| tunnel.request(from(client, "10.0.0.1", path, step), None);
+        assert_eq!(request("/ntlm2/", Some("NTLM step1")).await.status, 401);
+        assert_eq!(request("/ok/", Some("NTLM step3")).await.body, "ok");
+        assert_eq!(request("/ok/", None).await.body, "ok");
     }
     let connections = used();
     assert!(connections[..3].iter().all(|c| *c == connections[0]), "{connections:?}");
@@ -130,13 +130,13 @@ async fn a_login_in_steps_has_a_connection_of_its_clients() {
     assert_ne!(connections[0], connections[3]);
     // Strangers, one without a name, one that a balancer puts on the same connection, one who begins anew.
     assert_eq!(tunnel.get("/ok/").await.body, "ok");
-    assert_eq!(tunnel.ask(from("anna", "10.0.0.9", "/ok/", None), None).await.body, "ok");
-    assert_eq!(tunnel.ask(from("carl", "10.0.0.1", "/ok/", Some("NTLM step1")), None).await.body, "ok");
-    let strangers = used();
-    for stranger in &strangers {
-        assert!(!connections.contains(stranger), "{connections:?} {strangers:?}");
+    assert_eq!(tunnel.request(from("anna", "10.0.0.9", "/ok/", None), None).await.body, "ok");
+    assert_eq!(tunnel.request(from("carl", "10.0.0.1", "/ok/", Some("NTLM step1")), None).await.body, "ok");
+    let others = used();
+    for other in &others {
+        assert!(!connections.contains(other), "{connections:?} {others:?}");
     }
-    assert_eq!(tunnel.ask(from("anna", "10.0.0.1", "/ok/", None), None).await.body, "ok");
+    assert_eq!(tunnel.request(from("anna", "10.0.0.1", "/ok/", None), None).await.body, "ok");
     assert_eq!(used(), [connections[0]], "still hers");
 }
 
@@ -151,9 +151,9 @@ async fn a_login_by_a_balancer_is_good_for_one_request() {
         step.iter().fold(request, |r, step| r.header("authorization", *step)).body(()).unwrap()
     };
     for _ in 0..2 {
-        assert_eq!(tunnel.ask(from("/ntlm2/", Some("NTLM step1")), None).await.status, 401);
-        assert_eq!(tunnel.ask(from("/ok/", Some("NTLM step3")), None).await.body, "ok");
-        assert_eq!(tunnel.ask(from("/ok/", None), None).await.body, "ok");
+        assert_eq!(tunnel.request(from("/ntlm2/", Some("NTLM step1")), None).await.status, 401);
+        assert_eq!(tunnel.request(from("/ok/", Some("NTLM step3")), None).await.body, "ok");
+        assert_eq!(tunnel.request(from("/ok/", None), None).await.body, "ok");
     }
     let used: Vec<_> = service.requests().into_iter().map(|(connection, ..)| connection).collect();
     assert_eq!(used[0], used[1], "the steps have one connection");
@@ -170,12 +170,12 @@ async fn a_held_connection_that_has_closed_costs_no_request() {
         request.header("authorization", "Negotiate YII=").body(()).unwrap()
     };
     for _ in 0..3 {
-        assert_eq!(tunnel.ask(login("/second/"), None).await.code(), (200, ""));
+        assert_eq!(tunnel.request(login("/second/"), None).await.code(), (200, ""));
     }
     assert_eq!(service.requests().len(), 5, "the second and third once more on a new connection");
     // An answer with many fields is read again, after which nothing can be sent on its connection.
     for path in ["/close/", "/ok/", "/many/", "/ok/"] {
-        assert_eq!(tunnel.ask(login(path), None).await.body, "ok", "{path}");
+        assert_eq!(tunnel.request(login(path), None).await.body, "ok", "{path}");
     }
 }
 
@@ -184,8 +184,8 @@ async fn an_answer_ends_at_its_length() {
     let (service, tunnel) = start().await;
     // The service keeps this connection open: the answer ends all the same, and so does the connection.
     for n in 0..20 {
-        let answer = tunnel.get("/identity/").await;
-        assert_eq!((answer.body.as_str(), answer.whole), ("ok", true));
+        let response = tunnel.get("/identity/").await;
+        assert_eq!((response.body.as_str(), response.complete), ("ok", true));
         let mut seen = Vec::new();
         eventually("the connection is closed", || {
             seen.extend(service.read());
@@ -199,14 +199,14 @@ async fn an_answer_ends_at_its_length() {
 #[tokio::test]
 async fn a_client_that_is_gone_ends_its_request() {
     let (service, tunnel) = start().await;
-    let (answer, mut stream) = tunnel.send(post("/early/"), false).await;
-    assert_eq!(head(answer).await.status(), 200);
+    let (response, mut stream) = tunnel.send(post("/early/"), false).await;
+    assert_eq!(head(response).await.status(), 200);
     stream.send_data("half".into(), false).unwrap();
     stream.send_reset(h2::Reason::CANCEL);
     let mut seen = Vec::new();
     eventually("the service sees its connection end", || {
         seen.extend(service.read());
-        let ended = seen.iter().any(|read| matches!(read, Read::Nonsense(_) | Read::Closed(0)));
+        let ended = seen.iter().any(|read| matches!(read, Read::Malformed(_) | Read::Closed(0)));
         async move { ended.then_some(()) }
     })
     .await;
@@ -216,10 +216,10 @@ async fn a_client_that_is_gone_ends_its_request() {
 #[tokio::test]
 async fn an_upload_goes_on_after_its_answer_and_beside_it() {
     let (service, tunnel) = start().await;
-    let (answer, mut stream) = tunnel.send(post("/early/"), false).await;
+    let (response, mut stream) = tunnel.send(post("/early/"), false).await;
     // The answer comes while the request is still being sent, and is whole.
-    let mut answer = head(answer).await;
-    let data = answer.body_mut().data().await.unwrap().unwrap();
+    let mut response = head(response).await;
+    let data = response.body_mut().data().await.unwrap().unwrap();
     assert_eq!(data, "ok");
     stream.send_data("hello".into(), true).unwrap();
     eventually("the service has read the request", || {
@@ -243,13 +243,13 @@ async fn the_protocol_of_a_listener_is_kept() {
     }
     let tunnel = Tunnel::with(config).await;
     let connect = Request::connect("e").body(()).unwrap();
-    let (answer, _stream) = tunnel.send(connect, false).await;
-    let refused = head(answer).await;
+    let (response, _stream) = tunnel.send(connect, false).await;
+    let refused = head(response).await;
     assert_eq!(
         (refused.status().as_u16(), &refused.headers()["x-piko-error"]),
         (400, &"endpoint_not_tcp".parse().unwrap())
     );
     let http = Request::get("http://x/ok/").header("x-piko-listener", "bytes").body(()).unwrap();
-    assert_eq!(tunnel.ask(http, None).await.code(), (400, "endpoint_not_http"));
+    assert_eq!(tunnel.request(http, None).await.code(), (400, "endpoint_not_http"));
     assert!(service.requests().is_empty(), "nothing reached the service");
 }

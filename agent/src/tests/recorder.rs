@@ -18,12 +18,12 @@ pub(super) enum Read {
         body: String,
     },
     /// What no client could have meant.
-    Nonsense(String),
+    Malformed(String),
     /// A connection ended between messages.
     Closed(usize),
 }
 
-/// The service. The first segment of a path is the answer wanted: see [`answer`].
+/// The service. The first segment of a path is the answer wanted: see [`response`].
 pub(super) struct Recorder {
     pub(super) addr: SocketAddr,
     read: Arc<Mutex<Vec<Read>>>,
@@ -44,7 +44,7 @@ impl Recorder {
                 let log = log.clone();
                 connections.spawn(async move {
                     let last = serve(stream, number, &log).await.err();
-                    log.lock().push(last.map_or(Read::Closed(number), |e| Read::Nonsense(e.to_string())));
+                    log.lock().push(last.map_or(Read::Closed(number), |e| Read::Malformed(e.to_string())));
                 });
             }
         });
@@ -60,7 +60,7 @@ impl Recorder {
     pub(super) fn requests(&self) -> Vec<(usize, String, String)> {
         let request = |read| match read {
             Read::Request { connection, head, body } => Some((connection, head, body)),
-            Read::Nonsense(what) => panic!("the service read {what}"),
+            Read::Malformed(what) => panic!("the service read {what}"),
             Read::Closed(_) => None,
         };
         self.read().into_iter().filter_map(request).collect()
@@ -78,9 +78,9 @@ async fn serve(stream: TcpStream, connection: usize, log: &Mutex<Vec<Read>>) -> 
             return Err(std::io::Error::other(format!("a request line {head:?}")));
         }
         let kind = path.split('/').nth(1).unwrap_or_default().to_owned();
-        let answer = answer(&kind, method == "HEAD");
+        let response = response(&kind, method == "HEAD");
         if kind == "early" {
-            stream.write_all(&answer).await?;
+            stream.write_all(&response).await?;
         }
         let body = read_body(&mut stream, &head).await?;
         log.lock().push(Read::Request { connection, head: head.clone(), body });
@@ -88,7 +88,7 @@ async fn serve(stream: TcpStream, connection: usize, log: &Mutex<Vec<Read>>) -> 
             return Ok(());
         }
         if kind != "early" {
-            stream.write_all(&answer).await?;
+            stream.write_all(&response).await?;
         }
         match kind.as_str() {
             // As a service does whose keep-alive is short: the agent has put the connection back by then.
@@ -101,8 +101,8 @@ async fn serve(stream: TcpStream, connection: usize, log: &Mutex<Vec<Read>>) -> 
             "switch" | "identity" => {
                 let mut rest = Vec::new();
                 stream.read_to_end(&mut rest).await?;
-                let sound = kind == "switch" || rest.is_empty();
-                return if sound { Ok(()) } else { Err(std::io::Error::other("more after the last answer")) };
+                let valid = kind == "switch" || rest.is_empty();
+                return if valid { Ok(()) } else { Err(std::io::Error::other("more after the last answer")) };
             }
             _ => {}
         }
@@ -156,7 +156,7 @@ async fn read_body(stream: &mut BufReader<TcpStream>, head: &str) -> std::io::Re
 }
 
 /// The answer of a kind, with what is no answer at all among them.
-fn answer(kind: &str, head: bool) -> Vec<u8> {
+fn response(kind: &str, head: bool) -> Vec<u8> {
     let (head_part, body) = match kind {
         "chunked" => ("200 OK\r\ntransfer-encoding: chunked".into(), "2\r\nok\r\n0\r\n\r\n".into()),
         "none" => ("204 No Content".into(), String::new()),
@@ -200,8 +200,8 @@ fn answer(kind: &str, head: bool) -> Vec<u8> {
             "ok".into(),
         ),
         "many" => {
-            let fields: String = (0..2000).map(|n| format!("\r\nset-cookie: c{n}=1")).collect();
-            (format!("200 OK{fields}\r\ncontent-length: 2"), "ok".into())
+            let headers: String = (0..2000).map(|n| format!("\r\nset-cookie: c{n}=1")).collect();
+            (format!("200 OK{headers}\r\ncontent-length: 2"), "ok".into())
         }
         "large" => (format!("200 OK\r\nx: {}\r\ncontent-length: 2", "x".repeat(200 << 10)), "ok".into()),
         "announce" => ("200 OK\r\nkeep-alive: timeout=1\r\ncontent-length: 2".into(), "ok".into()),

@@ -29,18 +29,18 @@ async fn a_service_need_not_announce_the_end_of_its_tls() {
     let mut listener = ListenerConfig::new("e", addr, Protocol::Http);
     listener.tls.insecure_skip_verify = true;
     let tunnel = Tunnel::with(AgentConfig { listeners: vec![listener], ..AgentConfig::default() }).await;
-    for (length, whole) in [("", true), ("content-length: 5\r\n", true), ("content-length: 50\r\n", false)] {
+    for (length, complete) in [("", true), ("content-length: 5\r\n", true), ("content-length: 50\r\n", false)] {
         let serving = async {
             let (stream, _) = service.accept().await.unwrap();
             let mut stream = acceptor.accept(stream).await.unwrap();
             assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
-            let answer = format!("HTTP/1.0 200 OK\r\n{length}\r\nhello");
-            stream.write_all(answer.as_bytes()).await.unwrap();
+            let response = format!("HTTP/1.0 200 OK\r\n{length}\r\nhello");
+            stream.write_all(response.as_bytes()).await.unwrap();
             stream.flush().await.unwrap();
             // Without a `close_notify`.
             stream.into_inner().0.shutdown().await.unwrap();
         };
-        let (answer, ()) = within("an answer", async { tokio::join!(tunnel.get("/"), serving) }).await;
-        assert_eq!((answer.status, &*answer.body, answer.whole), (200, "hello", whole), "{length}");
+        let (response, ()) = within("an answer", async { tokio::join!(tunnel.get("/"), serving) }).await;
+        assert_eq!((response.status, &*response.body, response.complete), (200, "hello", complete), "{length}");
     }
 }

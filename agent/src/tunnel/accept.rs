@@ -15,12 +15,12 @@ use piko_wire::{grpc, headers};
 use tokio::sync::Notify;
 use tokio_util::task::TaskTracker;
 
-use super::rate::Pace;
+use super::rate::RateDetector;
 use crate::client::connect;
 use crate::client::error::{Failure, reply};
 use crate::inspect::reading;
 use crate::inspect::ring::Ring;
-use crate::limits::MAX_SERVED;
+use crate::limits::MAX_ACTIVE_STREAMS;
 use crate::serve;
 use crate::service::{Service, Services, Target};
 
@@ -35,17 +35,17 @@ pub(crate) struct Streams {
     pub(crate) tasks: TaskTracker,
     /// Told when there are so many that more lanes are worth their cost.
     pub(crate) busy: Arc<Notify>,
-    pace: Arc<Pace>,
+    rate: Arc<RateDetector>,
     /// The requests that nodes may ask for, where they may.
-    shown: Option<Arc<Ring>>,
+    recordings: Option<Arc<Ring>>,
     /// The node of this tunnel has decided which requests are traced.
     traced_by_nodes: bool,
 }
 
 impl Streams {
-    pub(crate) fn new(shown: Option<Arc<Ring>>) -> Streams {
-        let pace = Arc::new(Pace::new(Instant::now()));
-        Streams { tasks: TaskTracker::new(), busy: Arc::default(), pace, shown, traced_by_nodes: false }
+    pub(crate) fn new(recordings: Option<Arc<Ring>>) -> Streams {
+        let rate = Arc::new(RateDetector::new(Instant::now()));
+        Streams { tasks: TaskTracker::new(), busy: Arc::default(), rate, recordings, traced_by_nodes: false }
     }
 
     /// Those of one tunnel.
@@ -56,7 +56,7 @@ impl Streams {
     fn spawn(&self, serving: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(serving);
         // Few clients that ask again and again have few in flight, and wait for another thread of the node each time.
-        if self.pace.count(Instant::now) || self.tasks.len() > BUSY {
+        if self.rate.count(Instant::now) || self.tasks.len() > BUSY {
             self.busy.notify_one();
         }
     }
@@ -67,15 +67,15 @@ pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) 
     let Incoming { request, mut respond } = incoming;
     let endpoint = request.headers().get(headers::LISTENER).and_then(|value| value.to_str().ok());
     let Some(service) = endpoint.and_then(|endpoint| services.get(endpoint)).cloned() else {
-        if let (Some(ring), Some(asked)) = (&streams.shown, reading::question(&request)) {
-            return streams.spawn(reading::tell(asked, ring.clone(), respond));
+        if let (Some(ring), Some(query)) = (&streams.recordings, reading::question(&request)) {
+            return streams.spawn(reading::tell(query, ring.clone(), respond));
         }
         // Nothing was done with it: the node may send it elsewhere.
         respond.send_reset(Reason::REFUSED_STREAM);
         return;
     };
     // Refused as well, and not answered: another agent may have room.
-    if streams.tasks.len() >= MAX_SERVED {
+    if streams.tasks.len() >= MAX_ACTIVE_STREAMS {
         respond.send_reset(Reason::REFUSED_STREAM);
         return;
     }

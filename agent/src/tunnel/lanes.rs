@@ -18,13 +18,13 @@ use super::session::Tunnel;
 use crate::dial::Bundle;
 use crate::dial::cluster::Cluster;
 use crate::service::Services;
-use crate::threads::{Place, Threads};
+use crate::threads::{ThreadSlot, Threads};
 
 /// Tries for one lane. Each may reach a thread that has one, or another node behind the balancer.
-const TRIES: usize = 4;
+const MAX_ATTEMPTS: usize = 4;
 /// How long to do without after that: at first, and at most where it fails again and again.
-const REST: Duration = Duration::from_secs(1);
-const MAX_REST: Duration = Duration::from_secs(30);
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// What the lanes of one tunnel need.
 pub(crate) struct Lanes {
@@ -34,31 +34,31 @@ pub(crate) struct Lanes {
     pub(crate) streams: Streams,
     pub(crate) threads: Arc<Threads>,
     /// The tunnel they belong to is left.
-    pub(crate) leave: CancellationToken,
+    pub(crate) drain: CancellationToken,
 }
 
 impl Lanes {
     /// Opens lanes as they are needed, and serves them until the tunnel they belong to is left.
-    pub(crate) async fn keep(self, bundle: Bundle) -> SessionError {
+    pub(crate) async fn run(self, bundle: Bundle) -> SessionError {
         let mut open = JoinSet::new();
-        let mut backoff = Backoff::new(REST, MAX_REST);
-        while !self.leave.is_cancelled() {
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+        while !self.drain.is_cancelled() {
             tokio::select! {
                 // The tunnel itself is one of them.
                 () = self.streams.busy.notified(), if open.len() + 1 < bundle.lanes => {
-                    match self.leave.run_until_cancelled(self.dial(&bundle)).await {
-                        Some(Some((lane, place))) => {
-                            place.spawn(&mut open, self.serve(lane));
+                    match self.drain.run_until_cancelled(self.dial(&bundle)).await {
+                        Some(Some((lane, slot))) => {
+                            slot.spawn(&mut open, self.serve(lane));
                             backoff.reset();
                         }
                         Some(None) => {
-                            self.leave.run_until_cancelled(sleep(backoff.pause())).await;
+                            self.drain.run_until_cancelled(sleep(backoff.pause())).await;
                         }
                         None => {}
                     }
                 }
                 Some(ended) = open.join_next() => debug!(?ended, "a lane ended"),
-                () = self.leave.cancelled() => {}
+                () = self.drain.cancelled() => {}
             }
         }
         // They finish what they have. The agent's grace limits how long that takes.
@@ -66,13 +66,13 @@ impl Lanes {
         SessionError::Closed
     }
 
-    async fn dial(&self, bundle: &Bundle) -> Option<(Tunnel, Place)> {
-        let place = self.threads.next();
-        for _ in 0..TRIES {
+    async fn dial(&self, bundle: &Bundle) -> Option<(Tunnel, ThreadSlot)> {
+        let slot = self.threads.next();
+        for _ in 0..MAX_ATTEMPTS {
             let (settings, streams) = (self.settings.clone(), self.streams.clone());
             let lane = Tunnel::lane(self.cluster.clone(), settings, streams, bundle.clone());
-            match place.run(lane).await {
-                Ok(lane) => return Some((lane, place)),
+            match slot.run(lane).await {
+                Ok(lane) => return Some((lane, slot)),
                 Err(error) => debug!(%error, "no lane"),
             }
         }
@@ -81,6 +81,6 @@ impl Lanes {
 
     fn serve(&self, lane: Tunnel) -> impl Future<Output = SessionError> + Send + use<> {
         // A node asks the tunnel to leave, never a lane.
-        lane.serve(self.services.clone(), None, self.leave.clone())
+        lane.serve(self.services.clone(), None, self.drain.clone())
     }
 }

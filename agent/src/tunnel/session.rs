@@ -34,7 +34,7 @@ pub(crate) enum DialResult {
 }
 
 /// The channels of a tunnel with listeners: what it is told, and what it reports.
-pub(crate) struct Owner {
+pub(crate) struct SupervisorChannels {
     pub(crate) id: u64,
     /// Told once that the tunnel's node wants it to end.
     pub(crate) drains: mpsc::Sender<u64>,
@@ -131,7 +131,7 @@ impl Tunnel {
                         *listeners += 1;
                         let endpoint = usize::try_from(id).ok().and_then(|id| services.keys().nth(id));
                         if let Some(endpoint) = endpoint {
-                            public.insert(endpoint.clone(), Public::told(url.as_deref(), proxy.as_deref()));
+                            public.insert(endpoint.clone(), Public::from_node(url.as_deref(), proxy.as_deref()));
                         }
                     }
                     Message::Refused { code, message, .. } => {
@@ -155,13 +155,13 @@ impl Tunnel {
     pub(crate) async fn serve(
         self,
         services: Services,
-        owner: Option<Owner>,
-        leave: CancellationToken,
+        supervisor: Option<SupervisorChannels>,
+        drain: CancellationToken,
     ) -> SessionError {
         let Tunnel { mut session, mut sender, mut receiver, streams, listeners, .. } = self;
-        let (mut leaving, mut control_open, mut told) = (false, true, UnhealthyEndpoints::new());
-        let (mut drains, mut unhealthy) = match owner {
-            Some(Owner { id, drains, mut unhealthy }) => {
+        let (mut draining, mut control_open, mut reported) = (false, true, UnhealthyEndpoints::new());
+        let (mut drains, mut unhealthy) = match supervisor {
+            Some(SupervisorChannels { id, drains, mut unhealthy }) => {
                 // A node takes every listener for healthy: the first turn tells what is known by now.
                 unhealthy.mark_changed();
                 (Some((id, drains)), Some(unhealthy))
@@ -180,23 +180,23 @@ impl Tunnel {
                     }
                     Ok(Some(_)) => {}
                     Ok(None) => control_open = false,
-                    Err(e) if leaving => { debug!(error = %e, "control stream ended"); control_open = false }
+                    Err(e) if draining => { debug!(error = %e, "control stream ended"); control_open = false }
                     Err(e) => return e,
                 },
-                now = changed(&mut unhealthy), if !leaving => {
-                    let news = health_news(&services, &told, &now);
-                    if let Err(e) = tell(&mut session, &mut sender, &news, (&services, &streams)).await {
+                now = changed(&mut unhealthy), if !draining => {
+                    let updates = health_updates(&services, &reported, &now);
+                    if let Err(e) = send_all(&mut session, &mut sender, &updates, (&services, &streams)).await {
                         return e;
                     }
-                    told = now;
+                    reported = now;
                 }
-                () = leave.cancelled(), if !leaving => {
-                    leaving = true;
+                () = drain.cancelled(), if !draining => {
+                    draining = true;
                     // First the node stops routing here, then it hears that no stream will be taken:
                     // what it sends in between is still served.
                     let gone: Vec<_> = (0..listeners as u64).map(|id| Message::Unlisten { id }).collect();
                     // A tunnel that broke meanwhile says so at the next turn.
-                    let _ = tell(&mut session, &mut sender, &gone, (&services, &streams)).await;
+                    let _ = send_all(&mut session, &mut sender, &gone, (&services, &streams)).await;
                     sender.finish();
                     session.graceful_shutdown();
                 }
@@ -207,20 +207,20 @@ impl Tunnel {
 
 /// Says all of it. The session is polled meanwhile: without that, what does not fit into the control stream's window
 /// would never move.
-async fn tell(
+async fn send_all(
     session: &mut AgentSession<BoxIo>,
     sender: &mut ControlSender,
     messages: &[Message],
     (services, streams): (&Services, &Streams),
 ) -> Result<(), SessionError> {
-    let said = async {
+    let sent = async {
         for message in messages {
             sender.send(message).await?;
         }
         Ok(())
     };
     tokio::select! {
-        said = said => said,
+        sent = sent => sent,
         ended = accept_all(session, services, streams) => Err(ended),
     }
 }
@@ -251,13 +251,13 @@ async fn changed(unhealthy: &mut Option<watch::Receiver<UnhealthyEndpoints>>) ->
 }
 
 /// What the node has to hear of listeners that were unhealthy `before` and are `now`.
-fn health_news(services: &Services, before: &UnhealthyEndpoints, now: &UnhealthyEndpoints) -> Vec<Message> {
-    let news = (0..).zip(services.keys()).filter_map(|(id, endpoint)| {
+fn health_updates(services: &Services, before: &UnhealthyEndpoints, now: &UnhealthyEndpoints) -> Vec<Message> {
+    let updates = (0..).zip(services.keys()).filter_map(|(id, endpoint)| {
         let healthy = !now.contains(endpoint);
         let changed = healthy == before.contains(endpoint);
         changed.then_some(Message::Health { inflight: 0, id: Some(id), healthy: Some(healthy) })
     });
-    news.collect()
+    updates.collect()
 }
 
 #[cfg(test)]
@@ -275,10 +275,10 @@ mod tests {
         const LISTENERS: u64 = 20_000;
         let settings = Settings::from(&piko_tunnel::TunnelConfig::default());
         let (agent, node) = tokio::io::duplex(1 << 20);
-        let leave = CancellationToken::new();
+        let drain = CancellationToken::new();
         let agent = Box::new(agent) as BoxIo;
         let _agent = AbortOnDropHandle::new(tokio::spawn({
-            let (settings, leave) = (settings.clone(), leave.clone());
+            let (settings, drain) = (settings.clone(), drain.clone());
             async move {
                 let (session, control) = AgentSession::handshake(agent, &settings).await.unwrap();
                 let (sender, receiver) = control.split();
@@ -292,16 +292,16 @@ mod tests {
                     listeners: LISTENERS as usize,
                     public: BTreeMap::new(),
                 };
-                tunnel.serve(Services::default(), None, leave).await
+                tunnel.serve(Services::default(), None, drain).await
             }
         }));
-        let (_opener, driver, mut heard) = node::handshake(node, &settings).await.unwrap();
+        let (_opener, driver, mut control) = node::handshake(node, &settings).await.unwrap();
         let _driver = AbortOnDropHandle::new(tokio::spawn(driver.run()));
-        leave.cancel();
+        drain.cancel();
         for id in 0..LISTENERS {
-            let message = within("the next listener leaves", heard.recv()).await.unwrap();
+            let message = within("the next listener leaves", control.recv()).await.unwrap();
             assert_eq!(message, Some(Message::Unlisten { id }));
         }
-        assert_eq!(within("that is all", heard.recv()).await.unwrap(), None);
+        assert_eq!(within("that is all", control.recv()).await.unwrap(), None);
     }
 }

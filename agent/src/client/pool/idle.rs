@@ -7,32 +7,32 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{Pool, ServiceAnswer};
+use super::{Pool, ServiceResponse};
 use crate::client::body::Body;
-use crate::client::error::NoAnswer;
-use crate::client::h1::Link;
-use crate::client::request::Criteria;
-use crate::limits::SETTLE;
+use crate::client::error::NoResponse;
+use crate::client::h1::H1Connection;
+use crate::client::request::ServiceRequest;
+use crate::limits::IDLE_CLOSE_WAIT;
 
 impl Pool {
     /// Would a request be lost if its idle connection closed now, and may it?
-    pub(super) fn is_doubtful(&self, ask: &Criteria) -> bool {
-        !self.keeps_idle.load(Relaxed) && !ask.repeatable()
+    pub(super) fn needs_close_wait(&self, head: &ServiceRequest) -> bool {
+        !self.keeps_idle.load(Relaxed) && !head.is_retryable()
     }
 
     /// On an idle connection that may be about to close.
-    pub(super) async fn on_doubtful_link(
+    pub(super) async fn send_after_close_wait(
         &self,
-        mut link: Box<Link>,
-        ask: Box<Criteria>,
+        mut conn: Box<H1Connection>,
+        head: Box<ServiceRequest>,
         body: Body,
-    ) -> Result<ServiceAnswer, NoAnswer> {
-        link.watch(SETTLE).await;
-        self.on_idle_link(link, ask, body).await
+    ) -> Result<ServiceResponse, NoResponse> {
+        conn.wait_for_close(IDLE_CLOSE_WAIT).await;
+        self.send_on_idle(conn, head, body).await
     }
 
     /// Takes note of whether an idle connection served one more request.
-    pub(super) fn note_idle(&self, kept: bool) {
+    pub(super) fn record_idle_reuse(&self, kept: bool) {
         // All threads read it: it is written only when it changes.
         if self.keeps_idle.load(Relaxed) != kept {
             self.keeps_idle.store(kept, Relaxed);

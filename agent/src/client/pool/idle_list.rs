@@ -11,44 +11,44 @@ use tokio::time::{Instant, sleep_until};
 use crate::threads;
 
 /// The shelves of one service.
-pub(crate) struct Shelves<T> {
-    /// By thread. A shelf's lock is waited for only while [`Shelves::tidy`] looks.
-    all: Box<[Mutex<Shelf<T>>]>,
+pub(crate) struct IdleLists<T> {
+    /// By thread. A shelf's lock is waited for only while [`IdleLists::evict_idle`] looks.
+    all: Box<[Mutex<IdleList<T>>]>,
     /// Connections on all of them, and how many may be.
     count: AtomicUsize,
-    most: usize,
-    /// The first connection on an empty shelf wakes [`Shelves::tidy`].
+    max: usize,
+    /// The first connection on an empty shelf wakes [`IdleLists::evict_idle`].
     filled: Notify,
 }
 
-struct Shelf<T> {
+struct IdleList<T> {
     /// The one used last is the last: it is taken first, so that the others may age and go.
     idle: Vec<Idle<T>>,
-    /// [`Shelves::tidy`] has a time to wake at.
+    /// [`IdleLists::evict_idle`] has a time to wake at.
     watched: bool,
 }
 
 struct Idle<T> {
     connection: T,
-    until: Option<Instant>,
+    expires: Option<Instant>,
 }
 
-impl<T> Shelves<T> {
+impl<T> IdleLists<T> {
     /// For that many threads; `most` connections at once.
-    pub(crate) fn new(threads: usize, most: usize) -> Shelves<T> {
-        let shelf = |_| Mutex::new(Shelf { idle: Vec::new(), watched: false });
-        let all = (0..threads.max(1)).map(shelf).collect();
-        Shelves { all, count: AtomicUsize::new(0), most, filled: Notify::new() }
+    pub(crate) fn new(threads: usize, max: usize) -> IdleLists<T> {
+        let list = |_| Mutex::new(IdleList { idle: Vec::new(), watched: false });
+        let all = (0..threads.max(1)).map(list).collect();
+        IdleLists { all, count: AtomicUsize::new(0), max, filled: Notify::new() }
     }
 
     /// The connection that the calling thread used last.
     pub(crate) fn take(&self) -> Option<T> {
         let now = Instant::now();
-        let mut shelf = threads::own(&self.all).lock();
+        let mut list = threads::own(&self.all).lock();
         loop {
-            let Idle { connection, until } = shelf.idle.pop()?;
+            let Idle { connection, expires } = list.idle.pop()?;
             self.count.fetch_sub(1, Relaxed);
-            if until.is_none_or(|until| now < until) {
+            if expires.is_none_or(|expires| now < expires) {
                 return Some(connection);
             }
         }
@@ -57,33 +57,33 @@ impl<T> Shelves<T> {
     /// Keeps a connection of the calling thread for so long, if there is room.
     pub(crate) fn put(&self, connection: T, keep: Option<Duration>) {
         // Counted before it is compared: two threads must not both take the last place.
-        if self.count.fetch_add(1, Relaxed) >= self.most {
+        if self.count.fetch_add(1, Relaxed) >= self.max {
             self.count.fetch_sub(1, Relaxed);
             return;
         }
-        let until = keep.map(|keep| Instant::now() + keep);
-        let mut shelf = threads::own(&self.all).lock();
-        shelf.idle.push(Idle { connection, until });
-        if !shelf.watched && until.is_some() {
-            shelf.watched = true;
+        let expires = keep.map(|keep| Instant::now() + keep);
+        let mut list = threads::own(&self.all).lock();
+        list.idle.push(Idle { connection, expires });
+        if !list.watched && expires.is_some() {
+            list.watched = true;
             self.filled.notify_one();
         }
     }
 
     /// Closes all idle connections, of every thread.
     pub(crate) fn clear(&self) {
-        for shelf in &self.all {
-            let old = std::mem::take(&mut shelf.lock().idle);
-            self.count.fetch_sub(old.len(), Relaxed);
+        for list in &self.all {
+            let expired = std::mem::take(&mut list.lock().idle);
+            self.count.fetch_sub(expired.len(), Relaxed);
             // Closing is a system call each: not under the lock.
-            drop(old);
+            drop(expired);
         }
     }
 
     /// Closes connections when their time has come. Never ends.
-    pub(crate) async fn tidy(&self) {
+    pub(crate) async fn evict_idle(&self) {
         loop {
-            match self.close_old() {
+            match self.close_expired() {
                 Some(next) => sleep_until(next).await,
                 None => self.filled.notified().await,
             }
@@ -91,18 +91,18 @@ impl<T> Shelves<T> {
     }
 
     /// When to come again: none if no connection has a time to go.
-    fn close_old(&self) -> Option<Instant> {
+    fn close_expired(&self) -> Option<Instant> {
         let now = Instant::now();
-        let of = |shelf: &Mutex<Shelf<T>>| {
-            let mut shelf = shelf.lock();
-            let old: Vec<_> =
-                shelf.idle.extract_if(.., |idle| idle.until.is_some_and(|until| until <= now)).collect();
-            let next = shelf.idle.iter().filter_map(|idle| idle.until).min();
-            shelf.watched = next.is_some();
-            drop(shelf);
-            self.count.fetch_sub(old.len(), Relaxed);
+        let of = |list: &Mutex<IdleList<T>>| {
+            let mut list = list.lock();
+            let expired: Vec<_> =
+                list.idle.extract_if(.., |idle| idle.expires.is_some_and(|expires| expires <= now)).collect();
+            let next = list.idle.iter().filter_map(|idle| idle.expires).min();
+            list.watched = next.is_some();
+            drop(list);
+            self.count.fetch_sub(expired.len(), Relaxed);
             // Closing is a system call each: not under the lock.
-            drop(old);
+            drop(expired);
             next
         };
         self.all.iter().filter_map(of).min()
@@ -123,13 +123,13 @@ mod tests {
     #[tokio::test]
     async fn a_connection_serves_the_thread_that_put_it_and_all_count_together() {
         let threads = Threads::start(NonZero::new(2)).unwrap();
-        let shelves = Arc::new(Shelves::new(2, 3));
+        let lists = Arc::new(IdleLists::new(2, 3));
         let (first, second) = (threads.first(), threads.next());
-        let on = async |place: &crate::threads::Place, put: usize| {
-            let shelves = shelves.clone();
-            let done = place.run(async move {
-                (0..put).for_each(|_| shelves.put((), None));
-                Ok(shelves.take().is_some())
+        let on = async |slot: &crate::threads::ThreadSlot, put: usize| {
+            let lists = lists.clone();
+            let done = slot.run(async move {
+                (0..put).for_each(|_| lists.put((), None));
+                Ok(lists.take().is_some())
             });
             done.await.unwrap()
         };
@@ -137,30 +137,30 @@ mod tests {
         assert!(on(&first, 3).await);
         assert!(!on(&second, 0).await, "the other thread's is not taken");
         assert!(on(&second, 1).await, "there is room for one more");
-        assert_eq!(shelves.count.load(Relaxed), 2);
+        assert_eq!(lists.count.load(Relaxed), 2);
         assert!(on(&first, 5).await);
-        assert_eq!(shelves.count.load(Relaxed), 2, "no more than three are kept at once");
-        shelves.clear();
-        assert_eq!(shelves.count.load(Relaxed), 0);
+        assert_eq!(lists.count.load(Relaxed), 2, "no more than three are kept at once");
+        lists.clear();
+        assert_eq!(lists.count.load(Relaxed), 0);
         assert!(!on(&first, 0).await);
     }
 
     #[tokio::test]
     async fn what_has_waited_its_time_is_closed() {
-        let shelves = Shelves::new(1, 9);
+        let lists = IdleLists::new(1, 9);
         let look = async {
             // After `tidy` has found nothing to wait for.
             tokio::task::yield_now().await;
             for millis in [20, 50] {
-                shelves.put((), Some(Duration::from_millis(millis)));
+                lists.put((), Some(Duration::from_millis(millis)));
             }
-            shelves.put((), None);
-            let left = async || (shelves.count.load(Relaxed) == 1).then_some(());
+            lists.put((), None);
+            let left = async || (lists.count.load(Relaxed) == 1).then_some(());
             eventually("the two are closed, not the one without a time", left).await;
         };
         tokio::select! {
             () = look => {}
-            () = shelves.tidy() => {}
+            () = lists.evict_idle() => {}
         }
     }
 }

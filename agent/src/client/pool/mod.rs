@@ -9,7 +9,7 @@
 //! | a new connection fails, or an answer has begun | the failure is answered |
 //!
 //! A request that logs in its connection, and all that follow it on its client's, go on one that serves nobody else
-//! (`seats.rs`). That takes a node that tells clients' connections apart. Otherwise such a request gets a connection of
+//! (`pinned.rs`). That takes a node that tells clients' connections apart. Otherwise such a request gets a connection of
 //! its own, closed afterwards.
 
 mod connection;
@@ -35,16 +35,16 @@ use piko_tunnel::io::BoxIo;
 
 use super::body::Body;
 use super::connect::{Connector, ServiceConnection};
-use super::error::{Failure, NoAnswer};
-use super::h1::{ExchangeError, Link};
+use super::error::{Failure, NoResponse};
+use super::h1::{ExchangeError, H1Connection};
 use super::h2;
-use super::request::Criteria;
-use super::sniff::Hello;
-use crate::limits::{IDLE_MARGIN, LOGGED_IN_IDLE};
+use super::request::ServiceRequest;
+use super::sniff::ProtocolSniffer;
+use crate::limits::{IDLE_MARGIN, PINNED_IDLE_TIMEOUT};
 use connection::http1;
-pub(crate) use connection::{AnswerBody, Carrier, ServiceAnswer};
-use idle_list::Shelves;
-use pinned::{Hold, Seats};
+pub(crate) use connection::{ResponseBody, PooledConnection, ServiceResponse};
+use idle_list::IdleLists;
+use pinned::{PinGuard, PinnedConnections};
 
 /// The connections to one service.
 pub(crate) struct Pool {
@@ -52,17 +52,17 @@ pub(crate) struct Pool {
     authority: Authority,
     connector: Connector,
     /// How long a connection stays idle, and how many do.
-    idle_for: Option<Duration>,
+    idle_timeout: Option<Duration>,
     max_idle: usize,
-    idle: Shelves<Box<Link>>,
-    seats: Seats<Link>,
+    idle: IdleLists<Box<H1Connection>>,
+    pinned: PinnedConnections<H1Connection>,
     /// See `idle.rs`.
     keeps_idle: AtomicBool,
     /// The service has sent more header fields in one response than is usual.
-    many_fields: AtomicBool,
+    many_headers: AtomicBool,
     /// To a service that speaks HTTP/2, by thread: the connection that carries all its requests.
     multiplexed: Box<[h2::Slot]>,
-    hello: Hello,
+    sniffer: ProtocolSniffer,
 }
 
 impl Pool {
@@ -70,181 +70,181 @@ impl Pool {
     pub(crate) fn new(
         (scheme, authority): (Scheme, Authority),
         connector: Connector,
-        (idle_for, max_idle): (Option<Duration>, usize),
+        (idle_timeout, max_idle): (Option<Duration>, usize),
         threads: usize,
     ) -> Pool {
         Pool {
             scheme,
             authority,
             connector,
-            idle_for,
+            idle_timeout,
             max_idle,
-            idle: Shelves::new(threads, max_idle),
-            seats: Seats::default(),
+            idle: IdleLists::new(threads, max_idle),
+            pinned: PinnedConnections::default(),
             keeps_idle: AtomicBool::new(false),
-            many_fields: AtomicBool::new(false),
+            many_headers: AtomicBool::new(false),
             multiplexed: (0..threads.max(1)).map(|_| h2::Slot::default()).collect(),
-            hello: Hello::default(),
+            sniffer: ProtocolSniffer::default(),
         }
     }
 
     /// Asks the service. What is rare, or dials, is boxed: a future is moved some times before it runs, and this one
     /// would have the size of the largest way.
-    pub(crate) async fn ask(&self, ask: Box<Criteria>, body: Body) -> Result<ServiceAnswer, NoAnswer> {
-        let login = ask.connection_auth && !self.connector.prior_knowledge;
-        if let Some(client) = &ask.client
-            && let Some((hold, link)) = self.seats.take(client, login).await
+    pub(crate) async fn send(&self, head: Box<ServiceRequest>, body: Body) -> Result<ServiceResponse, NoResponse> {
+        let login = head.connection_auth && !self.connector.prior_knowledge;
+        if let Some(client) = &head.client
+            && let Some((pin_guard, conn)) = self.pinned.take(client, login).await
         {
-            return Box::pin(self.on_held_link(hold, link, ask, body)).await;
+            return Box::pin(self.send_pinned(pin_guard, conn, head, body)).await;
         }
-        if ask.upgrade.is_some() || login {
-            let request = ask.http1(&self.authority, body);
-            let (response, mut carrier) = Box::pin(self.on_new_link(request)).await?;
-            carrier.close_after();
-            return Ok((response, carrier));
+        if head.upgrade.is_some() || login {
+            let request = head.http1(&self.authority, body);
+            let (response, mut pooled) = Box::pin(self.send_on_new(request)).await?;
+            pooled.close_after();
+            return Ok((response, pooled));
         }
         if let Some(connection) = self.slot().live() {
-            return boxed(|| self.multiplexed(connection, ask, body)).await;
+            return boxed(|| self.multiplexed(connection, head, body)).await;
         }
         match self.idle.take() {
-            Some(link) if self.is_doubtful(&ask) => boxed(|| self.on_doubtful_link(link, ask, body)).await,
-            Some(link) => self.on_idle_link(link, ask, body).await,
-            None => Box::pin(self.on_no_link(ask, body)).await,
+            Some(conn) if self.needs_close_wait(&head) => boxed(|| self.send_after_close_wait(conn, head, body)).await,
+            Some(conn) => self.send_on_idle(conn, head, body).await,
+            None => Box::pin(self.connect_and_send(head, body)).await,
         }
     }
 
-    async fn on_no_link(&self, ask: Box<Criteria>, body: Body) -> Result<ServiceAnswer, NoAnswer> {
+    async fn connect_and_send(&self, head: Box<ServiceRequest>, body: Body) -> Result<ServiceResponse, NoResponse> {
         let ServiceConnection { io, http2 } = self.connector.connect().await?;
         if http2 {
             let connection = self.slot().start(io).await?;
-            return self.multiplexed(connection, ask, body).await;
+            return self.multiplexed(connection, head, body).await;
         }
-        self.on_first_link(io, ask.http1(&self.authority, body)).await
+        self.send_first(io, head.http1(&self.authority, body)).await
     }
 
-    async fn on_idle_link(
+    async fn send_on_idle(
         &self,
-        mut link: Box<Link>,
-        ask: Box<Criteria>,
+        mut conn: Box<H1Connection>,
+        head: Box<ServiceRequest>,
         body: Body,
-    ) -> Result<ServiceAnswer, NoAnswer> {
-        let spare = ask.repeatable().then(|| ask.clone());
-        let mut request = ask.http1(&self.authority, body);
+    ) -> Result<ServiceResponse, NoResponse> {
+        let retry_head = head.is_retryable().then(|| head.clone());
+        let mut request = head.http1(&self.authority, body);
         loop {
-            match (self.exchange(link, request).await, &spare) {
-                (Ok(answered), _) => {
-                    self.note_idle(true);
-                    return Ok(http1(answered));
+            match (self.exchange(conn, request).await, &retry_head) {
+                (Ok(result), _) => {
+                    self.record_idle_reuse(true);
+                    return Ok(http1(result));
                 }
                 (Err(ExchangeError::Unsent(unsent)), _) => request = *unsent,
-                (Err(ExchangeError::Silent), Some(spare)) => {
-                    self.note_idle(false);
-                    return Box::pin(self.on_new_link(self.repeat(spare))).await;
+                (Err(ExchangeError::ClosedEarly), Some(retry_head)) => {
+                    self.record_idle_reuse(false);
+                    return Box::pin(self.send_on_new(self.retry_request(retry_head))).await;
                 }
-                (Err(broken), _) => {
-                    self.note_idle(false);
-                    return Err(broken.into());
+                (Err(error), _) => {
+                    self.record_idle_reuse(false);
+                    return Err(error.into());
                 }
             }
-            self.note_idle(false);
-            link = match spare.as_ref().and_then(|_| self.idle.take()) {
-                Some(link) => link,
-                None => return Box::pin(self.on_new_link(request)).await,
+            self.record_idle_reuse(false);
+            conn = match retry_head.as_ref().and_then(|_| self.idle.take()) {
+                Some(conn) => conn,
+                None => return Box::pin(self.send_on_new(request)).await,
             };
         }
     }
 
     /// On the connection that serves this client alone: the one it has, or a new one.
-    async fn on_held_link(
+    async fn send_pinned(
         &self,
-        hold: Hold<Link>,
-        link: Option<Box<Link>>,
-        ask: Box<Criteria>,
+        pin_guard: PinGuard<H1Connection>,
+        conn: Option<Box<H1Connection>>,
+        head: Box<ServiceRequest>,
         body: Body,
-    ) -> Result<ServiceAnswer, NoAnswer> {
-        let upgrade = ask.upgrade.is_some();
-        let spare = ask.repeatable().then(|| ask.clone());
-        let request = ask.http1(&self.authority, body);
-        let answered = match link {
+    ) -> Result<ServiceResponse, NoResponse> {
+        let upgrade = head.upgrade.is_some();
+        let retry_head = head.is_retryable().then(|| head.clone());
+        let request = head.http1(&self.authority, body);
+        let result = match conn {
             None => Err(request),
-            Some(link) => match (self.exchange(link, request).await, spare) {
-                (Ok(answered), _) => Ok(answered),
+            Some(conn) => match (self.exchange(conn, request).await, retry_head) {
+                (Ok(result), _) => Ok(result),
                 (Err(ExchangeError::Unsent(unsent)), _) => Err(*unsent),
-                (Err(ExchangeError::Silent), Some(spare)) => Err(self.repeat(&spare)),
-                (Err(broken), _) => return Err(broken.into()),
+                (Err(ExchangeError::ClosedEarly), Some(retry_head)) => Err(self.retry_request(&retry_head)),
+                (Err(error), _) => return Err(error.into()),
             },
         };
-        let (response, mut link) = match answered {
-            Ok(answered) => answered,
+        let (response, mut conn) = match result {
+            Ok(result) => result,
             // A new one is not logged in: the service asks for that.
             Err(again) => {
-                let link = self.open(self.connector.connect_http1().await?.io).await?;
-                self.exchange(link, again).await?
+                let conn = self.open(self.connector.connect_http1().await?.io).await?;
+                self.exchange(conn, again).await?
             }
         };
-        link.hold = Some(hold);
-        link.single_use |= upgrade;
-        Ok(http1((response, link)))
+        conn.pin_guard = Some(pin_guard);
+        conn.single_use |= upgrade;
+        Ok(http1((response, conn)))
     }
 
-    async fn on_new_link(&self, request: Request<Body>) -> Result<ServiceAnswer, NoAnswer> {
+    async fn send_on_new(&self, request: Request<Body>) -> Result<ServiceResponse, NoResponse> {
         let ServiceConnection { io, .. } = self.connector.connect_http1().await?;
-        self.on_first_link(io, request).await
+        self.send_first(io, request).await
     }
 
-    async fn on_first_link(&self, io: BoxIo, request: Request<Body>) -> Result<ServiceAnswer, NoAnswer> {
+    async fn send_first(&self, io: BoxIo, request: Request<Body>) -> Result<ServiceResponse, NoResponse> {
         Ok(http1(self.exchange(self.open(io).await?, request).await?))
     }
 
-    async fn open(&self, io: BoxIo) -> Result<Box<Link>, Failure> {
-        Link::open(io, self.many_fields.load(Relaxed)).await
+    async fn open(&self, io: BoxIo) -> Result<Box<H1Connection>, Failure> {
+        H1Connection::open(io, self.many_headers.load(Relaxed)).await
     }
 
     /// Sends a request and waits for the head of its answer. A service that sends more fields than usual gets
     /// connections for them from then on.
     async fn exchange(
         &self,
-        link: Box<Link>,
+        conn: Box<H1Connection>,
         request: Request<Body>,
-    ) -> Result<(Response<Incoming>, Box<Link>), ExchangeError> {
-        let answered = link.exchange(request).await?;
-        if answered.1.many_fields && !self.many_fields.swap(true, Relaxed) {
+    ) -> Result<(Response<Incoming>, Box<H1Connection>), ExchangeError> {
+        let result = conn.exchange(request).await?;
+        if result.1.many_headers && !self.many_headers.swap(true, Relaxed) {
             // Those that are idle were made for fewer.
             self.idle.clear();
         }
-        Ok(answered)
+        Ok(result)
     }
 
     /// A request without a body, to be sent a second time.
-    fn repeat(&self, spare: &Criteria) -> Request<Body> {
-        spare.clone().http1(&self.authority, Body::default())
+    fn retry_request(&self, retry_head: &ServiceRequest) -> Request<Body> {
+        retry_head.clone().http1(&self.authority, Body::default())
     }
 
     /// Takes a connection back, if it may serve another request.
-    pub(crate) fn put(&self, mut link: Box<Link>) {
+    pub(crate) fn put(&self, mut conn: Box<H1Connection>) {
         // At most half: a service may announce a second or less.
-        let announced = link.announced.map(|time| time.saturating_sub(IDLE_MARGIN.min(time / 2)));
-        if let Some(hold) = link.hold.take() {
-            if link.is_idle() {
-                let idle_for = announced.map_or(LOGGED_IN_IDLE, |theirs| theirs.min(LOGGED_IN_IDLE));
-                self.seats.put(hold, link, idle_for, self.max_idle);
+        let keep_alive = conn.keep_alive.map(|time| time.saturating_sub(IDLE_MARGIN.min(time / 2)));
+        if let Some(pin_guard) = conn.pin_guard.take() {
+            if conn.is_idle() {
+                let idle_timeout = keep_alive.map_or(PINNED_IDLE_TIMEOUT, |server| server.min(PINNED_IDLE_TIMEOUT));
+                self.pinned.put(pin_guard, conn, idle_timeout, self.max_idle);
             }
             return;
         }
-        let keep = match (self.idle_for, announced) {
-            (Some(ours), Some(theirs)) => Some(ours.min(theirs)),
-            (ours, theirs) => ours.or(theirs),
+        let keep = match (self.idle_timeout, keep_alive) {
+            (Some(configured), Some(server)) => Some(configured.min(server)),
+            (configured, server) => configured.or(server),
         };
         // It was opened before the service was known to send so many fields.
-        let too_small = self.many_fields.load(Relaxed) && !link.many_fields;
-        if !link.is_idle() || too_small || keep.is_some_and(|keep| keep.is_zero()) {
+        let too_small = self.many_headers.load(Relaxed) && !conn.many_headers;
+        if !conn.is_idle() || too_small || keep.is_some_and(|keep| keep.is_zero()) {
             return;
         }
-        self.idle.put(link, keep);
+        self.idle.put(conn, keep);
     }
 
     /// Closes idle connections when their time has come. Never ends.
-    pub(crate) async fn tidy(&self) {
-        tokio::join!(self.idle.tidy(), self.seats.tidy());
+    pub(crate) async fn evict_idle(&self) {
+        tokio::join!(self.idle.evict_idle(), self.pinned.evict_idle());
     }
 }

@@ -6,80 +6,80 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as Seat, Notify, OwnedMutexGuard};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
 use tokio::time::{Instant, sleep_until};
 
 use crate::client::request::ClientId;
 
 /// A client's connection, when it is not in use.
-pub(crate) struct KeptConnection<L> {
-    link: Box<L>,
-    until: Instant,
+pub(crate) struct IdlePinned<L> {
+    conn: Box<L>,
+    expires: Instant,
 }
 
 /// The right to use a client's connection, and the place it comes back to.
-pub(crate) type Hold<L> = OwnedMutexGuard<Option<KeptConnection<L>>>;
+pub(crate) type PinGuard<L> = OwnedMutexGuard<Option<IdlePinned<L>>>;
 
 /// A client's seat, for those that wait for it.
-type Shared<L> = Arc<Seat<Option<KeptConnection<L>>>>;
+type Slot<L> = Arc<AsyncMutex<Option<IdlePinned<L>>>>;
 
 /// The seats of one service's clients.
-pub(crate) struct Seats<L> {
-    of: Mutex<HashMap<ClientId, Shared<L>>>,
+pub(crate) struct PinnedConnections<L> {
+    slots: Mutex<HashMap<ClientId, Slot<L>>>,
     /// A seat was given, or a connection came back to one.
     changed: Notify,
 }
 
-impl<L> Default for Seats<L> {
+impl<L> Default for PinnedConnections<L> {
     fn default() -> Self {
-        Seats { of: Mutex::default(), changed: Notify::new() }
+        PinnedConnections { slots: Mutex::default(), changed: Notify::new() }
     }
 }
 
-impl<L> Seats<L> {
+impl<L> PinnedConnections<L> {
     /// A client's seat and the connection in it. `begin`: a login begins with this request, so there is one from
     /// now on. Otherwise none where no login has begun, or what it left has gone.
-    pub(crate) async fn take(&self, client: &ClientId, begin: bool) -> Option<(Hold<L>, Option<Box<L>>)> {
-        let seat = {
-            let mut seats = self.of.lock();
-            match seats.get(client) {
-                Some(seat) => seat.clone(),
+    pub(crate) async fn take(&self, client: &ClientId, begin: bool) -> Option<(PinGuard<L>, Option<Box<L>>)> {
+        let slot = {
+            let mut pinned = self.slots.lock();
+            match pinned.get(client) {
+                Some(slot) => slot.clone(),
                 None if begin => {
                     // Those that were left empty go now.
                     self.changed.notify_one();
-                    seats.entry(client.clone()).or_default().clone()
+                    pinned.entry(client.clone()).or_default().clone()
                 }
                 None => return None,
             }
         };
         // Without the map's lock: this may wait for a whole request.
-        let mut hold = seat.lock_owned().await;
-        let kept = hold.take().filter(|kept| Instant::now() < kept.until);
-        (begin || kept.is_some()).then(|| (hold, kept.map(|kept| kept.link)))
+        let mut pin_guard = slot.lock_owned().await;
+        let idle = pin_guard.take().filter(|idle| Instant::now() < idle.expires);
+        (begin || idle.is_some()).then(|| (pin_guard, idle.map(|idle| idle.conn)))
     }
 
     /// Takes a connection back into its seat. `most`: connections that may wait in seats.
-    pub(crate) fn put(&self, mut hold: Hold<L>, link: Box<L>, idle_for: Duration, most: usize) {
-        *hold = Some(KeptConnection { link, until: Instant::now() + idle_for });
+    pub(crate) fn put(&self, mut pin_guard: PinGuard<L>, conn: Box<L>, idle_timeout: Duration, max: usize) {
+        *pin_guard = Some(IdlePinned { conn, expires: Instant::now() + idle_timeout });
         // First: `until` below would take this seat for one in use.
-        drop(hold);
+        drop(pin_guard);
         self.changed.notify_one();
-        let mut seats = self.of.lock();
-        if seats.len() <= most {
+        let mut pinned = self.slots.lock();
+        if pinned.len() <= max {
             return;
         }
         // The one that has waited longest goes: clients that log in and never come back keep nobody else out.
-        let until = |seat: &Shared<L>| seat.try_lock().ok()?.as_ref().map(|kept| kept.until);
-        let waiting = seats.iter().filter_map(|(client, seat)| Some((until(seat)?, client)));
-        if let Some(client) = waiting.min_by_key(|(until, _)| *until).map(|(_, client)| client.clone()) {
-            seats.remove(&client);
+        let expires = |slot: &Slot<L>| slot.try_lock().ok()?.as_ref().map(|idle| idle.expires);
+        let waiting = pinned.iter().filter_map(|(client, slot)| Some((expires(slot)?, client)));
+        if let Some(client) = waiting.min_by_key(|(expires, _)| *expires).map(|(_, client)| client.clone()) {
+            pinned.remove(&client);
         }
     }
 
     /// Closes what has waited its time, and gives up empty seats. Never ends.
-    pub(crate) async fn tidy(&self) {
+    pub(crate) async fn evict_idle(&self) {
         loop {
-            match self.close_old(Instant::now()) {
+            match self.close_expired(Instant::now()) {
                 Some(next) => sleep_until(next).await,
                 None => self.changed.notified().await,
             }
@@ -87,26 +87,26 @@ impl<L> Seats<L> {
     }
 
     /// When to come again: none if no connection waits.
-    fn close_old(&self, now: Instant) -> Option<Instant> {
-        let mut old = Vec::new();
+    fn close_expired(&self, now: Instant) -> Option<Instant> {
+        let mut expired = Vec::new();
         let mut next: Option<Instant> = None;
-        self.of.lock().retain(|_, seat| {
+        self.slots.lock().retain(|_, slot| {
             // Held: its request is under way, or another waits for it.
-            let Ok(mut kept) = seat.try_lock() else { return true };
-            match kept.take() {
-                Some(waits) if now < waits.until => {
-                    next = Some(next.map_or(waits.until, |next| next.min(waits.until)));
-                    *kept = Some(waits);
+            let Ok(mut idle) = slot.try_lock() else { return true };
+            match idle.take() {
+                Some(waiting) if now < waiting.expires => {
+                    next = Some(next.map_or(waiting.expires, |next| next.min(waiting.expires)));
+                    *idle = Some(waiting);
                     true
                 }
-                gone => {
-                    old.extend(gone);
+                stale => {
+                    expired.extend(stale);
                     false
                 }
             }
         });
         // Closing is a system call each: not under the lock.
-        drop(old);
+        drop(expired);
         next
     }
 }

@@ -5,38 +5,38 @@ use http::{HeaderValue, Request, StatusCode, header};
 
 use super::Pool;
 use crate::client::body::Body;
-use crate::client::error::{Failure, NoAnswer};
+use crate::client::error::{Failure, NoResponse};
 
 impl Pool {
     /// Asks for a path on a connection of its own, and for no more than the status of the answer.
     pub(crate) async fn probe(&self, path: PathAndQuery, host: &str) -> Result<StatusCode, String> {
-        let words = |failure: Failure| failure.row().message.to_owned();
-        let link = self.open(self.connector.connect_http1().await.map_err(words)?.io).await.map_err(words)?;
+        let message = |failure: Failure| failure.row().message.to_owned();
+        let conn = self.open(self.connector.connect_http1().await.map_err(message)?.io).await.map_err(message)?;
         let mut request = Request::new(Body::default());
         *request.uri_mut() = path.into();
         let host = HeaderValue::try_from(host).map_err(|e| e.to_string())?;
         request.headers_mut().insert(header::HOST, host);
         request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("piko-health"));
-        match link.exchange(request).await {
+        match conn.exchange(request).await {
             Ok((response, _)) => Ok(response.status()),
-            Err(broken) => Err(match broken.into() {
-                NoAnswer::Failed(failure) => words(failure),
-                NoAnswer::ClientGone => "no answer".to_owned(),
+            Err(error) => Err(match error.into() {
+                NoResponse::Failed(failure) => message(failure),
+                NoResponse::ClientGone => "no answer".to_owned(),
             }),
         }
     }
 
     /// What a failure is when one looks closer. A service that hung up may want another protocol.
-    pub(crate) async fn look_into(&self, failure: Failure) -> Failure {
+    pub(crate) async fn diagnose(&self, failure: Failure) -> Failure {
         let found = match failure {
-            Failure::Closed => self.hello.answer(&self.connector).await,
+            Failure::Closed => self.sniffer.sniff(&self.connector).await,
             _ => None,
         };
         found.unwrap_or(failure)
     }
 
     /// Connects, TLS included, and asks nothing.
-    pub(crate) async fn reach(&self) -> Result<(), String> {
+    pub(crate) async fn probe_connect(&self) -> Result<(), String> {
         self.connector.connect().await.map(drop).map_err(|failure| failure.row().message.to_owned())
     }
 }

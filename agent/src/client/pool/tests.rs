@@ -8,7 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::*;
 use crate::client::response;
 use crate::config::{HttpClientConfig, Protocol, ServiceAddr, parse_addr};
-use crate::limits::SETTLE;
+use crate::limits::IDLE_CLOSE_WAIT;
 
 /// The pool of a service that cannot be dialled: a request is answered on an idle connection or not at all.
 fn pool() -> Pool {
@@ -18,11 +18,11 @@ fn pool() -> Pool {
 }
 
 /// An idle connection to a service that answers each request on it, until it is dropped.
-async fn idle_link(pool: &Pool) -> AbortOnDropHandle<()> {
+async fn idle_connection(pool: &Pool) -> AbortOnDropHandle<()> {
     let (near, mut far) = duplex(1 << 10);
-    let mut link = Link::open(Box::new(near), false).await.ok().unwrap();
-    assert!(link.finish().await);
-    pool.put(link);
+    let mut conn = H1Connection::open(Box::new(near), false).await.ok().unwrap();
+    assert!(conn.finish().await);
+    pool.put(conn);
     AbortOnDropHandle::new(tokio::spawn(async move {
         while far.read(&mut [0; 1 << 10]).await.is_ok_and(|read| read > 0) {
             far.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
@@ -35,19 +35,19 @@ async fn idle_link(pool: &Pool) -> AbortOnDropHandle<()> {
 async fn what_must_not_be_sent_twice_meets_no_close() {
     let pool = pool();
     let post = async || {
-        let ask = Criteria::made(Method::POST, "/".parse().unwrap(), None, HeaderMap::new(), None);
+        let head = ServiceRequest::new(Method::POST, "/".parse().unwrap(), None, HeaderMap::new(), None);
         let began = Instant::now();
-        let Ok((_, carrier)) = pool.ask(Box::new(ask), Body::default()).await else { return None };
-        response::finish(carrier, &pool).await;
+        let Ok((_, pooled)) = pool.send(Box::new(head), Body::default()).await else { return None };
+        response::finish(pooled, &pool).await;
         Some(began.elapsed())
     };
-    let kept = idle_link(&pool).await;
-    assert!(post().await.is_some_and(|waited| waited >= SETTLE));
+    let kept = idle_connection(&pool).await;
+    assert!(post().await.is_some_and(|waited| waited >= IDLE_CLOSE_WAIT));
     assert_eq!(post().await, Some(Duration::ZERO), "the service is known to keep its connections");
 
     // One that was closed without a word is a reason to look again.
-    drop(idle_link(&pool).await);
+    drop(idle_connection(&pool).await);
     assert_eq!(post().await, None, "it asks for a new connection");
-    assert!(post().await.is_some_and(|waited| waited >= SETTLE));
+    assert!(post().await.is_some_and(|waited| waited >= IDLE_CLOSE_WAIT));
     drop(kept);
 }

@@ -34,7 +34,7 @@ enum Kind {
     /// Is asked to CONNECT (RFC 9110, section 9.3.6). `tls`: is spoken to by TLS.
     Http { authorization: Option<HeaderValue>, tls: Option<Arc<LiveClientTls>> },
     /// RFC 1928. `names`: it looks them up.
-    Socks { user: Option<(String, String)>, names: bool },
+    Socks { user: Option<(String, String)>, remote_dns: bool },
 }
 
 /// Why there is no connection through a proxy, and by which.
@@ -81,8 +81,8 @@ impl Proxy {
     /// `address`: `socks5://host:port`, or `socks5h://…` for one that looks up names itself, as curl has it. `user`: name
     /// and password (RFC 1929).
     pub(crate) fn socks5(address: Uri, user: Option<(String, String)>) -> Proxy {
-        let names = address.scheme_str() == Some("socks5h");
-        Proxy { address, kind: Kind::Socks { user, names } }
+        let remote_dns = address.scheme_str() == Some("socks5h");
+        Proxy { address, kind: Kind::Socks { user, remote_dns } }
     }
 
     /// A connection through the proxy, and where the proxy is. `host`: without brackets.
@@ -95,12 +95,12 @@ impl Proxy {
         let failed = |e: io::Error| ProxyError::Failed(format!("proxy {}", self.address), e);
         let (user, targets) = match &self.kind {
             Kind::Http { authorization, .. } => {
-                let (io, addr) = self.reach().await?;
+                let (io, addr) = self.connect_to_proxy().await?;
                 let tunnel = http::handshake(io, (host, port), authorization.as_ref(), user_agent).await;
                 return Ok((tunnel.map_err(failed)?, addr));
             }
-            Kind::Socks { user, names: true } => (user, vec![host.to_owned()]),
-            Kind::Socks { user, names: false } => {
+            Kind::Socks { user, remote_dns: true } => (user, vec![host.to_owned()]),
+            Kind::Socks { user, remote_dns: false } => {
                 let hint = |e| io::Error::other(format!("{e}; socks5h:// lets the proxy look up {host}"));
                 let mut addrs = dns::lookup(host, port).await.map_err(|e| failed(hint(e)))?;
                 addrs.shuffle(&mut rand::rng());
@@ -110,7 +110,7 @@ impl Proxy {
         // The proxy may reach only some of the addresses, such as those of IPv4.
         let mut error = io::Error::other("the name has no address");
         for target in targets {
-            let (mut io, addr) = self.reach().await?;
+            let (mut io, addr) = self.connect_to_proxy().await?;
             socks::authenticate(&mut io, user.as_ref()).await.map_err(failed)?;
             match socks::connect(io, &target, port).await {
                 Ok(tunnel) => return Ok((tunnel, addr)),
@@ -121,16 +121,16 @@ impl Proxy {
     }
 
     /// A connection to the proxy itself.
-    async fn reach(&self) -> Result<(BoxIo, SocketAddr), ProxyError> {
+    async fn connect_to_proxy(&self) -> Result<(BoxIo, SocketAddr), ProxyError> {
         let name = || format!("proxy {}", self.address);
         let failed = |e: io::Error| ProxyError::Failed(name(), e);
         let host = self.address.host().unwrap_or_default().trim_matches(['[', ']']);
-        let (tls, usual) = match &self.kind {
+        let (tls, default_port) = match &self.kind {
             Kind::Http { tls: None, .. } => (None, 80),
             Kind::Http { tls: Some(tls), .. } => (Some(tls.current().config), 443),
             Kind::Socks { .. } => (None, 1080),
         };
-        let port = self.address.port_u16().unwrap_or(usual);
+        let port = self.address.port_u16().unwrap_or(default_port);
         let found = dns::lookup(host, port).await.map_err(failed)?;
         let stream = dial::connect(found, Some(SILENCE)).await.map_err(failed)?;
         limit_unsent(&stream);

@@ -7,7 +7,7 @@ use piko_telemetry::access_line;
 use piko_telemetry::access_log::{Field, ms};
 use piko_telemetry::traces::Context;
 
-use super::exchange::AnswerSummary;
+use super::exchange::ResponseSummary;
 use crate::client::connect;
 use crate::client::error::Failure;
 use crate::service::Service;
@@ -44,14 +44,14 @@ impl Line {
         self,
         service: &Service,
         (method, request_id): (&Method, Option<&HeaderValue>),
-        answer: AnswerSummary,
+        summary: ResponseSummary,
         failed: Option<Failure>,
     ) {
-        let (log, status) = (&service.access_log, answer.status.as_u16());
+        let (log, status) = (&service.access_log, summary.status.as_u16());
         if !log.wants(status, failed.is_some(), request_id.map(|id| id.as_bytes())) {
             return;
         }
-        let moved = answer.moved;
+        let bytes = summary.bytes;
         access_line!(
             log.config.level.as_str(),
             target: "piko::access",
@@ -63,15 +63,15 @@ impl Line {
             status = log.show(Field::Status, || status),
             trace_id = self.trace_id,
             error = log.show(Field::Error, || failed.map(|failure| failure.row().code)).flatten(),
-            bytes_in = moved.and_then(|moved| log.show(Field::BytesIn, || moved.up)),
-            bytes_out = moved.and_then(|moved| log.show(Field::BytesOut, || moved.down)),
+            bytes_in = bytes.and_then(|bytes| log.show(Field::BytesIn, || bytes.up)),
+            bytes_out = bytes.and_then(|bytes| log.show(Field::BytesOut, || bytes.down)),
             duration_ms = log.show(Field::DurationMs, || ms(self.started.elapsed())),
             connect_ms = log.show(Field::ConnectMs, || connect::waited().map(ms)).flatten(),
             first_byte_ms =
-                answer.answered.and_then(|at| log.show(Field::FirstByteMs, || ms(at - self.started))),
+                summary.first_byte_at.and_then(|at| log.show(Field::FirstByteMs, || ms(at - self.started))),
             user_agent = text(self.user_agent.as_ref()),
             request_headers = self.request_headers,
-            response_headers = answer.response_headers,
+            response_headers = summary.response_headers,
             "request"
         );
     }

@@ -11,61 +11,61 @@ use piko_tunnel::stream::receive::Receiver;
 use piko_wire::framing::Framing;
 use tracing::debug;
 
-use super::exchange::{AnswerSummary, ByteCounts, RequestContext, first_of, pass_on};
+use super::exchange::{ResponseSummary, ByteCounts, RequestContext, await_response, forward_response};
 use crate::client::body::Body;
-use crate::client::error::{Failure, NoAnswer};
+use crate::client::error::{Failure, NoResponse};
 use crate::client::pool::Pool;
-use crate::client::request::{ClientId, Criteria};
-use crate::client::response::{self, Login};
+use crate::client::request::{ClientId, ServiceRequest};
+use crate::client::response::{self, AuthChallenge};
 use crate::inspect::capture::{Tap, TappedBody, Way};
 
 /// Asks the service, and passes its answer on.
 pub(super) async fn serve(
-    ask: Box<Criteria>,
+    head: Box<ServiceRequest>,
     stream: Receiver,
     respond: &mut SendResponse<Bytes>,
-    going: RequestContext<'_>,
+    ctx: RequestContext<'_>,
     pool: &Pool,
-) -> Result<AnswerSummary, NoAnswer> {
-    let (method, connection_auth) = (ask.method.clone(), ask.connection_auth);
-    let by_balancer = ask.client.as_ref().is_some_and(ClientId::by_balancer);
-    let patience = ask.patience(going.service.timeout);
+) -> Result<ResponseSummary, NoResponse> {
+    let (method, connection_auth) = (head.method.clone(), head.connection_auth);
+    let via_load_balancer = head.client.as_ref().is_some_and(ClientId::via_load_balancer);
+    let response_timeout = head.response_timeout(ctx.service.timeout);
     let stalled = stream.stalled();
-    let (body, progress) = upload(stream, ask.framing, going.tap(Way::Up));
+    let (body, progress) = upload(stream, head.framing, ctx.tap(Way::Up));
     let progress = progress.unwrap_or_default();
-    let (response, mut carrier) = first_of(pool, (ask, body), respond, patience, &progress).await?;
+    let (response, mut pooled) = await_response(pool, (head, body), respond, response_timeout, &progress).await?;
     let (mut parts, body) = response.into_parts();
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         // Its connection is closed with it.
         return Err(Failure::UnexpectedUpgrade.into());
     }
-    match response::connection_login(&parts) {
+    match response::auth_challenge(&parts) {
         // A balancer may give its connection to somebody else now, whose address may be the same: a login that came by
         // one is good for one request, as it is in IIS.
-        login if by_balancer && carrier.is_held() && login != Some(Login::Continued) => carrier.close_after(),
+        challenge if via_load_balancer && pooled.is_pinned() && challenge != Some(AuthChallenge::Continued) => pooled.close_after(),
         None => {}
         // The login is this client's alone.
-        Some(_) if carrier.is_held() => {}
-        Some(Login::Continued) if connection_auth => return Err(Failure::ConnectionAuth.into()),
-        Some(_) => carrier.close_after(),
+        Some(_) if pooled.is_pinned() => {}
+        Some(AuthChallenge::Continued) if connection_auth => return Err(Failure::ConnectionAuth.into()),
+        Some(_) => pooled.close_after(),
     }
-    let said = response::settle(&method, &mut parts)?;
-    if !said.reusable {
-        carrier.close_after();
+    let body_framing = response::normalize(&method, &mut parts)?;
+    if !body_framing.reusable {
+        pooled.close_after();
     }
-    if let Some(way_back) = &going.way_back {
-        way_back.map(&mut parts.headers);
+    if let Some(response_rewriter) = &ctx.response_rewriter {
+        response_rewriter.apply(&mut parts.headers);
     }
     let status = parts.status;
     tokio::select! {
         biased;
-        passed = pass_on(parts, body, &said, respond, &going, (&method, carrier, pool)) => {
-            let counted = |moved: ByteCounts| ByteCounts { up: progress.bytes(), ..moved };
-            passed.map(|logged| AnswerSummary { moved: logged.moved.map(counted), ..logged })
+        passed = forward_response(parts, body, &body_framing, respond, &ctx, (&method, pooled, pool)) => {
+            let counted = |bytes: ByteCounts| ByteCounts { up: progress.bytes(), ..bytes };
+            passed.map(|summary| ResponseSummary { bytes: summary.bytes.map(counted), ..summary })
         }
         // The service answers, but takes nothing of the upload.
         () = stalled.wait() => {
-            debug!(endpoint = %going.service.endpoint, "upload stalled");
+            debug!(endpoint = %ctx.service.endpoint, "upload stalled");
             Ok(status.into())
         }
     }

@@ -9,8 +9,8 @@ use crate::service::Service;
 /// Both end when they are dropped.
 pub(crate) struct Spans {
     /// The inner one first.
-    asking: Recording,
-    whole: Recording,
+    client: Recording,
+    server: Recording,
 }
 
 impl Spans {
@@ -23,20 +23,20 @@ impl Spans {
         }
         let name = || head.method.as_str().into();
         let caller = Context::of(&head.headers);
-        let mut whole = if by_nodes { traces.join(caller, name)? } else { traces.begin(caller, name)? };
-        whole.set("http.request.method", Some(head.method.as_str()));
-        whole.set("url.path", Some(head.uri.path()));
-        whole.set("piko.endpoint", Some(service.endpoint.as_str()));
-        let mut asking = whole.ask(head.method.as_str());
-        asking.set("http.request.method", Some(head.method.as_str()));
-        asking.set_address(["server.address", "server.port"], service.addr.as_str());
-        head.headers.insert(TRACEPARENT, asking.traceparent());
-        Some(Spans { asking, whole })
+        let mut server = if by_nodes { traces.join(caller, name)? } else { traces.begin(caller, name)? };
+        server.set("http.request.method", Some(head.method.as_str()));
+        server.set("url.path", Some(head.uri.path()));
+        server.set("piko.endpoint", Some(service.endpoint.as_str()));
+        let mut client = server.ask(head.method.as_str());
+        client.set("http.request.method", Some(head.method.as_str()));
+        client.set_address(["server.address", "server.port"], service.addr.as_str());
+        head.headers.insert(TRACEPARENT, client.traceparent());
+        Some(Spans { client, server })
     }
 
     /// What came of it.
     pub(crate) fn finish(&mut self, status: StatusCode, failed: Option<Failure>) {
-        for span in [&mut self.asking, &mut self.whole] {
+        for span in [&mut self.client, &mut self.server] {
             span.set("http.response.status_code", Some(status.as_u16()));
             // What a client did wrong is no failure of a service's.
             if let Some(failure) = failed.filter(|failure| failure.row().status.is_server_error()) {

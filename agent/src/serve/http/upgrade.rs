@@ -14,25 +14,25 @@ use piko_wire::headers;
 use tokio::time::timeout;
 use tokio_util::io::InspectReader;
 
-use super::exchange::{AnswerSummary, ByteCounts, RequestContext, count, first_of, pass_on};
-use crate::client::error::{Failure, NoAnswer};
-use crate::client::pool::{Carrier, Pool};
-use crate::client::request::Criteria;
+use super::exchange::{ResponseSummary, ByteCounts, RequestContext, count, await_response, forward_response};
+use crate::client::error::{Failure, NoResponse};
+use crate::client::pool::{PooledConnection, Pool};
+use crate::client::request::ServiceRequest;
 use crate::client::response;
 use crate::inspect::capture::{Tap, Way};
-use crate::io::copy::splice;
+use crate::io::copy::copy_bidirectional;
 use crate::limits::LINGER;
 
 /// The body of a request for an upgrade, and what came of the new protocol's bytes behind it. The node has all of it
 /// before it asks.
-async fn body_before_upgrade(stream: &mut Receiver, framing: Framing) -> Result<(Bytes, Bytes), NoAnswer> {
+async fn body_before_upgrade(stream: &mut Receiver, framing: Framing) -> Result<(Bytes, Bytes), NoResponse> {
     let Framing::Length(length @ 1..) = framing else { return Ok((Bytes::new(), Bytes::new())) };
     let length = usize::try_from(length).map_err(|_| BadFraming::UpgradeBodyTooLarge)?;
     let reading = async {
         let mut read = BytesMut::new();
         while read.len() < length {
             let data = stream.data().await.ok_or(BadFraming::Length)?;
-            read.extend_from_slice(&data.map_err(|_| NoAnswer::ClientGone)?);
+            read.extend_from_slice(&data.map_err(|_| NoResponse::ClientGone)?);
         }
         let body = read.split_to(length).freeze();
         Ok((body, read.freeze()))
@@ -44,65 +44,65 @@ async fn body_before_upgrade(stream: &mut Receiver, framing: Framing) -> Result<
 /// connection never serves another request: it belongs to this one, whatever the service makes of it. Where the
 /// listener permits none of the protocols, the request goes on without, as RFC 9110 (section 7.8) has it.
 pub(super) async fn serve(
-    mut ask: Box<Criteria>,
+    mut head: Box<ServiceRequest>,
     mut stream: Receiver,
     respond: &mut SendResponse<Bytes>,
-    going: RequestContext<'_>,
+    ctx: RequestContext<'_>,
     pool: &Pool,
-) -> Result<AnswerSummary, NoAnswer> {
-    let (body, unread) = body_before_upgrade(&mut stream, ask.framing).await?;
+) -> Result<ResponseSummary, NoResponse> {
+    let (body, unread) = body_before_upgrade(&mut stream, head.framing).await?;
     let before = body.len() as u64;
-    ask.permit_upgrades(&going.service.upgrades);
-    if let Some(tap) = going.tap(Way::Up) {
+    head.permit_upgrades(&ctx.service.upgrades);
+    if let Some(tap) = ctx.tap(Way::Up) {
         tap.take(&body);
     }
-    let (method, asked) = (ask.method.clone(), ask.upgrade.clone());
-    let patience = ask.patience(going.service.timeout);
-    let asking = (ask, body.into());
-    let (response, mut carrier) = first_of(pool, asking, respond, patience, &Progress::default()).await?;
+    let (method, requested) = (head.method.clone(), head.upgrade.clone());
+    let response_timeout = head.response_timeout(ctx.service.timeout);
+    let sending = (head, body.into());
+    let (response, mut pooled) = await_response(pool, sending, respond, response_timeout, &Progress::default()).await?;
     let (mut parts, body) = response.into_parts();
-    if let Some(way_back) = &going.way_back {
-        way_back.map(&mut parts.headers);
+    if let Some(response_rewriter) = &ctx.response_rewriter {
+        response_rewriter.apply(&mut parts.headers);
     }
     if parts.status != StatusCode::SWITCHING_PROTOCOLS {
-        let said = response::settle(&method, &mut parts)?;
-        if !said.reusable || response::connection_login(&parts).is_some() && !carrier.is_held() {
-            carrier.close_after();
+        let body_framing = response::normalize(&method, &mut parts)?;
+        if !body_framing.reusable || response::auth_challenge(&parts).is_some() && !pooled.is_pinned() {
+            pooled.close_after();
         }
-        let passed = pass_on(parts, body, &said, respond, &going, (&method, carrier, pool)).await?;
-        let counted = |moved: ByteCounts| ByteCounts { up: before, ..moved };
-        return Ok(AnswerSummary { moved: passed.moved.map(counted), ..passed });
+        let passed = forward_response(parts, body, &body_framing, respond, &ctx, (&method, pooled, pool)).await?;
+        let counted = |bytes: ByteCounts| ByteCounts { up: before, ..bytes };
+        return Ok(ResponseSummary { bytes: passed.bytes.map(counted), ..passed });
     }
-    let answered = Some(Instant::now());
-    let (Some(asked), Carrier::Http1(link)) = (asked, carrier) else {
+    let first_byte_at = Some(Instant::now());
+    let (Some(requested), PooledConnection::Http1(conn)) = (requested, pooled) else {
         return Err(Failure::UnexpectedUpgrade.into());
     };
     // Services have names of their own for what they were asked for; whether it will do, the client sees.
-    let protocol = parts.headers.remove(header::UPGRADE).unwrap_or_else(|| asked.clone());
-    let far = timeout(LINGER, link.upgraded()).await.map_err(|_| Failure::BadResponse)?;
+    let protocol = parts.headers.remove(header::UPGRADE).unwrap_or_else(|| requested.clone());
+    let service_io = timeout(LINGER, conn.upgraded()).await.map_err(|_| Failure::BadResponse)?;
     headers::strip(&mut parts.headers);
-    if let Some(seen) = going.seen {
-        seen.answered(parts.status, &parts.headers);
+    if let Some(recording) = ctx.recording {
+        recording.answered(parts.status, &parts.headers);
     }
     parts.status = StatusCode::OK;
     parts.version = Version::HTTP_2;
     parts.headers.insert(headers::UPGRADED, protocol);
     let sent = respond.send_response(Response::from_parts(parts, ()), false);
-    let send = sent.map_err(|_| NoAnswer::ClientGone)?;
-    let websocket = headers::has_token(&asked, "websocket");
-    let near = TunnelStream::new(send, stream, unread);
-    let gone = near.reset();
+    let send = sent.map_err(|_| NoResponse::ClientGone)?;
+    let websocket = headers::has_token(&requested, "websocket");
+    let client_io = TunnelStream::new(send, stream, unread);
+    let gone = client_io.reset();
     let (up, down) = (AtomicU64::new(0), AtomicU64::new(0));
-    let near = InspectReader::new(near, seen_by(&up, going.tap(Way::Up)));
-    let far = InspectReader::new(far, seen_by(&down, going.tap(Way::Down)));
+    let client_io = InspectReader::new(client_io, observer(&up, ctx.tap(Way::Up)));
+    let service_io = InspectReader::new(service_io, observer(&down, ctx.tap(Way::Down)));
     // How it ends is no failure: both sides have seen it.
-    let _ = splice(near, far, gone, websocket).await;
-    let moved = Some(ByteCounts { up: before + up.into_inner(), down: down.into_inner() });
-    Ok(AnswerSummary { moved, answered, ..StatusCode::SWITCHING_PROTOCOLS.into() })
+    let _ = copy_bidirectional(client_io, service_io, gone, websocket).await;
+    let bytes = Some(ByteCounts { up: before + up.into_inner(), down: down.into_inner() });
+    Ok(ResponseSummary { bytes, first_byte_at, ..StatusCode::SWITCHING_PROTOCOLS.into() })
 }
 
 /// Counts what is read, and shows it to the inspector.
-fn seen_by(counter: &AtomicU64, tap: Option<Box<Tap>>) -> impl FnMut(&[u8]) {
+fn observer(counter: &AtomicU64, tap: Option<Box<Tap>>) -> impl FnMut(&[u8]) {
     move |data| {
         count(counter, data);
         if let Some(tap) = &tap {
