@@ -1,8 +1,7 @@
-//! A program that serves an endpoint itself: its HTTP server is on a port of this machine, and the agent inside the
-//! program keeps a tunnel to a node.
+//! An embedded agent. The program runs an HTTP server on a local port and exposes it as an endpoint.
 //!
-//! `cargo run -p piko-agent --example embed -- http://localhost:8001 my-endpoint`, with a node on this machine, then
-//! `curl http://localhost:8000 -H "x-piko-endpoint: my-endpoint"`. Ctrl-C ends it.
+//! With a node on this machine, run `cargo run -p piko-agent --example embed -- http://localhost:8001 my-endpoint`,
+//! then `curl http://localhost:8000 -H "x-piko-endpoint: my-endpoint"`. Stop it with Ctrl-C.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -23,12 +22,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let node = args.next().unwrap_or_else(|| "http://localhost:8001".to_owned());
     let endpoint = args.next().unwrap_or_else(|| "my-endpoint".to_owned());
 
-    // Only this machine reaches the service; everybody else comes through the tunnel.
+    // Bind to loopback, so that remote clients can only come through the tunnel.
     let service = TcpListener::bind(("127.0.0.1", 0)).await?;
     let mut config = AgentConfig::default();
     config.connect.url = node;
     config.endpoints = vec![format!("{endpoint}/{}", service.local_addr()?)];
-    // Checks the configuration, and says which key is wrong. Nothing is dialled yet.
+    // Validates the configuration; errors name the invalid key. Does not connect yet.
     let agent = Agent::new(config)?;
 
     let serving = tokio::spawn(serve(service));
@@ -36,20 +35,20 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let ctrl_c = tokio::spawn({
         let shutdown = shutdown.clone();
         async move {
-            // Where no signal can be had, the program is ended from outside.
+            // If the signal handler cannot be installed, the program runs until it is killed.
             if tokio::signal::ctrl_c().await.is_ok() {
                 shutdown.cancel();
             }
         }
     });
-    // Returns when it has left well: no new requests, and those under way are answered.
+    // Returns after a graceful shutdown, once requests in flight have completed.
     let ended = agent.run(shutdown, |event| report(&event)).await;
     ctrl_c.abort();
     serving.abort();
     Ok(ended?)
 }
 
-#[allow(clippy::print_stdout, reason = "an example talks to a person")]
+#[allow(clippy::print_stdout, reason = "examples print to stdout")]
 fn report(event: &Event) {
     println!("{event:?}");
 }

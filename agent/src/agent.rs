@@ -1,4 +1,4 @@
-//! An agent: what it is made of, and what it tells.
+//! The [`Agent`] type, its constructors, and the events it reports.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,26 +24,26 @@ use crate::threads::ThreadSlot;
 use crate::tunnel::accept::Streams;
 use crate::tunnel::session::{DialResult, Tunnel};
 
-/// What an agent tells the program that runs it.
+/// An event that an agent reports to the embedding program.
 #[derive(Debug, Clone)]
 pub enum Event {
     /// All listeners are registered on this node.
     Connected {
         /// The node.
         node_id: NodeId,
-        /// How clients reach each endpoint.
+        /// The public URLs of each endpoint.
         public: BTreeMap<String, Public>,
     },
-    /// No tunnel could be opened; another try follows.
+    /// A connection attempt failed and will be retried.
     Failed {
-        /// Why, and what may help.
+        /// The error, with a hint if there is one.
         reason: String,
-        /// How many tries have failed in a row.
+        /// The number of consecutive failed attempts.
         tries: u32,
-        /// How long until the next one.
+        /// The delay until the next attempt.
         pause: Duration,
     },
-    /// The last tunnel ended; the agent is connecting again.
+    /// The last tunnel ended, and the agent is reconnecting.
     Disconnected {
         /// Why the tunnel ended, for the log.
         reason: String,
@@ -57,29 +57,29 @@ pub struct Agent {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) settings: Settings,
     pub(crate) first_connect: Duration,
-    /// As many as it wants, to nodes that differ.
+    /// The wanted number of tunnels, each to a different node.
     pub(crate) tunnels: usize,
-    /// How many threads of its own carry them.
+    /// The number of dedicated worker threads. `None` uses the caller's runtime.
     pub(crate) threads: Option<NonZero<usize>>,
     pub(crate) grace: Duration,
     /// Streams being served, over all tunnels.
     pub(crate) streams: Streams,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) server: ServerConfig,
-    /// The requests that are kept, if any are.
+    /// The inspector's recordings, if enabled.
     pub(crate) ring: Option<Arc<Ring>>,
-    /// The port that shows them, open already: who asks where it is gets to know.
+    /// The inspector's socket, bound early so that its address is known before `run`.
     pub(crate) inspector: Option<std::net::TcpListener>,
 }
 
 impl Agent {
-    /// Checks the configuration; connects to nothing yet. The runtime that calls [`Agent::run`] will carry its traffic.
+    /// Validates the configuration without connecting. Traffic runs on the runtime that calls [`Agent::run`].
     pub fn new(config: AgentConfig) -> Result<Agent, AgentError> {
         Agent::build(config, None, &Traces::default(), None)
     }
 
-    /// The same, with that many threads of its own for its traffic. One a core carries most. Spans of its requests go
-    /// to `traces`.
+    /// Like [`Agent::new`], but traffic runs on dedicated threads; one per core gives the highest throughput. Request
+    /// spans go to `traces`.
     pub fn with_threads(
         config: AgentConfig,
         threads: NonZero<usize>,
@@ -137,17 +137,17 @@ impl Agent {
         })
     }
 
-    /// Where its inspector listens, if it has one.
+    /// The inspector's address, if it is enabled.
     pub fn inspector(&self) -> Option<SocketAddr> {
         self.inspector.as_ref().and_then(|listener| listener.local_addr().ok())
     }
 
-    /// The listeners it will register.
+    /// The listeners that the agent registers.
     pub fn listeners(&self) -> &[Listener] {
         &self.listeners
     }
 
-    /// Opens a tunnel to a node that is not among the `known`. `place`: the thread that will carry it.
+    /// Opens a tunnel, on the thread of `slot`, to a node that is not in `known`.
     pub(crate) async fn open(
         &self,
         slot: ThreadSlot,
@@ -159,7 +159,7 @@ impl Agent {
     }
 }
 
-/// The inspector's port, open, if there is to be one.
+/// Binds the inspector's port, if one is configured.
 fn inspector(config: &InspectConfig) -> Result<Option<std::net::TcpListener>, AgentError> {
     let Some(addr) = config.wanted() else { return Ok(None) };
     let listener = api::bind(addr.socket()).map_err(|source| AgentError::Bind {
@@ -173,9 +173,14 @@ fn inspector(config: &InspectConfig) -> Result<Option<std::net::TcpListener>, Ag
     Ok(Some(listener))
 }
 
-/// One line a try, each with its number: a person sees that it goes on, and when.
-pub(crate) fn report_dial_failure(error: &AgentError, tries: u32, pause: Duration, on_event: &impl Fn(Event)) {
+/// Logs and reports a failed attempt, with its number and the delay until the next.
+pub(crate) fn report_dial_failure(
+    error: &AgentError,
+    tries: u32,
+    pause: Duration,
+    on_event: &impl Fn(Event),
+) {
     let pause = Duration::from_millis(pause.as_millis() as u64);
     on_event(Event::Failed { reason: error.to_string(), tries, pause });
-    warn!(%error, tries, "failed to connect; trying again in {pause:?}");
+    warn!(%error, tries, "failed to connect; retrying in {pause:?}");
 }

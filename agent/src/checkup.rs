@@ -1,4 +1,4 @@
-//! The ways of an agent, tried without being one: to a node by each transport, and to the services. For `piko doctor`.
+//! Connectivity checks for `piko doctor`: to a node over each transport, and to the services.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,52 +18,52 @@ use crate::dial::proxy_env;
 use crate::dial::{NodeConnection, Purpose};
 use crate::error::AgentError;
 
-/// A node that took the agent.
+/// A node that accepted the handshake.
 #[derive(Debug)]
 pub struct ReachedNode {
-    /// Its id, if nothing on the way left the header out.
+    /// The node's ID, unless an intermediary removed the header.
     pub node_id: NodeId,
-    /// Its version, if it says one.
+    /// The node's version, if reported.
     pub node_version: Option<String>,
-    /// Where it is, or the balancer before it.
+    /// The address of the node, or of the load balancer in front of it.
     pub addr: SocketAddr,
 }
 
-/// What a server shows in its TLS handshake.
+/// The parameters that a server presented in its TLS handshake.
 #[derive(Debug)]
 pub struct ShownTls {
-    /// `TLSv1_3`.
+    /// The TLS version, such as `TLSv1_3`.
     pub version: Option<String>,
-    /// The protocol it chose (ALPN): `h2`, `http/1.1`, or none.
+    /// The negotiated ALPN protocol: `h2`, `http/1.1`, or none.
     pub alpn: Option<String>,
-    /// Its certificates, DER, its own first.
+    /// The certificate chain in DER, leaf first.
     pub chain: Vec<Vec<u8>>,
 }
 
-/// Why a service cannot be reached.
+/// The reason a service is unreachable.
 #[derive(Debug)]
 pub struct Trouble {
-    /// As in docs/errors.md.
+    /// The error code, as listed in docs/reference/errors.md.
     pub code: &'static str,
-    /// What is wrong.
+    /// The error message.
     pub words: &'static str,
-    /// What helps.
+    /// A hint for fixing the error.
     pub cure: &'static str,
 }
 
-/// The proxy that nodes are reached through, without its password, if there is one.
+/// Returns the forward proxy used to reach nodes, if any, without its password.
 ///
 /// # Errors
-/// A proxy that is configured and is none.
+/// If the configured proxy is invalid.
 pub fn proxy(connect: &ConnectConfig) -> Result<Option<String>, AgentError> {
     let url = connect.parsed_url().map_err(AgentError::Config)?;
     Ok(proxy_env::proxy(connect, &url)?.map(|proxy| proxy.name()))
 }
 
-/// Asks a node for a tunnel, by one transport, and hangs up. Nothing is registered.
+/// Performs the tunnel handshake over one transport and disconnects, without registering listeners.
 ///
 /// # Errors
-/// Why there would be no tunnel, with a cure where there is one.
+/// If the handshake fails. The message includes a hint where one is known.
 pub async fn reach(connect: &ConnectConfig, transport: Transport) -> Result<ReachedNode, AgentError> {
     let connect = ConnectConfig { transport, ..connect.clone() };
     let dialed = Cluster::new(&connect)?.dial(&Purpose::Tunnel { known: Vec::new() }).await?;
@@ -71,10 +71,10 @@ pub async fn reach(connect: &ConnectConfig, transport: Transport) -> Result<Reac
     Ok(ReachedNode { node_id, node_version, addr })
 }
 
-/// The TLS that is spoken at an address, whatever its certificate is: it is looked at, and not trusted.
+/// Performs a TLS handshake to inspect a server. The certificate is not verified.
 ///
 /// # Errors
-/// If there is no connection, or no TLS on it.
+/// If the connection or the handshake fails.
 pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Result<ShownTls> {
     let unverified = ClientTlsConfig { root_cas: None, insecure_skip_verify: true, ..own.clone() };
     let tls = ClientTls::load(&unverified).map_err(io::Error::other)?;
@@ -95,10 +95,10 @@ pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Res
     })
 }
 
-/// Connects to a listener's service, with TLS where its address says so, and asks nothing.
+/// Connects to a listener's service, including TLS for `https`, without sending a request.
 ///
 /// # Errors
-/// Why that does not work.
+/// If the service is unreachable.
 pub async fn service(listener: &Listener) -> Result<(), Trouble> {
     let connected = match &listener.service {
         ServiceAddr::Tcp(place) => {

@@ -1,4 +1,4 @@
-//! Local ports whose connections go to endpoints: `piko forward`, and [`Dialer`] for programs.
+//! TCP forwarding to endpoints: [`Forwarder`] for `piko forward`, and [`Dialer`] for programs.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
@@ -23,10 +23,10 @@ use crate::error::{AgentError, DialError};
 use crate::io::abort::AbortOnDrop;
 use crate::io::copy::copy_bidirectional;
 
-/// Connections of one port at once: more are closed. It bounds what a program gone wild on this machine makes
-/// the agent and the node hold.
+/// Concurrent connections per port; further ones are closed. Bounds the resources that a runaway local program can
+/// consume here and on the node.
 const LIMITS: LimiterConfig = LimiterConfig { max: 10_000, address_share: 1.0, reserve: 0 };
-/// How long what was cut may take to end.
+/// Time to wait for aborted connections to close.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Opens TCP connections to endpoints, through the proxy port of the cluster.
@@ -36,10 +36,10 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// `connect.url` is the proxy port, usually a load balancer's. Dials nothing yet.
+    /// Creates a dialer without connecting. `connect.url` is the proxy port, usually behind a load balancer.
     ///
     /// # Errors
-    /// If the configuration is wrong, or a file of it cannot be read.
+    /// If the configuration is invalid, or a file that it names cannot be read.
     pub fn new(connect: &ConnectConfig) -> Result<Dialer, AgentError> {
         Ok(Dialer { cluster: Cluster::new(connect)?, timeout: connect.timeout.into() })
     }
@@ -52,11 +52,11 @@ impl Dialer {
         self
     }
 
-    /// The bytes of a new connection. Shutting down its write side ends that direction only. Dropped without that, it breaks
-    /// off for the service, too.
+    /// Opens a connection to an endpoint. Shutting down its write side half-closes it. Dropping it without a shutdown
+    /// aborts the service's connection too.
     ///
     /// # Errors
-    /// If the cluster or the endpoint cannot be reached, or does not let us.
+    /// If the cluster or the endpoint is unreachable, or access is denied.
     pub async fn dial(&self, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
         let purpose = Purpose::Tcp(endpoint.clone());
         match tokio::time::timeout(self.timeout, self.cluster.dial(&purpose)).await {
@@ -66,7 +66,7 @@ impl Dialer {
     }
 }
 
-/// Local ports that are bound, and forward as soon as [`Forwarder::run`] does.
+/// Bound local ports, which forward once [`Forwarder::run`] is called.
 pub struct Forwarder {
     dialer: Arc<Dialer>,
     ports: Vec<BoundPort>,
@@ -83,7 +83,7 @@ impl Forwarder {
     /// Binds every port, or none. Must be called inside a runtime.
     ///
     /// # Errors
-    /// If the configuration is wrong, or a port cannot be bound.
+    /// If the configuration is invalid, or a port cannot be bound.
     pub async fn bind(config: &ForwardConfig) -> Result<Forwarder, AgentError> {
         let wanted = config.resolve().map_err(AgentError::Config)?;
         if wanted.is_empty() {
@@ -106,14 +106,14 @@ impl Forwarder {
         Ok(Forwarder { dialer, ports })
     }
 
-    /// What is forwarded: the bound address and the endpoint of each port. A port on `localhost` is listed once, on
-    /// 127.0.0.1.
+    /// The bound address and endpoint of each port. A port on `localhost` is listed once, as 127.0.0.1.
     pub fn ports(&self) -> Vec<(SocketAddr, EndpointId)> {
         let bound = |port: &BoundPort| Some((port.listener.local_addr().ok()?, port.endpoint.clone()));
         self.ports.iter().filter_map(bound).collect()
     }
 
-    /// Forwards until `stop`, which cuts what is open: a TCP connection has no end of its own to wait for.
+    /// Forwards until `stop` is canceled, then aborts open connections, since raw TCP has no request boundary to drain
+    /// to.
     pub async fn run(self, stop: CancellationToken) {
         let mut ports = JoinSet::new();
         for port in self.ports {
@@ -164,7 +164,7 @@ async fn accept(port: BoundPort, dialer: Arc<Dialer>, stop: CancellationToken) {
 async fn forward(accepted: AcceptedConnection, endpoint: &EndpointId, dialer: &Dialer) {
     let AcceptedConnection { stream, from, permit } = accepted;
     let near = AbortOnDrop::new(Box::new(stream));
-    // A TCP connection may be silent for days: it is never cut as an idle one.
+    // A TCP connection may be silent for days, so it must never be evicted as idle.
     permit.set(ConnState::Busy);
     debug!(endpoint = %endpoint, client.addr = %from, "connection opened");
     match dialer.dial(endpoint).await {
@@ -187,9 +187,9 @@ mod tests {
     use super::*;
     use crate::config::PortConfig;
 
-    /// No forwarder got past a plugin that asks for an API key.
+    /// Needed to pass a plugin that requires an API key.
     #[tokio::test]
-    async fn the_headers_of_the_configuration_go_along() {
+    async fn configured_headers_are_sent() {
         let node = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", node.local_addr().unwrap());
         let headers = serde_json::from_str(r#"["x-api-key: hunter2"]"#).unwrap();
@@ -201,13 +201,13 @@ mod tests {
         let endpoint = "db".parse().unwrap();
         tokio::select! {
             () = received => {}
-            _ = dialer.dial(&endpoint) => panic!("the node has not answered"),
+            _ = dialer.dial(&endpoint) => panic!("the node has not responded"),
         }
     }
 
-    /// A node waits for an agent that comes back (`proxy.endpoint_grace`); the forwarder hung up after 10 s.
+    /// A node may wait for an agent to reconnect (`proxy.endpoint_grace`) for longer than the 10 s tunnel timeout.
     #[tokio::test(start_paused = true)]
-    async fn an_endpoint_has_as_long_to_answer_as_is_configured() {
+    async fn dial_waits_for_the_configured_timeout() {
         let node = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", node.local_addr().unwrap());
         let connect = ConnectConfig { url, timeout: HumanDuration::secs(25), ..ConnectConfig::default() };

@@ -1,5 +1,5 @@
-//! What has to hold for any request from a tunnel: the service reads exactly one request, with the body that was
-//! meant. Run by the test below and by `make fuzz` (tests/fuzz).
+//! Fuzz targets, run by the tests below and by `make fuzz` (tests/fuzz). For any request from a tunnel, the service
+//! must read exactly one request, with the intended body.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -20,13 +20,13 @@ use tokio::io::{AsyncReadExt as _, DuplexStream};
 use crate::client::request::ServiceRequest;
 use crate::config::{Protocol, parse_addr};
 
-/// Longest body a request of this has, bytes.
+/// Maximum body size, in bytes.
 const MAX_BODY: usize = 4096;
 
-/// What is written for a service is one request to another parser, httparse: same method, path, headers and body,
-/// and not a byte more.
+/// Checks that an independent parser, httparse, reads the bytes sent to a service as exactly one request with the same
+/// method, path, headers and body.
 ///
-/// The input: `METHOD target [ended]`, fields a line each, an empty line, the body.
+/// Input format: `METHOD target [ended]`, one header per line, an empty line, then the body.
 pub fn service_request(input: &[u8]) {
     let (head, body) = match input.windows(2).position(|pair| pair == b"\n\n") {
         Some(at) => (&input[..at], &input[at + 2..]),
@@ -36,7 +36,7 @@ pub fn service_request(input: &[u8]) {
     let Some((request, ended)) = request(head) else { return };
     let Ok(head) = ServiceRequest::parse(request.into_parts().0, ended) else { return };
     let (method, framing, upgrade) = (head.method.clone(), head.framing, head.upgrade.is_some());
-    // A body that is not as long as announced ends the connection; that is for the pool's tests.
+    // A body that does not match its declared length closes the connection; the pool's tests cover that.
     let body = match framing {
         Framing::Absent => Bytes::new(),
         Framing::Length(length) if length <= MAX_BODY as u64 => vec![b'G'; length as usize].into(),
@@ -53,7 +53,7 @@ pub fn service_request(input: &[u8]) {
     let mut parsed = httparse::Request::new(&mut headers);
     let length = match parsed.parse(&bytes) {
         Ok(httparse::Status::Complete(length)) => length,
-        other => panic!("no request to httparse, {other:?}: {}", bytes.escape_ascii()),
+        other => panic!("httparse found no request, {other:?}: {}", bytes.escape_ascii()),
     };
     assert_eq!(parsed.method, Some(method.as_str()));
     assert_eq!(parsed.path, Some(target.as_str()));
@@ -86,7 +86,7 @@ pub fn service_request(input: &[u8]) {
     }
 }
 
-/// A service's address is one, or an error that says what would be.
+/// Checks that any input parses as a service address or yields an error message.
 pub fn service_addr(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
     for protocol in [Protocol::Http, Protocol::Tcp] {
@@ -105,13 +105,13 @@ fn request(head: &[u8]) -> Option<(Request<()>, bool)> {
     for line in lines.take(100) {
         let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
         let (name, value) = line.split_at(colon);
-        // As h2 hands it over: names in lower case.
+        // h2 delivers header names in lowercase.
         let name = HeaderName::from_lowercase(name);
         if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value[1..].trim_ascii())) {
             request.headers_mut().append(name, value);
         }
     }
-    // CONNECT asks for bytes, not for this.
+    // CONNECT requests take the TCP path.
     (request.method() != Method::CONNECT && !request.headers().contains_key(header::CONNECTION))
         .then_some((request, ended))
 }
@@ -124,7 +124,7 @@ fn boxed(framing: Framing, body: Bytes) -> BoxBody<Bytes, Infallible> {
     }
 }
 
-/// A body of unknown length, in pieces.
+/// A body of unknown length, in small chunks.
 struct Chunks(Bytes);
 
 impl Body for Chunks {
@@ -146,18 +146,19 @@ thread_local! {
         RefCell::new(tokio::runtime::Builder::new_current_thread().build().expect("a runtime"));
 }
 
-/// What hyper writes for a request, up to where it waits for the answer.
+/// Returns the bytes that hyper writes for a request before it waits for the response.
 fn bytes_of(request: Request<BoxBody<Bytes, Infallible>>) -> Vec<u8> {
     RUNTIME.with_borrow(|runtime| {
         runtime.block_on(async {
             let (near, mut far) = tokio::io::duplex(1 << 20);
             let handshake = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;
-            let (mut sender, connection) = handshake.expect("nothing is said for it");
+            let (mut sender, connection) = handshake.expect("the HTTP/1 handshake does no I/O");
             let mut connection = pin!(connection.with_upgrades());
             let mut response = pin!(sender.send_request(request));
             for _ in 0..8 {
                 let step = poll_fn(|cx| {
-                    let done = connection.as_mut().poll(cx).is_ready() || response.as_mut().poll(cx).is_ready();
+                    let done =
+                        connection.as_mut().poll(cx).is_ready() || response.as_mut().poll(cx).is_ready();
                     Poll::Ready(done)
                 });
                 if step.await {
@@ -170,7 +171,7 @@ fn bytes_of(request: Request<BoxBody<Bytes, Infallible>>) -> Vec<u8> {
     })
 }
 
-/// All that can be read without waiting.
+/// Reads everything that is available without waiting.
 async fn readable(stream: &mut DuplexStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     loop {
@@ -182,7 +183,7 @@ async fn readable(stream: &mut DuplexStream) -> Vec<u8> {
     }
 }
 
-/// The body of chunks without extensions, if they and their end mark are all there is (RFC 9112, section 7.1).
+/// Decodes a chunked body without extensions (RFC 9112, section 7.1). `None` if it is malformed or has trailing bytes.
 fn decode_chunked(mut rest: &[u8]) -> Option<Vec<u8>> {
     let mut body = Vec::new();
     loop {

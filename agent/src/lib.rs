@@ -1,8 +1,9 @@
-//! The other end of a tunnel: keeps endpoints registered and forwards what comes to services.
+//! The Piko agent, which registers endpoints with a cluster and forwards their traffic to local services.
 //!
-//! An [`Agent`] holds one tunnel for all its listeners, answers requests from a pool of
-//! connections to each service, and copies bytes for TCP and WebSocket. A [`Dialer`] is the client's side:
-//! it opens TCP connections to endpoints; a [`Forwarder`] gives them local ports.
+//! An [`Agent`] keeps two tunnels by default (`connect.tunnels`), each to a different node and each carrying all its
+//! listeners. It proxies HTTP requests over a connection pool per service, and copies bytes for TCP and WebSocket. On
+//! the client side, a [`Dialer`] opens TCP connections to endpoints, and a [`Forwarder`] exposes endpoints on local
+//! ports.
 //!
 //! ```no_run
 //! use piko_agent::{Agent, config::AgentConfig};

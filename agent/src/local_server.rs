@@ -1,4 +1,4 @@
-//! The agent's own ports, for metrics and the inspector: few connections, small heads, answers made here.
+//! A small HTTP/1.1 server for the agent's metrics and inspector ports.
 
 use std::convert::Infallible;
 use std::net::TcpListener;
@@ -15,22 +15,22 @@ use piko_net::limiter::ConnState;
 use piko_net::{Conn, ConnLimits, Counts, LimiterConfig, Placement, Port, Rejections};
 use tokio::runtime::Handle;
 
-/// Connections at once: scrapers and open pages are few. A full port closes the one idle longest for a new one.
+/// Scrapers and browser tabs need few connections. When the port is full, a new connection evicts the longest idle one.
 const CONNECTION_LIMIT: LimiterConfig = LimiterConfig { max: 64, address_share: 1.0, reserve: 0 };
-/// Request heads come at once or not at all, and answers are read as fast.
+/// Short timeouts, since legitimate clients send their request and read the response promptly.
 const LIMITS: ConnLimits = ConnLimits {
     first_byte: None,
     tls: Duration::from_secs(5),
     head: Some(Duration::from_secs(10)),
-    // Above the interval at which most scrapers come back.
+    // Longer than typical scrape intervals.
     idle: Some(Duration::from_secs(75)),
     write: Some(Duration::from_secs(5)),
     http: true,
 };
-/// Largest head of a request, bytes. Larger ones are answered 431.
+/// Maximum size of a request head, in bytes. Larger ones get a 431.
 const MAX_HEAD: usize = 32 << 10;
 
-/// A port of the agent's, until it is dropped.
+/// A running server. Dropping it closes the port and its connections.
 pub(crate) struct LocalServer(Port);
 
 impl Drop for LocalServer {
@@ -40,11 +40,15 @@ impl Drop for LocalServer {
     }
 }
 
-/// Answers every request on `listener` until what it returns is dropped.
+/// Serves `listener` with `handler` until the result is dropped.
 ///
 /// # Errors
-/// If the listener cannot be watched.
-pub(crate) fn serve<F, A>(listener: TcpListener, name: &'static str, handler: F) -> std::io::Result<LocalServer>
+/// If the listener cannot be registered with the runtime.
+pub(crate) fn serve<F, A>(
+    listener: TcpListener,
+    name: &'static str,
+    handler: F,
+) -> std::io::Result<LocalServer>
 where
     F: Fn(Request<Incoming>) -> A + Clone + Send + Sync + 'static,
     A: Future<Output = Response<Full<Bytes>>> + Send,
@@ -64,11 +68,11 @@ where
             });
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
-                // The connection itself keeps this time.
+                // `Conn` enforces this timeout.
                 .header_read_timeout(None)
                 .max_buf_size(MAX_HEAD)
                 .serve_connection(TokioIo::new(conn), service);
-            // A client that went away is no news.
+            // Client disconnects are not worth logging.
             let _ = connection.await;
         }
     })?;

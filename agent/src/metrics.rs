@@ -1,4 +1,4 @@
-//! Every metric an agent exports, declared once; and the port that shows them.
+//! The agent's metrics, and the port that serves them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,10 +24,10 @@ use prometheus::{
 use crate::local_server::{self, LocalServer};
 use crate::threads::Threads;
 
-/// All of an agent's metrics, on a registry of their own.
+/// An agent's metrics, in their own registry.
 pub(crate) struct Metrics {
     registry: Registry,
-    /// `piko_log_lines_lost_total`: of the process, read when somebody asks.
+    /// `piko_log_lines_lost_total`: process-wide, read at scrape time.
     log_lost: IntCounter,
     process: ProcessMetrics,
     in_flight: IntGaugeVec,
@@ -36,14 +36,14 @@ pub(crate) struct Metrics {
     pub(crate) connected: IntGauge,
     pub(crate) tunnels: IntGauge,
     pub(crate) connects: IntCounter,
-    /// Streams cut off, counted where tunnels are driven.
+    /// Stalled streams that were reset, counted by the tunnel sessions.
     pub(crate) stalled: Arc<AtomicU64>,
     stalled_streams: IntCounter,
-    /// Bytes on tunnels, counted there.
+    /// Tunnel bytes, counted by the tunnel sessions.
     pub(crate) moved: Arc<ByteCounters>,
     bytes: IntCounterVec,
     rtt: GaugeVec,
-    /// Of each tunnel, with its node.
+    /// The node and round-trip time of each tunnel, by tunnel ID.
     round_trips: Mutex<BTreeMap<u64, (NodeId, RoundTrip)>>,
 }
 
@@ -69,26 +69,26 @@ impl Metrics {
             log_lost: counter(
                 r,
                 "piko_log_lines_lost_total",
-                "Log lines lost, as stderr took them too slowly or not at all",
+                "Log lines dropped because stderr was slow or closed",
             ),
             connects: counter(r, "piko_agent_connects_total", "Tunnels opened"),
             stalled: Arc::default(),
             stalled_streams: counter(
                 r,
                 "piko_agent_stalled_streams_total",
-                "Streams of tunnels cut off, as they held bytes that nobody read",
+                "Tunnel streams reset because their buffered data was not read",
             ),
             moved: Arc::default(),
             bytes: counters(
                 r,
                 "piko_agent_tunnel_bytes_total",
-                "Bytes on tunnels, in from nodes and out to them, frames included",
+                "Bytes received from and sent to nodes over tunnels, including framing",
                 &["direction"],
             ),
             rtt: fractions(
                 r,
                 "piko_agent_tunnel_rtt_seconds",
-                "How long the node took to answer the last PING",
+                "Round-trip time of the last PING to the node",
                 &["node_id"],
             ),
             round_trips: Mutex::default(),
@@ -96,7 +96,7 @@ impl Metrics {
         }
     }
 
-    /// Shows the round trips of a tunnel, by the plan's number of it, until [`Metrics::closed`].
+    /// Counts a new tunnel, and exports its round-trip time until [`Metrics::closed`].
     pub(crate) fn opened(&self, id: u64, node_id: &NodeId, round_trip: RoundTrip) {
         self.connects.inc();
         self.round_trips.lock().insert(id, (node_id.clone(), round_trip));
@@ -106,14 +106,14 @@ impl Metrics {
         self.round_trips.lock().remove(&id);
     }
 
-    /// Is there a tunnel, on which its listeners are registered?
+    /// Whether at least one tunnel has its listeners registered.
     fn has_tunnel(&self) -> bool {
         !self.round_trips.lock().is_empty()
     }
 
-    /// Sets what is read off elsewhere, and renders all.
+    /// Updates the metrics that are sampled at scrape time, and renders all of them.
     fn render(&self, threads: &Threads) -> prometheus::Result<String> {
-        // Held to the end: what one that reads takes away and sets anew, another would miss.
+        // Held throughout, so that a concurrent scrape does not see `rtt` between its reset and refill.
         let round_trips = self.round_trips.lock();
         self.process.read(threads.all());
         raise(&self.log_lost, piko_telemetry::log::lost());
@@ -121,7 +121,7 @@ impl Metrics {
         for (direction, bytes) in self.moved.by_direction() {
             raise(&self.bytes.with_label_values(&[direction]), bytes);
         }
-        // Nodes come and go: only those with a tunnel are shown.
+        // Drop the series of nodes that no longer have a tunnel.
         self.rtt.reset();
         for (node_id, round_trip) in round_trips.values() {
             if let Some(rtt) = round_trip.last() {
@@ -131,7 +131,7 @@ impl Metrics {
         TextEncoder::new().encode_to_string(&self.registry.gather())
     }
 
-    /// Counts one request until it is [`RequestCount::done`] or given up.
+    /// Counts a request as in flight until the result is finished or dropped.
     pub(crate) fn begin<'a>(&'a self, endpoint: &'a str, method: &Method) -> RequestCount<'a> {
         let in_flight = self.in_flight.with_label_values(&[endpoint]);
         in_flight.inc();
@@ -145,7 +145,7 @@ impl Metrics {
     }
 }
 
-/// A request that is being served: in flight until it is dropped.
+/// A request that counts as in flight until dropped.
 pub(crate) struct RequestCount<'a> {
     metrics: &'a Metrics,
     endpoint: &'a str,
@@ -155,7 +155,7 @@ pub(crate) struct RequestCount<'a> {
 }
 
 impl RequestCount<'_> {
-    /// Counts the request by its answer. A request that is dropped without was given up, and counts nowhere.
+    /// Records the status and latency. A request that is dropped without this call is not counted.
     pub(crate) fn done(self, status: StatusCode) {
         let labels = [status_label(&status), self.method, self.endpoint];
         self.metrics.requests.with_label_values(&labels).inc();
@@ -169,10 +169,10 @@ impl Drop for RequestCount<'_> {
     }
 }
 
-/// Shows the metrics on `/metrics`, and whether there is a tunnel on `/ready`, until what it returns is dropped.
+/// Serves `/metrics`, `/health` and `/ready` until the result is dropped.
 ///
 /// # Errors
-/// If the listener cannot be watched.
+/// If the listener cannot be registered with the runtime.
 pub(crate) fn serve(
     listener: std::net::TcpListener,
     metrics: Arc<Metrics>,
@@ -196,7 +196,7 @@ fn respond(request: &Request<Incoming>, metrics: &Metrics, threads: &Threads) ->
             Err(_) => *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR,
         },
         "/health" => {}
-        // What ends the agents of before asks it first: one whose token is no good must not take their place.
+        // Rolling updates check this before stopping old agents, so an agent with an invalid token cannot replace them.
         "/ready" if metrics.has_tunnel() => {}
         "/ready" => *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE,
         _ => *response.status_mut() = StatusCode::NOT_FOUND,

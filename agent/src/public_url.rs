@@ -1,21 +1,21 @@
-//! How clients reach a listener, as its node says (`proxy.public_url`).
+//! The public URL of an endpoint, as reported by the node (`proxy.public_url`).
 
 use crate::config::ServerUrl;
 
-/// Longest URL believed, bytes: a name of 253 and what is around it.
+/// Maximum URL length in bytes: room for a 253-byte host name plus scheme, port and path.
 const MAX_URL: usize = 512;
 
-/// How clients reach an endpoint.
+/// The URLs at which clients reach an endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Public {
-    /// By this URL alone.
+    /// A URL that selects the endpoint by itself.
     pub url: Option<String>,
-    /// By this, and the endpoint's name in `x-piko-endpoint`.
+    /// A URL that also needs the endpoint ID in `x-piko-endpoint`.
     pub proxy: Option<String>,
 }
 
 impl Public {
-    /// What a node said. It is shown on a terminal: only what is a URL is believed.
+    /// Validates the node's values. They are printed to a terminal, so anything but an HTTP(S) URL is dropped.
     pub(crate) fn from_node(url: Option<&str>, proxy: Option<&str>) -> Public {
         let checked = |text: &str| {
             let url: ServerUrl = text.parse().ok().filter(|_| text.len() <= MAX_URL)?;
@@ -31,10 +31,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_url_is_shown() {
+    fn only_valid_urls_are_accepted() {
         let parse = |text: &str| Public::from_node(Some(text), None).url;
         assert_eq!(parse("https://a.example.com/"), Some("https://a.example.com".into()));
-        // Parsing drops or encodes what moves a terminal's cursor.
+        // Parsing drops or encodes terminal escape sequences.
         assert!(parse("https://a.example.com/\u{1b}[2J").is_none_or(|url| !url.contains('\u{1b}')));
         for invalid in ["javascript:alert(1)", "words", "", &format!("http://a/{}", "x".repeat(MAX_URL))] {
             assert_eq!(parse(invalid), None, "{invalid}");

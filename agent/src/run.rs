@@ -1,4 +1,4 @@
-//! An agent's life: it connects, keeps its listeners registered, and leaves well.
+//! The agent's lifecycle: startup, first connection, and graceful shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,8 @@ use crate::{metrics, supervisor};
 const MIN_ATTEMPT: Duration = Duration::from_millis(200);
 
 impl Agent {
-    /// Runs until `shutdown`; then leaves well: no new streams, those open finish, up to the grace
-    /// period. Fails only before the first success.
+    /// Runs until `shutdown` is canceled, then stops accepting streams and lets open ones finish within the grace
+    /// period. Fails only before the first successful connection.
     pub async fn run(self, shutdown: CancellationToken, on_event: impl Fn(Event)) -> Result<(), AgentError> {
         let threads = Threads::start(self.threads).map_err(AgentError::Threads)?;
         let _server = self.serve_metrics(&threads).await?;
@@ -45,7 +45,7 @@ impl Agent {
         Ok(())
     }
 
-    /// The agent's own port, if it is on, until dropped.
+    /// Serves the metrics port, if enabled, until the result is dropped.
     async fn serve_metrics(&self, threads: &Arc<Threads>) -> Result<Option<LocalServer>, AgentError> {
         if !self.server.enabled {
             return Ok(None);
@@ -62,7 +62,7 @@ impl Agent {
         Ok(Some(serving))
     }
 
-    /// The inspector, if there is one, until dropped.
+    /// Serves the inspector, if enabled, until the result is dropped.
     fn serve_inspector(&self, threads: &Arc<Threads>) -> Result<Option<LocalServer>, AgentError> {
         let (Some(listener), Some(ring)) = (&self.inspector, &self.ring) else { return Ok(None) };
         let listener = listener.try_clone();
@@ -76,11 +76,11 @@ impl Agent {
         Ok(Some(serving))
     }
 
-    /// Closes idle connections to services in time, until dropped.
+    /// Evicts expired idle connections until the result is dropped.
     fn spawn_idle_eviction(&self) -> JoinSet<()> {
         let mut eviction = JoinSet::new();
         for service in self.services.values() {
-            // Listeners may share a pool; it does not matter to it to be looked after twice.
+            // Listeners may share a pool; a second eviction task is harmless.
             if let Target::Http(pool) = &service.target {
                 let pool = pool.clone();
                 eviction.spawn(async move { pool.evict_idle().await });
@@ -89,7 +89,7 @@ impl Agent {
         eviction
     }
 
-    /// The first tunnel: retried within the connect timeout, but not where it cannot help.
+    /// Opens the first tunnel, retrying retryable errors until `connect.timeout`.
     async fn first(
         &self,
         threads: &Arc<Threads>,
@@ -104,7 +104,7 @@ impl Agent {
                 Ok(Ok((DialResult::Tunnel(tunnel), slot))) => return Ok((*tunnel, slot)),
                 Ok(Err(e)) if e.is_retryable() => last = Some(e),
                 Ok(Err(e)) => return Err(e),
-                // No node is known yet, so the first cannot come; the second is the end of the time.
+                // `Known` cannot occur, since no node is excluded yet. `Err` is the deadline.
                 Ok(Ok((DialResult::Known, _))) | Err(_) => {}
             }
             let left = deadline.saturating_duration_since(Instant::now());
@@ -114,7 +114,7 @@ impl Agent {
             }
             sleep(pause).await;
         }
-        let last = last.map_or_else(|| "no answer".to_owned(), |last| last.to_string());
+        let last = last.map_or_else(|| "no response".to_owned(), |last| last.to_string());
         Err(AgentError::ConnectTimeout { within: self.first_connect, last })
     }
 
@@ -123,7 +123,7 @@ impl Agent {
         mut tunnels: JoinSet<SessionError>,
         drain_tokens: impl Iterator<Item = CancellationToken>,
     ) {
-        info!("leaving: finishing requests");
+        info!("shutting down: draining requests");
         drain_tokens.for_each(|drain| drain.cancel());
         self.streams.tasks.close();
         let done = async {

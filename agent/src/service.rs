@@ -1,4 +1,4 @@
-//! A listener's service: where it is, how patient we are, and the pool of connections to it.
+//! The runtime state of a listener's service: address, timeout, policies and connection pool.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use crate::metrics::Metrics;
 use crate::serve::basic_auth::BasicAuth;
 use crate::serve::rewrite::RequestRewriter;
 
-/// Where one listener's streams go.
+/// The destination of one listener's streams.
 pub(crate) struct Service {
     pub(crate) endpoint: EndpointId,
-    /// As it was configured, for people.
+    /// The address as configured, for logs.
     pub(crate) addr: String,
-    /// How a service of bytes is told who its client is.
+    /// The PROXY protocol version sent to a TCP service.
     pub(crate) proxy_protocol: Option<ProxyProtocol>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) access_log: AccessLog,
@@ -35,18 +35,17 @@ pub(crate) struct Service {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) failure_log: FailureLog,
     pub(crate) rewriter: RequestRewriter,
-    /// Protocols that clients may switch to.
+    /// The protocols that clients may upgrade to.
     pub(crate) upgrades: Vec<String>,
-    /// Who may use it; `None`: whoever gets here.
+    /// Required credentials, if any.
     pub(crate) basic_auth: Option<BasicAuth>,
     pub(crate) target: Target,
-    /// How it is asked whether it works.
     pub(crate) health: Option<Health>,
-    /// Where the inspector keeps its requests, if there is one.
+    /// The inspector's recordings, if enabled.
     pub(crate) inspect: Option<Arc<Ring>>,
 }
 
-/// What a tunnel serves, by endpoint.
+/// The agent's services, by endpoint.
 pub(crate) type Services = Arc<HashMap<String, Arc<Service>>>;
 
 pub(crate) enum Target {
@@ -54,8 +53,8 @@ pub(crate) enum Target {
     Tcp(Place),
 }
 
-/// The services of all listeners. Those with the same address and the same keys for their connections share a
-/// pool. `threads`: as many as streams come from. `in_process` replaces the address of every HTTP listener.
+/// Builds the services of all listeners. Listeners with the same address and connection settings share a pool.
+/// `threads` is the number of worker threads. `in_process` replaces the address of every HTTP listener.
 pub(crate) fn all(
     listeners: &[Listener],
     shared: (&Arc<Metrics>, &Traces, Option<&Arc<Ring>>),
@@ -102,8 +101,7 @@ fn service(
     })
 }
 
-/// What sets one pool apart from another: TLS only where there is any. The path that a service is below is no matter
-/// of connections.
+/// The settings that distinguish pools. Excludes the path prefix, and TLS settings for plaintext services.
 #[derive(PartialEq)]
 struct PoolKey {
     addr: HttpAddr,
@@ -138,7 +136,7 @@ fn pool(
     in_process: Option<InProcess>,
 ) -> Result<Pool, AgentError> {
     let invalid = || AgentError::Service(listener.service.to_string());
-    // Reading the system's roots takes a while: only where a service needs them.
+    // Loading the system's root certificates is slow, so do it only for TLS services.
     let tls = key.tls.as_ref().map(LiveClientTls::load).transpose();
     let tls =
         tls.map_err(|source| AgentError::ServiceTls { endpoint: listener.endpoint.to_string(), source })?;

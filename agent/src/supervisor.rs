@@ -1,4 +1,4 @@
-//! Keeps an agent's tunnels open, as the plan says, until it is told to leave.
+//! The supervisor, which opens and closes tunnels as the [`Plan`] directs until shutdown.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ use crate::tunnel::lanes::Lanes;
 use crate::tunnel::plan::{Next, Plan};
 use crate::tunnel::session::{DialResult, SupervisorChannels, Tunnel};
 
-/// Requests of nodes to leave them that wait to be read: at most one for each tunnel.
+/// Capacity of the channel for drain requests. Each tunnel sends at most one.
 const MAX_DRAINS: usize = 16;
 
-/// Tunnels, and what keeps their lanes.
+/// The tasks of the tunnels and of their lanes.
 type Serving = JoinSet<SessionError>;
-/// By the plan's number of a tunnel: cancelled, it takes no more streams, finishes those it has, and ends.
+/// By tunnel ID. Canceling a token closes that tunnel gracefully.
 type DrainTokens = HashMap<u64, CancellationToken>;
 
-/// Keeps as many tunnels as the agent wants, the first of which is open, until `shutdown`. Returns what is to be left
-/// then.
+/// Maintains the wanted number of tunnels, starting from an open one, until `shutdown`. Returns the tunnels that remain
+/// to be drained.
 pub(crate) async fn run(
     agent: &Agent,
     threads: Arc<Threads>,
@@ -55,24 +55,22 @@ pub(crate) async fn run(
     (running.serving, running.drain_tokens)
 }
 
-/// An agent with its tunnels.
 struct Supervisor<'a, T> {
     agent: &'a Agent,
     threads: Arc<Threads>,
     plan: Plan,
     serving: Serving,
-    /// The number that the plan knows a tunnel's task by, its node and its bundle.
+    /// The tunnel ID, node and bundle of each tunnel task.
     ids: HashMap<task::Id, (u64, NodeId, Option<Bundle>)>,
     drain_tokens: DrainTokens,
-    /// The numbers of tunnels whose nodes have asked the agent to leave.
+    /// Carries the IDs of tunnels that their nodes asked to drain.
     drains: mpsc::Sender<u64>,
-    /// Endpoints whose services do not work.
     unhealthy: watch::Receiver<UnhealthyEndpoints>,
     on_event: &'a T,
 }
 
 impl<T: Fn(Event)> Supervisor<'_, T> {
-    /// Does what the plan says until `shutdown`.
+    /// Executes the plan until `shutdown`.
     async fn until(&mut self, shutdown: CancellationToken, mut drained: mpsc::Receiver<u64>) {
         let agent = self.agent;
         let mut dial = None;
@@ -90,7 +88,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 }
                 Next::ReportDegraded => {
                     let (open, wanted) = (self.plan.open(), agent.tunnels);
-                    info!(open, wanted, "no other node was found: fewer tunnels than wanted; looking on");
+                    info!(open, wanted, "fewer tunnels than wanted: no other node found; will keep trying");
                     continue;
                 }
                 Next::Wait(until) => until,
@@ -99,7 +97,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 () = shutdown.cancelled() => return,
                 Some(ended) = self.serving.join_next_with_id() => self.ended(ended),
                 Some(id) = drained.recv() => self.plan.drain(id, Instant::now()),
-                opened = async { dial.as_mut().expect("asked for only while there is one").await },
+                opened = async { dial.as_mut().expect("polled only while a dial is in progress").await },
                     if dial.is_some() =>
                 {
                     dial = None;
@@ -125,7 +123,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
     fn opened(&mut self, tunnel: Tunnel, slot: ThreadSlot) {
         let agent = self.agent;
         let (node_id, public) = (tunnel.node_id.clone(), tunnel.public.clone());
-        // One that is known by now is dropped.
+        // Drop the tunnel if its node was excluded during the dial.
         let Some(id) = self.plan.opened(&node_id, Instant::now()) else { return };
         info!(node.id = %node_id, listeners = agent.listeners.len(), "connected");
         agent.metrics.opened(id, &node_id, tunnel.round_trip());
@@ -142,7 +140,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             };
             self.serving.spawn(lanes.run(bundle));
         }
-        let channels = SupervisorChannels { id, drains: self.drains.clone(), unhealthy: self.unhealthy.clone() };
+        let channels =
+            SupervisorChannels { id, drains: self.drains.clone(), unhealthy: self.unhealthy.clone() };
         let bundle = tunnel.bundle.clone();
         let serving = tunnel.serve(agent.services.clone(), Some(channels), drain);
         self.ids.insert(slot.spawn(&mut self.serving, serving).id(), (id, node_id.clone(), bundle));
@@ -155,12 +154,12 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             Ok((task, reason)) => (task, reason.to_string()),
             Err(e) => (e.id(), e.to_string()),
         };
-        // The task that keeps lanes is no tunnel, and has no number.
+        // Lane tasks have no entry.
         let Some((id, node_id, bundle)) = self.ids.remove(&task) else { return };
         let alone = self.plan.ended(id, Instant::now());
         self.agent.metrics.closed(id);
         if let Some(drain) = self.drain_tokens.remove(&id) {
-            // Its lanes are of no use without it.
+            // Close its lanes too.
             drain.cancel();
             if let Some(bundle) = &bundle {
                 self.agent.cluster.lost.add(&node_id, bundle);

@@ -1,12 +1,12 @@
-//! The threads that carry an agent's tunnels: each with a runtime of its own, and its own connections to services.
+//! The agent's worker threads. Each has its own runtime and its own connections to services.
 //!
 //! ```text
-//!  node's worker 0 ── tunnel ─► thread 0 ── its shelf of the pool ─► service
-//!  node's worker 1 ── a lane ─► thread 1 ── its shelf of the pool ─► service
+//!  node's worker 0 ── tunnel ─► thread 0 ── its idle list ─► service
+//!  node's worker 1 ── lane ───► thread 1 ── its idle list ─► service
 //! ```
-//! A request stays on the thread of its tunnel from its first byte to its last: it wakes no other thread and waits for
-//! no lock. Tunnels all begin on the first thread, lanes are spread out: so a quiet agent works on one thread, with
-//! one set of connections to its services, and a busy one on all.
+//! A request stays on its tunnel's thread from start to finish, so it wakes no other thread and contends for no lock.
+//! All tunnels run on the first thread, and lanes are spread across threads. A lightly loaded agent therefore uses one
+//! thread and one set of connections, and a busy one uses all threads.
 
 use std::cell::Cell;
 use std::num::NonZero;
@@ -26,30 +26,29 @@ thread_local! {
     static INDEX: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Which of its agent's threads the calling one is, counted from 0; 0 for any other.
+/// The index of the calling worker thread, or 0 on any other thread.
 pub(crate) fn current() -> usize {
     INDEX.get()
 }
 
-/// The calling thread's own, of what there is one of for each thread; a thread that is none of the agent's has the first
-/// one's. There is at least one.
+/// Returns the calling thread's element of a non-empty per-thread slice. Other threads get the first element.
 pub(crate) fn own<T>(all: &[T]) -> &T {
     all.get(current()).unwrap_or(&all[0])
 }
 
-/// The threads of one agent. Dropping them cuts what runs there.
+/// The worker threads of one agent. Dropping them aborts their tasks.
 pub(crate) struct Threads(Vec<Thread>);
 
 struct Thread {
     handle: Handle,
-    /// Tunnels and lanes that it has.
+    /// The number of tunnels and lanes on this thread.
     tunnels: AtomicUsize,
-    /// Dropped, it ends the thread's runtime and what runs there.
+    /// Dropping this shuts down the thread's runtime.
     _running: Option<oneshot::Sender<()>>,
 }
 
 impl Threads {
-    /// Starts that many. With `None`, the calling runtime carries everything.
+    /// Starts `count` threads. With `None`, everything runs on the calling runtime.
     pub(crate) fn start(count: Option<NonZero<usize>>) -> std::io::Result<Arc<Threads>> {
         let threads = match count {
             None => vec![Thread { handle: Handle::current(), tunnels: AtomicUsize::new(0), _running: None }],
@@ -58,20 +57,20 @@ impl Threads {
         Ok(Arc::new(Threads(threads)))
     }
 
-    /// The runtime of each.
+    /// The runtime of each thread.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Handle> {
         self.0.iter().map(|thread| &thread.handle)
     }
 
-    /// A place for a tunnel with listeners.
+    /// A slot on the first thread, for a tunnel.
     pub(crate) fn first(self: &Arc<Self>) -> ThreadSlot {
         self.slot(0)
     }
 
-    /// A place for one more lane: where there are fewest.
+    /// A slot on the least loaded thread, for a lane.
     pub(crate) fn next(self: &Arc<Self>) -> ThreadSlot {
         let counts = self.0.iter().map(|one| one.tunnels.load(Relaxed));
-        // Two calls at once may choose the same thread: lanes need not be spread out exactly.
+        // Concurrent calls may pick the same thread; the balance need not be exact.
         let fewest = counts.enumerate().min_by_key(|(_, count)| *count);
         self.slot(fewest.map_or(0, |(index, _)| index))
     }
@@ -82,33 +81,33 @@ impl Threads {
     }
 }
 
-/// One thread and its runtime. Nobody waits for it to end: a name that is looked up there may take its time.
+/// Starts a thread with its runtime. It is never joined, because a DNS lookup could delay its exit.
 fn start_one(index: usize) -> std::io::Result<Thread> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
     let (running, ended) = oneshot::channel::<()>();
     thread::Builder::new().name("lane".into()).spawn(move || {
         INDEX.set(index);
-        // It ends with an error when the threads are dropped: that is how one is told to end.
+        // Resolves with an error when the sender is dropped, which is the shutdown signal.
         let _ = runtime.block_on(ended);
         runtime.shutdown_background();
     })?;
     Ok(Thread { handle, tunnels: AtomicUsize::new(0), _running: Some(running) })
 }
 
-/// A tunnel's place on a thread, until it is dropped.
+/// Counts a tunnel or lane against a thread until dropped.
 pub(crate) struct ThreadSlot {
     threads: Arc<Threads>,
     index: usize,
 }
 
 impl ThreadSlot {
-    /// The runtime of its thread.
+    /// The thread's runtime.
     pub(crate) fn handle(&self) -> &Handle {
         &self.threads.0[self.index].handle
     }
 
-    /// Spawns work there, which has the place until it ends.
+    /// Spawns a task on the thread. The task holds the slot until it ends.
     pub(crate) fn spawn<T: Send + 'static>(
         self,
         set: &mut JoinSet<T>,
@@ -123,7 +122,7 @@ impl ThreadSlot {
         set.spawn_on(work, &handle)
     }
 
-    /// Runs work there, until the caller gives it up: what it opens belongs to that runtime.
+    /// Runs `work` on the thread, so that the sockets it opens belong to that runtime. Dropping the future aborts it.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, AgentError>> + Send + 'static,
@@ -157,11 +156,11 @@ mod tests {
         let lanes: Vec<_> = (0..4).map(|_| threads.next()).collect();
         assert_eq!(lanes.iter().map(of).collect::<Vec<_>>(), [1, 2, 1, 2]);
         drop((one, two));
-        assert_eq!(of(&threads.next()), 0, "a place that was given up is free");
+        assert_eq!(of(&threads.next()), 0, "a dropped slot is free again");
     }
 
     #[tokio::test]
-    async fn work_runs_on_its_thread_which_ends_with_the_last_place() {
+    async fn work_runs_on_its_thread_until_the_last_slot_is_dropped() {
         let threads = threads(2);
         let (first, next) = (threads.first(), threads.next());
         let index = async |slot: &ThreadSlot| slot.run(async { Ok(current()) }).await.unwrap();
@@ -172,11 +171,11 @@ mod tests {
             std::future::pending::<()>().await;
         });
         drop((threads, first, next));
-        assert!(dropped.await.is_err(), "what ran there was cut");
+        assert!(dropped.await.is_err(), "the task was aborted");
     }
 
     #[tokio::test]
-    async fn without_threads_the_runtime_that_calls_carries_all() {
+    async fn without_threads_the_calling_runtime_is_used() {
         let threads = Threads::start(None).unwrap();
         let here = Handle::current().id();
         assert_eq!([threads.first(), threads.next()].map(|slot| slot.handle().id()), [here; 2]);

@@ -97,9 +97,9 @@ async fn unusable_basic_auth_prevents_startup() {
         (
             &["agent", "http", "web", "4000", "--basic-auth-file", &empty][..],
             None,
-            "is empty, so nobody would",
+            "is empty, which would disable",
         ),
-        (&["agent", "http", "web", "4000"], Some(""), "is empty, so nobody would"),
+        (&["agent", "http", "web", "4000"], Some(""), "is empty, which would disable"),
         (&["agent", "http", "web", "4000"], Some("anna:a\nben:b\n"), "one USER:PASSWORD, on one line"),
         (&["agent", "http", "web", "4000"], Some("anna:$apr1$a$b"), "is an htpasswd hash"),
         (
@@ -150,7 +150,7 @@ async fn agent_drains_when_its_terminal_closes() {
     node.upstreams(1).await;
     terminal.kill();
     eventually("the agent drains", || async {
-        std::fs::read_to_string(&log).unwrap().contains("leaving: finishing requests").then_some(())
+        std::fs::read_to_string(&log).unwrap().contains("shutting down: draining requests").then_some(())
     })
     .await;
 }
@@ -246,8 +246,8 @@ async fn agent_prints_the_public_url_from_its_node() {
         at_a_terminal(format!("agent http shop 1 --connect.url=http://{nobody} --connect.timeout=1s"));
     let printed = read(child);
     let expected = format!(
-        "Not connected: connect to http://{nobody}/: Connection refused (os error 111) (nobody listens there: is the node \
-         running, is the port right?)\n  attempt 1 failed; retrying in "
+        "Not connected: connect to http://{nobody}/: Connection refused (os error 111) (check that the node is \
+         running and the port is correct)\n  attempt 1 failed; retrying in "
     );
     assert!(printed.contains(&expected), "{printed}");
 }
@@ -264,8 +264,8 @@ async fn connect_errors_include_a_hint() {
     };
     for (url, hint) in [
         (format!("http://{}", node.proxy), "that port is for clients"),
-        (format!("http://{}", node.admin), "that port takes no agents"),
-        (format!("https://{}", node.upstream), "the port speaks no TLS: write http://"),
+        (format!("http://{}", node.admin), "that port does not accept agents"),
+        (format!("https://{}", node.upstream), "the port does not speak TLS: use http://"),
     ] {
         let printed = stderr_for(url.clone());
         assert!(printed.contains(hint), "{url}: {printed}");

@@ -65,7 +65,7 @@ fn unreachable_server_exits_with_69() {
     );
     assert_eq!(agent.status.code(), Some(69), "{agent:?}");
     let log = String::from_utf8_lossy(&agent.stderr);
-    assert!(log.contains("\"tries\":1,") && log.contains("trying again in "), "attempts are numbered: {log}");
+    assert!(log.contains("\"tries\":1,") && log.contains("retrying in "), "attempts are numbered: {log}");
 }
 
 /// Migrates a configuration file of Piko in Go (docs/guides/migrate-from-piko.md).

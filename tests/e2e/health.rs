@@ -270,7 +270,7 @@ async fn garbage_response_fails_the_health_check() {
     eventually("the upstream is unhealthy", || async { (ejected(&node).await.len() == 1).then_some(()) })
         .await;
     let log = agent.log();
-    assert!(log.contains("does not work") && !log.contains("panicked"), "{log}");
+    assert!(log.contains("is unhealthy") && !log.contains("panicked"), "{log}");
     let response = get(node.proxy, "/", &[ENDPOINT]).await.unwrap();
     assert_eq!(response.status, 502);
     garbage.abort();

@@ -1,5 +1,4 @@
-//! A request's body on its way to the service. What was read of it is kept until the service has answered, so that one
-//! that refused the request unseen can be asked again.
+//! Request bodies sent to a service, and the replay buffer for retrying a request that the service did not process.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,7 +9,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
 use piko_tunnel::stream::receive::ReceiveError;
 
-/// Most that is kept of a body, bytes: as much as a node keeps.
+/// Maximum size of the replay buffer, in bytes. Matches the node's retry buffer.
 const MAX_REPLAY_BYTES: usize = 64 << 10;
 
 /// An observer that records a body as it passes, such as the inspector.
@@ -19,11 +18,11 @@ pub(crate) trait BodyTap: Send + Sync {
     fn on_frame(&self, frame: &Frame<Bytes>);
 }
 
-/// A request's body: what is here, and then what still comes.
+/// A request body: buffered bytes, followed by the part that is still streaming in.
 #[derive(Default)]
 pub(crate) struct Body {
     buffered: Bytes,
-    /// Boxed: a request's future has room for a body in many places.
+    /// Boxed because a request's future stores a `Body` in many places.
     streaming: Option<Box<dyn HttpBody<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin>>,
 }
 
@@ -64,19 +63,20 @@ impl HttpBody for Body {
 
     fn size_hint(&self) -> SizeHint {
         let streaming = self.streaming.as_ref().map_or(SizeHint::with_exact(0), HttpBody::size_hint);
-        let complete = streaming.exact().map(|streaming| SizeHint::with_exact(streaming + self.buffered.len() as u64));
+        let complete =
+            streaming.exact().map(|streaming| SizeHint::with_exact(streaming + self.buffered.len() as u64));
         complete.unwrap_or_default()
     }
 }
 
-/// A body that is being sent, and who may want it back.
+/// A shared handle to a body being sent. Buffers what is read, so that the request can be retried.
 #[derive(Clone)]
 pub(crate) struct ReplayBody(Arc<Mutex<ReplayState>>);
 
 struct ReplayState {
     body: Body,
-    /// What was read of it. Copied: a reference to a piece would keep the whole buffer that it was read into. `None`: it
-    /// is not kept any more.
+    /// A copy of the bytes read so far; referencing a chunk would retain the whole buffer it was read into. `None` once
+    /// the body can no longer be replayed.
     read: Option<BytesMut>,
 }
 
@@ -85,12 +85,12 @@ impl ReplayBody {
         ReplayBody(Arc::new(Mutex::new(ReplayState { body, read: Some(BytesMut::new()) })))
     }
 
-    /// The service has answered: it is not asked again.
+    /// Frees the replay buffer. Called once the service has responded.
     pub(crate) fn release(&self) {
         self.0.lock().read = None;
     }
 
-    /// The whole body once more, if all that was read of it is here. Nobody else may send it any more.
+    /// Returns the body from its start, if everything read so far was buffered. Other handles must no longer be polled.
     pub(crate) fn rewind(&self) -> Option<Body> {
         let mut state = self.0.lock();
         let read = state.read.take()?.freeze();
@@ -112,8 +112,10 @@ impl HttpBody for ReplayBody {
             return Poll::Ready(None);
         };
         match (frame.data_ref(), &mut *read) {
-            (Some(data), Some(state)) if state.len() + data.len() <= MAX_REPLAY_BYTES => state.extend_from_slice(data),
-            // Too much, or trailers, which few requests have.
+            (Some(data), Some(state)) if state.len() + data.len() <= MAX_REPLAY_BYTES => {
+                state.extend_from_slice(data)
+            }
+            // Over the limit, or trailers, which are too rare to be worth replaying.
             _ => *read = None,
         }
         Poll::Ready(Some(Ok(frame)))
@@ -136,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_small_body_is_whole_again_until_its_service_answers() {
+    async fn small_body_is_replayable_until_released() {
         let of = |length: usize| ReplayBody::new(Bytes::from(vec![b'x'; length]).into());
         for length in [0, 5, MAX_REPLAY_BYTES] {
             let mut body = of(length);

@@ -1,4 +1,4 @@
-//! A new connection to a service: by TCP or a unix socket, and TLS where its address says `https`.
+//! New connections to a service, over TCP or a Unix socket, with TLS for `https` addresses.
 
 use std::cell::Cell;
 use std::io;
@@ -31,7 +31,7 @@ use crate::io::dns;
 use crate::io::tls::ServiceTls;
 use crate::limits::CONNECT_TIMEOUT;
 
-/// HTTP/2 and HTTP/1.1 as TLS names them (RFC 7301).
+/// ALPN protocol IDs (RFC 7301).
 const H2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
 /// Bytes buffered in each direction of an in-process connection.
@@ -41,30 +41,30 @@ const IN_PROCESS_BUFFER: usize = 128 << 10;
 pub(crate) type InProcess = mpsc::Sender<DuplexStream>;
 
 tokio::task_local! {
-    /// The connection attempts of the request that a task serves.
+    /// Connection attempts of the request that the current task serves.
     static ATTEMPTS: Attempts;
 }
 
 #[derive(Default)]
 struct Attempts {
-    /// Their total duration.
+    /// Total time spent connecting.
     waited: Cell<Option<Duration>>,
-    /// The last one has not got past its DNS lookup.
+    /// The latest attempt is still in its DNS lookup.
     resolving: Cell<bool>,
 }
 
-/// Serves a request, so that [`waited`] and [`timed_out`] know its connection attempts.
+/// Runs a request in a scope that tracks its connection attempts for [`waited`] and [`timed_out`].
 pub(crate) fn timed<T>(serving: impl Future<Output = T>) -> impl Future<Output = T> {
     ATTEMPTS.scope(Attempts::default(), serving)
 }
 
-/// How long the request that the calling task serves has waited for new connections to its service, those that failed
-/// included. Returns `None` if it needed none.
+/// Time the current request has spent connecting to its service, including failed attempts. `None` if it opened no
+/// connection.
 pub(crate) fn waited() -> Option<Duration> {
     ATTEMPTS.try_with(|attempts| attempts.waited.get()).ok().flatten()
 }
 
-/// The failure for a request whose timeout has elapsed: the service is not at fault if its name was still being resolved.
+/// Classifies an elapsed request timeout: it is a DNS failure if the service's name was still being resolved.
 pub(crate) fn timed_out() -> Failure {
     match ATTEMPTS.try_with(|attempts| attempts.resolving.get()) {
         Ok(true) => Failure::Dns,
@@ -72,25 +72,25 @@ pub(crate) fn timed_out() -> Failure {
     }
 }
 
-/// Connecting, until it is dropped: a request that is given up meanwhile has waited, too.
+/// Records the connect time on drop, so that canceled attempts count too.
 struct Connecting(Instant);
 
 impl Drop for Connecting {
     fn drop(&mut self) {
         let more = self.0.elapsed();
-        // Probes belong to no request.
+        // Health checks run outside any request scope.
         let _ = ATTEMPTS
             .try_with(|Attempts { waited, .. }| waited.set(Some(waited.get().unwrap_or_default() + more)));
     }
 }
 
-/// Knows the way to one service.
+/// Opens connections to one service.
 pub(crate) struct Connector {
     destination: Destination,
     tls: Option<Tls>,
-    /// It speaks HTTP/2 from the first byte.
+    /// The service speaks HTTP/2 with prior knowledge (h2c).
     pub(crate) prior_knowledge: bool,
-    /// It speaks HTTP/2, and has asked for HTTP/1.1 all the same.
+    /// The service supports HTTP/2 but has sent `HTTP_1_1_REQUIRED`.
     http1_required: AtomicBool,
 }
 
@@ -110,14 +110,14 @@ struct Tls {
     live: LiveClientTls,
 }
 
-/// A connection, and what is spoken on it.
+/// An established connection and its negotiated protocol.
 pub(crate) struct ServiceConnection {
     pub(crate) io: BoxIo,
     pub(crate) http2: bool,
 }
 
 impl Connector {
-    /// `tls`: for an `https` service. Fails if its host is no name a certificate can have.
+    /// `tls` is set for an `https` service. Returns `None` if the host is not a valid TLS server name.
     pub(crate) fn new(
         addr: &HttpAddr,
         tls: Option<LiveClientTls>,
@@ -125,9 +125,11 @@ impl Connector {
     ) -> Option<Connector> {
         let destination = match &addr.place {
             Place::Unix(path) => Destination::Unix(path.clone()),
-            Place::Tcp { host, port } => {
-                Destination::Tcp { host: host.clone(), port: *port, keepalive: client.keep_alive_timeout.limit() }
-            }
+            Place::Tcp { host, port } => Destination::Tcp {
+                host: host.clone(),
+                port: *port,
+                keepalive: client.keep_alive_timeout.limit(),
+            },
         };
         let tls = match (tls, &addr.place) {
             (Some(tls), Place::Tcp { host, .. }) => Some(Tls::new(tls, host)?),
@@ -143,17 +145,17 @@ impl Connector {
         Connector { destination, tls: None, prior_knowledge: false, http1_required: AtomicBool::new(false) }
     }
 
-    /// Connects, within a limit, to speak what the service chooses.
+    /// Connects within [`CONNECT_TIMEOUT`] and lets the service choose the protocol.
     pub(crate) async fn connect(&self) -> Result<ServiceConnection, Failure> {
         self.connect_with_timeout(self.http1_required.load(Relaxed)).await
     }
 
-    /// Speaks HTTP/1.1 alone from now on.
+    /// Uses only HTTP/1.1 for all future connections.
     pub(crate) fn require_http1(&self) {
         self.http1_required.store(true, Relaxed);
     }
 
-    /// Connects, within a limit, to speak HTTP/1.1, which alone has upgrades.
+    /// Connects within [`CONNECT_TIMEOUT`] using HTTP/1.1, which upgrades require.
     pub(crate) async fn connect_http1(&self) -> Result<ServiceConnection, Failure> {
         self.connect_with_timeout(true).await
     }
@@ -164,9 +166,11 @@ impl Connector {
         connected.unwrap_or(Err(Failure::Timeout))
     }
 
-    /// A connection and its host's name, where the service's address says that it speaks no TLS.
+    /// Opens a raw TCP connection and returns it with the host name. `None` unless the service is plaintext TCP.
     pub(crate) async fn without_tls(&self) -> Option<(TcpStream, String)> {
-        let (Destination::Tcp { host, port, keepalive }, None) = (&self.destination, &self.tls) else { return None };
+        let (Destination::Tcp { host, port, keepalive }, None) = (&self.destination, &self.tls) else {
+            return None;
+        };
         Some((dial(host, *port, *keepalive).await.ok()?, host.clone()))
     }
 
@@ -175,7 +179,7 @@ impl Connector {
             Destination::Tcp { host, port, keepalive } => dial(host, *port, *keepalive).await?,
             Destination::Unix(path) => {
                 let io = unix(path).await.map_err(|e| {
-                    debug!(service = %path.display(), error = %e, "no connection");
+                    debug!(service = %path.display(), error = %e, "failed to connect to the service");
                     classify_connect(&e)
                 })?;
                 return Ok(ServiceConnection { io, http2: false });
@@ -189,7 +193,7 @@ impl Connector {
         let Some(tls) = &self.tls else {
             return Ok(ServiceConnection { io: Box::new(stream), http2: self.prior_knowledge && !http1 });
         };
-        // The service chooses one of those offered. HTTP/2 has no upgrades.
+        // The service picks the protocol by ALPN.
         let connector = tls.with_alpn(if http1 { &[HTTP1] } else { &[H2, HTTP1] });
         let stream = connector.connect(tls.name.clone(), stream).await.map_err(|e| {
             debug!(error = %e, "TLS handshake with the service failed");
@@ -203,7 +207,7 @@ impl Connector {
 async fn dial(host: &str, port: u16, keepalive: Option<Duration>) -> Result<TcpStream, Failure> {
     let failed = |failure: fn(&io::Error) -> Failure| {
         move |error: io::Error| {
-            debug!(host, port, %error, "no connection");
+            debug!(host, port, %error, "failed to connect to the service");
             failure(&error)
         }
     };
@@ -216,7 +220,8 @@ async fn dial(host: &str, port: u16, keepalive: Option<Duration>) -> Result<TcpS
     Ok(stream)
 }
 
-/// Why a name was not found. A resolver that can open neither its files nor a socket says the same as of a wrong name.
+/// Classifies a failed lookup. A resolver that is out of file descriptors reports the same error as for an unknown
+/// name, so this checks by opening a socket.
 fn classify_lookup() -> Failure {
     match std::net::UdpSocket::bind((std::net::Ipv4Addr::LOCALHOST, 0)) {
         Err(e) if fd_limit::is_exhausted(&e) => Failure::NoDescriptors,
@@ -229,13 +234,14 @@ async fn unix(path: &Path) -> io::Result<BoxIo> {
     Ok(Box::new(UnixStream::connect(path).await?))
 }
 
-/// Windows has none that tokio knows; the configuration's check says so before.
+/// tokio has no Unix sockets on Windows. Configuration validation rejects such addresses earlier.
 #[cfg(not(unix))]
 async fn unix(_: &Path) -> io::Result<BoxIo> {
     Err(io::ErrorKind::Unsupported.into())
 }
 
-/// A connection to a service of bytes, which is told who its client is, if it wants to know. `None`: the agent itself.
+/// Connects to a TCP listener's service and sends the PROXY protocol header, if configured. `client` is `None` for the
+/// agent's own connections.
 pub(crate) async fn raw(
     place: &Place,
     proxy_protocol: Option<ProxyProtocol>,
@@ -278,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_during_the_lookup_is_a_dns_failure() {
+    fn timeout_during_lookup_is_a_dns_failure() {
         let runtime =
             tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
         runtime.unwrap().block_on(timed(async {

@@ -1,4 +1,4 @@
-//! What went wrong at a service: told from the error, answered to the client, and said in the log. The table is
+//! Service failures: classification, error responses and rate-limited logging. The failures are defined in
 //! [`piko_wire::failure`].
 
 use std::collections::HashMap;
@@ -18,13 +18,13 @@ use piko_wire::{EndpointId, failure, grpc};
 use tokio::time::Instant;
 use tracing::warn;
 
-/// Each failure of a service is said at most this often, with how often it happened since.
+/// Minimum interval between log lines for the same failure of a service.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Why a request ends without an answer of its service.
+/// The reason a request ended without a response from the service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoResponse {
-    /// Nobody is left to answer.
+    /// The client disconnected.
     ClientGone,
     Failed(Failure),
 }
@@ -41,7 +41,7 @@ impl From<BadFraming> for NoResponse {
     }
 }
 
-/// Why there is no connection.
+/// Classifies a connect error.
 pub(crate) fn classify_connect(error: &io::Error) -> Failure {
     match error.kind() {
         _ if fd_limit::is_exhausted(error) => Failure::NoDescriptors,
@@ -50,14 +50,14 @@ pub(crate) fn classify_connect(error: &io::Error) -> Failure {
         | io::ErrorKind::NetworkUnreachable
         | io::ErrorKind::NetworkDown
         | io::ErrorKind::AddrNotAvailable
-        // A firewall's word, or a unix socket's that is not for us.
+        // Blocked by a firewall, or by the permissions of a Unix socket.
         | io::ErrorKind::PermissionDenied => Failure::NoRoute,
-        // Also of a unix socket that is not there.
+        // Includes a Unix socket that does not exist.
         _ => Failure::Refused,
     }
 }
 
-/// Why an answer ended within its body. hyper says of chunks that it cannot read that the input was wrong.
+/// Classifies an error in a response body. hyper reports malformed chunks as invalid input or data.
 pub(crate) fn classify_body(error: &io::Error) -> Failure {
     let causes = std::iter::successors(Some(error as &(dyn Error + 'static)), |&error| error.source());
     let is_invalid =
@@ -68,7 +68,7 @@ pub(crate) fn classify_body(error: &io::Error) -> Failure {
     }
 }
 
-/// Why there is no TLS on a connection.
+/// Classifies a TLS handshake error.
 pub(crate) fn classify_tls(error: &io::Error) -> Failure {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {
@@ -80,34 +80,34 @@ pub(crate) fn classify_tls(error: &io::Error) -> Failure {
     }
 }
 
-/// Are these the first bytes of a TLS alert or handshake (RFC 8446, section 5.1)? A service that speaks TLS only
-/// says so to a request without.
+/// Whether the bytes start a TLS alert or handshake record (RFC 8446, section 5.1), as a TLS-only service sends in
+/// response to plaintext.
 pub(crate) fn is_tls(bytes: &[u8]) -> bool {
     matches!(bytes, [0x15 | 0x16, 3, ..])
 }
 
-/// Are these the first bytes of HTTP/2 from a server: the head of SETTINGS (RFC 9113, section 3.4)? A service that speaks
-/// HTTP/2 only sends them, whatever it is asked.
+/// Whether the bytes start an HTTP/2 server preface, a SETTINGS frame (RFC 9113, section 3.4). An HTTP/2-only service
+/// sends it regardless of the request.
 pub(crate) fn is_http2(bytes: &[u8]) -> bool {
     matches!(bytes, [0, _, _, 4, 0, 0, 0, 0, 0, ..])
 }
 
-/// Says in the log what goes wrong at a service: at once, and then once a minute.
+/// Logs each kind of service failure immediately, then at most once per [`LOG_INTERVAL`].
 #[derive(Default)]
 pub(crate) struct FailureLog(Mutex<HashMap<Failure, LastLogged>>);
 
 struct LastLogged {
     at: Instant,
-    /// How often it happened since.
+    /// Occurrences since that log line.
     suppressed: u64,
 }
 
 impl FailureLog {
-    /// `addr`: the service, as it was configured.
+    /// `addr` is the service address as configured.
     pub(crate) fn log(&self, failure: Failure, endpoint: &EndpointId, addr: &str) {
         let row = failure.row();
         if row.hint.is_empty() {
-            // The client's fault: the access log has it.
+            // Client errors appear only in the access log.
             return;
         }
         if let Some(times) = self.should_log(failure, Instant::now()) {
@@ -118,7 +118,7 @@ impl FailureLog {
         }
     }
 
-    /// How often it happened since it was said last, if it is to be said now.
+    /// Counts an occurrence. If a log line is due, returns the number of occurrences since the last one.
     fn should_log(&self, failure: Failure, now: Instant) -> Option<u64> {
         let mut all = self.0.lock();
         let Some(last) = all.get_mut(&failure) else {
@@ -134,8 +134,8 @@ impl FailureLog {
     }
 }
 
-/// Answers with a failure. An answer to HEAD has no body (RFC 9110, section 9.3.2). `grpc`: the content type of a
-/// request that is gRPC. `request_id`: for the client, who may ask why.
+/// Sends an error response. A response to HEAD has no body (RFC 9110, section 9.3.2). `grpc` is the content type of a
+/// gRPC request; `request_id` is included so that the client can report it.
 pub(crate) fn reply(
     respond: &mut SendResponse<Bytes>,
     method: &Method,
@@ -145,7 +145,7 @@ pub(crate) fn reply(
     let row = failure.row();
     if let Some(content_type) = grpc {
         let response = grpc::error_response(content_type, grpc::Code::of(row.status), row.message, row.code);
-        // A stream that is gone by now needs no answer.
+        // The stream may already be reset.
         let _ = respond.send_response(response, true);
         return row.status;
     }
@@ -159,7 +159,7 @@ pub(crate) fn reply(
     if let Ok(mut send) = respond.send_response(response, head)
         && !head
     {
-        // A stream that is gone by now needs no answer.
+        // The stream may already be reset.
         let _ = send.send_data(body, true);
     }
     row.status
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_said_once_a_minute_with_a_count() {
+    fn failure_is_logged_once_a_minute_with_a_count() {
         let failure_log = FailureLog::default();
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
@@ -183,13 +183,13 @@ mod tests {
     }
 
     #[test]
-    fn each_error_of_a_connection_is_told_apart() {
+    fn connect_and_tls_errors_are_classified() {
         let of = |kind: io::ErrorKind| classify_connect(&kind.into());
         assert_eq!(of(io::ErrorKind::ConnectionRefused), Failure::Refused);
         assert_eq!(of(io::ErrorKind::NotFound), Failure::Refused);
         assert_eq!(of(io::ErrorKind::TimedOut), Failure::Timeout);
         assert_eq!(of(io::ErrorKind::HostUnreachable), Failure::NoRoute);
-        // EMFILE and ENFILE: nothing is wrong with the service.
+        // EMFILE and ENFILE are not the service's fault.
         for code in [24, 23] {
             assert_eq!(classify_connect(&io::Error::from_raw_os_error(code)), Failure::NoDescriptors);
         }

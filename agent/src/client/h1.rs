@@ -1,5 +1,5 @@
-//! One HTTP/1.1 connection to a service. It has no task: the request that uses it moves it, so that a request
-//! wakes nothing but itself.
+//! An HTTP/1.1 connection to a service. It has no task of its own: the request that uses it drives it, which avoids
+//! waking another task.
 
 use std::future::{Future as _, poll_fn};
 use std::pin::pin;
@@ -24,34 +24,34 @@ use crate::io::quickack::{AckState, QuickAck};
 use crate::io::rewind::Rewind;
 use crate::limits::{MAX_BUFFER, MAX_HEADERS};
 
-/// A connection, idle or with its one request.
+/// A connection that is idle or serving one request.
 pub(crate) struct H1Connection {
     sender: SendRequest<Body>,
     connection: Connection<TokioIo<DeferredWriteError<QuickAck>>, Body>,
     /// The connection has ended and must not be polled again.
     closed: bool,
-    /// The service takes nothing more on it.
+    /// Set once a write has failed.
     write_failed: WriteFailed,
     ack: AckState,
-    /// Not for another request: an upgrade was tried on it, it is logged in, or its framing is in doubt.
+    /// Must not be reused: an upgrade was attempted, it is authenticated, or its framing is ambiguous.
     pub(crate) single_use: bool,
-    /// It takes [`MAX_HEADERS`] of a response, not as many as hyper does by itself.
+    /// Accepts up to [`MAX_HEADERS`] response headers instead of hyper's default.
     pub(crate) many_headers: bool,
-    /// How long the service said it keeps an idle connection.
+    /// The idle timeout that the service announced in `Keep-Alive`.
     pub(crate) keep_alive: Option<Duration>,
-    /// The one client it may serve, as it may be logged in.
+    /// Pins the connection to one client, because it may be authenticated.
     pub(crate) pin_guard: Option<PinGuard<H1Connection>>,
 }
 
-/// Why there is no answer from a connection.
+/// The reason an exchange produced no response.
 pub(crate) enum ExchangeError {
-    /// It was closed before anything of the request was written.
+    /// The connection closed before any of the request was written.
     Unsent(Box<Request<Body>>),
-    /// It closed before a byte of an answer came. The service may have acted on the request.
+    /// The connection closed before the first response byte. The service may have processed the request.
     ClosedEarly,
-    /// The service has done nothing with the request, whose whole body is here again.
+    /// The service did not process the request. Carries the complete body for a retry.
     Refused(Body),
-    /// It has not, and wants the request by HTTP/1.1. Its body, if that is whole.
+    /// The service did not process the request and requires HTTP/1.1. Carries the body if it can be replayed.
     Http1Required(Option<Body>),
     Failed(NoResponse),
 }
@@ -69,17 +69,16 @@ impl From<ExchangeError> for NoResponse {
 }
 
 impl H1Connection {
-    /// HTTP/1.1 on a new connection. `many_headers`: the service is known to need [`MAX_HEADERS`].
+    /// Starts HTTP/1.1 on a new connection. `many_headers`: the service is known to need [`MAX_HEADERS`].
     pub(crate) async fn open(io: BoxIo, many_headers: bool) -> Result<Box<H1Connection>, Failure> {
         let mut builder = Builder::new();
         if many_headers {
             builder.max_headers(MAX_HEADERS);
         }
-        // A line that is no header field costs only itself, as with NGINX. One that goes on with the field before is part of it
-        // (RFC 9112, section 5.2).
+        // Skip invalid header lines, as NGINX does, and accept obsolete line folding (RFC 9112, section 5.2).
         builder.max_buf_size(MAX_BUFFER).ignore_invalid_headers_in_responses(true);
         builder.allow_obsolete_multiline_headers_in_responses(true);
-        // A write that fails would end the connection, and an answer that is here already would be lost with it.
+        // Without deferral, a write error would close the connection and discard a response that has already arrived.
         let io = QuickAck::new(io);
         let ack = io.ack();
         let io = DeferredWriteError::new(io);
@@ -99,7 +98,7 @@ impl H1Connection {
         }))
     }
 
-    /// Sends a request and waits for the head of its answer. The link comes back with it.
+    /// Sends a request and waits for the response head. Returns the connection along with it.
     pub(crate) async fn exchange(
         mut self: Box<Self>,
         request: Request<Body>,
@@ -107,10 +106,10 @@ impl H1Connection {
         let method = request.method().clone();
         let mut response = pin!(self.sender.try_send_request(request));
         let result = poll_fn(|cx| {
-            // The connection's error, if any, is the answer's.
+            // A connection error surfaces through the response future.
             self.drive(cx);
             let mut polled = response.as_mut().poll(cx);
-            // Not before the answer was looked at: a whole one would cost a system call and a packet for nothing.
+            // Poll the response first: acknowledging a complete one would waste a system call and a packet.
             if polled.is_pending() && self.ack.is_pending() {
                 self.flush_ack(cx);
                 polled = response.as_mut().poll(cx);
@@ -130,17 +129,17 @@ impl H1Connection {
                 Box::pin(self.reparse(method)).await
             }
             Some(Err(e)) => Err(classify(&self.connection.into_parts().read_buf, e)),
-            // It was closed while it was idle and has not looked at the request, which comes back when the
-            // connection is taken apart.
+            // The connection closed while idle and never took the request. Dropping the connection returns it.
             None => {
                 drop(self);
                 let unsent = response.await.err().and_then(|mut failed| failed.take_message());
-                Err(unsent.map_or(ExchangeError::ClosedEarly, |request| ExchangeError::Unsent(Box::new(request))))
+                Err(unsent
+                    .map_or(ExchangeError::ClosedEarly, |request| ExchangeError::Unsent(Box::new(request))))
             }
         }
     }
 
-    /// Reads an answer that has more fields than hyper had room for, from its start.
+    /// Parses a response again from its start, after it exceeded hyper's default header limit.
     async fn reparse(
         self: Box<Self>,
         method: Method,
@@ -152,16 +151,16 @@ impl H1Connection {
         conn.single_use = true;
         let mut request = Request::new(Body::default());
         *request.method_mut() = method;
-        // A failure must not give back the request that was made up here: it would be sent.
+        // Never return the placeholder request in an error: the caller would send it.
         let result = conn.exchange(request).await.map_err(|error| ExchangeError::Failed(error.into()))?;
         if result.0.status() == StatusCode::SWITCHING_PROTOCOLS {
-            // What the client sends next would go nowhere.
+            // The rewound connection discards writes, so it cannot carry an upgrade.
             return Err(failed(Failure::ResponseHeaders));
         }
         Ok(result)
     }
 
-    /// Moves bytes both ways. False once the connection has ended.
+    /// Drives I/O in both directions. Returns false once the connection has closed.
     pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.closed {
             self.closed = self.connection.poll_without_shutdown(cx).is_ready();
@@ -169,7 +168,8 @@ impl H1Connection {
         !self.closed
     }
 
-    /// Has the service send what it may keep back of its answer. False once the connection has ended.
+    /// Sends a pending ACK, so that the service releases the rest of its response. Returns false once the connection
+    /// has closed.
     pub(crate) fn flush_ack(&mut self, cx: &mut Context<'_>) -> bool {
         if !self.ack.is_pending() {
             return true;
@@ -180,8 +180,8 @@ impl H1Connection {
         is_open
     }
 
-    /// Waits until the request is sent whole and its answer read whole: an answer may come before the request's
-    /// end. Returns false if the connection has ended instead.
+    /// Waits until both the request and the response are complete; the response may finish first. Returns false if the
+    /// connection closes instead.
     pub(crate) async fn finish(&mut self) -> bool {
         poll_fn(|cx| {
             if self.closed {
@@ -195,29 +195,29 @@ impl H1Connection {
         .await
     }
 
-    /// Waits whether the service closes it while it is idle, for so long at most.
+    /// Waits up to `time` for the service to close this idle connection.
     pub(crate) async fn wait_for_close(&mut self, time: Duration) {
         let closed = poll_fn(|cx| if self.drive(cx) { Poll::Pending } else { Poll::Ready(()) });
-        // One that has closed gives its next request back.
+        // If it closed, the next exchange returns its request unsent.
         let _ = timeout(time, closed).await;
     }
 
-    /// May another request use it?
+    /// Whether the connection can take another request.
     pub(crate) fn is_idle(&self) -> bool {
         !self.closed && !self.write_failed.get() && !self.single_use && self.sender.is_ready()
     }
 
-    /// The bytes under it, after a 101.
+    /// Returns the underlying stream after a 101.
     pub(crate) async fn upgraded(mut self: Box<Self>) -> BoxIo {
         poll_fn(|cx| if self.drive(cx) { Poll::Pending } else { Poll::Ready(()) }).await;
         let Parts { io, read_buf, .. } = self.connection.into_parts();
-        // The service may have spoken right behind its 101.
+        // The service may have sent data right after its 101.
         rewind(read_buf, Box::new(AbortOnDrop::new(io.into_inner().into_inner().into_inner())))
     }
 }
 
 fn classify(unread: &[u8], mut failed: TrySendError<Request<Body>>) -> ExchangeError {
-    // It may have said so before the request was written, which would be tried again for nothing.
+    // Check this first: the preface may arrive before the request is written, and a retry would be pointless.
     if is_http2(unread) {
         return ExchangeError::Failed(Failure::SpeaksHttp2.into());
     }
@@ -236,7 +236,7 @@ fn classify(unread: &[u8], mut failed: TrySendError<Request<Body>>) -> ExchangeE
         return ExchangeError::Failed(Failure::BadResponse.into());
     }
     if error.is_user() {
-        // The client's body broke off.
+        // The client aborted its request body.
         return ExchangeError::Failed(NoResponse::ClientGone);
     }
     match unread.is_empty() {
@@ -245,7 +245,7 @@ fn classify(unread: &[u8], mut failed: TrySendError<Request<Body>>) -> ExchangeE
     }
 }
 
-/// `Keep-Alive: timeout=5`, as services announce when they close an idle connection.
+/// Parses the idle timeout from a header such as `Keep-Alive: timeout=5`.
 fn keep_alive(headers: &HeaderMap) -> Option<Duration> {
     let value = headers.get("keep-alive")?.to_str().ok()?;
     let seconds = value.split(',').find_map(|param| {
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
     use crate::client::error::classify_body;
 
-    /// A service that refuses what it is sent. Then its answer can be read.
+    /// A service that fails every write. Its response becomes readable after the first one.
     struct RejectingService {
         refused: bool,
         response: &'static [u8],
@@ -299,26 +299,29 @@ mod tests {
         }
     }
 
-    async fn refused(response: &'static [u8]) -> Result<(Response<Incoming>, Box<H1Connection>), ExchangeError> {
-        let conn = H1Connection::open(Box::new(RejectingService { refused: false, response }), false).await.ok().unwrap();
+    async fn refused(
+        response: &'static [u8],
+    ) -> Result<(Response<Incoming>, Box<H1Connection>), ExchangeError> {
+        let conn = H1Connection::open(Box::new(RejectingService { refused: false, response }), false)
+            .await
+            .ok()
+            .unwrap();
         let upload = Request::post("/").body(Body::from(bytes::Bytes::from_static(b"an upload"))).unwrap();
         conn.exchange(upload).await
     }
 
-    /// It was lost with the connection, and the client read 502.
     #[tokio::test]
-    async fn an_answer_is_whole_though_the_service_refuses_the_rest_of_the_request() {
+    async fn early_response_survives_a_write_error() {
         let response = b"HTTP/1.1 413 Content Too Large\r\ncontent-length: 9\r\n\r\ntoo large";
         let (response, mut conn) = refused(response).await.ok().unwrap();
         assert_eq!(response.status(), StatusCode::PAYLOAD_TOO_LARGE);
         let (body, _) = tokio::join!(response.into_body().collect(), conn.finish());
         assert_eq!(body.unwrap().to_bytes(), "too large");
-        assert!(!conn.is_idle(), "its service takes no other request on it");
+        assert!(!conn.is_idle(), "the connection must not be reused");
     }
 
-    /// The log said that the service had closed the connection.
     #[tokio::test]
-    async fn chunks_that_cannot_be_read_are_told_from_a_connection_that_closed() {
+    async fn malformed_chunks_are_distinguished_from_truncation() {
         for (response, failure) in [
             (&b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\nok\n0\n\n"[..], Failure::BadResponse),
             (b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\no", Failure::Truncated),
@@ -330,12 +333,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_service_that_refuses_a_request_without_an_answer_is_silent() {
+    async fn write_error_without_a_response_is_an_early_close() {
         assert!(matches!(refused(b"").await, Err(ExchangeError::ClosedEarly)));
     }
 
     #[test]
-    fn a_keep_alive_announcement_is_understood() {
+    fn keep_alive_timeout_is_parsed() {
         let parse = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert("keep-alive", value.parse().unwrap());
@@ -348,9 +351,9 @@ mod tests {
         assert_eq!(keep_alive(&HeaderMap::new()), None);
     }
 
-    /// Each answer was acknowledged at once: one more system call and one more packet for every request.
+    /// Acknowledging every response immediately would cost each request a system call and a packet.
     #[tokio::test]
-    async fn half_a_head_is_acknowledged_at_once_and_a_whole_answer_is_not() {
+    async fn only_a_partial_response_is_acknowledged_immediately() {
         for (response, complete) in
             [("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok", true), ("HTTP/1.1 200 OK\r\n", false)]
         {
@@ -358,8 +361,7 @@ mod tests {
             let conn = H1Connection::open(Box::new(near), false).await.ok().unwrap();
             let ack = conn.ack.clone();
             let mut exchange = pin!(conn.exchange(Request::new(Body::default())));
-            let mut is_ready =
-                || exchange.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
+            let mut is_ready = || exchange.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
             assert!(!is_ready());
             service.write_all(response.as_bytes()).await.unwrap();
             assert_eq!(is_ready(), complete);

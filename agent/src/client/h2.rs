@@ -1,7 +1,7 @@
-//! The connection to a service that speaks HTTP/2: all requests of a thread share it.
+//! An HTTP/2 connection to a service, shared by all requests of one thread.
 //!
-//! On h2, since hyper's client has no word for informational answers over HTTP/2, and takes a reset by `CANCEL` or
-//! `NO_ERROR` for the end of a body.
+//! Uses h2 directly, because hyper's client does not expose informational responses over HTTP/2, and treats a reset
+//! with `CANCEL` or `NO_ERROR` as the end of a body.
 
 use std::future::{Future as _, poll_fn};
 use std::pin::Pin;
@@ -32,14 +32,14 @@ use super::informational::InformationalSender;
 use super::keepalive::{self, Activity, OpenRequest};
 use crate::limits::{CONNECTION_WINDOW, INITIAL_MAX_STREAMS, STREAM_WINDOW};
 
-/// The connection that new requests take.
+/// Holds the connection that new requests use.
 #[derive(Default)]
 pub(crate) struct Slot(Mutex<Option<SharedConnection>>);
 
-/// A connection with many requests. It ends with the last of its users.
+/// A multiplexed connection. Closes when the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct SharedConnection {
-    /// One request at a time: those beyond what the service takes wait for their turn, and have not been sent.
+    /// Locked by one request at a time. Requests beyond the service's stream limit queue here, unsent.
     sender: Arc<AsyncMutex<SendRequest<Bytes>>>,
     activity: Arc<Activity>,
     driver: Arc<AbortOnDropHandle<()>>,
@@ -51,12 +51,12 @@ impl Slot {
         slot.as_ref().filter(|connection| connection.is_live()).cloned()
     }
 
-    /// New requests take it no more.
+    /// Stops giving the current connection to new requests.
     pub(crate) fn clear(&self) {
         *self.0.lock() = None;
     }
 
-    /// HTTP/2 on a new connection, which new requests take from now on. Those on the one before finish there.
+    /// Starts HTTP/2 on a new connection and makes it current. Requests on the previous connection finish there.
     pub(crate) async fn start(&self, io: BoxIo) -> Result<SharedConnection, Failure> {
         let io = BufferedIo::new(io);
         let (sender, mut connection) = Builder::new()
@@ -67,7 +67,7 @@ impl Slot {
             .max_frame_size(MAX_FRAME)
             .max_header_list_size(MAX_HEADER_LIST)
             .max_send_buffer_size(MAX_SEND_BUFFER)
-            // Of clients that hung up: their late frames must not end the connection for all others.
+            // Late frames on streams that clients canceled must not close the shared connection.
             .max_concurrent_reset_streams(MAX_REMEMBERED_RESETS)
             .max_local_error_reset_streams(None)
             .handshake::<_, Bytes>(io.clone())
@@ -82,7 +82,7 @@ impl Slot {
                     let error = ended.err();
                     debug!(error = error.map(tracing::field::display), "connection to the service ended");
                 }
-                () = keepalive::watch(pings, &watched) => debug!("service does not answer: connection given up"),
+                () = keepalive::watch(pings, &watched) => debug!("PING to the service timed out; closing the connection"),
             }
         });
         let driver = Arc::new(AbortOnDropHandle::new(driver));
@@ -93,17 +93,17 @@ impl Slot {
 }
 
 impl SharedConnection {
-    /// Does it take requests? A service that says GOAWAY takes none beyond those it has.
+    /// Whether the connection accepts new requests. It does not after a GOAWAY.
     fn is_live(&self) -> bool {
         if self.driver.is_finished() {
             return false;
         }
-        // A request has its turn: it finds out whether the connection still takes one.
+        // Another request holds the lock; `exchange` detects a closed connection later.
         let Ok(mut sender) = self.sender.try_lock() else { return true };
         !matches!(sender.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Err(_)))
     }
 
-    /// Sends a request and waits for the head of its answer, moving the request's body meanwhile.
+    /// Sends a request and waits for the response head, uploading the body meanwhile.
     pub(crate) async fn exchange(
         self,
         mut request: Request<Body>,
@@ -112,7 +112,7 @@ impl SharedConnection {
         let in_flight = self.activity.begin();
         let mut sender = self.sender.lock().await;
         if let Err(error) = poll_fn(|cx| sender.poll_ready(cx)).await {
-            debug!(%error, "connection to the service is over");
+            debug!(%error, "connection to the service is closed");
             return Err(ExchangeError::Refused(request.into_body()));
         }
         let (parts, body) = request.into_parts();
@@ -138,13 +138,13 @@ impl SharedConnection {
     }
 }
 
-/// The final head. Informational ones, which come before it, go to `hints`.
+/// Polls for the final response head, passing informational responses to `hints`.
 fn poll_head(
     response: &mut ResponseFuture,
     hints: Option<&InformationalSender>,
     cx: &mut Context<'_>,
 ) -> Poll<Result<Response<RecvStream>, h2::Error>> {
-    // The final head is polled for only when no informational one can come before it: h2 drops those it meets then.
+    // Drain informational responses first: h2 discards any that it finds while polling for the final head.
     while let Some(Ok(head)) = ready!(response.poll_informational(cx)) {
         if let Some(hints) = hints {
             hints.push(head.status(), head.headers());
@@ -153,14 +153,14 @@ fn poll_head(
     Pin::new(response).poll(cx)
 }
 
-/// Why there is no answer to a request with that body.
+/// Classifies a stream error. `body` is rewound if the request can be retried.
 fn classify(error: &h2::Error, body: &ReplayBody) -> ExchangeError {
     debug!(%error, "service failed");
     if error.is_remote() && error.reason() == Some(Reason::HTTP_1_1_REQUIRED) {
         return ExchangeError::Http1Required(body.rewind());
     }
-    // h2 fails by a GOAWAY of the service's only the streams that it excludes: nothing was done with them (RFC 9113,
-    // section 8.7).
+    // On a remote GOAWAY, h2 fails only the streams above its last stream ID, which the service has not processed (RFC
+    // 9113, section 8.7).
     let refused = error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM);
     if error.is_remote() && refused {
         return body.rewind().map_or(ExchangeError::ClosedEarly, ExchangeError::Refused);
@@ -173,35 +173,35 @@ fn classify(error: &h2::Error, body: &ReplayBody) -> ExchangeError {
 
 type Upload = Pin<Box<dyn Future<Output = Result<(), SendBodyError<<Body as HttpBody>::Error>>> + Send>>;
 
-/// The client's body broke off: the service must not take it for whole, nor its answer for one to all of it.
+/// The client aborted its request body. Neither the request nor its response may be treated as complete.
 pub(crate) struct UploadAborted;
 
-/// A request under way: what of its body is still to be sent, and the connection, which lives no longer than its users.
+/// A request in flight: its remaining upload, and a handle that keeps the connection open.
 pub(crate) struct H2Stream {
     upload: Option<Upload>,
     _connection: SharedConnection,
 }
 
 impl H2Stream {
-    /// Moves the request's body. Ready when it is sent, or the service wants no more of it.
+    /// Drives the upload. Ready once the body is sent or the service stops accepting it.
     pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), UploadAborted>> {
         let Some(upload) = &mut self.upload else { return Poll::Ready(Ok(())) };
         let sent = ready!(upload.as_mut().poll(cx));
         self.upload = None;
         match sent {
             Err(SendBodyError::Source(_)) => Poll::Ready(Err(UploadAborted)),
-            // The service has ended the stream: its answer, or the lack of one, says why.
+            // The service ended the stream. Its response, or the lack of one, reports why.
             Ok(()) | Err(SendBodyError::Stream(_)) => Poll::Ready(Ok(())),
         }
     }
 
-    /// Sends the rest of the request's body after its answer, within a limit.
+    /// Sends the rest of the request body after the response, for at most `limit`.
     pub(crate) async fn finish(mut self, limit: Duration) {
         let _ = timeout(limit, poll_fn(|cx| self.drive(cx))).await;
     }
 }
 
-/// The body of an answer. The window of a chunk is given back when the next one is asked for.
+/// A response body. A chunk's flow-control capacity is released when the next chunk is polled.
 pub(crate) struct Http2Body {
     stream: RecvStream,
     unreleased: usize,
@@ -219,7 +219,7 @@ impl HttpBody for Http2Body {
     ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         let unreleased = std::mem::take(&mut self.unreleased);
         if unreleased > 0 {
-            // It fails only for more than is held.
+            // Fails only when releasing more than is held.
             let _ = self.stream.flow_control().release_capacity(unreleased);
         }
         if !self.data_done {

@@ -1,7 +1,7 @@
-//! Informational answers of a service, such as 103 Early Hints (RFC 8297), on their way to the node.
+//! Informational (1xx) responses, such as 103 Early Hints (RFC 8297), forwarded from a service to the node.
 //!
-//! They are seen while the final head is waited for: by hyper for HTTP/1, by `http2.rs` for HTTP/2. Both run in the request's
-//! own task: so they go through a short queue that wakes nobody, and costs requests without any little.
+//! They arrive while the final head is awaited, from hyper for HTTP/1 and from `h2.rs` for HTTP/2. Both run in the
+//! request's own task, so a short queue without wakers is enough, and it costs other requests little.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -15,14 +15,14 @@ use parking_lot::Mutex;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_wire::headers;
 
-/// Where the informational answers to one request go.
+/// The sending half of one request's queue of informational responses.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct InformationalSender(Arc<Mutex<VecDeque<Response<()>>>>);
 
-/// The other end: those that have come.
+/// The receiving half.
 pub(crate) struct InformationalReceiver {
     heads: InformationalSender,
-    /// How many more are passed on: a service that sends them without end is listened to no longer.
+    /// How many more may be forwarded. Bounds a service that sends them endlessly.
     remaining: usize,
 }
 
@@ -32,19 +32,19 @@ pub(crate) fn channel() -> (InformationalSender, InformationalReceiver) {
 }
 
 impl InformationalSender {
-    /// Listens for the informational answers to this request over HTTP/1.
+    /// Registers for the informational responses to an HTTP/1 request.
     pub(crate) fn listen<B>(self, request: &mut Request<B>) {
         hyper::ext::on_informational(request, move |head| self.push(head.status(), head.headers()));
     }
 
-    /// Takes one. The node has answered an `Expect` itself, so a 100 says nothing new; a 101 over HTTP/2 means nothing
+    /// Queues a response. Drops 100, because the node handles `Expect` itself, and 101, which HTTP/2 does not support
     /// (RFC 9113, section 8.6).
     pub(crate) fn push(&self, status: StatusCode, headers: &HeaderMap) {
         if matches!(status, StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS) {
             return;
         }
         let mut heads = self.0.lock();
-        // A full queue drops it: it is a hint.
+        // Hints are optional, so a full queue drops them.
         if heads.len() >= MAX_INFORMATIONAL {
             return;
         }
@@ -59,8 +59,8 @@ impl InformationalSender {
 }
 
 impl InformationalReceiver {
-    /// The next one, if it is there once the request was polled, which has to come first. It never comes where there
-    /// are no more: the final head ends the wait. Cancel safe.
+    /// Returns the next queued response. Registers no waker, so the request must be polled first. Stays pending if
+    /// there is none; the final head ends the caller's wait. Cancel safe.
     pub(crate) async fn next(&mut self) -> Response<()> {
         poll_fn(|_| self.pop().map_or(Poll::Pending, Poll::Ready)).await
     }
@@ -69,17 +69,17 @@ impl InformationalReceiver {
         if self.remaining == 0 { None } else { self.heads.0.lock().pop_front() }
     }
 
-    /// Passes on what has come together with the final head.
+    /// Forwards the responses that arrived together with the final head.
     pub(crate) fn flush(&mut self, respond: &mut SendResponse<Bytes>) {
         while let Some(head) = self.pop() {
             self.send(head, respond);
         }
     }
 
-    /// Passes one on, and counts it against those that may follow.
+    /// Forwards one response and counts it against the limit.
     pub(crate) fn send(&mut self, head: Response<()>, respond: &mut SendResponse<Bytes>) {
         self.remaining -= 1;
-        // It fails on a stream that is gone, which its reset tells.
+        // Fails only on a reset stream, which the caller detects separately.
         let _ = respond.send_informational(head);
     }
 }

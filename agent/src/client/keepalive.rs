@@ -1,13 +1,13 @@
-//! Is an HTTP/2 service still there? A PING asks, where requests wait and nothing comes.
+//! Keepalive PINGs for an HTTP/2 service, sent while requests are waiting and nothing arrives.
 //!
-//! gRPC servers end a connection on the third PING that comes within five minutes, unless they sent something between
-//! ("too_many_pings"), and with it each call on it. A watch may be silent for hours. So of one silence:
+//! gRPC servers close a connection, with all its calls, on the third PING within five minutes unless they sent data in
+//! between ("too_many_pings"). A watch stream may be silent for hours, so PINGs are rationed per period of silence:
 //!
-//! | PING | sent |
+//! | PING | Sent |
 //! |---|---|
-//! | first | when nothing has come for [`PING_INTERVAL`] |
-//! | second | the same, if another request has begun since the first: it must not wait for a dead service |
-//! | further | [`SLOW_PING_INTERVAL`] after the one before, which no server counts |
+//! | first | after [`PING_INTERVAL`] without data |
+//! | second | likewise, if a request has started since the first, so that it does not wait on a dead service |
+//! | later ones | [`SLOW_PING_INTERVAL`] after the previous one, which no server penalizes |
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -16,9 +16,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use h2::{Ping, PingPong};
 use tokio::time::{Instant, interval, timeout};
 
-use crate::limits::{SLOW_PING_INTERVAL, PING_INTERVAL, PING_TIMEOUT};
+use crate::limits::{PING_INTERVAL, PING_TIMEOUT, SLOW_PING_INTERVAL};
 
-/// What requests tell of a connection. All of it counts up.
+/// Monotonic counters of a connection's activity, updated by its requests.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     started: AtomicU64,
@@ -26,7 +26,7 @@ pub(crate) struct Activity {
     received: AtomicU64,
 }
 
-/// A request on the connection, from its head to the end of its answer.
+/// Counts a request as in flight until its response ends.
 #[derive(Debug)]
 pub(crate) struct OpenRequest(Arc<Activity>);
 
@@ -37,14 +37,14 @@ impl Activity {
     }
 
     fn snapshot(&self) -> Counters {
-        // In this order: a request that ends meanwhile is not one too many.
+        // Read `ended` first, so that it never exceeds `started`.
         let ended = self.ended.load(Relaxed);
         Counters { started: self.started.load(Relaxed), ended, received: self.received.load(Relaxed) }
     }
 }
 
 impl OpenRequest {
-    /// The service has said something.
+    /// Records that the service sent something.
     pub(crate) fn received(&self) {
         self.0.received.fetch_add(1, Relaxed);
     }
@@ -56,7 +56,7 @@ impl Drop for OpenRequest {
     }
 }
 
-/// The counters, read once.
+/// A snapshot of [`Activity`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Counters {
     started: u64,
@@ -64,23 +64,23 @@ struct Counters {
     received: u64,
 }
 
-/// What is known of the silence that goes on.
+/// PING state for the current period of silence.
 #[derive(Debug, Default)]
 struct PingSchedule {
     last: Counters,
-    /// PINGs since something was heard; when the last one was sent, and what had begun by then.
+    /// PINGs since data last arrived; then the time of the last PING and the `started` count at that time.
     pings: u32,
     pinged: Option<(Instant, u64)>,
 }
 
 impl PingSchedule {
-    /// Is a PING due? Asked once in [`PING_INTERVAL`], so what is the same twice has been so for as long.
+    /// Whether a PING is due. Called once per [`PING_INTERVAL`], so an unchanged counter means silence for that long.
     fn should_ping(&mut self, snapshot: Counters, now: Instant) -> bool {
         let before = std::mem::replace(&mut self.last, snapshot);
         if snapshot.received != before.received {
             self.pings = 0;
         }
-        // A request that began before the last look still waits.
+        // A request that started before the previous check is still waiting.
         let waiting = before.started > snapshot.ended;
         if !waiting || snapshot.received != before.received {
             return false;
@@ -98,7 +98,7 @@ impl PingSchedule {
     }
 }
 
-/// Ends when the service does not answer. Cancel safe.
+/// Returns when the service fails to acknowledge a PING. Cancel safe.
 pub(crate) async fn watch(mut pings: PingPong, activity: &Activity) {
     let mut schedule = PingSchedule::default();
     let mut ticks = interval(PING_INTERVAL);
@@ -116,7 +116,7 @@ pub(crate) async fn watch(mut pings: PingPong, activity: &Activity) {
 mod tests {
     use super::*;
 
-    /// What is looked at each 20 s: requests begun and ended, what was heard; and whether a PING goes out.
+    /// Takes (started, ended, received) samples, 20 s apart, and returns whether each triggers a PING.
     fn pings(samples: &[(u64, u64, u64)]) -> Vec<bool> {
         let (mut schedule, start) = (PingSchedule::default(), Instant::now());
         let at = |n: usize| start + PING_INTERVAL * u32::try_from(n).unwrap_or_default();
@@ -127,26 +127,26 @@ mod tests {
     }
 
     #[test]
-    fn a_ping_asks_after_those_that_wait_in_silence() {
+    fn ping_is_sent_when_requests_wait_in_silence() {
         assert_eq!(pings(&[(0, 0, 0), (1, 0, 0), (1, 0, 0)]), [false, false, true], "waits for 20 s");
-        assert_eq!(pings(&[(1, 0, 0), (1, 0, 1), (1, 0, 2)]), [false; 3], "something comes");
-        assert_eq!(pings(&[(1, 1, 1), (1, 1, 1), (1, 1, 1)]), [false; 3], "nobody waits");
-        assert_eq!(pings(&[(1, 0, 0), (2, 1, 0), (3, 2, 0)]), [false; 3], "each waits for a moment");
+        assert_eq!(pings(&[(1, 0, 0), (1, 0, 1), (1, 0, 2)]), [false; 3], "data arrives");
+        assert_eq!(pings(&[(1, 1, 1), (1, 1, 1), (1, 1, 1)]), [false; 3], "no request is waiting");
+        assert_eq!(pings(&[(1, 0, 0), (2, 1, 0), (3, 2, 0)]), [false; 3], "each request is short");
     }
 
     #[test]
-    fn a_long_silence_is_no_flood_of_pings() {
+    fn long_silence_does_not_flood_pings() {
         let quarter_of_an_hour = vec![(1, 0, 0); 46];
         let sent: Vec<_> =
             pings(&quarter_of_an_hour).into_iter().enumerate().filter(|(_, due)| *due).collect();
         let at: Vec<_> = sent.iter().map(|(n, _)| *n).collect();
         assert_eq!(at, [1, 17, 33], "more than five minutes apart");
-        // Each new request asks once more, but no third time.
+        // A new request triggers a second PING, but not a third.
         assert_eq!(
             pings(&[(1, 0, 0), (1, 0, 0), (2, 0, 0), (2, 0, 0), (3, 0, 0), (3, 0, 0)]),
             [false, true, false, true, false, false]
         );
-        // Once something was heard, it begins anew.
+        // Received data resets the schedule.
         assert_eq!(
             pings(&[(1, 0, 0), (1, 0, 0), (1, 0, 1), (1, 0, 1), (1, 0, 1)]),
             [false, true, false, true, false]

@@ -1,8 +1,8 @@
-//! What a service is asked: a model made once from the tunnel's request, and the request written from it.
+//! The request sent to a service: parsed once from the tunnel's request, then encoded as HTTP/1.1 or HTTP/2.
 //!
-//! What the client said about framing ends here. The service's request has the framing the model found and the
-//! agent's own connection headers, for every method and for upgrades: otherwise a service could read the next
-//! client's request as the body of this one.
+//! The client's framing headers are never forwarded. For every method, and for upgrades, the agent writes the framing
+//! that it parsed and its own connection headers. Otherwise a service could read the next client's request as the body
+//! of this one (request smuggling).
 
 use std::time::Duration;
 
@@ -15,30 +15,30 @@ use piko_wire::{headers, ntlm};
 
 use super::informational::InformationalSender;
 
-/// A request, free of what belongs to the hop it came over.
+/// A request head without hop-by-hop state.
 #[derive(Debug, Clone)]
 pub(crate) struct ServiceRequest {
     pub(crate) method: Method,
     pub(crate) path: PathAndQuery,
-    /// The name the client addressed, if it came as `:authority` and not as `Host`.
+    /// The host that the client addressed, if it came as `:authority` rather than `Host`.
     authority: Option<Authority>,
-    /// The headers that go on to the service, without framing and what belongs to a hop.
+    /// End-to-end headers, without framing or hop-by-hop headers.
     pub(crate) headers: HeaderMap,
     pub(crate) framing: Framing,
-    /// The trailers the client announced.
+    /// The client's `Trailer` header.
     trailers: Option<HeaderValue>,
-    /// The protocols asked for, in the client's order. `None` for a plain request.
+    /// The requested upgrade protocols, in the client's order. `None` for a plain request.
     pub(crate) upgrade: Option<HeaderValue>,
-    /// Its credentials log in the connection it goes on, for whatever follows there (NTLM, Negotiate).
+    /// The credentials authenticate the connection rather than the request (NTLM, Negotiate).
     pub(crate) connection_auth: bool,
-    /// The client's connection, where a login of that connection has begun.
+    /// The client's connection, if it has started connection-based authentication.
     pub(crate) client: Option<ClientId>,
-    /// Where informational answers go, if somebody waits for them.
+    /// Receives informational responses, if the caller wants them.
     pub(crate) hints: Option<InformationalSender>,
 }
 
-/// One client, by the name that the node gave its connection and by the addresses it came from. The addresses tell
-/// the clients of a balancer apart that shares its own connections between them.
+/// Identifies a client by the node's ID for its connection and by its forwarded addresses. The addresses distinguish
+/// clients that share a load balancer's connection.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ClientId(Vec<u8>);
 
@@ -52,15 +52,16 @@ impl ClientId {
         Some(ClientId(id))
     }
 
-    /// Did it come by a balancer? The node adds the address of its connection's other end to those it was told of.
+    /// Whether the client came through a load balancer. The node appends its peer's address to the forwarded ones, so
+    /// there is more than one.
     pub(crate) fn via_load_balancer(&self) -> bool {
         self.0.iter().filter(|byte| matches!(byte, b' ' | b',')).count() > 1
     }
 }
 
 impl ServiceRequest {
-    /// How long the service may take for its answer's head. The deadline of a gRPC call is the node's to keep: it
-    /// then resets the stream. An answer of the agent's would blame the service for what its client chose.
+    /// The timeout for the response head. A gRPC deadline is left to the node, which resets the stream; a timeout
+    /// response from the agent would blame the service for the client's deadline.
     pub(crate) fn response_timeout(&self, default: Option<Duration>) -> ResponseTimeout {
         match timeout::with(&self.headers, default) {
             ResponseTimeout::Deadline(_) => ResponseTimeout::Unlimited,
@@ -68,7 +69,7 @@ impl ServiceRequest {
         }
     }
 
-    /// `ended`: the head ended its stream.
+    /// `ended`: the HEADERS frame carried END_STREAM.
     pub(crate) fn parse(parts: request::Parts, ended: bool) -> Result<ServiceRequest, BadFraming> {
         let request::Parts { method, uri, mut headers, .. } = parts;
         let upgrade = headers.remove(headers::UPGRADE);
@@ -78,13 +79,13 @@ impl ServiceRequest {
         };
         let open = framing == Framing::Open;
         let trailers = open.then(|| headers::announced_trailers(&headers)).flatten();
-        // Here, since the lines below take away what it is read from.
+        // Must come before `strip`, which removes the header that this reads.
         let client = ClientId::of(&headers);
         headers::strip(&mut headers);
         headers::join_cookies(&mut headers);
         let connection_auth = ntlm::logs_in_connection(&headers);
         let uri = uri.into_parts();
-        // One that is nothing but a fragment is empty, reads as `/` and would be written as nothing.
+        // A target with only a fragment has an empty path, which reads as `/` but would be written as nothing.
         let path = uri.path_and_query.filter(|path| path.as_str() != "/");
         let path = path.unwrap_or(PathAndQuery::from_static("/"));
         Ok(ServiceRequest {
@@ -101,7 +102,7 @@ impl ServiceRequest {
         })
     }
 
-    /// A request of the agent's own making, with a body of that many bytes. What belongs to a hop is not taken over.
+    /// Builds a request that originates in the agent, with a body of `length` bytes. Drops hop-by-hop headers.
     pub(crate) fn new(
         method: Method,
         path: PathAndQuery,
@@ -126,18 +127,18 @@ impl ServiceRequest {
         }
     }
 
-    /// The host that the client addressed, by the name it knows.
+    /// The host that the client addressed.
     pub(crate) fn host(&self) -> Option<&str> {
         let host = || self.headers.get(header::HOST).and_then(|host| host.to_str().ok());
         self.authority.as_ref().map(Authority::as_str).or_else(host)
     }
 
-    /// Addresses it to another name.
     pub(crate) fn set_host(&mut self, host: Authority) {
         self.authority = Some(host);
     }
 
-    /// Asks for those protocols only that the listener permits: `*`, or a protocol's name with any version.
+    /// Keeps only the upgrade protocols that the listener permits. An entry is `*`, a name (any version), or
+    /// `name/version`.
     pub(crate) fn permit_upgrades(&mut self, permitted: &[String]) {
         let permits = |protocol: &str| {
             let name = protocol.split('/').next().unwrap_or_default();
@@ -151,20 +152,20 @@ impl ServiceRequest {
         self.upgrade = HeaderValue::from_str(&allowed.join(", ")).ok().filter(|allowed| !allowed.is_empty());
     }
 
-    /// May it be sent twice? Only if that does what one does (RFC 9110, section 9.2.2), and nothing of a body
-    /// is gone.
+    /// Whether the request is safe to send twice: idempotent (RFC 9110, section 9.2.2), with no body and no upgrade.
     pub(crate) fn is_retryable(&self) -> bool {
         let bodyless = matches!(self.framing, Framing::Absent | Framing::Length(0));
         bodyless && self.upgrade.is_none() && self.method.is_idempotent()
     }
 
-    /// The request for a service that speaks HTTP/1.1. `service`: its own address, for a request that names none.
+    /// Encodes the request for HTTP/1.1. `service` is the `Host` for a request that has none.
     pub(crate) fn http1<B>(self, service: &Authority, body: B) -> Request<B> {
         let mut request = Request::new(body);
         *request.method_mut() = self.method;
         *request.uri_mut() = Uri::from(self.path);
         let mut headers = self.headers;
-        // A node names none beside the address. Of several, one is left: a service must not choose.
+        // A node never sends `Host` alongside `:authority`. If there are several, keep one, so that the service cannot
+        // choose.
         let original = headers.remove(header::HOST);
         let value = |host: &Authority| HeaderValue::from_str(host.as_str()).ok();
         let host = match &self.authority {
@@ -177,7 +178,7 @@ impl ServiceRequest {
         match self.framing {
             Framing::Absent => {}
             Framing::Length(length) => drop(headers.insert(header::CONTENT_LENGTH, length.into())),
-            // Said for GET, too, whose body hyper would leave out.
+            // Set explicitly, because hyper would otherwise omit the body of a GET.
             Framing::Open => {
                 headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
                 if let Some(names) = self.trailers {
@@ -196,7 +197,7 @@ impl ServiceRequest {
         request
     }
 
-    /// The request for a service that speaks HTTP/2: the address is the client's, as `Host` is for the others.
+    /// Encodes the request for HTTP/2. `:authority` is the client's host, as `Host` is for HTTP/1.1.
     pub(crate) fn http2<B>(self, scheme: &http::uri::Scheme, service: &Authority, body: B) -> Request<B> {
         let mut headers = self.headers;
         let host = headers.remove(header::HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
@@ -211,7 +212,7 @@ impl ServiceRequest {
         let mut request = Request::new(body);
         *request.method_mut() = self.method;
         *request.version_mut() = Version::HTTP_2;
-        // All three parts are there, which is all that could be missing.
+        // Cannot fail: scheme, authority and path are all set.
         *request.uri_mut() = Uri::from_parts(target).unwrap_or_default();
         *request.headers_mut() = headers;
         if let Some(hints) = self.hints {
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn framing_is_ours_for_every_method() {
+    fn agent_sets_the_framing_for_every_method() {
         let original = [
             ("content-length", "3"),
             ("content-length", "3"),
@@ -267,9 +268,8 @@ mod tests {
         }
     }
 
-    /// Found by fuzzing: without an authority, a `Host` of the client's stood beside the service's.
     #[test]
-    fn a_request_without_an_authority_has_one_host() {
+    fn request_without_an_authority_has_one_host() {
         let request =
             Request::builder().uri("/a").header("host", "me.example").header("host", "other.example");
         let head = ServiceRequest::parse(request.body(()).unwrap().into_parts().0, true).unwrap();
@@ -277,9 +277,9 @@ mod tests {
         assert_eq!(request.headers().get_all("host").iter().count(), 1);
     }
 
-    /// Found by fuzzing: `http` keeps an empty path where there was only a fragment, and wrote `GET  HTTP/1.1`.
+    /// `http` keeps an empty path for a fragment-only target, which would be written as `GET  HTTP/1.1`.
     #[test]
-    fn a_path_is_never_empty() {
+    fn path_is_never_empty() {
         for target in ["/#x", "http://me.example#x", "http://me.example?a"] {
             let request = Request::builder().uri(target).body(()).unwrap();
             let head = ServiceRequest::parse(request.into_parts().0, true).unwrap();
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_is_asked_for_with_the_body_that_the_node_has_announced() {
+    fn upgrade_carries_only_the_body_that_the_node_announced() {
         let upgrade = ("x-piko-upgrade", "websocket");
         assert_eq!(
             written("GET", &[upgrade, ("connection", "close")], false).unwrap(),
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn only_permitted_protocols_are_asked_for() {
+    fn only_permitted_upgrades_are_requested() {
         let requested = |protocols: &str, permitted: &[&str]| {
             let request = Request::builder().header("x-piko-upgrade", protocols).body(()).unwrap();
             let mut head = ServiceRequest::parse(request.into_parts().0, false).unwrap();
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_does_the_same_twice_is_repeatable() {
+    fn only_idempotent_requests_without_a_body_are_retryable() {
         let is_retryable = |method: &str, length: &str, upgrade: bool| {
             let mut request = Request::builder().method(method).header("content-length", length);
             if upgrade {

@@ -1,4 +1,4 @@
-//! What of a service's answer goes on: a head free of what framed it, and a body that ends where it should.
+//! Responses from a service: head normalization, body forwarding, and release of the connection.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -17,23 +17,23 @@ use super::body::BodyTap;
 use super::error::Failure;
 use super::h1::H1Connection;
 use super::h2::UploadAborted;
-use super::pool::{ResponseBody, PooledConnection, Pool};
+use super::pool::{Pool, PooledConnection, ResponseBody};
 use crate::limits::UPLOAD_DRAIN_TIMEOUT;
 
-/// What a response head said of its body, for the connection it came on.
+/// The framing that a response head declares.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BodyFraming {
-    /// The body ends here, whatever follows: its length is known, but hyper reads on.
+    /// The body length to enforce, when it is known but hyper would read until the connection closes.
     pub(crate) ends_at: Option<u64>,
-    /// The service framed it in a way that leaves no doubt where the next answer begins.
+    /// The framing is unambiguous, so the connection can be reused.
     pub(crate) reusable: bool,
 }
 
-/// Leaves of a response head what is the client's: no framing but one `Content-Length`, nothing of the hop,
-/// nothing that is ours.
+/// Prepares a response head for the client. Removes hop-by-hop headers, Piko's own headers, and all framing except a
+/// single `Content-Length`.
 pub(crate) fn normalize(method: &Method, parts: &mut response::Parts) -> Result<BodyFraming, Failure> {
     if parts.status.as_u16() > 599 {
-        // RFC 9110, section 15: not a status.
+        // Not a valid status (RFC 9110, section 15).
         return Err(Failure::BadResponse);
     }
     let headers = &mut parts.headers;
@@ -43,16 +43,15 @@ pub(crate) fn normalize(method: &Method, parts: &mut response::Parts) -> Result<
     headers::strip(headers);
     let bodyless = *method == Method::HEAD || parts.status == StatusCode::NOT_MODIFIED;
     let framing = match (coding, length) {
-        // RFC 9112, section 6.3: chunked wins, and the connection is not to be trusted.
+        // RFC 9112, section 6.3: chunked overrides `Content-Length`, and a connection that sent both must not be
+        // reused.
         (Coding::Chunked, length) => {
             if let Some(trailer) = trailer {
                 headers.insert(header::TRAILER, trailer);
             }
             return Ok(BodyFraming { ends_at: None, reusable: length.is_none() });
         }
-        (Coding::Identity, length) => {
-            BodyFraming { ends_at: length.filter(|_| !bodyless), reusable: false }
-        }
+        (Coding::Identity, length) => BodyFraming { ends_at: length.filter(|_| !bodyless), reusable: false },
         // RFC 9110, section 6.6.2: over HTTP/2 a body without a length may have trailers.
         (Coding::Absent, None) if parts.version == Version::HTTP_2 => {
             if let Some(trailer) = trailer {
@@ -62,7 +61,7 @@ pub(crate) fn normalize(method: &Method, parts: &mut response::Parts) -> Result<
         }
         (Coding::Absent, _) => BodyFraming { ends_at: None, reusable: true },
     };
-    // RFC 9110, section 8.6: none with 204.
+    // RFC 9110, section 8.6: a 204 has no `Content-Length`.
     if let Some(length) = length.filter(|_| parts.status != StatusCode::NO_CONTENT) {
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
@@ -72,11 +71,11 @@ pub(crate) fn normalize(method: &Method, parts: &mut response::Parts) -> Result<
 enum Coding {
     Absent,
     Chunked,
-    /// RFC 2616 knew it; some services still say it.
+    /// Defined in RFC 2616, and still sent by some services.
     Identity,
 }
 
-/// `Transfer-Encoding`. A coding beyond `chunked` would have to be undone, which nobody's service needs.
+/// Parses `Transfer-Encoding`. Other codings would have to be decoded, and are rejected.
 fn coding(headers: &HeaderMap) -> Result<Coding, Failure> {
     let mut found = Coding::Absent;
     for value in headers.get_all(header::TRANSFER_ENCODING) {
@@ -89,16 +88,16 @@ fn coding(headers: &HeaderMap) -> Result<Coding, Failure> {
     Ok(found)
 }
 
-/// The service wants to log in a connection, not a request.
+/// A challenge for connection-based authentication (NTLM, Negotiate).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AuthChallenge {
-    /// It has begun: what comes next on the connection may count as that user's.
+    /// The first step. Later requests on the connection may be attributed to that user.
     Initial,
-    /// A later step: its challenge carries data that belongs to the connection.
+    /// A later step, whose token is bound to the connection.
     Continued,
 }
 
-/// Does an answer ask to log in its connection (RFC 4559, section 6)?
+/// Returns the response's challenge for connection-based authentication, if any (RFC 4559, section 6).
 pub(crate) fn auth_challenge(parts: &response::Parts) -> Option<AuthChallenge> {
     let name = match parts.status {
         StatusCode::UNAUTHORIZED => header::WWW_AUTHENTICATE,
@@ -110,19 +109,19 @@ pub(crate) fn auth_challenge(parts: &response::Parts) -> Option<AuthChallenge> {
     challenges.map(step).reduce(|one, other| if one == AuthChallenge::Continued { one } else { other })
 }
 
-/// Sends a body into the tunnel and moves its connection meanwhile, both ways: an upload that goes on is not held
-/// up by a client that does not read, and counts what was passed. Then the request's rest goes out, and its connection back to the pool.
+/// Sends a response body into the tunnel while driving its connection in both directions, so that a client that does
+/// not read cannot stall its upload. Then finishes the upload and releases the connection.
 pub(crate) async fn forward(
     body: LimitedBody<'_>,
     stream: Sender,
     pooled: PooledConnection,
     pool: &Pool,
 ) -> Result<(), SendBodyError<io::Error>> {
-    // Pinned before it is wrapped: the wrapper would have room for it twice.
+    // Pinned before wrapping, or the wrapper would store the future twice.
     drive(pin!(stream.body(body)), pooled, pool).await
 }
 
-/// Reads a body that goes nowhere but to its tap.
+/// Reads a body to its end. Only its tap sees the data.
 pub(crate) async fn drain(
     mut body: LimitedBody<'_>,
     pooled: PooledConnection,
@@ -137,7 +136,7 @@ pub(crate) async fn drain(
     drive(pin!(reading), pooled, pool).await
 }
 
-/// Takes an answer's body while its connection moves.
+/// Drives the connection while `consume` reads the response body.
 async fn drive(
     mut consume: Pin<&mut impl Future<Output = Result<(), SendBodyError<io::Error>>>>,
     pooled: PooledConnection,
@@ -164,10 +163,10 @@ async fn drive(
         if let Some(drive) = &mut conn
             && !drive.drive(cx)
         {
-            // It has ended: what of the body is missing now never comes, and dropping it tells the body so.
+            // The connection has closed. Dropping it fails an incomplete body.
             conn = None;
         }
-        // Again in this turn: the connection may just have read more of it.
+        // Poll again: the connection may just have read more data.
         let result = consume.as_mut().poll(cx);
         if result.is_pending()
             && let Some(drive) = &mut conn
@@ -184,7 +183,7 @@ async fn drive(
     Ok(())
 }
 
-/// Ends a request whose answer has no body, or is sent.
+/// Completes a request whose response has no body, or has been sent.
 pub(crate) async fn finish(pooled: PooledConnection, pool: &Pool) {
     match pooled {
         PooledConnection::Http1(conn) => release(conn, pool).await,
@@ -192,20 +191,19 @@ pub(crate) async fn finish(pooled: PooledConnection, pool: &Pool) {
     }
 }
 
-/// Back to the pool, once the request is sent whole, too.
+/// Returns the connection to the pool once the upload is complete.
 async fn release(mut conn: Box<H1Connection>, pool: &Pool) {
     if !conn.single_use && timeout(UPLOAD_DRAIN_TIMEOUT, conn.finish()).await == Ok(true) {
         pool.put(conn);
     }
 }
 
-/// A body, up to a length that its connection does not know of.
+/// A response body, cut off at a length that its connection does not enforce.
 pub(crate) struct LimitedBody<'a> {
     body: ResponseBody,
     remaining: Option<u64>,
-    /// Counts its bytes.
     bytes_read: &'a AtomicU64,
-    /// Where the inspector keeps it.
+    /// Records the body for the inspector.
     tap: Option<Box<dyn BodyTap>>,
 }
 
@@ -252,7 +250,7 @@ impl Body for LimitedBody<'_> {
                 }
                 Some(Ok(Frame::data(data)))
             }
-            // hyper takes the connection's end for the body's.
+            // hyper treats the connection closing as the end of the body, but bytes are missing.
             Ok(None) => Some(Err(io::ErrorKind::UnexpectedEof.into())),
             Err(e) => Some(Err(e)),
         })
@@ -293,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_keeps_one_length_at_most() {
+    fn response_keeps_at_most_one_content_length() {
         let length = |n: &'static str| ("content-length", n);
         let chunked = ("transfer-encoding", "Chunked");
         let identity = ("transfer-encoding", "identity");
@@ -317,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_that_may_not_be_have_no_length() {
+    fn content_length_of_bodyless_responses() {
         let length = [("content-length", "3")];
         assert_eq!(normalized(204, Method::GET, &length).unwrap().1, "");
         assert_eq!(normalized(304, Method::GET, &length).unwrap().1, "3");
@@ -343,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_login_of_a_connection_is_seen() {
+    fn connection_auth_challenge_is_detected() {
         let challenge = |status: u16, headers: &[(&str, &str)]| {
             let response = Response::builder().status(status);
             let response = headers.iter().fold(response, |r, (name, value)| r.header(*name, *value));

@@ -1,4 +1,4 @@
-//! Tells a service that speaks another protocol, and hangs up without a word on a request, from one that failed.
+//! Protocol detection for a service that closes connections without responding, to tell a wrong scheme from a failure.
 
 use std::time::Duration;
 
@@ -12,20 +12,19 @@ use tokio::time::{Instant, timeout};
 use super::connect::Connector;
 use super::error::{Failure, is_http2, is_tls};
 
-/// A service is greeted once in this time, however often it hangs up.
+/// Minimum interval between probes of one service.
 const SNIFF_INTERVAL: Duration = Duration::from_secs(60);
-/// How long it may take: a client waits for it.
+/// Short, because a client is waiting for the result.
 const SNIFF_TIMEOUT: Duration = Duration::from_secs(1);
-/// How HTTP/2 begins (RFC 9113, section 3.4), with SETTINGS that change nothing.
+/// The HTTP/2 client preface (RFC 9113, section 3.4) with an empty SETTINGS frame.
 const H2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
-/// What a service said to a greeting, and when.
+/// The time and result of the last probe.
 #[derive(Default)]
 pub(crate) struct ProtocolSniffer(Mutex<Option<(Instant, Option<Failure>)>>);
 
 impl ProtocolSniffer {
-    /// What is wrong with the service's address, by its answer to a greeting. From memory, if it was greeted within the
-    /// last minute.
+    /// Probes the service and returns the protocol mismatch, if any. The result is cached for [`SNIFF_INTERVAL`].
     pub(crate) async fn sniff(&self, connector: &Connector) -> Option<Failure> {
         let now = Instant::now();
         {
@@ -35,7 +34,7 @@ impl ProtocolSniffer {
             {
                 return result;
             }
-            // Whoever comes meanwhile does not greet it, too.
+            // Keeps concurrent requests from probing too.
             *last = Some((now, None));
         }
         let result = timeout(SNIFF_TIMEOUT, probe(connector)).await.ok().flatten();
@@ -44,13 +43,14 @@ impl ProtocolSniffer {
     }
 }
 
-/// By TLS, where it was asked by HTTP/1.1; else by HTTP/2 once more, as only its first bytes say what it speaks.
+/// Sends a TLS ClientHello to an `http` service, or the HTTP/2 preface to an `h2c` one, and inspects the first bytes
+/// returned.
 async fn probe(connector: &Connector) -> Option<Failure> {
     let (mut stream, host) = connector.without_tls().await?;
     if connector.prior_knowledge {
         stream.write_all(H2_PREFACE).await.ok()?;
         let mut first = Vec::new();
-        // Some hang up instead of an answer.
+        // Some services close the connection instead of responding.
         let _ = stream.take(9).read_to_end(&mut first).await;
         return match &first[..] {
             first if is_http2(first) => None,

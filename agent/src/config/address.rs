@@ -1,5 +1,4 @@
-//! A service's address as it is configured. What an address cannot have is refused part by part, each with its own
-//! sentence.
+//! Parsing of service addresses, with a specific error for each invalid part.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,67 +9,67 @@ use serde::{Deserialize, Serialize};
 
 use super::url::ServerUrl;
 
-/// Longest path of a unix socket that Linux takes, bytes.
+/// Maximum length of a Unix socket path on Linux, in bytes.
 const MAX_SOCKET_PATH: usize = 107;
 
-/// What a listener serves.
+/// The protocol of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
     /// HTTP and WebSocket.
     #[default]
     Http,
-    /// Bytes.
+    /// Raw TCP.
     Tcp,
 }
 
-/// Where a listener's traffic goes.
+/// The address of a listener's service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ServiceAddr {
     /// An HTTP service.
     Http(HttpAddr),
-    /// Any service, as bytes.
+    /// A raw TCP service.
     Tcp(Place),
 }
 
-/// An HTTP service, or a part of one.
+/// The address of an HTTP service, with an optional path prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HttpAddr {
-    /// How it is spoken to.
+    /// The protocol.
     pub scheme: HttpScheme,
-    /// Where it is.
+    /// The socket address.
     pub place: Place,
     /// A prefix for every path: empty, or such as `/a/b`.
     pub prefix: String,
 }
 
-/// How an HTTP service is spoken to.
+/// The protocol used to reach an HTTP service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HttpScheme {
     /// HTTP/1.1.
     Http,
-    /// TLS, and in it HTTP/2 or HTTP/1.1, as the service likes.
+    /// TLS, with HTTP/2 or HTTP/1.1 as negotiated by ALPN.
     Https,
     /// HTTP/2 without TLS.
     H2c,
 }
 
-/// Where connections to a service go.
+/// The socket address of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
     /// A host and a port.
     Tcp {
-        /// A name or an address, without brackets.
+        /// A host name or an IP address, without brackets.
         host: String,
         /// The port.
         port: u16,
     },
-    /// A socket in the file system.
+    /// A Unix socket path.
     Unix(PathBuf),
 }
 
 impl HttpScheme {
-    /// As in an address.
+    /// The URL scheme.
     pub fn as_str(self) -> &'static str {
         match self {
             HttpScheme::Http => "http",
@@ -88,7 +87,7 @@ impl HttpScheme {
 }
 
 impl HttpAddr {
-    /// What the service is called in `Host`: without a port that goes without saying.
+    /// The service's `Host` value, without a default port.
     pub fn authority(&self) -> Option<Authority> {
         match &self.place {
             Place::Unix(_) => Some(Authority::from_static("localhost")),
@@ -128,12 +127,12 @@ fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }
 
-/// A text that is no address of a service. The error says what would be one.
+/// An invalid service address. The message shows the expected form.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidAddr(String);
 
-/// `4000`, `host:port`, `unix:/run/app.sock` or, for HTTP, a URL, as a service's address.
+/// Parses a service address: `4000`, `host:port`, `unix:/run/app.sock` or, for HTTP, a URL.
 pub fn parse_addr(addr: &str, protocol: Protocol) -> Result<ServiceAddr, InvalidAddr> {
     let parsed = match protocol {
         Protocol::Http => http(addr).map(ServiceAddr::Http),
@@ -147,7 +146,8 @@ fn http(addr: &str) -> Result<HttpAddr, String> {
         let (path, prefix) = rest.split_once(':').unwrap_or((rest, ""));
         let place = unix(addr, path)?;
         let url = format!("http://localhost{prefix}").parse().ok();
-        let invalid = || format!("{addr:?}: a path of the service is written like unix:/run/app.sock:/path");
+        let invalid =
+            || format!("{addr:?}: invalid path prefix; expected a form like unix:/run/app.sock:/path");
         let url = url.filter(|_| prefix.is_empty() || prefix.starts_with('/')).ok_or_else(invalid)?;
         return Ok(HttpAddr { scheme: HttpScheme::Http, place, prefix: prefix_of(addr, prefix, &url)? });
     }
@@ -157,41 +157,41 @@ fn http(addr: &str) -> Result<HttpAddr, String> {
         "https" | "wss" => HttpScheme::Https,
         "h2c" => HttpScheme::H2c,
         other => {
-            return Err(format!("{other:?} is no scheme of a service; write http, https, h2c or unix:/path"));
+            return Err(format!("{other:?} is not a supported scheme; use http, https, h2c or unix:/path"));
         }
     };
     if rest.starts_with("unix:/") {
-        return Err(format!("{addr:?}: a unix socket is written unix:/run/app.sock, without a scheme"));
+        return Err(format!("{addr:?}: write a Unix socket as unix:/run/app.sock, without a scheme"));
     }
     let bare = !addr.contains("://");
     let rest = if port(rest).is_some() && bare { format!("localhost:{rest}") } else { with_host(rest) };
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     if authority.contains('@') {
-        // Not repeated: it may be a password.
-        return Err("user and password in a service's address are not sent; take them out".into());
+        // The address is not echoed, since it may contain a password.
+        return Err("user and password in a service's address are not sent; remove them".into());
     }
     if bare && authority.rsplit_once(':').is_none_or(|(_, number)| number.is_empty()) {
         return Err(invalid_address(addr));
     }
     let number = authority.rsplit_once(':').filter(|(_, number)| !number.ends_with(']')).map(|(_, n)| n);
     if number.is_some_and(|number| !number.is_empty() && port(number).is_none()) {
-        return Err(format!("{addr:?}: its port is no number from 1 to 65535"));
+        return Err(format!("{addr:?}: the port must be a number from 1 to 65535"));
     }
-    // Of `http`, which the parser knows well; h2c's addresses are the same.
+    // Parse as `http`; the other schemes have the same address syntax.
     let url: ServerUrl = format!("http://{rest}").parse().map_err(|_| invalid_address(addr))?;
     let port = number.and_then(port).unwrap_or(scheme.default_port());
     let place = Place::Tcp { host: url.host().to_owned(), port };
     Ok(HttpAddr { scheme, place, prefix: prefix_of(addr, &rest, &url)? })
 }
 
-/// The path that comes before every request's. `text`: what the URL was read from.
+/// Extracts the path prefix. `text` is the string that `url` was parsed from.
 fn prefix_of(addr: &str, text: &str, url: &ServerUrl) -> Result<String, String> {
     let extra = match text.chars().find(|c| matches!(c, '?' | '#')) {
         None => return Ok(url.path().to_owned()),
-        Some('?') => "query; leave out what follows the ?",
-        Some(_) => "fragment; leave out what follows the #",
+        Some('?') => "query; remove the part from the ?",
+        Some(_) => "fragment; remove the part from the #",
     };
-    Err(format!("{addr:?}: a service's address has no {extra}"))
+    Err(format!("{addr:?}: a service address cannot have a {extra}"))
 }
 
 fn tcp(addr: &str) -> Result<Place, String> {
@@ -204,19 +204,21 @@ fn tcp(addr: &str) -> Result<Place, String> {
     };
     let rest = &with_host(rest);
     if let Some((scheme, _)) = rest.split_once("://") {
-        return Err(format!("{scheme:?} is no scheme of a TCP service; write host:port or unix:/path"));
+        return Err(format!(
+            "{scheme:?} is not a supported scheme for a TCP service; use host:port or unix:/path"
+        ));
     }
     if rest.contains('@') {
-        return Err("a TCP service has no user and password; write host:port".into());
+        return Err("a TCP address cannot have a user and password; use host:port".into());
     }
     if rest.contains(['/', '?', '#']) {
-        return Err(format!("{addr:?}: a TCP service has no path; write host:port"));
+        return Err(format!("{addr:?}: a TCP address cannot have a path; use host:port"));
     }
     if let Some(port) = port(rest) {
         return Ok(Place::Tcp { host: "localhost".into(), port });
     }
     let (host, number) = rest.rsplit_once(':').ok_or_else(|| invalid_address(addr))?;
-    let port = port(number).ok_or_else(|| format!("{addr:?}: its port is no number from 1 to 65535"))?;
+    let port = port(number).ok_or_else(|| format!("{addr:?}: the port must be a number from 1 to 65535"))?;
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     match bare.unwrap_or(host) {
         host if host.is_empty() || bare.is_none() && host.contains(':') => Err(invalid_address(addr)),
@@ -224,7 +226,7 @@ fn tcp(addr: &str) -> Result<Place, String> {
     }
 }
 
-/// Go reads `:3000` as a port of this machine.
+/// Expands `:3000` to `localhost:3000`, as Go does.
 fn with_host(authority: &str) -> String {
     let is_port = authority.strip_prefix(':').and_then(|rest| port(rest.split('/').next()?)).is_some();
     if is_port { format!("localhost{authority}") } else { authority.to_owned() }
@@ -232,13 +234,13 @@ fn with_host(authority: &str) -> String {
 
 fn unix(addr: &str, path: &str) -> Result<Place, String> {
     if cfg!(not(unix)) {
-        return Err(format!("{addr:?}: there are no unix sockets here; write host:port"));
+        return Err(format!("{addr:?}: Unix sockets are not supported on this platform; use host:port"));
     }
     if !path.starts_with('/') || path.ends_with('/') {
-        return Err(format!("{addr:?}: a unix socket is an absolute path, like unix:/run/app.sock"));
+        return Err(format!("{addr:?}: a Unix socket needs an absolute path, such as unix:/run/app.sock"));
     }
     if path.len() > MAX_SOCKET_PATH || path.contains('\0') {
-        return Err(format!("{addr:?}: a unix socket's path has {MAX_SOCKET_PATH} bytes at most"));
+        return Err(format!("{addr:?}: a Unix socket path is limited to {MAX_SOCKET_PATH} bytes"));
     }
     Ok(Place::Unix(path.into()))
 }
@@ -250,7 +252,7 @@ fn port(text: &str) -> Option<u16> {
 
 fn invalid_address(addr: &str) -> String {
     format!(
-        "{addr:?} is no service; write it like 4000, localhost:4000, https://host:443 or unix:/run/app.sock"
+        "{addr:?} is not a service address; use a form like 4000, localhost:4000, https://host:443 or unix:/run/app.sock"
     )
 }
 
@@ -297,16 +299,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused_part_by_part() {
+    fn each_invalid_part_has_its_own_error() {
         for (protocol, text, message) in [
-            (Protocol::Http, "invalid", "is no service"),
-            (Protocol::Http, "", "is no service"),
-            (Protocol::Http, ":", "is no service"),
-            (Protocol::Http, "http://", "is no service"),
+            (Protocol::Http, "invalid", "is not a service address"),
+            (Protocol::Http, "", "is not a service address"),
+            (Protocol::Http, ":", "is not a service address"),
+            (Protocol::Http, "http://", "is not a service address"),
             (Protocol::Http, "host:0", "port"),
             (Protocol::Http, "host:70000", "port"),
             (Protocol::Http, "http://host:x", "port"),
-            (Protocol::Http, "ftp://x", "\"ftp\" is no scheme"),
+            (Protocol::Http, "ftp://x", "\"ftp\" is not a supported scheme"),
             (Protocol::Http, "http://me:hunter2@x:1", "user and password"),
             (Protocol::Http, "h2c://me@x:1", "user and password"),
             (Protocol::Http, "http://x/path?a=b", "query"),
@@ -316,11 +318,11 @@ mod tests {
             (Protocol::Http, "unix:", "absolute"),
             (Protocol::Http, "unix:/run/app.sock:prefix", "unix:/run/app.sock:/path"),
             (Protocol::Http, "unix:/run/app.sock:/a?b", "query"),
-            (Protocol::Tcp, "http://host:1", "\"http\" is no scheme"),
+            (Protocol::Tcp, "http://host:1", "\"http\" is not a supported scheme"),
             (Protocol::Tcp, "host:1/path", "path"),
             (Protocol::Tcp, "me:hunter2@host:1", "user and password"),
-            (Protocol::Tcp, "host", "is no service"),
-            (Protocol::Tcp, "::1:5432", "is no service"),
+            (Protocol::Tcp, "host", "is not a service address"),
+            (Protocol::Tcp, "::1:5432", "is not a service address"),
             (Protocol::Tcp, "host:http", "port"),
             (Protocol::Tcp, "unix:run", "absolute"),
         ] {

@@ -1,4 +1,4 @@
-//! The keys of `connect`: the cluster, as an agent sees it.
+//! The `connect` section: the agent's connection to the cluster.
 
 use std::path::PathBuf;
 
@@ -10,53 +10,53 @@ use serde::{Deserialize, Serialize};
 use super::headers::ExtraHeaders;
 use super::url::{ServerUrl, shown};
 
-/// The kinds of proxy that there are, by the scheme of their URL.
+/// The supported URL schemes of a forward proxy.
 pub(crate) const PROXY_SCHEMES: [&str; 4] = ["http", "https", "socks5", "socks5h"];
-/// The same for people.
+/// The accepted forms of a proxy URL, for error messages.
 pub(crate) const PROXY_URL_FORMS: &str = "http://host:3128 (or https://, socks5://, socks5h://)";
 
-/// Each costs every node and the agent memory and a few bytes a minute, and two are enough for the loss of one.
+/// Each tunnel costs memory and keepalive traffic on both ends, and two are enough to survive the loss of one.
 const MAX_TUNNELS: usize = 8;
 
-/// The cluster, as an agent sees it.
+/// The connection to the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConnectConfig {
-    /// The upstream port of the cluster, usually a load balancer's. A path is kept as prefix.
+    /// URL of the cluster's upstream port, usually behind a load balancer. A path is used as a prefix.
     pub url: String,
     /// Bearer token.
     pub token: Secret,
-    /// A file that holds the token. Read again for each connection.
+    /// File that contains the token. Reread for each connection.
     pub token_file: Option<PathBuf>,
     /// The tenant whose keys verify the token.
     pub tenant_id: String,
-    /// How long the first connect may take. Afterwards the agent tries for ever.
+    /// Time limit for the first connection. After that, the agent reconnects indefinitely.
     pub timeout: HumanDuration,
-    /// Tunnels at once, each to another node, from 1 to 8: when one is lost, clients notice nothing. Where there are
-    /// fewer nodes, fewer.
+    /// Number of tunnels, from 1 to 8, each to a different node, so that clients do not notice the loss of one. A
+    /// smaller cluster gets one per node.
     pub tunnels: usize,
-    /// More headers of the requests for connections, for who stands before the nodes: `NAME: VALUE`.
+    /// Extra headers for the handshake request, as `NAME: VALUE`, for example for a gateway in front of the nodes.
     pub headers: ExtraHeaders,
     /// `auto`, `upgrade` or `websocket`.
     pub transport: Transport,
-    /// A proxy on the way: `http://user:password@host:3128`, `https://…`, or SOCKS 5: `socks5://…`, and `socks5h://…` for
-    /// one that looks up names. An `https` one has to be known to the system or to `tls.root_cas`. Empty: the one that
-    /// `HTTPS_PROXY` (for https), `HTTP_PROXY` (for http) or `ALL_PROXY` name, but for what `NO_PROXY` excepts.
+    /// Forward proxy: `http://user:password@host:3128`, `https://…`, `socks5://…`, or `socks5h://…` to let the proxy
+    /// resolve names. An `https` proxy must be trusted by the system or by `tls.root_cas`. If empty, `HTTPS_PROXY` (for
+    /// https), `HTTP_PROXY` (for http) or `ALL_PROXY` applies, except for hosts in `NO_PROXY`.
     pub proxy_url: Secret,
-    /// For https.
+    /// TLS settings for an `https` URL.
     pub tls: ClientTlsConfig,
 }
 
-/// How a connection to a node changes from HTTP to bytes.
+/// The way a connection to a node is upgraded from HTTP to a byte stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Transport {
-    /// An upgrade of ours, and WebSocket where something on the way does not pass that.
+    /// Piko's own upgrade, falling back to WebSocket if an intermediary blocks it.
     #[default]
     Auto,
-    /// An upgrade of ours only.
+    /// Piko's own upgrade only.
     Upgrade,
-    /// WebSocket only: for balancers that pass nothing else, without the failed try before it.
+    /// WebSocket only. Saves the failed first attempt behind a load balancer that allows no other upgrade.
     Websocket,
 }
 
@@ -78,12 +78,12 @@ impl Default for ConnectConfig {
 }
 
 impl ConnectConfig {
-    /// The URL, parsed.
+    /// Parses and validates `url`.
     pub fn parsed_url(&self) -> Result<ServerUrl, Invalid> {
         let invalid = || {
             Invalid::new(
                 "connect.url",
-                format!("invalid url: {:?}; write it like http://localhost:8001", self.shown_url()),
+                format!("invalid url: {:?}; use a form like http://localhost:8001", self.shown_url()),
             )
         };
         // Piko in Go also accepts the WebSocket schemes, which name the same ports.
@@ -96,12 +96,12 @@ impl ConnectConfig {
         if matches!(url.scheme(), "http" | "https") { Ok(url) } else { Err(invalid()) }
     }
 
-    /// The URL as logs may show it.
+    /// The URL with credentials redacted, for logs.
     pub fn shown_url(&self) -> String {
         shown(&self.url)
     }
 
-    /// A token that others on the way can read, and credentials that nobody looks at.
+    /// Warns about a token sent in plaintext, and about ignored credentials in the URL.
     pub(super) fn warnings(&self) -> Vec<String> {
         let Ok(url) = self.parsed_url() else { return Vec::new() };
         let mut all = Vec::new();
@@ -109,22 +109,22 @@ impl ConnectConfig {
         if token && url.is_in_clear() {
             let url = self.shown_url();
             all.push(format!(
-                "connect.url: {url} is not encrypted: all on the way can read the token; use https"
+                "connect.url: {url} is not encrypted: the token can be read in transit; use https"
             ));
         }
         if url.has_user() {
-            all.push("connect.url: user and password in it are not sent; give a token instead".into());
+            all.push("connect.url: user and password in it are not sent; use a token instead".into());
         }
         all
     }
 
-    /// The proxy on the way, if there is one.
+    /// Parses and validates `proxy_url`, if set.
     pub fn parsed_proxy_url(&self) -> Result<Option<ServerUrl>, Invalid> {
         if self.proxy_url.is_empty() {
             return Ok(None);
         }
-        // Not repeated in the message: it may hold a password.
-        let message = format!("invalid proxy url; write it like {}", PROXY_URL_FORMS);
+        // The URL is not echoed, since it may contain a password.
+        let message = format!("invalid proxy url; use a form like {PROXY_URL_FORMS}");
         let invalid = || Invalid::new("connect.proxy_url", message.clone());
         let url: ServerUrl = self.proxy_url.expose().parse().map_err(|_| invalid())?;
         if PROXY_SCHEMES.contains(&url.scheme()) { Ok(Some(url)) } else { Err(invalid()) }
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_all_on_the_way_can_read_is_warned_of() {
+    fn plaintext_token_causes_a_warning() {
         let warns = |url: &str, token: &str| {
             let token = Secret::from(token.to_owned());
             ConnectConfig { url: url.into(), token, ..ConnectConfig::default() }.warnings()
@@ -169,7 +169,7 @@ mod tests {
         {
             assert!(warns(url, "t").is_empty(), "{url}");
         }
-        assert!(warns("http://piko.example:8001", "").is_empty(), "nothing to read");
+        assert!(warns("http://piko.example:8001", "").is_empty(), "no token");
         let warnings = warns("http://user:hunter2@piko.example:8001", "t");
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[0].contains("https") && !warnings.concat().contains("hunter2"), "{warnings:?}");

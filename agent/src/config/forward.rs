@@ -15,11 +15,11 @@ use super::{ConnectConfig, ExtraHeaders, Transport};
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ForwardConfig {
-    /// Local ports: `{addr, endpoint_id}`. In the file only.
+    /// Local ports, as `{addr, endpoint_id}`. Can only be set in the file.
     pub ports: Vec<PortConfig>,
-    /// The cluster.
+    /// The connection to the cluster.
     pub connect: ForwardConnectConfig,
-    /// Log lines on stderr.
+    /// Logging to stderr.
     pub log: LogConfig,
 }
 
@@ -27,11 +27,11 @@ pub struct ForwardConfig {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PortConfig {
-    /// Where to listen: `5432` or `localhost:5432` (127.0.0.1 and ::1), `127.0.0.1:5432`, or `:5432` for every address.
+    /// Listen address: `5432` or `localhost:5432` (127.0.0.1 and ::1), `127.0.0.1:5432`, or `:5432` for all addresses.
     #[serde(deserialize_with = "text_or_number")]
     #[schemars(extend("type" = ["string", "integer"]))]
     pub addr: String,
-    /// Where its connections go.
+    /// The endpoint to forward connections to.
     pub endpoint_id: String,
 }
 
@@ -42,37 +42,37 @@ impl PortConfig {
     }
 }
 
-/// The cluster, as a client sees it.
+/// A forwarder's connection to the cluster.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ForwardConnectConfig {
-    /// The proxy port of the cluster, usually a load balancer's. A path is kept as prefix.
+    /// URL of the cluster's proxy port, usually behind a load balancer. A path is used as a prefix.
     pub url: String,
     /// Bearer token.
     pub token: Secret,
-    /// A file that holds the token. Read again for each connection.
+    /// File that contains the token. Reread for each connection.
     pub token_file: Option<PathBuf>,
-    /// How long connecting to an endpoint may take.
+    /// Time limit for connecting to an endpoint.
     pub timeout: HumanDuration,
-    /// More headers of the requests for connections, such as an API key that a plugin asks for: `x-api-key: KEY`.
+    /// Extra headers for the handshake request, such as an API key that a plugin requires: `x-api-key: KEY`.
     pub headers: ExtraHeaders,
     /// `auto` (WebSocket, else `upgrade`), `websocket` or `upgrade`. WebSocket pings keep idle connections open through
     /// load balancers; `upgrade` has no pings and less overhead.
     pub transport: Transport,
-    /// A proxy on the way: `http://user:password@host:3128`, `https://…`, or SOCKS 5: `socks5://…`, and `socks5h://…` for
-    /// one that looks up names. An `https` one has to be known to the system or to `tls.root_cas`. Empty: the one that
-    /// `HTTPS_PROXY` (for https), `HTTP_PROXY` (for http) or `ALL_PROXY` name, but for what `NO_PROXY` excepts.
+    /// Forward proxy: `http://user:password@host:3128`, `https://…`, `socks5://…`, or `socks5h://…` to let the proxy
+    /// resolve names. An `https` proxy must be trusted by the system or by `tls.root_cas`. If empty, `HTTPS_PROXY` (for
+    /// https), `HTTP_PROXY` (for http) or `ALL_PROXY` applies, except for hosts in `NO_PROXY`.
     pub proxy_url: Secret,
-    /// For https.
+    /// TLS settings for an `https` URL.
     pub tls: ClientTlsConfig,
 }
 
-/// A local port, checked.
+/// A validated local port.
 #[derive(Debug, Clone)]
 pub struct Port {
-    /// Where to listen.
+    /// The listen address.
     pub addr: BindAddr,
-    /// Where its connections go.
+    /// The endpoint to forward connections to.
     pub endpoint: EndpointId,
 }
 
@@ -92,7 +92,7 @@ impl Default for ForwardConnectConfig {
 }
 
 impl ForwardConfig {
-    /// The ports, checked.
+    /// Validates and returns the ports.
     pub fn resolve(&self) -> Result<Vec<Port>, Invalid> {
         let port = |(i, port): (usize, &PortConfig)| {
             let key = |name: &str| format!("ports[{i}].{name}");
@@ -109,11 +109,11 @@ impl ForwardConfig {
         self.ports.iter().enumerate().map(port).collect()
     }
 
-    /// As an agent's, where only the port differs.
+    /// Converts the `connect` section to the agent's type.
     pub fn connect(&self) -> ConnectConfig {
         let ForwardConnectConfig { url, token, token_file, timeout, headers, transport, proxy_url, tls } =
             self.connect.clone();
-        // A forwarder has no tunnels.
+        // The remaining keys apply only to tunnels.
         let none = ConnectConfig::default();
         ConnectConfig { url, token, token_file, timeout, headers, transport, proxy_url, tls, ..none }
     }

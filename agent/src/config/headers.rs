@@ -1,5 +1,4 @@
-//! Headers that a request for a connection brings along, for who stands before the nodes or in them and wants more than a
-//! token.
+//! Extra handshake headers, for an intermediary or plugin that requires more than a token.
 
 use std::fmt;
 
@@ -10,26 +9,26 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 
-/// Written `NAME: VALUE` each, or as a mapping. The values are secrets.
+/// A list of `NAME: VALUE` entries, or a mapping. The values are treated as secrets.
 #[derive(Debug, Clone, Default)]
 pub struct ExtraHeaders(HeaderMap);
 
 impl ExtraHeaders {
-    /// All of them, none of which a log shows.
+    /// The headers, with every value marked sensitive.
     pub(crate) fn map(&self) -> &HeaderMap {
         &self.0
     }
 
-    /// Adds one. What is wrong is told without its value.
+    /// Adds a header. Errors never include the value.
     fn add(&mut self, name: &str, value: &str) -> Result<(), String> {
         let parsed: HeaderName =
-            name.trim().parse().map_err(|_| format!("{:?} is no name of a header", name.trim()))?;
+            name.trim().parse().map_err(|_| format!("{:?} is not a valid header name", name.trim()))?;
         let of_connection = headers::is_not_forwarded(&parsed) && !parsed.as_str().starts_with("x-piko-");
         if of_connection {
-            return Err(format!("{parsed} is set for each connection: leave it out"));
+            return Err(format!("{parsed} is set for each connection and cannot be overridden"));
         }
-        let mut value =
-            HeaderValue::from_str(value.trim()).map_err(|_| format!("the value of {parsed} is no text"))?;
+        let mut value = HeaderValue::from_str(value.trim())
+            .map_err(|_| format!("the value of {parsed} is not a valid header value"))?;
         value.set_sensitive(true);
         self.0.append(parsed, value);
         Ok(())
@@ -56,10 +55,10 @@ impl<'de> Deserialize<'de> for ExtraHeaders {
                 let mut all = ExtraHeaders::default();
                 while let Some(line) = list.next_element::<Secret>()? {
                     let split = line.expose().split_once(':');
-                    // Flags and variables are split at commas.
+                    // Flags and environment variables are split at commas.
                     let (name, value) = split.ok_or_else(|| {
                         A::Error::custom(
-                            "must be `NAME: VALUE` each; one with a comma in it goes into a file",
+                            "each entry must be `NAME: VALUE`; set values that contain a comma in the file",
                         )
                     })?;
                     all.add(name, value).map_err(A::Error::custom)?;
@@ -95,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_are_a_list_or_a_mapping_and_their_values_are_not_told() {
+    fn headers_parse_from_list_or_mapping_and_values_are_redacted() {
         let read = |json: &str| serde_json::from_str::<ExtraHeaders>(json);
         for json in
             [r#"["x-api-key: hunter2", "X-Team:a:b"]"#, r#"{"x-api-key": "hunter2", "X-Team": "a:b"}"#]

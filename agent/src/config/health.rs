@@ -1,4 +1,4 @@
-//! The keys of `listeners[].health`: how a service is asked whether it works.
+//! The `listeners[].health` section: active health checks.
 
 use http::StatusCode;
 use http::uri::{Authority, PathAndQuery};
@@ -8,62 +8,62 @@ use serde::{Deserialize, Serialize};
 
 use super::{HttpScheme, ServiceAddr};
 
-/// Asking a service whether it works: exactly one of `http` and `tcp`.
+/// An active health check. Set exactly one of `http` and `tcp`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HealthConfig {
-    /// By `GET`, on a connection of its own.
+    /// Check with a `GET` request on a dedicated connection.
     pub http: Option<HttpHealthConfig>,
-    /// By a connection, TLS included where the address says `https`.
+    /// Check by connecting, including the TLS handshake for an `https` address.
     pub tcp: Option<TcpHealthConfig>,
-    /// How often.
+    /// Time between checks.
     pub interval: HumanDuration,
-    /// How long the answer may take: no longer than `interval`.
+    /// Time limit for one check. Must not exceed `interval`.
     pub timeout: HumanDuration,
-    /// Good answers in a row after which a service that did not work does again.
+    /// Consecutive successes after which an unhealthy service becomes healthy.
     pub healthy_after: u32,
-    /// Failures in a row after which it does not. The very first answer counts alone.
+    /// Consecutive failures after which a service becomes unhealthy. The very first result applies immediately.
     pub unhealthy_after: u32,
 }
 
-/// Asking by `GET`.
+/// An HTTP health check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpHealthConfig {
-    /// The path that is asked for, from the root of the server: a path in the listener's `addr` is not put before it.
+    /// Request path, from the server's root. A path prefix in the listener's `addr` is not prepended.
     pub path: String,
-    /// Which statuses are good: `200`, or `200-399`.
+    /// Status or range of statuses that count as healthy: `200` or `200-399`.
     #[serde(deserialize_with = "text_or_number")]
     #[schemars(extend("type" = ["string", "integer"]))]
     pub expect: String,
 }
 
-/// Asking by a connection.
+/// A TCP health check.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TcpHealthConfig {}
 
-/// How to ask, checked.
+/// The validated kind of a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
-    /// For a path of that host; these statuses are good, from the first to the last.
+    /// An HTTP request: the path, the `Host`, and the inclusive range of healthy statuses.
     Http(PathAndQuery, String, (StatusCode, StatusCode)),
-    /// For a connection.
+    /// A connection attempt.
     Tcp,
 }
 
-/// All of it, checked.
+/// A validated health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {
-    /// How to ask.
+    /// The kind of check.
     pub question: Question,
-    /// How often.
+    /// Time between checks.
     pub interval: std::time::Duration,
-    /// How long the answer may take.
+    /// Time limit for one check.
     pub timeout: std::time::Duration,
-    /// Good answers in a row that bring it back.
+    /// Consecutive successes needed to become healthy.
     pub healthy_after: u32,
-    /// Failures in a row that take it out.
+    /// Consecutive failures needed to become unhealthy.
     pub unhealthy_after: u32,
 }
 
@@ -87,7 +87,7 @@ impl Default for HttpHealthConfig {
 }
 
 impl HealthConfig {
-    /// Checks it for a listener's service, which is called `host` where clients' requests are. `key` is where it stands.
+    /// Validates the check for a service. `host` is the listener's `Host` override, and `key` the path of this section.
     pub(super) fn resolve(
         &self,
         key: &str,
@@ -98,16 +98,16 @@ impl HealthConfig {
         let question = match (&self.http, &self.tcp) {
             (Some(_), Some(_)) => return invalid("tcp", "cannot be set together with http; give one".into()),
             (None, None) => {
-                return Err(Invalid::new(key, "asks nothing; give http: {path: /health} or tcp: {}"));
+                return Err(Invalid::new(key, "has no check; set http: {path: /health} or tcp: {}"));
             }
             (None, Some(TcpHealthConfig {})) => Question::Tcp,
             (Some(http), None) => {
                 let host = match service {
                     ServiceAddr::Tcp(_) => {
-                        return invalid("http", "the listener serves TCP; give tcp: {}".into());
+                        return invalid("http", "the listener serves TCP; use tcp: {}".into());
                     }
                     ServiceAddr::Http(http) if http.scheme == HttpScheme::H2c => {
-                        return invalid("http", "h2c services are asked by tcp: {}".into());
+                        return invalid("http", "not supported for h2c services; use tcp: {}".into());
                     }
                     ServiceAddr::Http(http) => {
                         let host = host.cloned().or_else(|| http.authority());
@@ -116,11 +116,12 @@ impl HealthConfig {
                 };
                 let path = http.path.parse().ok().filter(|_| http.path.starts_with('/'));
                 let Some(path) = path else {
-                    let message = format!("{:?} is no path; write it like /health", http.path);
+                    let message = format!("{:?} is not a valid path; use a form like /health", http.path);
                     return invalid("http.path", message);
                 };
                 let Some(expect) = statuses(&http.expect) else {
-                    let message = format!("{:?} is no status; write it like 200 or 200-399", http.expect);
+                    let message =
+                        format!("{:?} is not a valid status; use a form like 200 or 200-399", http.expect);
                     return invalid("http.expect", message);
                 };
                 Question::Http(path, host, expect)
@@ -166,9 +167,9 @@ mod tests {
         config.resolve("health", &parse_addr(addr, protocol).unwrap(), None)
     }
 
-    /// A service that knows one name alone answered the probe 400, and all clients 200.
+    /// A service that accepts only one host name would otherwise fail its checks while serving clients normally.
     #[test]
-    fn a_probe_calls_the_service_as_requests_do() {
+    fn check_uses_the_listeners_host_header() {
         let mut listener = ListenerConfig::new("a", "4000", Protocol::Http);
         listener.health =
             Some(HealthConfig { http: Some(HttpHealthConfig::default()), ..HealthConfig::default() });
@@ -181,9 +182,10 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_refused_with_what_would() {
+    fn invalid_settings_are_rejected_by_key() {
         let http = |text: &str| check(text, "4000", Protocol::Http);
-        let valid = http(r#"{"http": {"path": "/up?x=1", "expect": 200}, "interval": "1s", "timeout": "1s"}"#);
+        let valid =
+            http(r#"{"http": {"path": "/up?x=1", "expect": 200}, "interval": "1s", "timeout": "1s"}"#);
         let (ok, host) = (StatusCode::OK, "localhost:4000".to_owned());
         assert_eq!(valid.unwrap().question, Question::Http("/up?x=1".parse().unwrap(), host, (ok, ok)));
         for (invalid, key) in [

@@ -1,33 +1,33 @@
-//! The key `inspect`: a page on this machine with the requests that came through.
+//! The `inspect` section: the local request inspector.
 
 use http::HeaderName;
 use piko_units::{BindAddr, ByteSize, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Most of one body, so that one request does not push out all others.
+/// Upper bound for `max_body`, so that one request cannot evict all others.
 const MAX_BODY_LIMIT: u64 = 16 << 20;
 
-/// The inspector: recent requests and their answers, on a page and an API of this machine.
+/// The inspector, a local web page and API that show recent requests and responses.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct InspectConfig {
-    /// Where to listen, on this machine only; where it is taken, on the next port that is free. Left out: there is no
-    /// inspector, but for `piko agent http`, which has one on `127.0.0.1:4040`.
+    /// Loopback address to listen on. If the port is taken, the next free one is used. If unset, there is no inspector,
+    /// except that `piko agent http` uses `127.0.0.1:4040`.
     pub bind_addr: Option<BindAddr>,
-    /// Nodes may ask for recent requests, without their secrets: whoever has a token for an admin port of the cluster
-    /// sees them. This needs no `bind_addr`.
+    /// Let nodes query recent requests, with secrets redacted. Anyone with a token for an admin port of the cluster can
+    /// then see them. Does not require `bind_addr`.
     pub nodes: bool,
-    /// No inspector, whatever else is said.
+    /// Disable the inspector, overriding the other keys.
     pub disable: bool,
-    /// How much of each body is kept: what is longer is cut, and cannot be sent again.
+    /// Maximum recorded size of each body. A longer body is truncated and cannot be replayed.
     pub max_body: ByteSize,
-    /// What all requests that are kept take of memory: the oldest go first.
+    /// Memory limit for all recorded requests. The oldest are evicted first.
     pub memory: ByteSize,
-    /// Names of headers and query parameters that are secrets, beside those that always are: `authorization`,
-    /// `proxy-authorization`, `cookie`, `set-cookie`, `x-api-key`, `access_token` and the like.
+    /// Additional header and query parameter names to redact. `authorization`, `proxy-authorization`, `cookie`,
+    /// `set-cookie`, `x-api-key`, `access_token` and similar names are always redacted.
     pub redact: Vec<String>,
-    /// Show secrets.
+    /// Show secrets instead of redacting them.
     pub show_secrets: bool,
 }
 
@@ -46,12 +46,12 @@ impl Default for InspectConfig {
 }
 
 impl InspectConfig {
-    /// Where to listen, if at all.
+    /// The listen address, or `None` if the inspector's port is disabled.
     pub fn wanted(&self) -> Option<&BindAddr> {
         self.bind_addr.as_ref().filter(|_| !self.disable)
     }
 
-    /// Are requests kept at all?
+    /// Whether requests are recorded.
     pub(crate) fn is_recording(&self) -> bool {
         !self.disable && (self.nodes || self.bind_addr.is_some())
     }
@@ -60,22 +60,23 @@ impl InspectConfig {
         if let Some(addr) = &self.bind_addr
             && !addr.socket().ip().is_loopback()
         {
-            let message = "has to be on this machine, as 127.0.0.1:4040: whoever reaches it sees every request";
+            let message =
+                "must be a loopback address such as 127.0.0.1:4040, because it exposes every request";
             return Err(Invalid::new("inspect.bind_addr", message));
         }
         if self.nodes && self.show_secrets {
-            let message = "cannot be together with `inspect.nodes`: secrets stay on this machine";
+            let message = "cannot be set together with `inspect.nodes`: secrets must stay on this machine";
             return Err(Invalid::new("inspect.show_secrets", message));
         }
         if self.max_body.0 > MAX_BODY_LIMIT {
-            return Err(Invalid::new("inspect.max_body", "must be 16MiB at most"));
+            return Err(Invalid::new("inspect.max_body", "must be at most 16MiB"));
         }
         if self.memory.0 < 4 * self.max_body.0.max(64 << 10) {
-            let message = "must be four times `inspect.max_body` at least, and 256KiB";
+            let message = "must be at least 256KiB and at least four times `inspect.max_body`";
             return Err(Invalid::new("inspect.memory", message));
         }
         if let Some(invalid) = self.redact.iter().find(|name| name.parse::<HeaderName>().is_err()) {
-            return Err(Invalid::new("inspect.redact", format!("{invalid:?} is no name of a header")));
+            return Err(Invalid::new("inspect.redact", format!("{invalid:?} is not a valid header name")));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The keys of `listeners` and `endpoints`: what to listen on, and the services behind it.
+//! The `listeners` and `endpoints` sections: endpoints and the services behind them.
 
 use http::uri::Authority;
 use piko_net::ProxyProtocol;
@@ -16,53 +16,53 @@ use super::health::{Health, HealthConfig};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ListenerConfig {
-    /// The endpoint.
+    /// The endpoint to register.
     #[schemars(example = "my-endpoint")]
     pub endpoint_id: String,
-    /// The service: `4000`, `host:port`, `unix:/run/app.sock`, or for HTTP a URL: `http://…`, `https://…`, or
-    /// `h2c://host:port` for a gRPC service, which speaks HTTP/2 without TLS. One that lives below a path has it at
-    /// the end: `http://localhost:8080/app`, `unix:/run/app.sock:/app`.
+    /// Service address: `4000`, `host:port`, `unix:/run/app.sock`, or for HTTP a URL: `http://…`, `https://…`, or
+    /// `h2c://host:port` for HTTP/2 without TLS, as gRPC services use. Append a path to prefix every request with it:
+    /// `http://localhost:8080/app`, `unix:/run/app.sock:/app`.
     #[serde(deserialize_with = "text_or_number")]
     #[schemars(example = "localhost:4000", extend("type" = ["string", "integer"]))]
     pub addr: String,
     /// `http` or `tcp`.
     #[serde(default)]
     pub protocol: Protocol,
-    /// Tell a TCP service who its client is, by the PROXY protocol: `v1` or `v2`. The service has to expect it. Left out: it
-    /// takes the agent for its client.
+    /// Send the client's address to a TCP service with the PROXY protocol: `v1` or `v2`. The service must expect the
+    /// header. If unset, the service sees the agent's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// Time to the service's response headers; for TCP, to connect. Left out: the agent's `timeout`.
+    /// Time limit for the service's response headers, or for TCP, to connect. Defaults to the agent's `timeout`.
     #[serde(default)]
     pub timeout: Option<HumanDuration>,
-    /// One log line a request. Left out: the agent's `access_log`.
+    /// Access log settings. Defaults to the agent's `access_log`.
     #[serde(default)]
     pub access_log: Option<AccessLogConfig>,
-    /// Connections to the service. Left out: the agent's `http_client`.
+    /// Connection pool settings. Defaults to the agent's `http_client`.
     #[serde(default)]
     pub http_client: Option<HttpClientConfig>,
-    /// TLS to an `https://` service.
+    /// TLS settings for an `https://` service.
     #[serde(default)]
     pub tls: ClientTlsConfig,
-    /// What an HTTP service is called in `Host`: `keep`, as the client calls it; `service`, by its address; or a name
-    /// of its own. `Origin` and `Referer` follow where they name the client's host. For servers that refuse a host they
-    /// do not know (Vite, Jupyter, Django).
+    /// The `Host` sent to an HTTP service: `keep` for the client's, `service` for the service's address, or a host
+    /// name. `Origin` and `Referer` are rewritten to match if they name the client's host. Use it for servers that
+    /// reject unknown hosts (Vite, Jupyter, Django).
     #[serde(default)]
     pub host_header: HostHeader,
-    /// Map what an HTTP service says of its own address back to the client's: `Location`, `Content-Location`,
-    /// `Refresh`, the domain and path of cookies.
+    /// Rewrite the service's own address to the public one in response headers: `Location`, `Content-Location`,
+    /// `Refresh`, `Link`, `Access-Control-Allow-Origin`, and the domain and path of cookies.
     #[serde(default)]
     pub rewrite_responses: bool,
-    /// Protocols other than HTTP that clients may switch to, as `websocket`, `tcp` (docker) or `SPDY` (kubectl). `*`: any.
-    /// Those that carry requests of their own, as h2c, never pass a node.
+    /// Protocols that clients may upgrade to, such as `websocket`, `tcp` (docker) or `SPDY` (kubectl), or `*` for any.
+    /// Nodes always block upgrades that carry HTTP requests of their own, such as h2c.
     #[serde(default = "any_upgrade")]
     pub upgrades: Vec<String>,
-    /// `user:password` that clients of an HTTP listener have to log in with (HTTP Basic). The service does not get to
-    /// see it. Left out: nobody is asked.
+    /// `user:password` that clients of an HTTP listener must send (HTTP Basic). The credentials are not forwarded to
+    /// the service. If unset, no authentication is required.
     #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Secret")]
     pub basic_auth: Option<Secret>,
-    /// Asking the service whether it works: while it does not, other agents' are preferred. Left out: it is not asked.
+    /// Active health check. While the service is unhealthy, nodes prefer other agents. If unset, no checks run.
     #[serde(default)]
     pub health: Option<HealthConfig>,
 }
@@ -71,23 +71,23 @@ fn any_upgrade() -> Vec<String> {
     vec!["*".into()]
 }
 
-/// Reads a login that is there. An `Option` would take `basic_auth:` with nothing behind it for left out, and the service
-/// would be open to everybody.
+/// Deserializes credentials when the key is present. A plain `Option` would treat an empty `basic_auth:` as unset and
+/// leave the service open to everyone.
 fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Secret>, D::Error> {
     Secret::deserialize(deserializer).map(Some)
 }
 
-/// The service's name in `Host`.
+/// The `Host` header sent to the service.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(from = "String", into = "String")]
 #[schemars(with = "String")]
 pub enum HostHeader {
-    /// As the client calls it.
+    /// The client's host.
     #[default]
     Keep,
-    /// By its address.
+    /// The service's address.
     Service,
-    /// This.
+    /// A fixed host name.
     Name(String),
 }
 
@@ -95,7 +95,7 @@ impl From<String> for HostHeader {
     fn from(text: String) -> Self {
         match text.as_str() {
             "keep" | "" => HostHeader::Keep,
-            // ngrok's word: as a name it would be sent to the service.
+            // `rewrite` is ngrok's keyword; it must not be taken for a host name.
             "service" | "rewrite" => HostHeader::Service,
             _ => HostHeader::Name(text),
         }
@@ -113,15 +113,16 @@ impl From<HostHeader> for String {
 }
 
 impl HostHeader {
-    /// The name, for a service at this address. `None`: the client's.
+    /// Returns the `Host` for a service at this address, or `None` to keep the client's.
     pub(super) fn resolve(&self, http: &HttpAddr) -> Result<Option<Authority>, String> {
         match self {
             HostHeader::Keep => Ok(None),
             HostHeader::Service => Ok(http.authority()),
             HostHeader::Name(name) => {
                 let authority = name.parse::<Authority>().ok().filter(|name| !name.as_str().contains('@'));
-                let invalid =
-                    || format!("{name:?} is no host; write keep, service, or one like localhost:8888");
+                let invalid = || {
+                    format!("{name:?} is not a valid host; use keep, service, or a host like localhost:8888")
+                };
                 authority.map(Some).ok_or_else(invalid)
             }
         }
@@ -129,7 +130,7 @@ impl HostHeader {
 }
 
 impl ListenerConfig {
-    /// A listener with every default.
+    /// Creates a listener with default settings.
     pub fn new(endpoint_id: impl Into<String>, addr: impl Into<String>, protocol: Protocol) -> Self {
         ListenerConfig {
             endpoint_id: endpoint_id.into(),
@@ -149,19 +150,19 @@ impl ListenerConfig {
     }
 }
 
-/// Connections to HTTP services.
+/// Connection pool settings for HTTP services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpClientConfig {
-    /// How often a silent connection is probed by TCP.
+    /// Interval of TCP keepalive probes on a silent connection.
     pub keep_alive_timeout: HumanDuration,
-    /// How long an idle connection is kept. Shorter than the services' own limit, so that no request meets the
-    /// close: gunicorn has 2 s, uvicorn, Node and Apache 5 s. A shorter time that the service announces in
-    /// `Keep-Alive` is kept to, too.
+    /// Time an idle connection is kept. Keep it below the service's own timeout, so that requests do not race with its
+    /// close: gunicorn uses 2 s; uvicorn, Node and Apache use 5 s. A shorter timeout in the service's `Keep-Alive`
+    /// header takes precedence.
     pub idle_conn_timeout: HumanDuration,
-    /// Idle connections kept to one service. -1: no limit.
+    /// Maximum idle connections per service, or -1 for no limit.
     pub max_idle_conns: i64,
-    /// For configurations of Piko. Nothing is compressed here, nor asked for compressed.
+    /// Accepted for compatibility with Piko in Go, and ignored. The agent never compresses or requests compression.
     pub disable_compression: bool,
 }
 
@@ -187,13 +188,13 @@ impl HttpClientConfig {
         Ok(())
     }
 
-    /// As a pool takes it.
+    /// `max_idle_conns`, with -1 mapped to `usize::MAX`.
     pub(crate) fn max_idle(&self) -> usize {
         usize::try_from(self.max_idle_conns).unwrap_or(usize::MAX)
     }
 }
 
-/// A listener, checked.
+/// A validated listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listener {
     /// The endpoint.
@@ -202,15 +203,15 @@ pub struct Listener {
     pub service: ServiceAddr,
     /// See [`ListenerConfig::proxy_protocol`].
     pub proxy_protocol: Option<ProxyProtocol>,
-    /// Its patience.
+    /// See [`ListenerConfig::timeout`].
     pub timeout: HumanDuration,
-    /// Its access log.
+    /// See [`ListenerConfig::access_log`].
     pub access_log: AccessLogConfig,
-    /// Connections to it.
+    /// See [`ListenerConfig::http_client`].
     pub http_client: HttpClientConfig,
-    /// TLS to it.
+    /// See [`ListenerConfig::tls`].
     pub tls: ClientTlsConfig,
-    /// The service's name in `Host`, where it differs from the client's.
+    /// The `Host` sent to the service, or `None` to keep the client's.
     pub host: Option<Authority>,
     /// See [`ListenerConfig::rewrite_responses`].
     pub rewrite_responses: bool,
@@ -218,6 +219,6 @@ pub struct Listener {
     pub upgrades: Vec<String>,
     /// See [`ListenerConfig::basic_auth`].
     pub basic_auth: Option<Secret>,
-    /// How it is asked whether it works.
+    /// See [`ListenerConfig::health`].
     pub health: Option<Health>,
 }

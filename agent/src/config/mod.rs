@@ -1,4 +1,4 @@
-//! The configuration of an agent. Each field's comment is its documentation.
+//! Agent and forwarder configuration. The field comments are published as the configuration reference.
 
 mod address;
 mod connect;
@@ -34,40 +34,40 @@ pub(crate) use url::is_loopback;
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct AgentConfig {
-    /// What to listen on, and the services behind it.
+    /// The endpoints to register, and the services behind them.
     pub listeners: Vec<ListenerConfig>,
-    /// The same in short, for HTTP: `my-endpoint/localhost:4000`.
+    /// Shorthand for HTTP listeners: `my-endpoint/localhost:4000`.
     pub endpoints: Vec<String>,
-    /// The cluster.
+    /// The connection to the cluster.
     pub connect: ConnectConfig,
-    /// For listeners without a `timeout` of their own: time to a service's response headers. None for requests that
-    /// accept `text/event-stream`; a gRPC call has its own deadline, or none.
+    /// Default time limit for a service's response headers. Does not apply to requests that accept `text/event-stream`,
+    /// or to gRPC calls, which use their own deadline if they have one.
     pub timeout: HumanDuration,
-    /// Connections to HTTP services.
+    /// Default connection pool settings for HTTP services.
     pub http_client: HttpClientConfig,
-    /// The agent's own port.
+    /// The agent's metrics and health port.
     pub server: ServerConfig,
-    /// The inspector: recent requests and their answers, on a page and an API of this machine.
+    /// The inspector, a local web page and API that show recent requests and responses.
     pub inspect: InspectConfig,
-    /// Windows and liveness of the tunnel.
+    /// Flow control and keepalive settings for tunnels.
     pub tunnel: TunnelConfig,
-    /// One log line a request.
+    /// The access log, with one line per request.
     pub access_log: AccessLogConfig,
-    /// Spans of requests, for OpenTelemetry.
+    /// OpenTelemetry tracing.
     pub traces: TracesConfig,
-    /// Log lines on stderr.
+    /// Logging to stderr.
     pub log: LogConfig,
-    /// How long a stopping agent waits for requests to finish.
+    /// Time to wait for requests in flight at shutdown.
     pub grace_period: HumanDuration,
 }
 
-/// The agent's own port.
+/// The agent's metrics and health port.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ServerConfig {
-    /// Open it: `/metrics`, `/health`, and `/ready`, which is 503 while there is no tunnel.
+    /// Serve `/metrics`, `/health` and `/ready`. `/ready` returns 503 while no tunnel is open.
     pub enabled: bool,
-    /// Where to listen.
+    /// Listen address.
     pub bind_addr: BindAddr,
 }
 
@@ -77,7 +77,7 @@ impl Default for AgentConfig {
             listeners: Vec::new(),
             endpoints: Vec::new(),
             connect: ConnectConfig::default(),
-            // As the node's.
+            // Matches the node's default.
             timeout: HumanDuration::secs(60),
             http_client: HttpClientConfig::default(),
             server: ServerConfig::default(),
@@ -108,7 +108,7 @@ impl ConfigSpec for AgentConfig {
     ];
 
     const REMOVED: &'static [(&'static str, &'static str)] =
-        &[("stream.max_window_size", "windows grow by themselves, up to tunnel.stream_window")];
+        &[("stream.max_window_size", "windows grow automatically, up to tunnel.stream_window")];
 
     fn validate(&self) -> Result<(), Invalid> {
         self.resolve()?;

@@ -1,4 +1,4 @@
-//! From the keys `listeners` and `endpoints` to the listeners of an agent, checked.
+//! Validation and merging of `listeners` and `endpoints`.
 
 use std::collections::HashMap;
 
@@ -12,7 +12,7 @@ use super::address::{Protocol, ServiceAddr, parse_addr};
 use super::listener::{HostHeader, Listener, ListenerConfig};
 
 impl AgentConfig {
-    /// The listeners of both spellings, checked.
+    /// Validates and returns the listeners from both `listeners` and `endpoints`.
     pub fn resolve(&self) -> Result<Vec<Listener>, Invalid> {
         let mut listeners: Vec<Listener> = Vec::new();
         let mut positions: HashMap<EndpointId, usize> = HashMap::new();
@@ -22,7 +22,7 @@ impl AgentConfig {
             let (endpoint_id, addr) = text.split_once('/').ok_or_else(|| {
                 Invalid::new(
                     &key,
-                    format!("invalid endpoint: {text:?}; write it like my-endpoint/localhost:4000"),
+                    format!("invalid endpoint: {text:?}; use a form like my-endpoint/localhost:4000"),
                 )
             })?;
             let (endpoint_id, addr) = (endpoint_id.to_owned(), addr.to_owned());
@@ -43,11 +43,11 @@ impl AgentConfig {
             let host = match &service {
                 ServiceAddr::Http(http) => config.host_header.resolve(http),
                 ServiceAddr::Tcp(_) if config.host_header == HostHeader::Keep => Ok(None),
-                ServiceAddr::Tcp(_) => Err("a TCP service is sent bytes, which have no host".into()),
+                ServiceAddr::Tcp(_) => Err("applies only to HTTP; a TCP service receives raw bytes".into()),
             };
             let host = host.map_err(|e| Invalid::new(format!("{key}.host_header"), e))?;
             if config.proxy_protocol.is_some() && matches!(service, ServiceAddr::Http(_)) {
-                let message = "is for protocol: tcp; an HTTP service reads X-Forwarded-For";
+                let message = "requires protocol: tcp; an HTTP service reads X-Forwarded-For";
                 return Err(Invalid::new(format!("{key}.proxy_protocol"), message));
             }
             let login = config.basic_auth.as_ref().map(|login| check_basic_auth(login, &service)).transpose();
@@ -90,23 +90,23 @@ impl AgentConfig {
     }
 }
 
-/// How two listeners on one endpoint contradict each other: the keys of one, its login among them, would be ignored.
+/// Describes a conflict between two listeners on one endpoint. Ignoring either could silently drop its `basic_auth`.
 fn conflict_message(one: &Listener, other: &Listener) -> String {
     let endpoint = &one.endpoint;
     if one.service == other.service {
         return format!("endpoint {endpoint} has two listeners with different keys; keep one of them");
     }
-    format!("endpoint {endpoint} has two services, {} and {}; give it one", one.service, other.service)
+    format!("endpoint {endpoint} has two services, {} and {}; keep one of them", one.service, other.service)
 }
 
-/// Is it `user:password`, and is there somebody to ask for it? What was given is not repeated.
+/// Validates `basic_auth`. Errors never include the value.
 fn check_basic_auth(login: &Secret, service: &ServiceAddr) -> Result<(), &'static str> {
     match (login.expose().split_once(':'), service) {
-        (_, ServiceAddr::Tcp(_)) => Err("is for HTTP; a TCP service is sent bytes, which have no headers"),
+        (_, ServiceAddr::Tcp(_)) => Err("applies only to HTTP; a TCP service receives raw bytes"),
         _ if login.is_empty() => {
-            Err("is empty, so nobody would have to log in; write USER:PASSWORD, or leave it out")
+            Err("is empty, which would disable authentication; set USER:PASSWORD, or remove it")
         }
-        // RFC 7617, section 2: no client can send a control character, so nobody could log in.
+        // RFC 7617, section 2: clients cannot send control characters, so these credentials would never match.
         _ if login.expose().contains(char::is_control) => {
             Err("has several lines or control characters; a listener takes one USER:PASSWORD, on one line")
         }
@@ -115,7 +115,7 @@ fn check_basic_auth(login: &Secret, service: &ServiceAddr) -> Result<(), &'stati
         {
             Err("is an htpasswd hash, which is not supported; write USER:PASSWORD with the password itself")
         }
-        // RFC 7617, section 2: no user has a colon, and no password is empty to any purpose.
+        // RFC 7617, section 2: the user ends at the first colon. An empty user or password is never intended.
         (Some((user, password)), _) if !user.is_empty() && !password.is_empty() => Ok(()),
         _ => Err("must be USER:PASSWORD"),
     }
@@ -154,9 +154,9 @@ mod tests {
         config.resolve().map_err(|invalid| format!("{}: {}", invalid.key, invalid.message))
     }
 
-    /// The second one was dropped with its login, and everybody got in.
+    /// Dropping a differing duplicate could drop its `basic_auth` and leave the service open.
     #[test]
-    fn a_second_listener_on_an_endpoint_is_dropped_only_if_it_says_the_same() {
+    fn duplicate_listener_is_dropped_only_if_identical() {
         let open = r#"{"endpoint_id": "a", "addr": 4000}"#;
         let same = r#"{"endpoint_id": "a", "addr": "localhost:4000"}"#;
         let locked = r#"{"endpoint_id": "a", "addr": 4000, "basic_auth": "me:open"}"#;
@@ -166,9 +166,9 @@ mod tests {
         assert!(refused.starts_with("listeners[1]: ") && refused.contains("two listeners"), "{refused}");
     }
 
-    /// As of `"${LOGIN:}"`, or `${LOGIN:}` without quotes, where there is no such variable.
+    /// These values result from `"${LOGIN:}"` and unquoted `${LOGIN:}` when the variable is unset.
     #[test]
-    fn a_login_that_is_empty_does_not_let_everybody_in() {
+    fn empty_basic_auth_is_rejected() {
         let with = |more: &str| {
             listeners(&format!(r#"{{"listeners": [{{"endpoint_id": "a", "addr": 4000{more}}}]}}"#))
         };
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_kept_or_the_services_or_a_name() {
+    fn host_header_is_keep_service_or_a_name() {
         let host = |addr: &str, protocol, host: &str| {
             let mut listener = ListenerConfig::new("a", addr, protocol);
             listener.host_header = HostHeader::from(host.to_owned());
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(host("1", Protocol::Http, "keep"), Ok(None));
         assert_eq!(host("http://app:1/x", Protocol::Http, "service"), Ok(Some("app:1".into())));
         assert_eq!(host("https://app", Protocol::Http, "service"), Ok(Some("app".into())));
-        // As ngrok calls it: the service was asked for the host `rewrite`.
+        // ngrok's keyword is not sent as a host name.
         assert_eq!(host("http://app:1", Protocol::Http, "rewrite"), Ok(Some("app:1".into())));
         assert_eq!(host("unix:/run/a", Protocol::Http, "service"), Ok(Some("localhost".into())));
         assert_eq!(host("1", Protocol::Http, "app.example:8080"), Ok(Some("app.example:8080".into())));

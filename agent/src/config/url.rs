@@ -1,4 +1,4 @@
-//! URLs of nodes, proxies and services: as much of one as a connection needs.
+//! URLs of nodes, proxies and services.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
@@ -7,7 +7,7 @@ use std::str::FromStr;
 use http::Uri;
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-/// What people write in a URL although it has to be encoded there (RFC 3986, section 2).
+/// Characters that users type in URLs although they must be percent-encoded (RFC 3986, section 2).
 const TO_ENCODE: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -20,16 +20,17 @@ const TO_ENCODE: &AsciiSet = &CONTROLS
     .add(b'|')
     .add(b'}');
 
-/// The same before the `@`, which ends it.
+/// Characters to encode in the userinfo, which ends at an `@`.
 const IN_USER: &AsciiSet = &TO_ENCODE.add(b'@');
 
-/// `scheme://host:port/path`. Scheme and host are always there; what a service or a node would not be sent may be, too.
+/// A URL of the form `scheme://host:port/path`. It always has a scheme and a host, and may hold parts that are never
+/// sent, such as credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ServerUrl(Uri);
 
-/// A text is no URL of a server.
+/// The error for an invalid server URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("no URL with a scheme, a host and a port that can be")]
+#[error("not a URL with a valid scheme, host and port")]
 pub struct NoServer;
 
 impl FromStr for ServerUrl {
@@ -38,7 +39,7 @@ impl FromStr for ServerUrl {
     fn from_str(text: &str) -> Result<Self, NoServer> {
         let (scheme, rest) = text.trim().split_once("://").ok_or(NoServer)?;
         let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        // The last one: a password may contain an `@`.
+        // Split at the last `@`, since a password may contain one.
         let (user, host_port) = match authority.rsplit_once('@') {
             Some((user, host_port)) => (format!("{}@", utf8_percent_encode(user, IN_USER)), host_port),
             None => (String::new(), authority),
@@ -47,7 +48,7 @@ impl FromStr for ServerUrl {
         let path = utf8_percent_encode(path, TO_ENCODE);
         let uri: Uri = format!("{scheme}://{user}{host_port}{path}").parse().map_err(|_| NoServer)?;
         let host = uri.host().filter(|host| !host.is_empty()).ok_or(NoServer)?;
-        // `Uri` takes anything for a port, and in brackets.
+        // `Uri` does not validate the port or a bracketed host.
         let port = host_port.strip_prefix(host).ok_or(NoServer)?;
         let has_port = uri.port_u16().is_some_and(|port| port > 0);
         let is_host =
@@ -56,7 +57,7 @@ impl FromStr for ServerUrl {
     }
 }
 
-/// A host and its port as the network knows them: names in other scripts have a form in ASCII (RFC 5891).
+/// Converts a host and port to lowercase ASCII, encoding internationalized names (RFC 5891).
 fn ascii(host_port: &str) -> Option<String> {
     #[cfg(feature = "idn")]
     return idna::domain_to_ascii(host_port).ok();
@@ -65,17 +66,17 @@ fn ascii(host_port: &str) -> Option<String> {
 }
 
 impl ServerUrl {
-    /// In small letters.
+    /// The scheme, in lowercase.
     pub fn scheme(&self) -> &str {
         self.0.scheme_str().unwrap_or_default()
     }
 
-    /// A name or an address, without the brackets that URLs have round IPv6.
+    /// The host name or IP address, without IPv6 brackets.
     pub fn host(&self) -> &str {
         self.0.host().unwrap_or_default().trim_matches(['[', ']'])
     }
 
-    /// The port, or the scheme's own: 443 for `https`, else 80.
+    /// The port, or the scheme's default: 443 for `https`, otherwise 80.
     pub fn port(&self) -> u16 {
         self.0.port_u16().unwrap_or_else(|| self.default_port())
     }
@@ -84,35 +85,35 @@ impl ServerUrl {
         if self.scheme() == "https" { 443 } else { 80 }
     }
 
-    /// As in `Host`: without a port that goes without saying.
+    /// The `Host` value, without a default port.
     pub fn authority(&self) -> String {
         let host = self.0.host().unwrap_or_default();
         if self.port() == self.default_port() { host.to_owned() } else { format!("{host}:{}", self.port()) }
     }
 
-    /// The path, without a slash at its end.
+    /// The path, without a trailing slash.
     pub fn path(&self) -> &str {
         self.0.path().trim_end_matches('/')
     }
 
-    /// Are user or password in it?
+    /// Whether the URL contains a user or password.
     pub fn has_user(&self) -> bool {
         self.0.authority().is_some_and(|authority| authority.as_str().contains('@'))
     }
 
-    /// Can everybody on the way read what is sent there? Nobody is on the way to this machine.
+    /// Whether traffic crosses the network unencrypted: the scheme is `http` and the host is not loopback.
     pub fn is_in_clear(&self) -> bool {
         self.scheme() == "http" && !is_loopback(self.host())
     }
 
-    /// For libraries that take URLs.
+    /// The underlying URI.
     pub fn uri(&self) -> &Uri {
         &self.0
     }
 }
 
 impl fmt::Display for ServerUrl {
-    /// As logs and errors may show it.
+    /// Redacts credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&shown(&self.0.to_string()))
     }
@@ -124,7 +125,7 @@ impl fmt::Debug for ServerUrl {
     }
 }
 
-/// Does a host stand for this machine?
+/// Whether a host is a loopback address or a `localhost` name.
 pub(crate) fn is_loopback(host: &str) -> bool {
     let host = host.trim_matches(['[', ']']);
     match host.parse::<IpAddr>() {
@@ -133,14 +134,14 @@ pub(crate) fn is_loopback(host: &str) -> bool {
     }
 }
 
-/// A URL as logs and errors may show it: without user and password. Takes what is no URL, too, and then rather
-/// hides too much.
+/// Redacts the credentials in a URL for logs and errors. Accepts malformed input, and errs on the side of hiding too
+/// much.
 pub(crate) fn shown(url: &str) -> String {
     let (scheme, rest) = match url.split_once("://") {
         Some((scheme, rest)) => (format!("{scheme}://"), rest),
         None => (String::new(), url),
     };
-    // The last one: a password may contain an `@`.
+    // Split at the last `@`, since a password may contain one.
     match rest.rsplit_once('@') {
         Some((_, rest)) => format!("{scheme}***@{rest}"),
         None => url.to_owned(),
@@ -153,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_read_as_people_write_them() {
+    fn urls_are_parsed_leniently() {
         for (text, host, port, authority, path) in [
             ("http://localhost:8001", "localhost", 8001, "localhost:8001", ""),
             ("https://Piko.Example/", "piko.example", 443, "piko.example", ""),
@@ -187,13 +188,13 @@ mod tests {
 
     #[test]
     #[cfg(feature = "idn")]
-    fn names_in_other_scripts_are_known_to_the_network() {
+    fn internationalized_names_are_encoded() {
         let url: ServerUrl = "https://b\u{fc}cher.example:8001/a".parse().unwrap();
         assert_eq!(url.authority(), "xn--bcher-kva.example:8001");
     }
 
     #[test]
-    fn credentials_of_a_url_are_never_shown() {
+    fn credentials_are_redacted() {
         for (url, message) in [
             ("http://host:8001/a", "http://host:8001/a"),
             ("http://user:hunter2@host:8001/", "http://***@host:8001/"),

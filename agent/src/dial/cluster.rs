@@ -1,4 +1,4 @@
-//! How an agent or a forwarder reaches the cluster: where, as whom, and by which way.
+//! The cluster as a dial target: its URL, credentials, TLS settings and forward proxy.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,18 +11,18 @@ use super::{DialOptions, LostTunnels, NodeConnection, Purpose};
 use crate::config::ConnectConfig;
 use crate::error::{AgentError, DialError};
 
-/// The cluster, ready to be dialled.
+/// A validated dial target.
 pub(crate) struct Cluster {
     options: DialOptions,
-    /// Read for each connection: the token may be renewed while we run.
+    /// Read for each connection, so that the token can be rotated.
     token_file: Option<PathBuf>,
-    /// Its files may be renewed, too.
+    /// Reloaded when its files change.
     tls: Option<LiveClientTls>,
     pub(crate) lost: LostTunnels,
 }
 
 impl Cluster {
-    /// Reads the files; dials nothing yet.
+    /// Reads the token and TLS files without connecting.
     pub(crate) fn new(connect: &ConnectConfig) -> Result<Cluster, AgentError> {
         let token = match &connect.token_file {
             Some(path) => read_token(path)?,
@@ -56,7 +56,7 @@ impl Cluster {
         self.options.prefer_websocket = true;
     }
 
-    /// A connection to some node.
+    /// Connects to any node of the cluster.
     pub(crate) async fn dial(&self, purpose: &Purpose) -> Result<NodeConnection, AgentError> {
         let mut options = self.options.clone();
         if let Some(path) = &self.token_file {
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_one_trimmed_line() {
+    fn token_is_one_trimmed_line() {
         assert_eq!(parse_token("a.b.c\n"), Ok(Some("a.b.c".into())));
         assert_eq!(parse_token(" \n"), Ok(None));
         assert!(parse_token("# mine\na.b.c").unwrap_err().contains("one line"));

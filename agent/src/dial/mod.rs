@@ -1,4 +1,4 @@
-//! The agent's half of the handshake: from a URL to the bytes of a tunnel.
+//! Connections to a node: TCP, TLS, and the agent's side of the upgrade handshake.
 
 pub(crate) mod cluster;
 mod lost;
@@ -33,31 +33,30 @@ pub(crate) use lost::LostTunnels;
 use proxy::Proxy;
 pub(crate) use purpose::{Bundle, Purpose};
 
-/// How much of a refusal's body is read, bytes: it is a sentence.
+/// Maximum bytes read from the body of an error response.
 const MAX_REFUSAL: usize = 8 << 10;
 /// Web application firewalls refuse requests without a `User-Agent`.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("piko/", env!("CARGO_PKG_VERSION")));
 
-/// Where to dial, and with which credentials.
+/// The target and credentials of a dial.
 #[derive(Clone)]
 pub(crate) struct DialOptions {
     /// `http://host:port[/prefix]` or `https://…` of the upstream port.
     pub url: ServerUrl,
-    /// Sent as `Authorization: Bearer`. `None` where nodes ask for none.
+    /// Sent as `Authorization: Bearer`.
     pub token: Option<String>,
-    /// The tenant whose keys verify it.
+    /// The tenant whose keys verify the token.
     pub tenant_id: Option<String>,
-    /// The id under which the node shows this agent.
+    /// The ID under which the node lists this agent.
     pub agent_id: String,
-    /// More headers to send along. Those of the handshake win.
+    /// Extra request headers. The handshake's own headers take precedence.
     pub headers: HeaderMap,
-    /// How to get from HTTP to bytes.
     pub transport: Transport,
-    /// Roots and own certificate for an `https` URL, which cannot be dialled without.
+    /// Root certificates and client certificate. Required for an `https` URL.
     pub tls: Option<Arc<ClientConfig>>,
-    /// The name to ask for in TLS instead of the URL's host.
+    /// The TLS server name to use instead of the URL's host.
     pub server_name: Option<ServerName<'static>>,
-    /// A proxy on the way.
+    /// The forward proxy to connect through.
     pub proxy: Option<Proxy>,
     /// [`Transport::Auto`] tries WebSocket first.
     pub prefer_websocket: bool,
@@ -69,25 +68,25 @@ impl DialOptions {
     }
 }
 
-/// A connection's bytes after the 101.
+/// An upgraded connection to a node.
 pub(crate) struct NodeConnection {
-    /// The bundle to ask for more lanes with. `None` from a node that knows no lanes.
+    /// Needed to open lanes. `None` if the node does not support them.
     pub bundle: Option<Bundle>,
-    /// The byte stream, with whatever came right behind the 101.
+    /// The byte stream, including any data that arrived with the 101.
     pub io: BoxIo,
-    /// The node that answered, unnamed if something before it left the header out.
+    /// The node's ID, or the unnamed ID if an intermediary removed the header.
     pub node_id: NodeId,
-    /// Its version, if it says one: it is of 0.3 or later then.
+    /// The node's version. Nodes report it since 0.3.
     pub node_version: Option<String>,
-    /// Where it is (or the balancer before it).
+    /// The address of the node, or of the load balancer in front of it.
     pub addr: SocketAddr,
-    /// It decides which requests are traced.
+    /// The node makes the trace sampling decision.
     pub traces: bool,
     /// The response selected a WebSocket subprotocol.
     has_subprotocol: bool,
 }
 
-/// Dials a node and asks for a connection of that purpose.
+/// Connects to a node and performs the handshake for `purpose`, falling back to the other transport where allowed.
 pub(crate) async fn dial(options: &DialOptions, purpose: &Purpose) -> Result<NodeConnection, DialError> {
     match options.transport {
         Transport::Upgrade => handshake(options, purpose, false).await,
@@ -112,7 +111,11 @@ pub(crate) async fn dial(options: &DialOptions, purpose: &Purpose) -> Result<Nod
     }
 }
 
-async fn handshake(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Result<NodeConnection, DialError> {
+async fn handshake(
+    options: &DialOptions,
+    purpose: &Purpose,
+    websocket: bool,
+) -> Result<NodeConnection, DialError> {
     let limit = purpose.timeout();
     let forwards = matches!(purpose, Purpose::Tcp(_));
     let (io, addr) = connect(options, purpose).await?;
@@ -121,8 +124,8 @@ async fn handshake(options: &DialOptions, purpose: &Purpose, websocket: bool) ->
         let failed = |e| DialError::Http(name.clone(), e);
         let (mut sender, connection) =
             hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(failed)?;
-        // The connection must be polled for the request to move. It ends well with the upgrade: only its failures end
-        // the exchange.
+        // The request makes progress only while the connection is polled. The connection future completes successfully
+        // on upgrade, so only its errors end the exchange.
         let failure = async {
             match connection.with_upgrades().await {
                 Ok(()) => std::future::pending().await,
@@ -140,7 +143,7 @@ async fn handshake(options: &DialOptions, purpose: &Purpose, websocket: bool) ->
             let body = Limited::new(body, MAX_REFUSAL).collect();
             let body = tokio::select! {
                 body = body => body.map(|b| b.to_bytes()).unwrap_or_default(),
-                // It broke within the refusal's body: the status alone still says why.
+                // The connection failed during the body; the status is enough for the error.
                 _ = &mut failure => Bytes::new(),
             };
             return Err(refused(parts.status, &parts.headers, &body, forwards));
@@ -154,7 +157,7 @@ async fn handshake(options: &DialOptions, purpose: &Purpose, websocket: bool) ->
     let timed_out = |_| DialError::Late(options.url.to_string(), limit);
     let (upgraded, headers) = tokio::time::timeout(limit, exchange).await.map_err(timed_out)??;
     let (mut io, read): (BoxIo, _) = match upgraded.downcast::<TokioIo<BoxIo>>() {
-        // hyper may have read on behind the 101. These bytes are the first of the connection.
+        // hyper may have read past the 101. Those bytes start the upgraded stream.
         Ok(parts) => (parts.io.into_inner(), parts.read_buf),
         Err(upgraded) => (Box::new(TokioIo::new(upgraded)), Bytes::new()),
     };
@@ -180,7 +183,7 @@ async fn handshake(options: &DialOptions, purpose: &Purpose, websocket: bool) ->
     })
 }
 
-/// TCP, and TLS where the URL says so.
+/// Connects over TCP, with TLS for an `https` URL.
 async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, SocketAddr), DialError> {
     let (url, limit) = (&options.url, purpose.timeout());
     let invalid = || DialError::Url(url.to_string());
@@ -221,7 +224,7 @@ async fn connect(options: &DialOptions, purpose: &Purpose) -> Result<(BoxIo, Soc
 fn request(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Request<Empty<Bytes>> {
     let prefix = options.url.path();
     let mut request = Request::new(Empty::new());
-    // A prefix that was a URL's path is one again.
+    // Cannot fail: the prefix was parsed as a URL path.
     *request.uri_mut() = format!("{prefix}{}", purpose.path()).parse().unwrap_or_default();
     *request.headers_mut() = options.headers.clone();
     let headers = request.headers_mut();

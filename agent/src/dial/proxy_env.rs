@@ -1,4 +1,4 @@
-//! The proxy on the way to the cluster: the one configured, or what the environment names, as curl and Go read it.
+//! Forward proxy selection, from the configuration or from environment variables as curl and Go read them.
 
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use piko_net::tls::LiveClientTls;
@@ -8,16 +8,16 @@ use super::proxy::Proxy;
 use crate::config::{ConnectConfig, PROXY_SCHEMES, PROXY_URL_FORMS, ServerUrl, is_loopback};
 use crate::error::AgentError;
 
-/// The proxy to use, if there is one.
+/// The proxy that the environment selects.
 enum ProxyChoice {
     Direct,
-    /// Through the proxy that this variable names.
+    /// The proxy, and the variable that names it.
     Through(Intercept, &'static str),
-    /// This variable names something that is no proxy we know.
+    /// This variable is not a supported proxy URL.
     Invalid(&'static str),
 }
 
-/// The proxy to dial the cluster through. One of the environment is said in the log, without its password.
+/// Selects the proxy for the cluster. A proxy from the environment is logged, without its password.
 pub(crate) fn proxy(connect: &ConnectConfig, url: &ServerUrl) -> Result<Option<Proxy>, AgentError> {
     if let Some(configured) = connect.parsed_proxy_url().map_err(AgentError::Config)? {
         return intercept(&configured.uri().to_string(), "", url)
@@ -28,17 +28,17 @@ pub(crate) fn proxy(connect: &ConnectConfig, url: &ServerUrl) -> Result<Option<P
     match from_env(url, variable) {
         ProxyChoice::Direct => Ok(None),
         ProxyChoice::Through(found, name) => {
-            info!(proxy = %found.uri(), "connecting through the proxy of {name}");
+            info!(proxy = %found.uri(), "connecting through the proxy in {name}");
             build(&found, connect).map(Some)
         }
         ProxyChoice::Invalid(name) => {
-            warn!("{name} is no proxy, connecting without one; write it like {PROXY_URL_FORMS}");
+            warn!("{name} is not a valid proxy URL, connecting directly; expected {PROXY_URL_FORMS}");
             Ok(None)
         }
     }
 }
 
-/// The proxy of a URL whose scheme is known.
+/// Builds a proxy from a URL with a supported scheme.
 fn build(found: &Intercept, connect: &ConnectConfig) -> Result<Proxy, AgentError> {
     let (address, authorization) = (found.uri().clone(), found.basic_auth().cloned());
     Ok(match address.scheme_str() {
@@ -51,7 +51,7 @@ fn build(found: &Intercept, connect: &ConnectConfig) -> Result<Proxy, AgentError
     })
 }
 
-/// `variable` gives what is set and not empty.
+/// `variable` returns the value of a variable that is set and not empty.
 fn from_env(url: &ServerUrl, variable: impl Fn(&str) -> Option<String>) -> ProxyChoice {
     let names = match url.scheme() {
         "https" => ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"],
@@ -60,8 +60,8 @@ fn from_env(url: &ServerUrl, variable: impl Fn(&str) -> Option<String>) -> Proxy
     let named = names.into_iter().find_map(|name| Some((name, variable(name)?)));
     let no_proxy = variable("NO_PROXY").or_else(|| variable("no_proxy")).unwrap_or_default();
     match named {
-        // No proxy leads back to this machine.
         None => ProxyChoice::Direct,
+        // A proxy cannot reach this machine's loopback address.
         Some(_) if is_loopback(url.host()) => ProxyChoice::Direct,
         Some((name, value)) => match (exceptions(&no_proxy, url), intercept(&value, "", url)) {
             (None, _) => ProxyChoice::Direct,
@@ -74,8 +74,8 @@ fn from_env(url: &ServerUrl, variable: impl Fn(&str) -> Option<String>) -> Proxy
     }
 }
 
-/// `NO_PROXY` as the matcher reads it: names, addresses and CIDRs, without what is about another port. Returns `None`
-/// if it excepts everything.
+/// Converts `NO_PROXY` to the matcher's format of names, addresses and CIDRs, dropping entries for other ports. Returns
+/// `None` if it excludes every host.
 fn exceptions(no_proxy: &str, url: &ServerUrl) -> Option<String> {
     let port = url.port();
     let mut all = Vec::new();
@@ -96,7 +96,7 @@ fn exceptions(no_proxy: &str, url: &ServerUrl) -> Option<String> {
     Some(all.join(","))
 }
 
-/// The proxy of a URL, unless its exceptions name the destination. `None`, too, if it is of a kind not known here.
+/// Parses a proxy URL. Returns `None` if `no_proxy` matches the destination or the scheme is unsupported.
 fn intercept(proxy: &str, no_proxy: &str, url: &ServerUrl) -> Option<Intercept> {
     let found = Matcher::builder().all(proxy).no(no_proxy).build().intercept(url.uri())?;
     found.uri().scheme_str().is_some_and(|scheme| PROXY_SCHEMES.contains(&scheme)).then_some(found)
@@ -107,7 +107,7 @@ fn intercept(proxy: &str, no_proxy: &str, url: &ServerUrl) -> Option<Intercept> 
 mod tests {
     use super::*;
 
-    /// The proxy by which a URL is dialled, where these variables are set.
+    /// Describes the proxy selected for a URL with these variables set.
     fn choice(url: &str, variables: &[(&str, &str)]) -> String {
         let variable = |name: &str| {
             let set = variables.iter().find(|(known, _)| *known == name);
@@ -116,12 +116,12 @@ mod tests {
         match from_env(&url.parse().unwrap(), variable) {
             ProxyChoice::Direct => "direct".into(),
             ProxyChoice::Through(found, name) => format!("{name} {}", found.uri()),
-            ProxyChoice::Invalid(name) => format!("{name} useless"),
+            ProxyChoice::Invalid(name) => format!("{name} invalid"),
         }
     }
 
     #[test]
-    fn the_variable_of_the_scheme_wins_in_either_case() {
+    fn scheme_variable_wins_in_upper_or_lower_case() {
         let all = [
             ("HTTPS_PROXY", "http://secure:1"),
             ("http_proxy", "plain:2"),
@@ -171,12 +171,15 @@ mod tests {
     }
 
     #[test]
-    fn proxies_are_of_four_kinds() {
+    fn all_four_proxy_schemes_are_supported() {
         for value in
             ["http://any:1", "https://user:hunter2@any:1", "socks5://any:1", "socks5h://user:hunter2@any:1"]
         {
             let shown = value.replace("user:hunter2@", "");
-            assert_eq!(choice("https://piko.example", &[("ALL_PROXY", value)]), format!("ALL_PROXY {shown}/"));
+            assert_eq!(
+                choice("https://piko.example", &[("ALL_PROXY", value)]),
+                format!("ALL_PROXY {shown}/")
+            );
             let connect = ConnectConfig { proxy_url: value.to_owned().into(), ..ConnectConfig::default() };
             let proxy = proxy(&connect, &"https://piko.example".parse().unwrap()).unwrap().unwrap();
             assert!(!format!("{proxy:?}").contains("hunter2"), "{proxy:?}");
@@ -184,11 +187,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_proxy_is_said() {
+    fn unsupported_proxy_is_reported() {
         for value in ["socks4://any:1", "ftp://any", "http://"] {
             assert_eq!(
                 choice("https://piko.example", &[("HTTPS_PROXY", value)]),
-                "HTTPS_PROXY useless",
+                "HTTPS_PROXY invalid",
                 "{value}"
             );
         }

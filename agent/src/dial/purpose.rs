@@ -1,4 +1,4 @@
-//! What a connection to a node is for, and how the request for it says so.
+//! The kinds of connection to a node, and the handshake parameters of each.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,35 +12,36 @@ use piko_wire::headers::TCP_UPGRADE_TOKEN;
 use piko_wire::{EndpointId, NodeId};
 use rand::seq::SliceRandom as _;
 
-/// How long connecting may take, TLS included, and then the answer: an agent tries again, and may reach another node.
+/// Timeout for connecting, including TLS, and separately for the response. Short, because a retry may reach another
+/// node.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The use of a connection to a node.
+/// The purpose of a connection to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// An agent's tunnel, on the upstream port.
     Tunnel {
-        /// Nodes that it has one to.
+        /// The nodes that the agent already has a tunnel to.
         known: Vec<NodeId>,
     },
-    /// One more lane of a tunnel's bundle, on the same port.
+    /// An extra lane of a tunnel's bundle, on the upstream port.
     Lane(Bundle),
     /// One TCP connection to an endpoint, on the proxy port.
     Tcp(EndpointId),
 }
 
 impl Purpose {
-    /// The limit on connecting, and once more on the answer.
+    /// The timeout for connecting, and separately for the response.
     pub(super) fn timeout(&self) -> Duration {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => TUNNEL_TIMEOUT,
-            // `connect.timeout` is the limit on the whole. A node may wait for an agent that comes back.
+            // The caller applies `connect.timeout` to the whole dial. A node may wait for an agent to reconnect.
             Purpose::Tcp(_) => Duration::MAX,
         }
     }
 
-    /// The addresses of a name, in the order in which they are tried. They may be those of several nodes: the system begins
-    /// with the same one each time, and an agent would never find the others.
+    /// Orders resolved addresses for connecting. They are shuffled, because they may belong to several nodes and the
+    /// resolver always returns the same one first. A lane tries its bundle's address first.
     pub(super) fn in_order(&self, found: impl Iterator<Item = SocketAddr>) -> Vec<SocketAddr> {
         let mut addrs: Vec<_> = found.collect();
         addrs.shuffle(&mut rand::rng());
@@ -64,7 +65,7 @@ impl Purpose {
         }
     }
 
-    /// The subprotocol of the WebSocket that stands in for the upgrade.
+    /// The subprotocol for the WebSocket transport.
     pub(super) fn subprotocol(&self) -> &'static str {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => WS_PROTOCOL,
@@ -76,11 +77,11 @@ impl Purpose {
 /// The tunnels between one agent and one node: up to one lane for each of the node's threads.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Bundle {
-    /// Its name, which nobody but the two ends knows.
+    /// A secret ID, known only to the agent and the node.
     pub(super) id: HeaderValue,
-    /// Where its node is (or the balancer before it).
+    /// The address of the node, or of the load balancer in front of it.
     pub(super) addr: SocketAddr,
-    /// How many lanes it may have, at most [`MAX_LANES`].
+    /// The number of lanes allowed, at most [`MAX_LANES`].
     pub lanes: usize,
 }
 
@@ -91,11 +92,11 @@ impl std::fmt::Debug for Bundle {
 }
 
 impl Bundle {
-    /// Reads it from the 101 of a node there. Returns `None` for one that knows no lanes.
+    /// Parses the bundle from a node's 101. Returns `None` if the node does not support lanes.
     pub(super) fn of(headers: &HeaderMap, addr: SocketAddr) -> Option<Bundle> {
         let lanes: usize = headers.get(LANES)?.to_str().ok()?.parse().ok()?;
         let mut id = headers.get(BUNDLE)?.clone();
-        // Knowing the id is enough to add a lane to the tunnel: no log may show it.
+        // The ID is enough to add a lane to the tunnel, so it must never be logged.
         id.set_sensitive(true);
         Some(Bundle { id, addr, lanes: lanes.min(MAX_LANES) })
     }
@@ -107,9 +108,9 @@ mod tests {
 
     use super::*;
 
-    /// It had one tunnel for ever, where a name led to two nodes.
+    /// Without shuffling, a name that resolves to several nodes would only ever yield one tunnel.
     #[test]
-    fn an_agent_finds_all_nodes_of_a_name_and_the_lanes_of_each() {
+    fn tunnels_try_every_address_and_lanes_prefer_their_node() {
         let nodes = [1, 2, 3].map(|last| SocketAddr::from(([10, 0, 0, last], 8001)));
         let first = |purpose: &Purpose| -> HashSet<_> {
             (0..200).filter_map(|_| purpose.in_order(nodes.into_iter()).first().copied()).collect()

@@ -1,4 +1,4 @@
-//! Why a node could not be dialled, and whether another try may help.
+//! Errors from dialing a node, and their retry classification.
 
 use std::time::Duration;
 
@@ -6,36 +6,36 @@ use http::{HeaderMap, StatusCode};
 use piko_wire::headers;
 use rustls::AlertDescription;
 
-use super::hint::{is_certificate, for_certificate, for_connect, for_http, for_https, for_refusal};
+use super::hint::{for_certificate, for_connect, for_http, for_https, for_refusal, is_certificate};
 
-/// Why there is no tunnel.
+/// The reason a connection to a node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// The URL cannot be dialled.
+    /// The URL cannot be dialed.
     #[error("connect.url {0}: expected http://host:port or https://host:port")]
     Url(String),
-    /// No connection: the name has no address, nothing listens there, TLS broke off, or the proxy refused.
+    /// The connection failed: DNS failure, connection refused, aborted TLS handshake, or rejection by the proxy.
     #[error("connect to {0}: {1}{hint}", hint = for_connect(.1))]
     Connect(String, #[source] std::io::Error),
-    /// Connecting, or the answer, took longer than its limit.
-    #[error("connect to {0}: no answer within {1:?}")]
+    /// Connecting, or waiting for the response, timed out.
+    #[error("connect to {0}: no response within {1:?}")]
     Late(String, Duration),
-    /// The server's certificate, or ours, was not accepted. Trying again will not help.
+    /// The server or client certificate was rejected. Not retryable.
     #[error("connect to {0}: certificate not accepted: {1}{hint}", hint = for_certificate(.1))]
     Certificate(String, #[source] std::io::Error),
-    /// What came back is no HTTP, or the connection ended before the answer was whole.
+    /// The response was not HTTP, or the connection closed before it was complete.
     #[error("connect to {0}: {1}{hint}", hint = if .0.starts_with("https:") { for_https(.1) } else { for_http(.1) })]
     Http(String, #[source] hyper::Error),
-    /// The node answered something else than 101.
+    /// The response status was not 101.
     #[error("{}: {message}{hint}", status.as_u16(), hint = for_refusal(*status, message, *by_node, *forwards))]
     Refused {
-        /// The status that came instead of 101.
+        /// The response status.
         status: StatusCode,
-        /// `error` of the JSON body, or a body of one line, or the status's usual phrase if there is neither.
+        /// The `error` field of a JSON body, else a one-line body, else the status's reason phrase.
         message: String,
-        /// Did a node of ours say so, not something before it?
+        /// Whether the response came from a Piko node rather than an intermediary.
         by_node: bool,
-        /// Was it asked for a connection to an endpoint, not for a tunnel?
+        /// Whether the request was for a connection to an endpoint rather than for a tunnel.
         forwards: bool,
     },
 }
@@ -59,7 +59,7 @@ impl DialError {
         }
     }
 
-    /// May another try with the same configuration succeed?
+    /// Whether a retry with the same configuration may succeed.
     pub fn is_retryable(&self) -> bool {
         match self {
             DialError::Connect(..) | DialError::Late(..) | DialError::Http(..) => true,
@@ -82,7 +82,7 @@ impl DialError {
     }
 }
 
-/// What a node, or something before it, answered instead of 101.
+/// Builds the error for a response other than 101, from a node or an intermediary.
 pub(crate) fn refused(status: StatusCode, headers: &HeaderMap, body: &[u8], forwards: bool) -> DialError {
     let message = serde_json::from_slice::<serde_json::Value>(body).ok();
     let message = message.and_then(|json| json.get("error")?.as_str().map(str::to_owned));
@@ -92,7 +92,7 @@ pub(crate) fn refused(status: StatusCode, headers: &HeaderMap, body: &[u8], forw
     DialError::Refused { status, message, by_node: headers.contains_key(headers::ERROR), forwards }
 }
 
-/// Is it a sentence, as ports that are not for agents answer? A page of a balancer's is none.
+/// Whether a body is a short line of plain text, as other Piko ports send, rather than a load balancer's error page.
 fn is_one_line(text: &str) -> bool {
     (1..=80).contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b' '..=b'~') && byte != b'<')
 }
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_says_what_the_body_says() {
+    fn refusal_message_comes_from_the_body() {
         let message_of =
             |body: &str| match refused(StatusCode::NOT_FOUND, &HeaderMap::new(), body.as_bytes(), false) {
                 DialError::Refused { message, .. } => message,

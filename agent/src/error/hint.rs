@@ -1,4 +1,4 @@
-//! What may help who cannot connect: behind a library's words, which say what happened but not what to do.
+//! Hints appended to connection errors, since library messages say what failed but not how to fix it.
 
 use std::error::Error;
 use std::io;
@@ -6,7 +6,7 @@ use std::io;
 use http::StatusCode;
 use tokio_rustls::rustls::{self, CertificateError};
 
-/// For an error that has one of these among its causes. Empty where nothing is known to help.
+/// Returns a hint for an error or one of its sources, or an empty string if none is known.
 pub fn advice(error: &(dyn Error + 'static)) -> &'static str {
     let mut cause = Some(error);
     while let Some(error) = cause {
@@ -21,7 +21,7 @@ pub fn advice(error: &(dyn Error + 'static)) -> &'static str {
     ""
 }
 
-/// Libraries wrap such errors in others of their kind.
+/// Unwraps nested I/O errors.
 fn innermost(mut error: &io::Error) -> &io::Error {
     while let Some(inner) = error.get_ref().and_then(|inner| inner.downcast_ref::<io::Error>()) {
         error = inner;
@@ -29,98 +29,96 @@ fn innermost(mut error: &io::Error) -> &io::Error {
     error
 }
 
-/// For an error below HTTP.
+/// The hint for a TCP or TLS error.
 pub(crate) fn for_connect(error: &io::Error) -> &'static str {
     match tls(error) {
-        Some(rustls::Error::InvalidMessage(_)) => " (the port speaks no TLS: write http://)",
+        Some(rustls::Error::InvalidMessage(_)) => " (the port does not speak TLS: use http://)",
         Some(rustls::Error::AlertReceived(_)) => {
-            " (the port refuses this TLS; does it want a certificate? connect.tls.cert, connect.tls.key)"
+            " (TLS handshake rejected: if a client certificate is required, set connect.tls.cert and connect.tls.key)"
         }
         Some(_) => "",
         None => match error.kind() {
-            io::ErrorKind::ConnectionRefused => {
-                " (nobody listens there: is the node running, is the port right?)"
-            }
+            io::ErrorKind::ConnectionRefused => " (check that the node is running and the port is correct)",
             io::ErrorKind::TimedOut | io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable => {
-                " (no way there from this machine: a firewall, or another network)"
+                " (unreachable from this machine: check firewalls and routing)"
             }
             io::ErrorKind::ConnectionReset | io::ErrorKind::UnexpectedEof => {
-                " (it hung up: does the port speak TLS, and is it the right one?)"
+                " (connection closed: check the port and whether it uses TLS)"
             }
-            // The kind of a failed lookup has no name yet.
-            _ if error.to_string().contains("lookup address") => " (no such name: is it spelt right?)",
+            // A failed lookup has no stable `ErrorKind`.
+            _ if error.to_string().contains("lookup address") => " (host not found: check the spelling)",
             _ => "",
         },
     }
 }
 
-/// For a certificate.
+/// The hint for a certificate error.
 pub(crate) fn for_certificate(error: &io::Error) -> &'static str {
     match tls(error) {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-            " (nobody we trust signed it: name its CA with connect.tls.root-cas)"
+            " (untrusted issuer: add its CA with connect.tls.root-cas)"
         }
         Some(rustls::Error::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-        )) => " (it is for another name: use that in the URL, or connect.tls.server-name)",
+        )) => " (name mismatch: use the certificate's name in the URL, or set connect.tls.server-name)",
         Some(rustls::Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
-        )) => " (renew it on the node, or put this machine's clock right)",
+        )) => " (renew it on the node, or correct this machine's clock)",
         _ => "",
     }
 }
 
-/// For what is no HTTP, or no answer.
+/// The hint for a missing or non-HTTP response on a plaintext connection.
 pub(crate) fn for_http(error: &hyper::Error) -> &'static str {
     if error.is_parse() {
-        " (what answers speaks no HTTP: if it speaks TLS, write https://)"
+        " (the response is not HTTP: if the port uses TLS, use https://)"
     } else if error.is_incomplete_message() {
-        " (it hung up without an answer: if it speaks TLS, write https://)"
+        " (connection closed without a response: if the port uses TLS, use https://)"
     } else {
         ""
     }
 }
 
-/// The same where TLS was spoken. A server that misses a certificate of ours hangs up only after the handshake (TLS 1.3,
-/// RFC 8446, section 4.4.2.4), and its alert may be lost with the connection.
+/// Like [`for_http`], over TLS. In TLS 1.3 a server that requires a client certificate closes only after the handshake
+/// (RFC 8446, section 4.4.2.4), and its alert may be lost with the connection.
 pub(crate) fn for_https(error: &hyper::Error) -> &'static str {
     if error.is_parse() {
-        " (what answers speaks no HTTP: is the port right?)"
+        " (the response is not HTTP: check the port)"
     } else {
-        " (it hung up: does it want a certificate? connect.tls.cert, connect.tls.key)"
+        " (connection closed: if a client certificate is required, set connect.tls.cert and connect.tls.key)"
     }
 }
 
-/// For an answer that is no tunnel, or to a forwarder no connection.
+/// The hint for a handshake response other than 101.
 pub(crate) fn for_refusal(status: StatusCode, message: &str, by_node: bool, forwards: bool) -> &'static str {
     let has = |text: &str| message.contains(text);
     match status.as_u16() {
         404 | 421 if forwards && (by_node || has("page not found")) => {
-            " (that port takes no clients; they connect to the proxy port, 8000 if nobody changed it)"
+            " (that port does not accept clients; use the proxy port, 8000 by default)"
         }
         400 if has("missing endpoint") => {
-            " (that port is for clients; agents connect to the upstream port, 8001 if nobody changed it)"
+            " (that port is for clients; agents connect to the upstream port, 8001 by default)"
         }
         401 if has("missing authorization") => {
-            " (the node wants a token: connect.token-file; `piko token new` makes one)"
+            " (the node requires a token: set connect.token-file; create one with `piko token new`)"
         }
-        401 if has("expired") => " (make a new one: `piko token new`)",
-        401 if has("invalid token") => " (`piko token verify` says what is wrong with it)",
+        401 if has("expired") => " (create a new one with `piko token new`)",
+        401 if has("invalid token") => " (check it with `piko token verify`)",
         404 if by_node || has("page not found") => {
-            " (that port takes no agents; they connect to the upstream port, 8001 if nobody changed it)"
+            " (that port does not accept agents; use the upstream port, 8001 by default)"
         }
-        421 => " (that is an admin port; agents connect to the upstream port, 8001 if nobody changed it)",
+        421 => " (that is an admin port; agents connect to the upstream port, 8001 by default)",
         _ if !by_node && forwards && !status.is_server_error() => {
-            " (a plugin of the node said so, or something in between)"
+            " (rejected by a plugin on the node, or by an intermediary)"
         }
         _ if !by_node && !status.is_server_error() => {
-            " (no node said so: is something else at this address, or in between?)"
+            " (the response is not from a Piko node: check the address and any intermediary)"
         }
         _ => "",
     }
 }
 
-/// Is this about a certificate, the server's or ours?
+/// Whether the error concerns the server or client certificate.
 pub(crate) fn is_certificate(error: &io::Error) -> bool {
     use rustls::Error as Tls;
     matches!(
@@ -129,7 +127,7 @@ pub(crate) fn is_certificate(error: &io::Error) -> bool {
             Tls::InvalidCertificate(_)
                 | Tls::NoCertificatesPresented
                 | Tls::UnsupportedNameType
-                // This is how a server says that it does not accept our certificate, or misses one.
+                // A server sends an alert when the client certificate is missing or rejected.
                 | Tls::AlertReceived(_)
         )
     )
@@ -144,21 +142,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_help_is_said() {
+    fn hints_match_the_error() {
         let tls = |error: rustls::Error| io::Error::new(io::ErrorKind::InvalidData, error);
         let wrong_scheme = rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType);
-        assert!(for_connect(&tls(wrong_scheme)).contains("write http://"));
-        assert!(for_connect(&io::ErrorKind::ConnectionRefused.into()).contains("nobody listens"));
+        assert!(for_connect(&tls(wrong_scheme)).contains("use http://"));
+        assert!(for_connect(&io::ErrorKind::ConnectionRefused.into()).contains("the node is running"));
         let unknown = rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer);
         assert!(for_certificate(&tls(unknown)).contains("root-cas"));
         let refused = |status, message, by_node| for_refusal(status, message, by_node, false);
         assert!(refused(StatusCode::BAD_REQUEST, "missing endpoint id", true).contains("8001"));
         assert!(refused(StatusCode::UNAUTHORIZED, "missing authorization", true).contains("token-file"));
         assert_eq!(refused(StatusCode::SERVICE_UNAVAILABLE, "draining", true), "");
-        assert!(refused(StatusCode::OK, "", false).contains("something else"));
-        // `piko forward` was sent to the port that it had tried.
+        assert!(refused(StatusCode::OK, "", false).contains("not from a Piko node"));
+        // A forwarder must not be pointed at the upstream port.
         let by_plugin = for_refusal(StatusCode::UNAUTHORIZED, "unauthorized", false, true);
-        assert!(by_plugin.contains("a plugin of the node"), "{by_plugin}");
+        assert!(by_plugin.contains("a plugin on the node"), "{by_plugin}");
         let message = for_refusal(StatusCode::NOT_FOUND, "not found", true, true);
         assert!(message.contains("proxy port, 8000") && !message.contains("8001"), "{message}");
     }

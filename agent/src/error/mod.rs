@@ -1,4 +1,4 @@
-//! Why an agent or a forwarder cannot run, and whose fault it is.
+//! Errors that keep an agent or a forwarder from running.
 
 pub(crate) mod dial;
 pub(crate) mod hint;
@@ -13,22 +13,22 @@ use piko_units::Invalid;
 
 pub use dial::DialError;
 
-/// Why an agent cannot run.
+/// The reason an agent or a forwarder cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
     /// The configuration has no listener, so there is nothing to serve.
     #[error(
-        "no listeners configured; give --endpoints my-endpoint/localhost:4000, or `listeners` in the file"
+        "no listeners configured; set --endpoints my-endpoint/localhost:4000, or `listeners` in the file"
     )]
     NoListeners,
     /// The configuration has no port, so there is nothing to forward.
-    #[error("no ports configured; give `ports` in the file, or use `piko forward tcp ADDR ENDPOINT`")]
+    #[error("no ports configured; set `ports` in the file, or use `piko forward tcp ADDR ENDPOINT`")]
     NoPorts,
-    /// The configuration makes no sense.
+    /// The configuration is invalid.
     #[error("{}: {}", .0.key, .0.message)]
     Config(Invalid),
-    /// The service cannot be addressed.
-    #[error("{0} is no service")]
+    /// The service address is invalid.
+    #[error("{0} is not a valid service address")]
     Service(String),
     /// The token file cannot be read.
     #[error("connect.token_file: {0}")]
@@ -41,48 +41,48 @@ pub enum AgentError {
     ServiceTls {
         /// The listener's endpoint.
         endpoint: String,
-        /// The file and what is wrong with it.
+        /// The underlying error, which names the file.
         source: TlsError,
     },
-    /// A port of ours cannot be bound.
+    /// A local port cannot be bound.
     #[error("{key}: cannot listen on {addr}: {source}")]
     Bind {
-        /// The key of the address in the configuration.
+        /// The configuration key of the address.
         key: String,
-        /// The address as it was given there.
+        /// The address as configured.
         addr: String,
-        /// The system's error.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// The system gives no thread.
-    #[error("no thread for traffic: {0}")]
+    /// A worker thread cannot be started.
+    #[error("cannot start a worker thread: {0}")]
     Threads(#[source] std::io::Error),
-    /// No node could be reached, or none took the agent.
+    /// No node was reachable, or none accepted the agent.
     #[error(transparent)]
     Dial(#[from] DialError),
-    /// The tunnel could not be set up, or ended by itself.
+    /// The tunnel could not be established, or closed unexpectedly.
     #[error(transparent)]
     Session(#[from] SessionError),
     /// The node refused a listener.
     #[error("listener refused: {message} ({code})")]
     Refused {
-        /// The node's stable code.
+        /// The node's error code.
         code: String,
-        /// The node's words for it.
+        /// The node's error message.
         message: String,
     },
-    /// The first connect took too long.
+    /// The first connection was not established in time.
     #[error("not connected within {within:?}: {last}")]
     ConnectTimeout {
         /// The configured `connect.timeout`.
         within: Duration,
-        /// What the last try failed with.
+        /// The error of the last attempt.
         last: String,
     },
 }
 
 impl AgentError {
-    /// True if another try with the same configuration cannot succeed.
+    /// Whether the configuration is at fault, so that a retry cannot succeed.
     pub fn is_config(&self) -> bool {
         match self {
             AgentError::NoListeners
@@ -101,7 +101,7 @@ impl AgentError {
         }
     }
 
-    /// Does the cluster refuse what was asked, the token or the right to a listener?
+    /// Whether the cluster rejected the token or denied a listener.
     pub fn is_not_permitted(&self) -> bool {
         match self {
             AgentError::Dial(DialError::Refused { status, .. }) => matches!(status.as_u16(), 401 | 403),
@@ -110,7 +110,7 @@ impl AgentError {
         }
     }
 
-    /// Was no node to be reached in time?
+    /// Whether no node was reachable within `connect.timeout`.
     pub fn is_unreachable(&self) -> bool {
         matches!(self, AgentError::ConnectTimeout { .. })
     }

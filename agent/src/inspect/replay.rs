@@ -124,8 +124,13 @@ fn write(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Bytes), Ref
     };
     // A body that is empty is said to be for methods that have one (RFC 9110, section 8.6).
     let has_one = !body.is_empty() || [Method::POST, Method::PUT, Method::PATCH].contains(&method);
-    let ask =
-        ServiceRequest::new(method, path, asked.host.parse().ok(), fields, has_one.then_some(body.len() as u64));
+    let ask = ServiceRequest::new(
+        method,
+        path,
+        asked.host.parse().ok(),
+        fields,
+        has_one.then_some(body.len() as u64),
+    );
     Ok((ask, body))
 }
 

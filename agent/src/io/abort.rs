@@ -1,4 +1,4 @@
-//! A connection whose bytes nothing frames: how it ends is all that tells its reader whether they are whole.
+//! A stream that resets its connection when dropped. For raw bytes, FIN versus RST is the only sign of truncation.
 
 use std::any::Any;
 use std::io::{IoSlice, Result};
@@ -13,8 +13,8 @@ use tokio_rustls::client::TlsStream;
 
 use super::tls::ServiceTls;
 
-/// Such a connection. Closed before its write side was shut down, it is reset, as a stream of a tunnel is: see
-/// [`set_reset_on_close`]. A unix socket knows no reset, and ends.
+/// Resets the connection if dropped before its write side is shut down, like a tunnel stream; see
+/// [`set_reset_on_close`]. A Unix socket has no reset and closes normally.
 pub(crate) struct AbortOnDrop(BoxIo);
 
 impl AbortOnDrop {
@@ -24,7 +24,7 @@ impl AbortOnDrop {
     }
 }
 
-/// The socket below a stream, if it is one of TCP.
+/// Returns the TCP socket underneath a stream, if there is one.
 pub(crate) fn tcp(io: &dyn Io) -> Option<&TcpStream> {
     let any: &dyn Any = io;
     if let Some(ServiceTls(tls)) = any.downcast_ref() {

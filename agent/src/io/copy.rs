@@ -1,10 +1,10 @@
-//! Two connections of bytes made one: each end hears all that the other has said, and sees how it ended.
+//! Bidirectional copy that delivers all data and propagates how each peer ended.
 //!
-//! | One end | The other |
+//! | One peer | The other peer |
 //! |---|---|
-//! | ends its side | sees that end, and may still speak |
-//! | refuses what it is sent | is still passed all that came from the first, and its end |
-//! | breaks off | is passed what came before, and is then broken off, too |
+//! | half-closes | sees EOF, and may keep sending |
+//! | rejects writes | still receives everything the first peer sent, and its EOF or reset |
+//! | aborts | receives the data sent so far, and is then aborted too |
 
 use std::future::poll_fn;
 use std::io::{ErrorKind, Result};
@@ -19,10 +19,12 @@ use tokio_util::sync::CancellationToken;
 use super::deferred_write_error::DeferredWriteError;
 use crate::limits::LINGER;
 
-/// Copies both ways until both ends are done. If one breaks off, both are dropped unfinished: they are of kinds that are
-/// reset then. `gone`: ready when `near` is gone, which reading does not tell once its side has ended. `websocket`: an end
-/// that was closed has a moment for its last words; of other protocols, the output of a command may outlive its input by
-/// far, and the node ends what is silent.
+/// Copies in both directions until both reach EOF. If one peer aborts, both streams are dropped without a shutdown,
+/// which resets them.
+///
+/// `gone` resolves when `near` disconnects, which reads cannot detect after its EOF. With `websocket`, the second
+/// direction gets [`LINGER`] to close after the first. Other protocols have no such limit, because a command's output
+/// may long outlive its input; the node closes idle connections.
 pub(crate) async fn copy_bidirectional(
     near: impl AsyncRead + AsyncWrite + Unpin + Send,
     far: impl AsyncRead + AsyncWrite + Unpin + Send,
@@ -32,7 +34,7 @@ pub(crate) async fn copy_bidirectional(
     let (mut from_near, mut to_near) = split(DeferredWriteError::new(near));
     let (mut from_far, mut to_far) = split(DeferredWriteError::new(far));
     let (near_ended, far_ended) = (CancellationToken::new(), CancellationToken::new());
-    // Both ends outlive it: what is dropped is reset.
+    // Borrows the streams, since dropping one resets it.
     let both = async {
         tokio::try_join!(
             copy_one_way(&mut from_near, &mut to_far, &near_ended),
@@ -48,31 +50,32 @@ pub(crate) async fn copy_bidirectional(
     };
     let ended = tokio::select! {
         ended = both => ended.map(drop),
-        // What it had said is still on its way, and then reading tells. But a service may never read it.
+        // Data from `near` may still be in transit, and reading it ends in the error. But the service may never read
+        // it.
         _ = async { gone.await; timeout(LINGER, near_ended.cancelled()).await } => {
             Err(ErrorKind::ConnectionReset.into())
         }
         () = closing, if websocket => Err(ErrorKind::TimedOut.into()),
     };
     if ended.is_err() {
-        // What was copied last leaves before its stream is reset.
+        // Let the last data go out before the stream is reset.
         sleep(FLUSH_DELAY).await;
     }
     ended
 }
 
-/// One direction, with its end. Unlike `tokio::io::copy`, it writes all that it has read before it reads that the
-/// rest is lost.
+/// Copies one direction, including its EOF. Unlike `tokio::io::copy`, it writes everything it has read before it can
+/// hit a read error.
 async fn copy_one_way(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
     ended: &CancellationToken,
 ) -> Result<()> {
     let (mut size, mut chunk) = (ReadSize::default(), BytesMut::new());
-    // One of both ends is a socket, which tokio's budget makes pause.
+    // One side is always a socket, so tokio's cooperative budget makes this loop yield.
     while poll_fn(|cx| size.poll_read(from, cx, &mut chunk)).await? > 0 {
         to.write_all_buf(&mut chunk).await?;
-        // TLS and WebSocket keep bytes back until then.
+        // TLS and WebSocket streams buffer until flushed.
         to.flush().await?;
     }
     to.shutdown().await?;
@@ -98,7 +101,7 @@ mod tests {
         (near.unwrap(), far.unwrap().0)
     }
 
-    /// Two ends, and what is between them.
+    /// Returns two peers and the task that copies between them.
     async fn proxied() -> (TcpStream, TcpStream, tokio::task::JoinHandle<Result<()>>) {
         let ((near, a), (b, far)) = (pair().await, pair().await);
         let (a, b) = (AbortOnDrop::new(Box::new(a)), AbortOnDrop::new(Box::new(b)));
@@ -106,7 +109,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn each_side_ends_by_itself() {
+    async fn each_direction_closes_independently() {
         let (mut near, mut far, task) = proxied().await;
         near.write_all(b"question").await.unwrap();
         near.shutdown().await.unwrap();
@@ -121,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_said_before_a_break_is_heard_and_the_break_is_seen() {
+    async fn data_is_delivered_before_a_reset() {
         let (near, mut far, task) = proxied().await;
         near.writable().await.unwrap();
         near.try_write(b"half of it").unwrap();
@@ -129,20 +132,20 @@ mod tests {
         far.read_exact(&mut received).await.unwrap();
         near.set_zero_linger().unwrap();
         drop(near);
-        let error = within("the break", far.read(&mut received)).await.unwrap_err();
+        let error = within("the reset", far.read(&mut received)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
         assert!(task.await.unwrap().is_err());
     }
 
-    /// What `tokio::io::copy` had read was lost with the break behind it.
+    /// `tokio::io::copy` loses buffered data when a read error follows it.
     #[tokio::test]
-    async fn a_slow_reader_hears_the_last_word_of_a_service_that_takes_no_more() {
+    async fn slow_reader_receives_the_final_data_of_a_service_that_resets() {
         let ((mut near, slow), (to_service, mut service)) = (duplex(4), pair().await);
         let task = tokio::spawn(copy_bidirectional(slow, to_service, pending(), false));
         near.write_all(b"an upload, and more").await.unwrap();
         service.write_all(b"that is too much for me").await.unwrap();
         service.peek(&mut [0]).await.unwrap();
-        // With bytes unread: its system resets the connection.
+        // Closing with unread data sends a reset.
         drop(service);
         let mut received = Vec::new();
         near.read_to_end(&mut received).await.unwrap();

@@ -1,6 +1,5 @@
-//! A connection whose other end is heard out. A service may answer an upload early and close: then it refuses what is
-//! still written to it, while its answer waits here to be read. So a write that fails is told by the read that finds
-//! nothing more.
+//! A stream that defers write errors until everything has been read. A service may respond to an upload early and
+//! close; writes then fail while its response is still unread. The error is reported by the read that reaches the end.
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -10,17 +9,17 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Such a connection. What is written after a write that failed goes nowhere, until all was read.
+/// Discards writes after a write error, until reading reaches the end.
 pub(crate) struct DeferredWriteError<I> {
     io: I,
     write_failed: WriteFailed,
-    /// Why writing failed, until the reader is told.
+    /// The deferred error.
     failed: Option<Error>,
-    /// There is nothing more to read: from now on a write that fails says so itself.
+    /// Reading has reached the end, so write errors are returned directly.
     ended: bool,
 }
 
-/// Has the other end refused to take more?
+/// A shared flag that is set once a write has failed.
 #[derive(Clone, Default)]
 pub(crate) struct WriteFailed(Arc<AtomicBool>);
 
@@ -39,14 +38,14 @@ impl<I> DeferredWriteError<I> {
         self.io
     }
 
-    /// For somebody who does not see the connection.
+    /// Returns the flag, for use after the stream has been handed to hyper.
     pub(crate) fn write_failed(&self) -> WriteFailed {
         self.write_failed.clone()
     }
 }
 
 impl<I: Unpin> DeferredWriteError<I> {
-    /// Writes, or counts it as `done` where the reader is to tell why it was not.
+    /// Runs a write operation. If its error is deferred, returns `done` as if it had succeeded.
     fn write<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -65,7 +64,7 @@ impl<I: Unpin> DeferredWriteError<I> {
         }
         if !self.write_failed.0.swap(true, Relaxed) {
             self.failed = Some(error);
-            // Nothing else may wake the reader of a connection that is broken.
+            // On a broken connection, nothing else may wake the reader.
             cx.waker().wake_by_ref();
         }
         Poll::Ready(Ok(done))
@@ -81,8 +80,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for DeferredWriteError<I> {
         }
         self.ended = true;
         match self.failed.take() {
-            // The system tells of a reset once, and the write was told: what is read looks like an end in order. It is
-            // one after a broken pipe: the other end had closed before it refused.
+            // The kernel reports a reset only once, and the write consumed it, so this read looks like a clean EOF.
+            // After a broken pipe it is one: the peer had closed before it rejected the write.
             Some(error) if error.kind() != ErrorKind::BrokenPipe => Poll::Ready(Err(error)),
             _ => Poll::Ready(read),
         }
@@ -125,17 +124,18 @@ mod tests {
 
     use super::*;
 
-    /// A connection, and the other end, which has read nothing of what was sent to it.
+    /// Returns a connection and its peer, which has unread data.
     async fn connection() -> (DeferredWriteError<TcpStream>, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut near = DeferredWriteError::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
+        let mut near =
+            DeferredWriteError::new(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
         near.write_all(b"an upload").await.unwrap();
         let (far, _) = listener.accept().await.unwrap();
         far.peek(&mut [0]).await.unwrap();
         (near, far)
     }
 
-    /// Writes until the other end's refusal is known.
+    /// Writes until a write fails.
     async fn write_until_failure(near: &mut DeferredWriteError<TcpStream>) {
         let write_failed = near.write_failed();
         let writing = async {
@@ -144,28 +144,28 @@ mod tests {
                 tokio::task::yield_now().await;
             }
         };
-        within("the other end refuses", writing).await;
+        within("a write fails", writing).await;
     }
 
     #[tokio::test]
-    async fn an_early_answer_is_read_though_the_rest_of_the_upload_was_refused() {
+    async fn early_response_is_readable_after_a_write_error() {
         let (mut near, mut far) = connection().await;
         far.write_all(b"too large").await.unwrap();
-        // With bytes unread: its system resets the connection.
+        // Closing with unread data sends a reset.
         drop(far);
         write_until_failure(&mut near).await;
         let mut response = [0; 32];
         assert_eq!(near.read(&mut response).await.unwrap(), 9);
         assert_eq!(near.read(&mut response).await.unwrap_err().kind(), ErrorKind::ConnectionReset);
-        assert!(near.write_all(b"into the void").await.is_err(), "there is nobody left to hear out");
+        assert!(near.write_all(b"into the void").await.is_err(), "errors are not deferred after the end");
     }
 
     #[tokio::test]
-    async fn an_end_in_order_stays_one_though_more_was_written_after_it() {
+    async fn clean_eof_stays_clean_after_a_write_error() {
         let (mut near, mut far) = connection().await;
         far.read_exact(&mut [0; 9]).await.unwrap();
         far.write_all(b"that is all").await.unwrap();
-        // A drop alone sends no end while a child that another test is starting has a copy of the socket.
+        // A drop alone sends no FIN while a child process that another test is spawning holds a copy of the socket.
         far.shutdown().await.unwrap();
         drop(far);
         write_until_failure(&mut near).await;

@@ -1,6 +1,6 @@
 //! DNS lookups through the system resolver: one in flight per name, shared by all callers, with a timeout.
 //!
-//! `getaddrinfo` blocks a thread and cannot be cancelled. With a lookup per request, a resolver that does not respond
+//! `getaddrinfo` blocks a thread and cannot be canceled. With a lookup per request, a resolver that does not respond
 //! would fill the blocking pool, and names that need no resolver would queue behind it.
 
 use std::collections::HashMap;

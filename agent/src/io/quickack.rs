@@ -1,8 +1,8 @@
-//! A connection that acknowledges an answer's parts as they come. A service may write head and body apart. Then its system keeps
-//! the second part back until the first is acknowledged (RFC 896), and ours waits 40 ms with that, in case it has something
-//! to send (RFC 1122, section 4.2.3.2): every answer would take as long.
+//! A stream that acknowledges partial responses immediately. If a service writes head and body separately, Nagle's
+//! algorithm (RFC 896) holds the body until the head is acknowledged, and delayed ACK (RFC 1122, section 4.2.3.2) would
+//! add 40 ms to every response.
 //!
-//! It sees each read, so it also notices when a download begins: see [`loopback::cap_receive_buffer`].
+//! Since it sees every read, it also detects the start of a download; see [`loopback::cap_receive_buffer`].
 
 use std::io::{IoSlice, Result};
 use std::pin::Pin;
@@ -16,38 +16,38 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::abort::tcp;
 
-/// A larger piece is not the last small one of a write: its system goes on by itself.
+/// Reads of at least this size are full segments, which do not make the sender wait for an ACK.
 const SMALL: usize = 1400;
-/// A read of so many bytes is part of a download.
+/// A read of at least this size indicates a download.
 const LARGE: usize = 32 << 10;
 
-/// Such a connection.
+/// Sets `TCP_QUICKACK` when a reader is waiting for the rest of a response.
 pub(crate) struct QuickAck {
     io: BoxIo,
     ack: AckState,
-    /// Its receive buffer is capped, or is not to be capped.
+    /// The receive buffer has been capped, or needs no cap.
     buffer_capped: bool,
 }
 
-/// What whoever waits for an answer, and its connection, know of each other.
+/// State shared between the stream and the request that waits on it.
 #[derive(Clone, Default)]
 pub(crate) struct AckState(Arc<State>);
 
 #[derive(Default)]
 struct State {
-    /// A small piece came, and nothing was sent since, which would have acknowledged it.
+    /// A small segment arrived, and no write has acknowledged it since.
     is_pending: AtomicBool,
-    /// More of the answer is waited for. Else there is nothing to hurry for.
+    /// The request is waiting for more of the response.
     waiting: AtomicBool,
 }
 
 impl AckState {
-    /// Would the next part of an answer be kept back?
+    /// Whether a delayed ACK may be holding back the rest of the response.
     pub(crate) fn is_pending(&self) -> bool {
         self.0.is_pending.load(Relaxed)
     }
 
-    /// From now on, is a read that finds nothing one for more of an answer?
+    /// Sets whether a pending read is waiting for more of a response.
     pub(crate) fn set_waiting(&self, waiting: bool) {
         self.0.waiting.store(waiting, Relaxed);
     }
@@ -87,7 +87,7 @@ impl AsyncRead for QuickAck {
                 self.set_pending(false);
                 #[cfg(target_os = "linux")]
                 if let Some(tcp) = tcp(&*self.io) {
-                    // Without it, the rest comes 40 ms later.
+                    // On failure, the rest arrives 40 ms later.
                     let _ = tcp.set_quickack(true);
                 }
             }
@@ -134,7 +134,7 @@ mod tests {
 
     use super::*;
 
-    /// Polls it once, with nothing there.
+    /// Polls for a read once, and expects no data.
     async fn read_nothing(near: &mut QuickAck) {
         let mut byte = [0];
         let polled =
@@ -142,34 +142,34 @@ mod tests {
         assert!(polled.await.is_pending());
     }
 
-    /// Linux let it grow to 10 MiB.
+    /// Without the cap, Linux grows the buffer to 10 MiB.
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn a_download_from_a_local_service_settles_the_receive_buffer() {
+    async fn download_from_a_local_service_caps_the_receive_buffer() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
-        // As if it had grown: when it does is up to the system.
+        // Simulates autotuning, whose timing is up to the kernel.
         socket.set_recv_buffer_size(200 << 10).unwrap();
         let mut near = QuickAck::new(Box::new(socket.connect(listener.local_addr().unwrap()).await.unwrap()));
         let (mut service, _) = listener.accept().await.unwrap();
         let mut buf = vec![0; 1 << 20];
         service.write_all(b"a head").await.unwrap();
         near.read_exact(&mut buf[..6]).await.unwrap();
-        assert!(!near.buffer_capped, "small answers cost no system call");
+        assert!(!near.buffer_capped, "small responses cost no system call");
         let body = buf.clone();
         tokio::try_join!(service.write_all(&body), near.read_exact(&mut buf)).unwrap();
         assert!(near.buffer_capped);
     }
 
     #[tokio::test]
-    async fn only_the_first_part_of_an_answer_is_acknowledged_in_haste() {
+    async fn only_a_partial_response_triggers_a_quick_ack() {
         let (near, mut service) = duplex(1 << 16);
         let mut near = QuickAck::new(Box::new(near));
         let ack = near.ack();
         service.write_all(b"a head").await.unwrap();
         near.read_exact(&mut [0; 6]).await.unwrap();
         read_nothing(&mut near).await;
-        assert!(ack.is_pending(), "nobody waits: it may have been a whole answer");
+        assert!(ack.is_pending(), "no reader is waiting: the response may be complete");
         ack.set_waiting(true);
         read_nothing(&mut near).await;
         assert!(!ack.is_pending());
@@ -177,10 +177,10 @@ mod tests {
         service.write_all(b"a body").await.unwrap();
         near.read_exact(&mut [0; 6]).await.unwrap();
         near.write_all(b"the next request").await.unwrap();
-        assert!(!ack.is_pending(), "that acknowledged it");
+        assert!(!ack.is_pending(), "the write carried the ACK");
 
         service.write_all(&[0; SMALL]).await.unwrap();
         near.read_exact(&mut [0; SMALL]).await.unwrap();
-        assert!(!ack.is_pending(), "its system sends the rest by itself");
+        assert!(!ack.is_pending(), "a full segment needs no quick ACK");
     }
 }

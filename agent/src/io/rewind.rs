@@ -1,4 +1,4 @@
-//! An answer that is read once more from its start: what hyper has read of it, then the rest of the connection.
+//! A stream that replays a response from its start: the bytes hyper has already read, then the rest of the connection.
 
 use std::io::{Cursor, Result};
 use std::pin::Pin;
@@ -8,17 +8,17 @@ use bytes::Bytes;
 use piko_tunnel::io::BoxIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, Chain, ReadBuf};
 
-/// Stands for the connection while hyper asks for the answer again. The service has the request: what is written here goes
-/// nowhere.
+/// Stands in for the connection while hyper parses the response again. Discards writes, because the service already has
+/// the request.
 pub(crate) struct Rewind {
     response: Chain<Cursor<Bytes>, BoxIo>,
-    /// hyper has written its request. Nothing is read before that, since hyper takes an answer without a request for an error.
+    /// Reads wait for this, because hyper treats a response without a request as an error.
     request_written: bool,
     reader: Option<Waker>,
 }
 
 impl Rewind {
-    /// `read`: what came of the answer so far.
+    /// `read` is the part of the response that was already read.
     pub(crate) fn new(read: Bytes, rest: BoxIo) -> Rewind {
         Rewind { response: Cursor::new(read).chain(rest), request_written: false, reader: None }
     }

@@ -1,5 +1,5 @@
-//! TLS to a service, whose end need not be announced. Python's `ssl` and others close the connection without a
-//! `close_notify`, and browsers, curl and Go take that for an end, too. Of a body with a length, hyper misses the rest.
+//! A TLS stream to a service that tolerates a missing `close_notify`. Python's `ssl` and others close without one, and
+//! browsers, curl and Go treat that as EOF too. hyper still detects a truncated body that has a length.
 
 use std::io::{ErrorKind, IoSlice, Result};
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-/// Such a connection.
+/// Maps an unexpected EOF to a clean one.
 pub(crate) struct ServiceTls(pub(crate) TlsStream<TcpStream>);
 
 impl AsyncRead for ServiceTls {

@@ -1,4 +1,4 @@
-//! A listener's own name and password (HTTP Basic, RFC 7617), asked for before anything reaches the service.
+//! HTTP Basic authentication (RFC 7617) for a listener, checked before a request reaches the service.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,10 +7,10 @@ use h2::server::SendResponse;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, header};
 use piko_wire::headers;
 
-/// The stable code of an answer to whoever has not logged in.
+/// The error code for an unauthenticated request.
 const CODE: &str = "login_required";
 
-/// Who may use a listener.
+/// A listener's credentials.
 #[derive(Clone)]
 pub(crate) struct BasicAuth {
     /// `user:password` in base64, as clients send it.
@@ -18,15 +18,15 @@ pub(crate) struct BasicAuth {
 }
 
 impl BasicAuth {
-    /// `user:password`, checked with the configuration.
+    /// `text` is `user:password`, already validated with the configuration.
     pub(crate) fn new(text: &str) -> BasicAuth {
         BasicAuth { expected: STANDARD.encode(text) }
     }
 
-    /// Is the client logged in? Then the service does not get to see by what: it has nothing to do with it.
+    /// Checks the credentials. On success, removes them so that the service never sees them.
     pub(crate) fn authorize(&self, headers: &mut HeaderMap) -> bool {
         let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
-        // RFC 9110, section 11.1: the scheme's case does not matter.
+        // The scheme is case-insensitive (RFC 9110, section 11.1).
         let valid = given.and_then(|value| value.split_once(' ')).is_some_and(|(scheme, credentials)| {
             scheme.eq_ignore_ascii_case("basic")
                 && constant_time_eq(credentials.trim().as_bytes(), self.expected.as_bytes())
@@ -38,21 +38,18 @@ impl BasicAuth {
     }
 }
 
-/// In a time that says nothing of where they differ.
+/// Compares in a time that does not reveal where the inputs differ.
 fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
 }
 
-/// Asks a client to log in.
+/// Responds with 401 and a Basic challenge.
 pub(crate) fn challenge(respond: &mut SendResponse<Bytes>, method: &Method) -> StatusCode {
     let body = Bytes::from(format!("{{\"error\":\"log in with user and password\",\"code\":\"{CODE}\"}}\n"));
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::UNAUTHORIZED;
     let out = response.headers_mut();
-    out.insert(
-        header::WWW_AUTHENTICATE,
-        HeaderValue::from_static("Basic realm=\"piko\", charset=\"UTF-8\""),
-    );
+    out.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"piko\", charset=\"UTF-8\""));
     out.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     out.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
     out.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -61,7 +58,7 @@ pub(crate) fn challenge(respond: &mut SendResponse<Bytes>, method: &Method) -> S
     if let Ok(mut send) = respond.send_response(response, is_head)
         && !is_head
     {
-        // A stream that is gone by now needs no answer.
+        // The stream may already be reset.
         let _ = send.send_data(body, true);
     }
     StatusCode::UNAUTHORIZED
@@ -73,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_name_and_password_let_in_and_they_go_no_further() {
+    fn only_valid_credentials_pass_and_are_removed() {
         let login = BasicAuth::new("me:pass:word");
         let authorize = |value: &str| {
             let mut headers = HeaderMap::new();

@@ -1,6 +1,6 @@
-//! Asks services whether they work, for the listeners that want that, and tells all tunnels what changed.
+//! Active health checks for the listeners that configure them. Changes are published to all tunnels.
 //!
-//! One task a listener, one question at a time; [`HealthState`] turns its results into a state.
+//! Each listener has one task that runs one check at a time; [`HealthState`] applies the thresholds.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,16 +14,16 @@ use crate::client::connect;
 use crate::config::{Health, Question};
 use crate::service::{Service, Services, Target};
 
-/// Endpoints whose services do not work, by their probes.
+/// Endpoints whose services are failing their health checks.
 pub(crate) type UnhealthyEndpoints = BTreeSet<String>;
 
-/// The result of the probes of one service.
+/// The health of one service.
 #[derive(Debug)]
 struct HealthState {
     healthy: bool,
-    /// Results in a row that say otherwise.
+    /// Consecutive results that contradict `healthy`.
     streak: u32,
-    /// There was one: the first counts alone, so that nobody is sent to a service that never worked.
+    /// The first result applies immediately, so that no traffic goes to a service that has never been healthy.
     has_result: bool,
 }
 
@@ -32,7 +32,7 @@ impl HealthState {
         HealthState { healthy: true, streak: 0, has_result: false }
     }
 
-    /// Takes a result. Returns true if it changed the state.
+    /// Records a result. Returns true if the state changed.
     fn record(&mut self, passed: bool, config: &Health) -> bool {
         let first = !std::mem::replace(&mut self.has_result, true);
         if passed == self.healthy {
@@ -49,7 +49,7 @@ impl HealthState {
     }
 }
 
-/// Probes all services that are to be, until the set is dropped.
+/// Checks every service that has a health check, until the returned set is dropped.
 pub(crate) fn probe_all(
     services: &Services,
     unhealthy: &Arc<watch::Sender<UnhealthyEndpoints>>,
@@ -63,16 +63,15 @@ pub(crate) fn probe_all(
     probing
 }
 
-/// Probes one service for ever.
 async fn probe(service: Arc<Service>, config: Health, unhealthy: Arc<watch::Sender<UnhealthyEndpoints>>) {
     let (mut state, endpoint) = (HealthState::new(), service.endpoint.to_string());
     loop {
         let outcome = timeout(config.timeout, check(&service, &config.question)).await;
-        let result = outcome.unwrap_or_else(|_| Err("no answer in time".into()));
+        let result = outcome.unwrap_or_else(|_| Err("timed out".into()));
         if state.record(result.is_ok(), &config) {
             match &result {
-                Ok(()) => info!(endpoint, "service works again"),
-                Err(why) => warn!(endpoint, why, "service does not work, by its health probe"),
+                Ok(()) => info!(endpoint, "service is healthy again"),
+                Err(why) => warn!(endpoint, why, "service is unhealthy: health check failed"),
             }
             unhealthy.send_modify(|all| {
                 let _ = if state.healthy { all.remove(&endpoint) } else { all.insert(endpoint.clone()) };
@@ -82,13 +81,13 @@ async fn probe(service: Arc<Service>, config: Health, unhealthy: Arc<watch::Send
     }
 }
 
-/// Asks once. Whatever a service says, it is an answer or a failure.
+/// Runs one check. The error describes the failure.
 async fn check(service: &Service, question: &Question) -> Result<(), String> {
     match (question, &service.target) {
         (Question::Http(path, host, (first, last)), Target::Http(pool)) => {
             let status = pool.probe(path.clone(), host).await?;
             let passed = (first..=last).contains(&&status);
-            if passed { Ok(()) } else { Err(format!("answered {}", status.as_u16())) }
+            if passed { Ok(()) } else { Err(format!("unexpected status {}", status.as_u16())) }
         }
         (Question::Tcp, Target::Http(pool)) => pool.probe_connect().await,
         (_, Target::Tcp(place)) => connect::raw(place, service.proxy_protocol, None)
@@ -113,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn a_state_changes_after_so_many_results_in_a_row() {
+    fn state_changes_at_the_threshold() {
         let (mut state, config) = (HealthState::new(), config(2, 3));
         let mut states = |results: &[bool]| {
             results.iter().map(|passed| (state.record(*passed, &config), state.healthy)).collect::<Vec<_>>()
         };
-        assert_eq!(states(&[false]), [(true, false)], "the first counts alone");
+        assert_eq!(states(&[false]), [(true, false)], "the first result applies immediately");
         assert_eq!(states(&[true, false, true]), [(false, false); 3]);
         assert_eq!(states(&[true]), [(true, true)]);
         assert_eq!(states(&[false, false, true, false, false]), [(false, true); 5]);
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_comes_a_state_agrees_with_the_last_results() {
+    fn state_follows_any_sequence_of_results() {
         for seed in 0..300 {
             let mut rng = StdRng::seed_from_u64(seed);
             let config = config(rng.random_range(1..5), rng.random_range(1..5));

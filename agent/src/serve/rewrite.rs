@@ -1,4 +1,5 @@
-//! Request and response rewriting for a service that has another host name than its clients use, or lives below a path.
+//! Request and response rewriting for a service with a different host name than its clients use, or under a path
+//! prefix.
 
 use std::net::IpAddr;
 
@@ -8,7 +9,7 @@ use piko_wire::failure::Failure;
 
 use crate::client::request::ServiceRequest;
 
-/// Where WebDAV moves and copies to (RFC 4918, section 10.3).
+/// The target of a WebDAV MOVE or COPY (RFC 4918, section 10.3).
 const DESTINATION: HeaderName = HeaderName::from_static("destination");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -27,15 +28,15 @@ pub(crate) struct RequestRewriter {
     pub(crate) host: Option<Authority>,
     /// The address that the agent connects to.
     pub(crate) addr: Option<Authority>,
-    /// The path it is below: empty, or as `/a/b`.
+    /// The path prefix: empty, or like `/a/b`.
     pub(crate) prefix: String,
-    /// `http` or `https`: how addresses in its answers begin.
+    /// The service's scheme: `http` or `https`.
     pub(crate) scheme: &'static str,
-    /// Addresses in its answers are mapped back.
+    /// Whether to map the service's URLs in response headers back to the public origin.
     pub(crate) rewrite_responses: bool,
 }
 
-/// Maps the addresses in an answer back to the client's.
+/// Maps the service's URLs in response headers back to the public origin.
 #[derive(Debug)]
 pub(crate) struct ResponseRewriter {
     client: Origin,
@@ -76,9 +77,9 @@ impl RequestRewriter {
     /// service's CSRF check works as it would without a tunnel.
     ///
     /// # Errors
-    /// If the path leads out of the part of the service that is served.
+    /// If the path escapes the prefix.
     pub(crate) fn apply(&self, head: &mut ServiceRequest) -> Result<Option<Box<ResponseRewriter>>, Failure> {
-        // To others, a field of that name is the service's own affair.
+        // `Destination` has no defined meaning for other methods, so it is left alone.
         if matches!(head.method.as_str(), "COPY" | "MOVE")
             && let Some(named) = head.headers.get(DESTINATION)
         {
@@ -101,14 +102,19 @@ impl RequestRewriter {
             rewrite_forwarded(&mut head.headers, &client, &service);
             head.set_host(host.clone());
         }
-        // Boxed: it is rare, and a request's future would have room for it at each step.
+        // Boxed because it is rare, and would otherwise enlarge every request's future.
         Ok(self.rewrite_responses.then(|| {
-            Box::new(ResponseRewriter { client, service, addr: self.addr.clone(), prefix: self.prefix.clone() })
+            Box::new(ResponseRewriter {
+                client,
+                service,
+                addr: self.addr.clone(),
+                prefix: self.prefix.clone(),
+            })
         }))
     }
 
-    /// Where a WebDAV client moves or copies to. On the host that it knows, that becomes a path: services refuse an
-    /// `https://` one where they are asked by HTTP. Returns `None` if it stays as it is.
+    /// Rewrites a WebDAV `Destination`. A URL on the client's host becomes a path, because services reject an
+    /// `https://` destination on a plain HTTP request. Returns `None` to leave it unchanged.
     fn destination(&self, named: &HeaderValue, client: &str) -> Result<Option<HeaderValue>, Failure> {
         let own = |url: &str| {
             let Some((scheme, rest)) = url.split_once("://").filter(|_| !url.starts_with('/')) else {
@@ -124,15 +130,15 @@ impl RequestRewriter {
                 Ok(HeaderValue::from_str(path.as_str()).ok())
             }
             None if self.prefix.is_empty() => Ok(None),
-            // It may be the service's own name for itself.
+            // It may name the service directly and so escape the prefix.
             None => Err(Failure::PathOutside),
         }
     }
 }
 
-/// A path below the prefix. Returns `None` if it stays as it is.
+/// Prepends the prefix to a path. Returns `None` to leave it unchanged.
 fn with_prefix(prefix: &str, path: &PathAndQuery) -> Result<Option<PathAndQuery>, Failure> {
-    // `*` is the whole server (RFC 9110, section 7.1), and below nothing.
+    // `*` addresses the whole server (RFC 9110, section 7.1) and takes no prefix.
     if prefix.is_empty() || path.as_str() == "*" {
         return Ok(None);
     }
@@ -142,15 +148,21 @@ fn with_prefix(prefix: &str, path: &PathAndQuery) -> Result<Option<PathAndQuery>
     PathAndQuery::try_from(format!("{prefix}{path}")).map(Some).map_err(|_| Failure::PathOutside)
 }
 
-/// Does a path have a `..` in it, in a spelling that some service takes for one?
+/// Whether a path has a `..` segment, in any encoding that some service would accept.
 fn has_parent_segment(path: &str) -> bool {
     let plain = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
-    // Tomcat and others take parameters for no part of a segment.
+    // Tomcat and others strip `;` parameters from a segment.
     plain.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
 }
 
-/// Writes the service's origin where a field has the client's.
-fn rewrite_origin(headers: &mut HeaderMap, name: &HeaderName, client: &Origin, service: &Origin, prefix: &str) {
+/// Replaces the public origin in a header with the service's.
+fn rewrite_origin(
+    headers: &mut HeaderMap,
+    name: &HeaderName,
+    client: &Origin,
+    service: &Origin,
+    prefix: &str,
+) {
     let Some(value) = headers.get(name).and_then(|value| value.to_str().ok()) else { return };
     let Some((scheme, rest)) = value.split_once("://") else { return };
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
@@ -166,7 +178,7 @@ fn rewrite_origin(headers: &mut HeaderMap, name: &HeaderName, client: &Origin, s
     }
 }
 
-/// Makes the forwarding headers that a request has name the service's origin. Those about the client's address stay.
+/// Points the request's existing forwarding headers at the service's origin. Client address headers are unchanged.
 fn rewrite_forwarded(headers: &mut HeaderMap, client: &Origin, service: &Origin) {
     let mut set = |name: HeaderName, value: &str, always: bool| {
         if (headers.remove(&name).is_some() || always)
@@ -227,7 +239,7 @@ fn is_local(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }
 
-/// Do two authorities name one host and port? Without regard to case, and to a port that goes without saying.
+/// Whether two authorities are equal, ignoring case and the scheme's default port.
 fn same_host(one: &str, other: &str, scheme: &str) -> bool {
     let port = if scheme.eq_ignore_ascii_case("https") { ":443" } else { ":80" };
     let bare = |authority: &str| authority.strip_suffix(port).unwrap_or(authority).to_ascii_lowercase();
@@ -235,7 +247,7 @@ fn same_host(one: &str, other: &str, scheme: &str) -> bool {
 }
 
 impl ResponseRewriter {
-    /// Maps the addresses in an answer's head back. What names other hosts stays as it is.
+    /// Rewrites the URLs and cookies in a response head. Those of other hosts are unchanged.
     pub(crate) fn apply(&self, headers: &mut HeaderMap) {
         for name in [header::LOCATION, header::CONTENT_LOCATION] {
             replace(headers, &name, |value| self.url(value));
@@ -275,7 +287,7 @@ impl ResponseRewriter {
             || own_port == Some(port.unwrap_or(default_port(scheme))) && own_host()
     }
 
-    /// A URL, or a path from the root. Returns `None` if it is another host's, or needs no mapping.
+    /// Maps a URL or an absolute path. Returns `None` if it belongs to another host or needs no mapping.
     fn url(&self, url: &str) -> Option<String> {
         let (scheme, rest) = match url.split_once("//") {
             Some(("", rest)) => ("", rest),
@@ -298,7 +310,7 @@ impl ResponseRewriter {
         Some(format!("{scheme}//{}{path}", self.client.authority))
     }
 
-    /// A path without the prefix. Returns `None` if it is not below it.
+    /// Strips the prefix from a path. Returns `None` if the path is outside it.
     fn path(&self, path: &str) -> Option<String> {
         let rest = path.strip_prefix(self.prefix.as_str())?;
         match rest.chars().next() {
@@ -308,8 +320,7 @@ impl ResponseRewriter {
         }
     }
 
-    /// A cookie for the service's host, or for hosts above it, becomes one of the client's host alone; its path loses
-    /// the prefix.
+    /// Makes a cookie for the service's host, or a parent domain, host-only, and strips the prefix from its path.
     fn cookie(&self, cookie: &str) -> String {
         let is_own = |domain: &str| is_local(domain) || self.own_hosts().any(|host| is_within(host, domain));
         let mut mapped: Vec<String> = Vec::new();
@@ -330,13 +341,13 @@ impl ResponseRewriter {
     }
 }
 
-/// `http:` and its like (RFC 3986, section 3.1).
+/// Whether the text is a scheme with its colon, such as `http:` (RFC 3986, section 3.1).
 fn is_scheme(text: &str) -> bool {
     let name = text.strip_suffix(':').filter(|name| !name.is_empty());
     name.is_some_and(|name| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte)))
 }
 
-/// Is a host the domain, or below it?
+/// Whether a host is the domain or one of its subdomains.
 fn is_within(host: &str, domain: &str) -> bool {
     let (host, domain) = (host.to_ascii_lowercase(), domain.trim_start_matches('.').to_ascii_lowercase());
     !domain.is_empty()
@@ -368,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_asked_under_its_name_and_below_its_path() {
+    fn request_gets_the_service_host_and_prefix() {
         let request = written(&rewriter(Some("localhost:8888"), "/lab"), head("/a?b=/../c", &[]));
         assert_eq!(
             (request.uri().to_string().as_str(), request.headers()["host"].to_str().unwrap()),
@@ -388,19 +399,15 @@ mod tests {
             assert_eq!(refused, Failure::PathOutside, "{path}");
         }
         let request = written(&rewriter(None, "/lab"), head("?a=b", &[]));
-        assert_eq!(
-            request.uri().to_string(),
-            "/lab/?a=b",
-            "also where an earlier node passes it without its slash"
-        );
+        assert_eq!(request.uri().to_string(), "/lab/?a=b", "an older node may omit the slash");
         for path in ["/a..b", "/...", "/a?x=../..", "/.well-known/x"] {
             assert!(rewriter(None, "/lab").apply(&mut head(path, &[])).is_ok(), "{path}");
         }
     }
 
-    /// NGINX and Apache refused each rename by `https`, and a copy could leave the part that is served.
+    /// NGINX and Apache reject an `https` destination, and a copy must not escape the prefix.
     #[test]
-    fn a_webdav_client_moves_to_a_path_of_what_is_served() {
+    fn webdav_destination_becomes_a_path_under_the_prefix() {
         let sent = |method: &str, prefix: &str, to: &str| {
             let mut request = head("/a", &[("destination", to)]);
             request.method = method.parse().unwrap();
@@ -416,13 +423,13 @@ mod tests {
         assert_eq!(moved("", elsewhere).as_deref(), Ok(elsewhere), "the service refuses it");
         for outside in [elsewhere, "http://shop.example/../b", "/..%2fb", "b", ""] {
             assert_eq!(moved("/lab", outside), Err(Failure::PathOutside), "{outside}");
-            assert_eq!(sent("GET", "/lab", outside).as_deref(), Ok(outside), "it is no WebDAV");
+            assert_eq!(sent("GET", "/lab", outside).as_deref(), Ok(outside), "not a WebDAV method");
         }
     }
 
-    /// The service's protection against requests from other sites still works.
+    /// Keeps the service's CSRF protection effective.
     #[test]
-    fn the_clients_own_origin_follows_the_host_and_no_other() {
+    fn only_the_public_origin_is_rewritten() {
         for (name, value, expected) in [
             ("origin", "https://shop.example", "http://localhost:8888"),
             ("origin", "https://SHOP.example:443", "http://localhost:8888"),
@@ -443,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_in_an_answer_are_mapped_back() {
+    fn response_urls_are_mapped_back() {
         let mut request = head("/", &[("x-forwarded-proto", "https")]);
         let responses = rewriter(Some("localhost:8888"), "/lab").apply(&mut request).unwrap().unwrap();
         for (name, value, expected) in [
@@ -481,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cookie_of_a_domain_above_the_service_becomes_the_clients_hosts() {
+    fn cookie_domain_matches_subdomains() {
         assert!(is_within("app.corp.example", "corp.example") && is_within("app.example", ".app.example"));
         assert!(!is_within("app.example", "pp.example") && !is_within("app.example", ""));
     }

@@ -1,4 +1,4 @@
-//! One TCP connection from the node, to the service.
+//! Proxying of one TCP connection from the node to the service.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
@@ -30,7 +30,7 @@ use crate::io::copy::copy_bidirectional;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::service::Service;
 
-/// Connects, and copies both ways: see [`copy_bidirectional`].
+/// Connects to the service and copies in both directions; see [`copy_bidirectional`].
 pub(crate) async fn serve(
     request: Request<Receiver>,
     mut respond: SendResponse<Bytes>,
@@ -77,11 +77,11 @@ pub(crate) async fn serve(
         let client_io = TunnelStream::new(send, body, Bytes::new());
         let gone = client_io.reset();
         let client_io: BoxIo = match is_websocket {
-            // The client asked by WebSocket, so its bytes travel in messages.
+            // The client connected over WebSocket, so its bytes are framed as messages.
             true => Box::new(websocket::server(client_io).await.agreed(&head.headers)),
             false => Box::new(client_io),
         };
-        // How a connection ends is no news: both sides have seen it.
+        // Logged only at debug level: both peers have seen how the connection ended.
         let ended = copy_bidirectional(client_io, service_io, gone, false).await;
         debug!(endpoint = %service.endpoint, ?ended, "connection ended");
     }
@@ -98,7 +98,8 @@ pub(crate) async fn serve(
     }
 }
 
-/// The answer that opens the connection. One in messages agrees to half-close, where the client asked for it.
+/// Builds the response that opens the connection. Accepts the half-close WebSocket subprotocol if the client offered
+/// it.
 fn opened(request_headers: &HeaderMap) -> Response<()> {
     let mut response = Response::new(());
     if lists(request_headers, SEC_WEBSOCKET_PROTOCOL, WS_TCP_PROTOCOL) {
@@ -107,7 +108,7 @@ fn opened(request_headers: &HeaderMap) -> Response<()> {
     response
 }
 
-/// The client, as the node names it: with its port, unless it came by a proxy.
+/// The client address reported by the node. The port is 0 if the client came through a proxy.
 fn client(headers: &HeaderMap) -> Option<SocketAddr> {
     let named = headers.get(headers::REAL_IP)?.to_str().ok()?;
     named.parse().or_else(|_| named.parse().map(|ip: IpAddr| SocketAddr::new(ip, 0))).ok()

@@ -1,4 +1,4 @@
-//! Connections of bytes: how one that its client has left ends.
+//! Tests for the teardown of TCP and upgraded connections.
 
 use http::Request;
 use piko_test_support::{eventually, within};
@@ -8,10 +8,10 @@ use tokio::net::TcpListener;
 use super::{Tunnel, head};
 use crate::config::{AgentConfig, ListenerConfig, Protocol};
 
-/// A client that has ended its side and then goes away is noticed, however silent the service is: reads tell no more
-/// of it by then, and there is nothing to write.
+/// A client that disconnects after half-closing must be detected even if the service is silent, when there is nothing
+/// left to read or write.
 #[tokio::test]
-async fn a_client_that_goes_after_its_end_ends_the_connection() {
+async fn disconnect_after_half_close_ends_the_connection() {
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = service.local_addr().unwrap().to_string();
     let mut config = AgentConfig::default();
@@ -36,18 +36,19 @@ async fn a_client_that_goes_after_its_end_ends_the_connection() {
         assert_eq!(response.status(), 200);
         stream.send_data("input".into(), true).unwrap();
         let mut read = Vec::new();
-        within("the client's end", far.read_to_end(&mut read)).await.unwrap();
+        within("the client's EOF", far.read_to_end(&mut read)).await.unwrap();
         assert_eq!(read, b"input");
         stream.send_reset(h2::Reason::CANCEL);
         drop((response, stream));
-        // The service says nothing.
-        eventually("the agent lets go", || async { tunnel.streams.tasks.is_empty().then_some(()) }).await;
+        // The service stays silent.
+        eventually("the stream's task ends", || async { tunnel.streams.tasks.is_empty().then_some(()) })
+            .await;
     }
 }
 
-/// Its stream was reset as soon as the service had reset its connection, and h2 drops what waits on such a stream.
+/// h2 drops queued data when a stream is reset, so the reset must wait for the service's final data.
 #[tokio::test]
-async fn a_client_hears_the_last_word_of_a_service_before_its_stream_is_reset() {
+async fn final_data_is_delivered_before_the_stream_is_reset() {
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = service.local_addr().unwrap().to_string();
     let mut config = AgentConfig::default();
@@ -58,10 +59,10 @@ async fn a_client_hears_the_last_word_of_a_service_before_its_stream_is_reset() 
     let (mut far, _) = within("a connection", service.accept()).await.unwrap();
     within("the upload", far.peek(&mut [0])).await.unwrap();
     far.write_all(b"too large").await.unwrap();
-    // With bytes unread: its system resets the connection.
+    // Closing with unread data sends a reset.
     drop(far);
     let mut response = head(response).await.into_body();
-    assert_eq!(within("its last word", response.data()).await.unwrap().unwrap(), "too large");
-    let ended = within("the break", response.data()).await.unwrap().unwrap_err();
+    assert_eq!(within("the final data", response.data()).await.unwrap().unwrap(), "too large");
+    let ended = within("the reset", response.data()).await.unwrap().unwrap_err();
     assert_eq!(ended.reason(), Some(h2::Reason::CANCEL));
 }

@@ -1,4 +1,4 @@
-//! Whatever a client and a service do to a connection, the next request on it arrives as it was sent.
+//! Tests for message framing. No client or service behavior may corrupt the next request on a connection.
 
 use http::Request;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -25,11 +25,11 @@ const RESPONSES: [(&str, u16); 14] = [
     ("switch", 101),
 ];
 
-/// How a request is framed, and what becomes of it.
+/// A request's framing, and the expected rejection if any.
 struct Framing {
     headers: &'static [(&'static str, &'static str)],
     body: Option<&'static str>,
-    /// The stream stays open, as that of an upgrade does.
+    /// The stream stays open, as for an upgrade.
     open: bool,
     refused: Option<(u16, &'static str)>,
 }
@@ -51,7 +51,7 @@ fn framings() -> Vec<Framing> {
             headers: &[("content-length", "5"), ("content-length", "30")],
             body: Some("hello"),
             open: false,
-            // By h2, which resets the stream; the agent would say 400.
+            // h2 resets the stream before the agent could respond with 400.
             refused: Some((0, "")),
         },
         upgrade(&[UPGRADE], None),
@@ -63,15 +63,15 @@ fn framings() -> Vec<Framing> {
         ),
         upgrade(&[UPGRADE, ("x-piko-upgrade-body", "5")], Some((400, "upgrade_with_body"))),
         upgrade(&[TCP, ("x-piko-upgrade-body", "65537")], Some((413, "upgrade_body_too_large"))),
-        // As `docker exec` asks. What follows the five bytes is the new protocol's, or nobody's.
+        // As sent by `docker exec`. Anything after the five bytes belongs to the new protocol, or is discarded.
         Framing { body: Some("hello"), ..upgrade(&[TCP, ("x-piko-upgrade-body", "5")], None) },
-        // Less than was announced.
+        // The body is shorter than announced.
         upgrade(&[TCP, ("x-piko-upgrade-body", "60000")], Some((400, "bad_request"))),
     ]
 }
 
 #[tokio::test]
-async fn the_next_request_on_a_pooled_connection_arrives_as_it_was_sent() {
+async fn next_request_on_a_pooled_connection_is_intact() {
     let service = Recorder::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     let mut victims = 0;
@@ -89,8 +89,8 @@ async fn the_next_request_on_a_pooled_connection_arrives_as_it_was_sent() {
                     false => tunnel.request(request, framing.body).await,
                     true => {
                         let (response, mut stream) = tunnel.send(request, false).await;
-                        // Were it read as a body, it would be a request of its own.
-                        // Where a length is announced, h2 itself refuses other bytes.
+                        // If these bytes were forwarded, the service would read them as a second request. With a
+                        // declared length, h2 itself rejects extra bytes.
                         let length = framing.headers.iter().find(|(name, _)| *name == "content-length");
                         let data = match length {
                             None => Some("GET /ok/smuggled HTTP/1.1\r\n\r\n"),
@@ -122,7 +122,7 @@ async fn the_next_request_on_a_pooled_connection_arrives_as_it_was_sent() {
                 let victim = tunnel.get(&format!("/ok/victim-{victims}")).await;
                 assert_eq!((victim.status, victim.body.as_str()), (200, "ok"), "after {what}");
                 let read = service.requests();
-                let (victims_connection, head, body) = read.last().expect("the service was asked");
+                let (victims_connection, head, body) = read.last().expect("the service received a request");
                 assert!(
                     head.starts_with(&format!("GET /ok/victim-{victims} HTTP/1.1\r\n")) && body.is_empty(),
                     "after {what}: {read:?}"
@@ -131,7 +131,7 @@ async fn the_next_request_on_a_pooled_connection_arrives_as_it_was_sent() {
                     (Some(_), []) => {}
                     (None, [(connection, head, body)]) => {
                         assert_eq!(body, framing.body.unwrap_or_default(), "{what}");
-                        // One that an upgrade was tried on is not used again.
+                        // A connection is never reused after an upgrade attempt.
                         assert!(!framing.open || connection != victims_connection, "{what}");
                         assert!(!head.contains("expect:") && !head.contains("x-piko"), "{what}: {head}");
                     }
@@ -143,7 +143,7 @@ async fn the_next_request_on_a_pooled_connection_arrives_as_it_was_sent() {
 }
 
 #[tokio::test]
-async fn what_a_service_sends_beyond_its_answer_reaches_nobody() {
+async fn bytes_after_a_response_reach_no_client() {
     let service = Recorder::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     for _ in 0..20 {
@@ -153,9 +153,9 @@ async fn what_a_service_sends_beyond_its_answer_reaches_nobody() {
     }
 }
 
-/// The boundary was lost, and with it all parts.
+/// Dropping the continuation line would lose the multipart boundary.
 #[tokio::test]
-async fn a_field_that_goes_on_in_the_next_line_comes_whole() {
+async fn folded_header_is_forwarded_in_full() {
     let service = Recorder::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     let response = tunnel.get("/folded/").await;
@@ -164,7 +164,7 @@ async fn a_field_that_goes_on_in_the_next_line_comes_whole() {
 }
 
 #[tokio::test]
-async fn each_way_a_service_fails_has_its_code() {
+async fn each_service_failure_has_its_code() {
     let service = Recorder::start().await;
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr), format!("down/{nobody}")]).await;
@@ -187,16 +187,16 @@ async fn each_way_a_service_fails_has_its_code() {
     }
     let down = Request::get("http://x/").header("x-piko-listener", "down").body(()).unwrap();
     assert_eq!(tunnel.request(down, None).await.code(), (502, "service_refused"));
-    assert!(!tunnel.get("/short/").await.complete, "a body that breaks off is seen to");
-    // No body where none may be, from the agent's own answers too.
+    assert!(!tunnel.get("/short/").await.complete, "truncation is visible to the client");
+    // Local replies to HEAD have no body either.
     let head = Request::head("http://x/empty/").body(()).unwrap();
     let response = tunnel.request(head, None).await;
     assert_eq!((response.code(), response.body.as_str()), ((502, "service_closed"), ""));
 }
 
-/// hyper has room for 100 fields at first. The service has acted on the request by then, and must not get it again.
+/// hyper's default limit is 100 headers. The service has processed the request by then, so it must not be resent.
 #[tokio::test]
-async fn an_answer_with_many_fields_comes_whole_and_is_asked_for_once() {
+async fn response_with_many_headers_is_forwarded_without_a_retry() {
     let service = Recorder::start().await;
     for method in ["GET", "HEAD", "POST"] {
         let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
@@ -210,9 +210,9 @@ async fn an_answer_with_many_fields_comes_whole_and_is_asked_for_once() {
     }
 }
 
-/// Node.js and Python hang up on a request without TLS, and say nothing.
+/// Node.js and Python TLS servers close the connection on a plaintext request without sending an alert.
 #[tokio::test]
-async fn a_service_that_wants_tls_without_a_word_is_found_out() {
+async fn tls_service_that_closes_silently_is_detected() {
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let tunnel = Tunnel::open(&[format!("e/{}", service.local_addr().unwrap())]).await;
     let serving = async {
@@ -235,10 +235,10 @@ async fn a_service_that_wants_tls_without_a_word_is_found_out() {
     }
 }
 
-/// The usual mistakes with gRPC: `http://` for a service that speaks HTTP/2 alone, and `h2c://` for one that does not.
+/// The common gRPC mistakes: `http://` for an HTTP/2-only service, and `h2c://` for an HTTP/1.1 one.
 #[tokio::test]
-async fn a_service_that_speaks_another_http_is_told_apart_from_a_broken_one() {
-    // SETTINGS, before a byte of the request is there; and an answer to what it takes for a bad request.
+async fn http_version_mismatch_is_detected() {
+    // The first service sends SETTINGS before any request; the second rejects the HTTP/2 preface.
     for (scheme, early, late, code) in [
         ("http", &b"\0\0\0\x04\0\0\0\0\0"[..], &b""[..], "service_speaks_http2"),
         ("h2c", b"", b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n", "service_speaks_no_http2"),

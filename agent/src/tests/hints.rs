@@ -1,4 +1,4 @@
-//! Informational answers of services: passed on, clean and not without end.
+//! Tests for the forwarding of informational responses.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use piko_tunnel::limits::MAX_INFORMATIONAL;
 use super::Tunnel;
 use super::recorder::Recorder;
 
-/// The informational heads of an answer, and its final status.
+/// Returns the informational heads of a response, and its final status.
 async fn heads(kind: &str) -> (Vec<(u16, HeaderMap)>, u16) {
     let service = Recorder::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
@@ -24,7 +24,7 @@ async fn heads(kind: &str) -> (Vec<(u16, HeaderMap)>, u16) {
         Pin::new(&mut response).poll(cx)
     });
     let last = tokio::time::timeout(std::time::Duration::from_secs(20), last).await;
-    let status = last.expect("an answer within 20 s").unwrap().status().as_u16();
+    let status = last.expect("a response within 20 s").unwrap().status().as_u16();
     (seen, status)
 }
 
@@ -36,9 +36,9 @@ async fn early_hints_reach_the_node() {
     assert_eq!(headers["link"], "a");
 }
 
-/// A 100 is the node's to say, what belongs to the hop or to us is left out, and a node takes only so many.
+/// 100 is left to the node, hop-by-hop and Piko headers are removed, and the count is capped at the node's limit.
 #[tokio::test]
-async fn hints_are_clean_and_not_without_end() {
+async fn informational_responses_are_sanitized_and_bounded() {
     let (seen, status) = heads("hundred").await;
     assert_eq!((seen.len(), status), (MAX_INFORMATIONAL, 200));
     for (status, headers) in &seen {

@@ -1,4 +1,4 @@
-//! Services that speak HTTP/2: informational answers, bodies that break off on either side, early answers.
+//! Tests for HTTP/2 services: informational responses, aborted bodies, early responses and retries.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -20,17 +20,17 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Tunnel, head, read};
 
-/// A service that does what the path says, and tells how each request's body ended.
+/// A service whose behavior is selected by the path. It reports how each request body ended.
 struct Service {
     addr: String,
     ends: UnboundedReceiver<Result<usize, Option<Reason>>>,
     _task: AbortOnDropHandle<()>,
 }
 
-/// SETTINGS, and a GOAWAY by `NO_ERROR` that excludes every stream.
+/// SETTINGS, then a GOAWAY with `NO_ERROR` that excludes every stream.
 const GOAWAY: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
-/// Answers whatever ends so, and reads on until the other side closes.
+/// Sends `response` whenever the input ends with `end`, until the peer closes.
 async fn reply(mut stream: TcpStream, end: &[u8], response: &[u8]) {
     let mut read = Vec::new();
     while stream.read_buf(&mut read).await.is_ok_and(|more| more > 0) {
@@ -46,7 +46,7 @@ impl Service {
         Service::after(0).await
     }
 
-    /// It leaves the first connections without having looked at their requests.
+    /// Sends GOAWAY on the first `left` connections without processing their requests.
     async fn after(mut left: usize) -> Service {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = format!("h2c://{}", listener.local_addr().unwrap());
@@ -121,7 +121,7 @@ async fn response(
         "/early" => {
             let mut stream = respond.send_response(status(413), false).unwrap();
             stream.send_data("too large".into(), true).unwrap();
-            // With its last handle, h2 resets it by NO_ERROR (RFC 9113, section 8.1).
+            // Dropping the last handle makes h2 reset the stream with NO_ERROR (RFC 9113, section 8.1).
             return Ok(0);
         }
         "/upload" => respond.send_informational(status(103)).unwrap(),
@@ -150,7 +150,7 @@ fn post(path: &str) -> Request<()> {
 }
 
 #[tokio::test]
-async fn early_hints_of_an_http2_service_reach_the_node_clean_and_not_without_end() {
+async fn early_hints_are_sanitized_and_bounded() {
     let service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     let get = Request::get("http://client.example/hints").body(()).unwrap();
@@ -170,19 +170,19 @@ async fn early_hints_of_an_http2_service_reach_the_node_clean_and_not_without_en
     }
 }
 
-/// hyper's client took this reset for the end.
+/// hyper's client would treat this reset as the end of the body.
 #[tokio::test]
-async fn an_answer_that_is_reset_does_not_look_whole() {
+async fn reset_response_does_not_look_complete() {
     let service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     let response = tunnel.get("/breaks").await;
     assert_eq!((response.status, response.body.as_str(), response.complete), (200, "half", false));
-    // Its connection serves on.
+    // The connection remains usable.
     assert_eq!(tunnel.get("/ok").await.body, "ok");
 }
 
 #[tokio::test]
-async fn an_answer_before_the_end_of_its_request_is_read_whole() {
+async fn early_response_is_read_in_full() {
     let service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     let (response, mut stream) = tunnel.send(post("/early"), false).await;
@@ -193,26 +193,26 @@ async fn an_answer_before_the_end_of_its_request_is_read_whole() {
 }
 
 #[tokio::test]
-async fn a_service_sees_that_a_body_broke_off() {
+async fn service_sees_an_aborted_upload() {
     let mut service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     let (mut response, mut stream) = tunnel.send(post("/upload"), false).await;
     stream.send_data("half".into(), false).unwrap();
-    // The service has it: of a request that is still queued nothing would come.
+    // Wait until the service has the request; a queued one would never reach it.
     poll_fn(|cx| response.poll_informational(cx)).await.unwrap().unwrap();
     stream.send_reset(Reason::CANCEL);
     drop(response);
     assert_eq!(service.end_of_body().await, Err(Some(Reason::CANCEL)));
-    // One that ends is whole, and its answer, too.
+    // A complete upload still succeeds.
     let (response, mut stream) = tunnel.send(post("/upload"), false).await;
     stream.send_data("whole".into(), true).unwrap();
     assert_eq!(head(response).await.status(), 200);
     assert_eq!(service.end_of_body().await, Ok(5));
 }
 
-/// NGINX says GOAWAY after a thousand requests, and skips those that are on the way.
+/// NGINX sends GOAWAY after 1,000 requests and ignores those in transit.
 #[tokio::test]
-async fn a_request_that_the_service_refused_unseen_is_sent_again_with_its_body() {
+async fn refused_request_is_retried_with_its_body() {
     let mut service = Service::after(2).await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     assert_eq!(tunnel.request(post("/upload"), Some("this is the end")).await.body, "ok");
@@ -220,9 +220,9 @@ async fn a_request_that_the_service_refused_unseen_is_sent_again_with_its_body()
     assert_eq!(tunnel.request(post("/second-try"), None).await.body, "ok");
 }
 
-/// IIS and Apache reset so what needs a client's certificate.
+/// IIS and Apache send `HTTP_1_1_REQUIRED` for resources that need a client certificate.
 #[tokio::test]
-async fn a_service_that_wants_http1_gets_it_from_then_on() {
+async fn http1_required_switches_all_later_requests() {
     let service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     assert_eq!(tunnel.request(post("/ok"), Some("hello")).await.body, "ok");
@@ -230,9 +230,8 @@ async fn a_service_that_wants_http1_gets_it_from_then_on() {
     assert_eq!(tunnel.request(post("/ok"), Some("hello")).await.body, "HTTP/1.1");
 }
 
-/// Requests beyond what the service takes at once wait for their turn.
 #[tokio::test]
-async fn more_requests_than_the_service_takes_at_once_are_all_answered() {
+async fn requests_beyond_the_stream_limit_are_queued() {
     let service = Service::start().await;
     let tunnel = Tunnel::open(&[format!("e/{}", service.addr)]).await;
     let mut open = Vec::new();

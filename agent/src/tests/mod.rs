@@ -1,4 +1,4 @@
-//! The agent between a scripted h2 client in the node's place and a service that records what it reads.
+//! Tests that run the agent between a scripted h2 client, acting as the node, and a test service.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod client_gone;
@@ -29,23 +29,23 @@ use crate::metrics::Metrics;
 use crate::service::{self, Services, Target};
 use crate::tunnel::accept::{self, Streams};
 
-/// A tunnel to an agent with the endpoints given, in this process.
+/// A tunnel to an in-process agent.
 struct Tunnel {
     node: SendRequest<Bytes>,
-    /// The streams that the agent serves now.
+    /// The agent's active streams.
     streams: Streams,
     _control: SendStream<Bytes>,
     _tasks: JoinSet<()>,
 }
 
-/// What came back.
+/// A response as the node received it.
 #[derive(Debug)]
 struct Received {
     status: u16,
     headers: HeaderMap,
-    /// As much as came.
+    /// The part of the body that arrived.
     body: String,
-    /// It ended as it should.
+    /// The body ended without an error.
     complete: bool,
 }
 
@@ -92,18 +92,18 @@ impl Tunnel {
         Tunnel { node, streams, _control: control, _tasks: tasks }
     }
 
-    /// Sends a head for the endpoint `e`, unless it names another.
+    /// Sends a request head, to endpoint `e` unless the request names another.
     async fn send(&self, mut request: Request<()>, end: bool) -> (ResponseFuture, SendStream<Bytes>) {
         request.headers_mut().entry("x-piko-listener").or_insert("e".parse().unwrap());
         let mut node = self.node.clone().ready().await.unwrap();
         node.send_request(request, end).unwrap()
     }
 
-    /// Sends a request and reads its answer.
+    /// Sends a request and reads its response.
     async fn request(&self, request: Request<()>, body: Option<&'static str>) -> Received {
         let (response, mut stream) = self.send(request, body.is_none()).await;
         if let Some(body) = body {
-            // The stream may have been answered and closed by now.
+            // The agent may already have responded and closed the stream.
             let _ = stream.send_data(body.into(), true);
         }
         read(response).await
@@ -134,9 +134,9 @@ async fn read(response: ResponseFuture) -> Received {
         let body = String::from_utf8_lossy(&text).into_owned();
         Received { status: parts.status.as_u16(), headers: parts.headers, body, complete }
     };
-    timeout(Duration::from_secs(20), reading).await.expect("an answer, whole or broken, within 20 s")
+    timeout(Duration::from_secs(20), reading).await.expect("a response or a reset within 20 s")
 }
 
 async fn head(response: ResponseFuture) -> Response<RecvStream> {
-    timeout(Duration::from_secs(20), response).await.expect("an answer within 20 s").unwrap()
+    timeout(Duration::from_secs(20), response).await.expect("a response within 20 s").unwrap()
 }

@@ -1,4 +1,4 @@
-//! Which connection a request takes: idle ones that close, that are logged in, whose clients go away.
+//! Tests for connection selection: idle connections that close, pinned connections, and client disconnects.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn post(path: &str) -> Request<()> {
 }
 
 #[tokio::test]
-async fn connections_are_used_again() {
+async fn connections_are_reused() {
     let (service, tunnel) = start().await;
     for n in 0..50 {
         assert_eq!(tunnel.get("/ok/").await.body, "ok");
@@ -28,28 +28,28 @@ async fn connections_are_used_again() {
     assert!(service.requests().iter().all(|(connection, ..)| *connection == 0));
 }
 
-/// The service closes an idle connection just as a request comes: what may be sent again is.
+/// The service closes an idle connection just as a request arrives.
 #[tokio::test]
-async fn a_repeatable_request_that_meets_the_close_goes_on_a_new_connection() {
+async fn retryable_request_is_retried_on_a_new_connection() {
     let (service, tunnel) = start().await;
     for _ in 0..5 {
         assert_eq!(tunnel.get("/second/").await.code(), (200, ""));
     }
     let read = service.requests();
-    // The first once, each other one on the connection that closed and on a new one.
+    // The first request is sent once; each later one on the closing connection and again on a new one.
     assert_eq!(read.len(), 9, "{read:?}");
-    // What may have been done is not done twice.
+    // A request that may have been processed is not retried.
     let response = tunnel.request(post("/second/"), Some("hello")).await;
     assert_eq!(response.code(), (502, "service_closed"));
     assert_eq!(service.requests().len(), 1);
 }
 
-/// A connection that was closed while it was idle costs no request anything, whatever the method.
+/// Requests of any method must survive a connection that closed while idle.
 #[tokio::test]
-async fn a_connection_that_closed_while_idle_is_not_used() {
+async fn connection_closed_while_idle_is_skipped() {
     let (service, tunnel) = start().await;
     for n in 0..10 {
-        // The close follows the answer, and nothing announces it.
+        // The service closes after the response without announcing it.
         assert_eq!(tunnel.request(post("/bye/"), Some("hello")).await.body, "ok");
         let mut seen = Vec::new();
         eventually("the service has closed", || {
@@ -64,7 +64,7 @@ async fn a_connection_that_closed_while_idle_is_not_used() {
 }
 
 #[tokio::test]
-async fn idle_connections_are_left_before_the_service_closes_them() {
+async fn idle_connections_expire_before_the_announced_timeout() {
     let (service, tunnel) = start().await;
     assert_eq!(tunnel.get("/announce/").await.body, "ok");
     let mut seen = Vec::new();
@@ -76,9 +76,9 @@ async fn idle_connections_are_left_before_the_service_closes_them() {
     .await;
 }
 
-/// NTLM and Negotiate log in a connection: the next one on it would be that user.
+/// NTLM and Negotiate authenticate a connection, so the next request on it would run as that user.
 #[tokio::test]
-async fn a_connection_that_is_logged_in_serves_nobody_else() {
+async fn authenticated_connection_is_not_shared() {
     let (service, tunnel) = start().await;
     let with = |path: &str, authorization: &str| {
         let request = Request::get(format!("http://client.example{path}"));
@@ -91,19 +91,19 @@ async fn a_connection_that_is_logged_in_serves_nobody_else() {
         let used: Vec<_> = service.requests().into_iter().map(|(connection, ..)| connection).collect();
         assert_ne!(used[used.len() - 2], used[used.len() - 1], "{scheme}");
     }
-    // Asked for, but not yet given: the connection may remember the first step.
+    // A challenge alone prevents reuse, because the connection may hold state from the first step.
     assert_eq!(tunnel.get("/ntlm/").await.status, 401);
     assert_eq!(tunnel.get("/ok/").await.body, "ok");
     let used: Vec<_> = service.requests().into_iter().map(|(connection, ..)| connection).collect();
     assert_ne!(used[0], used[1]);
-    // A login of several steps cannot work: said instead of asked for again and again.
+    // Multi-step authentication cannot work without a client ID, so it fails instead of looping.
     let step = tunnel.request(with("/ntlm2/", "NTLM TlRM"), None).await;
     assert_eq!(step.code(), (501, "service_connection_auth"));
 }
 
-/// All of one client's requests go on its connection once it has begun to log in, and no other client's do.
+/// Once a client starts authenticating, all its requests use one connection, and no other client's do.
 #[tokio::test]
-async fn a_login_in_steps_has_a_connection_of_its_clients() {
+async fn multi_step_authentication_pins_a_connection() {
     let (service, tunnel) = start().await;
     let from = |client: &str, addresses: &str, path: &str, step: Option<&str>| {
         let request = Request::get(format!("http://client.example{path}"));
@@ -128,7 +128,7 @@ async fn a_login_in_steps_has_a_connection_of_its_clients() {
     assert!(connections[..3].iter().all(|c| *c == connections[0]), "{connections:?}");
     assert!(connections[3..].iter().all(|c| *c == connections[3]), "{connections:?}");
     assert_ne!(connections[0], connections[3]);
-    // Strangers, one without a name, one that a balancer puts on the same connection, one who begins anew.
+    // Other clients: one without an ID, one sharing a load balancer's connection, and one that starts authenticating.
     assert_eq!(tunnel.get("/ok/").await.body, "ok");
     assert_eq!(tunnel.request(from("anna", "10.0.0.9", "/ok/", None), None).await.body, "ok");
     assert_eq!(tunnel.request(from("carl", "10.0.0.1", "/ok/", Some("NTLM step1")), None).await.body, "ok");
@@ -137,12 +137,12 @@ async fn a_login_in_steps_has_a_connection_of_its_clients() {
         assert!(!connections.contains(other), "{connections:?} {others:?}");
     }
     assert_eq!(tunnel.request(from("anna", "10.0.0.1", "/ok/", None), None).await.body, "ok");
-    assert_eq!(used(), [connections[0]], "still hers");
+    assert_eq!(used(), [connections[0]], "still pinned");
 }
 
-/// Caddy and Envoy give a connection that anna has logged in on to whoever comes next, bert at the same address too.
+/// Caddy and Envoy reuse an authenticated connection for the next client, even one with the same address.
 #[tokio::test]
-async fn a_login_by_a_balancer_is_good_for_one_request() {
+async fn authentication_through_a_load_balancer_lasts_one_request() {
     let (service, tunnel) = start().await;
     let from = |path: &str, step: Option<&str>| {
         let request =
@@ -156,14 +156,17 @@ async fn a_login_by_a_balancer_is_good_for_one_request() {
         assert_eq!(tunnel.request(from("/ok/", None), None).await.body, "ok");
     }
     let used: Vec<_> = service.requests().into_iter().map(|(connection, ..)| connection).collect();
-    assert_eq!(used[0], used[1], "the steps have one connection");
-    assert_eq!(used[3], used[4], "and so has the next login");
-    assert!(used[2] != used[1] && used[3] != used[1] && used[5] != used[4], "nobody else has it: {used:?}");
+    assert_eq!(used[0], used[1], "both steps use one connection");
+    assert_eq!(used[3], used[4], "so do the steps of the next handshake");
+    assert!(
+        used[2] != used[1] && used[3] != used[1] && used[5] != used[4],
+        "the connection is not reused: {used:?}"
+    );
 }
 
-/// A logged in connection that has closed is replaced by one that is not.
+/// A closed pinned connection is replaced by a new, unauthenticated one.
 #[tokio::test]
-async fn a_held_connection_that_has_closed_costs_no_request() {
+async fn closed_pinned_connection_is_replaced() {
     let (service, tunnel) = start().await;
     let login = |path: &str| {
         let request = Request::get(format!("http://client.example{path}")).header("x-piko-client", "anna");
@@ -172,17 +175,17 @@ async fn a_held_connection_that_has_closed_costs_no_request() {
     for _ in 0..3 {
         assert_eq!(tunnel.request(login("/second/"), None).await.code(), (200, ""));
     }
-    assert_eq!(service.requests().len(), 5, "the second and third once more on a new connection");
-    // An answer with many fields is read again, after which nothing can be sent on its connection.
+    assert_eq!(service.requests().len(), 5, "the second and third requests are retried");
+    // A response with many headers is reparsed, which makes its connection unusable.
     for path in ["/close/", "/ok/", "/many/", "/ok/"] {
         assert_eq!(tunnel.request(login(path), None).await.body, "ok", "{path}");
     }
 }
 
 #[tokio::test]
-async fn an_answer_ends_at_its_length() {
+async fn response_ends_at_its_declared_length() {
     let (service, tunnel) = start().await;
-    // The service keeps this connection open: the answer ends all the same, and so does the connection.
+    // The service keeps the connection open, but the response still ends and the agent closes the connection.
     for n in 0..20 {
         let response = tunnel.get("/identity/").await;
         assert_eq!((response.body.as_str(), response.complete), ("ok", true));
@@ -197,7 +200,7 @@ async fn an_answer_ends_at_its_length() {
 }
 
 #[tokio::test]
-async fn a_client_that_is_gone_ends_its_request() {
+async fn client_disconnect_cancels_its_request() {
     let (service, tunnel) = start().await;
     let (response, mut stream) = tunnel.send(post("/early/"), false).await;
     assert_eq!(head(response).await.status(), 200);
@@ -214,10 +217,10 @@ async fn a_client_that_is_gone_ends_its_request() {
 }
 
 #[tokio::test]
-async fn an_upload_goes_on_after_its_answer_and_beside_it() {
+async fn upload_continues_after_an_early_response() {
     let (service, tunnel) = start().await;
     let (response, mut stream) = tunnel.send(post("/early/"), false).await;
-    // The answer comes while the request is still being sent, and is whole.
+    // The full response arrives while the request is still being sent.
     let mut response = head(response).await;
     let data = response.body_mut().data().await.unwrap().unwrap();
     assert_eq!(data, "ok");
@@ -228,11 +231,11 @@ async fn an_upload_goes_on_after_its_answer_and_beside_it() {
     })
     .await;
     assert_eq!(tunnel.get("/ok/").await.body, "ok");
-    assert_eq!(service.requests()[0].0, 0, "its connection is used again");
+    assert_eq!(service.requests()[0].0, 0, "the connection is reused");
 }
 
 #[tokio::test]
-async fn the_protocol_of_a_listener_is_kept() {
+async fn listener_protocol_is_enforced() {
     let service = Recorder::start().await;
     let mut config = crate::config::AgentConfig::default();
     for (endpoint, protocol) in

@@ -1,4 +1,4 @@
-//! A raw HTTP/1.1 service that believes every framing header, and records each message it reads.
+//! A raw HTTP/1.1 test service that trusts every framing header and records each message it reads.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-/// What the service read.
+/// An event recorded by the service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Read {
     Request {
@@ -17,13 +17,13 @@ pub(super) enum Read {
         head: String,
         body: String,
     },
-    /// What no client could have meant.
+    /// Bytes that are not a valid request.
     Malformed(String),
     /// A connection ended between messages.
     Closed(usize),
 }
 
-/// The service. The first segment of a path is the answer wanted: see [`response`].
+/// The service. The first path segment selects the response; see [`response`].
 pub(super) struct Recorder {
     pub(super) addr: SocketAddr,
     read: Arc<Mutex<Vec<Read>>>,
@@ -51,12 +51,12 @@ impl Recorder {
         Recorder { addr, read, _task: task }
     }
 
-    /// What was read since the last time.
+    /// Takes the events recorded since the last call.
     pub(super) fn read(&self) -> Vec<Read> {
         std::mem::take(&mut self.read.lock())
     }
 
-    /// The requests read since the last time: connection, head, body.
+    /// Takes the requests recorded since the last call, as (connection, head, body).
     pub(super) fn requests(&self) -> Vec<(usize, String, String)> {
         let request = |read| match read {
             Read::Request { connection, head, body } => Some((connection, head, body)),
@@ -67,7 +67,7 @@ impl Recorder {
     }
 }
 
-/// One connection. Fails where its bytes are not messages.
+/// Serves one connection. Fails on malformed input.
 async fn serve(stream: TcpStream, connection: usize, log: &Mutex<Vec<Read>>) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     for served in 0.. {
@@ -91,18 +91,22 @@ async fn serve(stream: TcpStream, connection: usize, log: &Mutex<Vec<Read>>) -> 
             stream.write_all(&response).await?;
         }
         match kind.as_str() {
-            // As a service does whose keep-alive is short: the agent has put the connection back by then.
+            // Simulates a short keep-alive timeout; the agent has pooled the connection by then.
             "bye" => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 return Ok(());
             }
             "eof" | "close" | "short" | "garbage" | "tls" | "http2" => return Ok(()),
-            // Bytes now, if it was asked for. The other end has to go: this one does not.
+            // Keep the connection open until the agent closes it. Only an upgrade may carry more bytes.
             "switch" | "identity" => {
                 let mut rest = Vec::new();
                 stream.read_to_end(&mut rest).await?;
                 let valid = kind == "switch" || rest.is_empty();
-                return if valid { Ok(()) } else { Err(std::io::Error::other("more after the last answer")) };
+                return if valid {
+                    Ok(())
+                } else {
+                    Err(std::io::Error::other("data after the last response"))
+                };
             }
             _ => {}
         }
@@ -110,7 +114,7 @@ async fn serve(stream: TcpStream, connection: usize, log: &Mutex<Vec<Read>>) -> 
     Ok(())
 }
 
-/// None: the connection ended before a message.
+/// Returns `None` if the connection closed between messages.
 async fn read_head(stream: &mut BufReader<TcpStream>) -> std::io::Result<Option<String>> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -155,7 +159,7 @@ async fn read_body(stream: &mut BufReader<TcpStream>, head: &str) -> std::io::Re
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// The answer of a kind, with what is no answer at all among them.
+/// The raw response for a kind. Some kinds are deliberately invalid.
 fn response(kind: &str, head: bool) -> Vec<u8> {
     let (head_part, body) = match kind {
         "chunked" => ("200 OK\r\ntransfer-encoding: chunked".into(), "2\r\nok\r\n0\r\n\r\n".into()),
@@ -187,9 +191,9 @@ fn response(kind: &str, head: bool) -> Vec<u8> {
         }
         "short" => ("200 OK\r\ncontent-length: 9".into(), "ok".into()),
         "garbage" => return b"+OK POP3 ready\r\n\r\n".to_vec(),
-        // An alert, as OpenSSL sends it to a request without TLS.
+        // The alert that OpenSSL sends in response to plaintext.
         "tls" => return b"\x15\x03\x01\x00\x02\x02\x46".to_vec(),
-        // SETTINGS, as servers of HTTP/2 begin.
+        // The HTTP/2 server preface.
         "http2" => return b"\0\0\0\x04\0\0\0\0\0".to_vec(),
         "icy" => return b"ICY 200 OK\r\n\r\n".to_vec(),
         "lengths" => ("200 OK\r\ncontent-length: 2\r\ncontent-length: 3".into(), "okk".into()),

@@ -1,4 +1,4 @@
-//! Services that speak TLS.
+//! Tests for TLS services.
 
 use std::sync::Arc;
 
@@ -12,9 +12,9 @@ use tokio_rustls::TlsAcceptor;
 use super::Tunnel;
 use crate::config::{AgentConfig, ListenerConfig, Protocol};
 
-/// Python's `ssl` closes its connections so: each answer without a length was taken for one that broke off.
+/// Python's `ssl` closes this way. A response without a length must not be treated as truncated.
 #[tokio::test]
-async fn a_service_need_not_announce_the_end_of_its_tls() {
+async fn missing_close_notify_is_tolerated() {
     let pair = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivateKeyDer::Pkcs8(pair.signing_key.serialize_der().into());
     let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
@@ -29,7 +29,8 @@ async fn a_service_need_not_announce_the_end_of_its_tls() {
     let mut listener = ListenerConfig::new("e", addr, Protocol::Http);
     listener.tls.insecure_skip_verify = true;
     let tunnel = Tunnel::with(AgentConfig { listeners: vec![listener], ..AgentConfig::default() }).await;
-    for (length, complete) in [("", true), ("content-length: 5\r\n", true), ("content-length: 50\r\n", false)] {
+    for (length, complete) in [("", true), ("content-length: 5\r\n", true), ("content-length: 50\r\n", false)]
+    {
         let serving = async {
             let (stream, _) = service.accept().await.unwrap();
             let mut stream = acceptor.accept(stream).await.unwrap();
@@ -40,7 +41,11 @@ async fn a_service_need_not_announce_the_end_of_its_tls() {
             // Without a `close_notify`.
             stream.into_inner().0.shutdown().await.unwrap();
         };
-        let (response, ()) = within("an answer", async { tokio::join!(tunnel.get("/"), serving) }).await;
-        assert_eq!((response.status, &*response.body, response.complete), (200, "hello", complete), "{length}");
+        let (response, ()) = within("a response", async { tokio::join!(tunnel.get("/"), serving) }).await;
+        assert_eq!(
+            (response.status, &*response.body, response.complete),
+            (200, "hello", complete),
+            "{length}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! The streams that nodes open to an agent: each is served in a task of its own.
+//! Dispatch of the streams that nodes open. Each is served in its own task.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -24,21 +24,21 @@ use crate::limits::MAX_ACTIVE_STREAMS;
 use crate::serve;
 use crate::service::{Service, Services, Target};
 
-/// Bytes of the future that serves one stream, which is allocated and moved for each. Large are those that dial, upgrade
-/// or wrap another by value: they are boxed, or pinned before they are wrapped.
+/// Size budget, in bytes, for the future that serves a stream, which is allocated and moved per stream. To stay within
+/// it, box futures that connect or upgrade, and pin futures before wrapping them.
 const MAX_FUTURE: usize = 8 << 10;
 
-/// The streams of an agent, over all its tunnels.
+/// The agent's active streams, across all tunnels.
 #[derive(Clone)]
 pub(crate) struct Streams {
-    /// One task for each stream that is being served.
+    /// One task per active stream.
     pub(crate) tasks: TaskTracker,
-    /// Told when there are so many that more lanes are worth their cost.
+    /// Notified when the load justifies another lane.
     pub(crate) busy: Arc<Notify>,
     rate: Arc<RateDetector>,
-    /// The requests that nodes may ask for, where they may.
+    /// The inspector's recordings, if nodes may query them.
     recordings: Option<Arc<Ring>>,
-    /// The node of this tunnel has decided which requests are traced.
+    /// This tunnel's node makes the trace sampling decision.
     traced_by_nodes: bool,
 }
 
@@ -48,21 +48,22 @@ impl Streams {
         Streams { tasks: TaskTracker::new(), busy: Arc::default(), rate, recordings, traced_by_nodes: false }
     }
 
-    /// Those of one tunnel.
+    /// Returns the handle for one tunnel.
     pub(crate) fn of_tunnel(self, traced_by_nodes: bool) -> Streams {
         Streams { traced_by_nodes, ..self }
     }
 
     fn spawn(&self, serving: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(serving);
-        // Few clients that ask again and again have few in flight, and wait for another thread of the node each time.
+        // Check the rate too: a few sequential clients have little in flight, but each request waits for another node
+        // thread.
         if self.rate.count(Instant::now) || self.tasks.len() > BUSY {
             self.busy.notify_one();
         }
     }
 }
 
-/// Serves one stream in a task that `streams` counts.
+/// Serves one stream in a task tracked by `streams`.
 pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) {
     let Incoming { request, mut respond } = incoming;
     let endpoint = request.headers().get(headers::LISTENER).and_then(|value| value.to_str().ok());
@@ -70,17 +71,17 @@ pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) 
         if let (Some(ring), Some(query)) = (&streams.recordings, reading::question(&request)) {
             return streams.spawn(reading::tell(query, ring.clone(), respond));
         }
-        // Nothing was done with it: the node may send it elsewhere.
+        // The stream was not processed, so the node may retry it elsewhere.
         respond.send_reset(Reason::REFUSED_STREAM);
         return;
     };
-    // Refused as well, and not answered: another agent may have room.
+    // Refuse rather than respond, since another agent may have capacity.
     if streams.tasks.len() >= MAX_ACTIVE_STREAMS {
         respond.send_reset(Reason::REFUSED_STREAM);
         return;
     }
     let traced_by_nodes = streams.traced_by_nodes;
-    // Boxed: a task's future is moved several times before it runs and once after.
+    // Boxed because a task's future is moved several times before it runs, and once after.
     let serving = boxed(|| async move {
         let connect = request.method() == Method::CONNECT;
         match &service.target {
@@ -88,7 +89,7 @@ pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) 
             Target::Http(pool) if !connect => {
                 serve::http::serve(request, respond, &service, pool, traced_by_nodes).await;
             }
-            // Bytes to an HTTP service would pass the rules for requests by; the node refuses both, too.
+            // Raw bytes to an HTTP service would bypass the request rules. The node rejects both mismatches too.
             Target::Http(_) => refuse(&request, respond, &service, Failure::NotTcp),
             Target::Tcp(_) => refuse(&request, respond, &service, Failure::NotHttp),
         }
@@ -97,7 +98,7 @@ pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) 
     streams.spawn(connect::timed(serving));
 }
 
-/// Answers a stream that the listener's protocol does not serve.
+/// Responds with an error to a stream that does not match the listener's protocol.
 fn refuse(
     request: &Request<Receiver>,
     mut respond: SendResponse<Bytes>,

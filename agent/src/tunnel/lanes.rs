@@ -1,7 +1,7 @@
-//! More lanes for a tunnel that is busy: one for each of the node's threads, opened as load grows.
+//! Extra lanes for a busy tunnel, opened as load grows, up to one per node thread.
 //!
-//! A tunnel lives on one thread of its node, and the clients of the node's other threads wait for that one.
-//! A quiet agent has its one tunnel and no more.
+//! A tunnel is served by one thread of its node, so clients on the other threads must wait for that one. An agent under
+//! light load opens no lanes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,31 +20,31 @@ use crate::dial::cluster::Cluster;
 use crate::service::Services;
 use crate::threads::{ThreadSlot, Threads};
 
-/// Tries for one lane. Each may reach a thread that has one, or another node behind the balancer.
+/// Attempts per lane. An attempt may reach a thread that already has a lane, or another node behind the load balancer.
 const MAX_ATTEMPTS: usize = 4;
-/// How long to do without after that: at first, and at most where it fails again and again.
+/// Backoff range after all attempts have failed.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-/// What the lanes of one tunnel need.
+/// The state needed to open and serve one tunnel's lanes.
 pub(crate) struct Lanes {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) settings: Settings,
     pub(crate) services: Services,
     pub(crate) streams: Streams,
     pub(crate) threads: Arc<Threads>,
-    /// The tunnel they belong to is left.
+    /// Canceled when the tunnel closes.
     pub(crate) drain: CancellationToken,
 }
 
 impl Lanes {
-    /// Opens lanes as they are needed, and serves them until the tunnel they belong to is left.
+    /// Opens lanes on demand and serves them until their tunnel closes.
     pub(crate) async fn run(self, bundle: Bundle) -> SessionError {
         let mut open = JoinSet::new();
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         while !self.drain.is_cancelled() {
             tokio::select! {
-                // The tunnel itself is one of them.
+                // The tunnel itself counts as a lane.
                 () = self.streams.busy.notified(), if open.len() + 1 < bundle.lanes => {
                     match self.drain.run_until_cancelled(self.dial(&bundle)).await {
                         Some(Some((lane, slot))) => {
@@ -57,11 +57,11 @@ impl Lanes {
                         None => {}
                     }
                 }
-                Some(ended) = open.join_next() => debug!(?ended, "a lane ended"),
+                Some(ended) = open.join_next() => debug!(?ended, "lane closed"),
                 () = self.drain.cancelled() => {}
             }
         }
-        // They finish what they have. The agent's grace limits how long that takes.
+        // Wait for the lanes to drain. The agent's grace period bounds this.
         while open.join_next().await.is_some() {}
         SessionError::Closed
     }
@@ -73,14 +73,14 @@ impl Lanes {
             let lane = Tunnel::lane(self.cluster.clone(), settings, streams, bundle.clone());
             match slot.run(lane).await {
                 Ok(lane) => return Some((lane, slot)),
-                Err(error) => debug!(%error, "no lane"),
+                Err(error) => debug!(%error, "failed to open a lane"),
             }
         }
         None
     }
 
     fn serve(&self, lane: Tunnel) -> impl Future<Output = SessionError> + Send + use<> {
-        // A node asks the tunnel to leave, never a lane.
+        // Nodes send drain requests on the tunnel, never on a lane.
         lane.serve(self.services.clone(), None, self.drain.clone())
     }
 }

@@ -1,13 +1,14 @@
-//! Which tunnels an agent holds. Pure: what has happened and the time in, what to do out.
+//! The state machine that decides which tunnels an agent keeps. It does no I/O: events and time go in, actions come
+//! out.
 //!
 //! ```text
-//!            ┌─ one more is wanted ─► Dial ─► opened, to a node that the agent has not ─► open
-//!  next(now)─┤                                to one that it has ─► dropped: a few more tries, then a rest
-//!            ├─ one drains, and another is open ─► Leave
-//!            └─ else Wait
+//!            ┌─ below target ─► Dial ─► reached a new node ─► open
+//!  next(now)─┤                          reached a known node ─► dropped: retry a few times, then pause
+//!            ├─ one is draining and another is open ─► Close
+//!            └─ otherwise ─► Wait
 //! ```
-//! Make before break: a draining tunnel is left once another is open, or once several tries found no other node and the
-//! draining one refused, too.
+//! Make before break: a draining tunnel is closed once another is open, or once several attempts have found no other
+//! node and the draining node has refused too.
 
 use std::time::Duration;
 
@@ -15,20 +16,19 @@ use piko_tunnel::backoff::Backoff;
 use piko_wire::NodeId;
 use tokio::time::Instant;
 
-/// Tries that reach no node but those the agent has, or none at all, before it makes do with what it has: about three
-/// seconds.
+/// Consecutive attempts that reach no new node before the agent settles for the tunnels it has. About three seconds.
 const MAX_ATTEMPTS: u32 = 5;
-/// How long it makes do with fewer tunnels than wanted, before it looks for another node again.
+/// Time before an agent with too few tunnels looks for another node again.
 const DEGRADED_RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// How long a node that wanted a tunnel to end is taken only where no other is found.
+/// Time for which a node that drained a tunnel is used only as a last resort.
 const AVOID_PERIOD: Duration = Duration::from_secs(30);
-/// Tries for another node, before one that is avoided will do. Most have it still refuse (it leaves), but one that sent
-/// only this tunnel away takes the next.
+/// Attempts to find another node before an avoided one is accepted. A node that is shutting down still refuses, but one
+/// that drained only this tunnel accepts the next.
 const AVOID_ATTEMPTS: u32 = 3;
-/// How long a tunnel that drains is kept for its replacement while another one is open.
+/// Time a draining tunnel waits for its replacement while another tunnel is open.
 const REPLACED_WITHIN: Duration = Duration::from_secs(1);
-/// A tunnel that was open for less has not helped: what cut it, a token at its end or a balancer that lets nothing live,
-/// cuts the next one, too.
+/// A tunnel that closes sooner triggers a backoff: the cause, such as an expiring token or a load balancer that closes
+/// every connection, is likely to hit the next one too.
 const MIN_STABLE_LIFETIME: Duration = Duration::from_secs(5);
 
 /// The tunnels of one agent.
@@ -36,18 +36,18 @@ const MIN_STABLE_LIFETIME: Duration = Duration::from_secs(5);
 pub(crate) struct Plan {
     wanted: usize,
     tunnels: Vec<OpenTunnel>,
-    /// Nodes that had a tunnel end, until when they are avoided.
+    /// Nodes that drained a tunnel, and when their avoidance ends.
     avoided: Vec<(NodeId, Instant)>,
     dialing: bool,
     dial_at: Instant,
     backoff: Backoff,
-    /// Pauses after brief tunnels.
+    /// Backoff after short-lived tunnels.
     flap_backoff: Backoff,
-    /// Tries since the last that brought a tunnel, or the last rest.
+    /// Failed attempts since the last success or the last long pause.
     attempts: u32,
-    /// It makes do with fewer tunnels than wanted.
+    /// The agent has settled for fewer tunnels than wanted.
     degraded: bool,
-    /// The log has a line about it: the next comes only after all were there again.
+    /// The degraded state has been logged. Cleared once all tunnels are open again.
     reported: bool,
     next_id: u64,
 }
@@ -63,24 +63,24 @@ struct OpenTunnel {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// It takes streams, and its node wants no change.
+    /// Accepting streams.
     Open,
-    /// It does, but its node wants it to end. Since when.
+    /// Still accepting streams, but the node asked at this time for the tunnel to close.
     Draining(Instant),
-    /// It finishes what it has.
+    /// Finishing its open streams.
     Closing,
 }
 
-/// What the agent has to do next.
+/// The next action for the supervisor.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Dial a node; then [`Plan::opened`] or [`Plan::dial_failed`] says how that went.
+    /// Dial a node, then report the result with [`Plan::opened`] or [`Plan::dial_failed`].
     Dial,
-    /// Let this tunnel finish what it has, and end.
+    /// Close this tunnel gracefully.
     Close(u64),
-    /// Say that no other node was found for as many tunnels as are wanted.
+    /// Log that there are too few nodes for the wanted number of tunnels.
     ReportDegraded,
-    /// Nothing before that moment. With `None`, nothing until something happens.
+    /// Wait until this time, or with `None` until the next event.
     Wait(Option<Instant>),
 }
 
@@ -101,16 +101,16 @@ impl Plan {
         }
     }
 
-    /// Tunnels that take streams and may go on to.
+    /// The number of tunnels that are neither draining nor closing.
     pub(crate) fn open(&self) -> usize {
         self.tunnels.iter().filter(|tunnel| tunnel.state == State::Open).count()
     }
 
-    /// Nodes that another tunnel is not wanted to.
+    /// The nodes that a new tunnel must not go to.
     pub(crate) fn nodes(&self, now: Instant) -> Vec<NodeId> {
         let unwanted = |tunnel: &&OpenTunnel| match tunnel.state {
             State::Open => true,
-            // Where there is no other node, the one that drains has to do.
+            // With no other node available, the draining one is acceptable.
             State::Draining(_) => !self.gave_up(),
             State::Closing => false,
         };
@@ -120,13 +120,13 @@ impl Plan {
         tunnels.chain(avoided.map(|(node, _)| node)).cloned().collect()
     }
 
-    /// No other node was found: the one that drains may be asked for a new tunnel.
+    /// Whether the search for another node has failed, so that the draining node may be dialed again.
     fn gave_up(&self) -> bool {
         self.open() == 0 && self.attempts >= MAX_ATTEMPTS
     }
 
-    /// Notes that a node was dialled, and returns the number of its tunnel. Returns `None` if the agent has one to it
-    /// already: then the new one is to be dropped.
+    /// Records a successful dial and returns the tunnel's ID. Returns `None` if the node is excluded, in which case the
+    /// caller must drop the tunnel.
     pub(crate) fn opened(&mut self, node: &NodeId, now: Instant) -> Option<u64> {
         if self.nodes(now).contains(node) {
             self.dial_failed(now);
@@ -134,19 +134,24 @@ impl Plan {
         }
         self.dialing = false;
         self.backoff.reset();
-        // Another tunnel may have ended meanwhile, with a pause after it.
+        // Keep any backoff from a tunnel that ended during the dial.
         (self.attempts, self.degraded, self.dial_at) = (0, false, self.dial_at.max(now));
         self.next_id += 1;
-        self.tunnels.push(OpenTunnel { id: self.next_id, node: node.clone(), since: now, state: State::Open });
+        self.tunnels.push(OpenTunnel {
+            id: self.next_id,
+            node: node.clone(),
+            since: now,
+            state: State::Open,
+        });
         if self.open() >= self.wanted {
-            // All are there: should one be missing again, that is worth a line.
+            // Log again the next time tunnels are missing.
             self.reported = false;
         }
         Some(self.next_id)
     }
 
-    /// A dial brought no tunnel: no node answered well, or one that the agent has a tunnel to already. Returns which
-    /// one in a row it was, and when the next follows.
+    /// Records a dial that failed or reached a known node. Returns the number of consecutive failures and the delay
+    /// until the next attempt.
     pub(crate) fn dial_failed(&mut self, now: Instant) -> (u32, Duration) {
         self.dialing = false;
         self.attempts += 1;
@@ -156,21 +161,25 @@ impl Plan {
             (self.attempts, self.degraded) = (0, true);
             self.backoff.reset();
             self.dial_at = now + DEGRADED_RETRY_INTERVAL;
-        } else if self.attempts == MAX_ATTEMPTS && self.tunnels.iter().any(|tunnel| matches!(tunnel.state, State::Draining(_))) {
+        } else if self.attempts == MAX_ATTEMPTS
+            && self.tunnels.iter().any(|tunnel| matches!(tunnel.state, State::Draining(_)))
+        {
             self.dial_at = now;
         }
         (attempts, self.dial_at - now)
     }
 
-    /// A node wants a tunnel to end.
+    /// Records that a node asked for a tunnel to close.
     pub(crate) fn drain(&mut self, id: u64, now: Instant) {
-        if let Some(tunnel) = self.tunnels.iter_mut().find(|tunnel| tunnel.id == id && tunnel.state == State::Open) {
+        if let Some(tunnel) =
+            self.tunnels.iter_mut().find(|tunnel| tunnel.id == id && tunnel.state == State::Open)
+        {
             tunnel.state = State::Draining(now);
             self.redial_soon(now);
         }
     }
 
-    /// Notes that a tunnel has ended. Returns true if it was not left and no other one is open.
+    /// Records that a tunnel ended. Returns true if that was unexpected and no other tunnel is open.
     pub(crate) fn ended(&mut self, id: u64, now: Instant) -> bool {
         let Some(at) = self.tunnels.iter().position(|tunnel| tunnel.id == id) else { return false };
         let ended = self.tunnels.swap_remove(at);
@@ -186,7 +195,7 @@ impl Plan {
         self.open() == 0
     }
 
-    /// One tunnel fewer: looks for another soon, but not in step with all that lost the same node.
+    /// Schedules a replacement soon, with jitter so that agents that lost the same node do not dial in lockstep.
     fn redial_soon(&mut self, now: Instant) {
         (self.attempts, self.degraded) = (0, false);
         self.backoff.reset();
@@ -194,23 +203,24 @@ impl Plan {
         self.dial_at = now + pause;
     }
 
-    /// What to do now. To be asked until it says `Wait`.
+    /// Returns the next action. Call repeatedly until it returns `Wait`.
     pub(crate) fn next(&mut self, now: Instant) -> Next {
         let open = self.open();
         let wanted = self.wanted;
         let alone = self.gave_up() && self.attempts > MAX_ATTEMPTS;
-        let may_close = |since: Instant| open >= wanted || alone || open > 0 && now >= since + REPLACED_WITHIN;
+        let may_close =
+            |since: Instant| open >= wanted || alone || open > 0 && now >= since + REPLACED_WITHIN;
         for tunnel in &mut self.tunnels {
             if let State::Draining(since) = tunnel.state
                 && may_close(since)
             {
                 tunnel.state = State::Closing;
-                // Expired ones go: the list would grow with each node that ever drained.
+                // Prune expired entries, or the list would grow with every node that ever drained.
                 self.avoided.retain(|(_, until)| now < *until);
                 self.avoided.push((tunnel.node.clone(), now + AVOID_PERIOD));
                 let closing = tunnel.id;
                 if open > 0 {
-                    // What it was to be replaced by was not found in time: the search begins anew.
+                    // Restart the search for a replacement.
                     self.redial_soon(now);
                 }
                 return Next::Close(closing);
@@ -241,10 +251,10 @@ mod tests {
     use super::*;
 
     fn node(id: &str) -> NodeId {
-        id.parse().expect("it is one")
+        id.parse().expect("a valid node ID")
     }
 
-    /// A plan, with the dial that is under way taken for granted.
+    /// A plan on a simulated clock, where dials complete instantly.
     struct Simulation {
         plan: Plan,
         now: Instant,
@@ -256,7 +266,7 @@ mod tests {
             Simulation { plan: Plan::new(wanted, now), now }
         }
 
-        /// Everything it does by then, dials answered by the nodes in turn.
+        /// Runs for `millis`, with dials reaching `nodes` in rotation. Returns the actions taken.
         fn run(&mut self, millis: u64, nodes: &[&str]) -> Vec<String> {
             let (end, mut nodes) = (self.now + Duration::from_millis(millis), nodes.iter().cycle());
             let mut done = Vec::new();
@@ -285,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn it_dials_until_it_has_tunnels_to_as_many_nodes() {
+    fn dials_until_it_has_enough_distinct_nodes() {
         let mut sim = Simulation::new(2);
         assert_eq!(sim.run(1000, &["a", "a", "b"]), ["+a", "+b"]);
         assert_eq!(sim.run(60_000, &["c"]), [""; 0], "and no more");
@@ -294,55 +304,55 @@ mod tests {
     }
 
     #[test]
-    fn where_there_is_one_node_it_says_so_once_and_looks_again_later() {
+    fn single_node_is_reported_once_and_retried_later() {
         let mut sim = Simulation::new(2);
         assert_eq!(sim.run(29_000, &["a"]), ["+a", "fewer"]);
         assert_eq!(sim.run(300_000, &["a"]), [""; 0]);
         assert_eq!(sim.run(DEGRADED_RETRY_INTERVAL.as_millis() as u64 + 4000, &["b"]), ["+b"]);
         sim.plan.ended(2, sim.now);
-        assert_eq!(sim.run(20_000, &["a"]), ["fewer"], "it had two meanwhile");
+        assert_eq!(sim.run(20_000, &["a"]), ["fewer"], "reported again after a recovery");
     }
 
     #[test]
-    fn a_tunnel_that_drains_is_left_when_another_is_open() {
+    fn draining_tunnel_closes_once_another_is_open() {
         let mut sim = Simulation::new(2);
         sim.run(1000, &["a", "b"]);
         sim.plan.drain(1, sim.now);
         assert_eq!(sim.run(5000, &["a", "b", "c"]), ["+c", "-1"]);
-        // No third node: it goes all the same, since one is open.
+        // With no third node it still closes, since another tunnel is open.
         sim.plan.drain(2, sim.now);
         let mut done = sim.run(REPLACED_WITHIN.as_millis() as u64, &["b", "c"]);
-        // The pauses between tries are random: five of them may be over by then.
+        // Backoff is random, so five attempts may have failed by now.
         done.retain(|step| step != "fewer");
         assert_eq!(done, ["-2"]);
-        // The last one: a new one first.
+        // The only tunnel is replaced before it closes.
         let mut single = Simulation::new(1);
         single.run(1000, &["a"]);
         single.plan.drain(1, single.now);
         assert_eq!(single.run(60_000, &["a", "a", "b"]), ["+b", "-1"]);
-        // Nobody else answers: the node has to do that wants it to go, and has the new one before the old one ends.
+        // With no other node, the draining node gets the new tunnel before the old one closes.
         single.plan.drain(2, single.now);
         assert_eq!(single.run(60_000, &["b"]), ["+b", "-2"]);
-        // Not even that: it shuts down.
+        // No node accepts a tunnel: the draining node is shutting down.
         single.plan.drain(3, single.now);
         assert_eq!(single.run(10_000, &[]), ["-3"]);
     }
 
     #[test]
-    fn a_node_that_sent_it_away_will_do_where_there_is_no_other() {
+    fn avoided_node_is_used_as_a_last_resort() {
         let mut sim = Simulation::new(2);
         sim.run(1000, &["a", "b", "c"]);
         sim.plan.drain(1, sim.now);
         assert_eq!(sim.run(5000, &["a", "b", "c"]), ["+c", "-1"]);
         sim.plan.drain(2, sim.now);
         let mut done = sim.run(10_000, &["b", "c"]);
-        // As above: five tries may be over before the tunnel is left.
+        // Five attempts may fail before the tunnel closes.
         done.retain(|step| step != "fewer");
         assert_eq!(done, ["-2", "+b"]);
     }
 
     #[test]
-    fn the_last_tunnel_lost_is_replaced_at_once() {
+    fn last_tunnel_is_replaced_immediately() {
         let mut sim = Simulation::new(2);
         sim.run(10_000, &["a", "b"]);
         assert!(!sim.plan.ended(1, sim.now), "there is another");
@@ -350,12 +360,12 @@ mod tests {
         assert_eq!(sim.plan.next(sim.now), Next::Dial);
         sim.plan.dial_failed(sim.now);
         assert!(matches!(sim.plan.next(sim.now), Next::Wait(Some(_)) | Next::Dial));
-        assert!(!sim.plan.ended(7, sim.now), "one that nobody knows");
+        assert!(!sim.plan.ended(7, sim.now), "unknown tunnel");
     }
 
-    /// A token of many agents came to its end: until the second was over, each dialled forty times.
+    /// Guards against a reconnect storm, such as when a token shared by many agents expires.
     #[test]
-    fn tunnels_that_are_cut_at_once_are_not_dialled_in_a_loop() {
+    fn short_lived_tunnels_back_off() {
         for wanted in [1, 2] {
             let mut sim = Simulation::new(wanted);
             let (start, mut dials) = (sim.now, 0);
@@ -370,10 +380,10 @@ mod tests {
         }
     }
 
-    /// Any order of events: never two tunnels to one node beside each other, never more than wanted, never a last open
-    /// one left while tries for another go on, and with nodes that answer as many as wanted in the end.
+    /// For any order of events: no two open tunnels share a node, there are never more than wanted, the last tunnel is
+    /// not closed while attempts continue, and the target is reached once nodes respond.
     #[test]
-    fn whatever_happens_it_ends_with_the_tunnels_it_wants() {
+    fn converges_after_any_sequence_of_events() {
         for seed in 0..1000 {
             let mut rng = StdRng::seed_from_u64(seed);
             let wanted = rng.random_range(1..4);
@@ -388,12 +398,16 @@ mod tests {
                     }
                     Next::Close(_) => {
                         let gave_up = plan.attempts >= MAX_ATTEMPTS;
-                        assert!(plan.open() > 0 || gave_up, "seed {seed}: left without another");
+                        assert!(plan.open() > 0 || gave_up, "seed {seed}: closed without a replacement");
                     }
                     Next::ReportDegraded => {}
                     Next::Wait(until) => {
                         let pause = Duration::from_millis(rng.random_range(0..2000));
-                        now = if calm { until.unwrap_or(now + DEGRADED_RETRY_INTERVAL).max(now) } else { now + pause };
+                        now = if calm {
+                            until.unwrap_or(now + DEGRADED_RETRY_INTERVAL).max(now)
+                        } else {
+                            now + pause
+                        };
                     }
                 }
                 let node = node(["a", "b", "c", "d"][rng.random_range(0..4)]);

@@ -1,20 +1,20 @@
-//! Tells many requests a second from few.
+//! Cheap detection of a high request rate.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// The clock is looked at once for so many requests.
+/// The clock is read once per this many requests.
 const BATCH: u64 = 1_000;
-/// [`BATCH`] requests within this time are many.
+/// The rate is high if [`BATCH`] requests arrive within this time.
 const BUSY_WINDOW: Duration = Duration::from_secs(1);
 
-/// How fast requests come.
+/// Measures the request rate in batches.
 #[derive(Debug)]
 pub(crate) struct RateDetector {
     started: AtomicU64,
-    /// When the last of so many began.
+    /// When the previous batch was completed.
     last: Mutex<Instant>,
 }
 
@@ -23,7 +23,7 @@ impl RateDetector {
         RateDetector { started: AtomicU64::new(0), last: Mutex::new(now) }
     }
 
-    /// Counts a request. Returns true for the last of [`BATCH`] that came in a [`BUSY_WINDOW`] time.
+    /// Counts a request. Returns true if it completes a batch within [`BUSY_WINDOW`].
     pub(crate) fn count(&self, now: impl FnOnce() -> Instant) -> bool {
         if !(self.started.fetch_add(1, Relaxed) + 1).is_multiple_of(BATCH) {
             return false;
@@ -38,7 +38,7 @@ impl RateDetector {
 mod tests {
     use super::*;
 
-    /// How many of so many requests, one each `every`, say that there are many.
+    /// Counts the busy signals for evenly spaced requests.
     fn busy_signals(requests: u32, every: Duration) -> usize {
         let start = Instant::now();
         let rate = RateDetector::new(start);
@@ -46,12 +46,12 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_asks_again_and_again_is_many_requests() {
+    fn fast_sequential_client_is_busy() {
         assert_eq!(busy_signals(5_000, Duration::from_micros(250)), 5);
     }
 
     #[test]
-    fn a_hundred_requests_a_second_are_few_however_long() {
+    fn hundred_requests_per_second_are_never_busy() {
         assert_eq!(busy_signals(50_000, Duration::from_millis(10)), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! One tunnel: registered listeners, streams in, and how it ends.
+//! The lifecycle of one tunnel: handshake, listener registration, accepting streams, and graceful close.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,41 +23,40 @@ use crate::public_url::Public;
 use crate::serve::health::UnhealthyEndpoints;
 use crate::service::{Services, Target};
 
-/// The node answers each listen at once; one that does not is stuck.
+/// Time to register all listeners. A node responds immediately unless it is stuck.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a dial.
 pub(crate) enum DialResult {
     Tunnel(Box<Tunnel>),
-    /// The agent has a tunnel to that node.
+    /// The agent already has a tunnel to that node.
     Known,
 }
 
-/// The channels of a tunnel with listeners: what it is told, and what it reports.
+/// The channels between a tunnel and the supervisor.
 pub(crate) struct SupervisorChannels {
     pub(crate) id: u64,
-    /// Told once that the tunnel's node wants it to end.
+    /// Receives the tunnel's ID, once, when its node asks it to drain.
     pub(crate) drains: mpsc::Sender<u64>,
-    /// Endpoints whose services do not work.
     pub(crate) unhealthy: watch::Receiver<UnhealthyEndpoints>,
 }
 
-/// A tunnel with all listeners registered, or one more lane of one.
+/// A tunnel with all listeners registered, or an extra lane of one.
 pub(crate) struct Tunnel {
     pub(crate) node_id: NodeId,
-    /// What its lanes are asked for with, if the node knows lanes.
+    /// Needed to open lanes. `None` if the node does not support them.
     pub(crate) bundle: Option<Bundle>,
     session: AgentSession<BoxIo>,
     sender: ControlSender,
     receiver: ControlReceiver,
     streams: Streams,
     listeners: usize,
-    /// How clients reach the endpoints, where the node knows.
+    /// The public URLs of the endpoints, if the node reports them.
     pub(crate) public: BTreeMap<String, Public>,
 }
 
 impl Tunnel {
-    /// Dials, speaks the handshake and registers every listener, unless the node is one of those `known`.
+    /// Dials a node, performs the handshake and registers every listener, unless the node is in `known`.
     pub(crate) async fn open(
         cluster: Arc<Cluster>,
         settings: Settings,
@@ -74,7 +73,7 @@ impl Tunnel {
             }
             dialed => dialed?,
         };
-        // A node of an earlier version does not look at what is known.
+        // Older nodes ignore the list of known nodes.
         if matches!(&purpose, Purpose::Tunnel { known } if known.contains(&connection.node_id)) {
             return Ok(DialResult::Known);
         }
@@ -86,7 +85,7 @@ impl Tunnel {
         }
     }
 
-    /// Dials one more lane of a bundle. It has no listeners of its own.
+    /// Opens an extra lane of a bundle. A lane registers no listeners.
     pub(crate) async fn lane(
         cluster: Arc<Cluster>,
         settings: Settings,
@@ -97,7 +96,7 @@ impl Tunnel {
         Tunnel::begin(connection, &settings, streams).await
     }
 
-    /// Speaks HTTP/2's handshake. Nothing is registered yet.
+    /// Performs the HTTP/2 handshake.
     async fn begin(
         connection: NodeConnection,
         settings: &Settings,
@@ -110,7 +109,7 @@ impl Tunnel {
         Ok(Tunnel { node_id, bundle, session, sender, receiver, streams, listeners: 0, public })
     }
 
-    /// How long the node takes to answer PINGs, as long as anybody looks.
+    /// A handle to the tunnel's PING round-trip time.
     pub(crate) fn round_trip(&self) -> RoundTrip {
         self.session.round_trip()
     }
@@ -131,7 +130,10 @@ impl Tunnel {
                         *listeners += 1;
                         let endpoint = usize::try_from(id).ok().and_then(|id| services.keys().nth(id));
                         if let Some(endpoint) = endpoint {
-                            public.insert(endpoint.clone(), Public::from_node(url.as_deref(), proxy.as_deref()));
+                            public.insert(
+                                endpoint.clone(),
+                                Public::from_node(url.as_deref(), proxy.as_deref()),
+                            );
                         }
                     }
                     Message::Refused { code, message, .. } => {
@@ -142,16 +144,16 @@ impl Tunnel {
             }
             Ok(())
         };
-        // The session has to be polled for the control stream to move; a node with an early listener
-        // may already send requests.
+        // The control stream makes progress only while the session is polled. The node may also send requests for
+        // listeners that are already registered.
         tokio::select! {
             done = control => done,
             ended = accept_all(session, services, streams) => Err(ended.into()),
         }
     }
 
-    /// Serves until the tunnel ends. `owner`: not for a lane, which has no listeners. On `leave`,
-    /// takes no more streams, lets those open finish, and ends.
+    /// Serves streams until the tunnel ends. `supervisor` is `None` for a lane. Once `drain` is canceled, stops
+    /// accepting streams and lets the open ones finish.
     pub(crate) async fn serve(
         self,
         services: Services,
@@ -162,7 +164,7 @@ impl Tunnel {
         let (mut draining, mut control_open, mut reported) = (false, true, UnhealthyEndpoints::new());
         let (mut drains, mut unhealthy) = match supervisor {
             Some(SupervisorChannels { id, drains, mut unhealthy }) => {
-                // A node takes every listener for healthy: the first turn tells what is known by now.
+                // A node assumes every listener is healthy, so report the current state first.
                 unhealthy.mark_changed();
                 (Some((id, drains)), Some(unhealthy))
             }
@@ -174,7 +176,7 @@ impl Tunnel {
                 message = receiver.recv(), if control_open => match message {
                     Ok(Some(Message::Drain { .. })) => {
                         if let Some((id, drains)) = drains.take() {
-                            // It does not fail: the channel has room for all tunnels that an agent may have.
+                            // Cannot fail: the channel has capacity for the maximum number of tunnels.
                             let _ = drains.try_send(id);
                         }
                     }
@@ -192,10 +194,9 @@ impl Tunnel {
                 }
                 () = drain.cancelled(), if !draining => {
                     draining = true;
-                    // First the node stops routing here, then it hears that no stream will be taken:
-                    // what it sends in between is still served.
+                    // Unregister before sending GOAWAY, so that requests the node routes in between are still served.
                     let gone: Vec<_> = (0..listeners as u64).map(|id| Message::Unlisten { id }).collect();
-                    // A tunnel that broke meanwhile says so at the next turn.
+                    // If the tunnel has failed, the next iteration reports it.
                     let _ = send_all(&mut session, &mut sender, &gone, (&services, &streams)).await;
                     sender.finish();
                     session.graceful_shutdown();
@@ -205,8 +206,8 @@ impl Tunnel {
     }
 }
 
-/// Says all of it. The session is polled meanwhile: without that, what does not fit into the control stream's window
-/// would never move.
+/// Sends control messages while polling the session. Otherwise messages beyond the control stream's window would block
+/// forever.
 async fn send_all(
     session: &mut AgentSession<BoxIo>,
     sender: &mut ControlSender,
@@ -225,7 +226,8 @@ async fn send_all(
     }
 }
 
-/// Gives each stream a task, until the tunnel ends. Cancel safe. The session sees to it that others have their turns.
+/// Spawns a task per stream until the tunnel ends. Cancel safe. The session's poll budget keeps this from starving
+/// other tasks.
 async fn accept_all(
     session: &mut AgentSession<BoxIo>,
     services: &Services,
@@ -240,7 +242,7 @@ async fn accept_all(
     }
 }
 
-/// The endpoints that are unhealthy now, when they are others than before.
+/// Waits for the set of unhealthy endpoints to change, and returns it.
 async fn changed(unhealthy: &mut Option<watch::Receiver<UnhealthyEndpoints>>) -> UnhealthyEndpoints {
     if let Some(unhealthy) = unhealthy
         && unhealthy.changed().await.is_ok()
@@ -250,8 +252,12 @@ async fn changed(unhealthy: &mut Option<watch::Receiver<UnhealthyEndpoints>>) ->
     std::future::pending().await
 }
 
-/// What the node has to hear of listeners that were unhealthy `before` and are `now`.
-fn health_updates(services: &Services, before: &UnhealthyEndpoints, now: &UnhealthyEndpoints) -> Vec<Message> {
+/// Builds a health message for each listener whose state differs between `before` and `now`.
+fn health_updates(
+    services: &Services,
+    before: &UnhealthyEndpoints,
+    now: &UnhealthyEndpoints,
+) -> Vec<Message> {
     let updates = (0..).zip(services.keys()).filter_map(|(id, endpoint)| {
         let healthy = !now.contains(endpoint);
         let changed = healthy == before.contains(endpoint);
@@ -269,9 +275,9 @@ mod tests {
 
     use super::*;
 
-    /// What it says of so many does not fit into the window of its control stream: the rest waits for the node's word.
+    /// The messages exceed the control stream's window, so sending them depends on window updates.
     #[tokio::test]
-    async fn a_tunnel_that_leaves_says_so_of_each_of_its_listeners() {
+    async fn draining_tunnel_unregisters_every_listener() {
         const LISTENERS: u64 = 20_000;
         let settings = Settings::from(&piko_tunnel::TunnelConfig::default());
         let (agent, node) = tokio::io::duplex(1 << 20);
@@ -299,9 +305,9 @@ mod tests {
         let _driver = AbortOnDropHandle::new(tokio::spawn(driver.run()));
         drain.cancel();
         for id in 0..LISTENERS {
-            let message = within("the next listener leaves", control.recv()).await.unwrap();
+            let message = within("the next Unlisten", control.recv()).await.unwrap();
             assert_eq!(message, Some(Message::Unlisten { id }));
         }
-        assert_eq!(within("that is all", control.recv()).await.unwrap(), None);
+        assert_eq!(within("the end of the control stream", control.recv()).await.unwrap(), None);
     }
 }

@@ -72,7 +72,7 @@ mod tests {
         let output = ClientError::unreachable("http://a:1", "the agent", &refused).to_string();
         assert_eq!(
             output,
-            "no response from http://a:1: connection refused (nobody listens there: is the agent running, is the port right?)"
+            "no response from http://a:1: connection refused (check that the agent is running and the port is correct)"
         );
         let render = |status: u16, message| {
             let status = StatusCode::from_u16(status).unwrap_or_default();

@@ -1,4 +1,4 @@
-# line 5: is empty, so nobody would have to log in
+# line 5: is empty, which would disable authentication
 listeners:
   - endpoint_id: my-endpoint
     addr: 4000

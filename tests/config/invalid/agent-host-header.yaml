@@ -1,4 +1,4 @@
-# line 5: is no host; write keep, service, or one like localhost:8888
+# line 5: is not a valid host; use keep, service, or a host like localhost:8888
 listeners:
   - endpoint_id: my-endpoint
     addr: 4000

@@ -1,4 +1,4 @@
-# line 5: is for protocol: tcp; an HTTP service reads X-Forwarded-For
+# line 5: requires protocol: tcp; an HTTP service reads X-Forwarded-For
 listeners:
   - endpoint_id: my-endpoint
     addr: 4000

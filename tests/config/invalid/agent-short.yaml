@@ -1,2 +1,2 @@
-# line 2: write it like my-endpoint/localhost:4000
+# line 2: use a form like my-endpoint/localhost:4000
 endpoints: [my-endpoint]

@@ -1,4 +1,4 @@
-# line 5: connection is set for each connection: leave it out
+# line 5: connection is set for each connection and cannot be overridden
 ports: []
 connect:
   headers:

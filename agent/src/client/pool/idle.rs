@@ -15,12 +15,12 @@ use crate::client::request::ServiceRequest;
 use crate::limits::IDLE_CLOSE_WAIT;
 
 impl Pool {
-    /// Would a request be lost if its idle connection closed now, and may it?
+    /// Whether the idle connection may be about to close, and the request could not be retried if it did.
     pub(super) fn needs_close_wait(&self, head: &ServiceRequest) -> bool {
         !self.keeps_idle.load(Relaxed) && !head.is_retryable()
     }
 
-    /// On an idle connection that may be about to close.
+    /// Sends a request on an idle connection after waiting briefly for it to close.
     pub(super) async fn send_after_close_wait(
         &self,
         mut conn: Box<H1Connection>,
@@ -31,9 +31,9 @@ impl Pool {
         self.send_on_idle(conn, head, body).await
     }
 
-    /// Takes note of whether an idle connection served one more request.
+    /// Records whether an idle connection served another request.
     pub(super) fn record_idle_reuse(&self, kept: bool) {
-        // All threads read it: it is written only when it changes.
+        // Every thread reads this, so write only on a change.
         if self.keeps_idle.load(Relaxed) != kept {
             self.keeps_idle.store(kept, Relaxed);
         }

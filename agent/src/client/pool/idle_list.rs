@@ -1,5 +1,4 @@
-//! Idle connections to one service: a shelf for each of the agent's threads, so that a connection serves the thread that
-//! opened it and no other, and how long they stay.
+//! Idle connections to one service, with one list per thread so that a connection stays on the thread that opened it.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -10,21 +9,21 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::threads;
 
-/// The shelves of one service.
+/// The idle lists of one service.
 pub(crate) struct IdleLists<T> {
-    /// By thread. A shelf's lock is waited for only while [`IdleLists::evict_idle`] looks.
+    /// Indexed by thread. A lock is contended only by eviction.
     all: Box<[Mutex<IdleList<T>>]>,
-    /// Connections on all of them, and how many may be.
+    /// Connections across all lists.
     count: AtomicUsize,
     max: usize,
-    /// The first connection on an empty shelf wakes [`IdleLists::evict_idle`].
+    /// Wakes [`IdleLists::evict_idle`] when a list with no pending expiry gets one.
     filled: Notify,
 }
 
 struct IdleList<T> {
-    /// The one used last is the last: it is taken first, so that the others may age and go.
+    /// A stack: the most recently used connection is taken first, so that the others can expire.
     idle: Vec<Idle<T>>,
-    /// [`IdleLists::evict_idle`] has a time to wake at.
+    /// [`IdleLists::evict_idle`] has a wake-up scheduled for this list.
     watched: bool,
 }
 
@@ -34,14 +33,14 @@ struct Idle<T> {
 }
 
 impl<T> IdleLists<T> {
-    /// For that many threads; `most` connections at once.
+    /// `max` bounds the connections across all threads.
     pub(crate) fn new(threads: usize, max: usize) -> IdleLists<T> {
         let list = |_| Mutex::new(IdleList { idle: Vec::new(), watched: false });
         let all = (0..threads.max(1)).map(list).collect();
         IdleLists { all, count: AtomicUsize::new(0), max, filled: Notify::new() }
     }
 
-    /// The connection that the calling thread used last.
+    /// Takes the calling thread's most recently used connection.
     pub(crate) fn take(&self) -> Option<T> {
         let now = Instant::now();
         let mut list = threads::own(&self.all).lock();
@@ -54,9 +53,9 @@ impl<T> IdleLists<T> {
         }
     }
 
-    /// Keeps a connection of the calling thread for so long, if there is room.
+    /// Adds a connection to the calling thread's list for at most `keep`. Drops it if the pool is full.
     pub(crate) fn put(&self, connection: T, keep: Option<Duration>) {
-        // Counted before it is compared: two threads must not both take the last place.
+        // Increment before comparing, so that two threads cannot both take the last slot.
         if self.count.fetch_add(1, Relaxed) >= self.max {
             self.count.fetch_sub(1, Relaxed);
             return;
@@ -70,17 +69,17 @@ impl<T> IdleLists<T> {
         }
     }
 
-    /// Closes all idle connections, of every thread.
+    /// Closes the idle connections of every thread.
     pub(crate) fn clear(&self) {
         for list in &self.all {
             let expired = std::mem::take(&mut list.lock().idle);
             self.count.fetch_sub(expired.len(), Relaxed);
-            // Closing is a system call each: not under the lock.
+            // Close outside the lock: each is a system call.
             drop(expired);
         }
     }
 
-    /// Closes connections when their time has come. Never ends.
+    /// Closes connections as they expire. Never returns.
     pub(crate) async fn evict_idle(&self) {
         loop {
             match self.close_expired() {
@@ -90,7 +89,7 @@ impl<T> IdleLists<T> {
         }
     }
 
-    /// When to come again: none if no connection has a time to go.
+    /// Closes expired connections and returns the next expiry, if any.
     fn close_expired(&self) -> Option<Instant> {
         let now = Instant::now();
         let of = |list: &Mutex<IdleList<T>>| {
@@ -101,7 +100,7 @@ impl<T> IdleLists<T> {
             list.watched = next.is_some();
             drop(list);
             self.count.fetch_sub(expired.len(), Relaxed);
-            // Closing is a system call each: not under the lock.
+            // Close outside the lock: each is a system call.
             drop(expired);
             next
         };
@@ -119,9 +118,9 @@ mod tests {
     use crate::threads::Threads;
     use piko_test_support::eventually;
 
-    /// What two threads keep and take. The second is another than the first because a lane is there already.
+    /// `next` picks the second thread because `first` occupies the first one.
     #[tokio::test]
-    async fn a_connection_serves_the_thread_that_put_it_and_all_count_together() {
+    async fn lists_are_per_thread_and_share_one_limit() {
         let threads = Threads::start(NonZero::new(2)).unwrap();
         let lists = Arc::new(IdleLists::new(2, 3));
         let (first, second) = (threads.first(), threads.next());
@@ -133,9 +132,9 @@ mod tests {
             });
             done.await.unwrap()
         };
-        assert!(on(&first, 1).await, "its own comes back");
+        assert!(on(&first, 1).await, "a thread gets its own connection back");
         assert!(on(&first, 3).await);
-        assert!(!on(&second, 0).await, "the other thread's is not taken");
+        assert!(!on(&second, 0).await, "another thread's connection is not taken");
         assert!(on(&second, 1).await, "there is room for one more");
         assert_eq!(lists.count.load(Relaxed), 2);
         assert!(on(&first, 5).await);
@@ -146,17 +145,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_has_waited_its_time_is_closed() {
+    async fn expired_connections_are_closed() {
         let lists = IdleLists::new(1, 9);
         let look = async {
-            // After `tidy` has found nothing to wait for.
+            // Let `evict_idle` find the lists empty first.
             tokio::task::yield_now().await;
             for millis in [20, 50] {
                 lists.put((), Some(Duration::from_millis(millis)));
             }
             lists.put((), None);
             let left = async || (lists.count.load(Relaxed) == 1).then_some(());
-            eventually("the two are closed, not the one without a time", left).await;
+            eventually("only the connection without an expiry remains", left).await;
         };
         tokio::select! {
             () = look => {}

@@ -1,16 +1,21 @@
-//! The connections to one service: idle ones, new ones, and which request goes on which.
+//! The connection pool for one service: connection selection and retries.
 //!
-//! | What happened | Then |
+//! | Event | Retry |
 //! |---|---|
-//! | an idle connection was closed before anything of the request was written | the next connection, any method |
-//! | an idle connection closed before a byte of an answer | a new connection, if the request is repeatable |
-//! | a service that speaks HTTP/2 refuses a request unseen | another connection, any method, if the body is still kept |
-//! | it wants the request by HTTP/1.1 | a new connection, any method, if the body is still kept; all others, too, from then on |
-//! | a new connection fails, or an answer has begun | the failure is answered |
+//! | An idle connection closed before the request was written | on the next connection, for any method |
+//! | An idle connection closed before the first response byte | on a new connection, if the request is retryable |
+//! | An HTTP/2 service refused the stream | on another connection, for any method, if the body can be replayed |
+//! | An HTTP/2 service requires HTTP/1.1 | likewise, over HTTP/1.1, which all later requests use too |
+//! | A new connection failed, or the response has started | none: the client gets an error |
 //!
-//! A request that logs in its connection, and all that follow it on its client's, go on one that serves nobody else
-//! (`pinned.rs`). That takes a node that tells clients' connections apart. Otherwise such a request gets a connection of
-//! its own, closed afterwards.
+//! A request with connection-based authentication, and all later requests on its client's connection, use a pinned
+//! connection (`pinned.rs`). This needs a node that identifies client connections. Otherwise such a request gets a
+//! single-use connection.
+//!
+//! Some services close every connection right after the response without announcing it. A non-retryable request that
+//! races with that close would fail, so it first waits briefly to see whether the idle connection closes, until the
+//! service has proven that it keeps connections open. Opening a new connection instead would stall on a service that
+//! serves one connection at a time.
 
 mod connection;
 mod idle;
@@ -42,31 +47,30 @@ use super::request::ServiceRequest;
 use super::sniff::ProtocolSniffer;
 use crate::limits::{IDLE_MARGIN, PINNED_IDLE_TIMEOUT};
 use connection::http1;
-pub(crate) use connection::{ResponseBody, PooledConnection, ServiceResponse};
+pub(crate) use connection::{PooledConnection, ResponseBody, ServiceResponse};
 use idle_list::IdleLists;
 use pinned::{PinGuard, PinnedConnections};
 
-/// The connections to one service.
+/// The connection pool for one service.
 pub(crate) struct Pool {
     scheme: Scheme,
     authority: Authority,
     connector: Connector,
-    /// How long a connection stays idle, and how many do.
     idle_timeout: Option<Duration>,
     max_idle: usize,
     idle: IdleLists<Box<H1Connection>>,
     pinned: PinnedConnections<H1Connection>,
-    /// See `idle.rs`.
+    /// The service is known to keep idle connections open.
     keeps_idle: AtomicBool,
-    /// The service has sent more header fields in one response than is usual.
+    /// The service has exceeded hyper's default limit on response headers.
     many_headers: AtomicBool,
-    /// To a service that speaks HTTP/2, by thread: the connection that carries all its requests.
+    /// The shared HTTP/2 connection of each thread.
     multiplexed: Box<[h2::Slot]>,
     sniffer: ProtocolSniffer,
 }
 
 impl Pool {
-    /// `threads`: as many as its requests come from.
+    /// `threads` is the number of threads that send requests.
     pub(crate) fn new(
         (scheme, authority): (Scheme, Authority),
         connector: Connector,
@@ -88,9 +92,13 @@ impl Pool {
         }
     }
 
-    /// Asks the service. What is rare, or dials, is boxed: a future is moved some times before it runs, and this one
-    /// would have the size of the largest way.
-    pub(crate) async fn send(&self, head: Box<ServiceRequest>, body: Body) -> Result<ServiceResponse, NoResponse> {
+    /// Sends a request and waits for the response head. Rare paths and those that connect are boxed: this future is
+    /// moved several times before it runs, and would otherwise be as large as its largest branch.
+    pub(crate) async fn send(
+        &self,
+        head: Box<ServiceRequest>,
+        body: Body,
+    ) -> Result<ServiceResponse, NoResponse> {
         let login = head.connection_auth && !self.connector.prior_knowledge;
         if let Some(client) = &head.client
             && let Some((pin_guard, conn)) = self.pinned.take(client, login).await
@@ -107,13 +115,19 @@ impl Pool {
             return boxed(|| self.multiplexed(connection, head, body)).await;
         }
         match self.idle.take() {
-            Some(conn) if self.needs_close_wait(&head) => boxed(|| self.send_after_close_wait(conn, head, body)).await,
+            Some(conn) if self.needs_close_wait(&head) => {
+                boxed(|| self.send_after_close_wait(conn, head, body)).await
+            }
             Some(conn) => self.send_on_idle(conn, head, body).await,
             None => Box::pin(self.connect_and_send(head, body)).await,
         }
     }
 
-    async fn connect_and_send(&self, head: Box<ServiceRequest>, body: Body) -> Result<ServiceResponse, NoResponse> {
+    async fn connect_and_send(
+        &self,
+        head: Box<ServiceRequest>,
+        body: Body,
+    ) -> Result<ServiceResponse, NoResponse> {
         let ServiceConnection { io, http2 } = self.connector.connect().await?;
         if http2 {
             let connection = self.slot().start(io).await?;
@@ -154,7 +168,7 @@ impl Pool {
         }
     }
 
-    /// On the connection that serves this client alone: the one it has, or a new one.
+    /// Sends a request on the client's pinned connection, opening one if needed.
     async fn send_pinned(
         &self,
         pin_guard: PinGuard<H1Connection>,
@@ -176,7 +190,7 @@ impl Pool {
         };
         let (response, mut conn) = match result {
             Ok(result) => result,
-            // A new one is not logged in: the service asks for that.
+            // The new connection is not authenticated, so the service will challenge again.
             Err(again) => {
                 let conn = self.open(self.connector.connect_http1().await?.io).await?;
                 self.exchange(conn, again).await?
@@ -200,8 +214,7 @@ impl Pool {
         H1Connection::open(io, self.many_headers.load(Relaxed)).await
     }
 
-    /// Sends a request and waits for the head of its answer. A service that sends more fields than usual gets
-    /// connections for them from then on.
+    /// Runs one HTTP/1.1 exchange. Once a service exceeds the default header limit, new connections use the higher one.
     async fn exchange(
         &self,
         conn: Box<H1Connection>,
@@ -209,24 +222,25 @@ impl Pool {
     ) -> Result<(Response<Incoming>, Box<H1Connection>), ExchangeError> {
         let result = conn.exchange(request).await?;
         if result.1.many_headers && !self.many_headers.swap(true, Relaxed) {
-            // Those that are idle were made for fewer.
+            // The idle connections still have the lower limit.
             self.idle.clear();
         }
         Ok(result)
     }
 
-    /// A request without a body, to be sent a second time.
+    /// Rebuilds a request without a body for a retry.
     fn retry_request(&self, retry_head: &ServiceRequest) -> Request<Body> {
         retry_head.clone().http1(&self.authority, Body::default())
     }
 
-    /// Takes a connection back, if it may serve another request.
+    /// Returns a connection to the pool, or drops it if it cannot be reused.
     pub(crate) fn put(&self, mut conn: Box<H1Connection>) {
-        // At most half: a service may announce a second or less.
+        // The margin is at most half the timeout, since a service may announce a second or less.
         let keep_alive = conn.keep_alive.map(|time| time.saturating_sub(IDLE_MARGIN.min(time / 2)));
         if let Some(pin_guard) = conn.pin_guard.take() {
             if conn.is_idle() {
-                let idle_timeout = keep_alive.map_or(PINNED_IDLE_TIMEOUT, |server| server.min(PINNED_IDLE_TIMEOUT));
+                let idle_timeout =
+                    keep_alive.map_or(PINNED_IDLE_TIMEOUT, |server| server.min(PINNED_IDLE_TIMEOUT));
                 self.pinned.put(pin_guard, conn, idle_timeout, self.max_idle);
             }
             return;
@@ -235,7 +249,7 @@ impl Pool {
             (Some(configured), Some(server)) => Some(configured.min(server)),
             (configured, server) => configured.or(server),
         };
-        // It was opened before the service was known to send so many fields.
+        // Opened before the header limit was raised.
         let too_small = self.many_headers.load(Relaxed) && !conn.many_headers;
         if !conn.is_idle() || too_small || keep.is_some_and(|keep| keep.is_zero()) {
             return;
@@ -243,7 +257,7 @@ impl Pool {
         self.idle.put(conn, keep);
     }
 
-    /// Closes idle connections when their time has come. Never ends.
+    /// Closes idle connections as they expire. Never returns.
     pub(crate) async fn evict_idle(&self) {
         tokio::join!(self.idle.evict_idle(), self.pinned.evict_idle());
     }

@@ -1,5 +1,5 @@
-//! Service connections that are logged in (NTLM, Negotiate): each belongs to one client's connection, and serves no
-//! other. Its client's next request waits until it has come back from the one before.
+//! Pinned connections for connection-based authentication (NTLM, Negotiate). Each serves exactly one client connection,
+//! whose requests take turns on it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,22 +11,22 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::client::request::ClientId;
 
-/// A client's connection, when it is not in use.
+/// A pinned connection between requests.
 pub(crate) struct IdlePinned<L> {
     conn: Box<L>,
     expires: Instant,
 }
 
-/// The right to use a client's connection, and the place it comes back to.
+/// Exclusive access to a client's slot, to which the connection is returned.
 pub(crate) type PinGuard<L> = OwnedMutexGuard<Option<IdlePinned<L>>>;
 
-/// A client's seat, for those that wait for it.
+/// A client's slot, shared with the requests that wait for it.
 type Slot<L> = Arc<AsyncMutex<Option<IdlePinned<L>>>>;
 
-/// The seats of one service's clients.
+/// The pinned connections of one service, by client.
 pub(crate) struct PinnedConnections<L> {
     slots: Mutex<HashMap<ClientId, Slot<L>>>,
-    /// A seat was given, or a connection came back to one.
+    /// Notified when a slot is created or a connection is returned.
     changed: Notify,
 }
 
@@ -37,38 +37,38 @@ impl<L> Default for PinnedConnections<L> {
 }
 
 impl<L> PinnedConnections<L> {
-    /// A client's seat and the connection in it. `begin`: a login begins with this request, so there is one from
-    /// now on. Otherwise none where no login has begun, or what it left has gone.
+    /// Locks a client's slot and takes its connection. If `begin` is set, the request starts authentication and the
+    /// slot is created as needed. Otherwise returns `None` unless the client has a live connection.
     pub(crate) async fn take(&self, client: &ClientId, begin: bool) -> Option<(PinGuard<L>, Option<Box<L>>)> {
         let slot = {
             let mut pinned = self.slots.lock();
             match pinned.get(client) {
                 Some(slot) => slot.clone(),
                 None if begin => {
-                    // Those that were left empty go now.
+                    // Prompts eviction of empty slots.
                     self.changed.notify_one();
                     pinned.entry(client.clone()).or_default().clone()
                 }
                 None => return None,
             }
         };
-        // Without the map's lock: this may wait for a whole request.
+        // The map is unlocked here, because this may wait for an entire request.
         let mut pin_guard = slot.lock_owned().await;
         let idle = pin_guard.take().filter(|idle| Instant::now() < idle.expires);
         (begin || idle.is_some()).then(|| (pin_guard, idle.map(|idle| idle.conn)))
     }
 
-    /// Takes a connection back into its seat. `most`: connections that may wait in seats.
+    /// Returns a connection to its slot. `max` bounds the number of idle pinned connections.
     pub(crate) fn put(&self, mut pin_guard: PinGuard<L>, conn: Box<L>, idle_timeout: Duration, max: usize) {
         *pin_guard = Some(IdlePinned { conn, expires: Instant::now() + idle_timeout });
-        // First: `until` below would take this seat for one in use.
+        // Unlock first, or the search below would skip this slot as in use.
         drop(pin_guard);
         self.changed.notify_one();
         let mut pinned = self.slots.lock();
         if pinned.len() <= max {
             return;
         }
-        // The one that has waited longest goes: clients that log in and never come back keep nobody else out.
+        // Evict the oldest, so that clients that authenticate and never return cannot lock others out.
         let expires = |slot: &Slot<L>| slot.try_lock().ok()?.as_ref().map(|idle| idle.expires);
         let waiting = pinned.iter().filter_map(|(client, slot)| Some((expires(slot)?, client)));
         if let Some(client) = waiting.min_by_key(|(expires, _)| *expires).map(|(_, client)| client.clone()) {
@@ -76,7 +76,7 @@ impl<L> PinnedConnections<L> {
         }
     }
 
-    /// Closes what has waited its time, and gives up empty seats. Never ends.
+    /// Closes expired connections and removes empty slots. Never returns.
     pub(crate) async fn evict_idle(&self) {
         loop {
             match self.close_expired(Instant::now()) {
@@ -86,12 +86,12 @@ impl<L> PinnedConnections<L> {
         }
     }
 
-    /// When to come again: none if no connection waits.
+    /// Closes expired connections and returns the next expiry, if any.
     fn close_expired(&self, now: Instant) -> Option<Instant> {
         let mut expired = Vec::new();
         let mut next: Option<Instant> = None;
         self.slots.lock().retain(|_, slot| {
-            // Held: its request is under way, or another waits for it.
+            // Locked by a request that is in flight or waiting.
             let Ok(mut idle) = slot.try_lock() else { return true };
             match idle.take() {
                 Some(waiting) if now < waiting.expires => {
@@ -105,7 +105,7 @@ impl<L> PinnedConnections<L> {
                 }
             }
         });
-        // Closing is a system call each: not under the lock.
+        // Close outside the lock: each is a system call.
         drop(expired);
         next
     }

@@ -8,10 +8,11 @@ use crate::client::body::Body;
 use crate::client::error::{Failure, NoResponse};
 
 impl Pool {
-    /// Asks for a path on a connection of its own, and for no more than the status of the answer.
+    /// HTTP health check: requests `path` on a dedicated connection and returns the status.
     pub(crate) async fn probe(&self, path: PathAndQuery, host: &str) -> Result<StatusCode, String> {
         let message = |failure: Failure| failure.row().message.to_owned();
-        let conn = self.open(self.connector.connect_http1().await.map_err(message)?.io).await.map_err(message)?;
+        let conn =
+            self.open(self.connector.connect_http1().await.map_err(message)?.io).await.map_err(message)?;
         let mut request = Request::new(Body::default());
         *request.uri_mut() = path.into();
         let host = HeaderValue::try_from(host).map_err(|e| e.to_string())?;
@@ -21,12 +22,12 @@ impl Pool {
             Ok((response, _)) => Ok(response.status()),
             Err(error) => Err(match error.into() {
                 NoResponse::Failed(failure) => message(failure),
-                NoResponse::ClientGone => "no answer".to_owned(),
+                NoResponse::ClientGone => "no response".to_owned(),
             }),
         }
     }
 
-    /// What a failure is when one looks closer. A service that hung up may want another protocol.
+    /// Refines a failure: a service that closed the connection may expect a different protocol.
     pub(crate) async fn diagnose(&self, failure: Failure) -> Failure {
         let found = match failure {
             Failure::Closed => self.sniffer.sniff(&self.connector).await,
@@ -35,7 +36,7 @@ impl Pool {
         found.unwrap_or(failure)
     }
 
-    /// Connects, TLS included, and asks nothing.
+    /// TCP health check: connects, including TLS, and sends nothing.
     pub(crate) async fn probe_connect(&self) -> Result<(), String> {
         self.connector.connect().await.map(drop).map_err(|failure| failure.row().message.to_owned())
     }

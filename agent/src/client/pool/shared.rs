@@ -10,12 +10,12 @@ use crate::client::h2::{self, SharedConnection};
 use crate::client::request::ServiceRequest;
 use crate::threads;
 
-/// Most tries of a request that a service refuses unseen. NGINX does so after each thousand on a connection, and a crowd
-/// may fill the next one, too.
+/// Maximum attempts for a request that an HTTP/2 service refuses without processing it. NGINX sends GOAWAY after 1,000
+/// requests on a connection, and a burst may exhaust the next connection too.
 const MAX_ATTEMPTS: usize = 3;
 
 impl Pool {
-    /// On the shared connection; again on another one, where that does nothing twice.
+    /// Sends a request on the shared HTTP/2 connection, and retries on another one when that is safe.
     pub(super) async fn multiplexed(
         &self,
         mut connection: SharedConnection,
@@ -29,7 +29,7 @@ impl Pool {
             let request = head.http2(&self.scheme, &self.authority, body);
             let result = connection.exchange(request).await;
             if matches!(result, Err(ExchangeError::Http1Required(_))) {
-                // It would say so again.
+                // The service would reject later HTTP/2 requests too.
                 self.connector.require_http1();
                 self.multiplexed.iter().for_each(h2::Slot::clear);
             }
@@ -39,7 +39,9 @@ impl Pool {
                 Err(ExchangeError::Http1Required(Some(body))) => {
                     return self.send_on_new(retry_head.http1(&self.authority, body)).await;
                 }
-                Err(ExchangeError::ClosedEarly) if attempts == 1 && retry_head.is_retryable() => Body::default(),
+                Err(ExchangeError::ClosedEarly) if attempts == 1 && retry_head.is_retryable() => {
+                    Body::default()
+                }
                 Err(error) => return Err(error.into()),
             };
             head = retry_head;
@@ -47,7 +49,7 @@ impl Pool {
                 Some(connection) => connection,
                 None => match self.connector.connect().await? {
                     ServiceConnection { io, http2: true } => self.slot().start(io).await?,
-                    // It speaks HTTP/1.1 from one connection to the next.
+                    // The service negotiated HTTP/1.1 this time.
                     ServiceConnection { io, http2: false } => {
                         return self.send_first(io, head.http1(&self.authority, body)).await;
                     }
@@ -56,7 +58,7 @@ impl Pool {
         }
     }
 
-    /// The calling thread's connection to a service that speaks HTTP/2.
+    /// The calling thread's HTTP/2 connection slot.
     pub(super) fn slot(&self) -> &h2::Slot {
         threads::own(&self.multiplexed)
     }

@@ -1,4 +1,4 @@
-//! Requests on idle connections.
+//! Tests for the reuse of idle connections.
 
 use http::{HeaderMap, Method};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
@@ -10,14 +10,14 @@ use crate::client::response;
 use crate::config::{HttpClientConfig, Protocol, ServiceAddr, parse_addr};
 use crate::limits::IDLE_CLOSE_WAIT;
 
-/// The pool of a service that cannot be dialled: a request is answered on an idle connection or not at all.
+/// A pool for an unreachable service, so that requests succeed only on idle connections.
 fn pool() -> Pool {
     let Ok(ServiceAddr::Http(addr)) = parse_addr("127.0.0.1:1", Protocol::Http) else { unreachable!() };
     let connector = Connector::new(&addr, None, &HttpClientConfig::default()).unwrap();
     Pool::new((Scheme::HTTP, addr.authority().unwrap()), connector, (None, 9), 1)
 }
 
-/// An idle connection to a service that answers each request on it, until it is dropped.
+/// Adds an idle connection whose service responds to every request until the handle is dropped.
 async fn idle_connection(pool: &Pool) -> AbortOnDropHandle<()> {
     let (near, mut far) = duplex(1 << 10);
     let mut conn = H1Connection::open(Box::new(near), false).await.ok().unwrap();
@@ -30,9 +30,9 @@ async fn idle_connection(pool: &Pool) -> AbortOnDropHandle<()> {
     }))
 }
 
-/// One in ten quick POSTs was answered 502, where the service closes each connection behind its answer.
+/// Guards against 502s from a service that closes each connection right after its response.
 #[tokio::test(start_paused = true)]
-async fn what_must_not_be_sent_twice_meets_no_close() {
+async fn non_retryable_request_waits_for_a_possible_close() {
     let pool = pool();
     let post = async || {
         let head = ServiceRequest::new(Method::POST, "/".parse().unwrap(), None, HeaderMap::new(), None);
@@ -45,9 +45,9 @@ async fn what_must_not_be_sent_twice_meets_no_close() {
     assert!(post().await.is_some_and(|waited| waited >= IDLE_CLOSE_WAIT));
     assert_eq!(post().await, Some(Duration::ZERO), "the service is known to keep its connections");
 
-    // One that was closed without a word is a reason to look again.
+    // An unannounced close brings the wait back.
     drop(idle_connection(&pool).await);
-    assert_eq!(post().await, None, "it asks for a new connection");
+    assert_eq!(post().await, None, "a new connection is attempted");
     assert!(post().await.is_some_and(|waited| waited >= IDLE_CLOSE_WAIT));
     drop(kept);
 }

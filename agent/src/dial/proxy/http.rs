@@ -1,6 +1,6 @@
 //! The HTTP CONNECT handshake (RFC 9110, section 9.3.6).
 //!
-//! hyper's clients take 200 alone, or not 204, for success, and do not report the status of a refusal.
+//! hyper's clients do not accept every 2xx as success, and do not report the status of a refusal.
 
 use std::io::{Error, ErrorKind, Result};
 
@@ -9,7 +9,7 @@ use http::{HeaderValue, StatusCode};
 use piko_tunnel::io::{BoxIo, rewind};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
-/// All response heads of one handshake, in bytes.
+/// Maximum total size of the response heads of one handshake, in bytes.
 const MAX_HEADS: u64 = 64 << 10;
 
 /// Opens a tunnel to `host` (without brackets) on a connection to an HTTP proxy.

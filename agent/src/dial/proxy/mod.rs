@@ -19,10 +19,10 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use crate::error::DialError;
 use crate::io::dns;
 
-/// Addresses of one name that a SOCKS5 proxy is asked for, one after another.
+/// Maximum addresses of one name to try, in turn, through a SOCKS5 proxy.
 const MAX_SOCKS_TARGETS: usize = 8;
 
-/// A proxy on the way.
+/// A forward proxy.
 #[derive(Clone)]
 pub(crate) struct Proxy {
     address: Uri,
@@ -31,18 +31,18 @@ pub(crate) struct Proxy {
 
 #[derive(Clone)]
 enum Kind {
-    /// Is asked to CONNECT (RFC 9110, section 9.3.6). `tls`: is spoken to by TLS.
+    /// HTTP CONNECT (RFC 9110, section 9.3.6). `tls` is set for an `https` proxy.
     Http { authorization: Option<HeaderValue>, tls: Option<Arc<LiveClientTls>> },
-    /// RFC 1928. `names`: it looks them up.
+    /// SOCKS5 (RFC 1928). With `remote_dns`, the proxy resolves host names.
     Socks { user: Option<(String, String)>, remote_dns: bool },
 }
 
-/// Why there is no connection through a proxy, and by which.
+/// A failure to connect through a proxy, with the proxy's name.
 #[derive(Debug)]
 pub(crate) enum ProxyError {
-    /// It cannot be reached, or refuses.
+    /// The proxy is unreachable or refused the connection.
     Failed(String, io::Error),
-    /// The TLS handshake with it failed.
+    /// The TLS handshake with the proxy failed.
     Tls(String, io::Error),
 }
 
@@ -55,7 +55,7 @@ impl From<ProxyError> for DialError {
     }
 }
 
-/// Without its password.
+/// Omits the credentials.
 impl std::fmt::Debug for Proxy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Proxy").field(&self.address).finish()
@@ -68,24 +68,24 @@ impl Proxy {
         Proxy { address, kind: Kind::Http { authorization, tls: None } }
     }
 
-    /// `address`: `https://host:port`. The proxy's certificate has to be for that host.
+    /// `address`: `https://host:port`. The proxy's certificate must be valid for that host.
     pub(crate) fn https(address: Uri, authorization: Option<HeaderValue>, tls: LiveClientTls) -> Proxy {
         Proxy { address, kind: Kind::Http { authorization, tls: Some(Arc::new(tls)) } }
     }
 
-    /// What it is called in logs: its address, without a password.
+    /// The proxy's address without credentials, for logs.
     pub(crate) fn name(&self) -> String {
         self.address.to_string()
     }
 
-    /// `address`: `socks5://host:port`, or `socks5h://…` for one that looks up names itself, as curl has it. `user`: name
+    /// `address`: `socks5://host:port`, or `socks5h://…` to let the proxy resolve names, as in curl. `user`: username
     /// and password (RFC 1929).
     pub(crate) fn socks5(address: Uri, user: Option<(String, String)>) -> Proxy {
         let remote_dns = address.scheme_str() == Some("socks5h");
         Proxy { address, kind: Kind::Socks { user, remote_dns } }
     }
 
-    /// A connection through the proxy, and where the proxy is. `host`: without brackets.
+    /// Connects to `host` (without brackets) through the proxy. Returns the stream and the proxy's address.
     pub(crate) async fn connect(
         &self,
         host: &str,
@@ -120,7 +120,6 @@ impl Proxy {
         Err(failed(error))
     }
 
-    /// A connection to the proxy itself.
     async fn connect_to_proxy(&self) -> Result<(BoxIo, SocketAddr), ProxyError> {
         let name = || format!("proxy {}", self.address);
         let failed = |e: io::Error| ProxyError::Failed(name(), e);

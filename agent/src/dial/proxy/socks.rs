@@ -82,7 +82,7 @@ fn reason(reply: u8) -> &'static str {
     }
 }
 
-/// `text` behind a length byte.
+/// Prefixes `text` with its length in one byte.
 fn prefixed(what: &str, text: &str) -> Result<Vec<u8>> {
     let length = u8::try_from(text.len())
         .map_err(|_| Error::new(ErrorKind::InvalidInput, format!("SOCKS5 limits the {what} to 255 bytes")))?;

@@ -1,4 +1,4 @@
-//! The access log: one line a request that is to have one, with the fields and headers asked for.
+//! The agent's access log: one line per request, with the configured fields and headers.
 
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use crate::client::connect;
 use crate::client::error::Failure;
 use crate::service::Service;
 
-/// What the line of one request needs, kept aside before the request goes on.
+/// Request data captured for the log line before the request is forwarded.
 pub(super) struct Line {
     started: Instant,
     path: Option<String>,
@@ -23,7 +23,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Returns `None` where the log is off.
+    /// Returns `None` if the access log is disabled.
     pub(super) fn begin<B>(service: &Service, request: &Request<B>) -> Option<Line> {
         let (log, headers) = (&service.access_log, request.headers());
         if log.config.disable {
@@ -39,7 +39,7 @@ impl Line {
         })
     }
 
-    /// Writes it, if this request has one.
+    /// Writes the line, unless the log's filters exclude the request.
     pub(super) fn write(
         self,
         service: &Service,
@@ -77,7 +77,6 @@ impl Line {
     }
 }
 
-/// The text of a header, if it is some.
 fn text(value: Option<&HeaderValue>) -> Option<&str> {
     value.and_then(|value| value.to_str().ok())
 }

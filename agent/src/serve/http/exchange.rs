@@ -1,4 +1,4 @@
-//! What every request to a service has: the wait for the answer's head, and the answer passed on.
+//! Steps shared by plain and upgrade requests: waiting for the response head and forwarding the response.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -22,26 +22,26 @@ use crate::client::body::Body;
 use crate::client::connect;
 use crate::client::error::{Failure, NoResponse, classify_body};
 use crate::client::informational;
-use crate::client::pool::{ResponseBody, PooledConnection, Pool, ServiceResponse};
+use crate::client::pool::{Pool, PooledConnection, ResponseBody, ServiceResponse};
 use crate::client::request::ServiceRequest;
 use crate::client::response::{self, BodyFraming, LimitedBody};
 use crate::inspect::capture::{RecordedRequest, Tap, Way};
 use crate::serve::rewrite::ResponseRewriter;
 use crate::service::Service;
 
-/// In log and metrics, as NGINX has it: the client went away before there was an answer.
+/// The status in logs and metrics for a client that disconnected before the response, as in NGINX.
 pub(crate) const CLIENT_GONE: StatusCode = match StatusCode::from_u16(499) {
     Ok(status) => status,
     Err(_) => StatusCode::BAD_REQUEST,
 };
 
-/// What goes along with a request on its way.
+/// Per-request state.
 pub(super) struct RequestContext<'a> {
     pub(super) service: &'a Service,
     pub(super) response_rewriter: Option<Box<ResponseRewriter>>,
-    /// Where the inspector keeps it.
+    /// The inspector's record of the request.
     pub(super) recording: Option<&'a RecordedRequest>,
-    /// How large the frames of its answer are.
+    /// The frame size for the response body.
     pub(super) frame_size: FrameSize,
 }
 
@@ -51,25 +51,25 @@ impl RequestContext<'_> {
     }
 }
 
-/// What was answered, for log and metrics.
+/// The outcome of a request, for logs and metrics.
 pub(super) struct ResponseSummary {
     pub(super) status: StatusCode,
-    /// Those of its headers that are logged.
+    /// The response headers selected for the access log.
     pub(super) response_headers: Option<String>,
-    /// `None` where the service gave no answer.
+    /// `None` if the service did not respond.
     pub(super) bytes: Option<ByteCounts>,
-    /// When the head of the service's answer was here.
+    /// When the service's response head arrived.
     pub(super) first_byte_at: Option<Instant>,
-    /// Why the service's answer was not passed on to its end.
+    /// The failure that truncated the response body.
     pub(super) truncated: Option<Failure>,
 }
 
-/// Bytes of bodies, or of what a connection was upgraded to.
+/// Bytes transferred in bodies or on an upgraded connection.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ByteCounts {
     /// To the service.
     pub(crate) up: u64,
-    /// From it.
+    /// From the service.
     pub(crate) down: u64,
 }
 
@@ -79,8 +79,8 @@ impl From<StatusCode> for ResponseSummary {
     }
 }
 
-/// The head of the service's answer, unless it is late or the client hangs up before. Informational heads go to the
-/// node as they come.
+/// Sends the request and waits for the response head, a timeout, or a client disconnect. Forwards informational
+/// responses as they arrive.
 pub(super) async fn await_response(
     pool: &Pool,
     (mut head, body): (Box<ServiceRequest>, Body),
@@ -90,12 +90,12 @@ pub(super) async fn await_response(
 ) -> Result<ServiceResponse, NoResponse> {
     let (hints, mut informational_rx) = informational::channel();
     head.hints = Some(hints);
-    // Pinned before it is wrapped: each wrapper would have room for it twice.
+    // Pinned before wrapping, or each wrapper would store the future twice.
     let sending = pin!(pool.send(head, body));
     let mut sending = pin!(progress.with(response_timeout, sending));
     loop {
         tokio::select! {
-            // In this order: hints come while the request is polled.
+            // Order matters: polling the request is what queues informational responses.
             biased;
             result = &mut sending => {
                 informational_rx.flush(respond);
@@ -107,7 +107,7 @@ pub(super) async fn await_response(
     }
 }
 
-/// Passes the answer on, and its connection back to the pool.
+/// Forwards the response to the node and releases its connection.
 pub(super) async fn forward_response(
     mut parts: http::response::Parts,
     body: ResponseBody,
@@ -132,10 +132,11 @@ pub(super) async fn forward_response(
     let stream = sent.map_err(|_| NoResponse::ClientGone)?;
     let mut truncated = None;
     if !end {
-        let body = LimitedBody::new(body, body_framing.ends_at, ctx.tap(Way::Down).map(|tap| tap as _), &passed);
+        let body =
+            LimitedBody::new(body, body_framing.ends_at, ctx.tap(Way::Down).map(|tap| tap as _), &passed);
         let stream = Sender::new(stream, ctx.frame_size.clone());
         if let Err(e) = response::forward(body, stream, pooled, pool).await {
-            debug!(endpoint = %ctx.service.endpoint, error = ?e, "response broke off");
+            debug!(endpoint = %ctx.service.endpoint, error = ?e, "response truncated");
             if let SendBodyError::Source(error) = e {
                 let failure = classify_body(&error);
                 truncated = is_open(respond).await.then_some(failure);
@@ -148,14 +149,13 @@ pub(super) async fn forward_response(
     Ok(ResponseSummary { status, response_headers, bytes: Some(bytes), first_byte_at, truncated })
 }
 
-/// Is there still somebody to answer? Call this only after the answer has begun: h2 then reports an open stream as an
-/// error.
+/// Whether the client's stream is still open. Call only after the response has started: h2 then reports an open stream
+/// as an error.
 async fn is_open(respond: &mut SendResponse<Bytes>) -> bool {
     let polled = poll_fn(|cx| Poll::Ready(respond.poll_reset(cx))).await;
     matches!(polled, Poll::Ready(Err(e)) if !e.is_io())
 }
 
-/// Counts bytes that were read or written.
 pub(crate) fn count(counter: &AtomicU64, data: &[u8]) {
     counter.fetch_add(data.len() as u64, Relaxed);
 }

@@ -1,4 +1,4 @@
-//! One HTTP request from the node, to the service and back.
+//! Proxying of one HTTP request from the node to the service.
 
 mod access_log;
 mod exchange;
@@ -19,11 +19,11 @@ use crate::client::request::ServiceRequest;
 use crate::inspect::capture::RecordedRequest;
 use crate::service::Service;
 use access_log::Line;
-use exchange::{ResponseSummary, RequestContext};
 pub(crate) use exchange::{CLIENT_GONE, count};
+use exchange::{RequestContext, ResponseSummary};
 use trace::Spans;
 
-/// Serves one stream. A client that hangs up, or a tunnel that ends, ends the request to the service.
+/// Serves one stream. The request to the service is canceled if the client disconnects or the tunnel closes.
 pub(crate) async fn serve(
     request: Request<Receiver>,
     mut respond: SendResponse<Bytes>,
@@ -39,14 +39,19 @@ pub(crate) async fn serve(
     let grpc = grpc::content_type(&parts.headers).cloned();
     let request_id = parts.headers.get(headers::REQUEST_ID).cloned();
     let unauthorized = service.basic_auth.as_ref().is_some_and(|auth| !auth.authorize(&mut parts.headers));
-    // Boxed: each future on its way to the service would have room for it, and copy it.
+    // Boxed, or every future on the way to the service would store and copy it.
     let head = ServiceRequest::parse(parts, stream.is_end_stream()).map(Box::new).map_err(Failure::from);
     let recording = match (&service.inspect, &head) {
         (Some(ring), Ok(head)) => RecordedRequest::of(ring, service.endpoint.as_str(), head),
         _ => None,
     };
     let frame_size = stream.frame_size().clone();
-    let ctx = |response_rewriter| RequestContext { service, response_rewriter, recording: recording.as_ref(), frame_size };
+    let ctx = |response_rewriter| RequestContext {
+        service,
+        response_rewriter,
+        recording: recording.as_ref(),
+        frame_size,
+    };
     let head = head.and_then(|mut head| Ok((service.rewriter.apply(&mut head)?, head)));
     let served = match head {
         _ if unauthorized => Ok(basic_auth::challenge(&mut respond, &method).into()),
@@ -54,7 +59,9 @@ pub(crate) async fn serve(
         Ok((response_rewriter, head)) if head.upgrade.is_some() => {
             Box::pin(upgrade::serve(head, stream, &mut respond, ctx(response_rewriter), pool)).await
         }
-        Ok((response_rewriter, head)) => plain::serve(head, stream, &mut respond, ctx(response_rewriter), pool).await,
+        Ok((response_rewriter, head)) => {
+            plain::serve(head, stream, &mut respond, ctx(response_rewriter), pool).await
+        }
     };
     let (summary, failed): (ResponseSummary, _) = match served {
         Ok(summary) => {
@@ -77,7 +84,7 @@ pub(crate) async fn serve(
         match failed {
             Some(failure) => recording.failed(status, failure.row().code),
             None if status == CLIENT_GONE => recording.failed(status, "client_gone"),
-            // An answer of the service's is known by now: this is for one of ours.
+            // Records a local reply. A service's response is already recorded.
             None => recording.answered(status, &HeaderMap::new()),
         }
     }

@@ -1,4 +1,4 @@
-//! A request that asks for no other protocol.
+//! Requests without a protocol upgrade.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use piko_tunnel::stream::receive::Receiver;
 use piko_wire::framing::Framing;
 use tracing::debug;
 
-use super::exchange::{ResponseSummary, ByteCounts, RequestContext, await_response, forward_response};
+use super::exchange::{ByteCounts, RequestContext, ResponseSummary, await_response, forward_response};
 use crate::client::body::Body;
 use crate::client::error::{Failure, NoResponse};
 use crate::client::pool::Pool;
@@ -19,7 +19,7 @@ use crate::client::request::{ClientId, ServiceRequest};
 use crate::client::response::{self, AuthChallenge};
 use crate::inspect::capture::{Tap, TappedBody, Way};
 
-/// Asks the service, and passes its answer on.
+/// Sends the request to the service and forwards its response.
 pub(super) async fn serve(
     head: Box<ServiceRequest>,
     stream: Receiver,
@@ -33,18 +33,23 @@ pub(super) async fn serve(
     let stalled = stream.stalled();
     let (body, progress) = upload(stream, head.framing, ctx.tap(Way::Up));
     let progress = progress.unwrap_or_default();
-    let (response, mut pooled) = await_response(pool, (head, body), respond, response_timeout, &progress).await?;
+    let (response, mut pooled) =
+        await_response(pool, (head, body), respond, response_timeout, &progress).await?;
     let (mut parts, body) = response.into_parts();
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
-        // Its connection is closed with it.
+        // Returning drops the connection.
         return Err(Failure::UnexpectedUpgrade.into());
     }
     match response::auth_challenge(&parts) {
-        // A balancer may give its connection to somebody else now, whose address may be the same: a login that came by
-        // one is good for one request, as it is in IIS.
-        challenge if via_load_balancer && pooled.is_pinned() && challenge != Some(AuthChallenge::Continued) => pooled.close_after(),
+        // A load balancer may reuse its connection for another client with the same address, so authentication through
+        // one lasts for a single request, as in IIS.
+        challenge
+            if via_load_balancer && pooled.is_pinned() && challenge != Some(AuthChallenge::Continued) =>
+        {
+            pooled.close_after()
+        }
         None => {}
-        // The login is this client's alone.
+        // The connection is pinned to this client.
         Some(_) if pooled.is_pinned() => {}
         Some(AuthChallenge::Continued) if connection_auth => return Err(Failure::ConnectionAuth.into()),
         Some(_) => pooled.close_after(),
@@ -63,7 +68,7 @@ pub(super) async fn serve(
             let counted = |bytes: ByteCounts| ByteCounts { up: progress.bytes(), ..bytes };
             passed.map(|summary| ResponseSummary { bytes: summary.bytes.map(counted), ..summary })
         }
-        // The service answers, but takes nothing of the upload.
+        // The service is responding but has stopped reading the upload.
         () = stalled.wait() => {
             debug!(endpoint = %ctx.service.endpoint, "upload stalled");
             Ok(status.into())
@@ -71,7 +76,7 @@ pub(super) async fn serve(
     }
 }
 
-/// The request's body, and when it last moved.
+/// Builds the request body, and the tracker of its upload progress.
 fn upload(stream: Receiver, framing: Framing, tap: Option<Box<Tap>>) -> (Body, Option<Arc<Progress>>) {
     if stream.is_end_stream() {
         return (Body::default(), None);

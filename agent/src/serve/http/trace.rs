@@ -1,4 +1,4 @@
-//! What a trace says of a request at this agent: a span for all of it, and one for its service.
+//! Trace spans for a request: a server span for the whole request, and a client span for the call to the service.
 
 use http::{StatusCode, request};
 use piko_telemetry::traces::{Context, Recording, TRACEPARENT};
@@ -6,16 +6,16 @@ use piko_telemetry::traces::{Context, Recording, TRACEPARENT};
 use crate::client::error::Failure;
 use crate::service::Service;
 
-/// Both end when they are dropped.
+/// Both spans end on drop.
 pub(crate) struct Spans {
-    /// The inner one first.
+    /// Declared first so that the child span ends first.
     client: Recording,
     server: Recording,
 }
 
 impl Spans {
-    /// Begins them, if the request is traced, and tells its service so in `traceparent`. Any other request stays as it came:
-    /// a service with traces of its own decides on it by itself. `by_nodes`: nodes decide on what is traced.
+    /// Starts the spans and sets `traceparent` if the request is sampled. Other requests are left unchanged, so that
+    /// the service can make its own sampling decision. `by_nodes`: the node has made the sampling decision.
     pub(crate) fn begin(service: &Service, head: &mut request::Parts, by_nodes: bool) -> Option<Spans> {
         let traces = &service.traces;
         if !traces.is_on() {
@@ -34,11 +34,11 @@ impl Spans {
         Some(Spans { client, server })
     }
 
-    /// What came of it.
+    /// Records the outcome.
     pub(crate) fn finish(&mut self, status: StatusCode, failed: Option<Failure>) {
         for span in [&mut self.client, &mut self.server] {
             span.set("http.response.status_code", Some(status.as_u16()));
-            // What a client did wrong is no failure of a service's.
+            // Client errors do not mark a span as failed.
             if let Some(failure) = failed.filter(|failure| failure.row().status.is_server_error()) {
                 span.fail(failure.row().code);
             }

@@ -1,4 +1,4 @@
-//! A request for another protocol, and the bytes both ways after the service's 101.
+//! Upgrade requests, and the byte stream that follows the service's 101.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Instant;
@@ -14,17 +14,17 @@ use piko_wire::headers;
 use tokio::time::timeout;
 use tokio_util::io::InspectReader;
 
-use super::exchange::{ResponseSummary, ByteCounts, RequestContext, count, await_response, forward_response};
+use super::exchange::{ByteCounts, RequestContext, ResponseSummary, await_response, count, forward_response};
 use crate::client::error::{Failure, NoResponse};
-use crate::client::pool::{PooledConnection, Pool};
+use crate::client::pool::{Pool, PooledConnection};
 use crate::client::request::ServiceRequest;
 use crate::client::response;
 use crate::inspect::capture::{Tap, Way};
 use crate::io::copy::copy_bidirectional;
 use crate::limits::LINGER;
 
-/// The body of a request for an upgrade, and what came of the new protocol's bytes behind it. The node has all of it
-/// before it asks.
+/// Reads the body of an upgrade request. Returns it with any bytes of the new protocol that followed. The node buffers
+/// the whole body before it sends the request.
 async fn body_before_upgrade(stream: &mut Receiver, framing: Framing) -> Result<(Bytes, Bytes), NoResponse> {
     let Framing::Length(length @ 1..) = framing else { return Ok((Bytes::new(), Bytes::new())) };
     let length = usize::try_from(length).map_err(|_| BadFraming::UpgradeBodyTooLarge)?;
@@ -40,9 +40,9 @@ async fn body_before_upgrade(stream: &mut Receiver, framing: Framing) -> Result<
     timeout(UPGRADE_BODY_TIME, reading).await.unwrap_or(Err(BadFraming::Length.into()))
 }
 
-/// An upgrade: after the service's 101 the stream is bytes both ways. Any other answer passes as it is. Its
-/// connection never serves another request: it belongs to this one, whatever the service makes of it. Where the
-/// listener permits none of the protocols, the request goes on without, as RFC 9110 (section 7.8) has it.
+/// Serves an upgrade request. After a 101 the stream carries raw bytes in both directions; any other response is
+/// forwarded as usual. The connection is never reused, whatever the service responds. If the listener permits none of
+/// the protocols, the request is sent without the upgrade (RFC 9110, section 7.8).
 pub(super) async fn serve(
     mut head: Box<ServiceRequest>,
     mut stream: Receiver,
@@ -59,7 +59,8 @@ pub(super) async fn serve(
     let (method, requested) = (head.method.clone(), head.upgrade.clone());
     let response_timeout = head.response_timeout(ctx.service.timeout);
     let sending = (head, body.into());
-    let (response, mut pooled) = await_response(pool, sending, respond, response_timeout, &Progress::default()).await?;
+    let (response, mut pooled) =
+        await_response(pool, sending, respond, response_timeout, &Progress::default()).await?;
     let (mut parts, body) = response.into_parts();
     if let Some(response_rewriter) = &ctx.response_rewriter {
         response_rewriter.apply(&mut parts.headers);
@@ -69,7 +70,8 @@ pub(super) async fn serve(
         if !body_framing.reusable || response::auth_challenge(&parts).is_some() && !pooled.is_pinned() {
             pooled.close_after();
         }
-        let passed = forward_response(parts, body, &body_framing, respond, &ctx, (&method, pooled, pool)).await?;
+        let passed =
+            forward_response(parts, body, &body_framing, respond, &ctx, (&method, pooled, pool)).await?;
         let counted = |bytes: ByteCounts| ByteCounts { up: before, ..bytes };
         return Ok(ResponseSummary { bytes: passed.bytes.map(counted), ..passed });
     }
@@ -77,7 +79,7 @@ pub(super) async fn serve(
     let (Some(requested), PooledConnection::Http1(conn)) = (requested, pooled) else {
         return Err(Failure::UnexpectedUpgrade.into());
     };
-    // Services have names of their own for what they were asked for; whether it will do, the client sees.
+    // A service may name the protocol differently than requested. The client decides whether to accept that.
     let protocol = parts.headers.remove(header::UPGRADE).unwrap_or_else(|| requested.clone());
     let service_io = timeout(LINGER, conn.upgraded()).await.map_err(|_| Failure::BadResponse)?;
     headers::strip(&mut parts.headers);
@@ -95,13 +97,13 @@ pub(super) async fn serve(
     let (up, down) = (AtomicU64::new(0), AtomicU64::new(0));
     let client_io = InspectReader::new(client_io, observer(&up, ctx.tap(Way::Up)));
     let service_io = InspectReader::new(service_io, observer(&down, ctx.tap(Way::Down)));
-    // How it ends is no failure: both sides have seen it.
+    // Not a request failure: both peers have seen how the connection ended.
     let _ = copy_bidirectional(client_io, service_io, gone, websocket).await;
     let bytes = Some(ByteCounts { up: before + up.into_inner(), down: down.into_inner() });
     Ok(ResponseSummary { bytes, first_byte_at, ..StatusCode::SWITCHING_PROTOCOLS.into() })
 }
 
-/// Counts what is read, and shows it to the inspector.
+/// Returns a callback that counts bytes and passes them to the inspector.
 fn observer(counter: &AtomicU64, tap: Option<Box<Tap>>) -> impl FnMut(&[u8]) {
     move |data| {
         count(counter, data);
