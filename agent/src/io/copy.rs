@@ -111,15 +111,15 @@ mod tests {
     #[tokio::test]
     async fn each_direction_closes_independently() {
         let (mut near, mut far, task) = proxied().await;
-        near.write_all(b"question").await.unwrap();
+        near.write_all(b"request").await.unwrap();
         near.shutdown().await.unwrap();
         let mut received = String::new();
         far.read_to_string(&mut received).await.unwrap();
-        assert_eq!(received, "question");
-        far.write_all(b"answer").await.unwrap();
+        assert_eq!(received, "request");
+        far.write_all(b"response").await.unwrap();
         drop(far);
         near.read_to_string(&mut received).await.unwrap();
-        assert_eq!(received, "questionanswer");
+        assert_eq!(received, "requestresponse");
         task.await.unwrap().unwrap();
     }
 

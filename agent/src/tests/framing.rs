@@ -166,8 +166,8 @@ async fn folded_header_is_forwarded_in_full() {
 #[tokio::test]
 async fn each_service_failure_has_its_code() {
     let service = Recorder::start().await;
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let tunnel = Tunnel::open(&[format!("e/{}", service.addr), format!("down/{nobody}")]).await;
+    let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let tunnel = Tunnel::open(&[format!("e/{}", service.addr), format!("down/{unused}")]).await;
     for (kind, expected) in [
         ("empty", (502, "service_closed")),
         ("garbage", (502, "service_bad_response")),

@@ -18,11 +18,8 @@
 //! serves one connection at a time.
 
 mod connection;
-mod idle;
 mod idle_list;
 pub(crate) mod pinned;
-mod probe;
-mod shared;
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
@@ -32,8 +29,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use http::uri::{Authority, Scheme};
-use http::{Request, Response};
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::io::BoxIo;
@@ -42,14 +39,19 @@ use super::body::Body;
 use super::connect::{Connector, ServiceConnection};
 use super::error::{Failure, NoResponse};
 use super::h1::{ExchangeError, H1Connection};
-use super::h2;
+use super::h2::{self, SharedConnection};
 use super::request::ServiceRequest;
 use super::sniff::ProtocolSniffer;
-use crate::limits::{IDLE_MARGIN, PINNED_IDLE_TIMEOUT};
-use connection::http1;
+use crate::limits::{IDLE_CLOSE_WAIT, IDLE_MARGIN, PINNED_IDLE_TIMEOUT};
+use crate::threads;
 pub(crate) use connection::{PooledConnection, ResponseBody, ServiceResponse};
+use connection::{http1, multiplexed};
 use idle_list::IdleLists;
 use pinned::{PinGuard, PinnedConnections};
+
+/// Maximum attempts for a request that an HTTP/2 service refuses without processing it. NGINX sends GOAWAY after 1,000
+/// requests on a connection, and a burst may exhaust the next connection too.
+const MAX_ATTEMPTS: usize = 3;
 
 /// The connection pool for one service.
 pub(crate) struct Pool {
@@ -136,6 +138,30 @@ impl Pool {
         self.send_first(io, head.http1(&self.authority, body)).await
     }
 
+    /// Whether the idle connection may be about to close, and the request could not be retried if it did.
+    fn needs_close_wait(&self, head: &ServiceRequest) -> bool {
+        !self.keeps_idle.load(Relaxed) && !head.is_retryable()
+    }
+
+    /// Sends a request on an idle connection after waiting briefly for it to close.
+    async fn send_after_close_wait(
+        &self,
+        mut conn: Box<H1Connection>,
+        head: Box<ServiceRequest>,
+        body: Body,
+    ) -> Result<ServiceResponse, NoResponse> {
+        conn.wait_for_close(IDLE_CLOSE_WAIT).await;
+        self.send_on_idle(conn, head, body).await
+    }
+
+    /// Records whether an idle connection served another request.
+    fn record_idle_reuse(&self, kept: bool) {
+        // Every thread reads this, so write only on a change.
+        if self.keeps_idle.load(Relaxed) != kept {
+            self.keeps_idle.store(kept, Relaxed);
+        }
+    }
+
     async fn send_on_idle(
         &self,
         mut conn: Box<H1Connection>,
@@ -166,6 +192,54 @@ impl Pool {
                 None => return Box::pin(self.send_on_new(request)).await,
             };
         }
+    }
+
+    /// Sends a request on the shared HTTP/2 connection, and retries on another one when that is safe.
+    async fn multiplexed(
+        &self,
+        mut connection: SharedConnection,
+        mut head: Box<ServiceRequest>,
+        mut body: Body,
+    ) -> Result<ServiceResponse, NoResponse> {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let retry_head = head.clone();
+            let request = head.http2(&self.scheme, &self.authority, body);
+            let result = connection.exchange(request).await;
+            if matches!(result, Err(ExchangeError::Http1Required(_))) {
+                // The service would reject later HTTP/2 requests too.
+                self.connector.require_http1();
+                self.multiplexed.iter().for_each(h2::Slot::clear);
+            }
+            body = match result {
+                Ok(result) => return Ok(multiplexed(result)),
+                Err(ExchangeError::Refused(body)) if attempts < MAX_ATTEMPTS => body,
+                Err(ExchangeError::Http1Required(Some(body))) => {
+                    return self.send_on_new(retry_head.http1(&self.authority, body)).await;
+                }
+                Err(ExchangeError::ClosedEarly) if attempts == 1 && retry_head.is_retryable() => {
+                    Body::default()
+                }
+                Err(error) => return Err(error.into()),
+            };
+            head = retry_head;
+            connection = match self.slot().live() {
+                Some(connection) => connection,
+                None => match self.connector.connect().await? {
+                    ServiceConnection { io, http2: true } => self.slot().start(io).await?,
+                    // The service negotiated HTTP/1.1 this time.
+                    ServiceConnection { io, http2: false } => {
+                        return self.send_first(io, head.http1(&self.authority, body)).await;
+                    }
+                },
+            };
+        }
+    }
+
+    /// The calling thread's HTTP/2 connection slot.
+    fn slot(&self) -> &h2::Slot {
+        threads::own(&self.multiplexed)
     }
 
     /// Sends a request on the client's pinned connection, opening one if needed.
@@ -260,5 +334,38 @@ impl Pool {
     /// Closes idle connections as they expire. Never returns.
     pub(crate) async fn evict_idle(&self) {
         tokio::join!(self.idle.evict_idle(), self.pinned.evict_idle());
+    }
+
+    /// HTTP health check: requests `path` on a dedicated connection and returns the status.
+    pub(crate) async fn probe(&self, path: PathAndQuery, host: &str) -> Result<StatusCode, String> {
+        let message = |failure: Failure| failure.row().message.to_owned();
+        let conn =
+            self.open(self.connector.connect_http1().await.map_err(message)?.io).await.map_err(message)?;
+        let mut request = Request::new(Body::default());
+        *request.uri_mut() = path.into();
+        let host = HeaderValue::try_from(host).map_err(|e| e.to_string())?;
+        request.headers_mut().insert(header::HOST, host);
+        request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("piko-health"));
+        match conn.exchange(request).await {
+            Ok((response, _)) => Ok(response.status()),
+            Err(error) => Err(match error.into() {
+                NoResponse::Failed(failure) => message(failure),
+                NoResponse::ClientGone => "no response".to_owned(),
+            }),
+        }
+    }
+
+    /// Refines a failure: a service that closed the connection may expect a different protocol.
+    pub(crate) async fn diagnose(&self, failure: Failure) -> Failure {
+        let found = match failure {
+            Failure::Closed => self.sniffer.sniff(&self.connector).await,
+            _ => None,
+        };
+        found.unwrap_or(failure)
+    }
+
+    /// TCP health check: connects, including TLS, and sends nothing.
+    pub(crate) async fn probe_connect(&self) -> Result<(), String> {
+        self.connector.connect().await.map(drop).map_err(|failure| failure.row().message.to_owned())
     }
 }
