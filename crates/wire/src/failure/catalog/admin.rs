@@ -1,6 +1,6 @@
 //! Errors of the admin port.
 
-use super::{Entry, Owner};
+use super::entry::{Entry, Owner};
 
 pub(super) const ENTRIES: &[Entry] = &[
     Entry {

@@ -1,6 +1,6 @@
 //! Authentication and authorization errors.
 
-use super::{Entry, Owner};
+use super::entry::{Entry, Owner};
 
 pub(super) const ENTRIES: &[Entry] = &[
     Entry {

@@ -5,10 +5,13 @@
 
 mod admin;
 mod auth;
+mod entry;
 mod node;
 mod request;
 mod routing;
 mod service;
+
+pub use entry::{Entry, Owner};
 
 /// The whole catalog, in the order of the reference page.
 pub const SECTIONS: [Section; 6] = [
@@ -27,60 +30,6 @@ pub struct Section {
     pub title: &'static str,
     /// The codes in this group.
     pub entries: &'static [Entry],
-}
-
-/// The documentation of one error code.
-#[derive(Debug)]
-pub struct Entry {
-    /// The value of `x-piko-error`.
-    pub code: &'static str,
-    /// The HTTP statuses it comes with, the usual one first. Empty if it never determines a status.
-    pub statuses: &'static [u16],
-    /// The party that can fix it.
-    pub owner: Owner,
-    /// The cause.
-    pub meaning: &'static str,
-    /// The steps to diagnose or fix it.
-    pub hint: &'static str,
-}
-
-/// The party that can fix an error.
-#[derive(Debug, Clone, Copy)]
-pub enum Owner {
-    /// The sender of the request.
-    Client,
-    /// The operator of the service and its agent.
-    Service,
-    /// Either of the two, depending on the cause.
-    ClientOrService,
-    /// The issuer of the token.
-    TokenIssuer,
-    /// The operator of the cluster.
-    Cluster,
-    /// The error is part of normal operation.
-    Nobody,
-}
-
-impl Owner {
-    /// The name shown to users.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Owner::Client => "client",
-            Owner::Service => "service operator",
-            Owner::ClientOrService => "client or service operator",
-            Owner::TokenIssuer => "token issuer",
-            Owner::Cluster => "cluster operator",
-            Owner::Nobody => "nobody",
-        }
-    }
-}
-
-impl Entry {
-    /// The statuses as text, such as `503 or 409`.
-    pub fn status_text(&self) -> Option<String> {
-        let statuses: Vec<_> = self.statuses.iter().map(u16::to_string).collect();
-        (!statuses.is_empty()).then(|| statuses.join(" or "))
-    }
 }
 
 /// Iterates over all entries.

@@ -1,6 +1,6 @@
 //! Errors caused by a node's limits or state.
 
-use super::{Entry, Owner};
+use super::entry::{Entry, Owner};
 
 pub(super) const ENTRIES: &[Entry] = &[
     Entry {

@@ -1,6 +1,6 @@
 //! Errors for malformed, unsupported or abandoned requests.
 
-use super::{Entry, Owner};
+use super::entry::{Entry, Owner};
 
 pub(super) const ENTRIES: &[Entry] = &[
     Entry {

@@ -1,6 +1,6 @@
 //! Errors between a node and an upstream.
 
-use super::{Entry, Owner};
+use super::entry::{Entry, Owner};
 
 pub(super) const ENTRIES: &[Entry] = &[
     Entry {

@@ -1,6 +1,6 @@
 //! Errors between an agent and its service.
 
-use super::{Entry, Owner};
+use super::entry::{Entry, Owner};
 
 pub(super) const ENTRIES: &[Entry] = &[
     Entry {
