@@ -1,4 +1,4 @@
-//! Exchanges as an HTTP Archive (HAR 1.2), which browsers and many tools open.
+//! Export of exchanges as an HTTP Archive (HAR 1.2), for browsers and other tools.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -10,13 +10,13 @@ use super::exchange::{Exchange, Recording};
 use super::redact::Secrets;
 use super::shown::{self, Content};
 
-/// Bytes of packed bodies that are opened in one archive: a thousand small ones may hold a gigabyte.
-const MOST_OPENED: usize = 16 << 20;
+/// Limit on decompressed bytes per archive. A thousand small bodies could expand to a gigabyte.
+const MAX_DECOMPRESSED: usize = 16 << 20;
 
-/// Those given, the oldest first. Exchanges that are under way have no answer yet, and are left out.
+/// Builds an archive from exchanges, which must be oldest first. Those still in flight are skipped.
 pub(super) fn archive<'a>(exchanges: impl Iterator<Item = &'a Exchange>, secrets: &Secrets) -> Value {
-    let mut room = MOST_OPENED;
-    let entries = exchanges.filter_map(|exchange| entry(exchange, secrets, &mut room));
+    let mut budget = MAX_DECOMPRESSED;
+    let entries = exchanges.filter_map(|exchange| entry(exchange, secrets, &mut budget));
     json!({"log": {
         "version": "1.2",
         "creator": {"name": "piko", "version": env!("CARGO_PKG_VERSION")},
@@ -24,7 +24,7 @@ pub(super) fn archive<'a>(exchanges: impl Iterator<Item = &'a Exchange>, secrets
     }})
 }
 
-fn entry(exchange: &Exchange, secrets: &Secrets, room: &mut usize) -> Option<Value> {
+fn entry(exchange: &Exchange, secrets: &Secrets, budget: &mut usize) -> Option<Value> {
     let asked = &exchange.asked;
     let millis = exchange.lasted()?.as_secs_f64() * 1e3;
     let answered = exchange.answered.get()?;
@@ -44,13 +44,13 @@ fn entry(exchange: &Exchange, secrets: &Secrets, room: &mut usize) -> Option<Val
     if exchange.up.size.load(Relaxed) > 0 {
         // No `params`: it excludes `text`, and readers that find both ignore the text.
         request["postData"] = json!({"mimeType": shown::content_type(&asked.fields)});
-        put(&mut request["postData"], exchange, (&asked.fields, &exchange.up), room);
+        add_body(&mut request["postData"], exchange, (&asked.fields, &exchange.up), budget);
     }
     let mut content = json!({
         "size": exchange.down.size.load(Relaxed),
         "mimeType": shown::content_type(&answered.fields),
     });
-    if let Some(decoded) = put(&mut content, exchange, (&answered.fields, &exchange.down), room) {
+    if let Some(decoded) = add_body(&mut content, exchange, (&answered.fields, &exchange.down), budget) {
         // `size` is that of the decoded content. For a truncated body, only a lower bound is known.
         let (decoded, received) = (decoded as u64, exchange.down.size.load(Relaxed));
         let truncated = exchange.down.cut.load(Relaxed);
@@ -61,7 +61,7 @@ fn entry(exchange: &Exchange, secrets: &Secrets, room: &mut usize) -> Option<Val
     }
     let location = answered.fields.get(header::LOCATION);
     Some(json!({
-        "startedDateTime": iso(exchange.started),
+        "startedDateTime": iso8601(exchange.started),
         "time": millis,
         "request": request,
         "response": {
@@ -91,16 +91,16 @@ fn pair(name: &str, value: &str) -> Value {
 
 /// Adds a body's `text` and `encoding`. Readers expect it decoded, whatever `Content-Encoding` says. Returns the decoded
 /// length if it had to be decoded.
-fn put(
+fn add_body(
     into: &mut Value,
     exchange: &Exchange,
     (fields, body): (&HeaderMap, &Recording),
-    room: &mut usize,
+    budget: &mut usize,
 ) -> Option<usize> {
     let kept = body.kept.lock().clone();
-    let opened = shown::open(exchange, fields, &kept).filter(|opened| opened.len() <= *room);
+    let opened = shown::open(exchange, fields, &kept).filter(|opened| opened.len() <= *budget);
     let decoded = opened.as_ref().map(Vec::len);
-    *room -= decoded.unwrap_or(0);
+    *budget -= decoded.unwrap_or(0);
     match opened.map_or_else(|| shown::content(fields, &kept), |opened| shown::plain(&opened)) {
         Content::Text(text) => into["text"] = text.into(),
         Content::Bytes(base64) => {
@@ -109,19 +109,20 @@ fn put(
         }
     }
     if body.cut.load(Relaxed) {
-        into["comment"] = format!("cut: {} bytes are kept", kept.len()).into();
+        into["comment"] = format!("truncated: {} bytes captured", kept.len()).into();
     }
     decoded
 }
 
-/// `2026-11-26T18:55:00.000Z`, after Howard Hinnant's `civil_from_days`.
-fn iso(at: SystemTime) -> String {
+/// Formats a time as `2026-11-26T18:55:00.000Z`, using Howard Hinnant's `civil_from_days`. `humantime` would add a
+/// dependency to every program that embeds an agent.
+fn iso8601(at: SystemTime) -> String {
     let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (days, second) = (since.as_secs() / 86_400 + 719_468, since.as_secs() % 86_400);
     let (era, of_era) = (days / 146_097, days % 146_097);
     let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year + year / 4 - year / 100);
-    // Years begin in March here, so that a leap day is their last.
+    // Counting years from March puts the leap day last.
     let march = (5 * of_year + 2) / 153;
     let day = of_year - (153 * march + 2) / 5 + 1;
     let month = if march < 10 { march + 3 } else { march - 9 };
@@ -145,17 +146,16 @@ mod tests {
     use crate::config::InspectConfig;
 
     #[test]
-    fn days_are_counted_as_calendars_do() {
-        let at = |seconds: u64| iso(UNIX_EPOCH + Duration::from_millis(seconds * 1000 + 7));
+    fn timestamps_handle_leap_years() {
+        let at = |seconds: u64| iso8601(UNIX_EPOCH + Duration::from_millis(seconds * 1000 + 7));
         assert_eq!(at(0), "1970-01-01T00:00:00.007Z");
         assert_eq!(at(951_782_400), "2000-02-29T00:00:00.007Z");
         assert_eq!(at(1_709_251_199), "2024-02-29T23:59:59.007Z");
         assert_eq!(at(1_795_719_300), "2026-11-26T18:55:00.007Z");
     }
 
-    /// What HAR 1.2 demands of an entry is there, and nothing of a secret.
     #[test]
-    fn an_archive_has_what_its_readers_demand() {
+    fn entries_have_the_required_fields_and_no_secrets() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let mut headers = HeaderMap::new();
         headers.insert("cookie", "a=hidden".parse().unwrap());
@@ -193,10 +193,10 @@ mod tests {
         assert_eq!(entry["response"]["statusText"], "Created");
     }
 
-    /// Chrome showed gibberish: readers of HAR take a text for opened.
+    /// HAR readers expect decoded text, whatever `Content-Encoding` says.
     #[cfg(feature = "unpack")]
     #[test]
-    fn what_was_packed_is_opened_for_readers() {
+    fn compressed_bodies_are_decoded() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let (path, host, fields) = ("/".parse().unwrap(), String::new(), HeaderMap::new());
         let asked = RequestHead { method: Method::GET, path, host, fields, upgrade: None };
@@ -210,9 +210,12 @@ mod tests {
         drop(seen);
         let one = ring.one(1).unwrap();
         let content =
-            |room: &mut usize| entry(&one, &ring.secrets, room).unwrap()["response"]["content"].clone();
-        let mut room = 7;
-        assert_eq!(content(&mut room), json!({"size": 5, "compression": 0, "mimeType": "", "text": "hello"}));
-        assert_eq!(content(&mut room)["encoding"], "base64", "many small ones may hold gigabytes");
+            |budget: &mut usize| entry(&one, &ring.secrets, budget).unwrap()["response"]["content"].clone();
+        let mut budget = 7;
+        assert_eq!(
+            content(&mut budget),
+            json!({"size": 5, "compression": 0, "mimeType": "", "text": "hello"})
+        );
+        assert_eq!(content(&mut budget)["encoding"], "base64", "the decompression budget is used up");
     }
 }
