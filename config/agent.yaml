@@ -78,57 +78,57 @@ inspect:
   show_secrets: false
 
 tunnel:
-  # Largest HTTP/2 window of one stream. It begins with 256KiB and grows up to here as the measured
-  # round trip needs; it caps one transfer at window / round-trip time (8MiB: 640 Mbit/s over 100 ms).
+  # Maximum HTTP/2 window of one stream. The window starts at 256KiB and grows with the measured
+  # round-trip time. It caps one transfer at window / round-trip time (8MiB: 640 Mbit/s over 100 ms).
   stream_window: 8MiB
-  # What all streams of one tunnel may hold in memory while their readers take nothing. The nearer
-  # it comes, the smaller windows get; beyond it, the streams that hold most for longest are reset.
+  # Memory budget for the unread data of all streams on one tunnel. Windows shrink as it fills up.
+  # Above it, the streams that have buffered the most data for the longest time are reset.
   connection_window: 32MiB
-  # A stream that holds bytes of which its reader takes none for so long is reset. A stream that is
-  # only idle lives. Readers of TCP connections and WebSockets get ten times as long. 0: no limit.
+  # A stream is reset if its buffered data is not read for this long. Idle streams are not affected.
+  # TCP connections and WebSockets get ten times as long. 0: no limit.
   stall_timeout: 1m
-  # How often the other end is asked whether it lives.
+  # Interval between keepalive PINGs.
   ping_interval: 10s
-  # How long nothing may move on a tunnel that waits for that answer, before it is taken for dead.
-  # The answer itself may take twelve times as long: on a slow line it waits behind all that was sent.
+  # A tunnel is closed if a PING is outstanding and no data moves for this long. While data moves,
+  # the acknowledgment may take twelve times as long: on a slow link it queues behind earlier data.
   ping_timeout: 5s
 
 access_log:
   # `debug`, `info`, `warn` or `error`.
   level: info
-  # What a line says, by the names in docs/observability.md. Default: what most people look for.
+  # Fields to log; see docs/reference/access-log.md. Default: the most commonly used fields.
   fields: []
-  # Only requests that were answered with this status or a higher one are logged. 0: all. What a node or an agent
-  # could not serve always is.
+  # Log only responses with this status or higher. 0: all. Requests that a node or agent failed to serve are always
+  # logged.
   min_status: 0
-  # One line for so many requests that were answered with a status below 400; the others are logged all. Node and
-  # agent choose the same requests where both have the same number here. 1: each has its line.
+  # Log one in this many requests with a status below 400; all others are logged. Node and agent sample the same
+  # requests if they use the same value. 1: log every request.
   sample_one_in: 1
   request_headers:
-    # Only these.
+    # Log only these headers.
     allow_list: []
-    # All but these.
+    # Log all headers except these.
     block_list: []
   response_headers:
-    # Only these.
+    # Log only these headers.
     allow_list: []
-    # All but these.
+    # Log all headers except these.
     block_list: []
-  # Write no access log.
+  # Disable the access log.
   disable: false
 
 traces:
-  # The collector that spans are sent to by OTLP: `http://localhost:4317`. Over HTTP, `/v1/traces` is appended.
-  # Empty: `OTEL_EXPORTER_OTLP_ENDPOINT`; without that, tracing is off and `traceparent` passes unchanged.
+  # OTLP collector, such as `http://localhost:4317`. Over HTTP, `/v1/traces` is appended. Empty:
+  # `OTEL_EXPORTER_OTLP_ENDPOINT`; if that is unset, tracing is off and `traceparent` is forwarded unchanged.
   endpoint: ""
   # `grpc`, on port 4317 of most collectors, or `http` (protobuf, on port 4318).
   protocol: grpc
-  # The part of requests that is traced, from 0 to 1, where nobody before this program has decided. A service reads
-  # in `traceparent` that its request is traced; other requests pass unchanged.
+  # Fraction of requests to trace, from 0 to 1, if the caller made no sampling decision. The service sees a sampled
+  # request in `traceparent`; other requests are forwarded unchanged.
   sample_ratio: 0.01
-  # Who the spans are from. Empty: `OTEL_SERVICE_NAME`, else `piko-server` or `piko-agent`.
+  # Service name of the spans. Empty: `OTEL_SERVICE_NAME`, or else `piko-server` or `piko-agent`.
   service_name: ""
-  # Headers for the collector, such as a key that it asks for. In the file only.
+  # Headers to send to the collector, such as an API key. Can only be set in the file.
   headers: {}
   tls:
     # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
@@ -145,9 +145,9 @@ traces:
 log:
   # `debug`, `info`, `warn` or `error`.
   level: info
-  # `text` for people, `json` or `logfmt` for machines; `auto`: text at a terminal, else JSON.
+  # `text`, `json`, `logfmt`, or `auto`: text on a terminal, otherwise JSON.
   format: auto
-  # Modules to log from `debug` on, whatever `level` says.
+  # Modules to log at `debug` level, regardless of `level`.
   subsystems: []
 # How long a stopping agent waits for requests to finish.
 grace_period: 1m

@@ -34,7 +34,7 @@ connect:
 log:
   # `debug`, `info`, `warn` or `error`.
   level: info
-  # `text` for people, `json` or `logfmt` for machines; `auto`: text at a terminal, else JSON.
+  # `text`, `json`, `logfmt`, or `auto`: text on a terminal, otherwise JSON.
   format: auto
-  # Modules to log from `debug` on, whatever `level` says.
+  # Modules to log at `debug` level, regardless of `level`.
   subsystems: []

@@ -1,140 +1,141 @@
 proxy:
-  # Where to listen. `:8000` is every address, IPv6 and IPv4; port 0 is any free port.
+  # Listen address. `:8000` listens on all IPv4 and IPv6 interfaces. Port 0 picks a free port.
   bind_addr: ":8000"
-  # The address other nodes and status show. Default: the bound one, or this machine's address
-  # where that is every address.
+  # Address shown in status output. Default: the listen address, or this machine's address when listening on all
+  # interfaces.
   advertise_addr: ""
-  # Time to the response headers, counted from the last byte of the request that moved. 0: no limit. None for
-  # requests that accept `text/event-stream`; a gRPC call has its own deadline (`grpc-timeout`), or none.
+  # Timeout for response headers, measured from the last request byte transferred. It does not apply to requests
+  # that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. 0: no limit.
   timeout: 1m
-  # What single endpoints have of their own: `my-endpoint: {timeout: 10m}`, a tenant's as `acme/my-endpoint`. In the
-  # file only.
+  # Per-endpoint overrides, such as `my-endpoint: {timeout: 10m}`. Name a tenant's endpoint `acme/my-endpoint`.
+  # Configuration file only.
   endpoints: {}
-  # Networks of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` are believed: addresses, or networks
-  # as `10.0.0.0/8`. From anybody else these are replaced by what this node knows. `[]`: nobody is believed.
-  # Default: this machine and private networks, where balancers live.
+  # Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are
+  # trusted. For all other clients, the node overwrites these headers. `[]`: trust none. Default: loopback and
+  # private networks.
   trusted_proxies: ["127.0.0.0/8","::1/128","10.0.0.0/8","172.16.0.0/12","192.168.0.0/16","169.254.0.0/16","fe80::/10","100.64.0.0/10","fc00::/7"]
-  # Those of `trusted_proxies` pass on TCP connections, and begin each by saying who its client is, by the PROXY protocol
-  # (HAProxy: `send-proxy-v2`; Amazon's Network Load Balancer: `proxy_protocol_v2.enabled`). Connections of theirs that do
-  # not are closed, so name the balancers alone there.
+  # Require a PROXY protocol header on connections from `trusted_proxies` (HAProxy: `send-proxy-v2`; AWS Network
+  # Load Balancer: `proxy_protocol_v2.enabled`). Their connections are closed if it is missing, so list only the
+  # load balancers there.
   proxy_protocol: false
-  # Only hosts under these suffixes name an endpoint (`example.com`: `my-endpoint.example.com`).
-  # Empty: the first label of any host does.
+  # Domains whose subdomains select an endpoint: with `example.com`, `my-endpoint.example.com` selects
+  # `my-endpoint`. Empty: the first label of any host selects the endpoint.
   domains: []
-  # How clients reach this port, for agents to show: `https://*.example.com`, where `*` stands for the endpoint (see
-  # `domains`), or `https://gateway.example.com`. Empty: the first of `domains`, without a port, by `https` where this
-  # port has a certificate; without any, agents do not know.
+  # Public URL of this port, which agents display: `https://*.example.com`, where `*` is the endpoint (see
+  # `domains`), or `https://gateway.example.com`. Default: the first of `domains` without a port, using `https` if
+  # this port has a certificate. Without either setting, agents display no URL.
   public_url: ""
-  # How long a request waits for an endpoint that has just lost its last upstream, or for any while the node has not
-  # joined yet. 0: not at all.
+  # How long a request waits for an upstream if its endpoint has just lost its last one, or if the node has not
+  # joined the cluster yet. 0: do not wait.
   endpoint_grace: 1s
   limits:
-    # Requests that this node's clients may have in flight, over all endpoints. WebSockets, TCP connections, event
-    # streams and gRPC calls count until they are open, the last two for `proxy.timeout` at most. 0: no limit.
+    # Maximum in-flight client requests on this node, across all endpoints. WebSockets, TCP connections, event streams
+    # and gRPC calls count only until they are established, the last two for at most `proxy.timeout`. 0: no limit.
     in_flight: 16384
-    # The same for each listener that they are for, so that a slow service does not take the places of others;
-    # `proxy.endpoints.NAME.in_flight` sets it for one. 0: no limit.
+    # Maximum in-flight requests per endpoint (or wildcard listener), so that a slow service cannot starve others.
+    # Override it with `proxy.endpoints.NAME.in_flight`. 0: no limit.
     per_endpoint: 4096
-    # Requests in flight on one tunnel of an agent, open WebSockets and TCP connections among them. Beyond it another
-    # upstream is chosen; without one, requests get 503 at once. At most 9,000, which is also what 0 means: HTTP/2 carries
-    # 10,000 streams on a connection.
+    # Maximum in-flight requests per tunnel, including open WebSockets and TCP connections. At the limit another
+    # upstream is chosen; if there is none, requests receive 503 immediately. At most 9,000, because a tunnel carries
+    # 10,000 HTTP/2 streams. 0 means 9,000.
     per_tunnel: 8192
-    # How many more may wait for a place, at each of the first two limits. First come, first served; those beyond get 503
-    # at once. 0: none waits.
+    # Maximum requests queued at each of `in_flight` and `per_endpoint`, in FIFO order. Further requests receive 503
+    # immediately. 0: no queue.
     queue: 1024
-    # How long they wait until they get 503.
+    # How long a request may queue before it receives 503.
     queue_timeout: 1s
   connections:
-    # Connections at once. A full port closes the one that has been idle longest for a new one. 0: the port's
-    # part of the descriptors that the system allows this process.
+    # Maximum concurrent connections. At the limit, the longest-idle connection is closed to admit a new one. 0:
+    # derived from the process's file descriptor limit.
     max: 0
-    # The part of them that one public address (IPv6: one /64) may have, from 0.01 to 1. Loopback and private
-    # addresses may have all. 1: so may everyone, as is right behind a balancer with a public address.
+    # Fraction of `max` that one public address (IPv6: one /64) may use, from 0.01 to 1. Loopback and private
+    # addresses are exempt. Set to 1 behind a load balancer with a public address.
     address_share: 0.25
   http:
-    # How long a client may take to send the headers of a request, from the connection or from the end of
-    # the request before, when it has begun on the next. Counts TLS, too. 0: no limit.
+    # Timeout for receiving request headers, including the TLS handshake. Measured from the start of the connection
+    # or, once a further request has begun, from the end of the previous one. 0: no limit.
     read_header_timeout: 10s
-    # Longest silence in a request's body. 0: no limit, so that slow uploads live.
+    # Idle timeout while reading a request body. 0: no limit, which allows slow uploads.
     read_timeout: 0s
-    # How long bytes of an answer may wait for a client that does not read. An event stream without events
-    # has none waiting. Ten times as long for TCP connections and WebSockets. 0: no limit, and a client that
-    # stops reading holds its place for ever.
+    # How long pending response data may wait for a client that is not reading. An idle event stream is not affected.
+    # TCP connections and WebSockets get ten times as long. 0: no limit, so a stalled client holds its connection
+    # indefinitely.
     write_timeout: 1m
-    # How long an idle connection is kept for its next request. Keep it above the load balancer's own idle timeout
-    # (Google Cloud: 600s), or clients see sporadic 502s.
+    # Keep-alive timeout between requests. Keep it above the load balancer's idle timeout (Google Cloud: 600s), or
+    # clients will see sporadic 502s.
     idle_timeout: 10m20s
-    # Largest header block of a request: names, values and 32 bytes each. Larger ones are answered 431,
-    # as are those of more than 500 fields. From 1KiB to 128KiB; 0 or a larger value means 128KiB.
+    # Maximum size of request headers, counting names, values and 32 bytes per header. Requests that exceed it or have
+    # more than 500 headers receive 431. From 1KiB to 128KiB; 0 or a larger value means 128KiB.
     max_header_bytes: 128KiB
-    # What becomes of header names with an underscore: `drop`, `pass` or `reject` (400). CGI, WSGI and PHP
-    # know `X_Tenant` and `X-Tenant` by one name, so a client could speak as this node or a plugin by them.
+    # Handling of header names with an underscore: `drop`, `pass` or `reject` (400). CGI, WSGI and PHP treat
+    # `X_Tenant` and `X-Tenant` as the same header, so a client could spoof headers set by the node or a plugin.
     underscore_headers: drop
-  # `x-request-id`, which names a request in all logs: `take` (a client's where it is well formed: one, of up to 128
-  # visible ASCII characters; else a new one), `make` (always a new one) or `pass` (as it came, none is made).
+  # Handling of `x-request-id`, which identifies a request in logs. `take`: preserve a valid ID from the client (a
+  # single value of up to 128 visible ASCII characters), otherwise generate one. `make`: always generate one.
+  # `pass`: forward the header unchanged and never generate one.
   request_id: take
-  # Tell clients in `Server-Timing` where the time until their answer went: in this node, in queues, in tries that were
-  # given up, and at the upstream. Everybody who asks can read it.
+  # Add a `Server-Timing` response header with the time spent in this node, in queues, in failed attempts and at the
+  # upstream. It is visible to every client.
   server_timing: false
   access_log:
     # `debug`, `info`, `warn` or `error`.
     level: info
-    # What a line says, by the names in docs/observability.md. Default: what most people look for.
+    # Fields to log; see docs/reference/access-log.md. Default: the most commonly used fields.
     fields: []
-    # Only requests that were answered with this status or a higher one are logged. 0: all. What a node or an agent
-    # could not serve always is.
+    # Log only responses with this status or higher. 0: all. Requests that a node or agent failed to serve are always
+    # logged.
     min_status: 0
-    # One line for so many requests that were answered with a status below 400; the others are logged all. Node and
-    # agent choose the same requests where both have the same number here. 1: each has its line.
+    # Log one in this many requests with a status below 400; all others are logged. Node and agent sample the same
+    # requests if they use the same value. 1: log every request.
     sample_one_in: 1
     request_headers:
-      # Only these.
+      # Log only these headers.
       allow_list: []
-      # All but these.
+      # Log all headers except these.
       block_list: []
     response_headers:
-      # Only these.
+      # Log only these headers.
       allow_list: []
-      # All but these.
+      # Log all headers except these.
       block_list: []
-    # Write no access log.
+    # Disable the access log.
     disable: false
   error_pages:
-    # Folder of pages, read at the start and at each reload: `CODE.html` (`no_upstream.html`), else `STATUS.html`
-    # (`502.html`), else `error.html`. In them, `{{status}}`, `{{code}}`, `{{words}}` and `{{request_id}}` are replaced.
-    # Default: a page of Piko's own.
+    # Directory of templates, read at startup and on reload. The first match is used: `CODE.html`
+    # (`no_upstream.html`), `STATUS.html` (`502.html`), then `error.html`. Variables: `{{status}}`, `{{code}}`,
+    # `{{words}}` (the message) and `{{request_id}}`. Default: a built-in page.
     dir: null
   auth:
-    # Secret of HS256, HS384 and HS512 tokens: 32 bytes or more.
+    # Secret for HS256, HS384 and HS512 tokens: at least 32 bytes.
     hmac_secret_key: ""
-    # PEM text of the public key of RS256, RS384 and RS512 tokens: 2048 bits or more.
+    # PEM-encoded public key for RS256, RS384 and RS512 tokens: at least 2048 bits.
     rsa_public_key: ""
-    # PEM text of the public key of ES256 and ES384 tokens.
+    # PEM-encoded public key for ES256 and ES384 tokens.
     ecdsa_public_key: ""
-    # What `aud` has to contain. Empty: anything.
+    # Value that `aud` must contain. Empty: not checked.
     audience: ""
-    # What `iss` has to be. Empty: anything.
+    # Value that `iss` must equal. Empty: not checked.
     issuer: ""
-    # Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh token
-    # passes where the issuer's clock is slightly ahead.
+    # Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh
+    # token is accepted if the issuer's clock is slightly ahead.
     leeway: null
-    # Let tunnels live on when the token that opened them expires.
+    # Keep tunnels open after the token that opened them expires.
     disable_disconnect_on_expiry: false
-    # Take tokens that name no endpoints (`piko.endpoints`) for all endpoints of their tenant, as Piko does.
-    # Off, they are good for none.
+    # Let a token without `piko.endpoints` access every endpoint of its tenant, as Piko does. If disabled, such a
+    # token can access none.
     allow_all_endpoints: false
-    # Pass the `Authorization` that was checked here on to the service, which could then use the token itself.
-    # For clients' ports. Off, it is removed; one that was not checked always passes.
+    # Forward the verified `Authorization` header to the service, which could then reuse the token. Applies to client
+    # ports. If disabled, it is removed. A header that was not verified here is always forwarded.
     forward_authorization: false
     jwks:
-      # `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: none.
+      # `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: disabled.
       endpoint: ""
-      # How old the keys may get before they are fetched again, beside the requests. A token with an unknown
-      # `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure. 0: one hour.
+      # Interval between background refreshes. A token with an unknown `kid` triggers an early refresh, at most once
+      # every two seconds. A set without a usable key counts as a failed fetch. 0: one hour.
       cache_ttl: 1h
-      # How long the old keys stay good beyond `cache_ttl` while fetching fails. 0: for ever.
+      # How long cached keys stay valid beyond `cache_ttl` while fetches fail. 0: forever.
       stale_ttl: 72h
-      # How long fetching may take.
+      # Timeout for one fetch.
       timeout: 5s
       # File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
       token_file: null
@@ -149,9 +150,8 @@ proxy:
         server_name: ""
         # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
         insecure_skip_verify: false
-  # Tenants whose endpoints clients reach by a domain, or with keys of their own:
-  # `acme: {domains: [acme.example.com], auth: {…}}`. With `auth`, requests to that tenant need its tokens and no
-  # others. In the file only.
+  # Per-tenant domains and client keys: `acme: {domains: [acme.example.com], auth: {…}}`. A tenant with `auth`
+  # accepts only its own tokens. Configuration file only.
   tenants: {}
   tls:
     # PEM file with the port's certificate, followed by its intermediates. Reloaded when it changes.
@@ -163,41 +163,41 @@ proxy:
     client_cas: null
 
 upstream:
-  # Where to listen.
+  # Listen address.
   bind_addr: ":8001"
-  # The address others use, where it differs from the bound one.
+  # Advertised address, if it differs from the listen address.
   advertise_addr: ""
   auth:
-    # Secret of HS256, HS384 and HS512 tokens: 32 bytes or more.
+    # Secret for HS256, HS384 and HS512 tokens: at least 32 bytes.
     hmac_secret_key: ""
-    # PEM text of the public key of RS256, RS384 and RS512 tokens: 2048 bits or more.
+    # PEM-encoded public key for RS256, RS384 and RS512 tokens: at least 2048 bits.
     rsa_public_key: ""
-    # PEM text of the public key of ES256 and ES384 tokens.
+    # PEM-encoded public key for ES256 and ES384 tokens.
     ecdsa_public_key: ""
-    # What `aud` has to contain. Empty: anything.
+    # Value that `aud` must contain. Empty: not checked.
     audience: ""
-    # What `iss` has to be. Empty: anything.
+    # Value that `iss` must equal. Empty: not checked.
     issuer: ""
-    # Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh token
-    # passes where the issuer's clock is slightly ahead.
+    # Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh
+    # token is accepted if the issuer's clock is slightly ahead.
     leeway: null
-    # Let tunnels live on when the token that opened them expires.
+    # Keep tunnels open after the token that opened them expires.
     disable_disconnect_on_expiry: false
-    # Take tokens that name no endpoints (`piko.endpoints`) for all endpoints of their tenant, as Piko does.
-    # Off, they are good for none.
+    # Let a token without `piko.endpoints` access every endpoint of its tenant, as Piko does. If disabled, such a
+    # token can access none.
     allow_all_endpoints: false
-    # Pass the `Authorization` that was checked here on to the service, which could then use the token itself.
-    # For clients' ports. Off, it is removed; one that was not checked always passes.
+    # Forward the verified `Authorization` header to the service, which could then reuse the token. Applies to client
+    # ports. If disabled, it is removed. A header that was not verified here is always forwarded.
     forward_authorization: false
     jwks:
-      # `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: none.
+      # `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: disabled.
       endpoint: ""
-      # How old the keys may get before they are fetched again, beside the requests. A token with an unknown
-      # `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure. 0: one hour.
+      # Interval between background refreshes. A token with an unknown `kid` triggers an early refresh, at most once
+      # every two seconds. A set without a usable key counts as a failed fetch. 0: one hour.
       cache_ttl: 1h
-      # How long the old keys stay good beyond `cache_ttl` while fetching fails. 0: for ever.
+      # How long cached keys stay valid beyond `cache_ttl` while fetches fail. 0: forever.
       stale_ttl: 72h
-      # How long fetching may take.
+      # Timeout for one fetch.
       timeout: 5s
       # File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
       token_file: null
@@ -224,60 +224,60 @@ upstream:
   # does. Needed when the load balancer sends it on every port.
   proxy_protocol: false
   connections:
-    # Connections at once. A full port closes the one that has been idle longest for a new one. 0: the port's
-    # part of the descriptors that the system allows this process.
+    # Maximum concurrent connections. At the limit, the longest-idle connection is closed to admit a new one. 0:
+    # derived from the process's file descriptor limit.
     max: 0
-    # The part of them that one public address (IPv6: one /64) may have, from 0.01 to 1. Loopback and private
-    # addresses may have all. 1: so may everyone, as is right behind a balancer with a public address.
+    # Fraction of `max` that one public address (IPv6: one /64) may use, from 0.01 to 1. Loopback and private
+    # addresses are exempt. Set to 1 behind a load balancer with a public address.
     address_share: 0.25
   rebalance:
-    # How far above the cluster's average a node may be: 0.2 is a fifth. 0: never rebalance.
+    # Rebalance when this node exceeds the cluster average by this fraction (0.2 is 20%). 0: disabled.
     threshold: 0.0
-    # Agents sent away each second at most, as a share of the average.
+    # Maximum agents moved per second, as a fraction of the cluster average.
     shed_rate: 0.005
-    # A node with fewer agents than this keeps them all.
+    # Do not rebalance while this node has fewer agents than this.
     min_conns: 50
-  # Owners of endpoints, each with keys of its own: `{id, auth}`. Once there is one, every agent has to name
-  # its tenant (`connect.tenant_id`). The same endpoint name in two tenants is two endpoints; clients reach
-  # them as `proxy.tenants` and their tokens say. In the file only.
+  # Tenants, each with its own keys and endpoint namespace: `{id, auth}`. If any are configured, every agent must
+  # set `connect.tenant_id`. Clients select a tenant through `proxy.tenants` or their token. Configuration file
+  # only.
   tenants: []
 
 admin:
-  # Where to listen.
+  # Listen address.
   bind_addr: ":8002"
-  # The address others use, where it differs from the bound one.
+  # Advertised address, if it differs from the listen address.
   advertise_addr: ""
   auth:
-    # Secret of HS256, HS384 and HS512 tokens: 32 bytes or more.
+    # Secret for HS256, HS384 and HS512 tokens: at least 32 bytes.
     hmac_secret_key: ""
-    # PEM text of the public key of RS256, RS384 and RS512 tokens: 2048 bits or more.
+    # PEM-encoded public key for RS256, RS384 and RS512 tokens: at least 2048 bits.
     rsa_public_key: ""
-    # PEM text of the public key of ES256 and ES384 tokens.
+    # PEM-encoded public key for ES256 and ES384 tokens.
     ecdsa_public_key: ""
-    # What `aud` has to contain. Empty: anything.
+    # Value that `aud` must contain. Empty: not checked.
     audience: ""
-    # What `iss` has to be. Empty: anything.
+    # Value that `iss` must equal. Empty: not checked.
     issuer: ""
-    # Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh token
-    # passes where the issuer's clock is slightly ahead.
+    # Clock skew to tolerate when checking `exp` and `nbf`. Default: 10s for `nbf` and none for `exp`, so a fresh
+    # token is accepted if the issuer's clock is slightly ahead.
     leeway: null
-    # Let tunnels live on when the token that opened them expires.
+    # Keep tunnels open after the token that opened them expires.
     disable_disconnect_on_expiry: false
-    # Take tokens that name no endpoints (`piko.endpoints`) for all endpoints of their tenant, as Piko does.
-    # Off, they are good for none.
+    # Let a token without `piko.endpoints` access every endpoint of its tenant, as Piko does. If disabled, such a
+    # token can access none.
     allow_all_endpoints: false
-    # Pass the `Authorization` that was checked here on to the service, which could then use the token itself.
-    # For clients' ports. Off, it is removed; one that was not checked always passes.
+    # Forward the verified `Authorization` header to the service, which could then reuse the token. Applies to client
+    # ports. If disabled, it is removed. A header that was not verified here is always forwarded.
     forward_authorization: false
     jwks:
-      # `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: none.
+      # `https://…`, `http://…` or `file:///…`. Credentials in the URL are sent as basic auth. Empty: disabled.
       endpoint: ""
-      # How old the keys may get before they are fetched again, beside the requests. A token with an unknown
-      # `kid` has them fetched sooner, once in two seconds at most. A set without a key of use is a failure. 0: one hour.
+      # Interval between background refreshes. A token with an unknown `kid` triggers an early refresh, at most once
+      # every two seconds. A set without a usable key counts as a failed fetch. 0: one hour.
       cache_ttl: 1h
-      # How long the old keys stay good beyond `cache_ttl` while fetching fails. 0: for ever.
+      # How long cached keys stay valid beyond `cache_ttl` while fetches fail. 0: forever.
       stale_ttl: 72h
-      # How long fetching may take.
+      # Timeout for one fetch.
       timeout: 5s
       # File with a bearer token for the endpoint, such as a Kubernetes service account token. Read for every fetch.
       token_file: null
@@ -301,65 +301,66 @@ admin:
     # it changes.
     client_cas: null
   connections:
-    # Connections at once. A full port closes the one that has been idle longest for a new one. 0: the port's
-    # part of the descriptors that the system allows this process.
+    # Maximum concurrent connections. At the limit, the longest-idle connection is closed to admit a new one. 0:
+    # derived from the process's file descriptor limit.
     max: 0
-    # The part of them that one public address (IPv6: one /64) may have, from 0.01 to 1. Loopback and private
-    # addresses may have all. 1: so may everyone, as is right behind a balancer with a public address.
+    # Fraction of `max` that one public address (IPv6: one /64) may use, from 0.01 to 1. Loopback and private
+    # addresses are exempt. Set to 1 behind a load balancer with a public address.
     address_share: 0.25
-  # Names of this port that requests may have as `Host`, besides addresses, names without a dot, those under
-  # `localhost`, `local` and `internal`, and that of `advertise_addr`: a page in someone's browser cannot
-  # make up such a name for this port. `*.example.com` is every name below; `*` is any.
+  # Additional `Host` values to accept; others are rejected to prevent DNS rebinding. Always accepted: IP addresses,
+  # names without a dot, names under `localhost`, `local` and `internal`, and the host of `advertise_addr`.
+  # `*.example.com` matches all subdomains, and `*` matches any host.
   allowed_hosts: []
 
 cluster:
-  # This node's id. Default: the prefix and seven random characters, new at every start.
+  # This node's ID. Default: `node_id_prefix` plus seven random characters, regenerated at every start.
   node_id: ""
-  # What a made-up node id starts with.
+  # Prefix of the generated node ID.
   node_id_prefix: ""
-  # Addresses or names of nodes to join, `host` or `host:port`. A name may stand for many addresses;
-  # it is looked up again as long as the node runs. The same on every node: one that comes back without any
-  # is ready before it knows the others.
+  # Nodes to join, as `host` or `host:port`. A name may resolve to several addresses and is re-resolved
+  # periodically. Use the same list on every node: a node that restarts with an empty list reports ready before it
+  # has discovered the others.
   join: []
-  # How long the first join may take.
+  # Timeout for the initial join.
   join_timeout: 1m
-  # Stop if no node could be joined in that time. Off, it serves alone, as the last one of a cluster has to, and
-  # tries on.
+  # Exit if no node is joined within `join_timeout`. If false, the node serves alone and keeps retrying, which the
+  # last remaining node of a cluster needs.
   abort_if_join_fails: true
-  # What all nodes of the cluster know, 16 bytes or more: encrypts what they say and proves who they are.
-  # `openssl rand -base64 32` makes one.
+  # Secret shared by all nodes, at least 16 bytes. It encrypts and authenticates traffic between nodes. Generate one
+  # with `openssl rand -base64 32`.
   secret: null
-  # A file that holds the secret.
+  # File that contains the secret.
   secret_file: null
-  # Let nodes beyond this machine in without a secret: whoever reaches the gossip or the peer port can then
-  # join, take traffic and send requests past `proxy.auth`. Only where the network keeps everyone else out.
+  # Accept nodes on other machines without a secret. Anyone who can reach the gossip or peer port can then join,
+  # receive traffic and bypass `proxy.auth`. Use only on an isolated network.
   insecure: false
-  # Other nodes at most, gone ones of the last hour included. More are not let in.
+  # Maximum number of other nodes, including those that left within the last hour. Further nodes are rejected.
   max_nodes: 256
-  # Endpoints taken from one other node at most: some 100 bytes each. Those above it get no traffic from here. One tenant
-  # may have a quarter of them on a node.
+  # Maximum number of endpoints accepted from each other node. Each uses about 600 bytes of memory. This node does
+  # not route to endpoints beyond the limit. One tenant may use a quarter of the limit on a node.
   max_endpoints_per_node: 200000
   gossip:
-    # Where to listen, TCP and UDP. Default: `:8003` with a secret, else `127.0.0.1:8003`.
+    # Listen address, TCP and UDP. Default: `:8003` with a secret, otherwise `127.0.0.1:8003`.
     bind_addr: null
-    # The address other nodes use, where it differs from the bound one.
+    # Address advertised to other nodes, if it differs from the listen address.
     advertise_addr: ""
-    # How often membership changes are passed on.
+    # Interval at which membership changes are gossiped.
     interval: 100ms
-    # Largest UDP packet, bytes.
+    # Maximum UDP packet size in bytes.
     max_packet_size: 1400
   peer:
-    # Where to listen. Default: `:8004` with a secret, else `127.0.0.1:8004`.
+    # Listen address. Default: `:8004` with a secret, otherwise `127.0.0.1:8004`.
     bind_addr: null
     # The address that other nodes dial. Default: the bound address, or the host of `cluster.gossip.advertise_addr` when
     # bound to all interfaces.
     advertise_addr: ""
     tls:
-      # PEM file of the port's certificate and those that lead to its root. Read again when it changes.
+      # PEM file with the certificate chain. Reloaded when it changes.
       cert: null
-      # PEM file of its key.
+      # PEM file with the private key.
       key: null
-      # PEM file of roots: only clients with a certificate of one of them may connect. Read again when it changes.
+      # PEM file with CA certificates. If set, clients must present a certificate issued by one of them. Reloaded when
+      # it changes.
       client_cas: null
       client:
         # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
@@ -373,70 +374,72 @@ cluster:
         # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
         insecure_skip_verify: false
     connections:
-      # Connections at once. A full port closes the one that has been idle longest for a new one. 0: the port's
-      # part of the descriptors that the system allows this process.
+      # Maximum concurrent connections. At the limit, the longest-idle connection is closed to admit a new one. 0:
+      # derived from the process's file descriptor limit.
       max: 0
-      # The part of them that one public address (IPv6: one /64) may have, from 0.01 to 1. Loopback and private
-      # addresses may have all. 1: so may everyone, as is right behind a balancer with a public address.
+      # Fraction of `max` that one public address (IPv6: one /64) may use, from 0.01 to 1. Loopback and private
+      # addresses are exempt. Set to 1 behind a load balancer with a public address.
       address_share: 0.25
 
 tunnel:
-  # Largest HTTP/2 window of one stream. It begins with 256KiB and grows up to here as the measured
-  # round trip needs; it caps one transfer at window / round-trip time (8MiB: 640 Mbit/s over 100 ms).
+  # Maximum HTTP/2 window of one stream. The window starts at 256KiB and grows with the measured
+  # round-trip time. It caps one transfer at window / round-trip time (8MiB: 640 Mbit/s over 100 ms).
   stream_window: 8MiB
-  # What all streams of one tunnel may hold in memory while their readers take nothing. The nearer
-  # it comes, the smaller windows get; beyond it, the streams that hold most for longest are reset.
+  # Memory budget for the unread data of all streams on one tunnel. Windows shrink as it fills up.
+  # Above it, the streams that have buffered the most data for the longest time are reset.
   connection_window: 32MiB
-  # A stream that holds bytes of which its reader takes none for so long is reset. A stream that is
-  # only idle lives. Readers of TCP connections and WebSockets get ten times as long. 0: no limit.
+  # A stream is reset if its buffered data is not read for this long. Idle streams are not affected.
+  # TCP connections and WebSockets get ten times as long. 0: no limit.
   stall_timeout: 1m
-  # How often the other end is asked whether it lives.
+  # Interval between keepalive PINGs.
   ping_interval: 10s
-  # How long nothing may move on a tunnel that waits for that answer, before it is taken for dead.
-  # The answer itself may take twelve times as long: on a slow line it waits behind all that was sent.
+  # A tunnel is closed if a PING is outstanding and no data moves for this long. While data moves,
+  # the acknowledgment may take twelve times as long: on a slow link it queues behind earlier data.
   ping_timeout: 5s
 
 health:
-  # How many requests in a row have to fail until an upstream is set aside: its service could not be reached,
-  # broke off, or answered 502, 503 or 504. One that ran into the time limit is enough if nobody got a good
-  # answer meanwhile. 0: never for that.
+  # Consecutive failures that eject an upstream. A request fails if the service is unreachable, truncates its
+  # response, or responds with 502, 503 or 504. A single timeout is enough if no request succeeded in the meantime.
+  # 0: disabled.
   consecutive_failures: 5
-  # The same for the share of requests that failed within `window`, from 0.01 to 1. 0: never for that.
+  # Fraction of failed requests within `window` that ejects an upstream, from 0.01 to 1. 0: disabled.
   failure_rate: 0.5
-  # Requests within `window` below which their share says nothing.
+  # Minimum number of requests within `window` for `failure_rate` to apply.
   min_requests: 20
-  # How far back `failure_rate` looks.
+  # Time window over which `failure_rate` is measured.
   window: 30s
-  # How long an upstream is set aside the first time; each time that follows takes twice as long. Then one request
-  # tries it.
+  # Duration of the first ejection. It doubles with each further ejection. When it ends, one request probes the
+  # upstream.
   base_time: 1s
-  # How long it is set aside at most.
+  # Maximum duration of an ejection.
   max_time: 1m
-  # Count 500 and other 5xx as failures, too (501 and 505 never: clients cause those).
+  # Also count 500 and other 5xx responses as failures, except 501 and 505, which clients cause.
   eject_on_5xx: false
-# WebAssembly plugins, in the order they see a request. In the file only; see docs/plugins.md.
+# WebAssembly plugins, in the order they process a request. Configuration file only. See
+# docs/guides/write-a-plugin.md.
 plugins: []
-# Where compiled plugins are kept, open to this user alone. Default: `piko/plugins` in the user's
-# cache directory.
+# Cache directory for compiled plugins. It must be accessible only to this user. Default: `piko/plugins` in the
+# user's cache directory.
 plugin_cache_dir: null
 
 metrics:
-  # How many endpoints have figures of their own (`piko_endpoint_…`): those that were asked for first, until they are
-  # idle for an hour. The others are counted together as `(other)`. Each has some 30 time series. 0: none has.
+  # Maximum number of endpoints with their own metrics (`piko_endpoint_…`), about 30 time series each. Slots go to
+  # the first endpoints requested and are freed after an hour of inactivity. The rest are aggregated as `(other)`.
+  # 0: no per-endpoint metrics.
   max_endpoints: 100
 
 traces:
-  # The collector that spans are sent to by OTLP: `http://localhost:4317`. Over HTTP, `/v1/traces` is appended.
-  # Empty: `OTEL_EXPORTER_OTLP_ENDPOINT`; without that, tracing is off and `traceparent` passes unchanged.
+  # OTLP collector, such as `http://localhost:4317`. Over HTTP, `/v1/traces` is appended. Empty:
+  # `OTEL_EXPORTER_OTLP_ENDPOINT`; if that is unset, tracing is off and `traceparent` is forwarded unchanged.
   endpoint: ""
   # `grpc`, on port 4317 of most collectors, or `http` (protobuf, on port 4318).
   protocol: grpc
-  # The part of requests that is traced, from 0 to 1, where nobody before this program has decided. A service reads
-  # in `traceparent` that its request is traced; other requests pass unchanged.
+  # Fraction of requests to trace, from 0 to 1, if the caller made no sampling decision. The service sees a sampled
+  # request in `traceparent`; other requests are forwarded unchanged.
   sample_ratio: 0.01
-  # Who the spans are from. Empty: `OTEL_SERVICE_NAME`, else `piko-server` or `piko-agent`.
+  # Service name of the spans. Empty: `OTEL_SERVICE_NAME`, or else `piko-server` or `piko-agent`.
   service_name: ""
-  # Headers for the collector, such as a key that it asks for. In the file only.
+  # Headers to send to the collector, such as an API key. Can only be set in the file.
   headers: {}
   tls:
     # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
@@ -453,12 +456,12 @@ traces:
 log:
   # `debug`, `info`, `warn` or `error`.
   level: info
-  # `text` for people, `json` or `logfmt` for machines; `auto`: text at a terminal, else JSON.
+  # `text`, `json`, `logfmt`, or `auto`: text on a terminal, otherwise JSON.
   format: auto
-  # Modules to log from `debug` on, whatever `level` says.
+  # Modules to log at `debug` level, regardless of `level`.
   subsystems: []
-# How long a stopping node waits for agents to leave and requests to finish.
+# How long shutdown waits for agents to disconnect and requests to finish.
 grace_period: 1m
-# How long a stopping node says "not ready" before it sends agents away, so that load balancers
-# notice. Kubernetes: at least one period of the readiness probe.
+# How long a node reports "not ready" on shutdown before it drains agents, so that load balancers notice. On
+# Kubernetes, use at least one readiness probe period.
 shutdown_delay: 0s
