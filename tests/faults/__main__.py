@@ -5,7 +5,6 @@ play. `--write` puts the table into docs/reliability.md, `--only NAME,NAME` runs
 Everything runs in a network namespace of its own, is bounded in time, and ends with this program.
 """
 import argparse, asyncio, re, subprocess, sys
-from datetime import date
 
 import lab
 from cases import CASES
@@ -55,7 +54,7 @@ def main():
     if unknown:
         parser.error(f"no such case: {', '.join(sorted(unknown))}; there are {', '.join(name for name, *_ in CASES)}")
     lab.enter()
-    table, failed = ["| Fault | Wanted | Piko | NGINX | HAProxy |", "|---|---|---|---|---|"], []
+    table, failed = ["| Fault | Pass criterion | Piko | NGINX | HAProxy |", "|---|---|---|---|---|"], []
     for name, good, row in rows(options.only):
         print(f"{'ok  ' if good else 'FAIL'} {name}: {' | '.join(cell for cell in row if cell)}", flush=True)
         table.append("| " + " | ".join(cell.replace("|", "\\|") for cell in row) + " |")
@@ -64,7 +63,7 @@ def main():
     if options.write:
         version = subprocess.run([lab.PIKO, "--version"], capture_output=True, text=True).stdout.strip()
         text = REPORT.read_text()
-        part = f"{BEGIN}{version}, {lab.os.cpu_count()} cores, one run on {date.today()}.\n\n" + "\n".join(table) + f"\n{END}"
+        part = f"{BEGIN}One run of {version} on {lab.os.cpu_count()} cores.\n\n" + "\n".join(table) + f"\n{END}"
         REPORT.write_text(re.sub(re.escape(BEGIN) + ".*?" + re.escape(END), lambda _: part, text, flags=re.S))
     if failed:
         print(f"not met: {', '.join(failed)}; the cases alone: make chaos ONLY={','.join(failed)}", file=sys.stderr)

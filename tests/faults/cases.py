@@ -10,6 +10,11 @@ CASES = []
 MIXED = ("GET", "POST")
 
 
+def tally(counts):
+    """Formats a counter for the report."""
+    return ", ".join(f"{count:,} × {kind}" for kind, count in counts.items())
+
+
 def case(what, wanted):
     def add(function):
         CASES.append((function.__name__, what, wanted, function))
@@ -52,17 +57,17 @@ async def bad_service(mode, *more):
     return f"{load.said()}; second half {load.said(middle)}", good
 
 
-@case("the service of one of two agents refuses connections", "≤ 1 % fail, second half 0")
+@case("One of two services refuses connections", "≤ 1 % fail, none in the second half")
 async def service_dead():
     return await bad_service("dead")
 
 
-@case("the service of one of two agents never answers", "≤ 1 % fail, second half 0 (`proxy.timeout: 5s`)")
+@case("One of two services never responds", "≤ 1 % fail, none in the second half (`proxy.timeout: 5s`)")
 async def service_hangs():
     return await bad_service("hang")
 
 
-@case("an agent is frozen (SIGSTOP, 20 s), another is there", "no GET waits > 2.5 s, no POST that begins later than 2.5 s > 2 s")
+@case("One of two agents is frozen (SIGSTOP, 20 s)", "GETs take ≤ 2.5 s; POSTs sent after 2.5 s take ≤ 2 s")
 async def freeze_agent():
     _, _, agents = await up([1, 2])
     load, begun = Load(proxies(), 60, MIXED), time.time()
@@ -76,15 +81,15 @@ async def freeze_agent():
     longest = lambda method, since=0.0: max(one[1] for one in load.log if one[3] == method and one[0] >= since)
     get, post = longest("GET"), longest("POST", begun + 1 + 2.5)
     good = not any(one[3] == "GET" for one in load.failed()) and get < 2.5 and post < 2
-    return f"{load.said()} failed; the longest GET took {get:.1f} s, POST from 2.5 s on {post:.1f} s", good
+    return f"{load.said()} failed; slowest GET {get:.1f} s, slowest POST after 2.5 s: {post:.1f} s", good
 
 
-@case("the service of one of two agents answers 500 (`health.eject_on_5xx`)", "≤ 1 % fail, second half 0")
+@case("One of two services responds 500 (`health.eject_on_5xx`)", "≤ 1 % fail, none in the second half")
 async def service_500():
     return await bad_service("500", "--health.eject-on-5xx=true")
 
 
-@case("the clock of who makes tokens is 3 s before the node's, and 3 s behind", "refused until they are good, and from when they are not; none else")
+@case("The token issuer's clock is 3 s ahead or behind", "Tokens are accepted only while valid")
 async def token_skew():
     key = "0123456789abcdef0123456789abcdef"
     lab.service()
@@ -109,10 +114,10 @@ async def token_skew():
             wrong.update(f"{name} {status}" for name, (status, right) in said.items() if status != right)
             asked += len(said)
         await asyncio.sleep(0.05)
-    return f"{sum(wrong.values())} of {asked} not as the token says {dict(wrong) or ''}".strip(), not wrong
+    return f"{sum(wrong.values())} of {asked} misjudged {tally(wrong)}".strip(), not wrong
 
 
-@case("3,000 endpoints of one agent at one node, which is killed (-9)", "each is served by another node after 5 s")
+@case("SIGKILL of the node of an agent with 3,000 endpoints", "All are served by another node after 5 s")
 async def many_endpoints():
     names = [f"e{n}" for n in range(3_000)]
     lab.service()
@@ -138,10 +143,10 @@ async def many_endpoints():
         connection = Connection(at)
         for name in names:
             statuses[(await connection.ask(name))[0]] += 1
-    return f"{dict(statuses)}", set(statuses) == {200}
+    return tally(statuses), set(statuses) == {200}
 
 
-@case("150 agents of an endpoint each, their node is killed (-9)", "all are back within 15 s, none fails then")
+@case("SIGKILL of a node in a cluster with 150 agents", "All reconnect within 15 s; no failures after that")
 async def reconnect_storm():
     lab.service()
     nodes = await cluster(3)
@@ -165,10 +170,10 @@ async def reconnect_storm():
         connection = Connection(at)
         for n in range(150):
             statuses[(await connection.ask(f"s{n}"))[0]] += 1
-    return f"{lost:.0f} tunnels back after {took:.1f} s; {dict(statuses)}", took < 15 and set(statuses) == {200}
+    return f"{lost:.0f} tunnels back after {took:.1f} s; {tally(statuses)}", took < 15 and set(statuses) == {200}
 
 
-@case("the node of the only agent is frozen (SIGSTOP, 20 s), clients at others", "down ≤ 1 s, none waits > 2.5 s")
+@case("The only agent's node is frozen (SIGSTOP, 20 s); clients use other nodes", "Outage ≤ 1 s; requests take ≤ 2.5 s")
 async def freeze_sole_node():
     _, nodes, _ = await up([], 3)
     nginx(proxies(), [port(number, 1) for number in (1, 2, 3)])
@@ -185,10 +190,10 @@ async def freeze_sole_node():
     nodes[with_it[0]].send_signal(signal.SIGCONT)
     await asyncio.sleep(3)
     await load.stop()
-    return f"{load.said()} failed, the longest took {load.longest():.1f} s", load.gap() <= 1 and load.longest() < 2.5
+    return f"{load.said()} failed, slowest {load.longest():.1f} s", load.gap() <= 1 and load.longest() < 2.5
 
 
-@case("a node is frozen (SIGSTOP, 20 s) that has one of two agents", "none waits > 2.5 s (GET)")
+@case("A node with one of two agents is frozen (SIGSTOP, 20 s)", "GETs take ≤ 2.5 s")
 async def freeze_node():
     _, nodes, _ = await up([1, 2])
     load = Load(proxies([2, 3]), 60)
@@ -198,11 +203,11 @@ async def freeze_node():
     nodes[1].send_signal(signal.SIGCONT)
     healed = await until("all are active again", lambda: all_active(nodes))
     await load.stop()
-    return (f"{load.said()} failed, the longest took {load.longest():.1f} s; whole again after {healed:.1f} s",
+    return (f"{load.said()} failed, slowest {load.longest():.1f} s; recovered after {healed:.1f} s",
             not load.failed() and load.longest() < 2.5)
 
 
-@case("two nodes cut from each other (20 s) while both see a third, clients at one, the agent at the other", "≤ 1 % from 2 s on; the status names the cut link")
+@case("The clients' node and the agent's node are partitioned (20 s); both reach a third", "≤ 1 % fail after 2 s; status reports the broken link")
 async def cut_link():
     nodes = await hosts.cluster()
     hosts.agent(2, "far")
@@ -224,11 +229,11 @@ async def cut_link():
     await asyncio.sleep(1)
     await load.stop()
     later = sum(one[0] >= begun + 2 for one in load.log)
-    return (f"{load.said()} failed, from 2 s on {load.said(begun + 2)}, the longest took {load.longest():.1f} s; shown after {shown:.1f} s, whole again after {healed:.1f} s",
+    return (f"{load.said()} failed; after 2 s, {load.said(begun + 2)}, slowest {load.longest():.1f} s; reported after {shown:.1f} s, recovered after {healed:.1f} s",
             len(load.failed(begun + 2)) <= later / 100)
 
 
-@case("SIGTERM with WebSockets open on the node, POSTs of 1.5 s, grace 6 s", "0 taken and cut")
+@case("SIGTERM with open WebSockets and 1.5 s POSTs; 6 s grace period", "No accepted request is aborted")
 async def drain_with_streams():
     _, nodes, _ = await up([1, 2], 3, "--grace-period=6s")
     sockets = [await websocket(port(1, 0)) for _ in range(8)]
@@ -260,7 +265,7 @@ async def drain_with_streams():
     return f"{said}; WebSockets: {', '.join(f'{count} × {code}' for code, count in codes.items())}", not came["cut"] and codes[1001] == 8
 
 
-@case("GET and POST on kept connections, no fault at all (24,000)", "0 lost")
+@case("No fault: GET and POST on keep-alive connections", "None fail")
 async def kept():
     await up([1], 1)
     lost = 0
@@ -279,7 +284,7 @@ async def kept():
     return f"{lost} of 24,000", not lost
 
 
-@case("three rolling restarts (SIGTERM) behind NGINX", "0 failed, 0 event streams of 3 s cut, WebSockets told 1001")
+@case("Three rolling restarts (SIGTERM) behind NGINX", "No request or 3 s event stream fails; WebSockets close with 1001")
 async def rolling():
     _, nodes, _ = await up([], 3, "--grace-period=5s")
     nginx(proxies(), [port(number, 1) for number in nodes])
@@ -292,7 +297,7 @@ async def rolling():
             connection = Connection(CLIENTS)
             try:
                 status, body = await connection.ask("e", path="/stream/3")
-                streams["whole" if status == 200 and len(body) > 100 else status] += 1
+                streams["complete" if status == 200 and len(body) > 100 else status] += 1
             except (OSError, asyncio.IncompleteReadError, TimeoutError):
                 streams["cut"] += 1
             connection.close()
@@ -305,7 +310,7 @@ async def rolling():
                     writer.write(frame())
                     told = await asyncio.wait_for(reader.read(100), 10)
                     if not told or told[0] & 15 == 8:
-                        sockets[f"told {int.from_bytes(told[2:4], 'big')}" if told else "cut"] += 1
+                        sockets[f"closed with {int.from_bytes(told[2:4], 'big')}" if told else "cut"] += 1
                         break
                     await asyncio.sleep(0.1)
                 writer.close()
@@ -326,9 +331,9 @@ async def rolling():
     await load.stop()
     await slow.stop()
     await asyncio.wait(side, timeout=12)
-    cut = sum(count for what, count in streams.items() if what != "whole")
+    cut = sum(count for what, count in streams.items() if what != "complete")
     wrong = sockets["cut"]
-    return (f"{load.said()}; of 1 s {slow.said()}; event streams {dict(streams)}; WebSockets {dict(sockets)}",
+    return (f"{load.said()}; 1 s requests: {slow.said()}; event streams: {tally(streams)}; WebSockets: {tally(sockets)}",
             not load.failed() and not slow.failed() and not cut and not wrong)
 
 
@@ -347,14 +352,14 @@ async def killed(victim, load_ports, after=5, **how):
     return load
 
 
-@case("kill -9 of a node with one of two agents, clients at others", "0 GETs fail, POSTs that were at work may")
+@case("SIGKILL of a node with one of two agents; clients use other nodes", "Only in-flight POSTs may fail")
 async def kill_node():
     _, nodes, _ = await up([1, 2])
     load = await killed(nodes[1], proxies([2, 3]))
     return load.said(), spared(load)
 
 
-@case("kill -9 of the node that has the only tunnel, agent through NGINX", "0 GETs fail, POSTs that were at work may")
+@case("SIGKILL of the node with the only tunnel; agent connects through NGINX", "Only in-flight POSTs may fail")
 async def kill_sole_node():
     _, nodes, _ = await up([])
     nginx(proxies(), [port(number, 1) for number in nodes])
@@ -365,7 +370,7 @@ async def kill_sole_node():
     return load.said(), spared(load)
 
 
-@case("kill -9 of a node, clients and agents through NGINX", "0 GETs fail, POSTs that were at work may")
+@case("SIGKILL of a node; clients and agents connect through NGINX", "Only in-flight POSTs may fail")
 async def kill_behind_nginx():
     _, nodes, _ = await up([])
     nginx(proxies(), [port(number, 1) for number in nodes])
@@ -376,14 +381,14 @@ async def kill_behind_nginx():
     return load.said(), spared(load)
 
 
-@case("kill -9 of one of two agents", "0 GETs fail, POSTs that were at work may")
+@case("SIGKILL of one of two agents", "Only in-flight POSTs may fail")
 async def kill_agent():
     _, _, agents = await up([1, 2])
     load = await killed(agents[0], proxies())
     return load.said(), spared(load)
 
 
-@case("kill -9 of the only agent, another starts at once", "0 GETs fail, POSTs that were at work may")
+@case("SIGKILL of the only agent, replaced immediately", "Only in-flight POSTs may fail")
 async def replace_agent():
     _, _, agents = await up([1])
     load = Load(proxies(), 300, MIXED)
@@ -395,7 +400,7 @@ async def replace_agent():
     return load.said(), spared(load)
 
 
-@case("kill -9 of the service, back after 1 s", "each fails at once, none from 1 s after it is back")
+@case("SIGKILL of the service, restarted after 1 s", "Failures are immediate and end within 1 s of the restart")
 async def kill_service():
     service, _, _ = await up([1, 2])
     load = Load(proxies(), 100, MIXED)
@@ -412,7 +417,7 @@ async def kill_service():
     return f"{load.said()}, each within {slowest * 1e3:.0f} ms; later {load.said(since)}", not load.failed(since) and slowest < 2
 
 
-@case("300 uploads of a byte a second", "others answer within 1 s")
+@case("300 uploads at one byte per second", "Other requests take ≤ 1 s")
 async def slow_uploads():
     await up([1], 1)
     writers = []
@@ -428,10 +433,10 @@ async def slow_uploads():
     await load.stop()
     for writer in writers:
         writer.transport.abort()
-    return f"{load.said()} failed, the longest took {load.longest() * 1e3:.0f} ms", not load.failed() and load.longest() < 1
+    return f"{load.said()} failed, slowest {load.longest() * 1e3:.0f} ms", not load.failed() and load.longest() < 1
 
 
-@case("40 clients that stop reading (64 MiB each), others on the same tunnel", "others answer within 1 s")
+@case("40 clients on a shared tunnel stop reading (64 MiB each)", "Other requests take ≤ 1 s")
 async def stalled_readers():
     await up([1], 1)
     writers = []
@@ -445,7 +450,7 @@ async def stalled_readers():
     await load.stop()
     for writer in writers:
         writer.transport.abort()
-    return f"{load.said()} failed, the longest took {load.longest() * 1e3:.0f} ms", not load.failed() and load.longest() < 1
+    return f"{load.said()} failed, slowest {load.longest() * 1e3:.0f} ms", not load.failed() and load.longest() < 1
 
 
 async def goodput(number, clients, seconds=6):
@@ -468,16 +473,16 @@ async def goodput(number, clients, seconds=6):
     return good / seconds, sorted(shed)
 
 
-@case("three times as many requests as there are places (20 places, requests of 100 ms)", "goodput ≥ 0.9 of that at capacity")
+@case("Load at three times the concurrency limit (20 permits, 100 ms requests)", "Goodput ≥ 90 % of capacity")
 async def overload():
     await up([1], 1, "--proxy.limits.per-endpoint=20", "--proxy.limits.queue=10")
     at, _ = await goodput(port(1, 0), 20)
     over, shed = await goodput(port(1, 0), 60)
     median = shed[len(shed) // 2] * 1e3 if shed else 0
-    return f"{at:.0f}/s at capacity, {over:.0f}/s above it; {len(shed)} × 503, half of them within {median:.0f} ms", over >= 0.9 * at
+    return f"{at:.0f}/s at capacity, {over:.0f}/s above it; {len(shed)} × 503, median {median:.0f} ms", over >= 0.9 * at
 
 
-@case("the agent of half of 40 clients with affinity is killed, and another comes", "only those of agents that go or come move")
+@case("One of two agents is killed and replaced; 40 sticky clients", "Clients move only from the killed agent or to the new one")
 async def affinity():
     path = lab.scratch / "affinity.yaml"
     path.write_text("proxy: {endpoints: {e: {affinity: {header: x-user}}}}\n")
@@ -509,5 +514,5 @@ async def affinity():
     await asyncio.sleep(1)
     last, unsure_last = await owners()
     came = sum(a != b for a, b in zip(after, last))
-    return (f"{moved} moved of the {due} that it had; {came} of 40 moved to the one that came; nodes disagreed on {unsure + unsure_after + unsure_last}",
+    return (f"{moved} moved of the {due} affected; {came} of 40 moved to the new agent; nodes disagreed on {unsure + unsure_after + unsure_last}",
             moved == due and 0 < came < 40 and not unsure + unsure_after + unsure_last)

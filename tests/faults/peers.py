@@ -27,7 +27,7 @@ async def under_load(fault, *load):
     await fault
     for load in loads:
         await load.stop()
-    return [f"{load.said(0.0)}, longest {load.longest():.1f} s" for load in loads]
+    return [f"{load.said(0.0)}, slowest {load.longest():.1f} s" for load in loads]
 
 
 async def bad_service(mode):
@@ -72,7 +72,7 @@ async def slow_uploads():
                 writer.write(b"x")
             await asyncio.sleep(1)
         await load.stop()
-        worst.append(f"{load.said()} failed, the longest took {load.longest() * 1e3:.0f} ms")
+        worst.append(f"{load.said()} failed, slowest {load.longest() * 1e3:.0f} ms")
         for writer in writers:
             writer.transport.abort()
     return worst

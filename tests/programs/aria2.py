@@ -1,4 +1,4 @@
-"""aria2c and curl from NGINX's files: eight ranges at once, resume, conditional requests, compression, ab"""
+"""NGINX static files with aria2c and curl: eight parallel ranges, resume, conditional requests, compression, ab"""
 
 import re
 
@@ -6,7 +6,7 @@ from common import digest, pattern, sh, step
 
 KIND = "http"
 NEEDS = ["aria2c", "curl", "nginx", "ab"]
-REASONS = {"headers_as_the_service_wrote_them": "header names travel in HTTP/2, which has only lower case; programs have to ignore case (RFC 9110, 5.1)"}
+REASONS = {"headers_as_the_service_wrote_them": "HTTP/2 lowercases header names, which are case-insensitive (RFC 9110, 5.1)"}
 
 
 def start(work, port):

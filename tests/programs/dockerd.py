@@ -1,4 +1,4 @@
-"""Docker's engine by its own client: run, exec with input, output and a terminal, exit codes, logs, copies"""
+"""Docker Engine with its CLI: run, exec with input, output and a terminal, exit codes, logs, copies"""
 
 import os
 import pathlib
@@ -11,9 +11,9 @@ KIND = "http"
 NEEDS = ["docker", "dockerd", "busybox"]
 # The engine answers once a command's input has ended, and reads a command's options before it switches.
 WHY = {
-    "NGINX": "NGINX closes both directions of an upgrade when one ends, so what a command says after the end of its input is lost; also without Piko",
+    "NGINX": "NGINX closes both directions of an upgrade when one ends, so output after the end of input is lost; also without Piko",
     "HAProxy": "HAProxy 2.6 removes `Upgrade` from requests with a body; also without Piko",
-    "Caddy": "Caddy 2.6 closes both directions of an upgrade when one ends, so what a command says after the end of its input is lost; also without Piko",
+    "Caddy": "Caddy 2.6 closes both directions of an upgrade when one ends, so output after the end of input is lost; also without Piko",
     "Envoy": "Envoy refuses upgrades that its configuration does not name (403); also without Piko",
 }
 STREAMS = ["run_with_input", "exec_alone", "exec_tells_output_from_errors", "exec_with_input_and_output", "exec_at_a_terminal"]

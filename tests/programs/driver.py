@@ -7,7 +7,6 @@ listener, `DIRECT_HOST` the name that clients use without a tunnel, and `cannot(
 """
 
 import contextlib
-import datetime
 import importlib
 import json
 import os
@@ -290,11 +289,10 @@ def report(all_results, not_here):
     """The page, and how many differences have no reason."""
     page = [
         "# Compatibility\n",
-        "Programs that people put behind a tunnel, unchanged, with the clients that people use. Each does the same steps without Piko and",
-        "through it: by one node, by two, by one that speaks HTTPS, and by three behind each balancer with its",
-        "[shipped configuration](guides/load-balancer.md). \"9 of 10\" are nine steps of ten whose outcome was the same as without Piko;",
-        "the tenth is [below](#what-differs), with its reason. Written by `make programs`.\n",
-        f"Last run on {datetime.date.today()}, {common.sh([PIKO, '--version'])}, {build()}.\n",
+        "Unmodified servers and their usual clients run the same steps directly and through Piko: one node, two nodes, HTTPS, and three",
+        "nodes behind each load balancer with its [shipped configuration](guides/load-balancer.md). A cell counts the steps whose result",
+        "matches the direct run; the rest are explained [below](#differences). `make programs` generates this page.\n",
+        f"Tested with {common.sh([PIKO, '--version'])}, {build()}.\n",
         "| Program | " + " | ".join(WAYS[1:]) + " |",
         "|---|" + "---|" * len(WAYS[1:]),
     ]
@@ -317,12 +315,12 @@ def report(all_results, not_here):
                     rows.setdefault((values[way], reasons.get((name, way)) or reasons.get(name)), []).append(way)
             for (value, reason), ways in rows.items():
                 unexplained += reason is None
-                details.append((module.__name__, name, ways, values["direct"], value, reason or "**a fault**"))
+                details.append((module.__name__, name, ways, values["direct"], value, reason or "**unexplained**"))
     for module, why in not_here:
         page.append(f"| {module.__name__}: {about(module)} | not run: {why} here |" + " |" * (len(WAYS) - 2))
-    page.append("\n## What differs\n")
+    page.append("\n## Differences\n")
     if details:
-        page += ["Each with one step as an example.\n", "| Program | Way | Steps | Without Piko | Through it | Why |", "|---|---|---|---|---|---|"]
+        page += ["| Program | Path | Steps | Reason |", "|---|---|---|---|"]
         # What has one reason is one row.
         rows = {}
         for program, step, ways, direct, through, why in details:
@@ -331,9 +329,12 @@ def report(all_results, not_here):
             row[1].extend([step] * (step not in row[1]))
         for (program, why), (ways, steps, direct, through) in rows.items():
             ways = "all" if len(ways) == len(WAYS) - 1 else ", ".join(ways)
-            page.append(f"| {program} | {ways} | {', '.join(steps).replace('_', ' ').strip()} | {direct} | {through} | {why} |")
+            # Only unexplained differences, which are bold, show the raw results.
+            if why.startswith("**"):
+                why += f": {direct} directly, {through} through Piko"
+            page.append(f"| {program} | {ways} | {', '.join(steps).replace('_', ' ').strip()} | {why} |")
     else:
-        page.append("Nothing.")
+        page.append("None.")
     return "\n".join(page) + "\n", unexplained
 
 

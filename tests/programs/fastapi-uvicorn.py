@@ -1,4 +1,4 @@
-"""FastAPI on uvicorn, by curl, requests and websockets: JSON, forms, uploads, streams, server-sent events, WebSocket"""
+"""FastAPI on uvicorn, with curl, requests and websockets: JSON, forms, uploads, streams, server-sent events, WebSocket"""
 
 import concurrent.futures
 import hashlib
@@ -12,10 +12,10 @@ from common import digest, pattern, python, sh, step
 KIND = "http"
 NEEDS = ["curl"]
 REASONS = {
-    ("each_method", "HTTPS"): "right: `X-Forwarded-Proto` tells the service that its client came by HTTPS",
+    ("each_method", "HTTPS"): "Expected: `X-Forwarded-Proto` reports HTTPS",
     ("upload_by_curl_with_expect", "HTTPS"): "curl does not wait for 100 Continue over HTTP/2",
     ("an_early_refusal_is_read", "HTTPS"): "curl 7.88 takes a RST_STREAM of NO_ERROR after the whole answer (RFC 9113, 8.1) for an error, of NGINX, too",
-    ("a_body_that_breaks_off_is_seen", "Caddy"): "Caddy 2.6 ends a broken answer as if it were whole; also without Piko",
+    ("a_body_that_breaks_off_is_seen", "Caddy"): "Caddy 2.6 ends a truncated response as if it were complete; also without Piko",
 }
 PIP = ["fastapi", "python-multipart", "requests", "uvicorn", "websockets"]
 

@@ -9,7 +9,7 @@ from common import digest, pattern, python, step
 KIND = "h2c"
 NEEDS = []
 PIP = ["grpcio"]
-REASONS = {("not_there", "Caddy"): "Caddy 2.6 loses the status of about one in twenty answers that have neither headers nor body; also without Piko"}
+REASONS = {("not_there", "Caddy"): "Caddy 2.6 loses the status of about one in twenty trailers-only responses; also without Piko"}
 SERVER = r'''
 import concurrent.futures, sys, time
 import grpc

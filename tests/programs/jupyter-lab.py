@@ -1,4 +1,4 @@
-"""JupyterLab: its page, its files, and a kernel that computes over a WebSocket"""
+"""JupyterLab: page, files and a kernel over WebSocket"""
 
 import json
 import uuid

@@ -1,4 +1,4 @@
-"""A service that logs connections in (NTLM, as IIS does), by curl, requests and Chromium: whoever logs in is nobody else's user"""
+"""NTLM as in IIS, with curl, requests and Chromium: logins are not shared between clients"""
 
 import base64
 import http.client
@@ -16,8 +16,8 @@ PIP = ["pyspnego", "requests", "requests-ntlm"]
 # All steps of a login need one connection.
 WHY = {
     "NGINX": "NGINX opens a new connection for each request, and a login needs one for all its steps; also without Piko",
-    "Caddy": "Caddy shares its connections between clients, so logins get lost; without Piko, strangers even get them",
-    "Envoy": "Envoy shares its connections between clients, so logins get lost; without Piko, strangers even get them",
+    "Caddy": "Caddy shares its connections between clients, so logins are lost; without Piko, they leak to other clients",
+    "Envoy": "Envoy shares its connections between clients, so logins are lost; without Piko, they leak to other clients",
 }
 LOGINS = ["a_login_by_curl", "whatever_the_service_offers", "who_is_logged_in_stays_so", "a_login_in_a_browser", "negotiate"]
 REASONS = {(step, way): why for step in LOGINS for way, why in WHY.items()}

@@ -1,4 +1,4 @@
-"""PostgreSQL over `piko forward`, by psql: COPY, a cursor, a cancelled query, LISTEN, an error"""
+"""PostgreSQL over `piko forward`, with psql: COPY, a cursor, a cancelled query, LISTEN, an error"""
 
 import glob
 import os

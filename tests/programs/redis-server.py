@@ -1,4 +1,4 @@
-"""redis over `piko forward`, by redis-cli: values, pipelines, publish and subscribe, a megabyte"""
+"""redis over `piko forward`, with redis-cli: values, pipelines, publish and subscribe, a megabyte"""
 
 import subprocess
 import time

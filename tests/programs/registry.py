@@ -1,4 +1,4 @@
-"""A container registry (docker-registry) by skopeo: push, list, pull"""
+"""A container registry (docker-registry) with skopeo: push, list, pull"""
 
 import hashlib
 import json

@@ -1,4 +1,4 @@
-"""rsync's daemon over `piko forward`: a tree there and back, a change, a deletion"""
+"""rsync's daemon over `piko forward`: upload, download, update, delete"""
 
 from common import pattern, sh, step, tree
 

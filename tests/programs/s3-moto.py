@@ -1,4 +1,4 @@
-"""S3 (moto) by boto3: signed requests, multipart uploads, ranges, presigned URLs"""
+"""S3 (moto) with boto3: signed requests, multipart uploads, ranges, presigned URLs"""
 
 import boto3
 import botocore.config
@@ -8,7 +8,7 @@ from common import digest, pattern, python, step
 
 KIND = "http"
 NEEDS = []
-REASONS = {("put_and_get", "Caddy"): "Caddy writes header names its own way (`Kind`); programs have to ignore case (RFC 9110, 5.1)"}
+REASONS = {("put_and_get", "Caddy"): "Caddy capitalizes header names, which are case-insensitive (RFC 9110, 5.1)"}
 PIP = ["boto3", "moto[s3,server]", "requests"]
 
 

@@ -1,4 +1,4 @@
-"""socket.io (Node.js) by its own client: long polling alone, WebSocket alone, polling that is upgraded"""
+"""socket.io (Node.js) with its client: long polling, WebSocket, upgrade from polling"""
 
 import json
 

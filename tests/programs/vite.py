@@ -1,4 +1,4 @@
-"""Vite's development server: its page, its modules, hot reload over a WebSocket, and its check of the host (`host_header`)"""
+"""Vite's development server: page, modules, hot reload over WebSocket, host check (`host_header`)"""
 
 import json
 import re

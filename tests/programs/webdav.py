@@ -1,4 +1,4 @@
-"""WebDAV (wsgidav), by cadaver and by requests: properties, MOVE and COPY with absolute URLs, locks"""
+"""WebDAV (wsgidav), with cadaver and requests: properties, MOVE and COPY with absolute URLs, locks"""
 
 import requests
 
