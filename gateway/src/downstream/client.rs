@@ -22,11 +22,11 @@ use crate::error::Failure;
 /// stays usable: a larger rest costs more than a new connection. Bytes.
 const MAX_DRAINED: usize = 256 << 10;
 /// How long reading such a rest may take.
-const DRAIN_TIME: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// What is read and dropped of a client that goes on sending after its last answer, bytes.
 const MAX_LINGERED: usize = 16 << 20;
 /// How long that may take. NGINX has 5 s between two reads.
-const LINGER_TIME: Duration = Duration::from_secs(5);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client side of one request. Unlike the session it can be shared, so both directions run concurrently.
 pub(crate) struct Client {
@@ -42,8 +42,8 @@ impl Client {
 
     /// The next piece of the request's body. Cancel safe. After [`BodyChunk::End`] it says so again.
     pub(crate) async fn read(&self, limit: Option<Duration>) -> Result<BodyChunk> {
-        let piece = poll_fn(|cx| self.exchange.poll_read(cx));
-        within(limit, piece, (ErrorType::ReadTimedout, "the request's body is silent"))
+        let chunk = poll_fn(|cx| self.exchange.poll_read(cx));
+        with_timeout(limit, chunk, (ErrorType::ReadTimedout, "the request's body is silent"))
             .await
             .map_err(|e| e.into_down())
     }
@@ -53,13 +53,13 @@ impl Client {
         if self.exchange.is_multiplexed() {
             sleep(FLUSH_DELAY).await;
         }
-        self.exchange.abandon(Reason::INTERNAL_ERROR);
+        self.exchange.abort(Reason::INTERNAL_ERROR);
     }
 
     /// Aborts the response at once. For HTTP/2 the code is `CANCEL`: `REFUSED_STREAM` would claim that the request was not
     /// processed, and `NO_ERROR` that the response is complete (RFC 9113, sections 7 and 8.1).
     pub(crate) fn cancel(&self) {
-        self.exchange.abandon(Reason::CANCEL);
+        self.exchange.abort(Reason::CANCEL);
     }
 
     /// The last piece that was read ended the body, and nothing follows it.
@@ -69,23 +69,23 @@ impl Client {
 
     /// Keeps the connection after this request, if the client wants it, too, and its head was such that what
     /// follows it can be trusted.
-    pub(crate) fn keep(&self, keep: bool) {
-        self.exchange.keep(keep);
+    pub(crate) fn set_keep_alive(&self, keep_alive: bool) {
+        self.exchange.set_keep_alive(keep_alive);
     }
 
     /// Tells a client that waits for it to send its body (RFC 9110, section 10.1.1). Somebody is known to
     /// take the body by then, so an early refusal saves the upload. A service's own 100 would come a round
     /// trip later, and curl waits for one second only.
-    pub(crate) async fn send_continue(&self, keep: bool, limit: Option<Duration>) -> Result<()> {
-        self.keep(keep);
+    pub(crate) async fn send_continue(&self, keep_alive: bool, limit: Option<Duration>) -> Result<()> {
+        self.set_keep_alive(keep_alive);
         self.queue_head(ResponseHeader::build_no_case(StatusCode::CONTINUE, Some(0))?, false)?;
         self.flush(limit).await
     }
 
     /// Waits until the client has gone, after the whole body was read. Bytes of a pipelined next
     /// request are kept for it.
-    pub(crate) async fn gone(&self) -> Box<Error> {
-        poll_fn(|cx| self.exchange.poll_gone(cx)).await.into_down()
+    pub(crate) async fn disconnected(&self) -> Box<Error> {
+        poll_fn(|cx| self.exchange.poll_disconnect(cx)).await.into_down()
     }
 
     /// Queues the head of the answer, or an informational one. `end`: nothing follows. The date is the service's own:
@@ -115,7 +115,7 @@ impl Client {
     /// Writes what is queued, within the limit. Cancel safe.
     pub(crate) async fn flush(&self, limit: Option<Duration>) -> Result<()> {
         let written = poll_fn(|cx| self.exchange.poll_flush(cx));
-        within(limit, written, (ErrorType::WriteTimedout, "the client does not read"))
+        with_timeout(limit, written, (ErrorType::WriteTimedout, "the client does not read"))
             .await
             .map_err(|e| e.into_down())
     }
@@ -131,15 +131,15 @@ impl Client {
     /// stream with more is reset as its session is dropped (RFC 9113, section 8.1); with a small rest it is not,
     /// since h2 counts what comes for too many streams that it has reset as an attack.
     pub(crate) async fn drain_body(&self) {
-        if self.body_ended() || self.discard(MAX_DRAINED, DRAIN_TIME).await {
+        if self.body_ended() || self.discard(MAX_DRAINED, DRAIN_TIMEOUT).await {
             return;
         }
         if self.exchange.is_multiplexed() {
             return;
         }
-        self.keep(false);
+        self.set_keep_alive(false);
         self.close_write().await;
-        self.discard(MAX_LINGERED, LINGER_TIME).await;
+        self.discard(MAX_LINGERED, LINGER_TIMEOUT).await;
     }
 
     /// Reads and drops up to `bytes`. Returns true if that was the rest of the body.
@@ -160,10 +160,10 @@ impl Client {
 }
 
 /// Gives a piece of work a limit; without one it takes as long as it takes.
-async fn within<T>(
+async fn with_timeout<T>(
     limit: Option<Duration>,
     work: impl Future<Output = Result<T>>,
-    late: (ErrorType, &'static str),
+    on_timeout: (ErrorType, &'static str),
 ) -> Result<T> {
     let Some(limit) = limit else { return work.await };
     let mut work = std::pin::pin!(work);
@@ -173,6 +173,6 @@ async fn within<T>(
     }
     match Box::pin(timeout(limit, work)).await {
         Ok(done) => done,
-        Err(_) => Error::e_explain(late.0, late.1),
+        Err(_) => Error::e_explain(on_timeout.0, on_timeout.1),
     }
 }

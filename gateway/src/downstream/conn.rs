@@ -33,7 +33,7 @@ pub(crate) fn digest(conn: &Conn) -> Arc<Digest> {
 }
 
 /// Did the client choose HTTP/2 in the TLS handshake (RFC 7301)? Returns `None` without TLS.
-pub(crate) fn chose_http2(conn: &Conn) -> Option<bool> {
+pub(crate) fn negotiated_http2(conn: &Conn) -> Option<bool> {
     match conn.io() {
         Io::Plain(_) => None,
         Io::Tls(stream) => Some(stream.get_ref().1.alpn_protocol() == Some(b"h2")),

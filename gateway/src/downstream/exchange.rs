@@ -83,7 +83,7 @@ pub(crate) trait Exchange: Send + Sync + 'static {
     fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>>;
 
     /// Ready once the client is gone. To be asked when the whole request was read.
-    fn poll_gone(&self, cx: &mut Context<'_>) -> Poll<Box<Error>>;
+    fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>>;
 
     /// Queues the answer's head, or an informational one (RFC 9110, section 15.2). `end`: nothing follows.
     fn send_head(&self, head: ResponseHeader, end: bool) -> Result<()>;
@@ -102,13 +102,13 @@ pub(crate) trait Exchange: Send + Sync + 'static {
 
     /// Breaks the answer off, so that the client cannot take what it has for the whole. `why`: the code of an HTTP/2
     /// stream's reset.
-    fn abandon(&self, why: Reason);
+    fn abort(&self, reason: Reason);
 
     /// Other requests share the connection: this one's unread rest is no hindrance to them.
     fn is_multiplexed(&self) -> bool;
 
     /// May the connection be kept after this request? The client may not want it, whatever is said here.
-    fn keep(&self, keep: bool);
+    fn set_keep_alive(&self, keep_alive: bool);
 
     /// Ends the way to the client: it sees the end of what it is sent, and may still send.
     fn poll_close_write(&self, cx: &mut Context<'_>) -> Poll<()>;

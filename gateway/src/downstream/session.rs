@@ -176,8 +176,8 @@ impl Session for ClientSession {
         self.exchange.response_head()
     }
 
-    async fn shutdown(&mut self, _code: u32, _why: &str) {
-        self.exchange.abandon(Reason::INTERNAL_ERROR);
+    async fn shutdown(&mut self, _code: u32, _context: &str) {
+        self.exchange.abort(Reason::INTERNAL_ERROR);
     }
 
     fn is_body_done(&mut self) -> bool {
@@ -195,7 +195,7 @@ impl Session for ClientSession {
 
     async fn read_body_or_idle(&mut self, no_body_expected: bool) -> Result<Option<Bytes>> {
         if no_body_expected || self.is_body_done() {
-            return Err(poll_fn(|cx| self.exchange.poll_gone(cx)).await);
+            return Err(poll_fn(|cx| self.exchange.poll_disconnect(cx)).await);
         }
         self.read_body_bytes().await
     }

@@ -21,29 +21,29 @@ use crate::proxy::head::{ntlm, parse};
 use crate::proxy::snapshot::Snapshot;
 
 /// Serves one client's connection to its end. The connection itself keeps the time of heads, of idleness and of
-/// clients that do not read. `serving`: what each request is served by. `idle_end`: ends it between two requests.
+/// clients that do not read. `serving`: what each request is served by. `close_idle`: ends it between two requests.
 pub(crate) async fn serve(
     conn: Conn,
     snapshot: &ArcSwap<Snapshot>,
     shutdown: &ShutdownWatch,
-    idle_end: &CancellationToken,
+    close_idle: &CancellationToken,
 ) {
     let (watch, digest) = (conn.watch(), conn::digest(&conn));
-    let logins = Arc::<ntlm::Connection>::default();
+    let ntlm_state = Arc::<ntlm::Connection>::default();
     let mut exchange = Arc::new(Http1::new(conn));
     loop {
         // Nobody else holds it between two requests.
         let Some(next) = Arc::get_mut(&mut exchange) else { return };
-        let most = snapshot.load().max_header_bytes;
-        let mut leaving = false;
+        let max_header_bytes = snapshot.load().max_header_bytes;
+        let mut closing = false;
         let head = loop {
             tokio::select! {
                 biased;
-                head = next.next(most) => break head,
-                () = idle_end.cancelled(), if !leaving => leaving = true,
+                head = next.next(max_header_bytes) => break head,
+                () = close_idle.cancelled(), if !closing => closing = true,
             }
             // A request whose head has begun to come is served: its client could not tell that it was dropped.
-            if !next.has_begun() {
+            if !next.has_buffered_input() {
                 break None;
             }
         };
@@ -51,7 +51,7 @@ pub(crate) async fn serve(
         watch.set(ConnState::Busy);
         let (head, framing) = match head {
             Ok(mut head) => {
-                head.extensions_mut().insert(logins.clone());
+                head.extensions_mut().insert(ntlm_state.clone());
                 let framing = parse::framing(&head, parse::protocols(&head).as_ref());
                 (head, framing)
             }
@@ -65,9 +65,9 @@ pub(crate) async fn serve(
         if !done.finish() {
             break;
         }
-        let begun = done.has_begun();
-        watch.set(if begun { ConnState::Head } else { ConnState::Idle });
-        if begun {
+        let pipelined = done.has_buffered_input();
+        watch.set(if pipelined { ConnState::Head } else { ConnState::Idle });
+        if pipelined {
             // A client may have sent hundreds at once: others on this thread go first.
             yield_now().await;
         }

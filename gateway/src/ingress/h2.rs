@@ -27,7 +27,7 @@ use tokio_util::task::TaskTracker;
 use tracing::debug;
 
 use crate::downstream::h2::exchange::Http2;
-use crate::downstream::h2::unread::Unread;
+use crate::downstream::h2::unread::UnreadBodies;
 
 use crate::downstream::conn;
 use crate::downstream::conn::LingeringConnection;
@@ -57,9 +57,9 @@ const MAX_REMEMBERED_RESETS: usize = 1_000;
 /// Malformed requests of one connection before it is closed. An honest client sends none.
 const MAX_MALFORMED: usize = 32;
 /// How long the client's preface and settings may take.
-const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long requests may outlive their connection.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const REQUEST_GRACE: Duration = Duration::from_secs(1);
 
 /// Serves one client's connection to its end. The connection itself ends it when it is idle for too long, and
 /// when its frames cost more than its requests: see `piko_net::http2`.
@@ -84,29 +84,29 @@ pub(crate) async fn serve(
         .max_concurrent_reset_streams(MAX_REMEMBERED_RESETS)
         .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
         .max_local_error_reset_streams(Some(MAX_ERROR_RESETS));
-    let mut connection = match timeout(HANDSHAKE_TIME, builder.handshake::<_, Bytes>(io.clone())).await {
+    let mut connection = match timeout(HANDSHAKE_TIMEOUT, builder.handshake::<_, Bytes>(io.clone())).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return debug!(%error, "a client's HTTP/2 handshake failed"),
         Err(_) => return debug!("a client's HTTP/2 handshake took too long"),
     };
     // Made once: all connections share what it waits on.
-    let mut ending = pin!(end(shutdown.clone(), None));
-    let (mut phase, mut leaving) = (Some(phase), false);
+    let mut shutdown_signal = pin!(wait_for_shutdown(shutdown.clone(), None));
+    let (mut phase, mut closing) = (Some(phase), false);
     let mut malformed = 0;
     let mut requests = JoinSet::new();
-    let mut unread = Unread::new();
+    let mut unread = UnreadBodies::new();
     loop {
         let accept = poll_fn(|cx| {
             // Here and not in an arm of the select, which would poll the connection once more for each request.
             while let Poll::Ready(Some(_)) = requests.poll_join_next(cx) {}
             let accepted = io.turn(cx, |cx| connection.poll_accept(cx));
-            unread.gather();
+            unread.coalesce();
             accepted
         });
         let accepted = tokio::select! {
             biased;
-            () = &mut ending, if !leaving => {
-                leaving = true;
+            () = &mut shutdown_signal, if !closing => {
+                closing = true;
                 connection.graceful_shutdown();
                 continue;
             }
@@ -114,7 +114,7 @@ pub(crate) async fn serve(
         };
         // A client that comes to a node which sends clients away has one request served first.
         if phase.is_some() {
-            ending.set(end(shutdown.clone(), phase.take()));
+            shutdown_signal.set(wait_for_shutdown(shutdown.clone(), phase.take()));
         }
         let (request, mut respond) = match accepted {
             Some(Ok(accepted)) => accepted,
@@ -134,13 +134,13 @@ pub(crate) async fn serve(
         let (parts, body) = request.into_parts();
         let head = RequestHeader::from(parts);
         // It means one thing only (RFC 9113, section 8.1.1), or the lifecycle refuses it.
-        let refused = parse::well_formed(&head).err();
-        malformed += usize::from(refused.is_some());
+        let failure = parse::well_formed(&head).err();
+        malformed += usize::from(failure.is_some());
         let exchange = Arc::new(Http2::new(body, respond));
         if !exchange.request_done() {
             unread.add(&exchange);
         }
-        let session = session::new(head, refused, exchange, digest.clone());
+        let session = session::new(head, failure, exchange, digest.clone());
         let (proxy, shutdown) = (snapshot.load().proxy.clone(), shutdown.clone());
         requests.spawn(async move { proxy.process_new_http(session, &shutdown).await });
         if malformed > MAX_MALFORMED {
@@ -150,15 +150,15 @@ pub(crate) async fn serve(
     // Requests in flight notice that their streams are gone, and are logged and counted like any whose client leaves.
     // What is left then is cut as the set drops.
     drop((connection, io));
-    let _ = timeout(LAST_WORDS, async { while requests.join_next().await.is_some() {} }).await;
+    let _ = timeout(REQUEST_GRACE, async { while requests.join_next().await.is_some() {} }).await;
 }
 
 /// Waits until the client is to open no more streams: the port closes, or `phase` says that clients are to come back by way
 /// of another node.
-async fn end(mut shutdown: ShutdownWatch, phase: Option<watch::Receiver<Phase>>) {
-    let sent_away = async { phase?.wait_for(|phase| phase.is_draining()).await.ok().map(drop) };
+async fn wait_for_shutdown(mut shutdown: ShutdownWatch, phase: Option<watch::Receiver<Phase>>) {
+    let draining = async { phase?.wait_for(|phase| phase.is_draining()).await.ok().map(drop) };
     tokio::select! {
         _ = shutdown.changed() => {}
-        Some(()) = sent_away => {}
+        Some(()) = draining => {}
     }
 }

@@ -36,27 +36,27 @@ pub(crate) struct ProxyParts {
 }
 
 /// A request that is on its way to an idle connection when the port closes has so long to come.
-const QUIET: Duration = Duration::from_millis(250);
+const IDLE_GRACE: Duration = Duration::from_millis(250);
 
 /// Before they are cut, upgraded connections have so long to end well: a client's answer to a close frame comes within
 /// a round trip.
-const FAREWELL: Duration = Duration::from_millis(500);
+const WEBSOCKET_CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// After the end of the grace, requests that did not finish have so long to be answered 503, or to be reset: no more
 /// than a write of some bytes.
-const LAST_WORD: Duration = Duration::from_millis(250);
+const ABORT_GRACE: Duration = Duration::from_millis(250);
 
 pub(crate) struct Proxy {
     port: Port,
     /// Ends connections that have no request.
-    idle_end: CancellationToken,
+    close_idle: CancellationToken,
     /// Ends WebSockets, as well as that can be done.
     close_websockets: CancellationToken,
     /// Ends all other requests.
     abort_requests: CancellationToken,
     stop: watch::Sender<bool>,
     parts: Parts,
-    made: Mutex<SharedSnapshot>,
+    shared: Mutex<SharedSnapshot>,
     /// One a worker.
     apps: Arc<[App]>,
 }
@@ -66,7 +66,7 @@ impl Proxy {
     pub(crate) fn start(
         listener: TcpListener,
         port: Port,
-        fresh: PreparedConfig,
+        prepared: PreparedConfig,
         parts: ProxyParts,
         workers: &Workers,
     ) -> std::io::Result<Proxy> {
@@ -81,15 +81,15 @@ impl Proxy {
             close_websockets: close_websockets.clone(),
             abort_requests: abort_requests.clone(),
         };
-        let made = SharedSnapshot::new(fresh, Rules::clone(&parts.rules.load()));
+        let shared = SharedSnapshot::new(prepared, Rules::clone(&parts.rules.load()));
         let (stop, stopping) = watch::channel(false);
-        let idle_end = CancellationToken::new();
+        let close_idle = CancellationToken::new();
         // Each worker takes connections from the same socket, and keeps those it took, unless it has too many.
-        let evenly = WorkerLoads::new(workers);
+        let loads = WorkerLoads::new(workers);
         let app = |_| App {
-            snapshot: ArcSwap::from_pointee(made.snapshot(&parts)),
+            snapshot: ArcSwap::from_pointee(shared.snapshot(&parts)),
             // Of this worker: its connections wait for it in a list of their own.
-            idle_end: idle_end.child_token(),
+            close_idle: close_idle.child_token(),
             tls: tls.clone(),
             stopping: stopping.clone(),
             phase: parts.phase.clone(),
@@ -97,55 +97,55 @@ impl Proxy {
         };
         let apps: Arc<[App]> = workers.all().map(app).collect();
         for (index, worker) in workers.all().enumerate() {
-            let (evenly, apps) = (evenly.clone(), apps.clone());
+            let (loads, apps) = (loads.clone(), apps.clone());
             port.accept(
                 listener.try_clone()?,
                 worker,
-                move |_| evenly.seat(index),
+                move |_| loads.assign(index),
                 move |accepted| {
                     let apps = apps.clone();
                     async move {
-                        let here = workers::current().and_then(|worker| apps.get(worker));
-                        if let Some(app) = here {
+                        let local_app = workers::current().and_then(|worker| apps.get(worker));
+                        if let Some(app) = local_app {
                             app.serve(accepted).await;
                         }
                     }
                 },
             )?;
         }
-        let made = Mutex::new(made);
-        Ok(Proxy { port, idle_end, close_websockets, abort_requests, stop, parts, made, apps })
+        let shared = Mutex::new(shared);
+        Ok(Proxy { port, close_idle, close_websockets, abort_requests, stop, parts, shared, apps })
     }
 
     /// Serves by another configuration from the next request on, also on connections that are open. Those keep the
     /// limits of connections that they began with.
-    pub(crate) fn reload(&self, fresh: PreparedConfig) {
-        let mut made = self.made.lock();
-        *made = made.reloaded(fresh, &self.parts);
-        self.apps.iter().for_each(|app| app.snapshot.store(Arc::new(made.snapshot(&self.parts))));
+    pub(crate) fn reload(&self, prepared: PreparedConfig) {
+        let mut shared = self.shared.lock();
+        *shared = shared.reloaded(prepared, &self.parts);
+        self.apps.iter().for_each(|app| app.snapshot.store(Arc::new(shared.snapshot(&self.parts))));
     }
 
     /// Stops accepting, lets requests in flight finish until the deadline, then cuts the rest. Returns how many
     /// connections were cut. HTTP/2 clients are told to open no more streams, and idle HTTP/1 connections close
     /// after a moment. WebSockets are told that the node goes away just before the end.
-    pub(crate) async fn stop(self, within: Duration) -> usize {
-        let deadline = Instant::now() + within;
+    pub(crate) async fn stop(self, grace: Duration) -> usize {
+        let deadline = Instant::now() + grace;
         self.port.close();
         self.stop.send_replace(true);
-        let quiet = deadline.min(Instant::now() + QUIET);
-        if timeout_at(quiet, self.port.tasks().wait()).await.is_err() {
-            self.idle_end.cancel();
+        let idle_deadline = deadline.min(Instant::now() + IDLE_GRACE);
+        if timeout_at(idle_deadline, self.port.tasks().wait()).await.is_err() {
+            self.close_idle.cancel();
         }
-        let close_websockets = Instant::now() + deadline.saturating_duration_since(Instant::now() + FAREWELL);
+        let close_websockets = Instant::now() + deadline.saturating_duration_since(Instant::now() + WEBSOCKET_CLOSE_GRACE);
         if timeout_at(close_websockets, self.port.tasks().wait()).await.is_err() {
             self.close_websockets.cancel();
         }
         if timeout_at(deadline, self.port.tasks().wait()).await.is_ok() {
             return 0;
         }
-        let cut = self.port.tasks().len();
+        let aborted = self.port.tasks().len();
         self.abort_requests.cancel();
-        self.port.drain(Instant::now() + LAST_WORD).await.max(cut)
+        self.port.drain(Instant::now() + ABORT_GRACE).await.max(aborted)
     }
 }
 
@@ -154,7 +154,7 @@ impl Proxy {
 struct App {
     /// What this worker serves by.
     snapshot: ArcSwap<Snapshot>,
-    idle_end: CancellationToken,
+    close_idle: CancellationToken,
     tls: Acceptor,
     stopping: ShutdownWatch,
     phase: watch::Receiver<Phase>,
@@ -163,21 +163,21 @@ struct App {
 
 impl App {
     async fn serve(&self, accepted: AcceptedConnection) {
-        let (limits, is_balancer) = {
+        let (limits, expects_proxy_header) = {
             let snapshot = self.snapshot.load();
-            (snapshot.connections, snapshot.balancers.contains(accepted.from.ip()))
+            (snapshot.connections, snapshot.proxy_protocol_sources.contains(accepted.from.ip()))
         };
         // Boxed, as below.
         let accepted =
-            if is_balancer { Box::pin(accepted.read_proxy_header()).await } else { Some(accepted) };
+            if expects_proxy_header { Box::pin(accepted.read_proxy_header()).await } else { Some(accepted) };
         let Some(accepted) = accepted else { return };
         let Some(mut conn) = self.tls.open(accepted, limits).await else { return };
-        let http2 = match conn::chose_http2(&conn) {
-            Some(chosen) => chosen,
+        let http2 = match conn::negotiated_http2(&conn) {
+            Some(negotiated) => negotiated,
             None => tokio::select! {
                 biased;
-                spoken = conn.speaks_http2() => spoken,
-                () = self.idle_end.cancelled() => return,
+                detected = conn.speaks_http2() => detected,
+                () = self.close_idle.cancelled() => return,
             },
         };
         // Boxed: each has room for what the other does not need, and a silent client needs neither.
@@ -185,7 +185,7 @@ impl App {
             let tasks = self.port.tasks().clone();
             Box::pin(h2::serve(conn, tasks, &self.snapshot, &self.stopping, self.phase.clone())).await;
         } else {
-            Box::pin(h1::serve(conn, &self.snapshot, &self.stopping, &self.idle_end)).await;
+            Box::pin(h1::serve(conn, &self.snapshot, &self.stopping, &self.close_idle)).await;
         }
     }
 }

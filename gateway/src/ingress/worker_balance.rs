@@ -18,60 +18,60 @@ const SLACK: usize = 2;
 
 /// The connections of each worker, counted.
 pub(crate) struct WorkerLoads {
-    workers: Vec<One>,
+    workers: Vec<WorkerLoad>,
 }
 
-struct One {
-    on: Handle,
-    heart: Arc<Heartbeat>,
+struct WorkerLoad {
+    runtime: Handle,
+    heartbeat: Arc<Heartbeat>,
     count: AtomicUsize,
 }
 
 impl WorkerLoads {
     pub(crate) fn new(workers: &Workers) -> Arc<WorkerLoads> {
-        let one = |(on, heart): (&Handle, &Arc<Heartbeat>)| One {
-            on: on.clone(),
-            heart: heart.clone(),
+        let load = |(runtime, heartbeat): (&Handle, &Arc<Heartbeat>)| WorkerLoad {
+            runtime: runtime.clone(),
+            heartbeat: heartbeat.clone(),
             count: AtomicUsize::new(0),
         };
-        Arc::new(WorkerLoads { workers: workers.all().zip(workers.hearts()).map(one).collect() })
+        Arc::new(WorkerLoads { workers: workers.all().zip(workers.hearts()).map(load).collect() })
     }
 
     /// A seat for a connection that the worker `here` accepted.
-    pub(crate) fn seat(self: &Arc<Self>, here: usize) -> Placement {
+    pub(crate) fn assign(self: &Arc<Self>, acceptor: usize) -> Placement {
         // A worker whose heartbeat is late gets no new connections.
         let count =
-            |one: &One| if one.heart.late(STALL_THRESHOLD) { usize::MAX } else { one.count.load(Relaxed) };
-        let worker = choose(self.workers.iter().map(count), here);
-        let One { on, count, .. } = &self.workers[worker];
+            |load: &WorkerLoad| if load.heartbeat.late(STALL_THRESHOLD) { usize::MAX } else { load.count.load(Relaxed) };
+        let worker = choose(self.workers.iter().map(count), acceptor);
+        let WorkerLoad { runtime, count, .. } = &self.workers[worker];
         count.fetch_add(1, Relaxed);
-        Placement::new(on.clone(), WorkerPlace { evenly: self.clone(), worker })
+        Placement::new(runtime.clone(), LoadGuard { loads: self.clone(), worker })
     }
 }
 
 /// One of a worker's connections, until it is dropped.
-struct WorkerPlace {
-    evenly: Arc<WorkerLoads>,
+struct LoadGuard {
+    loads: Arc<WorkerLoads>,
     worker: usize,
 }
 
-impl Drop for WorkerPlace {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
-        self.evenly.workers[self.worker].count.fetch_sub(1, Relaxed);
+        self.loads.workers[self.worker].count.fetch_sub(1, Relaxed);
     }
 }
 
 /// `here`, unless another has more than [`SLACK`] fewer: then the one with fewest.
-fn choose(counts: impl Iterator<Item = usize>, here: usize) -> usize {
+fn choose(counts: impl Iterator<Item = usize>, acceptor: usize) -> usize {
     let mut own = 0;
-    let mut fewest = (usize::MAX, here);
+    let mut least_loaded = (usize::MAX, acceptor);
     for (worker, count) in counts.enumerate() {
-        if worker == here {
+        if worker == acceptor {
             own = count;
         }
-        fewest = fewest.min((count, worker));
+        least_loaded = least_loaded.min((count, worker));
     }
-    if own <= fewest.0.saturating_add(SLACK) { here } else { fewest.1 }
+    if own <= least_loaded.0.saturating_add(SLACK) { acceptor } else { least_loaded.1 }
 }
 
 #[cfg(test)]
@@ -82,8 +82,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_worker_keeps_what_it_accepted_while_it_has_no_more_than_its_share() {
-        for (counts, here, chosen) in [
+    fn acceptor_keeps_connection_unless_overloaded() {
+        for (counts, acceptor, chosen) in [
             (&[0, 0][..], 1, 1),
             (&[2, 0], 0, 0),
             (&[3, 0], 0, 1),
@@ -93,20 +93,20 @@ mod tests {
             (&[usize::MAX, usize::MAX], 1, 1),
             (&[9, usize::MAX], 0, 0),
         ] {
-            assert_eq!(choose(counts.iter().copied(), here), chosen, "{counts:?}, accepted by {here}");
+            assert_eq!(choose(counts.iter().copied(), acceptor), chosen, "{counts:?}, accepted by {acceptor}");
         }
     }
 
     #[test]
-    fn a_burst_that_one_worker_accepts_is_shared_and_given_back() {
+    fn burst_is_spread_across_workers_and_released() {
         let workers = Workers::start(NonZero::new(2).unwrap()).unwrap();
-        let evenly = WorkerLoads::new(&workers);
-        let counts = |evenly: &WorkerLoads| {
-            evenly.workers.iter().map(|one| one.count.load(Relaxed)).collect::<Vec<_>>()
+        let loads = WorkerLoads::new(&workers);
+        let counts = |loads: &WorkerLoads| {
+            loads.workers.iter().map(|load| load.count.load(Relaxed)).collect::<Vec<_>>()
         };
-        let seats: Vec<_> = (0..64).map(|_| evenly.seat(0)).collect();
-        assert_eq!(counts(&evenly), [33, 31]);
-        drop(seats);
-        assert_eq!(counts(&evenly), [0, 0]);
+        let placements: Vec<_> = (0..64).map(|_| loads.assign(0)).collect();
+        assert_eq!(counts(&loads), [33, 31]);
+        drop(placements);
+        assert_eq!(counts(&loads), [0, 0]);
     }
 }

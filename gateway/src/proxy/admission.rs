@@ -32,7 +32,7 @@ pub(super) fn prepare_connection(
     ctx.expects_continue = head.version >= Version::HTTP_11
         && head.headers.get(header::EXPECT).is_some_and(|value| headers::has_token(value, "100-continue"));
     // Until the 100 is sent, it is unknown whether the client will send its body after a response.
-    Client::of(&session.downstream_session)?.keep(gateway.keep_alive && !ctx.expects_continue);
+    Client::of(&session.downstream_session)?.set_keep_alive(gateway.keep_alive && !ctx.expects_continue);
     Ok(())
 }
 

@@ -19,8 +19,8 @@ pub(crate) fn client_head(input: &[u8]) {
     let Some((mut head, len)) = h1::fuzz::head(input) else { return };
     let empty_lines = input.chunks(2).take_while(|line| line == b"\r\n").count();
     let begin = 2 * empty_lines;
-    let mut fields = [httparse::EMPTY_HEADER; 1024];
-    let mut parsed = httparse::Request::new(&mut fields);
+    let mut storage = [httparse::EMPTY_HEADER; 1024];
+    let mut parsed = httparse::Request::new(&mut storage);
     // httparse wants targets to be UTF-8.
     let Ok(status) = parsed.parse(&input[begin..]) else {
         let line = input[begin..].split(|byte| *byte == b'\r').next().unwrap_or_default();
@@ -34,36 +34,36 @@ pub(crate) fn client_head(input: &[u8]) {
         let named = parsed.headers.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
         named.map(|field| field.value.trim_ascii()).collect()
     };
-    let Ok(incoming) = ParsedHead::parse(&head, false) else { return };
+    let Ok(parsed_head) = ParsedHead::parse(&head, false) else { return };
     assert!(values("host").len() <= 1, "two hosts");
     let (lengths, codings) = (values("content-length"), values("transfer-encoding"));
-    match incoming.body {
+    match parsed_head.body {
         Framing::Absent => assert!(lengths.is_empty() && codings.is_empty()),
         Framing::Open => {
             assert!(version == 1 && lengths.is_empty() && codings.len() == 1);
             assert!(codings[0].eq_ignore_ascii_case(b"chunked"));
         }
         Framing::Length(length) => {
-            let said = |value: &&[u8]| {
-                let mut words = value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
-                words.all(|word| {
-                    std::str::from_utf8(word).ok().and_then(|word| word.parse().ok()) == Some(length)
+            let matches_length = |value: &&[u8]| {
+                let mut items = value.split(|byte| *byte == b',').map(<[u8]>::trim_ascii);
+                items.all(|item| {
+                    std::str::from_utf8(item).ok().and_then(|item| item.parse().ok()) == Some(length)
                 })
             };
-            assert!(codings.is_empty() && !lengths.is_empty() && lengths.iter().all(said));
+            assert!(codings.is_empty() && !lengths.is_empty() && lengths.iter().all(matches_length));
         }
     }
-    if let Some(upgrade) = &incoming.upgrade {
+    if let Some(upgrade) = &parsed_head.upgrade {
         let (bytes, websocket) = match upgrade {
             Upgrade::Tcp(..) => (true, false),
             Upgrade::Service(protocols) => (false, headers::has_token(protocols, "websocket")),
         };
         assert!(version == 1 && (!bytes || head.method == Method::GET));
-        let empty = matches!(incoming.body, Framing::Absent | Framing::Length(0));
+        let empty = matches!(parsed_head.body, Framing::Absent | Framing::Length(0));
         assert!(empty || !bytes && !websocket, "only other protocols begin with a body");
     }
-    let Ok(asked) = incoming.requested_name(&head, &Domains::default()) else { return };
-    let endpoint = match asked {
+    let Ok(requested) = parsed_head.requested_name(&head, &Domains::default()) else { return };
+    let endpoint = match requested {
         RequestedName::Exact(endpoint) => endpoint,
         RequestedName::Under(name) | RequestedName::Host(name) => {
             match name.split('.').next().unwrap_or_default().parse() {
@@ -74,19 +74,19 @@ pub(crate) fn client_head(input: &[u8]) {
     };
     let endpoint = EndpointKey { tenant: None, endpoint };
     let peer = Some(([192, 0, 2, 1], 1).into());
-    let client_info = ClientInfo::settle(&mut head, peer, "http", &TrustedProxies::default());
-    let Ok(mut request) = upstream_request(&head, &incoming, &endpoint) else { return };
-    client_info.state(&mut request.headers, incoming.host(), None);
-    let onward = &request.headers;
+    let client_info = ClientInfo::from_request(&mut head, peer, "http", &TrustedProxies::default());
+    let Ok(mut request) = upstream_request(&head, &parsed_head, &endpoint) else { return };
+    client_info.set_forwarded_headers(&mut request.headers, parsed_head.host(), None);
+    let forwarded_headers = &request.headers;
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {
-        assert!(!onward.contains_key(&name), "{name} goes on");
+        assert!(!forwarded_headers.contains_key(&name), "{name} goes on");
     }
-    assert_eq!(onward["x-forwarded-for"], "192.0.2.1", "a stranger states nothing");
-    let listener = onward.get_all(headers::LISTENER).iter().collect::<Vec<_>>();
+    assert_eq!(forwarded_headers["x-forwarded-for"], "192.0.2.1", "a stranger states nothing");
+    let listener = forwarded_headers.get_all(headers::LISTENER).iter().collect::<Vec<_>>();
     assert_eq!(listener, [endpoint.endpoint.as_str()], "whoever asks, we say for whom it is");
-    let length = onward.get_all(header::CONTENT_LENGTH).iter().collect::<Vec<_>>();
-    match incoming.body {
-        Framing::Length(number) if incoming.upgrade.is_none() => {
+    let length = forwarded_headers.get_all(header::CONTENT_LENGTH).iter().collect::<Vec<_>>();
+    match parsed_head.body {
+        Framing::Length(number) if parsed_head.upgrade.is_none() => {
             assert_eq!(length, [number.to_string().as_str()])
         }
         _ => assert!(length.is_empty() || length == ["0"], "{length:?}"),

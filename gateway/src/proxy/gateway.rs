@@ -69,7 +69,7 @@ impl Gateway {
     /// Call before a response starts. A client that read `keep-alive` from a draining node would lose its next request.
     pub(super) fn close_if_draining(&self, client: &Client) {
         if self.is_draining() {
-            client.keep(false);
+            client.set_keep_alive(false);
         }
     }
 

@@ -53,7 +53,7 @@ impl ProxyHttp for Gateway {
     async fn early_request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<()> {
         ctx.in_flight = Some(self.metrics.proxy.enter());
         let (peer, scheme) = (forwarded::client(session), forwarded::scheme(session));
-        ctx.client_info = ClientInfo::settle(session.req_header_mut(), peer, scheme, &self.trusted_proxies);
+        ctx.client_info = ClientInfo::from_request(session.req_header_mut(), peer, scheme, &self.trusted_proxies);
         admission::prepare_connection(self, session, ctx)?;
         // From here on, `Connection` cannot nominate a header that this node adds.
         admission::strip_connection_options(session.req_header_mut())?;
@@ -76,7 +76,7 @@ impl ProxyHttp for Gateway {
 
     /// Returns false because the response has been sent, so Pingora skips its own upstream loop.
     async fn proxy_upstream_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
-        ctx.connection = ntlm::seen(session.req_header());
+        ctx.connection = ntlm::observe_request(session.req_header());
         if let Some(reply) = self.policy(ctx).run(Filter::proxy_upstream_filter, session, ctx).await? {
             Box::pin(self.reply(session, ctx, *reply)).await?;
             return Ok(false);
@@ -104,9 +104,9 @@ impl ProxyHttp for Gateway {
         ctx: &mut Self::CTX,
     ) -> Result<()> {
         edit_headers(request, |headers| {
-            ctx.client_info.state(headers, ctx.head.host(), ctx.connection.as_deref());
+            ctx.client_info.set_forwarded_headers(headers, ctx.head.host(), ctx.connection.as_deref());
             if ctx.head.protocol() == Protocol::Tcp {
-                ctx.client_info.name_client(headers);
+                ctx.client_info.set_real_ip(headers);
             }
         });
         Ok(())
@@ -141,7 +141,7 @@ impl ProxyHttp for Gateway {
             return aborted;
         }
         if failure.ends_connection() {
-            let _ = Client::of(&session.downstream_session).map(|client| client.keep(false));
+            let _ = Client::of(&session.downstream_session).map(|client| client.set_keep_alive(false));
         }
         let Ok(response) = local_reply::for_failure(failure, ctx.gone, session.req_header(), &self.pages)
         else {

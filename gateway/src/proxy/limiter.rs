@@ -19,7 +19,7 @@ use crate::error::Failure;
 use crate::metrics::{Metrics, ShedReason};
 
 /// Limits of listeners that are kept for the next request, whatever is in flight: clients choose the names.
-const KEPT: usize = 1_024;
+const MAX_RETAINED: usize = 1_024;
 
 /// The limits of one node.
 pub(crate) struct Limiter {
@@ -43,8 +43,8 @@ struct Queue {
 /// One limit. Places go to those that wait in the order in which they came: all of them wait within the same time, so
 /// the one that came first has no less use for its answer than the last.
 struct Limit {
-    places: Semaphore,
-    most: usize,
+    permits: Semaphore,
+    max: usize,
     waiting: AtomicUsize,
 }
 
@@ -53,14 +53,14 @@ struct Limit {
 pub(crate) struct Usage {
     /// `endpoint` or `node`.
     at: &'static str,
-    most: usize,
-    at_work: usize,
+    max: usize,
+    in_flight: usize,
     waiting: usize,
 }
 
 impl Usage {
     pub(crate) fn is_full(&self) -> bool {
-        self.at_work >= self.most
+        self.in_flight >= self.max
     }
 }
 
@@ -70,7 +70,7 @@ enum Full {
     /// As many wait as may.
     Queue,
     /// None became free in time.
-    Time,
+    Timeout,
 }
 
 /// The places of one request, until it is dropped.
@@ -90,31 +90,31 @@ impl Limiter {
     /// A place at the listener's limit, then one at the node's. In this order, requests that wait for a slow service
     /// hold none of the node's places, which requests for other services need.
     pub(crate) async fn acquire(&self, listener: &EndpointKey) -> Result<Permit, Failure> {
-        let mut place = Permit { at: [None, None], held: AtomicBool::new(true) };
-        if let Some(limit) = self.of(listener) {
+        let mut permit = Permit { at: [None, None], held: AtomicBool::new(true) };
+        if let Some(limit) = self.limit_for(listener) {
             if let Err(full) = limit.acquire(self.queue).await {
                 self.metrics.proxy.shed(full.at_endpoint());
                 return Err(Failure::EndpointOverloaded);
             }
-            place.at[0] = Some(limit);
+            permit.at[0] = Some(limit);
         }
         if let Some(limit) = &self.node {
             if let Err(full) = limit.acquire(self.queue).await {
                 self.metrics.proxy.shed(full.at_node());
                 return Err(Failure::Overloaded);
             }
-            place.at[1] = Some(limit.clone());
+            permit.at[1] = Some(limit.clone());
         }
-        Ok(place)
+        Ok(permit)
     }
 
     /// The limits that a request for the listener meets, and how much of them is taken. Nothing is remembered of a name
     /// that is asked about.
     pub(crate) fn usage(&self, listener: &EndpointKey) -> Vec<Usage> {
-        let most = self.max_in_flight(listener) as usize;
-        let idle = Usage { at: "endpoint", most, at_work: 0, waiting: 0 };
+        let max = self.max_in_flight(listener) as usize;
+        let idle = Usage { at: "endpoint", max, in_flight: 0, waiting: 0 };
         let known = self.listeners.read().get(listener).map(|limit| limit.usage("endpoint"));
-        let own = known.or_else(|| (most > 0).then_some(idle));
+        let own = known.or_else(|| (max > 0).then_some(idle));
         own.into_iter().chain(self.node.as_ref().map(|limit| limit.usage("node"))).collect()
     }
 
@@ -123,13 +123,13 @@ impl Limiter {
     }
 
     /// The listener's limit. Returns `None` if it has none.
-    fn of(&self, listener: &EndpointKey) -> Option<Arc<Limit>> {
+    fn limit_for(&self, listener: &EndpointKey) -> Option<Arc<Limit>> {
         if let Some(limit) = self.listeners.read().get(listener) {
             return Some(limit.clone());
         }
         let limit = Limit::new(self.max_in_flight(listener))?;
         let mut listeners = self.listeners.write();
-        if listeners.len() >= KEPT && listeners.len() == listeners.capacity() {
+        if listeners.len() >= MAX_RETAINED && listeners.len() == listeners.capacity() {
             // Before the map would grow: those that nobody holds are as good as new ones.
             listeners.retain(|_, limit| Arc::strong_count(limit) > 1);
         }
@@ -138,40 +138,40 @@ impl Limiter {
 }
 
 impl Limit {
-    fn new(most: u32) -> Option<Arc<Limit>> {
-        let most = (most as usize).min(Semaphore::MAX_PERMITS);
-        let (places, waiting) = (Semaphore::new(most), AtomicUsize::new(0));
-        (most > 0).then(|| Arc::new(Limit { places, most, waiting }))
+    fn new(max: u32) -> Option<Arc<Limit>> {
+        let max = (max as usize).min(Semaphore::MAX_PERMITS);
+        let (permits, waiting) = (Semaphore::new(max), AtomicUsize::new(0));
+        (max > 0).then(|| Arc::new(Limit { permits, max, waiting }))
     }
 
-    /// Takes a place, to be given back by [`Limit::leave`].
+    /// Takes a place, to be given back by [`Limit::release`].
     async fn acquire(&self, queue: Queue) -> Result<(), Full> {
         // While others wait there is none: each that becomes free is given to the first of them.
-        if let Ok(place) = self.places.try_acquire() {
-            place.forget();
+        if let Ok(permit) = self.permits.try_acquire() {
+            permit.forget();
             return Ok(());
         }
         let waiting = Waiting::at(self, queue.length).ok_or(Full::Queue)?;
         // Boxed: requests that find a place at once have no room for waiting.
-        let place = Box::pin(timeout(queue.time, self.places.acquire())).await;
+        let permit = Box::pin(timeout(queue.time, self.permits.acquire())).await;
         drop(waiting);
-        match place {
-            Ok(Ok(place)) => {
-                place.forget();
+        match permit {
+            Ok(Ok(permit)) => {
+                permit.forget();
                 Ok(())
             }
             // The first cannot be: nobody closes the semaphore.
-            Ok(Err(_)) | Err(_) => Err(Full::Time),
+            Ok(Err(_)) | Err(_) => Err(Full::Timeout),
         }
     }
 
     fn usage(&self, at: &'static str) -> Usage {
-        let at_work = self.most.saturating_sub(self.places.available_permits());
-        Usage { at, most: self.most, at_work, waiting: self.waiting.load(Relaxed) }
+        let in_flight = self.max.saturating_sub(self.permits.available_permits());
+        Usage { at, max: self.max, in_flight, waiting: self.waiting.load(Relaxed) }
     }
 
-    fn leave(&self) {
-        self.places.add_permits(1);
+    fn release(&self) {
+        self.permits.add_permits(1);
     }
 }
 
@@ -179,10 +179,10 @@ impl Limit {
 struct Waiting<'l>(&'l AtomicUsize);
 
 impl Waiting<'_> {
-    fn at(limit: &Limit, most: usize) -> Option<Waiting<'_>> {
+    fn at(limit: &Limit, max: usize) -> Option<Waiting<'_>> {
         let waiting = Waiting(&limit.waiting);
         // Counted before it is compared, so that two do not both take the last place. The drop takes it back.
-        (limit.waiting.fetch_add(1, Relaxed) < most).then_some(waiting)
+        (limit.waiting.fetch_add(1, Relaxed) < max).then_some(waiting)
     }
 }
 
@@ -196,14 +196,14 @@ impl Full {
     fn at_node(self) -> ShedReason {
         match self {
             Full::Queue => ShedReason::NodeQueueFull,
-            Full::Time => ShedReason::NodeQueueTimeout,
+            Full::Timeout => ShedReason::NodeQueueTimeout,
         }
     }
 
     fn at_endpoint(self) -> ShedReason {
         match self {
             Full::Queue => ShedReason::EndpointQueueFull,
-            Full::Time => ShedReason::EndpointQueueTimeout,
+            Full::Timeout => ShedReason::EndpointQueueTimeout,
         }
     }
 }
@@ -212,7 +212,7 @@ impl Permit {
     /// The stream stays open, but is no work any more: an idle WebSocket would hold its place for days.
     pub(crate) fn release(&self) {
         if self.held.swap(false, Relaxed) {
-            self.at.iter().flatten().for_each(|limit| limit.leave());
+            self.at.iter().flatten().for_each(|limit| limit.release());
         }
     }
 }
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_that_wait_get_places_in_order_and_the_next_is_refused_at_once() {
+    async fn queue_is_fifo_and_sheds_when_full() {
         let limits = limits(config(0, 2, 2));
         let (a, b) = (key("a"), key("b"));
         let first = limits.acquire(&a).await.unwrap();
@@ -271,14 +271,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_place_that_comes_too_late_is_none() {
+    async fn queued_request_times_out() {
         let limits = limits(LimitsConfig { queue_timeout: HumanDuration::millis(5), ..config(1, 0, 8) });
-        let place = limits.acquire(&key("a")).await.unwrap();
+        let permit = limits.acquire(&key("a")).await.unwrap();
         assert_eq!(limits.acquire(&key("b")).await.err(), Some(Failure::Overloaded));
         // What waited in vain has left nothing behind.
-        place.release();
+        permit.release();
         limits.acquire(&key("b")).now_or_never().unwrap().unwrap();
-        drop(place);
+        drop(permit);
         let one = limits.acquire(&key("b")).await.unwrap();
         assert_eq!(
             limits.acquire(&key("b")).await.err(),
@@ -286,41 +286,41 @@ mod tests {
             "a place is given back once"
         );
         let usage = limits.usage(&key("b"));
-        assert!(usage.len() == 1 && usage[0].at == "node" && usage[0].at_work == 1 && usage[0].is_full());
+        assert!(usage.len() == 1 && usage[0].at == "node" && usage[0].in_flight == 1 && usage[0].is_full());
         drop(one);
     }
 
     #[tokio::test]
-    async fn an_endpoint_may_have_its_own_limit() {
+    async fn endpoint_overrides_default_limit() {
         let limits = limits(config(0, 2, 0));
         let _one = limits.acquire(&key("one")).await.unwrap();
         assert_eq!(limits.acquire(&key("one")).await.err(), Some(Failure::EndpointOverloaded));
-        let mut places = Vec::new();
+        let mut permits = Vec::new();
         for _ in 0..10 {
-            places.push(limits.acquire(&key("any")).await.unwrap());
+            permits.push(limits.acquire(&key("any")).await.unwrap());
         }
     }
 
     /// What is refused at the node's limit gives back what it had at its listener's.
     #[tokio::test]
-    async fn a_full_node_costs_the_endpoint_no_place() {
+    async fn node_rejection_releases_endpoint_permit() {
         let limits = limits(config(1, 1, 0));
-        let place = limits.acquire(&key("a")).await.unwrap();
+        let permit = limits.acquire(&key("a")).await.unwrap();
         assert_eq!(limits.acquire(&key("b")).await.err(), Some(Failure::Overloaded));
-        drop(place);
+        drop(permit);
         limits.acquire(&key("b")).await.unwrap();
     }
 
     /// Clients choose what they ask for.
     #[tokio::test]
-    async fn names_that_were_asked_for_once_do_not_pile_up() {
+    async fn unused_listener_limits_are_evicted() {
         let limits = limits(config(0, 2, 0));
         let held = limits.acquire(&key("held")).await.unwrap();
         let _other = limits.acquire(&key("held")).await.unwrap();
-        for n in 0..20 * KEPT {
+        for n in 0..20 * MAX_RETAINED {
             limits.acquire(&key(&format!("name-{n}"))).await.unwrap();
         }
-        assert!(limits.listeners.read().len() <= 4 * KEPT);
+        assert!(limits.listeners.read().len() <= 4 * MAX_RETAINED);
         assert_eq!(limits.acquire(&key("held")).await.err(), Some(Failure::EndpointOverloaded));
         drop(held);
     }

@@ -56,20 +56,20 @@ pub(crate) struct Snapshot {
     /// Of connections that are accepted from now on.
     pub(crate) connections: ConnLimits,
     /// Who begins each connection by saying who its client is.
-    pub(crate) balancers: TrustedProxies,
+    pub(crate) proxy_protocol_sources: TrustedProxies,
 }
 
 impl SharedSnapshot {
-    pub(crate) fn new(fresh: PreparedConfig, rules: Rules) -> SharedSnapshot {
-        let PreparedConfig { config, auth, pages } = fresh;
+    pub(crate) fn new(prepared: PreparedConfig, rules: Rules) -> SharedSnapshot {
+        let PreparedConfig { config, auth, pages } = prepared;
         SharedSnapshot { config, auth, pages: Arc::new(pages), rules }
     }
 
     /// The next one. Requests at work are counted on, unless the limits are others: those of before end uncounted.
-    pub(crate) fn reloaded(&self, fresh: PreparedConfig, parts: &Parts) -> SharedSnapshot {
-        let rules = self.rules.reload(&self.config, &fresh.config, &parts.metrics);
+    pub(crate) fn reloaded(&self, prepared: PreparedConfig, parts: &Parts) -> SharedSnapshot {
+        let rules = self.rules.reload(&self.config, &prepared.config, &parts.metrics);
         parts.rules.store(Arc::new(rules.clone()));
-        SharedSnapshot::new(fresh, rules)
+        SharedSnapshot::new(prepared, rules)
     }
 
     /// For one worker: no two threads count or wait at one place.
@@ -113,8 +113,8 @@ impl SharedSnapshot {
             write,
             http: true,
         };
-        let balancers = if config.proxy_protocol { &config.trusted_proxies[..] } else { &[] };
-        let balancers = TrustedProxies::parse(balancers).unwrap_or_default();
-        Snapshot { proxy: Arc::new(proxy), max_header_bytes, connections, balancers }
+        let proxy_protocol_sources = if config.proxy_protocol { &config.trusted_proxies[..] } else { &[] };
+        let proxy_protocol_sources = TrustedProxies::parse(proxy_protocol_sources).unwrap_or_default();
+        Snapshot { proxy: Arc::new(proxy), max_header_bytes, connections, proxy_protocol_sources }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::BytesMut;
 
-use super::lines::{self, FieldError, Lines, Malformed};
+use super::lines::{self, HeaderError, Lines, Malformed};
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
 use piko_wire::framing::Framing;
@@ -85,16 +85,16 @@ impl Body {
                 Ok(data)
             }
             Body::Chunked(chunked) => {
-                let piece = chunked.take(read)?;
+                let chunk = chunked.take(read)?;
                 // The end often comes with the last bytes. Taken here, it goes on with them.
                 let at_end = matches!(chunked.next, Next::DataEnd) && read.starts_with(LAST);
                 if at_end {
                     let _ = read.split_to(LAST.len());
                 }
-                if at_end || matches!(piece, Some(BodyChunk::End | BodyChunk::Trailers(_))) {
+                if at_end || matches!(chunk, Some(BodyChunk::End | BodyChunk::Trailers(_))) {
                     *self = Body::Done;
                 }
-                Ok(piece)
+                Ok(chunk)
             }
         }
     }
@@ -108,9 +108,9 @@ fn data(left: &mut u64, read: &mut BytesMut) -> Option<BodyChunk> {
     if read.is_empty() {
         return None;
     }
-    let here = usize::try_from(*left).unwrap_or(usize::MAX).min(read.len());
-    *left -= here as u64;
-    Some(BodyChunk::Data(read.split_to(here).freeze()))
+    let available = usize::try_from(*left).unwrap_or(usize::MAX).min(read.len());
+    *left -= available as u64;
+    Some(BodyChunk::Data(read.split_to(available).freeze()))
 }
 
 impl Chunked {
@@ -132,11 +132,11 @@ impl Chunked {
                     return Ok(data);
                 }
                 Next::DataEnd => {
-                    let here = read.len().min(2);
-                    if read[..here] != b"\r\n"[..here] {
+                    let available = read.len().min(2);
+                    if read[..available] != b"\r\n"[..available] {
                         return Err(Failure::BadRequest);
                     }
-                    if here < 2 {
+                    if available < 2 {
                         return Ok(None);
                     }
                     let _ = read.split_to(2);
@@ -149,17 +149,17 @@ impl Chunked {
 
     /// A chunk's length, and that of the line that says it.
     fn line(&mut self, read: &[u8]) -> Result<Option<(u64, usize)>, Failure> {
-        let most = &read[..read.len().min(MAX_CHUNK_LINE)];
-        let digits = most.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
-        if digits > MAX_DIGITS || digits == 0 && !most.is_empty() {
+        let prefix = &read[..read.len().min(MAX_CHUNK_LINE)];
+        let digits = prefix.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
+        if digits > MAX_DIGITS || digits == 0 && !prefix.is_empty() {
             return Err(Failure::BadRequest);
         }
-        let Some(feed) = memchr::memchr(b'\n', most) else {
-            return if most.len() == MAX_CHUNK_LINE { Err(Failure::BadRequest) } else { Ok(None) };
+        let Some(newline) = memchr::memchr(b'\n', prefix) else {
+            return if prefix.len() == MAX_CHUNK_LINE { Err(Failure::BadRequest) } else { Ok(None) };
         };
         // A bare LF here is the end for some parsers and part of an extension for others: what follows would be
         // two different things.
-        let line = most[..feed].strip_suffix(b"\r").ok_or(Failure::BadRequest)?;
+        let line = prefix[..newline].strip_suffix(b"\r").ok_or(Failure::BadRequest)?;
         let (length, extension) = line.split_at(digits);
         let text = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
         let begins = extension.trim_ascii_start().first();
@@ -171,7 +171,7 @@ impl Chunked {
             return Err(Failure::BadRequest);
         }
         let length = std::str::from_utf8(length).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
-        Ok(Some((length.ok_or(Failure::BadRequest)?, feed + 1)))
+        Ok(Some((length.ok_or(Failure::BadRequest)?, newline + 1)))
     }
 }
 
@@ -185,10 +185,10 @@ fn trailers(lines: &mut Lines, read: &mut BytesMut) -> Result<Option<BodyChunk>,
     if lines.count == 0 {
         return Ok(Some(BodyChunk::End));
     }
-    match lines::fields(&section, lines.count) {
-        Ok(fields) => Ok(Some(BodyChunk::Trailers(fields))),
-        Err(FieldError::Malformed) => Err(Failure::BadRequest),
-        Err(FieldError::TooMany) => Err(Failure::HeadersTooLarge),
+    match lines::parse_section(&section, lines.count) {
+        Ok(headers) => Ok(Some(BodyChunk::Trailers(headers))),
+        Err(HeaderError::Malformed) => Err(Failure::BadRequest),
+        Err(HeaderError::TooMany) => Err(Failure::HeadersTooLarge),
     }
 }
 
@@ -209,7 +209,7 @@ mod tests {
     fn read(framing: Framing, bytes: &[u8], step: usize) -> Result<Read, Failure> {
         let (mut body, mut buffer) = (Body::new(framing), BytesMut::new());
         let mut read = Read { data: vec![], trailers: String::new(), rest: vec![], done: body.is_done() };
-        let mut pieces = bytes.chunks(step);
+        let mut chunks = bytes.chunks(step);
         while !read.done {
             match body.take(&mut buffer)? {
                 Some(BodyChunk::Data(data)) => {
@@ -217,19 +217,19 @@ mod tests {
                     read.data.extend_from_slice(&data);
                     read.done = body.is_done();
                 }
-                Some(BodyChunk::Trailers(fields)) => {
-                    read.trailers = format!("{fields:?}");
+                Some(BodyChunk::Trailers(headers)) => {
+                    read.trailers = format!("{headers:?}");
                     read.done = true;
                 }
                 Some(BodyChunk::End) => read.done = true,
-                None => match pieces.next() {
-                    Some(piece) => buffer.extend_from_slice(piece),
+                None => match chunks.next() {
+                    Some(chunk) => buffer.extend_from_slice(chunk),
                     None => break,
                 },
             }
         }
         assert_eq!(read.done, body.is_done());
-        pieces.for_each(|piece| buffer.extend_from_slice(piece));
+        chunks.for_each(|chunk| buffer.extend_from_slice(chunk));
         read.rest = buffer.to_vec();
         Ok(read)
     }
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_a_length() {
+    fn reads_exactly_content_length() {
         for step in 1..8 {
             let body = read(Framing::Length(5), b"hellonext", step).unwrap();
             assert_eq!((&body.data[..], &body.rest[..], body.done), (&b"hello"[..], &b"next"[..], true));
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_joined_and_the_next_request_kept() {
+    fn decodes_chunks_and_keeps_pipelined_bytes() {
         for (bytes, data, trailers) in [
             (&b"0\r\n\r\nGET"[..], &b""[..], ""),
             (b"3\r\nabc\r\n0\r\n\r\nGET", b"abc", ""),
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_parser_could_read_otherwise_is_refused() {
+    fn rejects_ambiguous_chunk_framing() {
         for bytes in [
             &b"3\nabc\n0\n\n"[..],
             b"3;\nabc\r\n0\r\n\r\n",
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_nobody_needs_have_an_end() {
+    fn limits_extensions_and_trailers() {
         let endless = [b"3;".to_vec(), vec![b'a'; MAX_CHUNK_LINE]].concat();
         assert_eq!(read(Framing::Open, &endless, 100), Err(Failure::BadRequest));
         let each = [b"1;".to_vec(), vec![b'a'; 900], b"\r\nx\r\n".to_vec()].concat();

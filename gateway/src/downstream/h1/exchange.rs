@@ -16,15 +16,15 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use tokio::io::AsyncWriteExt as _;
 
 use super::body::Body;
-use super::half_close::{HalfClosedWatch, gone};
+use super::half_close::{HalfClosedWatch, disconnect_error};
 use super::head::{Reader, RefusedHead};
-use super::read_buffer::{FIRST, Wire};
-use super::response::{Answer, AnswerForm};
+use super::read_buffer::{STACK_BUFFER, BufferedConn};
+use super::response::{ResponseWriter, ResponseOptions};
 use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats};
 use piko_wire::framing::Framing;
 
 /// What is read of requests that come before their turn, bytes. Beyond it they wait in the socket.
-const MAX_AHEAD: usize = 64 << 10;
+const MAX_READ_AHEAD: usize = 64 << 10;
 
 /// A connection, with the request that is being served on it.
 pub(crate) struct Http1 {
@@ -33,15 +33,15 @@ pub(crate) struct Http1 {
 }
 
 struct State {
-    wire: Wire,
+    io: BufferedConn,
     reader: Reader,
     body: Body,
-    asked: AnswerForm,
-    answer: Answer,
+    options: ResponseOptions,
+    response: ResponseWriter,
     /// The client wants the connection kept after this request.
-    client_keeps: bool,
+    client_keep_alive: bool,
     /// This node wants it kept, too, so far.
-    keep: bool,
+    keep_alive: bool,
     /// Watches a client that has ended its side while its answer is awaited, or whose end cannot be read yet. Boxed: few
     /// need it.
     half_closed: Option<Box<HalfClosedWatch>>,
@@ -50,13 +50,13 @@ struct State {
 impl Http1 {
     pub(crate) fn new(conn: Conn) -> Http1 {
         let state = State {
-            wire: Wire::new(conn),
+            io: BufferedConn::new(conn),
             reader: Reader::default(),
             body: Body::Done,
-            asked: AnswerForm::default(),
-            answer: Answer::default(),
-            client_keeps: true,
-            keep: true,
+            options: ResponseOptions::default(),
+            response: ResponseWriter::default(),
+            client_keep_alive: true,
+            keep_alive: true,
             half_closed: None,
         };
         Http1 { state: Mutex::new(state), stats: ExchangeStats::default() }
@@ -64,18 +64,18 @@ impl Http1 {
 
     /// The next request's head. Returns `None` if the client has gone, or has had its time. `most`: bytes its fields
     /// may have.
-    pub(crate) async fn next(&mut self, most: usize) -> Option<Result<RequestHeader, Box<RefusedHead>>> {
-        let State { wire, reader, .. } = self.state.get_mut();
+    pub(crate) async fn next(&mut self, max_bytes: usize) -> Option<Result<RequestHeader, Box<RefusedHead>>> {
+        let State { io, reader, .. } = self.state.get_mut();
         // Each turn reads bytes, of which a head has so many.
         poll_fn(|cx| {
             loop {
-                match reader.take(&mut wire.read, most) {
+                match reader.take(&mut io.read, max_bytes) {
                     Ok(Some(head)) => return Poll::Ready(Some(Ok(head))),
                     Ok(None) => {}
                     Err(refused) => return Poll::Ready(Some(Err(refused))),
                 }
-                let wanted = wire.read.len() as u64;
-                match ready!(wire.poll_fill(cx, wanted)) {
+                let wanted = io.read.len() as u64;
+                match ready!(io.poll_fill(cx, wanted)) {
                     Ok(0) | Err(_) => return Poll::Ready(None),
                     Ok(_) => {}
                 }
@@ -87,10 +87,10 @@ impl Http1 {
     /// Begins a request. `framing`: of its body; `None` where that is not known, so that nothing can follow it.
     pub(crate) fn begin(&mut self, head: &RequestHeader, framing: Option<Framing>) {
         let state = self.state.get_mut();
-        state.client_keeps = framing.is_some() && keeps(head);
-        state.keep = state.client_keeps;
+        state.client_keep_alive = framing.is_some() && wants_keep_alive(head);
+        state.keep_alive = state.client_keep_alive;
         state.body = Body::new(framing.unwrap_or_default());
-        state.asked = AnswerForm::of(head);
+        state.options = ResponseOptions::of(head);
     }
 
     /// Ends a request. True if the connection can have another: it is wanted, and where this one and its answer
@@ -98,23 +98,23 @@ impl Http1 {
     pub(crate) fn finish(&mut self) -> bool {
         self.stats = ExchangeStats::default();
         let state = self.state.get_mut();
-        let answer = std::mem::take(&mut state.answer);
+        let response = std::mem::take(&mut state.response);
         state.half_closed = None;
-        if state.wire.read.is_empty() {
+        if state.io.read.is_empty() {
             // An idle connection holds no buffer.
-            state.wire.read = BytesMut::new();
+            state.io.read = BytesMut::new();
         }
-        state.keep && state.body.is_done() && answer.ended && answer.is_flushed()
+        state.keep_alive && state.body.is_done() && response.ended && response.is_flushed()
     }
 
     /// Something of the next request is here.
-    pub(crate) fn has_begun(&mut self) -> bool {
-        !self.state.get_mut().wire.read.is_empty()
+    pub(crate) fn has_buffered_input(&mut self) -> bool {
+        !self.state.get_mut().io.read.is_empty()
     }
 
     /// Closes the connection in stages, so that the client can read what it was sent (RFC 9112, section 9.6).
     pub(crate) async fn close(self) {
-        let mut conn = self.state.into_inner().wire.conn;
+        let mut conn = self.state.into_inner().io.conn;
         if conn.wants_linger() {
             // It keeps a time of its own. A client that is gone needs no end.
             let _ = conn.shutdown().await;
@@ -123,32 +123,32 @@ impl Http1 {
 }
 
 /// Does the client want the connection kept (RFC 9112, section 9.3)?
-fn keeps(head: &RequestHeader) -> bool {
-    let says =
+fn wants_keep_alive(head: &RequestHeader) -> bool {
+    let has_option =
         |token| head.headers.get_all(header::CONNECTION).iter().any(|value| headers::has_token(value, token));
-    if head.version == Version::HTTP_11 { !says("close") } else { says("keep-alive") && !says("close") }
+    if head.version == Version::HTTP_11 { !has_option("close") } else { has_option("keep-alive") && !has_option("close") }
 }
 
 impl State {
-    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
         // Each turn reads bytes.
         loop {
-            match self.body.take(&mut self.wire.read) {
-                Ok(Some(piece)) => return Poll::Ready(Ok(piece)),
+            match self.body.take(&mut self.io.read) {
+                Ok(Some(chunk)) => return Poll::Ready(Ok(chunk)),
                 Ok(None) => {}
                 Err(failure) => {
-                    self.keep = false;
+                    self.keep_alive = false;
                     return Poll::Ready(Err(failure.into_error()));
                 }
             }
             let wanted = self.body.left();
-            if ready!(self.wire.poll_fill(cx, wanted))
+            if ready!(self.io.poll_fill(cx, wanted))
                 .or_err(ErrorType::ReadError, "reading a client's body")?
                 > 0
             {
                 continue;
             }
-            self.keep = false;
+            self.keep_alive = false;
             if matches!(self.body, Body::Raw) {
                 self.body = Body::Done;
                 return Poll::Ready(Ok(BodyChunk::End));
@@ -157,25 +157,25 @@ impl State {
         }
     }
 
-    fn poll_gone(&mut self, cx: &mut Context<'_>, sent: usize) -> Poll<Box<Error>> {
+    fn poll_disconnect(&mut self, cx: &mut Context<'_>, sent: usize) -> Poll<Box<Error>> {
         // Each turn reads bytes, of which there are so many, or ends.
         while self.half_closed.is_none() {
-            if self.wire.read.len() >= MAX_AHEAD {
-                self.half_closed = Some(Box::new(HalfClosedWatch::behind_bytes(sent)));
+            if self.io.read.len() >= MAX_READ_AHEAD {
+                self.half_closed = Some(Box::new(HalfClosedWatch::with_unread_input(sent)));
                 break;
             }
-            match ready!(self.wire.poll_fill(cx, FIRST as u64)) {
+            match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
                 Ok(0) => {
                     // One that has sent more requests ahead waits for all of their answers.
-                    let keeps = self.client_keeps && self.wire.read.is_empty();
-                    self.half_closed = Some(Box::new(HalfClosedWatch::new(keeps, sent)));
+                    let wants_keep_alive = self.client_keep_alive && self.io.read.is_empty();
+                    self.half_closed = Some(Box::new(HalfClosedWatch::new(wants_keep_alive, sent)));
                 }
                 Ok(_) => {}
-                Err(error) => return Poll::Ready(gone(&error)),
+                Err(error) => return Poll::Ready(disconnect_error(&error)),
             }
         }
-        let State { wire, half_closed: Some(half_closed), .. } = self else { return Poll::Pending };
-        half_closed.poll_gone(&wire.conn, cx, sent)
+        let State { io, half_closed: Some(half_closed), .. } = self else { return Poll::Pending };
+        half_closed.poll_disconnect(&io.conn, cx, sent)
     }
 }
 
@@ -189,32 +189,32 @@ impl Exchange for Http1 {
     }
 
     fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
-        let piece = ready!(self.state.lock().poll_piece(cx));
-        if let Ok(BodyChunk::Data(data)) = &piece {
+        let chunk = ready!(self.state.lock().poll_chunk(cx));
+        if let Ok(BodyChunk::Data(data)) = &chunk {
             self.stats.count_read(data.len());
         }
-        Poll::Ready(piece)
+        Poll::Ready(chunk)
     }
 
-    fn poll_gone(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
-        self.state.lock().poll_gone(cx, self.bytes_sent())
+    fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
+        self.state.lock().poll_disconnect(cx, self.bytes_sent())
     }
 
     fn send_head(&self, mut head: ResponseHeader, end: bool) -> Result<()> {
         self.stats.check_no_response()?;
         let state = &mut *self.state.lock();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
-            state.answer.interim(&head);
+            state.response.queue_interim(&head);
             state.body = Body::Raw;
-            state.keep = false;
-            state.wire.conn.extend_timeout(BYTE_STREAM_TIMEOUT_FACTOR);
-            state.wire.conn.leave_unframed();
+            state.keep_alive = false;
+            state.io.conn.extend_timeout(BYTE_STREAM_TIMEOUT_FACTOR);
+            state.io.conn.leave_unframed();
         } else if head.status.is_informational() {
-            state.answer.interim(&head);
+            state.response.queue_interim(&head);
             return Ok(());
         } else {
-            let begun = state.answer.begin(&mut head, &state.asked, end, state.keep);
-            state.keep = *begun.as_ref().unwrap_or(&false);
+            let begun = state.response.queue_head(&mut head, &state.options, end, state.keep_alive);
+            state.keep_alive = *begun.as_ref().unwrap_or(&false);
             begun?;
         }
         self.stats.set_response_head(head);
@@ -224,37 +224,37 @@ impl Exchange for Http1 {
     fn queue(&self, data: Bytes, end: bool) -> Result<()> {
         self.stats.count_sent(data.len());
         let state = &mut *self.state.lock();
-        state.answer.piece(data, end).inspect_err(|_| state.keep = false)
+        state.response.queue_body(data, end).inspect_err(|_| state.keep_alive = false)
     }
 
     fn has_room(&self) -> bool {
-        self.state.lock().answer.has_room()
+        self.state.lock().response.has_room()
     }
 
     fn send_end(&self, trailers: Option<HeaderMap>) -> Result<()> {
         let state = &mut *self.state.lock();
-        state.answer.end(trailers.as_ref()).inspect_err(|_| state.keep = false)
+        state.response.end(trailers.as_ref()).inspect_err(|_| state.keep_alive = false)
     }
 
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        let State { wire, answer, keep, .. } = &mut *self.state.lock();
-        let flushed = ready!(answer.poll_flush(&mut wire.conn, cx));
-        *keep &= flushed.is_ok();
+        let State { io, response, keep_alive, .. } = &mut *self.state.lock();
+        let flushed = ready!(response.poll_flush(&mut io.conn, cx));
+        *keep_alive &= flushed.is_ok();
         Poll::Ready(flushed.map_err(|error| {
             // The connection itself keeps the time of a client that does not read.
-            let late = error.kind() == ErrorKind::TimedOut;
-            let kind = if late { ErrorType::WriteTimedout } else { ErrorType::WriteError };
+            let timed_out = error.kind() == ErrorKind::TimedOut;
+            let kind = if timed_out { ErrorType::WriteTimedout } else { ErrorType::WriteError };
             Error::because(kind, "writing an answer", error)
         }))
     }
 
     /// A body that has a length or chunks shows that it is not whole when the connection ends. One that ends with the
     /// connection can only be seen to break off if that is reset, without the end that TLS has (RFC 8446, section 6.1).
-    fn abandon(&self, _: Reason) {
+    fn abort(&self, _: Reason) {
         let state = &mut *self.state.lock();
-        state.keep = false;
-        if state.answer.ends_with_connection() {
-            state.wire.conn.abort();
+        state.keep_alive = false;
+        if state.response.ends_with_connection() {
+            state.io.conn.abort();
         }
     }
 
@@ -262,16 +262,16 @@ impl Exchange for Http1 {
         false
     }
 
-    fn keep(&self, keep: bool) {
+    fn set_keep_alive(&self, keep_alive: bool) {
         let state = &mut *self.state.lock();
-        state.keep = keep && state.client_keeps;
+        state.keep_alive = keep_alive && state.client_keep_alive;
     }
 
     fn poll_close_write(&self, cx: &mut Context<'_>) -> Poll<()> {
         let state = &mut *self.state.lock();
-        (state.keep, state.answer.ended) = (false, true);
+        (state.keep_alive, state.response.ended) = (false, true);
         // A client that is gone needs no end.
-        state.wire.conn.poll_close_write(cx).map(drop)
+        state.io.conn.poll_close_write(cx).map(drop)
     }
 }
 
@@ -279,7 +279,7 @@ impl Exchange for Http1 {
 mod tests {
     /// Each idle connection holds one.
     #[test]
-    fn it_stays_small() {
+    fn connection_state_stays_small() {
         let size = size_of::<super::Http1>();
         assert!(size <= 1024, "{size} bytes");
     }

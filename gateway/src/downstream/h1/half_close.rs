@@ -13,53 +13,53 @@ use tokio::io::{Interest, Ready};
 use tokio::time::{Sleep, sleep};
 
 /// How often its socket is looked at: nothing wakes a reader that has read the end.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A client that said it would ask nothing more may well end its side at once. Without a byte for it in so many looks,
 /// it is taken for gone.
-const PATIENCE: u32 = 30;
+const MAX_IDLE_CHECKS: u32 = 30;
 /// One that wanted its connection kept, which it has no use for now, has most likely gone: browsers do so.
-const LITTLE_PATIENCE: u32 = 1;
+const MAX_IDLE_CHECKS_KEEP_ALIVE: u32 = 1;
 
 /// The watch on such a client.
 pub(crate) struct HalfClosedWatch {
-    look: Pin<Box<Sleep>>,
+    timer: Pin<Box<Sleep>>,
     /// What was sent at the last look, bytes.
     sent: usize,
     /// How many looks have seen nothing sent since.
-    looks: u32,
-    patience: u32,
+    idle_checks: u32,
+    max_idle_checks: u32,
     /// Its end was read.
     ended: bool,
 }
 
 impl HalfClosedWatch {
     /// `keeps`: it had asked to keep the connection. `sent`: bytes so far.
-    pub(crate) fn new(keeps: bool, sent: usize) -> HalfClosedWatch {
-        let patience = if keeps { LITTLE_PATIENCE } else { PATIENCE };
-        HalfClosedWatch { look: Box::pin(sleep(LOOK_EVERY)), sent, looks: 0, patience, ended: true }
+    pub(crate) fn new(wants_keep_alive: bool, sent: usize) -> HalfClosedWatch {
+        let max_idle_checks = if wants_keep_alive { MAX_IDLE_CHECKS_KEEP_ALIVE } else { MAX_IDLE_CHECKS };
+        HalfClosedWatch { timer: Box::pin(sleep(CHECK_INTERVAL)), sent, idle_checks: 0, max_idle_checks, ended: true }
     }
 
     /// For one whose end would come behind bytes that are not read now. Its system tells of it all the same.
-    pub(crate) fn behind_bytes(sent: usize) -> HalfClosedWatch {
+    pub(crate) fn with_unread_input(sent: usize) -> HalfClosedWatch {
         HalfClosedWatch { ended: false, ..HalfClosedWatch::new(false, sent) }
     }
 
     /// Ready when it has refused what it was sent, or was sent nothing for too long.
-    pub(crate) fn poll_gone(&mut self, conn: &Conn, cx: &mut Context<'_>, sent: usize) -> Poll<Box<Error>> {
+    pub(crate) fn poll_disconnect(&mut self, conn: &Conn, cx: &mut Context<'_>, sent: usize) -> Poll<Box<Error>> {
         // Each turn waits.
         loop {
-            ready!(self.look.as_mut().poll(cx));
+            ready!(self.timer.as_mut().poll(cx));
             // A reset shows only here: its end was read, so nothing reads the socket any more.
             if let Ok(Some(error)) | Err(error) = conn.io().tcp().take_error() {
-                return Poll::Ready(gone(&error));
+                return Poll::Ready(disconnect_error(&error));
             }
             let ended = self.ended || has_ended(conn);
-            self.looks = if ended && sent == self.sent { self.looks + 1 } else { 0 };
+            self.idle_checks = if ended && sent == self.sent { self.idle_checks + 1 } else { 0 };
             self.sent = sent;
-            if self.looks >= self.patience {
-                return Poll::Ready(gone(&"it has ended its side, and there is nothing to send"));
+            if self.idle_checks >= self.max_idle_checks {
+                return Poll::Ready(disconnect_error(&"it has ended its side, and there is nothing to send"));
             }
-            self.look = Box::pin(sleep(LOOK_EVERY));
+            self.timer = Box::pin(sleep(CHECK_INTERVAL));
         }
     }
 }
@@ -71,6 +71,6 @@ fn has_ended(conn: &Conn) -> bool {
 }
 
 /// Why a request ends with its client.
-pub(crate) fn gone(why: &dyn std::fmt::Display) -> Box<Error> {
-    Error::explain(ErrorType::ConnectionClosed, format!("the client is gone: {why}"))
+pub(crate) fn disconnect_error(reason: &dyn std::fmt::Display) -> Box<Error> {
+    Error::explain(ErrorType::ConnectionClosed, format!("the client is gone: {reason}"))
 }

@@ -4,7 +4,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, Uri, Version, header};
 use pingora_http::RequestHeader;
 
-use super::lines::{self, FieldError, Lines, Malformed};
+use super::lines::{self, HeaderError, Lines, Malformed};
 use super::target;
 use crate::error::Failure;
 
@@ -36,7 +36,7 @@ impl Reader {
     pub(crate) fn take(
         &mut self,
         read: &mut BytesMut,
-        most: usize,
+        max_bytes: usize,
     ) -> Result<Option<RequestHeader>, Box<RefusedHead>> {
         while self.lines.count == 0 && read.starts_with(b"\r\n") {
             if self.empty_lines == MAX_EMPTY_LINES {
@@ -52,18 +52,18 @@ impl Reader {
             // Before the rest has come: a client that speaks something else would wait until its time is up.
             let begun = match self.lines.first {
                 Some(end) => request_line(&read[..end]).map(|_| true),
-                None => plausible(read).map(|()| false),
+                None => check_prefix(read).map(|()| false),
             };
             self.begun = begun.map_err(|failure| refused(failure, read))?;
         }
-        if end.unwrap_or(read.len()) - line > most {
+        if end.unwrap_or(read.len()) - line > max_bytes {
             return Err(refused(Failure::HeadersTooLarge, read));
         }
         let Some(end) = end else { return Ok(None) };
-        let fields = self.lines.count.saturating_sub(1);
+        let count = self.lines.count.saturating_sub(1);
         *self = Reader::default();
         let head = read.split_to(end).freeze();
-        parse(&head, line, fields).map(Some).map_err(|failure| refused(failure, &head))
+        parse(&head, line, count).map(Some).map_err(|failure| refused(failure, &head))
     }
 }
 
@@ -75,7 +75,7 @@ struct Line<'a> {
 }
 
 /// Can this become a request line?
-fn plausible(begun: &[u8]) -> Result<(), Failure> {
+fn check_prefix(begun: &[u8]) -> Result<(), Failure> {
     let method = begun.iter().take(MAX_METHOD + 1).take_while(|byte| **byte != b' ').count();
     // A CR alone may be the beginning of an empty line.
     let empty = method == 0 || begun == b"\r";
@@ -92,11 +92,11 @@ fn plausible(begun: &[u8]) -> Result<(), Failure> {
 }
 
 fn request_line(line: &[u8]) -> Result<Line<'_>, Failure> {
-    plausible(line)?;
+    check_prefix(line)?;
     let line = line.strip_suffix(b"\r\n").unwrap_or(line);
-    let mut words = line.split(|byte| *byte == b' ');
+    let mut tokens = line.split(|byte| *byte == b' ');
     let (Some(method), Some(target), Some(version), None) =
-        (words.next(), words.next(), words.next(), words.next())
+        (tokens.next(), tokens.next(), tokens.next(), tokens.next())
     else {
         return Err(Failure::BadRequest);
     };
@@ -118,40 +118,40 @@ fn request_line(line: &[u8]) -> Result<Line<'_>, Failure> {
 }
 
 /// `line`: where the request line ends. `fields`: how many there are.
-fn parse(head: &Bytes, line: usize, fields: usize) -> Result<RequestHeader, Failure> {
+fn parse(head: &Bytes, line: usize, count: usize) -> Result<RequestHeader, Failure> {
     let Line { method, target, version } = request_line(&head[..line])?;
     if method == Method::CONNECT {
         return Err(Failure::Connect);
     }
     let uri = target::parse(head.slice_ref(target), &method)?;
-    let fields = lines::fields(&head.slice(line..), fields).map_err(|wrong| match wrong {
-        FieldError::Malformed => Failure::BadRequest,
-        FieldError::TooMany => Failure::HeadersTooLarge,
+    let headers = lines::parse_section(&head.slice(line..), count).map_err(|invalid| match invalid {
+        HeaderError::Malformed => Failure::BadRequest,
+        HeaderError::TooMany => Failure::HeadersTooLarge,
     })?;
     // RFC 9112, section 3.2: also beside an absolute target, which names the host as well.
-    if version == Version::HTTP_11 && !fields.contains_key(header::HOST) {
+    if version == Version::HTTP_11 && !headers.contains_key(header::HOST) {
         return Err(Failure::InvalidHost);
     }
-    Ok(build(method, uri, version, fields))
+    Ok(build(method, uri, version, headers))
 }
 
-fn build(method: Method, uri: Uri, version: Version, fields: HeaderMap) -> RequestHeader {
+fn build(method: Method, uri: Uri, version: Version, headers: HeaderMap) -> RequestHeader {
     let (mut parts, ()) = Request::new(()).into_parts();
     parts.method = method;
     parts.uri = uri;
     parts.version = version;
-    parts.headers = fields;
+    parts.headers = headers;
     RequestHeader::from(parts)
 }
 
 /// What access log and metrics show of a head that is refused: its method and target, where they can be read.
 fn refused(failure: Failure, head: &[u8]) -> Box<RefusedHead> {
     let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
-    let mut words = line.split(|byte| *byte == b' ');
-    let method = words.next().and_then(|word| Method::from_bytes(word).ok());
+    let mut tokens = line.split(|byte| *byte == b' ');
+    let method = tokens.next().and_then(|token| Method::from_bytes(token).ok());
     // Pingora refuses CONNECT by itself, and with its own words.
     let method = method.filter(|method| *method != Method::CONNECT);
-    let target = words.next().filter(|_| method.is_some()).map(Bytes::copy_from_slice);
+    let target = tokens.next().filter(|_| method.is_some()).map(Bytes::copy_from_slice);
     let uri = target.and_then(|target| target::parse(target, &Method::GET).ok()).unwrap_or_default();
     let unknown = || Method::from_bytes(b"-").unwrap_or_default();
     let head = build(method.unwrap_or_else(unknown), uri, Version::HTTP_11, HeaderMap::new());
@@ -163,11 +163,11 @@ fn refused(failure: Failure, head: &[u8]) -> Box<RefusedHead> {
 mod tests {
     use super::*;
 
-    const MOST: usize = 4096;
+    const MAX_HEADER_BYTES: usize = 4096;
 
     fn take(bytes: &[u8]) -> Result<Option<RequestHeader>, Failure> {
         let mut read = BytesMut::from(bytes);
-        Reader::default().take(&mut read, MOST).map_err(|refused| refused.failure)
+        Reader::default().take(&mut read, MAX_HEADER_BYTES).map_err(|refused| refused.failure)
     }
 
     fn err(head: &[u8]) -> Failure {
@@ -178,10 +178,10 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_head_is_taken_and_what_follows_it_kept() {
+    fn parses_head_and_keeps_following_bytes() {
         let mut read =
             BytesMut::from(&b"\r\nPOST /a?b HTTP/1.1\r\nHost: x\r\nX-A:1\r\nx-a: \t2 \r\n\r\nbody"[..]);
-        let head = Reader::default().take(&mut read, MOST).ok().unwrap().unwrap();
+        let head = Reader::default().take(&mut read, MAX_HEADER_BYTES).ok().unwrap().unwrap();
         assert_eq!((head.method.as_str(), head.uri.to_string().as_str()), ("POST", "/a?b"));
         assert_eq!(head.version, Version::HTTP_11);
         let values: Vec<_> = head.headers.get_all("x-a").iter().collect();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_read_in_two_ways_is_refused() {
+    fn rejects_ambiguous_heads() {
         for head in [
             &b"GET / HTTP/1.1\nHost: x\n\n"[..],
             b"GET / HTTP/1.1\r\nHost: x\nX: y\r\n\r\n",
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn each_refusal_has_its_own_code() {
+    fn maps_invalid_heads_to_specific_failures() {
         assert_eq!(err(b"GET / HTTP/1.1\r\n\r\n"), Failure::InvalidHost);
         assert_eq!(err(b"GET http://x/ HTTP/1.1\r\n\r\n"), Failure::InvalidHost);
         for version in ["2.0", "0.9", "1.2", "3.0"] {
@@ -239,22 +239,22 @@ mod tests {
         assert_eq!(err(long.as_bytes()), Failure::TargetTooLong);
         assert_eq!(err(&long.as_bytes()[..90_000]), Failure::TargetTooLong, "before its end");
         assert_eq!(err(&[b'a'; 90_000]), Failure::BadRequest, "no method");
-        let large = format!("GET / HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n", "a".repeat(MOST));
+        let large = format!("GET / HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n", "a".repeat(MAX_HEADER_BYTES));
         assert_eq!(err(large.as_bytes()), Failure::HeadersTooLarge);
-        assert_eq!(err(&large.as_bytes()[..MOST + 30]), Failure::HeadersTooLarge, "before its end");
+        assert_eq!(err(&large.as_bytes()[..MAX_HEADER_BYTES + 30]), Failure::HeadersTooLarge, "before its end");
     }
 
     #[test]
-    fn what_is_no_http_is_refused_at_once() {
+    fn rejects_non_http_input_early() {
         for bytes in [&b"\x16\x03\x01\x02\0"[..], b"\0\0\0\0", b"SSH-2.0-x\r\n", b"GET / HTTP/9.9\r\n"] {
             err(bytes);
         }
     }
 
     #[test]
-    fn a_refused_head_shows_what_could_be_read() {
+    fn refused_head_keeps_method_and_target() {
         let shown = |head: &[u8]| {
-            let refused = Reader::default().take(&mut BytesMut::from(head), MOST).unwrap_err();
+            let refused = Reader::default().take(&mut BytesMut::from(head), MAX_HEADER_BYTES).unwrap_err();
             format!("{} {}", refused.head.method, refused.head.uri)
         };
         assert_eq!(shown(b"PUT /a?b HTTP/1.1\r\nHost : x\r\n\r\n"), "PUT /a?b");
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn any_split_of_the_bytes_is_read_alike() {
+    fn result_is_independent_of_read_boundaries() {
         let heads = [
             &b"GET /a HTTP/1.1\r\nHost: x\r\nX: y\r\n\r\nrest"[..],
             b"\r\n\r\nGET /a HTTP/1.0\r\nX: y\r\n\r\n",
@@ -277,9 +277,9 @@ mod tests {
             for step in 1..head.len() {
                 let (mut reader, mut read) = (Reader::default(), BytesMut::new());
                 let mut last = Ok(None);
-                for piece in head.chunks(step) {
-                    read.extend_from_slice(piece);
-                    last = reader.take(&mut read, MOST).map_err(|refused| refused.failure);
+                for chunk in head.chunks(step) {
+                    read.extend_from_slice(chunk);
+                    last = reader.take(&mut read, MAX_HEADER_BYTES).map_err(|refused| refused.failure);
                     if !matches!(last, Ok(None)) {
                         break;
                     }

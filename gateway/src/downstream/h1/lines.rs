@@ -27,10 +27,10 @@ impl Lines {
     /// The end of the empty line, if it is here.
     pub(crate) fn end(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
         while let Some(found) = memchr::memchr(b'\n', &bytes[self.at..]) {
-            let feed = self.at + found;
-            let text_end = feed.checked_sub(1).filter(|at| bytes[*at] == b'\r').ok_or(Malformed)?;
+            let newline = self.at + found;
+            let text_end = newline.checked_sub(1).filter(|at| bytes[*at] == b'\r').ok_or(Malformed)?;
             let empty = text_end == self.line;
-            self.at = feed + 1;
+            self.at = newline + 1;
             self.line = self.at;
             if empty {
                 return Ok(Some(self.at));
@@ -45,39 +45,39 @@ impl Lines {
 
 /// Why a section of fields was not taken.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum FieldError {
+pub(crate) enum HeaderError {
     Malformed,
     /// More than a header map has room for.
     TooMany,
 }
 
 /// The fields of a whole section, its empty line included. Their values share its memory. `count`: its lines.
-pub(crate) fn fields(section: &Bytes, count: usize) -> Result<HeaderMap, FieldError> {
+pub(crate) fn parse_section(section: &Bytes, count: usize) -> Result<HeaderMap, HeaderError> {
     // On the stack where there are few, as nearly always.
-    const FEW: usize = 32;
-    if count <= FEW {
-        read(section, &mut [httparse::EMPTY_HEADER; FEW])
+    const STACK_HEADERS: usize = 32;
+    if count <= STACK_HEADERS {
+        read(section, &mut [httparse::EMPTY_HEADER; STACK_HEADERS])
     } else {
         read(section, &mut vec![httparse::EMPTY_HEADER; count])
     }
 }
 
-fn read<'s>(section: &'s Bytes, room: &mut [httparse::Header<'s>]) -> Result<HeaderMap, FieldError> {
+fn read<'s>(section: &'s Bytes, buffer: &mut [httparse::Header<'s>]) -> Result<HeaderMap, HeaderError> {
     // httparse would take a bare LF. There is none: `Lines` has found the end of this section.
-    let parsed = match httparse::parse_headers(section, room) {
+    let parsed = match httparse::parse_headers(section, buffer) {
         Ok(httparse::Status::Complete((all, parsed))) if all == section.len() => parsed,
-        _ => return Err(FieldError::Malformed),
+        _ => return Err(HeaderError::Malformed),
     };
     // One more for the request's id: a map that grows moves all its fields.
-    let mut fields = HeaderMap::try_with_capacity(parsed.len() + 1).map_err(|_| FieldError::TooMany)?;
+    let mut headers = HeaderMap::try_with_capacity(parsed.len() + 1).map_err(|_| HeaderError::TooMany)?;
     for field in parsed {
-        let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| FieldError::Malformed)?;
+        let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| HeaderError::Malformed)?;
         let value = HeaderValue::from_maybe_shared(section.slice_ref(field.value));
-        fields
-            .try_append(name, value.map_err(|_| FieldError::Malformed)?)
-            .map_err(|_| FieldError::TooMany)?;
+        headers
+            .try_append(name, value.map_err(|_| HeaderError::Malformed)?)
+            .map_err(|_| HeaderError::TooMany)?;
     }
-    Ok(fields)
+    Ok(headers)
 }
 
 #[cfg(test)]
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_empty_line_is_found_however_the_bytes_come() {
+    fn finds_empty_line_in_incremental_input() {
         let bytes = b"GET / HTTP/1.1\r\nHost: x\r\n\r\nrest\r\n\r\n";
         let whole = Lines::default().end(bytes);
         assert_eq!(whole, Ok(Some(27)));
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_ends_with_crlf_only() {
+    fn rejects_bare_lf() {
         for bad in [&b"\n"[..], b"a\n", b"a\r\nb\n\r\n", b"a\r\n\n"] {
             assert_eq!(Lines::default().end(bad), Err(Malformed), "{}", bad.escape_ascii());
         }

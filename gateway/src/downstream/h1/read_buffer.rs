@@ -13,35 +13,35 @@ use piko_tunnel::flow::read_size::ReadSize;
 use tokio::io::{AsyncRead as _, ReadBuf};
 
 /// Room on the stack: for heads of browsers with many cookies, and for a form of some kilobytes behind its head.
-pub(crate) const FIRST: usize = 16 << 10;
+pub(crate) const STACK_BUFFER: usize = 16 << 10;
 
 /// A client's connection and its read buffer.
-pub(crate) struct Wire {
+pub(crate) struct BufferedConn {
     pub(crate) conn: Conn,
     /// Read and not used yet.
     pub(crate) read: BytesMut,
     size: ReadSize,
 }
 
-impl Wire {
-    pub(crate) fn new(conn: Conn) -> Wire {
-        Wire { conn, read: BytesMut::new(), size: ReadSize::default() }
+impl BufferedConn {
+    pub(crate) fn new(conn: Conn) -> BufferedConn {
+        BufferedConn { conn, read: BytesMut::new(), size: ReadSize::default() }
     }
 
     /// Reads what has come, which is some `wanted` bytes as far as known. 0: the client sends no more.
     pub(crate) fn poll_fill(&mut self, cx: &mut Context<'_>, wanted: u64) -> Poll<io::Result<usize>> {
         let mut conn = Pin::new(&mut self.conn);
-        if self.read.is_empty() && wanted <= FIRST as u64 {
-            let mut room = [MaybeUninit::uninit(); FIRST];
-            let mut room = ReadBuf::uninit(&mut room);
+        if self.read.is_empty() && wanted <= STACK_BUFFER as u64 {
+            let mut buffer = [MaybeUninit::uninit(); STACK_BUFFER];
+            let mut buffer = ReadBuf::uninit(&mut buffer);
             let more = !conn.ahead().is_empty();
-            ready!(conn.as_mut().poll_read(cx, &mut room))?;
+            ready!(conn.as_mut().poll_read(cx, &mut buffer))?;
             // What showed the version of HTTP is the beginning of a head that is most likely here whole.
-            if more && let Poll::Ready(Err(error)) = conn.poll_read(cx, &mut room) {
+            if more && let Poll::Ready(Err(error)) = conn.poll_read(cx, &mut buffer) {
                 return Poll::Ready(Err(error));
             }
-            self.read = BytesMut::from(room.filled());
-            return Poll::Ready(Ok(room.filled().len()));
+            self.read = BytesMut::from(buffer.filled());
+            return Poll::Ready(Ok(buffer.filled().len()));
         }
         self.size.poll_read(&mut self.conn, cx, &mut self.read)
     }

@@ -14,13 +14,13 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use tokio::io::AsyncWrite as _;
 
 /// A piece that is smaller is copied beside its framing: cheaper than a write of several parts.
-const COPIED: usize = 4 << 10;
+const MAX_COPY: usize = 4 << 10;
 /// A last chunk without trailers.
 const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 
 /// What of a request decides how its answer is written.
 #[derive(Debug, Default)]
-pub(crate) struct AnswerForm {
+pub(crate) struct ResponseOptions {
     /// It was a HEAD: there is no body, whatever the head says (RFC 9110, section 9.3.2).
     bodiless: bool,
     /// The client takes chunks, which HTTP/1.0 does not know.
@@ -45,12 +45,12 @@ enum Framing {
 
 /// What waits to be written.
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct ResponseWriter {
     framing: Framing,
     /// Head and framing, and small pieces.
     front: Vec<u8>,
     /// A piece too large to be copied into `front`.
-    piece: Bytes,
+    chunk: Bytes,
     /// The framing that follows it.
     back: Vec<u8>,
     /// Bytes of the three that were written.
@@ -61,10 +61,10 @@ pub(crate) struct Answer {
     pub(crate) ended: bool,
 }
 
-impl AnswerForm {
-    pub(crate) fn of(head: &RequestHeader) -> AnswerForm {
+impl ResponseOptions {
+    pub(crate) fn of(head: &RequestHeader) -> ResponseOptions {
         let te = head.headers.get_all(header::TE).into_iter();
-        AnswerForm {
+        ResponseOptions {
             bodiless: head.method == Method::HEAD,
             chunks: head.version == Version::HTTP_11,
             trailers: te.into_iter().any(|te| headers::has_token(te, "trailers")),
@@ -72,26 +72,26 @@ impl AnswerForm {
     }
 }
 
-impl Answer {
+impl ResponseWriter {
     /// Queues an informational head, or a 101, after which the bytes are nobody's but the new protocol's.
-    pub(crate) fn interim(&mut self, head: &ResponseHeader) {
+    pub(crate) fn queue_interim(&mut self, head: &ResponseHeader) {
         self.begun = head.status == StatusCode::SWITCHING_PROTOCOLS;
         self.head(head, b"");
     }
 
     /// Queues the final head, and settles how its body is framed. `end`: there is none. Says whether the connection
     /// is kept.
-    pub(crate) fn begin(
+    pub(crate) fn queue_head(
         &mut self,
         head: &mut ResponseHeader,
-        asked: &AnswerForm,
+        options: &ResponseOptions,
         end: bool,
-        mut keep: bool,
+        mut keep_alive: bool,
     ) -> Result<bool> {
         let length =
             framing::content_length(&head.headers).map_err(|_| internal("an answer has two lengths"))?;
         let bodiless =
-            asked.bodiless || matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+            options.bodiless || matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         head.remove_header(&header::TRANSFER_ENCODING);
         self.framing = match length {
             _ if bodiless => Framing::Absent,
@@ -107,23 +107,23 @@ impl Answer {
                 head.insert_header(header::CONTENT_LENGTH, HeaderValue::from(0))?;
                 Framing::Length(0)
             }
-            None if asked.chunks => {
+            None if options.chunks => {
                 head.insert_header(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))?;
                 // A service that announces trailers knows a client that waits for them (RFC 9110, section 6.6.2).
-                Framing::Chunks(asked.trailers || head.headers.contains_key(header::TRAILER))
+                Framing::Chunks(options.trailers || head.headers.contains_key(header::TRAILER))
             }
             None => Framing::Connection,
         };
-        keep &= self.framing != Framing::Connection;
+        keep_alive &= self.framing != Framing::Connection;
         if !matches!(self.framing, Framing::Chunks(_)) {
             head.remove_header(&header::TRAILER);
         }
         head.remove_header(&header::CONNECTION);
-        self.head(head, if keep { b"Connection: keep-alive\r\n" } else { b"Connection: close\r\n" });
+        self.head(head, if keep_alive { b"Connection: keep-alive\r\n" } else { b"Connection: close\r\n" });
         (self.begun, self.ended) = (true, end);
         match self.framing {
             Framing::Length(left) if end && left > 0 => Err(short()),
-            _ => Ok(keep),
+            _ => Ok(keep_alive),
         }
     }
 
@@ -146,8 +146,8 @@ impl Answer {
     }
 
     /// Queues a piece of the body. `end`: nothing follows.
-    pub(crate) fn piece(&mut self, data: Bytes, end: bool) -> Result<()> {
-        debug_assert!(self.piece.is_empty() && self.back.is_empty(), "one piece at a time");
+    pub(crate) fn queue_body(&mut self, data: Bytes, end: bool) -> Result<()> {
+        debug_assert!(self.chunk.is_empty() && self.back.is_empty(), "one piece at a time");
         if self.ended && !data.is_empty() {
             return Err(internal("an answer goes on after its end"));
         }
@@ -177,7 +177,7 @@ impl Answer {
         }
         match &self.framing {
             Framing::Length(left) if *left > 0 => return Err(short()),
-            Framing::Chunks(takes) => match trailers.filter(|trailers| *takes && !trailers.is_empty()) {
+            Framing::Chunks(allows_trailers) => match trailers.filter(|trailers| *allows_trailers && !trailers.is_empty()) {
                 None => self.after(LAST_CHUNK),
                 Some(trailers) => {
                     let mut lines = b"0\r\n".to_vec();
@@ -197,27 +197,27 @@ impl Answer {
     }
 
     fn add(&mut self, data: Bytes) {
-        if data.len() <= COPIED {
+        if data.len() <= MAX_COPY {
             self.front.extend_from_slice(&data);
         } else {
-            self.piece = data;
+            self.chunk = data;
         }
     }
 
     /// Queues bytes behind all that is queued.
     fn after(&mut self, bytes: &[u8]) {
-        let last = if self.piece.is_empty() { &mut self.front } else { &mut self.back };
+        let last = if self.chunk.is_empty() { &mut self.front } else { &mut self.back };
         last.extend_from_slice(bytes);
     }
 
     fn queued(&self) -> usize {
-        self.front.len() + self.piece.len() + self.back.len()
+        self.front.len() + self.chunk.len() + self.back.len()
     }
 
     /// Is so little queued that the next piece may join it? Never for an answer without a body: its pieces are dropped, so
     /// the queue would never fill and the caller would never flush.
     pub(crate) fn has_room(&self) -> bool {
-        self.framing != Framing::Absent && self.queued() <= COPIED
+        self.framing != Framing::Absent && self.queued() <= MAX_COPY
     }
 
     /// All that was queued is written.
@@ -230,12 +230,12 @@ impl Answer {
         let mut conn = Pin::new(conn);
         while self.written < self.queued() {
             let mut skip = self.written;
-            let parts = [&self.front[..], &self.piece, &self.back].map(|part| {
+            let parts = [&self.front[..], &self.chunk, &self.back].map(|part| {
                 let skipped = skip.min(part.len());
                 skip -= skipped;
                 IoSlice::new(&part[skipped..])
             });
-            let written = if self.piece.is_empty() {
+            let written = if self.chunk.is_empty() {
                 ready!(conn.as_mut().poll_write(cx, &parts[0]))?
             } else {
                 ready!(conn.as_mut().poll_write_vectored(cx, &parts))?
@@ -247,7 +247,7 @@ impl Answer {
         }
         ready!(conn.poll_flush(cx))?;
         self.front.clear();
-        self.piece = Bytes::new();
+        self.chunk = Bytes::new();
         self.back.clear();
         self.written = 0;
         Poll::Ready(Ok(()))
@@ -258,8 +258,8 @@ fn short() -> Box<Error> {
     internal("an answer is shorter than its length")
 }
 
-fn internal(why: &'static str) -> Box<Error> {
-    Error::explain(ErrorType::InternalError, why)
+fn internal(reason: &'static str) -> Box<Error> {
+    Error::explain(ErrorType::InternalError, reason)
 }
 
 #[cfg(test)]
@@ -267,58 +267,58 @@ fn internal(why: &'static str) -> Box<Error> {
 mod tests {
     use super::*;
 
-    fn request(method: &str, version: Version, te: &str) -> AnswerForm {
+    fn request(method: &str, version: Version, te: &str) -> ResponseOptions {
         let mut head = RequestHeader::build(method, b"/", None).unwrap();
         head.set_version(version);
         head.insert_header("te", te).unwrap();
-        AnswerForm::of(&head)
+        ResponseOptions::of(&head)
     }
 
-    fn get() -> AnswerForm {
+    fn get() -> ResponseOptions {
         request("GET", Version::HTTP_11, "")
     }
 
     /// Everything that was queued, `|` where the head ends.
     fn written(
-        asked: &AnswerForm,
+        options: &ResponseOptions,
         status: u16,
-        fields: &[(&'static str, &'static str)],
+        headers: &[(&'static str, &'static str)],
         body: &[&'static str],
         trailers: Option<(&'static str, &'static str)>,
     ) -> Result<(bool, String)> {
         let mut head = ResponseHeader::build_no_case(status, None).unwrap();
-        for (name, value) in fields {
+        for (name, value) in headers {
             head.append_header(*name, *value).unwrap();
         }
-        let mut answer = Answer::default();
-        let keep = answer.begin(&mut head, asked, body.is_empty() && trailers.is_none(), true)?;
-        for piece in body {
-            answer.piece(Bytes::from_static(piece.as_bytes()), false)?;
+        let mut response = ResponseWriter::default();
+        let keep_alive = response.queue_head(&mut head, options, body.is_empty() && trailers.is_none(), true)?;
+        for chunk in body {
+            response.queue_body(Bytes::from_static(chunk.as_bytes()), false)?;
         }
         let trailers = trailers.map(|(name, value)| {
             HeaderMap::from_iter([(name.parse().unwrap(), HeaderValue::from_static(value))])
         });
-        answer.end(trailers.as_ref())?;
-        let text = String::from_utf8(answer.front).unwrap();
-        Ok((keep, text.replace("\r\n\r\n", "|").replace("\r\n", "/")))
+        response.end(trailers.as_ref())?;
+        let text = String::from_utf8(response.front).unwrap();
+        Ok((keep_alive, text.replace("\r\n\r\n", "|").replace("\r\n", "/")))
     }
 
     #[test]
-    fn pieces_may_join_until_a_few_kib_or_a_large_one_are_queued() {
+    fn batches_chunks_up_to_copy_limit() {
         let room_after = |lengths: &[usize]| {
-            let mut answer = Answer::default();
-            lengths.iter().for_each(|length| answer.piece(vec![0; *length].into(), false).unwrap());
-            answer.has_room()
+            let mut response = ResponseWriter::default();
+            lengths.iter().for_each(|length| response.queue_body(vec![0; *length].into(), false).unwrap());
+            response.has_room()
         };
         assert!(room_after(&[1 << 10]) && room_after(&[1 << 10; 4]));
-        assert!(!room_after(&[1 << 10; 5]) && !room_after(&[COPIED + 1]));
-        assert!(!Answer { framing: Framing::Absent, ..Answer::default() }.has_room(), "the answer to a HEAD");
+        assert!(!room_after(&[1 << 10; 5]) && !room_after(&[MAX_COPY + 1]));
+        assert!(!ResponseWriter { framing: Framing::Absent, ..ResponseWriter::default() }.has_room(), "the answer to a HEAD");
     }
 
     #[test]
-    fn a_body_is_framed_for_its_client() {
-        let is = |asked: &AnswerForm, status, fields: &[_], body: &[_]| {
-            written(asked, status, fields, body, None).unwrap()
+    fn framing_depends_on_request_and_status() {
+        let is = |options: &ResponseOptions, status, headers: &[_], body: &[_]| {
+            written(options, status, headers, body, None).unwrap()
         };
         let kept = |text: &str| (true, text.to_owned());
         let ok = "HTTP/1.1 200 OK";
@@ -346,17 +346,17 @@ mod tests {
     }
 
     #[test]
-    fn framing_is_ours() {
-        let fields = [("transfer-encoding", "gzip"), ("connection", "x"), ("content-length", "2")];
-        let (_, text) = written(&get(), 200, &fields, &["ok"], None).unwrap();
-        let twice = [fields[2], fields[2]];
+    fn replaces_upstream_framing_headers() {
+        let headers = [("transfer-encoding", "gzip"), ("connection", "x"), ("content-length", "2")];
+        let (_, text) = written(&get(), 200, &headers, &["ok"], None).unwrap();
+        let twice = [headers[2], headers[2]];
         assert_eq!(written(&get(), 200, &twice, &["ok"], None).unwrap().1.matches("ength: 2").count(), 1);
-        assert!(written(&get(), 200, &[fields[2], ("content-length", "3")], &["ok"], None).is_err());
+        assert!(written(&get(), 200, &[headers[2], ("content-length", "3")], &["ok"], None).is_err());
         assert_eq!(text, "HTTP/1.1 200 OK/Content-Length: 2/Connection: keep-alive|ok");
     }
 
     #[test]
-    fn a_length_is_kept_or_the_answer_broken() {
+    fn content_length_mismatch_is_an_error() {
         let length = [("content-length", "3")];
         assert!(written(&get(), 200, &length, &["ab"], None).is_err(), "short");
         assert!(written(&get(), 200, &length, &["ab", "cd"], None).is_err(), "long");
@@ -364,10 +364,10 @@ mod tests {
     }
 
     #[test]
-    fn trailers_go_to_those_who_want_them() {
+    fn sends_trailers_only_if_requested_or_announced() {
         let sum = Some(("x-sum", "1"));
-        let ends = |asked: &AnswerForm, fields: &[_]| {
-            let (_, text) = written(asked, 200, fields, &["ok"], sum).unwrap();
+        let ends = |options: &ResponseOptions, headers: &[_]| {
+            let (_, text) = written(options, 200, headers, &["ok"], sum).unwrap();
             (
                 text.contains("railer: x-sum"),
                 text.rsplit_once('|').unwrap().0.rsplit_once("ok/").map(|(_, end)| end.to_owned()),

@@ -74,11 +74,11 @@ fn path_and_query(text: Bytes) -> Result<PathAndQuery, Failure> {
 }
 
 /// UTF-8 stays as it is; of anything else, each byte that is not ASCII is encoded.
-fn encoded(text: &[u8], not_here: &[u8]) -> Vec<u8> {
+fn encoded(text: &[u8], forbidden: &[u8]) -> Vec<u8> {
     let utf8 = std::str::from_utf8(text).is_ok();
     let mut encoded = Vec::with_capacity(text.len() + 16);
     for &byte in text {
-        if not_here.contains(&byte) || !utf8 && !byte.is_ascii() {
+        if forbidden.contains(&byte) || !utf8 && !byte.is_ascii() {
             let _ = write!(encoded, "%{byte:02X}"); // a vector takes all
         } else {
             encoded.push(byte);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_goes_on_byte_for_byte() {
+    fn preserves_target_bytes() {
         for target in [
             "/",
             "//a//b",
@@ -114,37 +114,37 @@ mod tests {
     }
 
     #[test]
-    fn what_no_uri_may_have_is_percent_encoded() {
-        for (target, carried) in [
+    fn percent_encodes_invalid_uri_bytes() {
+        for (target, expected) in [
             (&b"/<a>`b?c`"[..], "/%3Ca%3E%60b?c`"),
             (b"/\"a\"?\"b\"<>", "/\"a\"?%22b%22%3C%3E"),
             (b"/caf\xe9", "/caf%E9"),
             (b"/\xc3\xa4?\xe4", "/\u{e4}?%E4"),
         ] {
-            assert_eq!(parsed(target).as_deref(), Ok(carried));
+            assert_eq!(parsed(target).as_deref(), Ok(expected));
         }
     }
 
     #[test]
-    fn an_absolute_target_names_host_and_path() {
-        for (target, carried) in [
+    fn parses_absolute_form() {
+        for (target, expected) in [
             ("http://x.y:8/a?b", "http://x.y:8/a?b"),
             ("HTTPS://x", "https://x/"),
             ("http://x?a=/b", "http://x/?a=/b"),
         ] {
-            assert_eq!(parsed(target.as_bytes()).as_deref(), Ok(carried));
+            assert_eq!(parsed(target.as_bytes()).as_deref(), Ok(expected));
         }
-        for wrong in ["ftp://x/", "x:80", "a", "?a", "*", "http:/x", "/a#b", "http://x/#b"] {
-            assert_eq!(parsed(wrong.as_bytes()), Err(Failure::BadRequest), "{wrong}");
+        for invalid in ["ftp://x/", "x:80", "a", "?a", "*", "http:/x", "/a#b", "http://x/#b"] {
+            assert_eq!(parsed(invalid.as_bytes()), Err(Failure::BadRequest), "{invalid}");
         }
-        for wrong in ["http://", "http:///a", "http://a b/"] {
-            assert_eq!(parsed(wrong.as_bytes()), Err(Failure::InvalidHost), "{wrong}");
+        for invalid in ["http://", "http:///a", "http://a b/"] {
+            assert_eq!(parsed(invalid.as_bytes()), Err(Failure::InvalidHost), "{invalid}");
         }
         assert_eq!(parse(Bytes::from("*"), &Method::OPTIONS).unwrap().path(), "*");
     }
 
     #[test]
-    fn a_target_has_a_length() {
+    fn limits_target_length() {
         let long = |byte: &str, count: usize| parsed(format!("/{}", byte.repeat(count)).as_bytes());
         assert_eq!(long("a", MAX - 1).unwrap().len(), MAX);
         assert_eq!(long("a", MAX), Err(Failure::TargetTooLong));

@@ -27,14 +27,14 @@ struct Streams {
     data_done: bool,
     request_done: bool,
     respond: SendResponse<Bytes>,
-    answer: Option<SendStream<Bytes>>,
+    response: Option<SendStream<Bytes>>,
     /// The piece that is queued and waits for window.
-    waiting: Bytes,
+    pending: Bytes,
     /// The answer ends after what is queued.
-    ends: bool,
+    end_queued: bool,
     ended: bool,
     /// The client was told to ask by HTTP/1.1: that reset was this node's.
-    sent_away: bool,
+    http1_required: bool,
 }
 
 impl Http2 {
@@ -44,17 +44,17 @@ impl Http2 {
             data_done: false,
             request_done: false,
             respond,
-            answer: None,
-            waiting: Bytes::new(),
-            ends: false,
+            response: None,
+            pending: Bytes::new(),
+            end_queued: false,
             ended: false,
-            sent_away: false,
+            http1_required: false,
         };
         Http2 { streams: Mutex::new(streams), stats: ExchangeStats::default() }
     }
 
     /// Joins what waits of the request's body. Returns true if more of it may come.
-    pub(crate) fn gather(&self) -> bool {
+    pub(crate) fn coalesce(&self) -> bool {
         let streams = &mut *self.streams.lock();
         streams.request.gather();
         !streams.data_done
@@ -71,8 +71,8 @@ fn needs_http1(head: &ResponseHeader) -> bool {
 }
 
 /// h2 sends nothing on a stream that the client has just reset: it is gone, and nothing went wrong here.
-fn taken_back(what: &'static str, error: h2::Error) -> Box<Error> {
-    Error::because(ErrorType::WriteError, what, error).into_down()
+fn client_reset(context: &'static str, error: h2::Error) -> Box<Error> {
+    Error::because(ErrorType::WriteError, context, error).into_down()
 }
 
 impl Exchange for Http2 {
@@ -109,14 +109,14 @@ impl Exchange for Http2 {
     }
 
     /// Ready once the client has reset the stream, or its connection is gone.
-    fn poll_gone(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
+    fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
         let streams = &mut *self.streams.lock();
-        if streams.sent_away {
+        if streams.http1_required {
             // What is left of the answer is read all the same, so that log and metrics know what came.
             return Poll::Pending;
         }
-        let reset = match &mut streams.answer {
-            Some(answer) => ready!(answer.poll_reset(cx)),
+        let reset = match &mut streams.response {
+            Some(response) => ready!(response.poll_reset(cx)),
             None => ready!(streams.respond.poll_reset(cx)),
         };
         let reason = reset.map_or_else(|error| error.to_string(), |reason| reason.to_string());
@@ -134,7 +134,7 @@ impl Exchange for Http2 {
         }
         if needs_http1(&head) {
             streams.respond.send_reset(Reason::HTTP_1_1_REQUIRED);
-            (streams.ended, streams.sent_away) = (true, true);
+            (streams.ended, streams.http1_required) = (true, true);
             self.stats.set_response_head(head);
             return Ok(());
         }
@@ -144,10 +144,10 @@ impl Exchange for Http2 {
         let response = Response::from_parts(parts, ());
         if head.status.is_informational() {
             let sent = streams.respond.send_informational(response);
-            return sent.map_err(|error| taken_back("sending an informational answer", error));
+            return sent.map_err(|error| client_reset("sending an informational answer", error));
         }
-        let answer = streams.respond.send_response(response, end);
-        streams.answer = Some(answer.map_err(|error| taken_back("sending an answer's head", error))?);
+        let response = streams.respond.send_response(response, end);
+        streams.response = Some(response.map_err(|error| client_reset("sending an answer's head", error))?);
         streams.ended = end;
         self.stats.set_response_head(head);
         Ok(())
@@ -155,9 +155,9 @@ impl Exchange for Http2 {
 
     fn queue(&self, data: Bytes, end: bool) -> Result<()> {
         let streams = &mut *self.streams.lock();
-        debug_assert!(streams.waiting.is_empty(), "one piece at a time");
-        streams.waiting = data;
-        streams.ends = end;
+        debug_assert!(streams.pending.is_empty(), "one piece at a time");
+        streams.pending = data;
+        streams.end_queued = end;
         Ok(())
     }
 
@@ -169,28 +169,28 @@ impl Exchange for Http2 {
     /// Hands what is queued to h2, as the client's window allows.
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let streams = &mut *self.streams.lock();
-        let Some(answer) = streams.answer.as_mut().filter(|_| !streams.ended) else {
-            streams.waiting.clear();
+        let Some(response) = streams.response.as_mut().filter(|_| !streams.ended) else {
+            streams.pending.clear();
             return Poll::Ready(Ok(()));
         };
-        while !streams.waiting.is_empty() {
-            answer.reserve_capacity(streams.waiting.len());
-            let granted = match ready!(answer.poll_capacity(cx)) {
+        while !streams.pending.is_empty() {
+            response.reserve_capacity(streams.pending.len());
+            let granted = match ready!(response.poll_capacity(cx)) {
                 Some(granted) => granted.or_err(ErrorType::WriteError, "sending an answer")?,
                 None => return Poll::Ready(Error::e_explain(ErrorType::WriteError, "the client closed")),
             };
-            let piece = streams.waiting.split_to(granted.min(streams.waiting.len()));
-            if piece.is_empty() {
+            let chunk = streams.pending.split_to(granted.min(streams.pending.len()));
+            if chunk.is_empty() {
                 continue;
             }
-            self.stats.count_sent(piece.len());
-            let last = streams.ends && streams.waiting.is_empty();
-            answer.send_data(piece, last).or_err(ErrorType::WriteError, "sending an answer")?;
+            self.stats.count_sent(chunk.len());
+            let last = streams.end_queued && streams.pending.is_empty();
+            response.send_data(chunk, last).or_err(ErrorType::WriteError, "sending an answer")?;
             streams.ended = last;
         }
-        if streams.ends && !streams.ended {
+        if streams.end_queued && !streams.ended {
             streams.ended = true;
-            let sent = answer.send_data(Bytes::new(), true);
+            let sent = response.send_data(Bytes::new(), true);
             return Poll::Ready(sent.or_err(ErrorType::WriteError, "ending an answer"));
         }
         Poll::Ready(Ok(()))
@@ -198,20 +198,20 @@ impl Exchange for Http2 {
 
     fn send_end(&self, trailers: Option<HeaderMap>) -> Result<()> {
         let streams = &mut *self.streams.lock();
-        let Some(answer) = streams.answer.as_mut().filter(|_| !streams.ended) else { return Ok(()) };
+        let Some(response) = streams.response.as_mut().filter(|_| !streams.ended) else { return Ok(()) };
         streams.ended = true;
         let sent = match trailers {
-            Some(trailers) => answer.send_trailers(trailers),
-            None => answer.send_data(Bytes::new(), true),
+            Some(trailers) => response.send_trailers(trailers),
+            None => response.send_data(Bytes::new(), true),
         };
-        sent.map_err(|error| taken_back("ending an answer", error))
+        sent.map_err(|error| client_reset("ending an answer", error))
     }
 
-    fn abandon(&self, why: Reason) {
+    fn abort(&self, reason: Reason) {
         let streams = &mut *self.streams.lock();
         if !streams.ended {
             streams.ended = true;
-            streams.respond.send_reset(why);
+            streams.respond.send_reset(reason);
         }
     }
 
@@ -220,7 +220,7 @@ impl Exchange for Http2 {
     }
 
     // The connection outlives each of its streams.
-    fn keep(&self, _: bool) {}
+    fn set_keep_alive(&self, _: bool) {}
 
     // There are no upgraded streams.
     fn poll_close_write(&self, _: &mut Context<'_>) -> Poll<()> {
@@ -240,15 +240,15 @@ mod tests {
 
     /// It was logged and counted as a fault of this node, with the status 0.
     #[tokio::test]
-    async fn a_request_that_is_taken_back_as_it_is_answered_is_the_clients_end() {
-        let (near, far) = tokio::io::duplex(1 << 16);
+    async fn reset_before_response_head_counts_as_client_close() {
+        let (server_io, client_io) = tokio::io::duplex(1 << 16);
         let client = tokio::spawn(async move {
-            let (mut client, connection) = h2::client::handshake(far).await.unwrap();
-            let (answer, _) = client.send_request(Request::get("http://x/").body(()).unwrap(), true).unwrap();
-            drop(answer);
+            let (mut client, connection) = h2::client::handshake(client_io).await.unwrap();
+            let (response, _) = client.send_request(Request::get("http://x/").body(()).unwrap(), true).unwrap();
+            drop(response);
             let _ = connection.await;
         });
-        let mut connection = h2::server::handshake(near).await.unwrap();
+        let mut connection = h2::server::handshake(server_io).await.unwrap();
         let (request, mut respond) = connection.accept().await.unwrap().unwrap();
         tokio::select! {
             reset = poll_fn(|cx| respond.poll_reset(cx)) => drop(reset.unwrap()),

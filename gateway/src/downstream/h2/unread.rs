@@ -9,17 +9,17 @@ use tokio::time::Instant;
 use super::exchange::Http2;
 
 /// How often they are joined at most: some thousand frames come meanwhile.
-const EVERY: Duration = Duration::from_millis(1);
+const INTERVAL: Duration = Duration::from_millis(1);
 
 /// See above.
-pub(crate) struct Unread {
+pub(crate) struct UnreadBodies {
     bodies: Vec<Weak<Http2>>,
     next: Instant,
 }
 
-impl Unread {
-    pub(crate) fn new() -> Unread {
-        Unread { bodies: Vec::new(), next: Instant::now() }
+impl UnreadBodies {
+    pub(crate) fn new() -> UnreadBodies {
+        UnreadBodies { bodies: Vec::new(), next: Instant::now() }
     }
 
     /// One more request, whose body is still to come.
@@ -28,12 +28,12 @@ impl Unread {
     }
 
     /// To be called each time the connection has been read.
-    pub(crate) fn gather(&mut self) {
+    pub(crate) fn coalesce(&mut self) {
         if self.bodies.is_empty() || Instant::now() < self.next {
             return;
         }
-        self.bodies.retain(|body| body.upgrade().is_some_and(|body| body.gather()));
-        self.next = Instant::now() + EVERY;
+        self.bodies.retain(|body| body.upgrade().is_some_and(|body| body.coalesce()));
+        self.next = Instant::now() + INTERVAL;
     }
 }
 
@@ -52,25 +52,25 @@ mod tests {
 
     /// h2 ends a connection on which a hundred wait, unless it is told to take more: each of them costs hundreds of bytes.
     #[tokio::test(start_paused = true)]
-    async fn single_bytes_that_nobody_reads_are_joined() {
+    async fn unread_single_byte_frames_are_coalesced() {
         const ROUNDS: usize = 100;
         const BYTES: usize = 50;
-        let (mut client, far) = duplex(1 << 16);
+        let (mut client, server_io) = duplex(1 << 16);
         let post = frame(HEADERS, END_HEADERS, 1, &request("POST", &[]));
         client.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &post].concat()).await.unwrap();
-        let mut connection = h2::server::handshake(far).await.unwrap();
+        let mut connection = h2::server::handshake(server_io).await.unwrap();
         let (request, respond) = connection.accept().await.unwrap().unwrap();
         let exchange = Arc::new(Http2::new(request.into_body(), respond));
-        let mut unread = Unread::new();
+        let mut unread = UnreadBodies::new();
         unread.add(&exchange);
         for _ in 0..ROUNDS {
             client.write_all(&frame(DATA, 0, 1, b"x").repeat(BYTES)).await.unwrap();
             let accepted = poll_fn(|cx| Poll::Ready(connection.poll_accept(cx))).await;
             assert!(accepted.is_pending(), "the connection has ended");
-            unread.gather();
-            advance(EVERY).await;
+            unread.coalesce();
+            advance(INTERVAL).await;
         }
-        let piece = poll_fn(|cx| exchange.poll_read(cx)).await.unwrap();
-        assert!(matches!(piece, BodyChunk::Data(data) if data == vec![b'x'; ROUNDS * BYTES]));
+        let chunk = poll_fn(|cx| exchange.poll_read(cx)).await.unwrap();
+        assert!(matches!(chunk, BodyChunk::Data(data) if data == vec![b'x'; ROUNDS * BYTES]));
     }
 }

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue};
 use piko_wire::{EndpointKey, Protocol, RouteKey, TenantId, headers};
 use tokio::sync::watch;
 pub(crate) use view::Explanation;
-use view::{Refusal, Row};
+use view::{ErrorView, Row};
 
 use super::head::host;
 use crate::cluster::{Status, Table};
@@ -41,49 +41,49 @@ pub(crate) struct Explainer {
 
 impl Explainer {
     /// What would become of the request, as things are.
-    pub(crate) fn explain(&self, question: Question<'_>) -> Explanation {
-        let (rule, tenant, found) = self.find(question);
-        let mut explained = Explanation {
+    pub(crate) fn explain(&self, query: Question<'_>) -> Explanation {
+        let (rule, tenant, found) = self.find(query);
+        let mut explanation = Explanation {
             node: self.table.local_id(),
             served: false,
             rule,
             endpoint: None,
             listener: None,
-            protocol: question.protocol,
+            protocol: query.protocol,
             error: None,
-            ways: Vec::new(),
+            candidates: Vec::new(),
             plugins: Vec::new(),
             limits: Vec::new(),
             notes: Vec::new(),
         };
         if !self.phase.borrow().is_ready() {
-            let words =
+            let note =
                 "this node is not ready (it starts, is drained, or leaves): balancers send it nothing";
-            explained.notes.push(words.to_owned());
+            explanation.notes.push(note.to_owned());
         }
         match found {
-            Ok(destination) => self.follow(&mut explained, &destination, question.protocol),
+            Ok(destination) => self.explain_route(&mut explanation, &destination, query.protocol),
             Err(failure) => {
-                self.ask_filters(&mut explained, Report::default());
-                explained.error = Some(Refusal::of(failure, None));
+                self.explain_filters(&mut explanation, Report::default());
+                explanation.error = Some(ErrorView::of(failure, None));
             }
         }
         if self.rules.load().requires_tokens {
-            let words =
+            let note =
                 "clients need a token that permits the endpoint: `piko token verify` asks whether one does";
-            explained.notes.push(words.to_owned());
+            explanation.notes.push(note.to_owned());
         }
         if let Some(tenant) = tenant {
-            explained
+            explanation
                 .notes
                 .push(format!("the name is looked up among the endpoints of tenant {}", tenant.as_str()));
         }
-        explained
+        explanation
     }
 
     /// The endpoint, by the rules of the proxy port, and in words by which of them.
-    fn find(&self, question: Question<'_>) -> (String, Option<TenantId>, Result<Destination, Failure>) {
-        let Question { endpoint, host, .. } = question;
+    fn find(&self, query: Question<'_>) -> (String, Option<TenantId>, Result<Destination, Failure>) {
+        let Question { endpoint, host, .. } = query;
         let rules = self.rules.load();
         let domain = host.and_then(|host| rules.domains.tenant(host)).cloned();
         let mut head = HeaderMap::new();
@@ -105,8 +105,8 @@ impl Explainer {
             };
             head.insert(headers::ENDPOINT, value);
         }
-        let asked = host::find(&head, host, &rules.domains);
-        let rule = match &asked {
+        let requested = host::find(&head, host, &rules.domains);
+        let rule = match &requested {
             Ok(RequestedName::Exact(id)) => {
                 format!("`x-piko-endpoint: {id}` names it, and wins over any host")
             }
@@ -118,55 +118,55 @@ impl Explainer {
             Ok(RequestedName::Host(host)) => {
                 format!("the first label of the host {host} (proxy.domains is empty), or a wildcard above it")
             }
-            Err(Failure::MissingEndpoint) => match rules.domains.shown() {
-                shown if shown.is_empty() => {
+            Err(Failure::MissingEndpoint) => match rules.domains.display_list() {
+                display_list if display_list.is_empty() => {
                     "the host names none: it is an address, or a single label".to_owned()
                 }
-                shown => format!("the host names none: it is below none of the domains {shown}"),
+                display_list => format!("the host names none: it is below none of the domains {display_list}"),
             },
             Err(_) => "what is asked for can be no endpoint's name".to_owned(),
         };
-        let found = asked.and_then(|asked| self.router.resolve(&tenant, &asked));
+        let found = requested.and_then(|requested| self.router.resolve(&tenant, &requested));
         (rule, tenant, found)
     }
 
-    fn follow(&self, explained: &mut Explanation, destination: &Destination, protocol: Protocol) {
+    fn explain_route(&self, explanation: &mut Explanation, destination: &Destination, protocol: Protocol) {
         let listener = destination.listener();
         let route = listener.by(protocol);
         if listener != destination.endpoint {
-            explained.listener = Some(listener.to_string());
+            explanation.listener = Some(listener.to_string());
         }
-        explained.endpoint = Some(destination.endpoint.to_string());
+        explanation.endpoint = Some(destination.endpoint.to_string());
         let (endpoint, listener) = (&destination.endpoint, &listener);
-        self.ask_filters(
-            explained,
+        self.explain_filters(
+            explanation,
             Report { endpoint: Some(endpoint), listener: Some(listener), ..Report::default() },
         );
-        let ways = self.router.candidates(&route);
-        explained.served = ways.iter().any(|way| {
-            !matches!(way.state, CandidateState::Leaving | CandidateState::NoLink | CandidateState::AlsoHere)
+        let candidates = self.router.candidates(&route);
+        explanation.served = candidates.iter().any(|candidate| {
+            !matches!(candidate.state, CandidateState::Leaving | CandidateState::NoLink | CandidateState::AlsoHere)
         });
-        explained.ways = ways.into_iter().map(|way| Row::of(way, &explained.node)).collect();
-        explained.ways.extend(self.out_of_reach(&route));
-        if !explained.served {
+        explanation.candidates = candidates.into_iter().map(|candidate| Row::of(candidate, &explanation.node)).collect();
+        explanation.candidates.extend(self.unreachable_nodes(&route));
+        if !explanation.served {
             let (failure, gone) = self.router.no_upstream_reason(&route, &[]);
-            explained.error = Some(Refusal::of(failure, gone.map(|gone| gone.as_secs())));
+            explanation.error = Some(ErrorView::of(failure, gone.map(|gone| gone.as_secs())));
         }
-        explained.notes.extend(self.namesakes(listener));
+        explanation.notes.extend(self.same_name_notes(listener));
     }
 
     /// Walks the filters that the request would pass.
-    fn ask_filters(&self, explained: &mut Explanation, mut report: Report<'_>) {
+    fn explain_filters(&self, explanation: &mut Explanation, mut report: Report<'_>) {
         let policies = &self.rules.load().policies;
         policies
             .get(report.endpoint.map(|endpoint| policies.id(endpoint)).unwrap_or_default())
             .explain(&mut report);
-        (explained.plugins, explained.limits) = (report.plugins, report.limits);
-        explained.notes.extend(report.notes);
+        (explanation.plugins, explanation.limits) = (report.plugins, report.limits);
+        explanation.notes.extend(report.notes);
     }
 
     /// Nodes that had it when they were last heard of.
-    fn out_of_reach(&self, route: &RouteKey) -> Vec<Row> {
+    fn unreachable_nodes(&self, route: &RouteKey) -> Vec<Row> {
         let nodes = self.table.nodes().into_iter().filter(|node| node.status == Status::Unreachable);
         let row = |node: crate::cluster::NodeView| {
             let listed = node.endpoints.get(route)?;
@@ -186,7 +186,7 @@ impl Explainer {
     }
 
     /// The same name in other tenants: a common mistake.
-    fn namesakes(&self, listener: &EndpointKey) -> Vec<String> {
+    fn same_name_notes(&self, listener: &EndpointKey) -> Vec<String> {
         let mut owners: Vec<_> = self
             .table
             .nodes()

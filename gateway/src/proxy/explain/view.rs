@@ -25,8 +25,8 @@ pub(crate) struct Explanation {
     pub(super) protocol: Protocol,
     /// What the client would read, if nobody takes it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) error: Option<Refusal>,
-    pub(super) ways: Vec<Row>,
+    pub(super) error: Option<ErrorView>,
+    pub(super) candidates: Vec<Row>,
     /// The plugins that see it, in their order. Each may answer it, or send it elsewhere.
     pub(super) plugins: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -36,10 +36,10 @@ pub(crate) struct Explanation {
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Refusal {
+pub(super) struct ErrorView {
     pub(super) code: &'static str,
     pub(super) status: u16,
-    pub(super) words: &'static str,
+    pub(super) message: &'static str,
     /// For how many seconds the endpoint has had no upstream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) gone_s: Option<u64>,
@@ -64,27 +64,27 @@ pub(super) struct Row {
     pub(super) tried_in_secs: Option<u64>,
 }
 
-impl Refusal {
-    pub(super) fn of(failure: Failure, gone_s: Option<u64>) -> Refusal {
+impl ErrorView {
+    pub(super) fn of(failure: Failure, gone_s: Option<u64>) -> ErrorView {
         let reply = failure.reply();
-        Refusal { code: reply.code, status: reply.status.as_u16(), words: reply.message, gone_s }
+        ErrorView { code: reply.code, status: reply.status.as_u16(), message: reply.message, gone_s }
     }
 }
 
 impl Row {
-    pub(super) fn of(way: CandidateView, local: &NodeId) -> Row {
-        let (state, share, inflight) = (way.state.as_str(), round(way.share), way.inflight);
-        match way.to {
+    pub(super) fn of(candidate: CandidateView, local: &NodeId) -> Row {
+        let (state, share, inflight) = (candidate.state.as_str(), round(candidate.share), candidate.inflight);
+        match candidate.to {
             To::Here { agent, addr, down, out } => {
                 let out = out.filter(|_| !down);
-                let why = match way.state {
+                let why = match candidate.state {
                     CandidateState::Good => "an agent of this node".to_owned(),
                     CandidateState::Ejected if down => {
                         "its own health probe says that the service does not work".to_owned()
                     }
                     CandidateState::Ejected | CandidateState::HalfOpen => {
                         let fault = out.map_or("fails", |(fault, _)| fault.as_str());
-                        let next = if way.state == CandidateState::HalfOpen {
+                        let next = if candidate.state == CandidateState::HalfOpen {
                             ": the next request that may be repeated tries it"
                         } else {
                             ""
@@ -112,7 +112,7 @@ impl Row {
             }
             To::Node { id, upstreams, aside, through } => {
                 let by = through.map(|via| format!(" by way of node {via}")).unwrap_or_default();
-                let why = match way.state {
+                let why = match candidate.state {
                     CandidateState::Good => {
                         format!("agents of another node{by}; {aside} of them set aside there")
                     }

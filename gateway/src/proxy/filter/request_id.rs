@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     /// What a head with these ids has when it is settled.
-    fn settled(policy: RequestIds, ids: &[&str]) -> Vec<String> {
+    fn assigned(policy: RequestIds, ids: &[&str]) -> Vec<String> {
         let mut head = RequestHeader::build("GET", b"/", None).unwrap();
         for id in ids {
             head.append_header(REQUEST_ID, HeaderValue::from_bytes(id.as_bytes()).unwrap()).unwrap();
@@ -95,24 +95,24 @@ mod tests {
     }
 
     #[test]
-    fn a_clients_id_is_taken_where_it_is_one_and_replaced_where_it_is_none() {
+    fn keeps_valid_client_id_and_replaces_invalid() {
         let longest = "a".repeat(MAX_LENGTH);
-        for good in ["a", "0190a5c0-7b6e-7c3a-9f3e-1d2c3b4a5f60", "Root=1-67891233;Self=x", &longest] {
-            assert_eq!(settled(RequestIds::Take, &[good]), [good]);
+        for valid in ["a", "0190a5c0-7b6e-7c3a-9f3e-1d2c3b4a5f60", "Root=1-67891233;Self=x", &longest] {
+            assert_eq!(assigned(RequestIds::Take, &[valid]), [valid]);
         }
         let too_long = "a".repeat(MAX_LENGTH + 1);
-        for bad in [&[][..], &[""], &["a b"], &["a\tb"], &["\u{e4}"], &["a", "a"], &[&too_long]] {
-            let made = settled(RequestIds::Take, bad);
-            assert_eq!(made.len(), 1, "{bad:?}");
-            assert!(made[0].len() == 32 && made[0].bytes().all(|byte| byte.is_ascii_hexdigit()), "{made:?}");
+        for invalid in [&[][..], &[""], &["a b"], &["a\tb"], &["\u{e4}"], &["a", "a"], &[&too_long]] {
+            let generated = assigned(RequestIds::Take, invalid);
+            assert_eq!(generated.len(), 1, "{invalid:?}");
+            assert!(generated[0].len() == 32 && generated[0].bytes().all(|byte| byte.is_ascii_hexdigit()), "{generated:?}");
         }
     }
 
     #[test]
-    fn an_id_is_made_for_every_request_or_for_none_as_configured() {
-        let (one, other) = (settled(RequestIds::Make, &["a"]), settled(RequestIds::Make, &["a"]));
+    fn make_always_generates_and_pass_never_does() {
+        let (one, other) = (assigned(RequestIds::Make, &["a"]), assigned(RequestIds::Make, &["a"]));
         assert!(one[0].len() == 32 && one != other && one[0] != "a");
-        assert_eq!(settled(RequestIds::Pass, &["a b", "c"]), ["a b", "c"]);
-        assert!(settled(RequestIds::Pass, &[]).is_empty());
+        assert_eq!(assigned(RequestIds::Pass, &["a b", "c"]), ["a b", "c"]);
+        assert!(assigned(RequestIds::Pass, &[]).is_empty());
     }
 }

@@ -7,59 +7,59 @@ use piko_wire::{EndpointId, EndpointKey, headers};
 use pingora_http::RequestHeader;
 
 use crate::error::Failure;
-use crate::proxy::head::parse::{Carrier, Framing, ParsedHead, Upgrade};
+use crate::proxy::head::parse::{TcpEncoding, Framing, ParsedHead, Upgrade};
 
 /// Builds the HTTP/2 request head (RFC 9113, section 8.3) in one pass over the client's headers.
 pub(crate) fn upstream_request(
     head: &RequestHeader,
-    incoming: &ParsedHead,
+    parsed: &ParsedHead,
     listener: &EndpointKey,
 ) -> Result<request::Parts, Failure> {
-    let mut fields = HeaderMap::with_capacity(head.headers.len() + 8);
+    let mut headers = HeaderMap::with_capacity(head.headers.len() + 8);
     for (name, value) in &head.headers {
         if headers::is_not_forwarded(name) {
             continue;
         }
-        fields.append(name.clone(), value.clone());
+        headers.append(name.clone(), value.clone());
     }
     if head.headers.get_all(header::TE).into_iter().any(|te| headers::has_token(te, "trailers")) {
-        fields.insert(header::TE, HeaderValue::from_static("trailers"));
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
     }
     // docker and kubectl announce an empty body with an upgrade. What follows on the stream is the new
     // protocol's, and h2 would reset it for the length (RFC 9113, section 8.1.1).
-    if let (Framing::Length(length), None) = (incoming.body, &incoming.upgrade) {
-        fields.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
+    if let (Framing::Length(length), None) = (parsed.body, &parsed.upgrade) {
+        headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
     for (name, value) in listener.headers() {
         let value = HeaderValue::from_str(value).map_err(|_| Failure::InvalidEndpoint)?;
-        fields.insert(name, value);
+        headers.insert(name, value);
     }
     let mut request = Request::new(());
-    match &incoming.upgrade {
-        Some(Upgrade::Tcp(_, carrier)) => {
-            if *carrier == Carrier::Messages {
-                fields.insert(headers::UPGRADE, HeaderValue::from_static("websocket"));
+    match &parsed.upgrade {
+        Some(Upgrade::Tcp(_, encoding)) => {
+            if *encoding == TcpEncoding::WebSocket {
+                headers.insert(headers::UPGRADE, HeaderValue::from_static("websocket"));
             }
             *request.method_mut() = Method::CONNECT;
             *request.uri_mut() = connect_target(&listener.endpoint)?;
         }
         upgrade => {
             if let Some(Upgrade::Service(protocols)) = upgrade {
-                fields.insert(headers::UPGRADE, protocols.clone());
+                headers.insert(headers::UPGRADE, protocols.clone());
             }
             *request.method_mut() = head.method.clone();
-            *request.uri_mut() = target(head, incoming)?;
+            *request.uri_mut() = target(head, parsed)?;
         }
     }
     *request.version_mut() = Version::HTTP_2;
-    *request.headers_mut() = fields;
+    *request.headers_mut() = headers;
     Ok(request.into_parts().0)
 }
 
 /// Host, path and query as the client has them.
-fn target(head: &RequestHeader, incoming: &ParsedHead) -> Result<Uri, Failure> {
+fn target(head: &RequestHeader, parsed: &ParsedHead) -> Result<Uri, Failure> {
     // HTTP/1.0 need not name a host, but a URI with a scheme must have one.
-    let authority = incoming.authority.clone().unwrap_or_else(|| Authority::from_static("localhost"));
+    let authority = parsed.authority.clone().unwrap_or_else(|| Authority::from_static("localhost"));
     let path = head.uri.path_and_query().cloned();
     let mut target = uri::Parts::default();
     target.scheme = Some(Scheme::HTTP);
@@ -96,7 +96,7 @@ pub(crate) fn downstream_response(mut head: response::Parts) -> Result<response:
 }
 
 /// The 101 for a client whose upgrade the service (or, for TCP, the agent) took.
-pub(crate) fn switching(
+pub(crate) fn switching_protocols(
     mut head: response::Parts,
     protocol: HeaderValue,
     accept: Option<HeaderValue>,
@@ -114,10 +114,10 @@ pub(crate) fn switching(
 
 /// Drops what is between nodes and agents only. [`headers::ERROR`] stays: it tells a client that an agent,
 /// and not the service, answered.
-fn strip_private(fields: &mut HeaderMap) {
-    if fields.keys().any(|name| name.as_str().starts_with("x-piko-")) {
+fn strip_private(headers: &mut HeaderMap) {
+    if headers.keys().any(|name| name.as_str().starts_with("x-piko-")) {
         for name in headers::PRIVATE.iter().filter(|name| **name != headers::ERROR) {
-            fields.remove(name);
+            headers.remove(name);
         }
     }
 }

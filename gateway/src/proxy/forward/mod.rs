@@ -88,7 +88,7 @@ impl Dispatch for Forward<'_> {
     fn retry_facts(&self) -> RetryFacts {
         RetryFacts {
             idempotent: self.idempotent,
-            replayable: self.body.is_held(),
+            replayable: self.body.is_replayable(),
             attempts: self.ctx.attempts.count,
         }
     }
@@ -168,7 +168,7 @@ impl Forward<'_> {
         };
         let facts = RetryFacts {
             idempotent: *idempotent,
-            replayable: body.is_held(),
+            replayable: body.is_replayable(),
             attempts: attempt.ctx.attempts.count,
         };
         if may_retry(point, facts) && attempt.has_alternative() {

@@ -12,7 +12,7 @@ use piko_wire::headers;
 use tokio::task::yield_now;
 
 use super::error::AttemptError;
-use super::response_body::{FULL, SMALL};
+use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
@@ -22,10 +22,10 @@ use crate::transport::Abort as _;
 /// A request's body: what was read of it, and what is still to come.
 pub(crate) struct RequestBody {
     /// What was read so far, in order.
-    held: Vec<Bytes>,
-    held_bytes: usize,
+    buffered: Vec<Bytes>,
+    buffered_bytes: usize,
     /// More was read than is kept.
-    lost: bool,
+    overflowed: bool,
     /// All of it was read. Its trailers, if it had some.
     ended: Option<Option<HeaderMap>>,
 }
@@ -33,43 +33,43 @@ pub(crate) struct RequestBody {
 impl RequestBody {
     /// `empty`: there is no body.
     pub(crate) fn new(empty: bool) -> RequestBody {
-        RequestBody { held: Vec::new(), held_bytes: 0, lost: false, ended: empty.then_some(None) }
+        RequestBody { buffered: Vec::new(), buffered_bytes: 0, overflowed: false, ended: empty.then_some(None) }
     }
 
     /// There is nothing to send after the request's head.
     pub(crate) fn is_empty(&self) -> bool {
-        self.held.is_empty() && matches!(self.ended, Some(None))
+        self.buffered.is_empty() && matches!(self.ended, Some(None))
     }
 
     /// All that was read can be sent again.
-    pub(crate) fn is_held(&self) -> bool {
-        !self.lost
+    pub(crate) fn is_replayable(&self) -> bool {
+        !self.overflowed
     }
 
     /// Reads the whole body of a request for an upgrade: nobody acts on half of one. It is held, so that it can be
     /// sent to one upstream after another. Its trailers, if any, are dropped: the new protocol has none.
-    pub(crate) async fn read_whole(
+    pub(crate) async fn read_to_end(
         &mut self,
         client: &Client,
-        silence: Option<Duration>,
+        idle_timeout: Option<Duration>,
     ) -> Result<Vec<Bytes>, AttemptError> {
         const { assert!(MAX_UPGRADE_BODY <= MAX_RETRY_BUFFER) };
-        let until = Instant::now() + UPGRADE_BODY_TIME;
+        let deadline = Instant::now() + UPGRADE_BODY_TIME;
         while self.ended.is_none() {
-            let left = until.saturating_duration_since(Instant::now());
+            let left = deadline.saturating_duration_since(Instant::now());
             match client
-                .read(Some(silence.map_or(left, |silence| silence.min(left))))
+                .read(Some(idle_timeout.map_or(left, |idle_timeout| idle_timeout.min(left))))
                 .await
                 .map_err(AttemptError::Client)?
             {
-                BodyChunk::Data(data) => self.hold(&data),
+                BodyChunk::Data(data) => self.buffer(&data),
                 BodyChunk::Trailers(_) | BodyChunk::End => self.ended = Some(None),
             }
-            if self.held_bytes > MAX_UPGRADE_BODY {
+            if self.buffered_bytes > MAX_UPGRADE_BODY {
                 return Err(AttemptError::fatal(Failure::UpgradeBodyTooLarge));
             }
         }
-        Ok(self.held.clone())
+        Ok(self.buffered.clone())
     }
 
     /// Sends the body, then watches for the client to go. Returns only when the client is gone or too
@@ -79,34 +79,34 @@ impl RequestBody {
         client: &Client,
         stream: &mut Sender,
         progress: &Progress,
-        silence: Option<Duration>,
-        sent_whole: bool,
+        idle_timeout: Option<Duration>,
+        already_sent: bool,
     ) -> AttemptError {
-        if !sent_whole && let Err(error) = self.copy(client, stream, progress, silence).await {
+        if !already_sent && let Err(error) = self.copy(client, stream, progress, idle_timeout).await {
             // A body that broke off must not look like one that ended.
             stream.cancel();
             return error;
         }
-        self.outlast(client).await
+        self.drain_until_disconnect(client).await
     }
 
     /// Passes an answer on that does not need the rest of the body, unless the client goes before its end.
     pub(crate) async fn discard_during(
         &mut self,
         client: &Client,
-        passing: impl Future<Output = Result<(), AttemptError>>,
+        forwarding: impl Future<Output = Result<(), AttemptError>>,
     ) -> Result<(), AttemptError> {
         tokio::select! {
             biased;
-            passed = passing => passed,
-            gone = self.outlast(client) => Err(gone),
+            result = forwarding => result,
+            disconnected = self.drain_until_disconnect(client) => Err(disconnected),
         }
     }
 
     /// Reads and drops what is left of the body, then waits for the client to go.
-    async fn outlast(&mut self, client: &Client) -> AttemptError {
+    async fn drain_until_disconnect(&mut self, client: &Client) -> AttemptError {
         match self.discard(client).await {
-            Ok(()) => AttemptError::Client(client.gone().await),
+            Ok(()) => AttemptError::Client(client.disconnected().await),
             Err(error) => error,
         }
     }
@@ -117,21 +117,21 @@ impl RequestBody {
         client: &Client,
         stream: &mut Sender,
         progress: &Progress,
-        silence: Option<Duration>,
+        idle_timeout: Option<Duration>,
     ) -> Result<(), AttemptError> {
-        for piece in self.held.clone() {
-            if stream.data(piece, false).await.is_err() {
+        for chunk in self.buffered.clone() {
+            if stream.data(chunk, false).await.is_err() {
                 return Ok(());
             }
         }
         while self.ended.is_none() {
-            let piece = client.read(silence).await.map_err(AttemptError::Client)?;
-            let Some(data) = self.data(piece) else { break };
+            let chunk = client.read(idle_timeout).await.map_err(AttemptError::Client)?;
+            let Some(data) = self.data(chunk) else { break };
             progress.touch();
-            let small = data.len() < SMALL;
-            let data = self.gather(client, data)?;
-            let joined = small && data.len() >= SMALL;
-            self.hold(&data);
+            let small = data.len() < SMALL_CHUNK;
+            let data = self.coalesce(client, data)?;
+            let joined = small && data.len() >= SMALL_CHUNK;
+            self.buffer(&data);
             let end = self.ended.is_none() && client.body_ended();
             if end {
                 self.ended = Some(None);
@@ -150,7 +150,7 @@ impl RequestBody {
         }
         progress.touch();
         // An upstream that takes no more says why by its answer.
-        let _ = match self.ended.as_ref().and_then(Option::as_ref).filter(|fields| !fields.is_empty()) {
+        let _ = match self.ended.as_ref().and_then(Option::as_ref).filter(|trailers| !trailers.is_empty()) {
             Some(trailers) => stream.trailers(trailers.clone()),
             None => stream.finish(),
         };
@@ -159,14 +159,14 @@ impl RequestBody {
 
     /// Makes one piece of small ones that have come together: h2 ends a whole tunnel on which very many wait for a
     /// service that is slow. What ends the body is kept behind them.
-    fn gather(&mut self, client: &Client, first: Bytes) -> Result<Bytes, AttemptError> {
-        if first.len() >= SMALL || client.body_ended() {
+    fn coalesce(&mut self, client: &Client, first: Bytes) -> Result<Bytes, AttemptError> {
+        if first.len() >= SMALL_CHUNK || client.body_ended() {
             return Ok(first);
         }
         let mut all = BytesMut::from(&*first);
-        while all.len() < FULL && self.ended.is_none() && !client.body_ended() {
-            let Some(piece) = tokio::task::unconstrained(client.read(None)).now_or_never() else { break };
-            if let Some(more) = self.data(piece.map_err(AttemptError::Client)?) {
+        while all.len() < COALESCED_CHUNK && self.ended.is_none() && !client.body_ended() {
+            let Some(chunk) = tokio::task::unconstrained(client.read(None)).now_or_never() else { break };
+            if let Some(more) = self.data(chunk.map_err(AttemptError::Client)?) {
                 all.extend_from_slice(&more);
             }
         }
@@ -174,8 +174,8 @@ impl RequestBody {
     }
 
     /// The data of a piece. `None`: it ended the body, and the end is kept, with trailers as they go on.
-    fn data(&mut self, piece: BodyChunk) -> Option<Bytes> {
-        match piece {
+    fn data(&mut self, chunk: BodyChunk) -> Option<Bytes> {
+        match chunk {
             BodyChunk::Data(data) => return Some(data),
             BodyChunk::Trailers(mut trailers) => {
                 headers::strip_trailers(&mut trailers);
@@ -186,17 +186,17 @@ impl RequestBody {
         None
     }
 
-    fn hold(&mut self, data: &Bytes) {
-        self.held_bytes += data.len();
-        if self.lost || self.held_bytes > MAX_RETRY_BUFFER {
-            self.lost = true;
-            self.held.clear();
+    fn buffer(&mut self, data: &Bytes) {
+        self.buffered_bytes += data.len();
+        if self.overflowed || self.buffered_bytes > MAX_RETRY_BUFFER {
+            self.overflowed = true;
+            self.buffered.clear();
             return;
         }
-        match self.held.last_mut().filter(|last| last.len() + data.len() <= SMALL) {
+        match self.buffered.last_mut().filter(|last| last.len() + data.len() <= SMALL_CHUNK) {
             // By itself, each byte would cost dozens.
             Some(last) => *last = [&**last, &**data].concat().into(),
-            None => self.held.push(data.clone()),
+            None => self.buffered.push(data.clone()),
         }
     }
 
@@ -204,10 +204,10 @@ impl RequestBody {
     /// has sent all.
     async fn discard(&mut self, client: &Client) -> Result<(), AttemptError> {
         while self.ended.is_none() {
-            let piece = client.read(None).await.map_err(AttemptError::Client)?;
-            if let Some(data) = self.data(piece) {
+            let chunk = client.read(None).await.map_err(AttemptError::Client)?;
+            if let Some(data) = self.data(chunk) {
                 // Its answer may be that no service got the request: then another upstream gets all of it.
-                self.hold(&data);
+                self.buffer(&data);
             }
         }
         Ok(())
@@ -220,13 +220,13 @@ mod tests {
 
     /// One that trickled cost 33 bytes for each of its own.
     #[test]
-    fn a_body_of_single_bytes_is_held_in_few_pieces() {
+    fn single_bytes_are_buffered_in_few_chunks() {
         let mut upload = RequestBody::new(false);
         let body: Vec<u8> = (0..MAX_RETRY_BUFFER).map(|n| n as u8).collect();
         for byte in body.chunks(1) {
-            upload.hold(&Bytes::copy_from_slice(byte));
+            upload.buffer(&Bytes::copy_from_slice(byte));
         }
-        assert!(upload.is_held() && upload.held.concat() == body);
-        assert!(upload.held.len() <= MAX_RETRY_BUFFER / SMALL);
+        assert!(upload.is_replayable() && upload.buffered.concat() == body);
+        assert!(upload.buffered.len() <= MAX_RETRY_BUFFER / SMALL_CHUNK);
     }
 }

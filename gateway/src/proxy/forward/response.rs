@@ -103,7 +103,7 @@ async fn send_error_page(
     page: &Page,
     mut head: ResponseHeader,
 ) -> Result<(), AttemptError> {
-    let body = page.settle(&mut head, &attempt.session.req_header().headers).map_err(AttemptError::Client)?;
+    let body = page.render(&mut head, &attempt.session.req_header().headers).map_err(AttemptError::Client)?;
     filter_head(attempt, &mut head).await?;
     // RFC 9110, section 9.3.2.
     let empty = attempt.session.req_header().method == Method::HEAD;

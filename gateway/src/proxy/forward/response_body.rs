@@ -9,16 +9,16 @@ use piko_wire::headers;
 use crate::transport::is_graceful_end;
 
 /// A piece of fewer bytes is gathered with those that have come with it.
-pub(crate) const SMALL: usize = 1 << 10;
+pub(crate) const SMALL_CHUNK: usize = 1 << 10;
 /// A gathered piece has about so many: a frame of HTTP/2.
-pub(crate) const FULL: usize = 16 << 10;
+pub(crate) const COALESCED_CHUNK: usize = 16 << 10;
 
 /// A body that arrives on a stream. The window of a piece is given back when the next is asked for, so
 /// that a client that reads slowly slows the service, and nothing in between fills up.
 pub(crate) struct ResponseBody {
     body: Receiver,
     /// What ended the body, while the pieces before it are handed on.
-    broken: Option<ReceiveError>,
+    error: Option<ReceiveError>,
 }
 
 /// A piece of an answer's body.
@@ -31,7 +31,7 @@ pub(crate) enum Next {
 
 impl ResponseBody {
     pub(crate) fn new(stream: Receiver) -> ResponseBody {
-        ResponseBody { body: stream, broken: None }
+        ResponseBody { body: stream, error: None }
     }
 
     /// Says that this is a byte stream, whose reader may pause for longer: see [`Receiver::extend_timeout`].
@@ -46,49 +46,49 @@ impl ResponseBody {
 
     /// Has its end arrived, with nothing more to read? If it broke off, the next piece tells.
     pub(crate) fn is_ended(&self) -> bool {
-        self.broken.is_none() && self.body.is_end_stream()
+        self.error.is_none() && self.body.is_end_stream()
     }
 
     /// The next piece. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Next, ReceiveError> {
-        if let Some(broken) = self.broken.take() {
-            return Err(broken);
+        if let Some(error) = self.error.take() {
+            return Err(error);
         }
         match self.body.data().await {
-            Some(data) => Ok(self.took(data?)),
+            Some(data) => Ok(self.finish_chunk(data?)),
             None => self.trailers().await,
         }
     }
 
     /// The next piece, if it has arrived.
     pub(crate) fn next_now(&mut self) -> Option<Result<Next, ReceiveError>> {
-        if let Some(broken) = self.broken.take() {
-            return Some(Err(broken));
+        if let Some(error) = self.error.take() {
+            return Some(Err(error));
         }
         match self.data_now()? {
-            Some(Ok(data)) => Some(Ok(self.took(data))),
+            Some(Ok(data)) => Some(Ok(self.finish_chunk(data))),
             Some(Err(error)) => Some(Err(error)),
             None => None,
         }
     }
 
-    fn took(&mut self, data: Bytes) -> Next {
+    fn finish_chunk(&mut self, data: Bytes) -> Next {
         let end = self.is_ended();
-        if end || data.len() >= SMALL {
+        if end || data.len() >= SMALL_CHUNK {
             return Next::Data(data, end);
         }
-        Next::Data(self.gather(&data), self.is_ended())
+        Next::Data(self.coalesce(&data), self.is_ended())
     }
 
     /// Makes one piece of small ones that have come together. Each would be a frame of its own, and clients end a
     /// connection on which many of those wait: h2, below hyper and reqwest, takes 258 of 157 bytes.
-    fn gather(&mut self, first: &[u8]) -> Bytes {
+    fn coalesce(&mut self, first: &[u8]) -> Bytes {
         let mut all = BytesMut::from(first);
-        while all.len() < FULL {
+        while all.len() < COALESCED_CHUNK {
             match self.data_now() {
                 Some(Some(Ok(more))) => all.extend_from_slice(&more),
-                Some(Some(Err(broken))) => {
-                    self.broken = Some(broken);
+                Some(Some(Err(error))) => {
+                    self.error = Some(error);
                     break;
                 }
                 Some(None) | None => break,
@@ -131,11 +131,11 @@ mod tests {
     use super::*;
 
     /// An answer on its way over a tunnel in memory: its body's two ends, and what moves the tunnel.
-    async fn answer() -> (SendStream<Bytes>, ResponseBody, [AbortOnDropHandle<()>; 2]) {
-        let (near, far) = tokio::io::duplex(1 << 20);
+    async fn response_over_tunnel() -> (SendStream<Bytes>, ResponseBody, [AbortOnDropHandle<()>; 2]) {
+        let (node_io, agent_io) = tokio::io::duplex(1 << 20);
         let (hand_over, body) = oneshot::channel();
         let agent = AbortOnDropHandle::new(tokio::spawn(async move {
-            let mut agent = h2::server::handshake(far).await.unwrap();
+            let mut agent = h2::server::handshake(agent_io).await.unwrap();
             let (_control, mut respond) = agent.accept().await.unwrap().unwrap();
             let _control = respond.send_response(Response::new(()), false).unwrap();
             let (_request, mut respond) = agent.accept().await.unwrap().unwrap();
@@ -150,7 +150,7 @@ mod tests {
             ping_timeout: Duration::from_secs(10),
             ..Settings::from(&TunnelConfig::default())
         };
-        let (opener, driver, _control) = node::handshake(near, &settings).await.unwrap();
+        let (opener, driver, _control) = node::handshake(node_io, &settings).await.unwrap();
         let node = AbortOnDropHandle::new(tokio::spawn(async move { drop(driver.run().await) }));
         let request = Request::get("http://x/").body(()).unwrap();
         let (head, _) = opener.ready().await.unwrap().send_request(request, true).unwrap();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     /// Everything that was sent has arrived: all of it is in memory, and on one thread.
-    async fn arrive() {
+    async fn deliver_all() {
         for _ in 0..1_000 {
             yield_now().await;
         }
@@ -174,25 +174,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn small_pieces_that_have_come_together_are_one_whole_and_in_order() {
-        let (mut body, mut download, _tunnel) = answer().await;
-        let pieces: Vec<_> = (0..500).map(|n| format!("{n:>7}")).collect();
-        for piece in &pieces {
-            body.send_data(piece.clone().into(), false).unwrap();
+    async fn coalesces_ready_small_chunks_in_order() {
+        let (mut body, mut download, _tunnel) = response_over_tunnel().await;
+        let chunks: Vec<_> = (0..500).map(|n| format!("{n:>7}")).collect();
+        for chunk in &chunks {
+            body.send_data(chunk.clone().into(), false).unwrap();
         }
         body.send_data(Bytes::new(), true).unwrap();
-        arrive().await;
+        deliver_all().await;
         let (all, end) = data(download.next().await);
-        assert_eq!((all, end), (pieces.concat().into(), true));
+        assert_eq!((all, end), (chunks.concat().into(), true));
     }
 
     #[tokio::test]
-    async fn a_piece_that_comes_alone_waits_for_no_other() {
-        let (mut body, mut download, _tunnel) = answer().await;
+    async fn lone_chunk_is_not_delayed() {
+        let (mut body, mut download, _tunnel) = response_over_tunnel().await;
         for n in 0..20 {
             let event = Bytes::from(format!("data: {n}\n\n"));
             body.send_data(event.clone(), false).unwrap();
-            arrive().await;
+            deliver_all().await;
             let next = download.next().now_or_never().expect("it has come");
             assert_eq!(data(next), (event, false));
             assert!(download.next().now_or_never().is_none(), "nothing more was sent");
@@ -200,38 +200,38 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_ends_small_pieces_comes_after_them() {
-        let (mut body, mut download, _tunnel) = answer().await;
+    async fn trailers_and_errors_follow_coalesced_data() {
+        let (mut body, mut download, _tunnel) = response_over_tunnel().await;
         body.send_data("one".into(), false).unwrap();
         body.send_data("two".into(), false).unwrap();
         let trailers = HeaderMap::from_iter([(http::header::ETAG, "x".parse().unwrap())]);
         body.send_trailers(trailers.clone()).unwrap();
-        arrive().await;
+        deliver_all().await;
         assert_eq!(data(download.next().await), ("onetwo".into(), false));
-        assert!(matches!(download.next().await, Ok(Next::End(Some(told))) if told == trailers));
+        assert!(matches!(download.next().await, Ok(Next::End(Some(received))) if received == trailers));
 
-        let (mut body, mut download, _tunnel) = answer().await;
+        let (mut body, mut download, _tunnel) = response_over_tunnel().await;
         body.send_data("one".into(), false).unwrap();
         body.send_data("two".into(), false).unwrap();
-        arrive().await;
+        deliver_all().await;
         body.send_reset(Reason::INTERNAL_ERROR);
-        arrive().await;
+        deliver_all().await;
         assert_eq!(data(download.next().await), ("onetwo".into(), false));
         assert!(download.next().await.is_err(), "it broke off");
     }
 
     #[tokio::test]
-    async fn pieces_are_gathered_up_to_a_frame_and_large_ones_pass() {
-        let (mut body, mut download, _tunnel) = answer().await;
-        body.send_data(vec![b'l'; SMALL].into(), false).unwrap();
-        let small = Bytes::from(vec![b's'; SMALL - 1]);
+    async fn coalesces_up_to_a_frame_and_passes_large_chunks() {
+        let (mut body, mut download, _tunnel) = response_over_tunnel().await;
+        body.send_data(vec![b'l'; SMALL_CHUNK].into(), false).unwrap();
+        let small = Bytes::from(vec![b's'; SMALL_CHUNK - 1]);
         for _ in 0..40 {
             body.send_data(small.clone(), false).unwrap();
         }
-        arrive().await;
-        assert_eq!(data(download.next().await).0, vec![b'l'; SMALL]);
+        deliver_all().await;
+        assert_eq!(data(download.next().await).0, vec![b'l'; SMALL_CHUNK]);
         let first = data(download.next().await).0.len();
-        assert!((FULL..FULL + SMALL).contains(&first), "{first}");
+        assert!((COALESCED_CHUNK..COALESCED_CHUNK + SMALL_CHUNK).contains(&first), "{first}");
         let rest = data(download.next().await).0.len() + data(download.next().await).0.len();
         assert_eq!(first + rest, small.len() * 40);
     }

@@ -78,7 +78,7 @@ async fn send_upgrade(
     mut request: Request<()>,
     body: &mut RequestBody,
 ) -> Result<(), AttemptError> {
-    let body = body.read_whole(attempt.client, attempt.gateway.timeouts.request_body).await?;
+    let body = body.read_to_end(attempt.client, attempt.gateway.timeouts.request_body).await?;
     let length = body.iter().map(Bytes::len).sum::<usize>();
     if length > 0 {
         request.headers_mut().insert(headers::UPGRADE_BODY, HeaderValue::from(length));

@@ -16,14 +16,14 @@ use tokio::time::sleep;
 
 use super::attempt::Attempt;
 use super::error::AttemptError;
-use super::headers::switching;
+use super::headers::switching_protocols;
 use super::response::{filter_head, note_remote_agent};
 use super::response_body::{Next, ResponseBody};
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
-use crate::proxy::head::parse::{Carrier, Upgrade};
+use crate::proxy::head::parse::{TcpEncoding, Upgrade};
 use crate::route::retry::FailurePoint;
 use crate::transport::PendingResponse;
 
@@ -31,44 +31,44 @@ use crate::transport::PendingResponse;
 const LINGER: Duration = Duration::from_secs(10);
 /// How long a TCP connection, or one of another protocol, that one side has ended may be silent the other way: the
 /// output of a command may outlive its input.
-const HALF_CLOSED_SILENCE: Duration = Duration::from_secs(600);
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Waits for the service's word, then moves bytes. Any answer but an upgrade is given back, to be passed on like others.
 pub(crate) async fn run(
     attempt: &mut Attempt<'_>,
     response: PendingResponse,
     mut stream: Sender,
-    asked_with: Vec<Bytes>,
+    request_body: Vec<Bytes>,
 ) -> Result<(), AttemptError> {
     let upgrade = &attempt.ctx.head.upgrade.clone().ok_or(AttemptError::fatal(Failure::Internal))?;
     let progress = Progress::default();
-    let mut unsent = asked_with.len();
+    let mut unsent = request_body.len();
     let sending = async {
-        for piece in asked_with {
-            if stream.data(piece, false).await.is_err() {
+        for chunk in request_body {
+            if stream.data(chunk, false).await.is_err() {
                 // Why, its answer tells.
                 break;
             }
             progress.touch();
             unsent -= 1;
         }
-        attempt.client.gone().await
+        attempt.client.disconnected().await
     };
-    let answer = tokio::select! {
+    let upstream_response = tokio::select! {
         biased;
-        answer = attempt.response_head(response, &progress) => answer?,
-        gone = sending => return Err(AttemptError::Client(gone)),
+        upstream_response = attempt.response_head(response, &progress) => upstream_response?,
+        disconnected = sending => return Err(AttemptError::Client(disconnected)),
     };
-    let Some((protocol, accept)) = taken(attempt, upgrade, &answer) else {
-        return Err(AttemptError::Declined(FailurePoint::ResponseStarted, answer.into()));
+    let Some((protocol, accept)) = accepted_protocol(attempt, upgrade, &upstream_response) else {
+        return Err(AttemptError::Declined(FailurePoint::ResponseStarted, upstream_response.into()));
     };
-    let (parts, body) = answer.into_parts();
+    let (parts, body) = upstream_response.into_parts();
     if unsent > 0 {
         // The client's bytes would be taken for the rest of the request's body.
         return Err(AttemptError::fatal(Failure::BadResponse));
     }
     note_remote_agent(attempt, &parts.headers);
-    let mut head = ResponseHeader::from(switching(parts, protocol, accept));
+    let mut head = ResponseHeader::from(switching_protocols(parts, protocol, accept));
     filter_head(attempt, &mut head).await?;
     if head.status != StatusCode::SWITCHING_PROTOCOLS {
         // A plugin may refuse what the service took; then there is nothing to switch to.
@@ -83,18 +83,18 @@ pub(crate) async fn run(
 }
 
 /// The protocol that was switched to, and the answer to a WebSocket's key where this node gives it.
-fn taken(
+fn accepted_protocol(
     attempt: &Attempt<'_>,
     upgrade: &Upgrade,
-    answer: &Response<Receiver>,
+    upstream_response: &Response<Receiver>,
 ) -> Option<(HeaderValue, Option<HeaderValue>)> {
-    if answer.status() != StatusCode::OK {
+    if upstream_response.status() != StatusCode::OK {
         return None;
     }
     match upgrade {
-        Upgrade::Service(_) => Some((answer.headers().get(headers::UPGRADED)?.clone(), None)),
-        Upgrade::Tcp(_, Carrier::Bytes) => Some((HeaderValue::from_static(TCP_UPGRADE_TOKEN), None)),
-        Upgrade::Tcp(_, Carrier::Messages) => {
+        Upgrade::Service(_) => Some((upstream_response.headers().get(headers::UPGRADED)?.clone(), None)),
+        Upgrade::Tcp(_, TcpEncoding::Raw) => Some((HeaderValue::from_static(TCP_UPGRADE_TOKEN), None)),
+        Upgrade::Tcp(_, TcpEncoding::WebSocket) => {
             let key = attempt.session.req_header().headers.get(header::SEC_WEBSOCKET_KEY);
             Some((HeaderValue::from_static("websocket"), key.and_then(handshake::websocket_accept)))
         }
@@ -112,12 +112,12 @@ async fn splice(
 ) -> Result<(), AttemptError> {
     body.extend_timeout();
     let client = attempt.client;
-    let moved = Progress::default();
+    let activity = Progress::default();
     let up = async {
         loop {
             match client.read(None).await.map_err(AttemptError::Client)? {
                 BodyChunk::Data(data) => {
-                    moved.touch();
+                    activity.touch();
                     if stream.data(data, false).await.is_err() {
                         // The service may have said why: its side ends as it did.
                         return Ok(());
@@ -132,8 +132,8 @@ async fn splice(
         }
     };
     // Of any other protocol nothing is known: a frame of ours would be taken for its bytes.
-    let messages = match upgrade {
-        Upgrade::Tcp(_, carrier) => *carrier == Carrier::Messages,
+    let is_websocket = match upgrade {
+        Upgrade::Tcp(_, encoding) => *encoding == TcpEncoding::WebSocket,
         Upgrade::Service(protocols) => headers::has_token(protocols, "websocket"),
     };
     let down = async {
@@ -142,29 +142,29 @@ async fn splice(
             let next = tokio::select! {
                 biased;
                 // In the middle of a frame there is nothing to be said yet. Other protocols are broken off at the very end.
-                () = attempt.gateway.close_websockets.cancelled(), if messages && frames.is_border() => None,
+                () = attempt.gateway.close_websockets.cancelled(), if is_websocket && frames.is_border() => None,
                 next = body.next() => Some(next),
             };
             let (data, end) = match next {
                 Some(Ok(Next::Data(data, end))) => (data, end),
                 Some(Ok(Next::End(_))) => break,
-                cut => {
-                    if messages && frames.is_border() {
-                        pass(client, GOING_AWAY).await?;
+                interrupted => {
+                    if is_websocket && frames.is_border() {
+                        write_to_client(client, GOING_AWAY).await?;
                         // A reset would take the frame away.
                         client.close_write().await;
                     }
-                    match cut {
+                    match interrupted {
                         Some(Err(error)) if !frames.is_closed() => return Err(AttemptError::body(&error)),
                         _ => break,
                     }
                 }
             };
-            moved.touch();
-            if messages {
+            activity.touch();
+            if is_websocket {
                 frames.pass(&data);
             }
-            pass(client, data).await?;
+            write_to_client(client, data).await?;
             if end {
                 break;
             }
@@ -173,27 +173,27 @@ async fn splice(
         Ok(())
     };
     tokio::pin!(up, down);
-    let silence = Some(if messages { LINGER } else { HALF_CLOSED_SILENCE });
+    let idle_timeout = Some(if is_websocket { LINGER } else { HALF_CLOSED_TIMEOUT });
     let ended = tokio::select! {
         ended = &mut up => match ended {
             Ok(()) => {
-                moved.touch();
-                moved.within(silence, down).await
+                activity.touch();
+                activity.within(idle_timeout, down).await
             }
-            broken => Some(broken),
+            failed => Some(failed),
         },
         ended = &mut down => match ended {
             Ok(()) => {
-                moved.touch();
-                moved.within(silence, up).await
+                activity.touch();
+                activity.within(idle_timeout, up).await
             }
             // A client that takes no more may have said something before it went. One that only does not read could go on
             // for ever.
-            Err(AttemptError::Client(gone)) if *gone.etype() != ErrorType::WriteTimedout => {
-                let _ = moved.within(silence, up).await;
-                Some(Err(AttemptError::Client(gone)))
+            Err(AttemptError::Client(disconnected)) if *disconnected.etype() != ErrorType::WriteTimedout => {
+                let _ = activity.within(idle_timeout, up).await;
+                Some(Err(AttemptError::Client(disconnected)))
             }
-            broken => Some(broken),
+            failed => Some(failed),
         },
     };
     if !matches!(ended, Some(Ok(()))) {
@@ -208,7 +208,7 @@ async fn splice(
 }
 
 /// Passes bytes on to the client. The connection itself keeps the time of one that does not read.
-async fn pass(client: &Client, data: Bytes) -> Result<(), AttemptError> {
+async fn write_to_client(client: &Client, data: Bytes) -> Result<(), AttemptError> {
     client.queue(data, false).map_err(AttemptError::Client)?;
     client.flush(None).await.map_err(AttemptError::Client)
 }

@@ -39,7 +39,7 @@ pub(crate) struct ClientInfo {
 
 impl ClientInfo {
     /// Finds out who sent a request, and takes from its head what only a trusted proxy may say.
-    pub(crate) fn settle(
+    pub(crate) fn from_request(
         head: &mut RequestHeader,
         peer: Option<SocketAddr>,
         scheme: &'static str,
@@ -50,8 +50,8 @@ impl ClientInfo {
             let client = from.map(|from| first_untrusted(&head.headers, from, trusted));
             return ClientInfo { peer, trusted: true, client, scheme };
         }
-        if head.headers.keys().any(states_the_way) {
-            let names: Vec<_> = head.headers.keys().filter(|name| states_the_way(name)).cloned().collect();
+        if head.headers.keys().any(is_forwarding_header) {
+            let names: Vec<_> = head.headers.keys().filter(|name| is_forwarding_header(name)).cloned().collect();
             names.iter().for_each(|name| drop(head.remove_header(name)));
         }
         ClientInfo { peer, trusted: false, client: from, scheme }
@@ -71,15 +71,15 @@ impl ClientInfo {
     }
 
     /// Did the client encrypt it, as far as this node, or a trusted proxy, can tell?
-    pub(crate) fn is_secure(&self, fields: &HeaderMap) -> bool {
-        let said = fields.get(PROTO).filter(|_| self.trusted);
-        said.map_or(self.scheme == "https", |proto| proto.as_bytes().eq_ignore_ascii_case(b"https"))
+    pub(crate) fn is_secure(&self, headers: &HeaderMap) -> bool {
+        let sent = headers.get(PROTO).filter(|_| self.trusted);
+        sent.map_or(self.scheme == "https", |proto| proto.as_bytes().eq_ignore_ascii_case(b"https"))
     }
 
     /// States the way in the request to the service. `fields` has what a trusted proxy, or a plugin, says of it.
-    pub(crate) fn state(
+    pub(crate) fn set_forwarded_headers(
         &self,
-        fields: &mut HeaderMap,
+        headers: &mut HeaderMap,
         host: Option<&str>,
         connection: Option<&ntlm::Connection>,
     ) {
@@ -88,36 +88,36 @@ impl ClientInfo {
             None => Cow::from(peer.ip().to_string()),
         });
         if let Some(peer) = &peer {
-            extend(fields, FOR, peer);
+            extend(headers, FOR, peer);
         }
-        fields.entry(PROTO).or_insert_with(|| HeaderValue::from_static(self.scheme));
+        headers.entry(PROTO).or_insert_with(|| HeaderValue::from_static(self.scheme));
         if let Some(host) = host.and_then(|host| HeaderValue::from_str(host).ok()) {
-            fields.entry(HOST).or_insert(host);
+            headers.entry(HOST).or_insert(host);
         }
         if self.trusted {
             // `Forwarded` stays as it came; what a proxy does not say, nobody makes up for it.
             return;
         }
         if let Some(peer) = &peer {
-            set(fields, FORWARDED, &element(peer, host, self.scheme));
-            set(fields, REAL_IP, peer);
+            set(headers, FORWARDED, &element(peer, host, self.scheme));
+            set(headers, REAL_IP, peer);
         }
-        let usual = if self.scheme == "https" { 443 } else { 80 };
-        fields.insert(PORT, HeaderValue::from(host.and_then(port).unwrap_or(usual)));
+        let default_port = if self.scheme == "https" { 443 } else { 80 };
+        headers.insert(PORT, HeaderValue::from(host.and_then(port).unwrap_or(default_port)));
     }
 
     /// Names the client alone to the agent of a TCP service, which may be told by the PROXY protocol. A trusted proxy need not
     /// have said who it is, and a chain of addresses begins with what the client made up.
-    pub(crate) fn name_client(&self, fields: &mut HeaderMap) {
+    pub(crate) fn set_real_ip(&self, headers: &mut HeaderMap) {
         if let Some(client) = self.client() {
-            set(fields, REAL_IP, &client);
+            set(headers, REAL_IP, &client);
         }
     }
 }
 
 /// Is it a field that says how a request came here? `X-Forwarded-` also has users and certificates that proxies
 /// have checked.
-fn states_the_way(name: &HeaderName) -> bool {
+fn is_forwarding_header(name: &HeaderName) -> bool {
     *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with("x-forwarded-")
 }
 
@@ -125,8 +125,8 @@ fn states_the_way(name: &HeaderName) -> bool {
 fn first_untrusted(headers: &HeaderMap, peer: IpAddr, trusted: &TrustedProxies) -> IpAddr {
     let lines = headers.get_all(FOR).into_iter().rev().filter_map(|line| line.to_str().ok());
     let mut client = peer;
-    for word in lines.flat_map(|line| line.rsplit(',')).take(MAX_HOPS) {
-        let Some(address) = address(word.trim()) else { break };
+    for item in lines.flat_map(|line| line.rsplit(',')).take(MAX_HOPS) {
+        let Some(address) = address(item.trim()) else { break };
         client = address;
         if !trusted.contains(address) {
             break;
@@ -136,10 +136,10 @@ fn first_untrusted(headers: &HeaderMap, peer: IpAddr, trusted: &TrustedProxies) 
 }
 
 /// `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1` or `[2001:db8::1]:80`.
-fn address(word: &str) -> Option<IpAddr> {
-    let with_port = || word.parse::<SocketAddr>().map(|address| address.ip());
-    let in_brackets = || word.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
-    let address = word.parse().or_else(|_| with_port()).ok().or_else(in_brackets)?;
+fn address(item: &str) -> Option<IpAddr> {
+    let with_port = || item.parse::<SocketAddr>().map(|address| address.ip());
+    let in_brackets = || item.strip_prefix('[')?.strip_suffix(']')?.parse().ok();
+    let address = item.parse().or_else(|_| with_port()).ok().or_else(in_brackets)?;
     Some(IpAddr::to_canonical(&address))
 }
 
@@ -155,19 +155,19 @@ fn element(from: &str, host: Option<&str>, scheme: &str) -> String {
 }
 
 /// Adds to a list, in one line: CGI knows one alone.
-fn extend(fields: &mut HeaderMap, name: HeaderName, word: &str) {
+fn extend(headers: &mut HeaderMap, name: HeaderName, item: &str) {
     let mut list = String::new();
-    for value in fields.get_all(&name) {
+    for value in headers.get_all(&name) {
         list.push_str(&String::from_utf8_lossy(value.as_bytes()));
         list.push_str(", ");
     }
-    list.push_str(word);
-    set(fields, name, &list);
+    list.push_str(item);
+    set(headers, name, &list);
 }
 
-fn set(fields: &mut HeaderMap, name: HeaderName, value: &str) {
+fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
-        fields.insert(name, value);
+        headers.insert(name, value);
     }
 }
 
@@ -205,22 +205,22 @@ mod tests {
     }
 
     /// What a service is told, and who the log says it was.
-    fn told(peer: &str, trusted: &[&str], said: &[(&str, &str)]) -> (HeaderMap, String) {
+    fn forwarded_headers(peer: &str, trusted: &[&str], sent: &[(&str, &str)]) -> (HeaderMap, String) {
         let mut head = RequestHeader::build("GET", b"/", None).unwrap();
         head.append_header("host", "shop.example:8443").unwrap();
         head.set_version(Version::HTTP_11);
-        for (name, value) in said {
+        for (name, value) in sent {
             head.append_header(name.to_string(), *value).unwrap();
         }
         let client_info =
-            ClientInfo::settle(&mut head, Some(peer.parse().unwrap()), "http", &networks(trusted));
-        let mut fields = head.headers.clone();
-        fields.remove("host");
-        client_info.state(&mut fields, crate::proxy::head::parse::authority(&head).ok().flatten(), None);
-        (fields, client_info.client().unwrap())
+            ClientInfo::from_request(&mut head, Some(peer.parse().unwrap()), "http", &networks(trusted));
+        let mut headers = head.headers.clone();
+        headers.remove("host");
+        client_info.set_forwarded_headers(&mut headers, crate::proxy::head::parse::authority(&head).ok().flatten(), None);
+        (headers, client_info.client().unwrap())
     }
 
-    const LIES: [(&str, &str); 9] = [
+    const SPOOFED: [(&str, &str); 9] = [
         ("x-forwarded-for", "6.6.6.6"),
         ("x-forwarded-host", "bank.example"),
         ("x-forwarded-proto", "https"),
@@ -233,43 +233,43 @@ mod tests {
     ];
 
     #[test]
-    fn a_stranger_states_nothing_and_the_node_all() {
-        let (fields, client) = told("198.51.100.7:5000", &["10.0.0.0/8"], &LIES);
+    fn replaces_headers_from_untrusted_peer() {
+        let (headers, client) = forwarded_headers("198.51.100.7:5000", &["10.0.0.0/8"], &SPOOFED);
         assert_eq!(client, "198.51.100.7:5000");
-        assert_eq!(fields["x-forwarded-for"], "198.51.100.7");
-        assert_eq!(fields["x-forwarded-host"], "shop.example:8443");
-        assert_eq!(fields["x-forwarded-proto"], "http");
-        assert_eq!(fields["x-forwarded-port"], "8443");
-        assert_eq!(fields["x-real-ip"], "198.51.100.7");
-        assert_eq!(fields["forwarded"], "for=198.51.100.7;host=\"shop.example:8443\";proto=http");
-        assert_eq!(fields.len(), 6, "{fields:?}");
-        let (fields, _) = told("[2001:db8::7]:5000", &["10.0.0.0/8"], &[]);
-        assert_eq!(fields["forwarded"], "for=\"[2001:db8::7]\";host=\"shop.example:8443\";proto=http");
-        let (fields, _) = told("127.0.0.1:5000", &[], &LIES);
-        assert_eq!(fields["x-forwarded-for"], "127.0.0.1", "no networks: nobody is trusted");
+        assert_eq!(headers["x-forwarded-for"], "198.51.100.7");
+        assert_eq!(headers["x-forwarded-host"], "shop.example:8443");
+        assert_eq!(headers["x-forwarded-proto"], "http");
+        assert_eq!(headers["x-forwarded-port"], "8443");
+        assert_eq!(headers["x-real-ip"], "198.51.100.7");
+        assert_eq!(headers["forwarded"], "for=198.51.100.7;host=\"shop.example:8443\";proto=http");
+        assert_eq!(headers.len(), 6, "{headers:?}");
+        let (headers, _) = forwarded_headers("[2001:db8::7]:5000", &["10.0.0.0/8"], &[]);
+        assert_eq!(headers["forwarded"], "for=\"[2001:db8::7]\";host=\"shop.example:8443\";proto=http");
+        let (headers, _) = forwarded_headers("127.0.0.1:5000", &[], &SPOOFED);
+        assert_eq!(headers["x-forwarded-for"], "127.0.0.1", "no networks: nobody is trusted");
     }
 
     #[test]
-    fn a_trusted_proxy_is_believed_and_the_chain_kept_up() {
-        let (fields, client) = told("10.0.0.9:5000", &["10.0.0.0/8"], &LIES);
+    fn keeps_and_extends_headers_from_trusted_proxy() {
+        let (headers, client) = forwarded_headers("10.0.0.9:5000", &["10.0.0.0/8"], &SPOOFED);
         assert_eq!(client, "6.6.6.6");
-        assert_eq!(fields["x-forwarded-for"], "6.6.6.6, 10.0.0.9");
-        assert_eq!(fields["x-forwarded-host"], "bank.example");
-        assert_eq!(fields["x-forwarded-proto"], "https");
-        assert_eq!(fields["x-forwarded-port"], "1");
-        assert_eq!(fields["x-forwarded-prefix"], "/admin");
-        assert_eq!(fields["x-real-ip"], "6.6.6.6");
-        let chain: Vec<_> = fields.get_all("forwarded").into_iter().collect();
+        assert_eq!(headers["x-forwarded-for"], "6.6.6.6, 10.0.0.9");
+        assert_eq!(headers["x-forwarded-host"], "bank.example");
+        assert_eq!(headers["x-forwarded-proto"], "https");
+        assert_eq!(headers["x-forwarded-port"], "1");
+        assert_eq!(headers["x-forwarded-prefix"], "/admin");
+        assert_eq!(headers["x-real-ip"], "6.6.6.6");
+        let chain: Vec<_> = headers.get_all("forwarded").into_iter().collect();
         assert_eq!(chain, ["for=6.6.6.6;proto=https", "for=7.7.7.7"], "as it came");
-        let (fields, _) = told("10.0.0.9:5000", &["10.0.0.0/8"], &[]);
-        assert_eq!(fields.len(), 3, "for, proto and host alone: {fields:?}");
+        let (headers, _) = forwarded_headers("10.0.0.9:5000", &["10.0.0.0/8"], &[]);
+        assert_eq!(headers.len(), 3, "for, proto and host alone: {headers:?}");
     }
 
     #[test]
-    fn the_client_is_the_first_that_is_not_trusted() {
+    fn client_is_rightmost_untrusted_address() {
         let client = |lines: &[&str]| {
-            let said: Vec<_> = lines.iter().map(|line| ("x-forwarded-for", *line)).collect();
-            told("10.0.0.9:5000", &["10.0.0.0/8", "fd00::/8", "192.0.2.1"], &said).1
+            let sent: Vec<_> = lines.iter().map(|line| ("x-forwarded-for", *line)).collect();
+            forwarded_headers("10.0.0.9:5000", &["10.0.0.0/8", "fd00::/8", "192.0.2.1"], &sent).1
         };
         assert_eq!(client(&[]), "10.0.0.9:5000");
         assert_eq!(client(&["6.6.6.6, 198.51.100.1, 10.1.1.1"]), "198.51.100.1", "what it said is its own");
@@ -281,12 +281,12 @@ mod tests {
     }
 
     #[test]
-    fn a_trusted_proxy_says_whether_the_client_encrypts() {
+    fn only_trusted_proxy_sets_scheme() {
         let secure = |trusted: &[&str], proto: Option<&'static str>| {
             let mut head = RequestHeader::build("GET", b"/", None).unwrap();
             proto.map(|proto| head.append_header(PROTO, proto).unwrap());
             let peer = Some("10.0.0.9:5000".parse().unwrap());
-            let client_info = ClientInfo::settle(&mut head, peer, "http", &networks(trusted));
+            let client_info = ClientInfo::from_request(&mut head, peer, "http", &networks(trusted));
             client_info.is_secure(&head.headers)
         };
         assert!(secure(&["10.0.0.0/8"], Some("HTTPS")));
@@ -296,33 +296,33 @@ mod tests {
 
     /// The first of a chain is what the client made up, and would have been told to the service.
     #[test]
-    fn a_tcp_service_is_told_of_the_client_alone() {
-        let named = |peer: &str, said: &'static str| {
+    fn real_ip_is_the_resolved_client() {
+        let named = |peer: &str, sent: &'static str| {
             let mut head = RequestHeader::build("GET", b"/", None).unwrap();
-            head.append_header(FOR, said).unwrap();
+            head.append_header(FOR, sent).unwrap();
             head.append_header(REAL_IP, "6.6.6.6").unwrap();
             let trusted = networks(&["10.0.0.0/8"]);
-            let client_info = ClientInfo::settle(&mut head, Some(peer.parse().unwrap()), "http", &trusted);
-            let mut fields = head.headers.clone();
-            client_info.name_client(&mut fields);
-            fields[REAL_IP].to_str().unwrap().to_owned()
+            let client_info = ClientInfo::from_request(&mut head, Some(peer.parse().unwrap()), "http", &trusted);
+            let mut headers = head.headers.clone();
+            client_info.set_real_ip(&mut headers);
+            headers[REAL_IP].to_str().unwrap().to_owned()
         };
         assert_eq!(named("198.51.100.7:5000", "6.6.6.6"), "198.51.100.7:5000");
         assert_eq!(named("10.0.0.9:5000", "6.6.6.6, 198.51.100.7"), "198.51.100.7");
     }
 
     #[test]
-    fn a_proxys_word_stands_whatever_bytes_it_has() {
-        let mut fields = HeaderMap::from_iter([(FOR, HeaderValue::from_bytes("\u{fc}".as_bytes()).unwrap())]);
-        extend(&mut fields, FOR, "10.0.0.9");
-        assert_eq!(fields[FOR].as_bytes(), "\u{fc}, 10.0.0.9".as_bytes());
+    fn extend_preserves_non_ascii_values() {
+        let mut headers = HeaderMap::from_iter([(FOR, HeaderValue::from_bytes("\u{fc}".as_bytes()).unwrap())]);
+        extend(&mut headers, FOR, "10.0.0.9");
+        assert_eq!(headers[FOR].as_bytes(), "\u{fc}, 10.0.0.9".as_bytes());
     }
 
     #[test]
-    fn a_network_that_is_none_is_named() {
-        for wrong in ["10.0.0.0/33", "10.0.0", "lan", ""] {
-            let error = TrustedProxies::parse(&[wrong.to_owned()]).unwrap_err().message;
-            assert!(error.contains(&format!("{wrong:?}")) && error.contains("10.0.0.0/8"), "{error}");
+    fn invalid_network_error_quotes_input() {
+        for invalid in ["10.0.0.0/33", "10.0.0", "lan", ""] {
+            let error = TrustedProxies::parse(&[invalid.to_owned()]).unwrap_err().message;
+            assert!(error.contains(&format!("{invalid:?}")) && error.contains("10.0.0.0/8"), "{error}");
         }
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct Domains {
     /// Domain in lower case, to its owner; `None` is the default tenant.
     owners: Arc<HashMap<String, Option<TenantId>>>,
     /// `proxy.domains` is not empty: no other host names an endpoint.
-    only_these: bool,
+    restricted: bool,
 }
 
 impl Domains {
@@ -32,14 +32,14 @@ impl Domains {
         for (tenant, domains) in tenants {
             owners.extend(domains.iter().map(|domain| (normal_domain(domain), Some(tenant.clone()))));
         }
-        Domains { owners: Arc::new(owners), only_these: !domains.is_empty() }
+        Domains { owners: Arc::new(owners), restricted: !domains.is_empty() }
     }
 
     /// The domains below which hosts name endpoints, for people. Empty where all hosts do.
-    pub(crate) fn shown(&self) -> String {
+    pub(crate) fn display_list(&self) -> String {
         let mut all: Vec<_> = self.owners.keys().map(String::as_str).collect();
         all.sort_unstable();
-        if self.only_these { all.join(", ") } else { String::new() }
+        if self.restricted { all.join(", ") } else { String::new() }
     }
 
     /// The longest domain that the host is, or is below: what stands before it, and its owner.
@@ -63,14 +63,14 @@ impl Domains {
     }
 
     /// The endpoint that a host names. Returns `None` for addresses, single labels and hosts under no domain.
-    fn asked<'h>(&self, host: &'h str) -> Option<RequestedName<'h>> {
+    fn requested<'h>(&self, host: &'h str) -> Option<RequestedName<'h>> {
         let host = without_port(host)?;
         if host.parse::<IpAddr>().is_ok() {
             return None;
         }
         let name = match self.under(host.strip_suffix('.').unwrap_or(host)) {
             Some((name, _)) => return (!name.is_empty()).then_some(RequestedName::Under(name)),
-            None if self.only_these => return None,
+            None if self.restricted => return None,
             None => host.split_once('.')?.0,
         };
         (!name.is_empty()).then_some(RequestedName::Host(host))
@@ -94,7 +94,7 @@ pub(crate) fn find<'h>(
     let named = headers.get(headers::ENDPOINT).filter(|value| !value.is_empty());
     match named {
         Some(value) => name(value.to_str().map_err(|_| Failure::InvalidEndpoint)?).map(RequestedName::Exact),
-        None => authority.and_then(|host| domains.asked(host)).ok_or(Failure::MissingEndpoint),
+        None => authority.and_then(|host| domains.requested(host)).ok_or(Failure::MissingEndpoint),
     }
 }
 
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_of_two_labels_or_more_names_an_endpoint() {
+    fn host_needs_at_least_two_labels() {
         assert_eq!(
             by_host("my-endpoint.piko.com:9000", &[]),
             Ok(RequestedName::Host("my-endpoint.piko.com"))
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn with_domains_only_hosts_under_them_count() {
+    fn configured_domains_restrict_hosts() {
         assert_eq!(by_host("a.example.com", &["*.example.com"]), Ok(RequestedName::Under("a")));
         let domains = [".Tunnel.example.com"];
         assert_eq!(by_host("a.tunnel.EXAMPLE.com:80", &domains), Ok(RequestedName::Under("a")));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_under_a_tenants_domain_is_the_tenants() {
+    fn tenant_domain_selects_tenant() {
         let (acme, shop) = (["acme.example.com".to_owned()], [".Shop.acme.example.com".to_owned()]);
         let tenants = || [("acme".parse().unwrap(), &acme[..]), ("shop".parse().unwrap(), &shop[..])];
         let domains = Domains::new(&["example.com".to_owned()], tenants());
@@ -161,21 +161,21 @@ mod tests {
         let domains = Domains::new(&[], tenants());
         assert_eq!(domains.tenant("a.other.com"), None);
         assert_eq!(
-            domains.asked("a.other.com"),
+            domains.requested("a.other.com"),
             Some(RequestedName::Host("a.other.com")),
             "without proxy.domains any host names one"
         );
     }
 
     #[test]
-    fn the_header_wins_and_is_checked() {
+    fn header_overrides_host_and_is_validated() {
         let mut headers = HeaderMap::new();
         headers.insert(headers::ENDPOINT, "mine".parse().unwrap());
         let found = find(&headers, Some("other.example.com"), &Domains::default());
         assert_eq!(found, Ok(RequestedName::Exact("mine".parse().unwrap())));
-        for wrong in ["a/b", "*.s3", "*"] {
-            headers.insert(headers::ENDPOINT, wrong.parse().unwrap());
-            assert_eq!(find(&headers, None, &Domains::default()), Err(Failure::InvalidEndpoint), "{wrong}");
+        for invalid in ["a/b", "*.s3", "*"] {
+            headers.insert(headers::ENDPOINT, invalid.parse().unwrap());
+            assert_eq!(find(&headers, None, &Domains::default()), Err(Failure::InvalidEndpoint), "{invalid}");
         }
     }
 }

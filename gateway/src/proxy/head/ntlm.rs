@@ -22,7 +22,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Looks at a request's head: a login may begin with it.
-    fn see(&self, request: &HeaderMap) {
+    fn observe(&self, request: &HeaderMap) {
         if self.name.get().is_none() && logs_in_connection(request) {
             self.name.get_or_init(|| {
                 let name = format!("{:032x}", rand::random::<u128>());
@@ -45,9 +45,9 @@ impl Connection {
 }
 
 /// The connection that a request came on, which has seen it now. `None` over HTTP/2.
-pub(crate) fn seen(request: &RequestHeader) -> Option<Arc<Connection>> {
+pub(crate) fn observe_request(request: &RequestHeader) -> Option<Arc<Connection>> {
     let connection = request.extensions.get::<Arc<Connection>>()?;
-    connection.see(&request.headers);
+    connection.observe(&request.headers);
     Some(connection.clone())
 }
 
@@ -58,19 +58,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_has_a_name_from_its_first_login_on() {
+    fn connection_is_named_at_first_login() {
         let with = |value: &'static str| {
             HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(value))])
         };
         let (one, other) = (Connection::default(), Connection::default());
-        one.see(&with("Basic YTpi"));
+        one.observe(&with("Basic YTpi"));
         assert_eq!(one.name(), None);
-        one.see(&with("NTLM TlRM"));
+        one.observe(&with("NTLM TlRM"));
         let name = one.name().cloned();
-        one.see(&HeaderMap::new());
-        one.see(&with("Negotiate YII="));
+        one.observe(&HeaderMap::new());
+        one.observe(&with("Negotiate YII="));
         assert!(name.is_some() && one.name() == name.as_ref());
-        other.see(&with("NTLM TlRM"));
+        other.observe(&with("NTLM TlRM"));
         assert_ne!(other.name(), one.name());
     }
 }

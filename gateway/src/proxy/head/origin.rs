@@ -5,8 +5,8 @@
 use http::{HeaderMap, HeaderValue, header};
 
 /// Is it a request of a web page of another site than the `host` it goes to? Programs that are no browsers name no site.
-pub(crate) fn is_foreign(fields: &HeaderMap, host: Option<&str>) -> bool {
-    let Some(origin) = fields.get(header::ORIGIN).map(HeaderValue::to_str) else { return false };
+pub(crate) fn is_cross_origin(headers: &HeaderMap, host: Option<&str>) -> bool {
+    let Some(origin) = headers.get(header::ORIGIN).map(HeaderValue::to_str) else { return false };
     let site = origin.ok().and_then(|origin| origin.split_once("://"));
     !site.zip(host).is_some_and(|((_, site), host)| site.eq_ignore_ascii_case(host))
 }
@@ -16,12 +16,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_of_another_site_is_told_from_the_hosts_own_and_from_programs() {
+    fn detects_cross_origin_requests() {
         let foreign = |origin: &'static str| {
-            let fields = HeaderMap::from_iter([(header::ORIGIN, HeaderValue::from_static(origin))]);
-            is_foreign(&fields, Some("db.example:8000"))
+            let headers = HeaderMap::from_iter([(header::ORIGIN, HeaderValue::from_static(origin))]);
+            is_cross_origin(&headers, Some("db.example:8000"))
         };
-        assert!(!foreign("http://DB.example:8000") && !is_foreign(&HeaderMap::new(), None));
+        assert!(!foreign("http://DB.example:8000") && !is_cross_origin(&HeaderMap::new(), None));
         for other in ["https://evil.example", "http://db.example", "null", "", "http://db.example:8000.evil"]
         {
             assert!(foreign(other), "{other}");

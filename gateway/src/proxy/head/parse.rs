@@ -35,16 +35,16 @@ pub(crate) enum Upgrade {
     /// To one of these protocols, with the service: `websocket` (RFC 6455), or what docker and others speak.
     Service(HeaderValue),
     /// A TCP connection to this endpoint.
-    Tcp(EndpointId, Carrier),
+    Tcp(EndpointId, TcpEncoding),
 }
 
 /// How the bytes of a TCP connection travel between client and agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Carrier {
+pub(crate) enum TcpEncoding {
     /// As they are, after `Upgrade: piko-tcp`.
-    Bytes,
+    Raw,
     /// In binary WebSocket messages, as Piko's clients and most balancers know it.
-    Messages,
+    WebSocket,
 }
 
 impl ParsedHead {
@@ -121,9 +121,9 @@ fn validate(head: &RequestHeader) -> Result<Option<uri::Authority>, Failure> {
     let named = head.uri.authority();
     let authority = host.transpose()?.or_else(|| named.cloned());
     if let Some(authority) = &authority {
-        let lone_user = authority.as_str().contains('@');
+        let has_userinfo = authority.as_str().contains('@');
         // Parsers differ on which part of these is the host.
-        if lone_user || authority.as_str().contains(',') {
+        if has_userinfo || authority.as_str().contains(',') {
             return Err(Failure::InvalidHost);
         }
         // HTTP/2 has one or both, so has HTTP/1 with a target in absolute form; both have to agree.
@@ -131,12 +131,12 @@ fn validate(head: &RequestHeader) -> Result<Option<uri::Authority>, Failure> {
             return Err(Failure::InvalidHost);
         }
     }
-    let bare = |byte: &u8| byte.is_ascii_control() || *byte == b' ';
+    let is_forbidden = |byte: &u8| byte.is_ascii_control() || *byte == b' ';
     let path = head.raw_path();
     // The whole server has options and nothing else (RFC 9110, section 7.1). An HTTP/2 client may leave the slash out, and
     // who compares or extends paths would take the rest for none.
     let is_path = path.starts_with(b"/") || path == b"*" && head.method == Method::OPTIONS;
-    if !is_path || path.iter().any(bare) {
+    if !is_path || path.iter().any(is_forbidden) {
         return Err(Failure::BadRequest);
     }
     Ok(authority)
@@ -187,8 +187,8 @@ fn body_framing(head: &RequestHeader) -> Result<Framing, Failure> {
 /// The protocols that are asked for and may be switched to. Others are ignored, as RFC 9110 allows: Java and curl
 /// ask for h2c with any request.
 pub(crate) fn protocols(head: &RequestHeader) -> Option<HeaderValue> {
-    let asked = head.version == Version::HTTP_11 && lists(&head.headers, header::CONNECTION, "upgrade");
-    if asked { framing::upgrades(&head.headers) } else { None }
+    let requested = head.version == Version::HTTP_11 && header_has_token(&head.headers, header::CONNECTION, "upgrade");
+    if requested { framing::upgrades(&head.headers) } else { None }
 }
 
 /// The upgrade that is passed on, if one is asked for.
@@ -201,22 +201,22 @@ fn upgrade(
     let Some(endpoint) = head.uri.path().strip_prefix(TCP_PATH).filter(|_| get) else {
         return Ok(protocols.map(Upgrade::Service));
     };
-    let asks = |protocol| protocols.as_ref().is_some_and(|all| headers::has_token(all, protocol));
-    let carrier = if asks(TCP_UPGRADE_TOKEN) {
-        Carrier::Bytes
-    } else if asks("websocket") && head.headers.contains_key(header::SEC_WEBSOCKET_KEY) {
-        if origin::is_foreign(&head.headers, authority.map(uri::Authority::as_str)) {
+    let offers = |protocol| protocols.as_ref().is_some_and(|all| headers::has_token(all, protocol));
+    let encoding = if offers(TCP_UPGRADE_TOKEN) {
+        TcpEncoding::Raw
+    } else if offers("websocket") && head.headers.contains_key(header::SEC_WEBSOCKET_KEY) {
+        if origin::is_cross_origin(&head.headers, authority.map(uri::Authority::as_str)) {
             return Err(Failure::NotPermitted);
         }
-        Carrier::Messages
+        TcpEncoding::WebSocket
     } else {
         return Err(Failure::UpgradeRequired);
     };
     let endpoint = host::name(endpoint.trim_end_matches('/'))?;
-    Ok(Some(Upgrade::Tcp(endpoint, carrier)))
+    Ok(Some(Upgrade::Tcp(endpoint, encoding)))
 }
 
-fn lists(headers: &HeaderMap, name: header::HeaderName, token: &str) -> bool {
+fn header_has_token(headers: &HeaderMap, name: header::HeaderName, token: &str) -> bool {
     headers.get_all(name).into_iter().any(|value| headers::has_token(value, token))
 }
 
@@ -225,26 +225,26 @@ fn lists(headers: &HeaderMap, name: header::HeaderName, token: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn head(version: Version, method: &str, path: &str, fields: &[(&str, &str)]) -> RequestHeader {
+    fn head(version: Version, method: &str, path: &str, headers: &[(&str, &str)]) -> RequestHeader {
         let mut head = RequestHeader::build(method, b"/", None).unwrap();
         head.set_uri(path.parse().unwrap());
         head.set_version(version);
-        for (name, value) in fields {
+        for (name, value) in headers {
             head.append_header(name.to_string(), value.as_bytes()).unwrap();
         }
         head
     }
 
-    fn parse(method: &str, fields: &[(&str, &str)]) -> Result<ParsedHead, Failure> {
-        ParsedHead::parse(&head(Version::HTTP_11, method, "/", fields), false)
+    fn parse(method: &str, headers: &[(&str, &str)]) -> Result<ParsedHead, Failure> {
+        ParsedHead::parse(&head(Version::HTTP_11, method, "/", headers), false)
     }
 
-    fn body(fields: &[(&str, &str)]) -> Result<Framing, Failure> {
-        parse("POST", fields).map(|incoming| incoming.body)
+    fn body(headers: &[(&str, &str)]) -> Result<Framing, Failure> {
+        parse("POST", headers).map(|parsed| parsed.body)
     }
 
     #[test]
-    fn a_body_has_one_framing() {
+    fn body_framing_must_be_unambiguous() {
         assert_eq!(body(&[]), Ok(Framing::Absent));
         assert_eq!(body(&[("content-length", "0")]), Ok(Framing::Length(0)));
         assert_eq!(body(&[("content-length", "3")]), Ok(Framing::Length(3)));
@@ -268,12 +268,12 @@ mod tests {
     }
 
     #[test]
-    fn a_websocket_has_no_body_and_other_upgrades_a_small_one() {
+    fn limits_upgrade_request_bodies() {
         let upgrade = [("connection", "upgrade"), ("upgrade", "websocket"), ("sec-websocket-key", "k")];
         assert_eq!(parse("GET", &upgrade).unwrap().upgrade, service("websocket"));
         for framing in [("content-length", "5"), ("transfer-encoding", "chunked")] {
-            let fields = [&upgrade[..], &[framing]].concat();
-            assert_eq!(parse("GET", &fields).unwrap_err(), Failure::UpgradeWithBody, "{framing:?}");
+            let headers = [&upgrade[..], &[framing]].concat();
+            assert_eq!(parse("GET", &headers).unwrap_err(), Failure::UpgradeWithBody, "{framing:?}");
             let other = [("connection", "upgrade"), ("upgrade", "tcp"), framing];
             assert_eq!(parse("POST", &other).unwrap().upgrade, service("tcp"), "{framing:?}");
         }
@@ -288,14 +288,14 @@ mod tests {
     }
 
     #[test]
-    fn any_protocol_is_passed_on_but_those_of_requests() {
-        let asked = |method: &str, protocol: &str| {
+    fn forwards_upgrades_except_h2c() {
+        let requested = |method: &str, protocol: &str| {
             parse(method, &[("connection", "Upgrade"), ("upgrade", protocol)]).unwrap().upgrade
         };
-        assert_eq!(asked("POST", "tcp"), service("tcp"));
-        assert_eq!(asked("POST", "SPDY/3.1"), service("SPDY/3.1"));
-        assert_eq!(asked("GET", "h2c, websocket"), service("websocket"));
-        assert_eq!(asked("GET", "h2c"), None);
+        assert_eq!(requested("POST", "tcp"), service("tcp"));
+        assert_eq!(requested("POST", "SPDY/3.1"), service("SPDY/3.1"));
+        assert_eq!(requested("GET", "h2c, websocket"), service("websocket"));
+        assert_eq!(requested("GET", "h2c"), None);
         // Java's client asks for h2c with every first request, whatever its body.
         let java = [("connection", "upgrade"), ("upgrade", "h2c"), ("content-length", "5")];
         let java = parse("POST", &java).unwrap();
@@ -306,10 +306,10 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_one_host() {
-        for wrong in [&["a", "b"][..], &["a,b"], &["u@a"], &["a b"], &["a/b"]] {
-            let fields: Vec<_> = wrong.iter().map(|host| ("host", *host)).collect();
-            assert_eq!(parse("GET", &fields).unwrap_err(), Failure::InvalidHost, "{wrong:?}");
+    fn rejects_ambiguous_hosts() {
+        for invalid in [&["a", "b"][..], &["a,b"], &["u@a"], &["a b"], &["a/b"]] {
+            let headers: Vec<_> = invalid.iter().map(|host| ("host", *host)).collect();
+            assert_eq!(parse("GET", &headers).unwrap_err(), Failure::InvalidHost, "{invalid:?}");
         }
         for version in [Version::HTTP_11, Version::HTTP_2] {
             let two = head(version, "GET", "http://a.example/", &[("host", "b.example")]);
@@ -325,30 +325,30 @@ mod tests {
     }
 
     #[test]
-    fn a_server_as_a_whole_has_only_options() {
+    fn asterisk_form_requires_options() {
         let whole = |method| well_formed(&head(Version::HTTP_2, method, "*", &[("host", "a.example")]));
         assert_eq!((whole("OPTIONS"), whole("GET")), (Ok(()), Err(Failure::BadRequest)));
     }
 
     /// A service below a path was asked for what is above it.
     #[test]
-    fn a_path_begins_with_a_slash() {
+    fn path_requires_leading_slash() {
         let path = |uri| well_formed(&head(Version::HTTP_2, "GET", uri, &[]));
         assert_eq!(path("http://a.example/?a=b"), Ok(()));
         assert_eq!(path("http://a.example?a=b"), Err(Failure::BadRequest));
     }
 
     #[test]
-    fn a_tcp_path_needs_an_upgrade_that_can_carry_it() {
-        let get = |fields: &[(&str, &str)]| {
-            let head = head(Version::HTTP_11, "GET", "/_piko/v1/tcp/db", fields);
-            ParsedHead::parse(&head, false).map(|incoming| incoming.upgrade)
+    fn tcp_path_requires_supported_upgrade() {
+        let get = |headers: &[(&str, &str)]| {
+            let head = head(Version::HTTP_11, "GET", "/_piko/v1/tcp/db", headers);
+            ParsedHead::parse(&head, false).map(|parsed| parsed.upgrade)
         };
         let db = || "db".parse().unwrap();
         let bytes = [("connection", "upgrade"), ("upgrade", "piko-tcp")];
-        assert_eq!(get(&bytes), Ok(Some(Upgrade::Tcp(db(), Carrier::Bytes))));
+        assert_eq!(get(&bytes), Ok(Some(Upgrade::Tcp(db(), TcpEncoding::Raw))));
         let messages = [("connection", "upgrade"), ("upgrade", "websocket"), ("sec-websocket-key", "k")];
-        assert_eq!(get(&messages), Ok(Some(Upgrade::Tcp(db(), Carrier::Messages))));
+        assert_eq!(get(&messages), Ok(Some(Upgrade::Tcp(db(), TcpEncoding::WebSocket))));
         assert_eq!(get(&[]), Err(Failure::UpgradeRequired));
         assert_eq!(get(&messages[..2]), Err(Failure::UpgradeRequired));
         let page = [&messages[..], &[("origin", "https://evil.example")]].concat();

@@ -28,8 +28,8 @@ pub(super) fn for_failure(
 ) -> Result<LocalReply> {
     let reply = failure.reply();
     if let Some(content_type) = grpc::content_type(&request.headers) {
-        let answer = grpc::error_response(content_type, reply.grpc, reply.message, reply.code);
-        let mut head = ResponseHeader::from(answer.into_parts().0);
+        let response = grpc::error_response(content_type, reply.grpc, reply.message, reply.code);
+        let mut head = ResponseHeader::from(response.into_parts().0);
         if request.version != Version::HTTP_2 {
             // gRPC-Web, over HTTP/1.1.
             head.insert_header(header::CONTENT_LENGTH, 0)?;
@@ -38,7 +38,7 @@ pub(super) fn for_failure(
     }
     let mut head = ResponseHeader::build(reply.status, Some(8))?;
     let body = match pages.of_node(reply.code, &request.headers) {
-        Some(page) => page.settle(&mut head, &request.headers)?,
+        Some(page) => page.render(&mut head, &request.headers)?,
         None => {
             let body = Bytes::from(reply.body(gone, request.headers.get(headers::REQUEST_ID)));
             head.insert_header(header::CONTENT_TYPE, "application/json")?;

@@ -14,13 +14,13 @@ use pingora_http::ResponseHeader;
 
 use crate::error::Failure;
 
-const OWN: &str = include_str!("page.html");
+const BUILTIN_PAGE: &str = include_str!("page.html");
 /// Where a page has the request's id.
-const ID: &str = "{{request_id}}";
+const ID_PLACEHOLDER: &str = "{{request_id}}";
 /// Largest file of a page: it is sent with each error, and stays in memory once for each code.
 const MAX_PAGE: u64 = 256 << 10;
 /// Our page loads nothing and runs nothing, also if somebody should get something into it.
-const OWN_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'";
+const BUILTIN_CSP: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'";
 
 /// A page for each code.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ pub enum PagesError {
 #[derive(Debug)]
 pub(crate) struct Page {
     body: Bytes,
-    own: bool,
+    builtin: bool,
     /// Does it say the request's id?
     has_id: bool,
 }
@@ -71,7 +71,7 @@ pub(crate) struct Page {
 struct Row {
     status: StatusCode,
     code: &'static str,
-    words: &'static str,
+    message: &'static str,
 }
 
 impl Pages {
@@ -82,10 +82,10 @@ impl Pages {
     pub(crate) fn load(dir: Option<&Path>) -> Result<Pages, PagesError> {
         let nodes = Failure::ALL.iter().map(|failure| failure.reply());
         let nodes: Vec<_> =
-            nodes.map(|row| Row { status: row.status, code: row.code, words: row.message }).collect();
+            nodes.map(|row| Row { status: row.status, code: row.code, message: row.message }).collect();
         let agents = AgentFailure::ALL.iter().map(|failure| failure.row());
         let agents: Vec<_> =
-            agents.map(|row| Row { status: row.status, code: row.code, words: row.message }).collect();
+            agents.map(|row| Row { status: row.status, code: row.code, message: row.message }).collect();
         let known = |name: &str| {
             name == "error"
                 || nodes.iter().chain(&agents).any(|row| row.code == name || row.status.as_str() == name)
@@ -101,19 +101,19 @@ impl Pages {
     }
 
     /// The same for an answer that an agent made.
-    pub(crate) fn of_agent(&self, answer: &ResponseHeader, request: &HeaderMap) -> Option<&Page> {
-        let code = answer.headers.get(headers::ERROR)?.to_str().ok()?;
+    pub(crate) fn of_agent(&self, response: &ResponseHeader, request: &HeaderMap) -> Option<&Page> {
+        let code = response.headers.get(headers::ERROR)?.to_str().ok()?;
         self.agents.get(code).filter(|_| wants_page(request))
     }
 }
 
 impl Page {
     /// Makes the head of an answer with another body the page's, and gives its body.
-    pub(crate) fn settle(&self, head: &mut ResponseHeader, request: &HeaderMap) -> Result<Bytes> {
+    pub(crate) fn render(&self, head: &mut ResponseHeader, request: &HeaderMap) -> Result<Bytes> {
         let body = match self.has_id {
             true => {
                 let id = escaped(request.get(headers::REQUEST_ID));
-                String::from_utf8_lossy(&self.body).replace(ID, &id).into()
+                String::from_utf8_lossy(&self.body).replace(ID_PLACEHOLDER, &id).into()
             }
             false => self.body.clone(),
         };
@@ -122,8 +122,8 @@ impl Page {
         head.insert_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")?;
         // The next answer may be the service's, and to another `Accept` it is JSON.
         head.insert_header(header::CACHE_CONTROL, "no-store")?;
-        if self.own {
-            head.insert_header(header::CONTENT_SECURITY_POLICY, OWN_POLICY)?;
+        if self.builtin {
+            head.insert_header(header::CONTENT_SECURITY_POLICY, BUILTIN_CSP)?;
         }
         Ok(body)
     }
@@ -131,21 +131,21 @@ impl Page {
 
 /// A client may have chosen it: nothing of it is markup.
 fn escaped(id: Option<&HeaderValue>) -> String {
-    let letter = |byte: &u8| match byte {
+    let escape = |byte: &u8| match byte {
         b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' | b'-' => char::from(*byte).to_string(),
         _ => format!("&#{byte};"),
     };
-    id.map_or_else(|| "none".to_owned(), |id| id.as_bytes().iter().map(letter).collect())
+    id.map_or_else(|| "none".to_owned(), |id| id.as_bytes().iter().map(escape).collect())
 }
 
 impl Row {
     /// By code, else by status, else what is for all, else ours.
     fn page(&self, files: &HashMap<String, String>) -> Page {
         let file = [self.code, self.status.as_str(), "error"].into_iter().find_map(|name| files.get(name));
-        let text = file.map_or(OWN, String::as_str);
+        let text = file.map_or(BUILTIN_PAGE, String::as_str);
         let text = text.replace("{{status}}", self.status.as_str());
-        let text = text.replace("{{code}}", self.code).replace("{{words}}", self.words);
-        Page { own: file.is_none(), has_id: text.contains(ID), body: text.into() }
+        let text = text.replace("{{code}}", self.code).replace("{{words}}", self.message);
+        Page { builtin: file.is_none(), has_id: text.contains(ID_PLACEHOLDER), body: text.into() }
     }
 }
 
@@ -184,12 +184,12 @@ fn accepts_html(accept: &HeaderValue) -> bool {
     accept.as_bytes().split(|byte| *byte == b',').any(|range| {
         let mut parts = range.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
         let html = parts.next().is_some_and(|media| media.eq_ignore_ascii_case(b"text/html"));
-        html && !parts.any(is_no_weight)
+        html && !parts.any(is_zero_weight)
     })
 }
 
 /// `q=0`, `q=0.000`: not that (RFC 9110, section 12.4.2).
-fn is_no_weight(parameter: &[u8]) -> bool {
+fn is_zero_weight(parameter: &[u8]) -> bool {
     let weight = parameter.strip_prefix(b"q=").or_else(|| parameter.strip_prefix(b"Q="));
     weight.is_some_and(|weight| weight.iter().all(|byte| matches!(byte, b'0' | b'.')))
 }
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_for_those_who_name_html() {
+    fn page_requires_explicit_accept_html() {
         let firefox = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
         for (value, wants) in [
             (firefox, true),
@@ -229,12 +229,12 @@ mod tests {
         let mut head = ResponseHeader::build(502, None).unwrap();
         let mut request = HeaderMap::new();
         request.insert(headers::REQUEST_ID, "a-1<b>".parse().unwrap());
-        let body = page.settle(&mut head, &request).unwrap();
+        let body = page.render(&mut head, &request).unwrap();
         (head, String::from_utf8(body.to_vec()).unwrap())
     }
 
     #[test]
-    fn every_failure_has_a_page_with_its_words_and_code() {
+    fn every_failure_has_a_page_with_message_and_code() {
         let pages = Pages::load(None).unwrap();
         for failure in Failure::ALL {
             let reply = failure.reply();
@@ -251,9 +251,9 @@ mod tests {
         }
         for failure in AgentFailure::ALL {
             let row = failure.row();
-            let mut answer = ResponseHeader::build(row.status, None).unwrap();
-            answer.insert_header(headers::ERROR, row.code).unwrap();
-            let body = &pages.of_agent(&answer, &accept("text/html")).unwrap().body;
+            let mut response = ResponseHeader::build(row.status, None).unwrap();
+            response.insert_header(headers::ERROR, row.code).unwrap();
+            let body = &pages.of_agent(&response, &accept("text/html")).unwrap().body;
             let text = std::str::from_utf8(body).unwrap();
             assert!(text.contains(row.message) && text.contains(row.code), "{text}");
             assert!(!row.message.contains(['<', '&', '"']), "{}", row.message);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn files_replace_pages_by_code_then_by_status_then_all() {
+    fn custom_pages_match_by_code_then_status_then_fallback() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).unwrap();
         write("no_upstream.html", "by code {{code}}");
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_no_good_is_refused() {
+    fn rejects_invalid_directory() {
         let refused = |dir: &Path| Pages::load(Some(dir)).unwrap_err().to_string();
         let dir = tempfile::tempdir().unwrap();
         assert!(refused(&dir.path().join("none")).contains("cannot read"));
