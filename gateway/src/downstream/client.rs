@@ -1,4 +1,4 @@
-//! The client's side of one request: what it sends and what it is sent, each independent of the other.
+//! Handle to the client side of a request, with independent read and write directions.
 
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use tokio::time::{sleep, timeout};
 use super::exchange::{self, BodyChunk, Exchange};
 use crate::error::Failure;
 
-/// What is left of a request's body after its answer may be read and dropped, so that the connection
-/// stays usable: a larger rest costs more than a new connection. Bytes.
+/// Maximum unread request body, in bytes, that is drained to keep the connection reusable. Beyond this, a new
+/// connection is cheaper.
 const MAX_DRAINED: usize = 256 << 10;
-/// How long reading such a rest may take.
+/// Timeout for that draining.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// What is read and dropped of a client that goes on sending after its last answer, bytes.
+/// Maximum bytes discarded during a lingering close.
 const MAX_LINGERED: usize = 16 << 20;
-/// How long that may take. NGINX has 5 s between two reads.
+/// Timeout for a lingering close. NGINX allows 5 s between reads.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client side of one request. Unlike the session it can be shared, so both directions run concurrently.
@@ -40,15 +40,15 @@ impl Client {
         Ok(Client { exchange })
     }
 
-    /// The next piece of the request's body. Cancel safe. After [`BodyChunk::End`] it says so again.
+    /// Reads the next request body chunk. Cancel safe. Keeps returning [`BodyChunk::End`] after the end.
     pub(crate) async fn read(&self, limit: Option<Duration>) -> Result<BodyChunk> {
         let chunk = poll_fn(|cx| self.exchange.poll_read(cx));
-        with_timeout(limit, chunk, (ErrorType::ReadTimedout, "the request's body is silent"))
+        with_timeout(limit, chunk, (ErrorType::ReadTimedout, "request body read timed out"))
             .await
             .map_err(|e| e.into_down())
     }
 
-    /// Breaks an answer off that cannot be finished. What was sent of it reaches the client first.
+    /// Aborts a response that cannot be completed, after the part already sent has reached the client.
     pub(crate) async fn abort_response(&self) {
         if self.exchange.is_multiplexed() {
             sleep(FLUSH_DELAY).await;
@@ -56,40 +56,38 @@ impl Client {
         self.exchange.abort(Reason::INTERNAL_ERROR);
     }
 
-    /// Aborts the response at once. For HTTP/2 the code is `CANCEL`: `REFUSED_STREAM` would claim that the request was not
-    /// processed, and `NO_ERROR` that the response is complete (RFC 9113, sections 7 and 8.1).
+    /// Aborts the response at once. For HTTP/2 the code is `CANCEL`: `REFUSED_STREAM` would claim that the request was
+    /// not processed, and `NO_ERROR` that the response is complete (RFC 9113, sections 7 and 8.1).
     pub(crate) fn cancel(&self) {
         self.exchange.abort(Reason::CANCEL);
     }
 
-    /// The last piece that was read ended the body, and nothing follows it.
+    /// Whether the request body has been read completely.
     pub(crate) fn body_ended(&self) -> bool {
         self.exchange.request_done()
     }
 
-    /// Keeps the connection after this request, if the client wants it, too, and its head was such that what
-    /// follows it can be trusted.
+    /// Sets whether to reuse the connection. Reuse also requires that the client wants it and that the request's
+    /// framing was valid.
     pub(crate) fn set_keep_alive(&self, keep_alive: bool) {
         self.exchange.set_keep_alive(keep_alive);
     }
 
-    /// Tells a client that waits for it to send its body (RFC 9110, section 10.1.1). Somebody is known to
-    /// take the body by then, so an early refusal saves the upload. A service's own 100 would come a round
-    /// trip later, and curl waits for one second only.
+    /// Sends `100 Continue` (RFC 9110, section 10.1.1). Called once an upstream is selected, so an earlier rejection
+    /// saves the upload. The service's own 100 would take another round trip, and curl waits only one second.
     pub(crate) async fn send_continue(&self, keep_alive: bool, limit: Option<Duration>) -> Result<()> {
         self.set_keep_alive(keep_alive);
         self.queue_head(ResponseHeader::build_no_case(StatusCode::CONTINUE, Some(0))?, false)?;
         self.flush(limit).await
     }
 
-    /// Waits until the client has gone, after the whole body was read. Bytes of a pipelined next
-    /// request are kept for it.
+    /// Waits for the client to disconnect. Call only after the body has been read. Pipelined bytes are preserved.
     pub(crate) async fn disconnected(&self) -> Box<Error> {
         poll_fn(|cx| self.exchange.poll_disconnect(cx)).await.into_down()
     }
 
-    /// Queues the head of the answer, or an informational one. `end`: nothing follows. The date is the service's own:
-    /// caches count an answer's age by it. It is added where there is none (RFC 9110, section 6.6.1).
+    /// Queues a final or informational response head. `end` means that no body follows. The service's `Date` is kept,
+    /// because caches compute age from it, and one is added if missing (RFC 9110, section 6.6.1).
     pub(crate) fn queue_head(&self, mut head: ResponseHeader, end: bool) -> Result<()> {
         if !head.status.is_informational() && !head.headers.contains_key(header::DATE) {
             head.insert_header(header::DATE, get_cached_date())?;
@@ -97,39 +95,40 @@ impl Client {
         self.exchange.send_head(head, end)
     }
 
-    /// Queues a piece of the answer's body. [`Client::flush`] comes before the next, unless [`Client::has_room`].
+    /// Queues a response body chunk. Call [`Client::flush`] before the next one, unless [`Client::has_room`].
     pub(crate) fn queue(&self, data: Bytes, end: bool) -> Result<()> {
         self.exchange.queue(data, end)
     }
 
-    /// May one more piece be queued, to go out in one write with what is queued?
+    /// Whether another chunk can be batched into the pending write.
     pub(crate) fn has_room(&self) -> bool {
         self.exchange.has_room()
     }
 
-    /// Queues the end of the answer.
+    /// Queues the end of the response.
     pub(crate) fn queue_end(&self, trailers: Option<HeaderMap>) -> Result<()> {
         self.exchange.send_end(trailers)
     }
 
-    /// Writes what is queued, within the limit. Cancel safe.
+    /// Writes the queued data within `limit`. Cancel safe.
     pub(crate) async fn flush(&self, limit: Option<Duration>) -> Result<()> {
         let written = poll_fn(|cx| self.exchange.poll_flush(cx));
-        with_timeout(limit, written, (ErrorType::WriteTimedout, "the client does not read"))
+        with_timeout(limit, written, (ErrorType::WriteTimedout, "client write timed out"))
             .await
             .map_err(|e| e.into_down())
     }
 
-    /// Ends the way to the client: it sees the end of what it is sent and may still send.
+    /// Half-closes the connection: the client sees EOF and can still send.
     pub(crate) async fn close_write(&self) {
         poll_fn(|cx| self.exchange.poll_close_write(cx)).await;
     }
 
-    /// Leaves the connection as its next request needs it: a small rest of the body is read and dropped,
-    /// so that it stays usable. A client that sends more loses it, but not its answer: the connection is
-    /// closed in stages (RFC 9112, section 9.6), since a reset would take unread bytes away from it. An HTTP/2
-    /// stream with more is reset as its session is dropped (RFC 9113, section 8.1); with a small rest it is not,
-    /// since h2 counts what comes for too many streams that it has reset as an attack.
+    /// Drains a small unread body so that the connection can be reused.
+    ///
+    /// With a larger remainder, HTTP/1 does a lingering close (RFC 9112, section 9.6), because a TCP reset could
+    /// discard the response before the client reads it. An HTTP/2 stream is reset when its session is dropped (RFC
+    /// 9113, section 8.1). Small remainders are drained there too, because h2 treats frames for too many reset streams
+    /// as an attack.
     pub(crate) async fn drain_body(&self) {
         if self.body_ended() || self.discard(MAX_DRAINED, DRAIN_TIMEOUT).await {
             return;
@@ -142,7 +141,7 @@ impl Client {
         self.discard(MAX_LINGERED, LINGER_TIMEOUT).await;
     }
 
-    /// Reads and drops up to `bytes`. Returns true if that was the rest of the body.
+    /// Reads and discards up to `bytes`. Returns true if the body ended.
     async fn discard(&self, bytes: usize, time: Duration) -> bool {
         let discarded = async {
             let mut dropped = 0;
@@ -159,7 +158,7 @@ impl Client {
     }
 }
 
-/// Gives a piece of work a limit; without one it takes as long as it takes.
+/// Runs `work` with an optional timeout.
 async fn with_timeout<T>(
     limit: Option<Duration>,
     work: impl Future<Output = Result<T>>,
@@ -167,7 +166,7 @@ async fn with_timeout<T>(
 ) -> Result<T> {
     let Some(limit) = limit else { return work.await };
     let mut work = std::pin::pin!(work);
-    // Most is done at once, and needs neither a timer nor room for one.
+    // Most operations complete immediately and need no timer.
     if let Some(done) = work.as_mut().now_or_never() {
         return done;
     }

@@ -1,4 +1,4 @@
-//! A client's connection below HTTP: what Pingora is told about it, and how it ends.
+//! Transport-level helpers for client connections: Pingora's digest, ALPN and lingering close.
 
 use std::io::{self, IoSlice};
 #[cfg(unix)]
@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-/// What the lifecycle may ask about a connection: its other end, and TLS.
+/// Builds the connection metadata for the lifecycle: peer address and TLS parameters.
 pub(crate) fn digest(conn: &Conn) -> Arc<Digest> {
     #[cfg(unix)]
     let socket = SocketDigest::from_raw_fd(conn.io().tcp().as_raw_fd());
@@ -26,13 +26,13 @@ pub(crate) fn digest(conn: &Conn) -> Arc<Digest> {
     let _ = socket.peer_addr.set(Some(SocketAddr::Inet(conn.from())));
     Arc::new(Digest {
         ssl_digest: tls_digest(conn.io()).map(Arc::new),
-        timing_digest: Vec::new(), // nobody asks
+        timing_digest: Vec::new(), // Unused.
         proxy_digest: None,
         socket_digest: Some(Arc::new(socket)),
     })
 }
 
-/// Did the client choose HTTP/2 in the TLS handshake (RFC 7301)? Returns `None` without TLS.
+/// Whether ALPN (RFC 7301) selected HTTP/2. Returns `None` without TLS.
 pub(crate) fn negotiated_http2(conn: &Conn) -> Option<bool> {
     match conn.io() {
         Io::Plain(_) => None,
@@ -48,12 +48,12 @@ fn tls_digest(io: &Io) -> Option<SslDigest> {
     Some(SslDigest::new(cipher.unwrap_or(""), version.unwrap_or(""), None, None, Vec::new()))
 }
 
-/// A connection that h2 drops when it is done with it. An answer that was not read yet would be lost with it, if
-/// the client is still sending: it lingers for a moment (RFC 9112, section 9.6).
+/// A connection that does a lingering close when h2 drops it (RFC 9112, section 9.6). Otherwise a client that is still
+/// sending could lose an unread response.
 pub(crate) struct LingeringConnection {
-    /// `None` only while it is dropped.
+    /// `None` only during drop.
     conn: Option<Conn>,
-    /// The port's: where the connection lingers.
+    /// The port's task tracker, on which the lingering close runs.
     tasks: TaskTracker,
 }
 
@@ -71,7 +71,7 @@ impl Drop for LingeringConnection {
     fn drop(&mut self) {
         let Some(mut conn) = self.conn.take() else { return };
         if conn.wants_linger()
-            // There is none while the runtime ends, and then nobody waits for the client.
+            // There is no runtime during shutdown, so the connection just closes.
             && let Ok(runtime) = Handle::try_current()
         {
             let lingering = async move {

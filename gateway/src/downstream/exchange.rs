@@ -1,7 +1,6 @@
-//! One request and its answer as bytes of a client's connection, whatever its version of HTTP.
+//! One request and its response on a client connection, independent of the HTTP version.
 //!
-//! Both directions are independent: an upload never waits for a download, nor the other way round. So each call
-//! takes `&self` and locks for as long as one poll.
+//! Upload and download never wait for each other, so every method takes `&self` and locks for a single poll.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -13,16 +12,16 @@ use http::HeaderMap;
 use pingora_error::{Error, ErrorType, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 
-/// A piece of a request's body.
+/// A chunk of a request body.
 #[derive(Debug)]
 pub(crate) enum BodyChunk {
     Data(Bytes),
-    /// Trailers, which are also the end.
+    /// Trailers, which also end the body.
     Trailers(HeaderMap),
     End,
 }
 
-/// How far a request and its answer have come: for the access log and the metrics, and to answer only once.
+/// Progress of an exchange, for the access log and metrics, and to prevent a second response.
 #[derive(Default)]
 pub(crate) struct ExchangeStats {
     response_head: OnceLock<ResponseHeader>,
@@ -31,90 +30,88 @@ pub(crate) struct ExchangeStats {
 }
 
 impl ExchangeStats {
-    /// Bytes of the request's body were read.
+    /// Records request body bytes read.
     pub(crate) fn count_read(&self, bytes: usize) {
         self.read.fetch_add(bytes, Relaxed);
     }
 
-    /// Bytes of the answer's body were handed on for sending.
+    /// Records response body bytes queued for sending.
     pub(crate) fn count_sent(&self, bytes: usize) {
         self.sent.fetch_add(bytes, Relaxed);
     }
 
-    /// Fails once the final head was sent: there is one answer to a request.
+    /// Fails if the final response head has already been sent.
     pub(crate) fn check_no_response(&self) -> Result<()> {
         match self.response_head.get() {
             None => Ok(()),
-            Some(_) => Error::e_explain(ErrorType::InternalError, "an answer was begun twice"),
+            Some(_) => Error::e_explain(ErrorType::InternalError, "response already started"),
         }
     }
 
-    /// The final head was sent.
+    /// Records the final response head.
     pub(crate) fn set_response_head(&self, head: ResponseHeader) {
-        // The first stays: `check_no_response` comes before.
+        // Callers run `check_no_response` first, so this cannot fail.
         let _ = self.response_head.set(head);
     }
 }
 
-/// Shared by the session that Pingora holds and the pump that moves the bytes.
+/// Shared by Pingora's session and the forwarding code that copies the bodies.
 pub(crate) trait Exchange: Send + Sync + 'static {
-    /// How far it has come.
     fn stats(&self) -> &ExchangeStats;
 
-    /// The final head, once it was sent.
+    /// The final response head, once it has been sent.
     fn response_head(&self) -> Option<&ResponseHeader> {
         self.stats().response_head.get()
     }
 
-    /// Bytes of the request's body that were read.
+    /// Request body bytes read.
     fn bytes_read(&self) -> usize {
         self.stats().read.load(Relaxed)
     }
 
-    /// Bytes of the answer's body that were handed on for sending.
+    /// Response body bytes queued for sending.
     fn bytes_sent(&self) -> usize {
         self.stats().sent.load(Relaxed)
     }
 
-    /// The request has nothing more to read.
+    /// Whether the request has been read completely.
     fn request_done(&self) -> bool;
 
-    /// The next piece of the request's body. After [`BodyChunk::End`] it says so again.
+    /// Reads the next request body chunk. Keeps returning [`BodyChunk::End`] after the end.
     fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>>;
 
-    /// Ready once the client is gone. To be asked when the whole request was read.
+    /// Ready once the client has disconnected. Poll only after the request has been read completely.
     fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>>;
 
-    /// Queues the answer's head, or an informational one (RFC 9110, section 15.2). `end`: nothing follows.
+    /// Queues a final or informational (RFC 9110, section 15.2) response head. `end` means that no body follows.
     fn send_head(&self, head: ResponseHeader, end: bool) -> Result<()>;
 
-    /// Queues a piece of the answer's body. [`Exchange::poll_flush`] comes before the next, unless [`Exchange::has_room`].
+    /// Queues a response body chunk. Call [`Exchange::poll_flush`] before the next one, unless [`Exchange::has_room`].
     fn queue(&self, data: Bytes, end: bool) -> Result<()>;
 
-    /// May one more piece be queued, to go out in one write with what is queued?
+    /// Whether another chunk can be batched into the pending write.
     fn has_room(&self) -> bool;
 
-    /// Ends the answer, with trailers where there are some and the client can have them.
+    /// Ends the response, with trailers if the client supports them.
     fn send_end(&self, trailers: Option<HeaderMap>) -> Result<()>;
 
-    /// Writes what is queued, as fast as the client takes it.
+    /// Writes the queued data, subject to backpressure from the client.
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<Result<()>>;
 
-    /// Breaks the answer off, so that the client cannot take what it has for the whole. `why`: the code of an HTTP/2
-    /// stream's reset.
+    /// Aborts the response so that the client cannot mistake it for complete. `reason` is the HTTP/2 reset code.
     fn abort(&self, reason: Reason);
 
-    /// Other requests share the connection: this one's unread rest is no hindrance to them.
+    /// Whether requests share the connection concurrently, so that an unread body does not block the others.
     fn is_multiplexed(&self) -> bool;
 
-    /// May the connection be kept after this request? The client may not want it, whatever is said here.
+    /// Allows or forbids connection reuse. The client can still decline it.
     fn set_keep_alive(&self, keep_alive: bool);
 
-    /// Ends the way to the client: it sees the end of what it is sent, and may still send.
+    /// Half-closes the connection: the client sees EOF and can still send.
     fn poll_close_write(&self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
-/// The exchange of a request that one of our accept loops took.
+/// The exchange that [`super::session::new`] attached to a request head.
 pub(crate) fn of(head: &RequestHeader) -> Option<Arc<dyn Exchange>> {
     head.extensions.get::<Arc<dyn Exchange>>().cloned()
 }

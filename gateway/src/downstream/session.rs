@@ -1,7 +1,6 @@
-//! One request as a session of Pingora's, for what its lifecycle and our filters ask of one.
+//! Custom Pingora session over an [`Exchange`], for the lifecycle and filters.
 //!
-//! Bodies do not come this way: the pump uses the session's [`Exchange`], which the head's extensions carry past
-//! Pingora.
+//! Forwarded bodies bypass the session. The forwarding code gets the exchange from the request head's extensions.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use tokio::time::timeout;
 use super::exchange::{BodyChunk, Exchange};
 use crate::error::Failure;
 
-/// One request of a client.
+/// The session of one client request.
 pub(crate) struct ClientSession {
     head: RequestHeader,
     exchange: Arc<dyn Exchange>,
@@ -35,12 +34,12 @@ pub(crate) struct ClientSession {
     drain_timeout: Option<Duration>,
 }
 
-/// In a head's extensions: the lifecycle is to answer this, and nothing else.
+/// Request extension that makes the lifecycle reject the request with this failure.
 #[derive(Clone, Copy)]
 pub(crate) struct HeadFailure(pub(crate) Failure);
 
-/// A session for Pingora's lifecycle. `refused`: the head says no more than what access log and metrics show of a
-/// request that is not served.
+/// Creates a session for Pingora's lifecycle. If `refused` is set, the request is rejected and `head` is only used for
+/// the access log and metrics.
 pub(crate) fn new(
     mut head: RequestHeader,
     refused: Option<Failure>,
@@ -69,7 +68,7 @@ impl ClientSession {
             None => flushed.await,
             Some(limit) => match timeout(limit, flushed).await {
                 Ok(flushed) => flushed,
-                Err(_) => Error::e_explain(ErrorType::WriteTimedout, "the client does not read"),
+                Err(_) => Error::e_explain(ErrorType::WriteTimedout, "client write timed out"),
             },
         }
     }
@@ -92,7 +91,7 @@ impl Session for ClientSession {
         }
     }
 
-    // What is left of a body is `Client::settle`'s to read.
+    // `Client::drain_body` does this instead.
     async fn drain_request_body(&mut self) -> Result<()> {
         Ok(())
     }
@@ -212,7 +211,7 @@ impl Session for ClientSession {
         Some(&self.digest)
     }
 
-    // All requests of a connection share it.
+    // Shared by all requests on the connection.
     fn digest_mut(&mut self) -> Option<&mut Digest> {
         None
     }
@@ -229,7 +228,7 @@ impl Session for ClientSession {
         Bytes::new()
     }
 
-    // The pump holds what it may have to send again.
+    // `RequestBody` has its own retry buffer.
     fn enable_retry_buffering(&mut self) {}
 
     fn retry_buffer_truncated(&self) -> bool {

@@ -1,8 +1,4 @@
-//! HTTP/1 clients: one connection's requests, each served before the next is looked at.
-//!
-//! Pingora's own HTTP/1 session reads a bare LF in a chunk's extensions, drops trailers, dates answers anew and
-//! refuses targets and heads without a code. This one is strict (RFC 9112), gives each request to Pingora's
-//! lifecycle as a custom session, and keeps an [`crate::downstream::exchange::Exchange`] that both ends of its bytes use.
+//! HTTP/1 connection loop. Requests are served one at a time, each as a custom Pingora session.
 
 use std::sync::Arc;
 
@@ -20,8 +16,8 @@ use crate::downstream::{conn, session};
 use crate::proxy::head::{ntlm, parse};
 use crate::proxy::snapshot::Snapshot;
 
-/// Serves one client's connection to its end. The connection itself keeps the time of heads, of idleness and of
-/// clients that do not read. `serving`: what each request is served by. `close_idle`: ends it between two requests.
+/// Serves a client connection until it closes. [`Conn`] enforces the header, idle and write timeouts. Each request uses
+/// the current `snapshot`. `close_idle` closes the connection between requests.
 pub(crate) async fn serve(
     conn: Conn,
     snapshot: &ArcSwap<Snapshot>,
@@ -32,7 +28,7 @@ pub(crate) async fn serve(
     let ntlm_state = Arc::<ntlm::Connection>::default();
     let mut exchange = Arc::new(Http1::new(conn));
     loop {
-        // Nobody else holds it between two requests.
+        // The exchange is not shared between requests.
         let Some(next) = Arc::get_mut(&mut exchange) else { return };
         let max_header_bytes = snapshot.load().max_header_bytes;
         let mut closing = false;
@@ -42,7 +38,7 @@ pub(crate) async fn serve(
                 head = next.next(max_header_bytes) => break head,
                 () = close_idle.cancelled(), if !closing => closing = true,
             }
-            // A request whose head has begun to come is served: its client could not tell that it was dropped.
+            // Serve a partially received request: the client could not tell that it had been dropped.
             if !next.has_buffered_input() {
                 break None;
             }
@@ -68,7 +64,7 @@ pub(crate) async fn serve(
         let pipelined = done.has_buffered_input();
         watch.set(if pipelined { ConnState::Head } else { ConnState::Idle });
         if pipelined {
-            // A client may have sent hundreds at once: others on this thread go first.
+            // A client may pipeline hundreds of requests, so let other tasks run.
             yield_now().await;
         }
     }

@@ -1,8 +1,8 @@
-//! HTTP/2 clients: one connection's streams, each served as a request of its own.
+//! HTTP/2 connection loop. Each stream is served in its own task, as a custom Pingora session.
 //!
-//! Pingora's own HTTP/2 session passes neither request trailers nor informational answers, and its
-//! accept loop cannot say why it closes. This one is built on h2, gives each stream to Pingora's
-//! lifecycle as a custom session, and keeps an [`crate::downstream::exchange::Exchange`] that both ends of a stream's bytes use.
+//! Built directly on h2, because Pingora's HTTP/2 session forwards neither request trailers nor informational
+//! responses, and its accept loop cannot send a reason for closing. Both directions of a stream go through one
+//! [`crate::downstream::exchange::Exchange`].
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -37,32 +37,31 @@ use crate::phase::Phase;
 use crate::proxy::head::parse;
 use crate::proxy::snapshot::Snapshot;
 
-/// Streams a client may have open at once (RFC 9113, section 6.5.2). Browsers use about 100.
+/// Maximum concurrent streams per connection (RFC 9113, section 6.5.2). Browsers use about 100.
 const MAX_STREAMS: u32 = 128;
-/// Header list of one request, bytes. Larger ones are answered 431 by h2 itself, as long as the block
-/// is below four times this; beyond that the connection ends.
+/// Maximum header list size, in bytes. h2 responds 431 to a larger one, and closes the connection at four times this.
 const MAX_HEADER_LIST: u32 = 128 << 10;
-/// Window of one stream and of the connection, bytes: what a client may send unread.
+/// Stream receive window, in bytes.
 const STREAM_WINDOW: u32 = 1 << 20;
-/// See [`STREAM_WINDOW`]. Uploads that nobody reads leave room for the others.
+/// Connection receive window, in bytes. Large enough that stalled uploads cannot block other streams.
 const CONNECTION_WINDOW: u32 = MAX_STREAMS * STREAM_WINDOW;
-/// Bytes one answer may have waiting in h2.
+/// Maximum bytes that h2 buffers per response.
 const MAX_SEND_BUFFER: usize = 256 << 10;
-/// Streams that a client reset before they were served. More at once is an attack (CVE-2023-44487).
+/// Maximum streams reset by the client before they are accepted (Rapid Reset, CVE-2023-44487).
 const MAX_PENDING_RESETS: usize = 32;
-/// Streams that the client's own wrong frames made us reset (CVE-2025-8671).
+/// Maximum streams that we reset because of the client's protocol errors (CVE-2025-8671).
 const MAX_ERROR_RESETS: usize = 16;
-/// Streams that were reset and may still get what was on its way for a second: early answers to large uploads.
+/// Maximum reset streams whose in-flight frames are tolerated for a second, as after an early response to an upload.
 const MAX_REMEMBERED_RESETS: usize = 1_000;
-/// Malformed requests of one connection before it is closed. An honest client sends none.
+/// Maximum malformed requests before the connection is closed.
 const MAX_MALFORMED: usize = 32;
-/// How long the client's preface and settings may take.
+/// Timeout for the client's preface and settings.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long requests may outlive their connection.
+/// Time that requests may outlive their connection.
 const REQUEST_GRACE: Duration = Duration::from_secs(1);
 
-/// Serves one client's connection to its end. The connection itself ends it when it is idle for too long, and
-/// when its frames cost more than its requests: see `piko_net::http2`.
+/// Serves a client connection until it closes. [`Conn`] enforces the idle timeout and frame flood protection: see
+/// `piko_net::http2`.
 pub(crate) async fn serve(
     mut conn: Conn,
     tasks: TaskTracker,
@@ -86,10 +85,10 @@ pub(crate) async fn serve(
         .max_local_error_reset_streams(Some(MAX_ERROR_RESETS));
     let mut connection = match timeout(HANDSHAKE_TIMEOUT, builder.handshake::<_, Bytes>(io.clone())).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return debug!(%error, "a client's HTTP/2 handshake failed"),
-        Err(_) => return debug!("a client's HTTP/2 handshake took too long"),
+        Ok(Err(error)) => return debug!(%error, "client HTTP/2 handshake failed"),
+        Err(_) => return debug!("client HTTP/2 handshake timed out"),
     };
-    // Made once: all connections share what it waits on.
+    // Created outside the loop, because all connections contend on the channels that it waits on.
     let mut shutdown_signal = pin!(wait_for_shutdown(shutdown.clone(), None));
     let (mut phase, mut closing) = (Some(phase), false);
     let mut malformed = 0;
@@ -97,7 +96,7 @@ pub(crate) async fn serve(
     let mut unread = UnreadBodies::new();
     loop {
         let accept = poll_fn(|cx| {
-            // Here and not in an arm of the select, which would poll the connection once more for each request.
+            // Reaped here, because a select arm would poll the connection one extra time per request.
             while let Poll::Ready(Some(_)) = requests.poll_join_next(cx) {}
             let accepted = io.turn(cx, |cx| connection.poll_accept(cx));
             unread.coalesce();
@@ -112,28 +111,28 @@ pub(crate) async fn serve(
             }
             accepted = accept => accepted,
         };
-        // A client that comes to a node which sends clients away has one request served first.
+        // Watch for draining only after the first request, so that a new client of a draining node is served once.
         if phase.is_some() {
             shutdown_signal.set(wait_for_shutdown(shutdown.clone(), phase.take()));
         }
         let (request, mut respond) = match accepted {
             Some(Ok(accepted)) => accepted,
             Some(Err(error)) => {
-                debug!(%error, "a client's HTTP/2 connection failed");
+                debug!(%error, "client HTTP/2 connection failed");
                 break;
             }
             None => break,
         };
         if requests.len() >= 2 * MAX_STREAMS as usize {
-            // Streams that the client reset are still being taken down: nothing new until they are.
+            // Tasks of reset streams are still winding down. Refuse new streams until they have.
             respond.send_reset(Reason::REFUSED_STREAM);
             continue;
         }
-        // One read may bring hundreds of requests: their tasks have to come to run in between.
+        // One read can deliver hundreds of requests, so let their tasks run in between.
         consume_budget().await;
         let (parts, body) = request.into_parts();
         let head = RequestHeader::from(parts);
-        // It means one thing only (RFC 9113, section 8.1.1), or the lifecycle refuses it.
+        // The lifecycle rejects a malformed head (RFC 9113, section 8.1.1).
         let failure = parse::well_formed(&head).err();
         malformed += usize::from(failure.is_some());
         let exchange = Arc::new(Http2::new(body, respond));
@@ -147,14 +146,13 @@ pub(crate) async fn serve(
             connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
         }
     }
-    // Requests in flight notice that their streams are gone, and are logged and counted like any whose client leaves.
-    // What is left then is cut as the set drops.
+    // Let in-flight requests notice the disconnect, so that they are logged and counted. Dropping the set aborts the
+    // rest.
     drop((connection, io));
     let _ = timeout(REQUEST_GRACE, async { while requests.join_next().await.is_some() {} }).await;
 }
 
-/// Waits until the client is to open no more streams: the port closes, or `phase` says that clients are to come back by way
-/// of another node.
+/// Resolves when the client should stop opening streams: the port is closing, or `phase` reports draining.
 async fn wait_for_shutdown(mut shutdown: ShutdownWatch, phase: Option<watch::Receiver<Phase>>) {
     let draining = async { phase?.wait_for(|phase| phase.is_draining()).await.ok().map(drop) };
     tokio::select! {

@@ -1,4 +1,4 @@
-//! The proxy port: connections of clients, each handed to Pingora's lifecycle one request after the other.
+//! The proxy port: accept loops, protocol detection, reload and graceful shutdown.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -24,40 +24,38 @@ use crate::route::Router;
 use crate::tls::Acceptor;
 use crate::workers::{self, Workers};
 
-/// The parts of a node that the proxy port works with.
+/// Node components that the proxy port depends on.
 pub(crate) struct ProxyParts {
     pub(crate) tls: Acceptor,
     pub(crate) router: Arc<Router>,
-    /// What decides where a request goes, shared with those who explain it.
+    /// Routing rules, shared with the explainer.
     pub(crate) rules: Arc<ArcSwap<Rules>>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) traces: Traces,
     pub(crate) phase: watch::Receiver<Phase>,
 }
 
-/// A request that is on its way to an idle connection when the port closes has so long to come.
+/// Time that idle connections stay open after the port closes, for requests that are already in transit.
 const IDLE_GRACE: Duration = Duration::from_millis(250);
 
-/// Before they are cut, upgraded connections have so long to end well: a client's answer to a close frame comes within
-/// a round trip.
+/// Time for the WebSocket closing handshake, one round trip, before the shutdown deadline.
 const WEBSOCKET_CLOSE_GRACE: Duration = Duration::from_millis(500);
 
-/// After the end of the grace, requests that did not finish have so long to be answered 503, or to be reset: no more
-/// than a write of some bytes.
+/// Time after the shutdown deadline to write a 503 or a reset for unfinished requests.
 const ABORT_GRACE: Duration = Duration::from_millis(250);
 
 pub(crate) struct Proxy {
     port: Port,
-    /// Ends connections that have no request.
+    /// Closes idle connections.
     close_idle: CancellationToken,
-    /// Ends WebSockets, as well as that can be done.
+    /// Closes WebSockets, with a close frame where possible.
     close_websockets: CancellationToken,
-    /// Ends all other requests.
+    /// Aborts all remaining requests.
     abort_requests: CancellationToken,
     stop: watch::Sender<bool>,
     parts: Parts,
     shared: Mutex<SharedSnapshot>,
-    /// One a worker.
+    /// One per worker.
     apps: Arc<[App]>,
 }
 
@@ -84,11 +82,11 @@ impl Proxy {
         let shared = SharedSnapshot::new(prepared, Rules::clone(&parts.rules.load()));
         let (stop, stopping) = watch::channel(false);
         let close_idle = CancellationToken::new();
-        // Each worker takes connections from the same socket, and keeps those it took, unless it has too many.
+        // All workers accept from the same socket. A worker hands a connection over only if it has too many.
         let loads = WorkerLoads::new(workers);
         let app = |_| App {
             snapshot: ArcSwap::from_pointee(shared.snapshot(&parts)),
-            // Of this worker: its connections wait for it in a list of their own.
+            // A child token per worker avoids contention on the waiter list.
             close_idle: close_idle.child_token(),
             tls: tls.clone(),
             stopping: stopping.clone(),
@@ -117,17 +115,19 @@ impl Proxy {
         Ok(Proxy { port, close_idle, close_websockets, abort_requests, stop, parts, shared, apps })
     }
 
-    /// Serves by another configuration from the next request on, also on connections that are open. Those keep the
-    /// limits of connections that they began with.
+    /// Applies a new configuration from the next request on, including on open connections. Those keep their original
+    /// connection-level limits.
     pub(crate) fn reload(&self, prepared: PreparedConfig) {
         let mut shared = self.shared.lock();
         *shared = shared.reloaded(prepared, &self.parts);
         self.apps.iter().for_each(|app| app.snapshot.store(Arc::new(shared.snapshot(&self.parts))));
     }
 
-    /// Stops accepting, lets requests in flight finish until the deadline, then cuts the rest. Returns how many
-    /// connections were cut. HTTP/2 clients are told to open no more streams, and idle HTTP/1 connections close
-    /// after a moment. WebSockets are told that the node goes away just before the end.
+    /// Stops accepting, waits up to `grace` for in-flight requests, then aborts the rest. Returns the number of aborted
+    /// connections.
+    ///
+    /// HTTP/2 clients get GOAWAY, idle HTTP/1 connections close after [`IDLE_GRACE`], and WebSockets get a close frame
+    /// shortly before the deadline.
     pub(crate) async fn stop(self, grace: Duration) -> usize {
         let deadline = Instant::now() + grace;
         self.port.close();
@@ -136,8 +136,9 @@ impl Proxy {
         if timeout_at(idle_deadline, self.port.tasks().wait()).await.is_err() {
             self.close_idle.cancel();
         }
-        let close_websockets = Instant::now() + deadline.saturating_duration_since(Instant::now() + WEBSOCKET_CLOSE_GRACE);
-        if timeout_at(close_websockets, self.port.tasks().wait()).await.is_err() {
+        let websocket_deadline =
+            Instant::now() + deadline.saturating_duration_since(Instant::now() + WEBSOCKET_CLOSE_GRACE);
+        if timeout_at(websocket_deadline, self.port.tasks().wait()).await.is_err() {
             self.close_websockets.cancel();
         }
         if timeout_at(deadline, self.port.tasks().wait()).await.is_ok() {
@@ -149,10 +150,9 @@ impl Proxy {
     }
 }
 
-/// Serves the connections of one worker: tells the versions of HTTP apart, and gives each request to Pingora's
-/// lifecycle.
+/// Per-worker connection handler: detects the HTTP version and runs the matching connection loop.
 struct App {
-    /// What this worker serves by.
+    /// This worker's current configuration.
     snapshot: ArcSwap<Snapshot>,
     close_idle: CancellationToken,
     tls: Acceptor,
@@ -167,7 +167,7 @@ impl App {
             let snapshot = self.snapshot.load();
             (snapshot.connections, snapshot.proxy_protocol_sources.contains(accepted.from.ip()))
         };
-        // Boxed, as below.
+        // Boxed to keep this future small.
         let accepted =
             if expects_proxy_header { Box::pin(accepted.read_proxy_header()).await } else { Some(accepted) };
         let Some(accepted) = accepted else { return };
@@ -180,7 +180,7 @@ impl App {
                 () = self.close_idle.cancelled() => return,
             },
         };
-        // Boxed: each has room for what the other does not need, and a silent client needs neither.
+        // Boxed so that a connection only pays for the protocol it uses, and a silent client for neither.
         if http2 {
             let tasks = self.port.tasks().clone();
             Box::pin(h2::serve(conn, tasks, &self.snapshot, &self.stopping, self.phase.clone())).await;

@@ -1,7 +1,7 @@
-//! Which worker serves a client's connection: the one that accepted it, unless another has fewer.
+//! Connection balancing across workers.
 //!
-//! All workers wait for the same socket. The one that wakes first takes all of a burst, and a balancer's connections
-//! stay for hours. Without this, one worker did nearly all the work of 64 connections, and its core was the limit.
+//! All workers wait on the same socket, and the first to wake accepts a whole burst. Load balancer connections last for
+//! hours, so without rebalancing one core would limit throughput.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -12,11 +12,11 @@ use tokio::runtime::Handle;
 use crate::watchdog::{Heartbeat, STALL_THRESHOLD};
 use crate::workers::Workers;
 
-/// Connections that a worker may have beyond the one that has fewest. Handing one over wakes another thread, which is
-/// not worth it for less.
+/// Connections that a worker may have above the least loaded one. A handover wakes another thread, which is not worth
+/// it for a smaller imbalance.
 const SLACK: usize = 2;
 
-/// The connections of each worker, counted.
+/// Connection counts per worker.
 pub(crate) struct WorkerLoads {
     workers: Vec<WorkerLoad>,
 }
@@ -37,11 +37,12 @@ impl WorkerLoads {
         Arc::new(WorkerLoads { workers: workers.all().zip(workers.hearts()).map(load).collect() })
     }
 
-    /// A seat for a connection that the worker `here` accepted.
+    /// Picks the worker for a connection that worker `acceptor` accepted.
     pub(crate) fn assign(self: &Arc<Self>, acceptor: usize) -> Placement {
-        // A worker whose heartbeat is late gets no new connections.
-        let count =
-            |load: &WorkerLoad| if load.heartbeat.late(STALL_THRESHOLD) { usize::MAX } else { load.count.load(Relaxed) };
+        // A stalled worker gets no new connections.
+        let count = |load: &WorkerLoad| {
+            if load.heartbeat.late(STALL_THRESHOLD) { usize::MAX } else { load.count.load(Relaxed) }
+        };
         let worker = choose(self.workers.iter().map(count), acceptor);
         let WorkerLoad { runtime, count, .. } = &self.workers[worker];
         count.fetch_add(1, Relaxed);
@@ -49,7 +50,7 @@ impl WorkerLoads {
     }
 }
 
-/// One of a worker's connections, until it is dropped.
+/// Counts a connection toward its worker's load until dropped.
 struct LoadGuard {
     loads: Arc<WorkerLoads>,
     worker: usize,
@@ -61,7 +62,7 @@ impl Drop for LoadGuard {
     }
 }
 
-/// `here`, unless another has more than [`SLACK`] fewer: then the one with fewest.
+/// Returns `acceptor`, or the least loaded worker if that one has over [`SLACK`] fewer connections.
 fn choose(counts: impl Iterator<Item = usize>, acceptor: usize) -> usize {
     let mut own = 0;
     let mut least_loaded = (usize::MAX, acceptor);
@@ -93,7 +94,11 @@ mod tests {
             (&[usize::MAX, usize::MAX], 1, 1),
             (&[9, usize::MAX], 0, 0),
         ] {
-            assert_eq!(choose(counts.iter().copied(), acceptor), chosen, "{counts:?}, accepted by {acceptor}");
+            assert_eq!(
+                choose(counts.iter().copied(), acceptor),
+                chosen,
+                "{counts:?}, accepted by {acceptor}"
+            );
         }
     }
 

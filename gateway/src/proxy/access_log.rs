@@ -1,4 +1,4 @@
-//! The access log: one line a request that is to have one, at its level, with the fields and headers asked for.
+//! The access log: one line per selected request, with the configured level, fields and headers.
 
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use super::context::RequestContext;
 use super::head::forwarded;
 use crate::route::Kind;
 
-/// Writes the line of one request. `status` 0: no response was sent; where the client left before one, the line says
-/// 499, as NGINX's would. `failure`: the code of what a node or an agent answered itself.
+/// Logs one request. `status` is 0 if no response was sent; a client disconnect is then logged as 499, as in NGINX.
+/// `failure` is the error code of a response that a node or agent generated.
 pub(crate) fn log(
     log: &AccessLog,
     session: &Session,

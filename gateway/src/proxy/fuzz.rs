@@ -1,5 +1,5 @@
-//! What has to hold for any head of a client: what is taken means one thing, to another parser's eyes too, and
-//! what goes on has framing of our own. Run by the test below and by `make fuzz` (tests/fuzz).
+//! Fuzz targets for the HTTP/1 parser: an accepted request is unambiguous, also to a second parser, and is forwarded
+//! with rebuilt framing. Run by the tests below and by `make fuzz` (tests/fuzz).
 
 use http::{Method, header};
 use piko_wire::EndpointKey;
@@ -14,17 +14,17 @@ use crate::config::TrustedProxies;
 use crate::downstream::h1;
 use crate::route::RequestedName;
 
-/// The input is the head as it is on the wire. What is taken, httparse takes as well, and ends it at the same byte.
+/// Takes a raw request head. If our parser accepts it, httparse must accept it too and end it at the same byte.
 pub(crate) fn client_head(input: &[u8]) {
     let Some((mut head, len)) = h1::fuzz::head(input) else { return };
     let empty_lines = input.chunks(2).take_while(|line| line == b"\r\n").count();
     let begin = 2 * empty_lines;
     let mut storage = [httparse::EMPTY_HEADER; 1024];
     let mut parsed = httparse::Request::new(&mut storage);
-    // httparse wants targets to be UTF-8.
+    // httparse requires UTF-8 targets.
     let Ok(status) = parsed.parse(&input[begin..]) else {
         let line = input[begin..].split(|byte| *byte == b'\r').next().unwrap_or_default();
-        return assert!(std::str::from_utf8(line).is_err(), "httparse refuses it");
+        return assert!(std::str::from_utf8(line).is_err(), "rejected by httparse");
     };
     assert_eq!(status, httparse::Status::Complete(len - begin));
     assert_eq!(parsed.method, Some(head.method.as_str()));
@@ -60,7 +60,7 @@ pub(crate) fn client_head(input: &[u8]) {
         };
         assert!(version == 1 && (!bytes || head.method == Method::GET));
         let empty = matches!(parsed_head.body, Framing::Absent | Framing::Length(0));
-        assert!(empty || !bytes && !websocket, "only other protocols begin with a body");
+        assert!(empty || !bytes && !websocket, "TCP or WebSocket upgrade with a body");
     }
     let Ok(requested) = parsed_head.requested_name(&head, &Domains::default()) else { return };
     let endpoint = match requested {
@@ -79,11 +79,11 @@ pub(crate) fn client_head(input: &[u8]) {
     client_info.set_forwarded_headers(&mut request.headers, parsed_head.host(), None);
     let forwarded_headers = &request.headers;
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {
-        assert!(!forwarded_headers.contains_key(&name), "{name} goes on");
+        assert!(!forwarded_headers.contains_key(&name), "{name} was forwarded");
     }
-    assert_eq!(forwarded_headers["x-forwarded-for"], "192.0.2.1", "a stranger states nothing");
+    assert_eq!(forwarded_headers["x-forwarded-for"], "192.0.2.1", "untrusted header was forwarded");
     let listener = forwarded_headers.get_all(headers::LISTENER).iter().collect::<Vec<_>>();
-    assert_eq!(listener, [endpoint.endpoint.as_str()], "whoever asks, we say for whom it is");
+    assert_eq!(listener, [endpoint.endpoint.as_str()], "only the node sets the listener");
     let length = forwarded_headers.get_all(header::CONTENT_LENGTH).iter().collect::<Vec<_>>();
     match parsed_head.body {
         Framing::Length(number) if parsed_head.upgrade.is_none() => {
@@ -93,15 +93,15 @@ pub(crate) fn client_head(input: &[u8]) {
     }
 }
 
-/// The input is a chunked body, and what follows it. However the reads split it, it is read alike.
+/// Takes a chunked body and any following bytes. The result must not depend on read boundaries.
 pub(crate) fn client_body(input: &[u8]) {
     let whole = h1::fuzz::body(input, input.len().max(1));
     for step in [1, 2, 3, 7, 64] {
         assert_eq!(h1::fuzz::body(input, step), whole, "read by {step}");
     }
     if let Some((data, rest)) = whole {
-        assert!(data.len() + rest.len() + 5 <= input.len(), "made up bytes");
-        assert!(input.ends_with(&rest), "took bytes of the next request");
+        assert!(data.len() + rest.len() + 5 <= input.len(), "output longer than input");
+        assert!(input.ends_with(&rest), "consumed bytes of the next request");
     }
 }
 

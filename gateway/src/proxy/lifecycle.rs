@@ -53,7 +53,8 @@ impl ProxyHttp for Gateway {
     async fn early_request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<()> {
         ctx.in_flight = Some(self.metrics.proxy.enter());
         let (peer, scheme) = (forwarded::client(session), forwarded::scheme(session));
-        ctx.client_info = ClientInfo::from_request(session.req_header_mut(), peer, scheme, &self.trusted_proxies);
+        ctx.client_info =
+            ClientInfo::from_request(session.req_header_mut(), peer, scheme, &self.trusted_proxies);
         admission::prepare_connection(self, session, ctx)?;
         // From here on, `Connection` cannot nominate a header that this node adds.
         admission::strip_connection_options(session.req_header_mut())?;

@@ -1,6 +1,6 @@
-//! How many requests are at work at once, on this node and for each listener: a place each, a queue for those that find
-//! none, and a quick refusal beyond it. A service that gets more than it can do does less, so a request that it cannot do
-//! in time is better refused while its client still waits.
+//! Concurrency limits per node and per listener, with a bounded queue and load shedding.
+//!
+//! An overloaded service loses throughput, so it is better to reject a request quickly than to serve it too late.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -18,14 +18,14 @@ use crate::config::ProxyConfig;
 use crate::error::Failure;
 use crate::metrics::{Metrics, ShedReason};
 
-/// Limits of listeners that are kept for the next request, whatever is in flight: clients choose the names.
+/// Listener limits retained before unused ones are evicted. A bound is needed because clients choose the names.
 const MAX_RETAINED: usize = 1_024;
 
 /// The limits of one node.
 pub(crate) struct Limiter {
     node: Option<Arc<Limit>>,
     per_endpoint: u32,
-    /// Of the listeners that have requests in flight, and of some that had.
+    /// Limits of active and recently used listeners.
     listeners: RwLock<HashMap<EndpointKey, Arc<Limit>>>,
     /// `proxy.endpoints.NAME.in_flight`.
     overrides: EndpointMap<Option<u32>>,
@@ -33,27 +33,29 @@ pub(crate) struct Limiter {
     metrics: Arc<Metrics>,
 }
 
-/// How many may wait at a limit, and for how long.
+/// Maximum queue length and wait time, per limit.
 #[derive(Debug, Clone, Copy)]
 struct Queue {
     length: usize,
     time: Duration,
 }
 
-/// One limit. Places go to those that wait in the order in which they came: all of them wait within the same time, so
-/// the one that came first has no less use for its answer than the last.
+/// One concurrency limit. The queue is FIFO: all waiters have the same timeout, so the oldest request is still as worth
+/// serving as the newest.
 struct Limit {
     permits: Semaphore,
     max: usize,
     waiting: AtomicUsize,
 }
 
-/// How much of a limit is taken.
+/// Current utilization of a limit.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(crate) struct Usage {
     /// `endpoint` or `node`.
     at: &'static str,
+    #[serde(rename = "most")]
     max: usize,
+    #[serde(rename = "at_work")]
     in_flight: usize,
     waiting: usize,
 }
@@ -64,16 +66,16 @@ impl Usage {
     }
 }
 
-/// Why there was no place.
+/// The reason that no permit was granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Full {
-    /// As many wait as may.
+    /// The queue is full.
     Queue,
-    /// None became free in time.
+    /// The wait timed out.
     Timeout,
 }
 
-/// The places of one request, until it is dropped.
+/// A request's listener and node permits, released on drop.
 pub(crate) struct Permit {
     at: [Option<Arc<Limit>>; 2],
     held: AtomicBool,
@@ -87,8 +89,8 @@ impl Limiter {
         Limiter { node: Limit::new(config.in_flight), per_endpoint, listeners, overrides, queue, metrics }
     }
 
-    /// A place at the listener's limit, then one at the node's. In this order, requests that wait for a slow service
-    /// hold none of the node's places, which requests for other services need.
+    /// Acquires the listener permit, then the node permit. In this order, requests queued for a slow service hold no
+    /// node permits that other services need.
     pub(crate) async fn acquire(&self, listener: &EndpointKey) -> Result<Permit, Failure> {
         let mut permit = Permit { at: [None, None], held: AtomicBool::new(true) };
         if let Some(limit) = self.limit_for(listener) {
@@ -108,8 +110,7 @@ impl Limiter {
         Ok(permit)
     }
 
-    /// The limits that a request for the listener meets, and how much of them is taken. Nothing is remembered of a name
-    /// that is asked about.
+    /// The utilization of the limits that apply to a listener. Creates no state for an unknown name.
     pub(crate) fn usage(&self, listener: &EndpointKey) -> Vec<Usage> {
         let max = self.max_in_flight(listener) as usize;
         let idle = Usage { at: "endpoint", max, in_flight: 0, waiting: 0 };
@@ -130,7 +131,7 @@ impl Limiter {
         let limit = Limit::new(self.max_in_flight(listener))?;
         let mut listeners = self.listeners.write();
         if listeners.len() >= MAX_RETAINED && listeners.len() == listeners.capacity() {
-            // Before the map would grow: those that nobody holds are as good as new ones.
+            // Evict instead of growing the map. An unreferenced limit is equivalent to a new one.
             listeners.retain(|_, limit| Arc::strong_count(limit) > 1);
         }
         Some(listeners.entry(listener.clone()).or_insert(limit).clone())
@@ -144,15 +145,15 @@ impl Limit {
         (max > 0).then(|| Arc::new(Limit { permits, max, waiting }))
     }
 
-    /// Takes a place, to be given back by [`Limit::release`].
+    /// Acquires a permit, which must be returned with [`Limit::release`].
     async fn acquire(&self, queue: Queue) -> Result<(), Full> {
-        // While others wait there is none: each that becomes free is given to the first of them.
+        // The semaphore is fair, so this cannot overtake queued requests.
         if let Ok(permit) = self.permits.try_acquire() {
             permit.forget();
             return Ok(());
         }
         let waiting = Waiting::at(self, queue.length).ok_or(Full::Queue)?;
-        // Boxed: requests that find a place at once have no room for waiting.
+        // Boxed to keep the future small on the fast path.
         let permit = Box::pin(timeout(queue.time, self.permits.acquire())).await;
         drop(waiting);
         match permit {
@@ -160,7 +161,7 @@ impl Limit {
                 permit.forget();
                 Ok(())
             }
-            // The first cannot be: nobody closes the semaphore.
+            // The semaphore is never closed, so this is always the timeout.
             Ok(Err(_)) | Err(_) => Err(Full::Timeout),
         }
     }
@@ -175,13 +176,13 @@ impl Limit {
     }
 }
 
-/// One that waits, also when it stops doing so before there is a place.
+/// Counts a queued request until dropped, including on cancellation.
 struct Waiting<'l>(&'l AtomicUsize);
 
 impl Waiting<'_> {
     fn at(limit: &Limit, max: usize) -> Option<Waiting<'_>> {
         let waiting = Waiting(&limit.waiting);
-        // Counted before it is compared, so that two do not both take the last place. The drop takes it back.
+        // Increment before comparing, so that two requests cannot both take the last slot. Drop undoes it.
         (limit.waiting.fetch_add(1, Relaxed) < max).then_some(waiting)
     }
 }
@@ -209,7 +210,7 @@ impl Full {
 }
 
 impl Permit {
-    /// The stream stays open, but is no work any more: an idle WebSocket would hold its place for days.
+    /// Releases the permits early for a long-lived stream. An idle WebSocket would otherwise hold them for days.
     pub(crate) fn release(&self) {
         if self.held.swap(false, Relaxed) {
             self.at.iter().flatten().for_each(|limit| limit.release());
@@ -241,7 +242,7 @@ mod tests {
         )
     }
 
-    /// Nobody waits to the end of the queue's time in a test that is right.
+    /// Uses a queue timeout that a passing test never reaches.
     fn config(in_flight: u32, per_endpoint: u32, queue: u32) -> LimitsConfig {
         let queue_timeout = HumanDuration::secs(600);
         LimitsConfig { in_flight, per_endpoint, queue, queue_timeout, ..LimitsConfig::default() }
@@ -262,9 +263,9 @@ mod tests {
         assert_eq!(limits.acquire(&a).await.err(), Some(Failure::EndpointOverloaded));
         limits.acquire(&b).await.unwrap();
         drop(first);
-        assert!(fourth.as_mut().now_or_never().is_none(), "the one before it is first");
+        assert!(fourth.as_mut().now_or_never().is_none(), "the queue is FIFO");
         let third = third.now_or_never().unwrap().unwrap();
-        assert!(limits.acquire(&a).now_or_never().is_none(), "there is room in the queue, and no place");
+        assert!(limits.acquire(&a).now_or_never().is_none(), "queued without a permit");
         drop(fourth);
         drop(third);
         limits.acquire(&a).now_or_never().unwrap().unwrap();
@@ -275,7 +276,7 @@ mod tests {
         let limits = limits(LimitsConfig { queue_timeout: HumanDuration::millis(5), ..config(1, 0, 8) });
         let permit = limits.acquire(&key("a")).await.unwrap();
         assert_eq!(limits.acquire(&key("b")).await.err(), Some(Failure::Overloaded));
-        // What waited in vain has left nothing behind.
+        // The timed-out request must not leak a permit or queue slot.
         permit.release();
         limits.acquire(&key("b")).now_or_never().unwrap().unwrap();
         drop(permit);
@@ -283,7 +284,7 @@ mod tests {
         assert_eq!(
             limits.acquire(&key("b")).await.err(),
             Some(Failure::Overloaded),
-            "a place is given back once"
+            "a permit is released only once"
         );
         let usage = limits.usage(&key("b"));
         assert!(usage.len() == 1 && usage[0].at == "node" && usage[0].in_flight == 1 && usage[0].is_full());
@@ -301,7 +302,6 @@ mod tests {
         }
     }
 
-    /// What is refused at the node's limit gives back what it had at its listener's.
     #[tokio::test]
     async fn node_rejection_releases_endpoint_permit() {
         let limits = limits(config(1, 1, 0));
@@ -311,7 +311,7 @@ mod tests {
         limits.acquire(&key("b")).await.unwrap();
     }
 
-    /// Clients choose what they ask for.
+    /// Clients choose the names, so the map must stay bounded.
     #[tokio::test]
     async fn unused_listener_limits_are_evicted() {
         let limits = limits(config(0, 2, 0));

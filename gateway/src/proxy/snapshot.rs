@@ -1,5 +1,5 @@
-//! What requests are served by: made of the configuration, for each worker its own, and replaced whole when that is
-//! read again. A request ends with what it began with.
+//! Per-worker configuration snapshots, replaced atomically on reload. A request keeps the snapshot that it started
+//! with.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::phase::Phase;
 use crate::route::Router;
 
-/// What stays for as long as the port is open.
+/// Components that survive a reload.
 pub(crate) struct Parts {
     pub(crate) rules: Arc<ArcSwap<Rules>>,
     pub(crate) router: Arc<Router>,
@@ -33,14 +33,14 @@ pub(crate) struct Parts {
     pub(crate) abort_requests: CancellationToken,
 }
 
-/// A configuration, and what of it could have been wrong, made already.
+/// A configuration with its fallible parts already built, so that applying it cannot fail.
 pub(crate) struct PreparedConfig {
     pub(crate) config: ProxyConfig,
     pub(crate) auth: Arc<Guard>,
     pub(crate) pages: Pages,
 }
 
-/// What all workers serve by.
+/// The state shared by all workers' snapshots.
 pub(crate) struct SharedSnapshot {
     config: ProxyConfig,
     auth: Arc<Guard>,
@@ -48,14 +48,14 @@ pub(crate) struct SharedSnapshot {
     rules: Rules,
 }
 
-/// What one worker serves by.
+/// One worker's snapshot.
 pub(crate) struct Snapshot {
     pub(crate) proxy: Arc<HttpProxy<Gateway>>,
-    /// Bytes that the fields of a head may have.
+    /// Maximum size of the request headers, in bytes.
     pub(crate) max_header_bytes: usize,
-    /// Of connections that are accepted from now on.
+    /// Limits for newly accepted connections.
     pub(crate) connections: ConnLimits,
-    /// Who begins each connection by saying who its client is.
+    /// Peers that must start each connection with a PROXY protocol header.
     pub(crate) proxy_protocol_sources: TrustedProxies,
 }
 
@@ -65,14 +65,14 @@ impl SharedSnapshot {
         SharedSnapshot { config, auth, pages: Arc::new(pages), rules }
     }
 
-    /// The next one. Requests at work are counted on, unless the limits are others: those of before end uncounted.
+    /// Builds the successor. In-flight requests keep counting toward the concurrency limits, unless the limits changed.
     pub(crate) fn reloaded(&self, prepared: PreparedConfig, parts: &Parts) -> SharedSnapshot {
         let rules = self.rules.reload(&self.config, &prepared.config, &parts.metrics);
         parts.rules.store(Arc::new(rules.clone()));
         SharedSnapshot::new(prepared, rules)
     }
 
-    /// For one worker: no two threads count or wait at one place.
+    /// Builds a snapshot for one worker, so that threads do not contend on reference counts or waiter lists.
     pub(crate) fn snapshot(&self, parts: &Parts) -> Snapshot {
         let config = &self.config;
         let http = &config.http;
@@ -87,7 +87,7 @@ impl SharedSnapshot {
             pages: self.pages.clone(),
             domains,
             policies,
-            // Checked with the rest of the configuration.
+            // Already validated with the configuration.
             trusted_proxies: TrustedProxies::parse(&config.trusted_proxies).unwrap_or_default(),
             access_log: AccessLog::new(&config.access_log, Side::Node),
             traces: parts.traces.clone(),
@@ -100,13 +100,13 @@ impl SharedSnapshot {
             keep_alive: idle.is_some(),
         };
         let mut proxy = HttpProxy::new(gateway, Arc::new(ServerConf::default()));
-        // Else Pingora refuses CONNECT by itself: without a code, and unseen by log and metrics.
+        // Otherwise Pingora rejects CONNECT itself, with no error code, access log line or metrics.
         let mut options = HttpServerOptions::default();
         options.allow_connect_method_proxying = true;
         proxy.server_options = Some(options);
         let connections = ConnLimits {
             first_byte: None,
-            // The head's limit, if there is one, counts TLS.
+            // The header timeout, if set, also covers the TLS handshake.
             tls: head.unwrap_or(piko_net::tls::HANDSHAKE_TIMEOUT),
             head,
             idle,

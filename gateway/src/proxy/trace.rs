@@ -1,4 +1,4 @@
-//! What a trace says of a request at this node: a span for all of it, with what it waited for, and one for each try.
+//! Request tracing: one span per request, with events for its waits, and a child span per attempt.
 
 use std::time::Duration;
 
@@ -37,14 +37,14 @@ pub(crate) fn attempt(ctx: &RequestContext, target: &Target) -> Option<Recording
     Some(attempt)
 }
 
-/// The plugins have been asked.
+/// Records that the plugins have run.
 pub(crate) fn plugins(ctx: &mut RequestContext) {
     if let Some(trace) = &mut ctx.trace {
         trace.event("plugins", ctx.started.elapsed(), Vec::new());
     }
 }
 
-/// Ends the request's span with what the access log would say. `status` 0: nothing was answered.
+/// Ends the request's span with the same data as the access log. `status` is 0 if no response was sent.
 pub(crate) fn finish(
     session: &Session,
     ctx: &mut RequestContext,
@@ -77,7 +77,7 @@ pub(crate) fn finish(
     if let Some(first_byte) = ctx.first_byte {
         trace.event("answer began", first_byte, Vec::new());
     }
-    // OpenTelemetry: what a client did wrong is no failure of the server's.
+    // In OpenTelemetry, client errors do not fail a server span.
     if let Some(code) =
         failure.filter(|_| status == 0 || status >= StatusCode::INTERNAL_SERVER_ERROR.as_u16())
     {

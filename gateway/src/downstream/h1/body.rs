@@ -1,4 +1,4 @@
-//! A request's body (RFC 9112, sections 6 and 7): bytes in, pieces out, whatever the reads brought.
+//! Incremental request body decoder (RFC 9112, sections 6 and 7).
 
 use bytes::BytesMut;
 
@@ -7,28 +7,28 @@ use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
 use piko_wire::framing::Framing;
 
-/// Longest line before a chunk, bytes: its length, and extensions, which nobody uses.
+/// Maximum length of a chunk-size line including extensions, in bytes.
 const MAX_CHUNK_LINE: usize = 1 << 10;
-/// Bytes of extensions one body may have: each is read, looked at and dropped.
+/// Maximum total bytes of chunk extensions per body. They are validated and discarded.
 const MAX_EXTENSIONS: usize = 16 << 10;
-/// Digits of a chunk's length: what a 64-bit number has.
+/// Maximum hex digits in a chunk size (64 bits).
 const MAX_DIGITS: usize = 16;
-/// Trailers of one body, bytes: checksums, signatures and statuses have some hundred.
+/// Maximum size of the trailer section, in bytes. Checksums, signatures and statuses need a few hundred.
 const MAX_TRAILERS: usize = 16 << 10;
 
-/// What of a body is still to come.
+/// Decoder state for the remainder of a body.
 #[derive(Debug, Default)]
 pub(crate) enum Body {
-    /// All of it was taken, or there was none.
+    /// The body is complete or absent.
     #[default]
     Done,
     Length(u64),
     Chunked(Chunked),
-    /// After a 101: bytes, until the connection ends.
+    /// After a 101: raw bytes until the connection closes.
     Raw,
 }
 
-/// Where in a chunked body the next byte is.
+/// Chunked decoder state.
 #[derive(Debug, Default)]
 pub(crate) struct Chunked {
     next: Next,
@@ -38,14 +38,14 @@ pub(crate) struct Chunked {
 
 #[derive(Debug, Default)]
 enum Next {
-    /// The line before a chunk.
+    /// A chunk-size line.
     #[default]
     Line,
-    /// So many bytes of a chunk.
+    /// Chunk data, with the number of bytes remaining.
     Data(u64),
     /// The CRLF after a chunk's data.
     DataEnd,
-    /// The lines after the last.
+    /// The trailer section.
     Trailers(Lines),
 }
 
@@ -62,7 +62,7 @@ impl Body {
         matches!(self, Body::Done)
     }
 
-    /// Bytes that are known to be still to come.
+    /// Read size hint: the bytes known to be outstanding.
     pub(crate) fn left(&self) -> u64 {
         match self {
             Body::Done => 0,
@@ -72,7 +72,7 @@ impl Body {
         }
     }
 
-    /// Takes the next piece out of what was read. Returns `None` if it has not come yet.
+    /// Takes the next chunk from `read`. Returns `None` if more input is needed.
     pub(crate) fn take(&mut self, read: &mut BytesMut) -> Result<Option<BodyChunk>, Failure> {
         match self {
             Body::Done => Ok(Some(BodyChunk::End)),
@@ -86,7 +86,7 @@ impl Body {
             }
             Body::Chunked(chunked) => {
                 let chunk = chunked.take(read)?;
-                // The end often comes with the last bytes. Taken here, it goes on with them.
+                // The terminator often arrives with the last data. Consuming it now lets both be forwarded together.
                 let at_end = matches!(chunked.next, Next::DataEnd) && read.starts_with(LAST);
                 if at_end {
                     let _ = read.split_to(LAST.len());
@@ -100,10 +100,10 @@ impl Body {
     }
 }
 
-/// The end of a chunk, and a last one without trailers.
+/// A chunk's closing CRLF, followed by the last chunk and no trailers.
 const LAST: &[u8] = b"\r\n0\r\n\r\n";
 
-/// Takes up to `left` bytes out of what was read.
+/// Takes up to `left` bytes from `read`.
 fn data(left: &mut u64, read: &mut BytesMut) -> Option<BodyChunk> {
     if read.is_empty() {
         return None;
@@ -115,7 +115,7 @@ fn data(left: &mut u64, read: &mut BytesMut) -> Option<BodyChunk> {
 
 impl Chunked {
     fn take(&mut self, read: &mut BytesMut) -> Result<Option<BodyChunk>, Failure> {
-        // Each turn takes bytes, or ends.
+        // Every iteration consumes input or returns.
         loop {
             match &mut self.next {
                 Next::Line => {
@@ -147,7 +147,7 @@ impl Chunked {
         }
     }
 
-    /// A chunk's length, and that of the line that says it.
+    /// Parses a chunk-size line. Returns the chunk size and the length of the line.
     fn line(&mut self, read: &[u8]) -> Result<Option<(u64, usize)>, Failure> {
         let prefix = &read[..read.len().min(MAX_CHUNK_LINE)];
         let digits = prefix.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
@@ -157,8 +157,7 @@ impl Chunked {
         let Some(newline) = memchr::memchr(b'\n', prefix) else {
             return if prefix.len() == MAX_CHUNK_LINE { Err(Failure::BadRequest) } else { Ok(None) };
         };
-        // A bare LF here is the end for some parsers and part of an extension for others: what follows would be
-        // two different things.
+        // Some parsers end the line at a bare LF and others treat it as part of an extension, which enables smuggling.
         let line = prefix[..newline].strip_suffix(b"\r").ok_or(Failure::BadRequest)?;
         let (length, extension) = line.split_at(digits);
         let text = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
@@ -197,7 +196,7 @@ fn trailers(lines: &mut Lines, read: &mut BytesMut) -> Result<Option<BodyChunk>,
 mod tests {
     use super::*;
 
-    /// What a body is to its reader: its data, its trailers, what of the input belongs to the next request.
+    /// A decoded body, and the input left for the next request.
     #[derive(Debug, PartialEq, Eq)]
     struct Read {
         data: Vec<u8>,
@@ -311,7 +310,7 @@ mod tests {
             b"0\r\nX\r\n\r\n",
             b"0\r\nGET / HTTP/1.1\r\n\r\n",
         ] {
-            // The data before it was given out already; the end is not.
+            // Data before the error may be delivered, but the body must never complete.
             assert_eq!(
                 chunked(bytes).map(|read| read.done),
                 Err(Failure::BadRequest),

@@ -1,4 +1,4 @@
-//! The requests of one HTTP/1 connection, one after the other: each one's body, and its answer on its way.
+//! The exchange for an HTTP/1 connection, reused for each of its requests.
 
 use std::future::poll_fn;
 use std::io::ErrorKind;
@@ -18,15 +18,15 @@ use tokio::io::AsyncWriteExt as _;
 use super::body::Body;
 use super::half_close::{HalfClosedWatch, disconnect_error};
 use super::head::{Reader, RefusedHead};
-use super::read_buffer::{STACK_BUFFER, BufferedConn};
-use super::response::{ResponseWriter, ResponseOptions};
+use super::read_buffer::{BufferedConn, STACK_BUFFER};
+use super::response::{ResponseOptions, ResponseWriter};
 use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats};
 use piko_wire::framing::Framing;
 
-/// What is read of requests that come before their turn, bytes. Beyond it they wait in the socket.
+/// Maximum pipelined bytes to buffer. The rest stays in the socket.
 const MAX_READ_AHEAD: usize = 64 << 10;
 
-/// A connection, with the request that is being served on it.
+/// A connection and its current request.
 pub(crate) struct Http1 {
     state: Mutex<State>,
     stats: ExchangeStats,
@@ -38,12 +38,11 @@ struct State {
     body: Body,
     options: ResponseOptions,
     response: ResponseWriter,
-    /// The client wants the connection kept after this request.
+    /// The client requested keep-alive.
     client_keep_alive: bool,
-    /// This node wants it kept, too, so far.
+    /// The connection can still be reused.
     keep_alive: bool,
-    /// Watches a client that has ended its side while its answer is awaited, or whose end cannot be read yet. Boxed: few
-    /// need it.
+    /// Set once the client half-closes or the read-ahead limit is reached. Boxed because it is rarely needed.
     half_closed: Option<Box<HalfClosedWatch>>,
 }
 
@@ -62,11 +61,10 @@ impl Http1 {
         Http1 { state: Mutex::new(state), stats: ExchangeStats::default() }
     }
 
-    /// The next request's head. Returns `None` if the client has gone, or has had its time. `most`: bytes its fields
-    /// may have.
+    /// Reads the next request head, with up to `max_bytes` of headers. Returns `None` on disconnect or timeout.
     pub(crate) async fn next(&mut self, max_bytes: usize) -> Option<Result<RequestHeader, Box<RefusedHead>>> {
         let State { io, reader, .. } = self.state.get_mut();
-        // Each turn reads bytes, of which a head has so many.
+        // Bounded by the head size limit.
         poll_fn(|cx| {
             loop {
                 match reader.take(&mut io.read, max_bytes) {
@@ -84,7 +82,7 @@ impl Http1 {
         .await
     }
 
-    /// Begins a request. `framing`: of its body; `None` where that is not known, so that nothing can follow it.
+    /// Starts a request. `framing` is `None` if the body framing is invalid, which rules out connection reuse.
     pub(crate) fn begin(&mut self, head: &RequestHeader, framing: Option<Framing>) {
         let state = self.state.get_mut();
         state.client_keep_alive = framing.is_some() && wants_keep_alive(head);
@@ -93,8 +91,7 @@ impl Http1 {
         state.options = ResponseOptions::of(head);
     }
 
-    /// Ends a request. True if the connection can have another: it is wanted, and where this one and its answer
-    /// ended is beyond doubt.
+    /// Ends a request. Returns true if the connection can be reused: keep-alive is on and both messages are complete.
     pub(crate) fn finish(&mut self) -> bool {
         self.stats = ExchangeStats::default();
         let state = self.state.get_mut();
@@ -107,31 +104,34 @@ impl Http1 {
         state.keep_alive && state.body.is_done() && response.ended && response.is_flushed()
     }
 
-    /// Something of the next request is here.
+    /// Whether part of the next request has been received.
     pub(crate) fn has_buffered_input(&mut self) -> bool {
         !self.state.get_mut().io.read.is_empty()
     }
 
-    /// Closes the connection in stages, so that the client can read what it was sent (RFC 9112, section 9.6).
+    /// Does a lingering close, so that the client can read the response (RFC 9112, section 9.6).
     pub(crate) async fn close(self) {
         let mut conn = self.state.into_inner().io.conn;
         if conn.wants_linger() {
-            // It keeps a time of its own. A client that is gone needs no end.
+            // `Conn` applies its own timeout. An error means that the client has already disconnected.
             let _ = conn.shutdown().await;
         }
     }
 }
 
-/// Does the client want the connection kept (RFC 9112, section 9.3)?
+/// Whether the client requested a persistent connection (RFC 9112, section 9.3).
 fn wants_keep_alive(head: &RequestHeader) -> bool {
     let has_option =
         |token| head.headers.get_all(header::CONNECTION).iter().any(|value| headers::has_token(value, token));
-    if head.version == Version::HTTP_11 { !has_option("close") } else { has_option("keep-alive") && !has_option("close") }
+    if head.version == Version::HTTP_11 {
+        !has_option("close")
+    } else {
+        has_option("keep-alive") && !has_option("close")
+    }
 }
 
 impl State {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
-        // Each turn reads bytes.
         loop {
             match self.body.take(&mut self.io.read) {
                 Ok(Some(chunk)) => return Poll::Ready(Ok(chunk)),
@@ -142,9 +142,7 @@ impl State {
                 }
             }
             let wanted = self.body.left();
-            if ready!(self.io.poll_fill(cx, wanted))
-                .or_err(ErrorType::ReadError, "reading a client's body")?
-                > 0
+            if ready!(self.io.poll_fill(cx, wanted)).or_err(ErrorType::ReadError, "reading request body")? > 0
             {
                 continue;
             }
@@ -153,12 +151,12 @@ impl State {
                 self.body = Body::Done;
                 return Poll::Ready(Ok(BodyChunk::End));
             }
-            return Poll::Ready(Error::e_explain(ErrorType::ConnectionClosed, "a client's body broke off"));
+            return Poll::Ready(Error::e_explain(ErrorType::ConnectionClosed, "request body truncated"));
         }
     }
 
     fn poll_disconnect(&mut self, cx: &mut Context<'_>, sent: usize) -> Poll<Box<Error>> {
-        // Each turn reads bytes, of which there are so many, or ends.
+        // Bounded by `MAX_READ_AHEAD`.
         while self.half_closed.is_none() {
             if self.io.read.len() >= MAX_READ_AHEAD {
                 self.half_closed = Some(Box::new(HalfClosedWatch::with_unread_input(sent)));
@@ -166,7 +164,7 @@ impl State {
             }
             match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
                 Ok(0) => {
-                    // One that has sent more requests ahead waits for all of their answers.
+                    // A client with pipelined requests is still waiting for their responses.
                     let wants_keep_alive = self.client_keep_alive && self.io.read.is_empty();
                     self.half_closed = Some(Box::new(HalfClosedWatch::new(wants_keep_alive, sent)));
                 }
@@ -241,15 +239,15 @@ impl Exchange for Http1 {
         let flushed = ready!(response.poll_flush(&mut io.conn, cx));
         *keep_alive &= flushed.is_ok();
         Poll::Ready(flushed.map_err(|error| {
-            // The connection itself keeps the time of a client that does not read.
+            // `Conn` enforces the write timeout.
             let timed_out = error.kind() == ErrorKind::TimedOut;
             let kind = if timed_out { ErrorType::WriteTimedout } else { ErrorType::WriteError };
-            Error::because(kind, "writing an answer", error)
+            Error::because(kind, "writing response", error)
         }))
     }
 
-    /// A body that has a length or chunks shows that it is not whole when the connection ends. One that ends with the
-    /// connection can only be seen to break off if that is reset, without the end that TLS has (RFC 8446, section 6.1).
+    /// Closing is enough to reveal truncation of a chunked or fixed-length body. A close-delimited body needs a TCP
+    /// reset, without TLS `close_notify` (RFC 8446, section 6.1).
     fn abort(&self, _: Reason) {
         let state = &mut *self.state.lock();
         state.keep_alive = false;
@@ -270,7 +268,7 @@ impl Exchange for Http1 {
     fn poll_close_write(&self, cx: &mut Context<'_>) -> Poll<()> {
         let state = &mut *self.state.lock();
         (state.keep_alive, state.response.ended) = (false, true);
-        // A client that is gone needs no end.
+        // An error means that the client has already disconnected.
         state.io.conn.poll_close_write(cx).map(drop)
     }
 }

@@ -1,4 +1,4 @@
-//! Heads and bodies for `proxy/fuzz.rs`, without a connection.
+//! Connectionless parser entry points for `proxy/fuzz.rs`.
 
 use bytes::BytesMut;
 use pingora_http::RequestHeader;
@@ -8,17 +8,17 @@ use super::head::Reader;
 use crate::downstream::exchange::BodyChunk;
 use piko_wire::framing::Framing;
 
-/// Far above what a fuzzer makes.
+/// Well above the size of fuzzer inputs.
 const MAX_HEADER_BYTES: usize = 128 << 10;
 
-/// A whole head, and where it ends.
+/// Parses a complete head and returns it with its length.
 pub(crate) fn head(input: &[u8]) -> Option<(RequestHeader, usize)> {
     let mut read = BytesMut::from(input);
     let head = Reader::default().take(&mut read, MAX_HEADER_BYTES).ok()??;
     Some((head, input.len() - read.len()))
 }
 
-/// A whole chunked body, and what follows it.
+/// Decodes a complete chunked body, `step` bytes at a time. Returns the data and the remaining input.
 pub(crate) fn body(input: &[u8], step: usize) -> Option<(Vec<u8>, Vec<u8>)> {
     let (mut body, mut read, mut data) = (Body::new(Framing::Open), BytesMut::new(), Vec::new());
     let mut chunks = input.chunks(step);

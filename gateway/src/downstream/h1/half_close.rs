@@ -1,5 +1,7 @@
-//! A client that has ended its side while its answer is awaited: `nc -N` and old scripts, which want that answer, and
-//! all those who have gone. They look alike until the client's system refuses bytes.
+//! Disconnect detection for a client that half-closes while waiting for its response.
+//!
+//! `nc -N` and some scripts half-close and still expect the response. They are indistinguishable from a disconnected
+//! client until a write triggers a reset.
 
 use std::future::Future as _;
 use std::pin::Pin;
@@ -12,44 +14,54 @@ use pingora_error::{Error, ErrorType};
 use tokio::io::{Interest, Ready};
 use tokio::time::{Sleep, sleep};
 
-/// How often its socket is looked at: nothing wakes a reader that has read the end.
+/// Polling interval. No readiness event arrives after EOF has been read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A client that said it would ask nothing more may well end its side at once. Without a byte for it in so many looks,
-/// it is taken for gone.
+/// Checks without response progress before a client counts as disconnected. Generous, because a client that did not
+/// request keep-alive may half-close right away.
 const MAX_IDLE_CHECKS: u32 = 30;
-/// One that wanted its connection kept, which it has no use for now, has most likely gone: browsers do so.
+/// The same for a keep-alive client, whose EOF almost always means a disconnect, as with browsers.
 const MAX_IDLE_CHECKS_KEEP_ALIVE: u32 = 1;
 
-/// The watch on such a client.
+/// Polls a half-closed connection for signs of a disconnect.
 pub(crate) struct HalfClosedWatch {
     timer: Pin<Box<Sleep>>,
-    /// What was sent at the last look, bytes.
+    /// Bytes sent as of the last check.
     sent: usize,
-    /// How many looks have seen nothing sent since.
+    /// Consecutive checks without progress.
     idle_checks: u32,
     max_idle_checks: u32,
-    /// Its end was read.
+    /// EOF has been read.
     ended: bool,
 }
 
 impl HalfClosedWatch {
-    /// `keeps`: it had asked to keep the connection. `sent`: bytes so far.
+    /// Starts watching after EOF. `sent` is the number of response bytes sent so far.
     pub(crate) fn new(wants_keep_alive: bool, sent: usize) -> HalfClosedWatch {
         let max_idle_checks = if wants_keep_alive { MAX_IDLE_CHECKS_KEEP_ALIVE } else { MAX_IDLE_CHECKS };
-        HalfClosedWatch { timer: Box::pin(sleep(CHECK_INTERVAL)), sent, idle_checks: 0, max_idle_checks, ended: true }
+        HalfClosedWatch {
+            timer: Box::pin(sleep(CHECK_INTERVAL)),
+            sent,
+            idle_checks: 0,
+            max_idle_checks,
+            ended: true,
+        }
     }
 
-    /// For one whose end would come behind bytes that are not read now. Its system tells of it all the same.
+    /// Starts watching a client whose EOF would be behind unread input. Socket readiness still reports it.
     pub(crate) fn with_unread_input(sent: usize) -> HalfClosedWatch {
         HalfClosedWatch { ended: false, ..HalfClosedWatch::new(false, sent) }
     }
 
-    /// Ready when it has refused what it was sent, or was sent nothing for too long.
-    pub(crate) fn poll_disconnect(&mut self, conn: &Conn, cx: &mut Context<'_>, sent: usize) -> Poll<Box<Error>> {
-        // Each turn waits.
+    /// Ready when the client has reset the connection, or the response has made no progress for too long.
+    pub(crate) fn poll_disconnect(
+        &mut self,
+        conn: &Conn,
+        cx: &mut Context<'_>,
+        sent: usize,
+    ) -> Poll<Box<Error>> {
         loop {
             ready!(self.timer.as_mut().poll(cx));
-            // A reset shows only here: its end was read, so nothing reads the socket any more.
+            // Nothing reads the socket after EOF, so a reset only shows up here.
             if let Ok(Some(error)) | Err(error) = conn.io().tcp().take_error() {
                 return Poll::Ready(disconnect_error(&error));
             }
@@ -57,20 +69,20 @@ impl HalfClosedWatch {
             self.idle_checks = if ended && sent == self.sent { self.idle_checks + 1 } else { 0 };
             self.sent = sent;
             if self.idle_checks >= self.max_idle_checks {
-                return Poll::Ready(disconnect_error(&"it has ended its side, and there is nothing to send"));
+                return Poll::Ready(disconnect_error(&"half-closed with no response progress"));
             }
             self.timer = Box::pin(sleep(CHECK_INTERVAL));
         }
     }
 }
 
-/// Has its end arrived, whether it was read or not?
+/// Whether the client's FIN has arrived, even if EOF has not been read.
 fn has_ended(conn: &Conn) -> bool {
     let ready = conn.io().tcp().ready(Interest::READABLE).now_or_never();
     ready.and_then(Result::ok).is_some_and(Ready::is_read_closed)
 }
 
-/// Why a request ends with its client.
+/// The error for a request whose client disconnected.
 pub(crate) fn disconnect_error(reason: &dyn std::fmt::Display) -> Box<Error> {
-    Error::explain(ErrorType::ConnectionClosed, format!("the client is gone: {reason}"))
+    Error::explain(ErrorType::ConnectionClosed, format!("client disconnected: {reason}"))
 }

@@ -1,4 +1,4 @@
-//! A request's head (RFC 9112, sections 2 to 5), read strictly: what two parsers could read in two ways is refused.
+//! Strict request head parser (RFC 9112, sections 2 to 5). Anything that parsers could disagree on is rejected.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, Uri, Version, header};
@@ -8,31 +8,30 @@ use super::lines::{self, HeaderError, Lines, Malformed};
 use super::target;
 use crate::error::Failure;
 
-/// Empty lines before a request, which some old clients send after a body (RFC 9112, section 2.2).
+/// Maximum empty lines before a request. Some old clients send one after a body (RFC 9112, section 2.2).
 const MAX_EMPTY_LINES: usize = 4;
-/// Longest method, bytes: the longest registered one has 17.
+/// Maximum method length, in bytes. The longest registered method has 17.
 const MAX_METHOD: usize = 32;
-/// ` HTTP/1.1`, CRLF and the space before the target.
+/// Combined length of ` HTTP/1.1`, CRLF and the space before the target.
 const VERSION: usize = 12;
 
-/// A head that is not served: what it means for the client, and what of it can be shown.
+/// A rejected head: the failure to report, and a partial head for logging.
 pub(crate) struct RefusedHead {
     pub(crate) failure: Failure,
     pub(crate) head: RequestHeader,
 }
 
-/// How far the next head has come.
+/// Incremental parser state for the next head.
 #[derive(Default)]
 pub(crate) struct Reader {
     lines: Lines,
     empty_lines: usize,
-    /// The request line was understood.
+    /// The request line has been validated.
     begun: bool,
 }
 
 impl Reader {
-    /// Takes the next head out of what was read. Returns `None` if there is more to come. `most`: how many bytes its
-    /// fields may have.
+    /// Takes the next head from `read`, with up to `max_bytes` of headers. Returns `None` if more input is needed.
     pub(crate) fn take(
         &mut self,
         read: &mut BytesMut,
@@ -49,7 +48,7 @@ impl Reader {
         let end = self.lines.end(read).map_err(|Malformed| refused(Failure::BadRequest, read))?;
         let line = self.lines.first.unwrap_or(read.len());
         if end.is_none() && !self.begun {
-            // Before the rest has come: a client that speaks something else would wait until its time is up.
+            // Validate early, or a client that speaks another protocol would hang until the timeout.
             let begun = match self.lines.first {
                 Some(end) => request_line(&read[..end]).map(|_| true),
                 None => check_prefix(read).map(|()| false),
@@ -67,17 +66,17 @@ impl Reader {
     }
 }
 
-/// A request line (RFC 9112, section 3). One space between its words, and none elsewhere.
+/// A request line (RFC 9112, section 3): three tokens separated by single spaces.
 struct Line<'a> {
     method: Method,
     target: &'a [u8],
     version: Version,
 }
 
-/// Can this become a request line?
+/// Checks that the input can be the start of a request line.
 fn check_prefix(begun: &[u8]) -> Result<(), Failure> {
     let method = begun.iter().take(MAX_METHOD + 1).take_while(|byte| **byte != b' ').count();
-    // A CR alone may be the beginning of an empty line.
+    // A lone CR may be the start of an empty line.
     let empty = method == 0 || begun == b"\r";
     if method > MAX_METHOD
         || begun.first() == Some(&b' ')
@@ -117,7 +116,7 @@ fn request_line(line: &[u8]) -> Result<Line<'_>, Failure> {
     Ok(Line { method, target, version })
 }
 
-/// `line`: where the request line ends. `fields`: how many there are.
+/// Parses a complete head. `line` is the end of the request line, and `count` the number of headers.
 fn parse(head: &Bytes, line: usize, count: usize) -> Result<RequestHeader, Failure> {
     let Line { method, target, version } = request_line(&head[..line])?;
     if method == Method::CONNECT {
@@ -128,7 +127,7 @@ fn parse(head: &Bytes, line: usize, count: usize) -> Result<RequestHeader, Failu
         HeaderError::Malformed => Failure::BadRequest,
         HeaderError::TooMany => Failure::HeadersTooLarge,
     })?;
-    // RFC 9112, section 3.2: also beside an absolute target, which names the host as well.
+    // Required even with an absolute-form target (RFC 9112, section 3.2).
     if version == Version::HTTP_11 && !headers.contains_key(header::HOST) {
         return Err(Failure::InvalidHost);
     }
@@ -144,12 +143,12 @@ fn build(method: Method, uri: Uri, version: Version, headers: HeaderMap) -> Requ
     RequestHeader::from(parts)
 }
 
-/// What access log and metrics show of a head that is refused: its method and target, where they can be read.
+/// Recovers the method and target of a rejected head, where possible, for the access log and metrics.
 fn refused(failure: Failure, head: &[u8]) -> Box<RefusedHead> {
     let line = head.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let mut tokens = line.split(|byte| *byte == b' ');
     let method = tokens.next().and_then(|token| Method::from_bytes(token).ok());
-    // Pingora refuses CONNECT by itself, and with its own words.
+    // Pingora would reject CONNECT itself, with its own response.
     let method = method.filter(|method| *method != Method::CONNECT);
     let target = tokens.next().filter(|_| method.is_some()).map(Bytes::copy_from_slice);
     let uri = target.and_then(|target| target::parse(target, &Method::GET).ok()).unwrap_or_default();
@@ -241,7 +240,11 @@ mod tests {
         assert_eq!(err(&[b'a'; 90_000]), Failure::BadRequest, "no method");
         let large = format!("GET / HTTP/1.1\r\nHost: x\r\nX: {}\r\n\r\n", "a".repeat(MAX_HEADER_BYTES));
         assert_eq!(err(large.as_bytes()), Failure::HeadersTooLarge);
-        assert_eq!(err(&large.as_bytes()[..MAX_HEADER_BYTES + 30]), Failure::HeadersTooLarge, "before its end");
+        assert_eq!(
+            err(&large.as_bytes()[..MAX_HEADER_BYTES + 30]),
+            Failure::HeadersTooLarge,
+            "before its end"
+        );
     }
 
     #[test]

@@ -1,30 +1,29 @@
-//! Lines up to an empty one: the form of heads and of trailers (RFC 9112, sections 2.1 and 7.1.2).
+//! Line sections terminated by an empty line, as in heads and trailers (RFC 9112, sections 2.1 and 7.1.2).
 //!
-//! A line ends with CRLF and nothing else: a bare LF ends it for some parsers and not for others, which is how one
-//! message becomes two.
+//! Only CRLF ends a line. Parsers disagree about a bare LF, which enables request smuggling.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-/// How far the search for the empty line has come. The bytes may grow between two calls: each is looked at once.
+/// Incremental search for the empty line. The input may grow between calls, and each byte is scanned once.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
-    /// How many bytes were looked at.
+    /// Bytes scanned so far.
     at: usize,
-    /// Where the current line begins.
+    /// Start of the current line.
     line: usize,
-    /// Lines that are not empty.
+    /// Number of non-empty lines.
     pub(crate) count: usize,
-    /// The first line's end, its CRLF included.
+    /// End of the first line, including its CRLF.
     pub(crate) first: Option<usize>,
 }
 
-/// A line that ends without CR.
+/// A line ended with a bare LF.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
 impl Lines {
-    /// The end of the empty line, if it is here.
+    /// Returns the offset after the empty line, if it has arrived.
     pub(crate) fn end(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
         while let Some(found) = memchr::memchr(b'\n', &bytes[self.at..]) {
             let newline = self.at + found;
@@ -43,17 +42,17 @@ impl Lines {
     }
 }
 
-/// Why a section of fields was not taken.
+/// An invalid header section.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum HeaderError {
     Malformed,
-    /// More than a header map has room for.
+    /// More headers than a `HeaderMap` can hold.
     TooMany,
 }
 
-/// The fields of a whole section, its empty line included. Their values share its memory. `count`: its lines.
+/// Parses a complete section of `count` headers plus the empty line. The values share the section's memory.
 pub(crate) fn parse_section(section: &Bytes, count: usize) -> Result<HeaderMap, HeaderError> {
-    // On the stack where there are few, as nearly always.
+    // Avoids an allocation in the common case.
     const STACK_HEADERS: usize = 32;
     if count <= STACK_HEADERS {
         read(section, &mut [httparse::EMPTY_HEADER; STACK_HEADERS])
@@ -63,12 +62,12 @@ pub(crate) fn parse_section(section: &Bytes, count: usize) -> Result<HeaderMap, 
 }
 
 fn read<'s>(section: &'s Bytes, buffer: &mut [httparse::Header<'s>]) -> Result<HeaderMap, HeaderError> {
-    // httparse would take a bare LF. There is none: `Lines` has found the end of this section.
+    // httparse accepts a bare LF, but `Lines` has already rejected those.
     let parsed = match httparse::parse_headers(section, buffer) {
         Ok(httparse::Status::Complete((all, parsed))) if all == section.len() => parsed,
         _ => return Err(HeaderError::Malformed),
     };
-    // One more for the request's id: a map that grows moves all its fields.
+    // One extra slot for the request ID avoids a reallocation.
     let mut headers = HeaderMap::try_with_capacity(parsed.len() + 1).map_err(|_| HeaderError::TooMany)?;
     for field in parsed {
         let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| HeaderError::Malformed)?;
@@ -103,6 +102,6 @@ mod tests {
         for bad in [&b"\n"[..], b"a\n", b"a\r\nb\n\r\n", b"a\r\n\n"] {
             assert_eq!(Lines::default().end(bad), Err(Malformed), "{}", bad.escape_ascii());
         }
-        assert_eq!(Lines::default().end(b"a\rb\r\n\r\n"), Ok(Some(7)), "a lone CR is the fields' parser's");
+        assert_eq!(Lines::default().end(b"a\rb\r\n\r\n"), Ok(Some(7)), "a bare CR is left to httparse");
     }
 }

@@ -1,4 +1,8 @@
 //! Strict HTTP/1.x server codec (RFC 9112).
+//!
+//! Replaces Pingora's HTTP/1 session, which accepts a bare LF in chunk extensions, drops trailers, overwrites `Date`,
+//! and rejects invalid targets and heads without an error code. Both directions of a request go through one
+//! [`crate::downstream::exchange::Exchange`].
 
 mod body;
 pub(crate) mod exchange;

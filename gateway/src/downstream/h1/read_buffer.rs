@@ -1,6 +1,6 @@
-//! A connection and what was read of it ahead of its use.
+//! Read buffering for a client connection.
 //!
-//! Nothing is held while nothing comes: the first read goes to the stack, and only what it brought is kept.
+//! An idle connection holds no buffer: the first read goes to the stack, and only the received bytes are copied.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -12,13 +12,13 @@ use piko_net::Conn;
 use piko_tunnel::flow::read_size::ReadSize;
 use tokio::io::{AsyncRead as _, ReadBuf};
 
-/// Room on the stack: for heads of browsers with many cookies, and for a form of some kilobytes behind its head.
+/// Stack buffer size, in bytes. Fits a browser's head with many cookies, or a head and a small form.
 pub(crate) const STACK_BUFFER: usize = 16 << 10;
 
-/// A client's connection and its read buffer.
+/// A client connection and its read buffer.
 pub(crate) struct BufferedConn {
     pub(crate) conn: Conn,
-    /// Read and not used yet.
+    /// Bytes read but not yet consumed.
     pub(crate) read: BytesMut,
     size: ReadSize,
 }
@@ -28,7 +28,7 @@ impl BufferedConn {
         BufferedConn { conn, read: BytesMut::new(), size: ReadSize::default() }
     }
 
-    /// Reads what has come, which is some `wanted` bytes as far as known. 0: the client sends no more.
+    /// Reads into the buffer. `wanted` is a size hint. Returns 0 at EOF.
     pub(crate) fn poll_fill(&mut self, cx: &mut Context<'_>, wanted: u64) -> Poll<io::Result<usize>> {
         let mut conn = Pin::new(&mut self.conn);
         if self.read.is_empty() && wanted <= STACK_BUFFER as u64 {
@@ -36,7 +36,8 @@ impl BufferedConn {
             let mut buffer = ReadBuf::uninit(&mut buffer);
             let more = !conn.ahead().is_empty();
             ready!(conn.as_mut().poll_read(cx, &mut buffer))?;
-            // What showed the version of HTTP is the beginning of a head that is most likely here whole.
+            // The first read only returned the bytes peeked for protocol detection. The rest of the head is probably
+            // ready.
             if more && let Poll::Ready(Err(error)) = conn.poll_read(cx, &mut buffer) {
                 return Poll::Ready(Err(error));
             }

@@ -1,5 +1,4 @@
-//! An answer on its way out: head, framing and body as bytes (RFC 9112, sections 4, 6 and 7), gathered so that what
-//! is there at once is one write.
+//! Response encoder (RFC 9112, sections 4, 6 and 7). Head, framing and body are batched into a single write.
 
 use std::io::{self, IoSlice, Write as _};
 use std::pin::Pin;
@@ -13,51 +12,51 @@ use pingora_error::{Error, ErrorType, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 use tokio::io::AsyncWrite as _;
 
-/// A piece that is smaller is copied beside its framing: cheaper than a write of several parts.
+/// Chunks up to this many bytes are copied next to their framing, which is cheaper than a vectored write.
 const MAX_COPY: usize = 4 << 10;
 /// A last chunk without trailers.
 const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 
-/// What of a request decides how its answer is written.
+/// The request properties that affect response encoding.
 #[derive(Debug, Default)]
 pub(crate) struct ResponseOptions {
-    /// It was a HEAD: there is no body, whatever the head says (RFC 9110, section 9.3.2).
+    /// HEAD request: no body is sent, whatever the headers say (RFC 9110, section 9.3.2).
     bodiless: bool,
-    /// The client takes chunks, which HTTP/1.0 does not know.
+    /// The client supports chunked encoding, which HTTP/1.0 lacks.
     chunks: bool,
-    /// The client takes trailers: `TE: trailers` (RFC 9110, section 10.1.4).
+    /// The client sent `TE: trailers` (RFC 9110, section 10.1.4).
     trailers: bool,
 }
 
-/// How the client tells where the body ends.
+/// Response body framing.
 #[derive(Debug, Default, PartialEq, Eq)]
 enum Framing {
-    /// So many bytes are left.
+    /// `Content-Length`, with the number of bytes remaining.
     Length(u64),
-    /// The last chunk, and whether the client is ready for trailers.
+    /// Chunked, and whether trailers may be sent.
     Chunks(bool),
-    /// With the connection, or after a 101.
+    /// Delimited by connection close, which includes upgraded connections.
     #[default]
     Connection,
-    /// There is none, whatever comes.
+    /// No body. Any data is discarded.
     Absent,
 }
 
-/// What waits to be written.
+/// Encoder state and pending output.
 #[derive(Debug, Default)]
 pub(crate) struct ResponseWriter {
     framing: Framing,
-    /// Head and framing, and small pieces.
+    /// Head, framing and small chunks.
     front: Vec<u8>,
-    /// A piece too large to be copied into `front`.
+    /// A chunk too large to copy into `front`.
     chunk: Bytes,
     /// The framing that follows it.
     back: Vec<u8>,
-    /// Bytes of the three that were written.
+    /// Bytes written so far, across all three buffers.
     written: usize,
-    /// The final head is queued, or a 101.
+    /// The final head or a 101 has been queued.
     begun: bool,
-    /// Nothing is queued any more.
+    /// The end of the response has been queued.
     pub(crate) ended: bool,
 }
 
@@ -73,14 +72,14 @@ impl ResponseOptions {
 }
 
 impl ResponseWriter {
-    /// Queues an informational head, or a 101, after which the bytes are nobody's but the new protocol's.
+    /// Queues an informational head. After a 101, the connection belongs to the new protocol.
     pub(crate) fn queue_interim(&mut self, head: &ResponseHeader) {
         self.begun = head.status == StatusCode::SWITCHING_PROTOCOLS;
         self.head(head, b"");
     }
 
-    /// Queues the final head, and settles how its body is framed. `end`: there is none. Says whether the connection
-    /// is kept.
+    /// Queues the final head and selects the body framing. `end` means that no body follows. Returns whether the
+    /// connection can be reused.
     pub(crate) fn queue_head(
         &mut self,
         head: &mut ResponseHeader,
@@ -88,28 +87,28 @@ impl ResponseWriter {
         end: bool,
         mut keep_alive: bool,
     ) -> Result<bool> {
-        let length =
-            framing::content_length(&head.headers).map_err(|_| internal("an answer has two lengths"))?;
+        let length = framing::content_length(&head.headers)
+            .map_err(|_| internal("invalid response Content-Length"))?;
         let bodiless =
             options.bodiless || matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         head.remove_header(&header::TRANSFER_ENCODING);
         self.framing = match length {
             _ if bodiless => Framing::Absent,
             Some(length) => {
-                // One line with one number, whatever said it.
+                // Collapse repeated `Content-Length` headers into one.
                 if head.headers.get_all(header::CONTENT_LENGTH).iter().nth(1).is_some() {
                     head.insert_header(header::CONTENT_LENGTH, HeaderValue::from(length))?;
                 }
                 Framing::Length(length)
             }
             None if end => {
-                // Else the client would wait for the connection's end.
+                // Otherwise the client would wait for the connection to close.
                 head.insert_header(header::CONTENT_LENGTH, HeaderValue::from(0))?;
                 Framing::Length(0)
             }
             None if options.chunks => {
                 head.insert_header(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))?;
-                // A service that announces trailers knows a client that waits for them (RFC 9110, section 6.6.2).
+                // A service that announces trailers expects its client to read them (RFC 9110, section 6.6.2).
                 Framing::Chunks(options.trailers || head.headers.contains_key(header::TRAILER))
             }
             None => Framing::Connection,
@@ -127,15 +126,15 @@ impl ResponseWriter {
         }
     }
 
-    /// Would the connection's end be taken for that of the body, which is still to come?
+    /// Whether closing the connection now would make an incomplete body look complete.
     pub(crate) fn ends_with_connection(&self) -> bool {
         self.begun && !self.ended && self.framing == Framing::Connection
     }
 
-    /// `last`: a line of this connection's own.
+    /// Encodes a head. `last` is an extra hop-by-hop header line, or empty.
     fn head(&mut self, head: &ResponseHeader, last: &[u8]) {
         let reason = head.get_reason_phrase().unwrap_or_default();
-        // About what a head has, so that it grows once at most.
+        // A typical head size, so that the buffer grows at most once.
         self.front.reserve(96 + 48 * head.headers.len());
         for part in ["HTTP/1.1 ", head.status.as_str(), " ", reason, "\r\n"] {
             self.front.extend_from_slice(part.as_bytes());
@@ -145,24 +144,25 @@ impl ResponseWriter {
         self.front.extend_from_slice(b"\r\n");
     }
 
-    /// Queues a piece of the body. `end`: nothing follows.
+    /// Queues a body chunk. `end` marks the last one.
     pub(crate) fn queue_body(&mut self, data: Bytes, end: bool) -> Result<()> {
-        debug_assert!(self.chunk.is_empty() && self.back.is_empty(), "one piece at a time");
+        debug_assert!(self.chunk.is_empty() && self.back.is_empty(), "previous chunk not flushed");
         if self.ended && !data.is_empty() {
-            return Err(internal("an answer goes on after its end"));
+            return Err(internal("data after end of response"));
         }
         match &mut self.framing {
             Framing::Absent => {}
             Framing::Connection => self.add(data),
             Framing::Length(left) => {
-                *left =
-                    left.checked_sub(data.len() as u64).ok_or_else(|| internal("an answer is too long"))?;
+                *left = left
+                    .checked_sub(data.len() as u64)
+                    .ok_or_else(|| internal("response body exceeds Content-Length"))?;
                 self.add(data);
             }
-            // A chunk of no bytes would be the last.
+            // An empty chunk would terminate the body.
             Framing::Chunks(_) if data.is_empty() => {}
             Framing::Chunks(_) => {
-                let _ = write!(self.front, "{:x}\r\n", data.len()); // a vector takes all
+                let _ = write!(self.front, "{:x}\r\n", data.len()); // Infallible.
                 self.add(data);
                 self.after(b"\r\n");
             }
@@ -170,27 +170,29 @@ impl ResponseWriter {
         if end { self.end(None) } else { Ok(()) }
     }
 
-    /// Queues the end of the body, and trailers if the client takes them.
+    /// Queues the end of the body, with trailers if they are allowed.
     pub(crate) fn end(&mut self, trailers: Option<&HeaderMap>) -> Result<()> {
         if std::mem::replace(&mut self.ended, true) {
             return Ok(());
         }
         match &self.framing {
             Framing::Length(left) if *left > 0 => return Err(short()),
-            Framing::Chunks(allows_trailers) => match trailers.filter(|trailers| *allows_trailers && !trailers.is_empty()) {
-                None => self.after(LAST_CHUNK),
-                Some(trailers) => {
-                    let mut lines = b"0\r\n".to_vec();
-                    for (name, value) in trailers {
-                        lines.extend_from_slice(name.as_str().as_bytes());
-                        lines.extend_from_slice(b": ");
-                        lines.extend_from_slice(value.as_bytes());
+            Framing::Chunks(allows_trailers) => {
+                match trailers.filter(|trailers| *allows_trailers && !trailers.is_empty()) {
+                    None => self.after(LAST_CHUNK),
+                    Some(trailers) => {
+                        let mut lines = b"0\r\n".to_vec();
+                        for (name, value) in trailers {
+                            lines.extend_from_slice(name.as_str().as_bytes());
+                            lines.extend_from_slice(b": ");
+                            lines.extend_from_slice(value.as_bytes());
+                            lines.extend_from_slice(b"\r\n");
+                        }
                         lines.extend_from_slice(b"\r\n");
+                        self.after(&lines);
                     }
-                    lines.extend_from_slice(b"\r\n");
-                    self.after(&lines);
                 }
-            },
+            }
             Framing::Length(_) | Framing::Connection | Framing::Absent => {}
         }
         Ok(())
@@ -204,7 +206,7 @@ impl ResponseWriter {
         }
     }
 
-    /// Queues bytes behind all that is queued.
+    /// Appends bytes after everything already queued.
     fn after(&mut self, bytes: &[u8]) {
         let last = if self.chunk.is_empty() { &mut self.front } else { &mut self.back };
         last.extend_from_slice(bytes);
@@ -214,18 +216,18 @@ impl ResponseWriter {
         self.front.len() + self.chunk.len() + self.back.len()
     }
 
-    /// Is so little queued that the next piece may join it? Never for an answer without a body: its pieces are dropped, so
-    /// the queue would never fill and the caller would never flush.
+    /// Whether another chunk can be batched. Always false for a bodiless response: its chunks are discarded, so the
+    /// queue would never fill and the caller would never flush.
     pub(crate) fn has_room(&self) -> bool {
         self.framing != Framing::Absent && self.queued() <= MAX_COPY
     }
 
-    /// All that was queued is written.
+    /// Whether all queued bytes have been written.
     pub(crate) fn is_flushed(&self) -> bool {
         self.queued() == 0
     }
 
-    /// Writes all that is queued, then empties the buffers.
+    /// Writes all queued bytes, then clears the buffers.
     pub(crate) fn poll_flush(&mut self, conn: &mut Conn, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut conn = Pin::new(conn);
         while self.written < self.queued() {
@@ -255,7 +257,7 @@ impl ResponseWriter {
 }
 
 fn short() -> Box<Error> {
-    internal("an answer is shorter than its length")
+    internal("response body shorter than Content-Length")
 }
 
 fn internal(reason: &'static str) -> Box<Error> {
@@ -278,7 +280,7 @@ mod tests {
         request("GET", Version::HTTP_11, "")
     }
 
-    /// Everything that was queued, `|` where the head ends.
+    /// Returns the keep-alive decision and the encoded response, with `/` for CRLF and `|` for an empty line.
     fn written(
         options: &ResponseOptions,
         status: u16,
@@ -291,7 +293,8 @@ mod tests {
             head.append_header(*name, *value).unwrap();
         }
         let mut response = ResponseWriter::default();
-        let keep_alive = response.queue_head(&mut head, options, body.is_empty() && trailers.is_none(), true)?;
+        let keep_alive =
+            response.queue_head(&mut head, options, body.is_empty() && trailers.is_none(), true)?;
         for chunk in body {
             response.queue_body(Bytes::from_static(chunk.as_bytes()), false)?;
         }
@@ -312,7 +315,10 @@ mod tests {
         };
         assert!(room_after(&[1 << 10]) && room_after(&[1 << 10; 4]));
         assert!(!room_after(&[1 << 10; 5]) && !room_after(&[MAX_COPY + 1]));
-        assert!(!ResponseWriter { framing: Framing::Absent, ..ResponseWriter::default() }.has_room(), "the answer to a HEAD");
+        assert!(
+            !ResponseWriter { framing: Framing::Absent, ..ResponseWriter::default() }.has_room(),
+            "response to HEAD"
+        );
     }
 
     #[test]
@@ -376,8 +382,8 @@ mod tests {
         let (te, announced) = (request("GET", Version::HTTP_11, "trailers"), [("trailer", "x-sum")]);
         assert_eq!(ends(&te, &[]), (false, Some("0/x-sum: 1".into())));
         assert_eq!(ends(&get(), &announced), (true, Some("0/x-sum: 1".into())));
-        assert_eq!(ends(&get(), &[]), (false, Some("0".into())), "nobody asked");
-        // Where there are no chunks, there are no trailers, and none are announced.
+        assert_eq!(ends(&get(), &[]), (false, Some("0".into())), "not requested");
+        // Without chunked encoding, trailers are neither sent nor announced.
         let (_, text) = written(&te, 200, &[("content-length", "2"), announced[0]], &["ok"], sum).unwrap();
         assert!(text.ends_with("|ok") && !text.contains("railer"), "{text}");
         let old = request("GET", Version::HTTP_10, "trailers");

@@ -1,8 +1,7 @@
-//! A request's target (RFC 9112, section 3.2), as the tunnel can carry it.
+//! Request target parsing (RFC 9112, section 3.2).
 //!
-//! It goes on byte for byte, but for bytes that the `http` crate, which both ends of a tunnel are built on, has no
-//! room for: those that no URI may have (RFC 3986) and that some clients send all the same. They are
-//! percent-encoded, which means the same.
+//! Targets are forwarded byte for byte, except for bytes that the `http` crate rejects at either end of the tunnel. RFC
+//! 3986 forbids those, but some clients send them, so they are percent-encoded, which preserves their meaning.
 
 use std::io::Write as _;
 
@@ -11,20 +10,20 @@ use bytes::Bytes;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Uri, uri};
 
-/// Longest target, bytes: as long as the `http` crate's may be. NGINX has 8 KiB, browsers send 64 KiB and more.
+/// Maximum target length in bytes, the limit of the `http` crate. NGINX allows 8 KiB; browsers can send 64 KiB or more.
 pub(crate) const MAX: usize = u16::MAX as usize - 1;
 
-/// Bytes that a path cannot have here.
+/// Bytes that `http` rejects in a path.
 const NOT_IN_PATH: &[u8] = b"<>`";
-/// Bytes that a query cannot have here.
+/// Bytes that `http` rejects in a query.
 const NOT_IN_QUERY: &[u8] = b"<>\"";
 
-/// The target as a URI. One in absolute form keeps the host it names, for comparison with `Host`.
+/// Parses a target. The absolute form keeps its authority, for comparison with `Host`.
 pub(crate) fn parse(target: Bytes, method: &Method) -> Result<Uri, Failure> {
     if target.len() > MAX {
         return Err(Failure::TargetTooLong);
     }
-    // A fragment is for the client alone (RFC 9110, section 4.2.5). A target that has one means something else.
+    // Fragments are never sent (RFC 9110, section 4.2.5), so a target with one is ambiguous.
     if target.contains(&b'#') {
         return Err(Failure::BadRequest);
     }
@@ -39,7 +38,7 @@ pub(crate) fn parse(target: Bytes, method: &Method) -> Result<Uri, Failure> {
     Uri::from_parts(parts).map_err(|_| Failure::BadRequest)
 }
 
-/// `http://host/path`, as a client sends it to a proxy (RFC 9112, section 3.2.2).
+/// Parses the absolute form, `http://host/path` (RFC 9112, section 3.2.2).
 fn absolute(target: &Bytes, parts: &mut uri::Parts) -> Result<(), Failure> {
     let text = target.as_ref();
     let scheme = [Scheme::HTTP, Scheme::HTTPS].into_iter().find_map(|scheme| {
@@ -73,13 +72,13 @@ fn path_and_query(text: Bytes) -> Result<PathAndQuery, Failure> {
     PathAndQuery::from_maybe_shared(Bytes::from(encoded)).map_err(|_| Failure::BadRequest)
 }
 
-/// UTF-8 stays as it is; of anything else, each byte that is not ASCII is encoded.
+/// Percent-encodes the `forbidden` bytes, and all non-ASCII bytes unless `text` is valid UTF-8.
 fn encoded(text: &[u8], forbidden: &[u8]) -> Vec<u8> {
     let utf8 = std::str::from_utf8(text).is_ok();
     let mut encoded = Vec::with_capacity(text.len() + 16);
     for &byte in text {
         if forbidden.contains(&byte) || !utf8 && !byte.is_ascii() {
-            let _ = write!(encoded, "%{byte:02X}"); // a vector takes all
+            let _ = write!(encoded, "%{byte:02X}"); // Infallible.
         } else {
             encoded.push(byte);
         }
@@ -148,6 +147,6 @@ mod tests {
         let long = |byte: &str, count: usize| parsed(format!("/{}", byte.repeat(count)).as_bytes());
         assert_eq!(long("a", MAX - 1).unwrap().len(), MAX);
         assert_eq!(long("a", MAX), Err(Failure::TargetTooLong));
-        assert_eq!(long("<", MAX / 2), Err(Failure::TargetTooLong), "as it would go on");
+        assert_eq!(long("<", MAX / 2), Err(Failure::TargetTooLong), "the limit applies after encoding");
     }
 }

@@ -1,4 +1,4 @@
-//! One HTTP/2 stream of a client: its request's body, and the answer on its way.
+//! The exchange for one HTTP/2 client stream.
 
 use std::task::{Context, Poll, ready};
 
@@ -15,7 +15,7 @@ use pingora_http::ResponseHeader;
 
 use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats};
 
-/// One stream: a request of the client's, and its answer.
+/// A request and its response on one stream.
 pub(crate) struct Http2 {
     streams: Mutex<Streams>,
     stats: ExchangeStats,
@@ -23,17 +23,17 @@ pub(crate) struct Http2 {
 
 struct Streams {
     request: RecvBuffer,
-    /// All data was read; trailers may follow.
+    /// All data has been read. Trailers may follow.
     data_done: bool,
     request_done: bool,
     respond: SendResponse<Bytes>,
     response: Option<SendStream<Bytes>>,
-    /// The piece that is queued and waits for window.
+    /// The queued chunk, waiting for flow control window.
     pending: Bytes,
-    /// The answer ends after what is queued.
+    /// The response ends after the queued chunk.
     end_queued: bool,
     ended: bool,
-    /// The client was told to ask by HTTP/1.1: that reset was this node's.
+    /// This node reset the stream with `HTTP_1_1_REQUIRED`.
     http1_required: bool,
 }
 
@@ -53,7 +53,7 @@ impl Http2 {
         Http2 { streams: Mutex::new(streams), stats: ExchangeStats::default() }
     }
 
-    /// Joins what waits of the request's body. Returns true if more of it may come.
+    /// Coalesces the buffered request body frames. Returns true if more may arrive.
     pub(crate) fn coalesce(&self) -> bool {
         let streams = &mut *self.streams.lock();
         streams.request.gather();
@@ -61,16 +61,16 @@ impl Http2 {
     }
 }
 
-/// Does the service want a login of the connection, and nothing else? Then HTTP/2 has a word that browsers know (RFC
-/// 9113, section 7): they ask again over HTTP/1.1, where such a login works. An answer in words would be shown to their
-/// users. It is said at the first request already, as IIS does: Chromium cannot change versions within a login.
+/// Whether the service only offers connection-based authentication. Browsers retry over HTTP/1.1 on `HTTP_1_1_REQUIRED`
+/// (RFC 9113, section 7), whereas they would display an error response. Like IIS, we reset the very first request,
+/// because Chromium cannot switch versions in the middle of a login.
 fn needs_http1(head: &ResponseHeader) -> bool {
     let refused = Failure::ConnectionAuth.row().code;
     head.headers.get(headers::ERROR).is_some_and(|code| code == refused)
         || head.status == StatusCode::UNAUTHORIZED && ntlm::wants_ntlm_alone(&head.headers)
 }
 
-/// h2 sends nothing on a stream that the client has just reset: it is gone, and nothing went wrong here.
+/// Attributes a send error to the client: h2 refuses to send on a stream that the client has just reset.
 fn client_reset(context: &'static str, error: h2::Error) -> Box<Error> {
     Error::because(ErrorType::WriteError, context, error).into_down()
 }
@@ -85,13 +85,13 @@ impl Exchange for Http2 {
         streams.request_done || streams.request.is_end_stream()
     }
 
-    /// The window of a piece is given back as it is handed on, so that a reader that is slow slows the client.
+    /// Releases window only as chunks are consumed, so a slow reader applies backpressure to the client.
     fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
         let streams = &mut *self.streams.lock();
         if !streams.data_done {
             match ready!(streams.request.poll_data(cx)) {
                 Some(data) => {
-                    let data = data.or_err(ErrorType::ReadError, "reading a client's body")?;
+                    let data = data.or_err(ErrorType::ReadError, "reading request body")?;
                     streams.request.release(data.len());
                     self.stats.count_read(data.len());
                     return Poll::Ready(Ok(BodyChunk::Data(data)));
@@ -104,15 +104,15 @@ impl Exchange for Http2 {
         }
         let trailers = ready!(streams.request.poll_trailers(cx));
         streams.request_done = true;
-        let trailers = trailers.or_err(ErrorType::ReadError, "reading a client's trailers")?;
+        let trailers = trailers.or_err(ErrorType::ReadError, "reading request trailers")?;
         Poll::Ready(Ok(trailers.map_or(BodyChunk::End, BodyChunk::Trailers)))
     }
 
-    /// Ready once the client has reset the stream, or its connection is gone.
+    /// Ready once the client has reset the stream or closed the connection.
     fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
         let streams = &mut *self.streams.lock();
         if streams.http1_required {
-            // What is left of the answer is read all the same, so that log and metrics know what came.
+            // Keep reading the upstream response, so that the access log and metrics record it.
             return Poll::Pending;
         }
         let reset = match &mut streams.response {
@@ -120,7 +120,7 @@ impl Exchange for Http2 {
             None => ready!(streams.respond.poll_reset(cx)),
         };
         let reason = reset.map_or_else(|error| error.to_string(), |reason| reason.to_string());
-        Poll::Ready(Error::explain(ErrorType::ConnectionClosed, format!("the client is gone: {reason}")))
+        Poll::Ready(Error::explain(ErrorType::ConnectionClosed, format!("client disconnected: {reason}")))
     }
 
     fn send_head(&self, mut head: ResponseHeader, end: bool) -> Result<()> {
@@ -144,10 +144,10 @@ impl Exchange for Http2 {
         let response = Response::from_parts(parts, ());
         if head.status.is_informational() {
             let sent = streams.respond.send_informational(response);
-            return sent.map_err(|error| client_reset("sending an informational answer", error));
+            return sent.map_err(|error| client_reset("sending informational response", error));
         }
         let response = streams.respond.send_response(response, end);
-        streams.response = Some(response.map_err(|error| client_reset("sending an answer's head", error))?);
+        streams.response = Some(response.map_err(|error| client_reset("sending response head", error))?);
         streams.ended = end;
         self.stats.set_response_head(head);
         Ok(())
@@ -155,18 +155,18 @@ impl Exchange for Http2 {
 
     fn queue(&self, data: Bytes, end: bool) -> Result<()> {
         let streams = &mut *self.streams.lock();
-        debug_assert!(streams.pending.is_empty(), "one piece at a time");
+        debug_assert!(streams.pending.is_empty(), "previous chunk not flushed");
         streams.pending = data;
         streams.end_queued = end;
         Ok(())
     }
 
-    /// Each piece is a frame. The connection joins their writes.
+    /// Each chunk is its own frame, and the connection batches the writes.
     fn has_room(&self) -> bool {
         false
     }
 
-    /// Hands what is queued to h2, as the client's window allows.
+    /// Passes the queued chunk to h2 as the client's window allows.
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let streams = &mut *self.streams.lock();
         let Some(response) = streams.response.as_mut().filter(|_| !streams.ended) else {
@@ -176,8 +176,10 @@ impl Exchange for Http2 {
         while !streams.pending.is_empty() {
             response.reserve_capacity(streams.pending.len());
             let granted = match ready!(response.poll_capacity(cx)) {
-                Some(granted) => granted.or_err(ErrorType::WriteError, "sending an answer")?,
-                None => return Poll::Ready(Error::e_explain(ErrorType::WriteError, "the client closed")),
+                Some(granted) => granted.or_err(ErrorType::WriteError, "sending response body")?,
+                None => {
+                    return Poll::Ready(Error::e_explain(ErrorType::WriteError, "stream closed by client"));
+                }
             };
             let chunk = streams.pending.split_to(granted.min(streams.pending.len()));
             if chunk.is_empty() {
@@ -185,13 +187,13 @@ impl Exchange for Http2 {
             }
             self.stats.count_sent(chunk.len());
             let last = streams.end_queued && streams.pending.is_empty();
-            response.send_data(chunk, last).or_err(ErrorType::WriteError, "sending an answer")?;
+            response.send_data(chunk, last).or_err(ErrorType::WriteError, "sending response body")?;
             streams.ended = last;
         }
         if streams.end_queued && !streams.ended {
             streams.ended = true;
             let sent = response.send_data(Bytes::new(), true);
-            return Poll::Ready(sent.or_err(ErrorType::WriteError, "ending an answer"));
+            return Poll::Ready(sent.or_err(ErrorType::WriteError, "ending response"));
         }
         Poll::Ready(Ok(()))
     }
@@ -204,7 +206,7 @@ impl Exchange for Http2 {
             Some(trailers) => response.send_trailers(trailers),
             None => response.send_data(Bytes::new(), true),
         };
-        sent.map_err(|error| client_reset("ending an answer", error))
+        sent.map_err(|error| client_reset("ending response", error))
     }
 
     fn abort(&self, reason: Reason) {
@@ -219,10 +221,10 @@ impl Exchange for Http2 {
         true
     }
 
-    // The connection outlives each of its streams.
+    // Reuse of an HTTP/2 connection does not depend on any one stream.
     fn set_keep_alive(&self, _: bool) {}
 
-    // There are no upgraded streams.
+    // Only upgrades half-close, and HTTP/2 streams are never upgraded.
     fn poll_close_write(&self, _: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
@@ -238,13 +240,14 @@ mod tests {
     use super::*;
     use crate::error::Failure as NodeFailure;
 
-    /// It was logged and counted as a fault of this node, with the status 0.
+    /// The race must not be logged and counted as an internal error with status 0.
     #[tokio::test]
     async fn reset_before_response_head_counts_as_client_close() {
         let (server_io, client_io) = tokio::io::duplex(1 << 16);
         let client = tokio::spawn(async move {
             let (mut client, connection) = h2::client::handshake(client_io).await.unwrap();
-            let (response, _) = client.send_request(Request::get("http://x/").body(()).unwrap(), true).unwrap();
+            let (response, _) =
+                client.send_request(Request::get("http://x/").body(()).unwrap(), true).unwrap();
             drop(response);
             let _ = connection.await;
         });
@@ -252,7 +255,7 @@ mod tests {
         let (request, mut respond) = connection.accept().await.unwrap().unwrap();
         tokio::select! {
             reset = poll_fn(|cx| respond.poll_reset(cx)) => drop(reset.unwrap()),
-            _ = connection.accept() => panic!("the client ends its connection first"),
+            _ = connection.accept() => panic!("connection closed before the reset"),
         }
         let exchange = Http2::new(request.into_body(), respond);
         let head = ResponseHeader::build_no_case(StatusCode::OK, None).unwrap();

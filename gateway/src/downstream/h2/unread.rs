@@ -1,5 +1,5 @@
-//! Bodies of one connection that may wait to be read. Their small frames are joined now and then: h2 keeps each by itself,
-//! so that two megabytes of single bytes would take a hundred of memory.
+//! Periodic coalescing of unread request bodies. h2 buffers each frame separately, so 2 MB of one-byte frames would
+//! otherwise use about 100 MB of memory.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -8,10 +8,10 @@ use tokio::time::Instant;
 
 use super::exchange::Http2;
 
-/// How often they are joined at most: some thousand frames come meanwhile.
+/// Minimum time between passes. A few thousand frames can arrive in it.
 const INTERVAL: Duration = Duration::from_millis(1);
 
-/// See above.
+/// The request bodies of one connection that are still arriving.
 pub(crate) struct UnreadBodies {
     bodies: Vec<Weak<Http2>>,
     next: Instant,
@@ -22,12 +22,12 @@ impl UnreadBodies {
         UnreadBodies { bodies: Vec::new(), next: Instant::now() }
     }
 
-    /// One more request, whose body is still to come.
+    /// Tracks a request whose body is incomplete.
     pub(crate) fn add(&mut self, exchange: &Arc<Http2>) {
         self.bodies.push(Arc::downgrade(exchange));
     }
 
-    /// To be called each time the connection has been read.
+    /// Call after every read from the connection.
     pub(crate) fn coalesce(&mut self) {
         if self.bodies.is_empty() || Instant::now() < self.next {
             return;
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
     use crate::downstream::exchange::{BodyChunk, Exchange as _};
 
-    /// h2 ends a connection on which a hundred wait, unless it is told to take more: each of them costs hundreds of bytes.
+    /// By default h2 closes a connection with about a hundred buffered tiny frames, since each costs hundreds of bytes.
     #[tokio::test(start_paused = true)]
     async fn unread_single_byte_frames_are_coalesced() {
         const ROUNDS: usize = 100;
@@ -66,7 +66,7 @@ mod tests {
         for _ in 0..ROUNDS {
             client.write_all(&frame(DATA, 0, 1, b"x").repeat(BYTES)).await.unwrap();
             let accepted = poll_fn(|cx| Poll::Ready(connection.poll_accept(cx))).await;
-            assert!(accepted.is_pending(), "the connection has ended");
+            assert!(accepted.is_pending(), "connection closed");
             unread.coalesce();
             advance(INTERVAL).await;
         }

@@ -1,5 +1,5 @@
-//! What this node would do with a request, and why: which rule finds the endpoint, what sees the request on its way,
-//! and every way to an upstream with what speaks against it. Nothing is sent, and no plugin is called.
+//! Dry run of request routing: the rule that selects the endpoint, the filters that apply, and the state of every
+//! candidate upstream. Nothing is sent and no plugin is called.
 
 mod view;
 
@@ -21,17 +21,17 @@ use crate::proxy::rules::Rules;
 use crate::route::state::CandidateState;
 use crate::route::{Destination, RequestedName, Router};
 
-/// The request that is asked about.
+/// The request to explain.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Question<'q> {
     /// The name in `x-piko-endpoint`, or `tenant/name`.
     pub(crate) endpoint: Option<&'q str>,
-    /// The host that the client asks, with or without a port.
+    /// The requested host, with or without a port.
     pub(crate) host: Option<&'q str>,
     pub(crate) protocol: Protocol,
 }
 
-/// Explains by the rules of one node.
+/// Explains requests using this node's rules and routing state.
 pub(crate) struct Explainer {
     pub(crate) rules: Arc<ArcSwap<Rules>>,
     pub(crate) router: Arc<Router>,
@@ -40,7 +40,7 @@ pub(crate) struct Explainer {
 }
 
 impl Explainer {
-    /// What would become of the request, as things are.
+    /// Explains how the request would be handled right now.
     pub(crate) fn explain(&self, query: Question<'_>) -> Explanation {
         let (rule, tenant, found) = self.find(query);
         let mut explanation = Explanation {
@@ -58,7 +58,7 @@ impl Explainer {
         };
         if !self.phase.borrow().is_ready() {
             let note =
-                "this node is not ready (it starts, is drained, or leaves): balancers send it nothing";
+                "this node is not ready (starting, drained or shutting down), so load balancers skip it";
             explanation.notes.push(note.to_owned());
         }
         match found {
@@ -69,8 +69,7 @@ impl Explainer {
             }
         }
         if self.rules.load().requires_tokens {
-            let note =
-                "clients need a token that permits the endpoint: `piko token verify` asks whether one does";
+            let note = "clients need a token that permits the endpoint; check one with `piko token verify`";
             explanation.notes.push(note.to_owned());
         }
         if let Some(tenant) = tenant {
@@ -81,7 +80,7 @@ impl Explainer {
         explanation
     }
 
-    /// The endpoint, by the rules of the proxy port, and in words by which of them.
+    /// Resolves the endpoint as the proxy port would. Also returns a description of the rule, and the tenant.
     fn find(&self, query: Question<'_>) -> (String, Option<TenantId>, Result<Destination, Failure>) {
         let Question { endpoint, host, .. } = query;
         let rules = self.rules.load();
@@ -89,11 +88,15 @@ impl Explainer {
         let mut head = HeaderMap::new();
         let mut tenant = domain;
         if let Some(name) = endpoint {
-            // A tenant before it: as one whose token says so would ask.
+            // `tenant/name` simulates a client whose token names that tenant.
             let name = match name.split_once('/') {
                 Some((owner, name)) => {
                     let Ok(owner) = owner.parse() else {
-                        return (format!("{owner:?} is no tenant"), None, Err(Failure::InvalidEndpoint));
+                        return (
+                            format!("{owner:?} is not a valid tenant ID"),
+                            None,
+                            Err(Failure::InvalidEndpoint),
+                        );
                     };
                     tenant = Some(owner);
                     name
@@ -101,30 +104,36 @@ impl Explainer {
                 None => name,
             };
             let Ok(value) = HeaderValue::from_str(name) else {
-                return (format!("{name:?} is no header's value"), tenant, Err(Failure::InvalidEndpoint));
+                return (
+                    format!("{name:?} is not a valid header value"),
+                    tenant,
+                    Err(Failure::InvalidEndpoint),
+                );
             };
             head.insert(headers::ENDPOINT, value);
         }
         let requested = host::find(&head, host, &rules.domains);
         let rule = match &requested {
             Ok(RequestedName::Exact(id)) => {
-                format!("`x-piko-endpoint: {id}` names it, and wins over any host")
+                format!("`x-piko-endpoint: {id}` names it and overrides the host")
             }
             Ok(RequestedName::Under(name)) => {
                 let host = host.unwrap_or_default().split(':').next().unwrap_or_default();
                 let under = host.get(name.len() + 1..).unwrap_or_default();
-                format!("{name:?} is what the host has before the domain {under}")
+                format!("{name:?} is the part of the host before the domain {under}")
             }
             Ok(RequestedName::Host(host)) => {
-                format!("the first label of the host {host} (proxy.domains is empty), or a wildcard above it")
+                format!("the first label of the host {host} (proxy.domains is empty), or a matching wildcard")
             }
             Err(Failure::MissingEndpoint) => match rules.domains.display_list() {
                 display_list if display_list.is_empty() => {
-                    "the host names none: it is an address, or a single label".to_owned()
+                    "the host does not name an endpoint: it is an IP address or a single label".to_owned()
                 }
-                display_list => format!("the host names none: it is below none of the domains {display_list}"),
+                display_list => {
+                    format!("the host is not a subdomain of any configured domain: {display_list}")
+                }
             },
-            Err(_) => "what is asked for can be no endpoint's name".to_owned(),
+            Err(_) => "the requested name is not a valid endpoint name".to_owned(),
         };
         let found = requested.and_then(|requested| self.router.resolve(&tenant, &requested));
         (rule, tenant, found)
@@ -144,9 +153,13 @@ impl Explainer {
         );
         let candidates = self.router.candidates(&route);
         explanation.served = candidates.iter().any(|candidate| {
-            !matches!(candidate.state, CandidateState::Leaving | CandidateState::NoLink | CandidateState::AlsoHere)
+            !matches!(
+                candidate.state,
+                CandidateState::Leaving | CandidateState::NoLink | CandidateState::AlsoHere
+            )
         });
-        explanation.candidates = candidates.into_iter().map(|candidate| Row::of(candidate, &explanation.node)).collect();
+        explanation.candidates =
+            candidates.into_iter().map(|candidate| Row::of(candidate, &explanation.node)).collect();
         explanation.candidates.extend(self.unreachable_nodes(&route));
         if !explanation.served {
             let (failure, gone) = self.router.no_upstream_reason(&route, &[]);
@@ -165,7 +178,7 @@ impl Explainer {
         explanation.notes.extend(report.notes);
     }
 
-    /// Nodes that had it when they were last heard of.
+    /// Unreachable nodes whose last known state includes the route.
     fn unreachable_nodes(&self, route: &RouteKey) -> Vec<Row> {
         let nodes = self.table.nodes().into_iter().filter(|node| node.status == Status::Unreachable);
         let row = |node: crate::cluster::NodeView| {
@@ -178,14 +191,14 @@ impl Explainer {
                 state: "unreachable",
                 share: 0.0,
                 inflight: 0,
-                why: "the node does not answer; it had these when it was last heard of".to_owned(),
+                why: "the node is unreachable; these are its last known upstreams".to_owned(),
                 tried_in_secs: None,
             })
         };
         nodes.filter_map(row).collect()
     }
 
-    /// The same name in other tenants: a common mistake.
+    /// Notes on endpoints with the same name in other tenants, a common source of confusion.
     fn same_name_notes(&self, listener: &EndpointKey) -> Vec<String> {
         let mut owners: Vec<_> = self
             .table
@@ -196,9 +209,9 @@ impl Explainer {
             .filter(|other| other.endpoint == listener.endpoint && other.tenant != listener.tenant)
             .map(|other| match other.tenant {
                 Some(tenant) => {
-                    format!("tenant {} has an endpoint of that name, too: it is another", tenant.as_str())
+                    format!("tenant {} has a separate endpoint with the same name", tenant.as_str())
                 }
-                None => "the default tenant has an endpoint of that name, too: it is another".to_owned(),
+                None => "the default tenant has a separate endpoint with the same name".to_owned(),
             })
             .collect();
         owners.sort_unstable();

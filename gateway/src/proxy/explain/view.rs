@@ -1,4 +1,4 @@
-//! What `GET /status/explain` answers, and how each way to an upstream is put into words.
+//! Response body of `GET /status/explain`, including the description of each candidate.
 
 use piko_wire::{NodeId, Protocol};
 use serde::Serialize;
@@ -11,27 +11,28 @@ use crate::route::state::CandidateState;
 /// `GET /status/explain`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Explanation {
-    /// The node that says so.
+    /// The node that produced the explanation.
     pub(super) node: NodeId,
-    /// An upstream would take the request now.
+    /// An upstream would accept the request now.
     pub(super) served: bool,
-    /// How the endpoint is found.
+    /// The rule that selects the endpoint.
     pub(super) rule: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) endpoint: Option<String>,
-    /// The wildcard that takes it, where that is another.
+    /// The wildcard listener that matches, if it differs from the endpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) listener: Option<String>,
     pub(super) protocol: Protocol,
-    /// What the client would read, if nobody takes it.
+    /// The error that the client would get if the request is not served.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<ErrorView>,
+    #[serde(rename = "ways")]
     pub(super) candidates: Vec<Row>,
-    /// The plugins that see it, in their order. Each may answer it, or send it elsewhere.
+    /// The plugins that would run, in order. Each may respond to the request or reroute it.
     pub(super) plugins: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) limits: Vec<Usage>,
-    /// What else there is to know.
+    /// Additional hints.
     pub(super) notes: Vec<String>,
 }
 
@@ -39,16 +40,17 @@ pub(crate) struct Explanation {
 pub(super) struct ErrorView {
     pub(super) code: &'static str,
     pub(super) status: u16,
+    #[serde(rename = "words")]
     pub(super) message: &'static str,
-    /// For how many seconds the endpoint has had no upstream.
+    /// Seconds since the endpoint's last upstream left.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) gone_s: Option<u64>,
 }
 
-/// One way.
+/// One routing candidate.
 #[derive(Debug, Serialize)]
 pub(super) struct Row {
-    /// The node whose agents it leads to.
+    /// The node that the agents are connected to.
     pub(super) node: NodeId,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) agent: Option<String>,
@@ -56,7 +58,7 @@ pub(super) struct Row {
     pub(super) addr: Option<String>,
     pub(super) upstreams: u32,
     pub(super) state: &'static str,
-    /// The part of new requests that it gets, from 0 to 1.
+    /// Its share of new requests, from 0 to 1.
     pub(super) share: f64,
     pub(super) inflight: usize,
     pub(super) why: String,
@@ -78,23 +80,23 @@ impl Row {
             To::Here { agent, addr, down, out } => {
                 let out = out.filter(|_| !down);
                 let why = match candidate.state {
-                    CandidateState::Good => "an agent of this node".to_owned(),
+                    CandidateState::Good => "agent connected to this node".to_owned(),
                     CandidateState::Ejected if down => {
-                        "its own health probe says that the service does not work".to_owned()
+                        "the agent's health check reports the service as unhealthy".to_owned()
                     }
                     CandidateState::Ejected | CandidateState::HalfOpen => {
-                        let fault = out.map_or("fails", |(fault, _)| fault.as_str());
+                        let fault = out.map_or("failing", |(fault, _)| fault.as_str());
                         let next = if candidate.state == CandidateState::HalfOpen {
-                            ": the next request that may be repeated tries it"
+                            "; the next retryable request will probe it"
                         } else {
                             ""
                         };
-                        format!("set aside for what its service did ({fault}){next}")
+                        format!("ejected after service failures ({fault}){next}")
                     }
                     CandidateState::Suspect => {
-                        "the agent has not answered on its tunnel for a second or more".to_owned()
+                        "the agent has been unresponsive for at least a second".to_owned()
                     }
-                    _ => "the agent is leaving".to_owned(),
+                    _ => "the agent is shutting down".to_owned(),
                 };
                 let tried_in_secs = out.map(|(_, left)| left.as_secs_f64().ceil() as u64);
                 let (agent, addr) = (Some(agent), Some(addr.to_string()));
@@ -111,17 +113,17 @@ impl Row {
                 }
             }
             To::Node { id, upstreams, aside, through } => {
-                let by = through.map(|via| format!(" by way of node {via}")).unwrap_or_default();
+                let by = through.map(|via| format!(" via node {via}")).unwrap_or_default();
                 let why = match candidate.state {
                     CandidateState::Good => {
-                        format!("agents of another node{by}; {aside} of them set aside there")
+                        format!("agents connected to another node{by}; {aside} ejected there")
                     }
                     CandidateState::AlsoHere => {
-                        "its agents have tunnels to this node, too: no hop is needed".to_owned()
+                        "its agents are also connected to this node, so no hop is needed".to_owned()
                     }
-                    CandidateState::NoLink => "no link to that node, nor one by way of another".to_owned(),
-                    CandidateState::Suspect => "the link to that node does not answer".to_owned(),
-                    _ => format!("that node has set {aside} of them aside{by}"),
+                    CandidateState::NoLink => "no direct or relayed link to that node".to_owned(),
+                    CandidateState::Suspect => "the link to that node is unresponsive".to_owned(),
+                    _ => format!("that node has ejected {aside} of its upstreams{by}"),
                 };
                 Row {
                     node: id,
@@ -139,7 +141,7 @@ impl Row {
     }
 }
 
-/// To three places: it is for people.
+/// Rounds to three decimals for display.
 fn round(share: f64) -> f64 {
     (share * 1e3).round() / 1e3
 }

@@ -83,7 +83,7 @@ fn generate() -> Result<HeaderValue> {
 mod tests {
     use super::*;
 
-    /// What a head with these ids has when it is settled.
+    /// Runs the filter on a request with these IDs and returns the resulting IDs.
     fn assigned(policy: RequestIds, ids: &[&str]) -> Vec<String> {
         let mut head = RequestHeader::build("GET", b"/", None).unwrap();
         for id in ids {
@@ -104,7 +104,10 @@ mod tests {
         for invalid in [&[][..], &[""], &["a b"], &["a\tb"], &["\u{e4}"], &["a", "a"], &[&too_long]] {
             let generated = assigned(RequestIds::Take, invalid);
             assert_eq!(generated.len(), 1, "{invalid:?}");
-            assert!(generated[0].len() == 32 && generated[0].bytes().all(|byte| byte.is_ascii_hexdigit()), "{generated:?}");
+            assert!(
+                generated[0].len() == 32 && generated[0].bytes().all(|byte| byte.is_ascii_hexdigit()),
+                "{generated:?}"
+            );
         }
     }
 

@@ -25,34 +25,39 @@ impl Filter for ServerTimingFilter {
     ) -> Step<'a, ()> {
         let upstream = ctx.attempt_started.map(|start| start.elapsed()).unwrap_or_default();
         let total = ctx.first_byte.unwrap_or_default();
-        let timings =
-            Timings { total, queued: ctx.queued, retried: ctx.retried, upstream, attempts: ctx.attempts.count };
+        let timings = Timings {
+            total,
+            queued: ctx.queued,
+            retried: ctx.retried,
+            upstream,
+            attempts: ctx.attempts.count,
+        };
         Step::Ready(append(response, timings))
     }
 }
 
-/// Where the time went.
+/// The breakdown of a request's latency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Timings {
-    /// From the request's head to the answer's.
+    /// From the request head to the response head.
     total: Duration,
-    /// Waiting for a place and for upstreams.
+    /// Waiting for a permit or an upstream.
     queued: Duration,
-    /// In tries before the last.
+    /// Spent in failed attempts.
     retried: Duration,
-    /// In the try that was answered: the tunnel, the agent and its service.
+    /// Spent in the final attempt: tunnel, agent and service.
     upstream: Duration,
-    /// How many tries there were.
+    /// Number of attempts.
     attempts: usize,
 }
 
-/// Adds the header. One that the service has sent stays before it.
+/// Appends the header after any that the service sent.
 fn append(response: &mut ResponseHeader, timings: Timings) -> Result<()> {
     response.append_header(SERVER_TIMING, timings.text()).map(drop)
 }
 
 impl Timings {
-    /// Names begin with `piko-`: those of services (`db`, `cache`) mean something else.
+    /// The `piko-` prefix avoids collisions with the service's metric names, such as `db` or `cache`.
     fn text(self) -> String {
         let elsewhere = self.queued + self.retried + self.upstream;
         let node = self.total.saturating_sub(elsewhere);
@@ -66,7 +71,7 @@ impl Timings {
     }
 }
 
-/// Milliseconds, to the microsecond.
+/// Formats as milliseconds with three decimals.
 struct Ms(Duration);
 
 impl std::fmt::Display for Ms {
@@ -113,7 +118,8 @@ mod tests {
         let mut response = ResponseHeader::build(200, None).unwrap();
         response.append_header(SERVER_TIMING, "db;dur=53").unwrap();
         append(&mut response, timings(1, [3, 1, 0, 1])).unwrap();
-        let all: Vec<_> = response.headers.get_all(SERVER_TIMING).iter().map(|v| v.to_str().unwrap()).collect();
+        let all: Vec<_> =
+            response.headers.get_all(SERVER_TIMING).iter().map(|v| v.to_str().unwrap()).collect();
         assert_eq!(all, ["db;dur=53", "piko-node;dur=0.001, piko-queue;dur=0.001, piko-upstream;dur=0.001"]);
     }
 }

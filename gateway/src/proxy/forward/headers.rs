@@ -7,7 +7,7 @@ use piko_wire::{EndpointId, EndpointKey, headers};
 use pingora_http::RequestHeader;
 
 use crate::error::Failure;
-use crate::proxy::head::parse::{TcpEncoding, Framing, ParsedHead, Upgrade};
+use crate::proxy::head::parse::{Framing, ParsedHead, TcpEncoding, Upgrade};
 
 /// Builds the HTTP/2 request head (RFC 9113, section 8.3) in one pass over the client's headers.
 pub(crate) fn upstream_request(
@@ -25,8 +25,8 @@ pub(crate) fn upstream_request(
     if head.headers.get_all(header::TE).into_iter().any(|te| headers::has_token(te, "trailers")) {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
     }
-    // docker and kubectl announce an empty body with an upgrade. What follows on the stream is the new
-    // protocol's, and h2 would reset it for the length (RFC 9113, section 8.1.1).
+    // Docker and kubectl send `Content-Length: 0` with an upgrade. It is dropped, because h2 would reset the stream
+    // once the new protocol's bytes exceeded it (RFC 9113, section 8.1.1).
     if let (Framing::Length(length), None) = (parsed.body, &parsed.upgrade) {
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
@@ -56,7 +56,7 @@ pub(crate) fn upstream_request(
     Ok(request.into_parts().0)
 }
 
-/// Host, path and query as the client has them.
+/// The upstream URI, with the client's host, path and query.
 fn target(head: &RequestHeader, parsed: &ParsedHead) -> Result<Uri, Failure> {
     // HTTP/1.0 need not name a host, but a URI with a scheme must have one.
     let authority = parsed.authority.clone().unwrap_or_else(|| Authority::from_static("localhost"));
@@ -68,7 +68,7 @@ fn target(head: &RequestHeader, parsed: &ParsedHead) -> Result<Uri, Failure> {
     Uri::from_parts(target).map_err(|_| Failure::BadRequest)
 }
 
-/// CONNECT has an authority and nothing else (RFC 9113, section 8.5): the endpoint.
+/// A CONNECT target is only an authority (RFC 9113, section 8.5), here the endpoint.
 fn connect_target(endpoint: &EndpointId) -> Result<Uri, Failure> {
     let mut target = uri::Parts::default();
     let authority = Authority::try_from(endpoint.as_str()).map_err(|_| Failure::InvalidEndpoint)?;
@@ -76,10 +76,10 @@ fn connect_target(endpoint: &EndpointId) -> Result<Uri, Failure> {
     Uri::from_parts(target).map_err(|_| Failure::BadRequest)
 }
 
-/// Makes an upstream's head the client's: nothing private. Its framing is for the client's connection to say.
+/// Prepares an upstream response head for the client by removing internal headers. The client codec sets the framing.
 ///
 /// # Errors
-/// A status that HTTP does not have, or a change of protocol that nobody asked for.
+/// Fails on an invalid status or an unrequested upgrade.
 pub(crate) fn downstream_response(mut head: response::Parts) -> Result<response::Parts, Failure> {
     if head.status == StatusCode::SWITCHING_PROTOCOLS {
         return Err(Failure::UnexpectedUpgrade);
@@ -95,7 +95,7 @@ pub(crate) fn downstream_response(mut head: response::Parts) -> Result<response:
     Ok(head)
 }
 
-/// The 101 for a client whose upgrade the service (or, for TCP, the agent) took.
+/// Builds the 101 for an upgrade that the service (or, for TCP, the agent) accepted.
 pub(crate) fn switching_protocols(
     mut head: response::Parts,
     protocol: HeaderValue,
@@ -112,8 +112,8 @@ pub(crate) fn switching_protocols(
     head
 }
 
-/// Drops what is between nodes and agents only. [`headers::ERROR`] stays: it tells a client that an agent,
-/// and not the service, answered.
+/// Removes the headers used only between nodes and agents. [`headers::ERROR`] stays, so that the client can tell an
+/// agent's error from the service's.
 fn strip_private(headers: &mut HeaderMap) {
     if headers.keys().any(|name| name.as_str().starts_with("x-piko-")) {
         for name in headers::PRIVATE.iter().filter(|name| **name != headers::ERROR) {

@@ -1,4 +1,4 @@
-//! The request's body on its way from the client to an upstream.
+//! Request body forwarding, with a replay buffer for retries.
 
 use std::time::{Duration, Instant};
 
@@ -19,35 +19,40 @@ use crate::error::Failure;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::transport::Abort as _;
 
-/// A request's body: what was read of it, and what is still to come.
+/// A request body and its replay buffer.
 pub(crate) struct RequestBody {
-    /// What was read so far, in order.
+    /// The chunks read so far, in order.
     buffered: Vec<Bytes>,
     buffered_bytes: usize,
-    /// More was read than is kept.
+    /// The body exceeded the replay buffer.
     overflowed: bool,
-    /// All of it was read. Its trailers, if it had some.
+    /// Set once the body has been read completely, with its trailers if any.
     ended: Option<Option<HeaderMap>>,
 }
 
 impl RequestBody {
-    /// `empty`: there is no body.
+    /// `empty` means that the request has no body.
     pub(crate) fn new(empty: bool) -> RequestBody {
-        RequestBody { buffered: Vec::new(), buffered_bytes: 0, overflowed: false, ended: empty.then_some(None) }
+        RequestBody {
+            buffered: Vec::new(),
+            buffered_bytes: 0,
+            overflowed: false,
+            ended: empty.then_some(None),
+        }
     }
 
-    /// There is nothing to send after the request's head.
+    /// Whether there is nothing to send after the request head.
     pub(crate) fn is_empty(&self) -> bool {
         self.buffered.is_empty() && matches!(self.ended, Some(None))
     }
 
-    /// All that was read can be sent again.
+    /// Whether everything read so far can be sent again.
     pub(crate) fn is_replayable(&self) -> bool {
         !self.overflowed
     }
 
-    /// Reads the whole body of a request for an upgrade: nobody acts on half of one. It is held, so that it can be
-    /// sent to one upstream after another. Its trailers, if any, are dropped: the new protocol has none.
+    /// Buffers the entire body of an upgrade request, since a partial one is useless and retries need all of it.
+    /// Trailers are dropped, because the new protocol has none.
     pub(crate) async fn read_to_end(
         &mut self,
         client: &Client,
@@ -72,8 +77,8 @@ impl RequestBody {
         Ok(self.buffered.clone())
     }
 
-    /// Sends the body, then watches for the client to go. Returns only when the client is gone or too
-    /// slow: an upstream that takes no more is for its answer to explain.
+    /// Sends the body, then waits for a disconnect. Returns only if the client disconnects or times out. If the
+    /// upstream stops reading, its response reports the cause.
     pub(crate) async fn send(
         &mut self,
         client: &Client,
@@ -83,14 +88,14 @@ impl RequestBody {
         already_sent: bool,
     ) -> AttemptError {
         if !already_sent && let Err(error) = self.copy(client, stream, progress, idle_timeout).await {
-            // A body that broke off must not look like one that ended.
+            // A truncated body must not look complete.
             stream.cancel();
             return error;
         }
         self.drain_until_disconnect(client).await
     }
 
-    /// Passes an answer on that does not need the rest of the body, unless the client goes before its end.
+    /// Runs `forwarding` while discarding the rest of the body. Fails early if the client disconnects.
     pub(crate) async fn discard_during(
         &mut self,
         client: &Client,
@@ -103,7 +108,7 @@ impl RequestBody {
         }
     }
 
-    /// Reads and drops what is left of the body, then waits for the client to go.
+    /// Discards the rest of the body, then waits for the client to disconnect.
     async fn drain_until_disconnect(&mut self, client: &Client) -> AttemptError {
         match self.discard(client).await {
             Ok(()) => AttemptError::Client(client.disconnected().await),
@@ -111,7 +116,7 @@ impl RequestBody {
         }
     }
 
-    /// Moves the body to its end, or as far as the upstream takes it.
+    /// Copies the body until it ends or the upstream stops accepting it.
     async fn copy(
         &mut self,
         client: &Client,
@@ -144,12 +149,12 @@ impl RequestBody {
                 return Ok(());
             }
             if joined {
-                // Of single bytes it took thousands of reads. There may be as many more: others on this thread go first.
+                // Coalescing single bytes takes thousands of reads and more may be ready, so let other tasks run.
                 yield_now().await;
             }
         }
         progress.touch();
-        // An upstream that takes no more says why by its answer.
+        // If the upstream stopped reading, its response reports the cause.
         let _ = match self.ended.as_ref().and_then(Option::as_ref).filter(|trailers| !trailers.is_empty()) {
             Some(trailers) => stream.trailers(trailers.clone()),
             None => stream.finish(),
@@ -157,8 +162,8 @@ impl RequestBody {
         Ok(())
     }
 
-    /// Makes one piece of small ones that have come together: h2 ends a whole tunnel on which very many wait for a
-    /// service that is slow. What ends the body is kept behind them.
+    /// Coalesces small chunks that are ready, because h2 closes the whole tunnel when too many tiny frames queue up for
+    /// a slow service. If the body ends meanwhile, that is recorded in `ended`.
     fn coalesce(&mut self, client: &Client, first: Bytes) -> Result<Bytes, AttemptError> {
         if first.len() >= SMALL_CHUNK || client.body_ended() {
             return Ok(first);
@@ -173,7 +178,7 @@ impl RequestBody {
         Ok(all.freeze())
     }
 
-    /// The data of a piece. `None`: it ended the body, and the end is kept, with trailers as they go on.
+    /// Returns a chunk's data, or records the end of the body and its sanitized trailers and returns `None`.
     fn data(&mut self, chunk: BodyChunk) -> Option<Bytes> {
         match chunk {
             BodyChunk::Data(data) => return Some(data),
@@ -194,19 +199,19 @@ impl RequestBody {
             return;
         }
         match self.buffered.last_mut().filter(|last| last.len() + data.len() <= SMALL_CHUNK) {
-            // By itself, each byte would cost dozens.
+            // Stored separately, one-byte chunks would cost dozens of bytes each.
             Some(last) => *last = [&**last, &**data].concat().into(),
             None => self.buffered.push(data.clone()),
         }
     }
 
-    /// Reads on for an upstream that has had enough, since a client may read its answer only after it
-    /// has sent all.
+    /// Keeps reading after the upstream has stopped, because some clients only read the response after sending
+    /// everything.
     async fn discard(&mut self, client: &Client) -> Result<(), AttemptError> {
         while self.ended.is_none() {
             let chunk = client.read(None).await.map_err(AttemptError::Client)?;
             if let Some(data) = self.data(chunk) {
-                // Its answer may be that no service got the request: then another upstream gets all of it.
+                // Keep buffering: the response may report that no service saw the request, which allows a retry.
                 self.buffer(&data);
             }
         }
@@ -218,7 +223,7 @@ impl RequestBody {
 mod tests {
     use super::*;
 
-    /// One that trickled cost 33 bytes for each of its own.
+    /// A trickled body must not cost a `Bytes` (32 bytes) per byte.
     #[test]
     fn single_bytes_are_buffered_in_few_chunks() {
         let mut upload = RequestBody::new(false);

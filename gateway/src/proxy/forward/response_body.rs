@@ -1,4 +1,4 @@
-//! The answer's body as it comes off a tunnel.
+//! Response body reader for a tunnel stream.
 
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
@@ -8,24 +8,24 @@ use piko_wire::headers;
 
 use crate::transport::is_graceful_end;
 
-/// A piece of fewer bytes is gathered with those that have come with it.
+/// Chunks below this many bytes are coalesced with others that are ready.
 pub(crate) const SMALL_CHUNK: usize = 1 << 10;
-/// A gathered piece has about so many: a frame of HTTP/2.
+/// Approximate size of a coalesced chunk, in bytes: one HTTP/2 frame.
 pub(crate) const COALESCED_CHUNK: usize = 16 << 10;
 
-/// A body that arrives on a stream. The window of a piece is given back when the next is asked for, so
-/// that a client that reads slowly slows the service, and nothing in between fills up.
+/// A response body. A chunk's window is released when the next one is requested, so a slow client applies backpressure
+/// to the service and no buffer grows in between.
 pub(crate) struct ResponseBody {
     body: Receiver,
-    /// What ended the body, while the pieces before it are handed on.
+    /// An error to report after the data that preceded it.
     error: Option<ReceiveError>,
 }
 
-/// A piece of an answer's body.
+/// The next item of a response body.
 pub(crate) enum Next {
-    /// Bytes, and whether they are the last and no trailers follow.
+    /// Data, and whether it ends the body without trailers.
     Data(Bytes, bool),
-    /// The end, with trailers where there are some.
+    /// The end of the body, with its trailers if any.
     End(Option<HeaderMap>),
 }
 
@@ -34,22 +34,22 @@ impl ResponseBody {
         ResponseBody { body: stream, error: None }
     }
 
-    /// Says that this is a byte stream, whose reader may pause for longer: see [`Receiver::extend_timeout`].
+    /// Marks this as a byte stream, whose reader may pause for longer. See [`Receiver::extend_timeout`].
     pub(crate) fn extend_timeout(&self) {
         self.body.extend_timeout();
     }
 
-    /// Tells when the tunnel cuts this body off, because the client takes nothing of it.
+    /// Signals when the tunnel aborts this body because the client stopped reading.
     pub(crate) fn stalled(&self) -> StallWatch {
         self.body.stalled()
     }
 
-    /// Has its end arrived, with nothing more to read? If it broke off, the next piece tells.
+    /// Whether the body has ended with nothing left to read. A pending error is reported by the next read.
     pub(crate) fn is_ended(&self) -> bool {
         self.error.is_none() && self.body.is_end_stream()
     }
 
-    /// The next piece. Cancel safe.
+    /// Reads the next item. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Next, ReceiveError> {
         if let Some(error) = self.error.take() {
             return Err(error);
@@ -60,7 +60,7 @@ impl ResponseBody {
         }
     }
 
-    /// The next piece, if it has arrived.
+    /// Returns the next data chunk or error if it is ready.
     pub(crate) fn next_now(&mut self) -> Option<Result<Next, ReceiveError>> {
         if let Some(error) = self.error.take() {
             return Some(Err(error));
@@ -80,8 +80,8 @@ impl ResponseBody {
         Next::Data(self.coalesce(&data), self.is_ended())
     }
 
-    /// Makes one piece of small ones that have come together. Each would be a frame of its own, and clients end a
-    /// connection on which many of those wait: h2, below hyper and reqwest, takes 258 of 157 bytes.
+    /// Coalesces small chunks that are ready. Each would otherwise be its own frame, and clients close connections with
+    /// too many queued: h2, under hyper and reqwest, tolerates 258 frames of 157 bytes.
     fn coalesce(&mut self, first: &[u8]) -> Bytes {
         let mut all = BytesMut::from(first);
         while all.len() < COALESCED_CHUNK {
@@ -97,9 +97,9 @@ impl ResponseBody {
         all.freeze()
     }
 
-    /// The piece that has arrived. Returns `None` if there is none yet, `Some(None)` at the end.
+    /// Polls for data once. Returns `None` if none is ready, and `Some(None)` at the end.
     fn data_now(&mut self) -> Option<Option<Result<Bytes, ReceiveError>>> {
-        // Without tokio's budget: used up, it would say that nothing has come.
+        // Unconstrained, because an exhausted tokio budget would hide data that is ready.
         tokio::task::unconstrained(self.body.data()).now_or_never()
     }
 
@@ -130,7 +130,7 @@ mod tests {
 
     use super::*;
 
-    /// An answer on its way over a tunnel in memory: its body's two ends, and what moves the tunnel.
+    /// Opens a response over an in-memory tunnel. Returns both ends of its body and the tasks that drive the tunnel.
     async fn response_over_tunnel() -> (SendStream<Bytes>, ResponseBody, [AbortOnDropHandle<()>; 2]) {
         let (node_io, agent_io) = tokio::io::duplex(1 << 20);
         let (hand_over, body) = oneshot::channel();
@@ -159,7 +159,7 @@ mod tests {
         (body, download, [agent, node])
     }
 
-    /// Everything that was sent has arrived: all of it is in memory, and on one thread.
+    /// Yields until all sent data has arrived. The tunnel is in memory and on this thread.
     async fn deliver_all() {
         for _ in 0..1_000 {
             yield_now().await;
@@ -169,7 +169,7 @@ mod tests {
     fn data(next: Result<Next, ReceiveError>) -> (Bytes, bool) {
         match next.unwrap() {
             Next::Data(data, end) => (data, end),
-            Next::End(_) => panic!("there is no more"),
+            Next::End(_) => panic!("unexpected end of body"),
         }
     }
 
@@ -193,7 +193,7 @@ mod tests {
             let event = Bytes::from(format!("data: {n}\n\n"));
             body.send_data(event.clone(), false).unwrap();
             deliver_all().await;
-            let next = download.next().now_or_never().expect("it has come");
+            let next = download.next().now_or_never().expect("chunk is ready");
             assert_eq!(data(next), (event, false));
             assert!(download.next().now_or_never().is_none(), "nothing more was sent");
         }
@@ -217,7 +217,7 @@ mod tests {
         body.send_reset(Reason::INTERNAL_ERROR);
         deliver_all().await;
         assert_eq!(data(download.next().await), ("onetwo".into(), false));
-        assert!(download.next().await.is_err(), "it broke off");
+        assert!(download.next().await.is_err(), "body is truncated");
     }
 
     #[tokio::test]

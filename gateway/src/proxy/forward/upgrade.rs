@@ -1,4 +1,4 @@
-//! WebSockets, other upgrades and TCP connections: after the 101, bytes both ways until both ends are done.
+//! Forwarding of WebSockets, other upgrades and TCP connections: the handshake, then a bidirectional copy.
 
 use std::time::Duration;
 
@@ -27,13 +27,13 @@ use crate::proxy::head::parse::{TcpEncoding, Upgrade};
 use crate::route::retry::FailurePoint;
 use crate::transport::PendingResponse;
 
-/// How long one direction of a WebSocket may outlive the other: its closing handshake (RFC 6455, section 7).
+/// Idle timeout of a half-closed WebSocket, enough for the closing handshake (RFC 6455, section 7).
 const LINGER: Duration = Duration::from_secs(10);
-/// How long a TCP connection, or one of another protocol, that one side has ended may be silent the other way: the
-/// output of a command may outlive its input.
+/// Idle timeout of any other half-closed connection. Long, because a command's output may outlive its input.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Waits for the service's word, then moves bytes. Any answer but an upgrade is given back, to be passed on like others.
+/// Waits for the upstream to accept the upgrade, then copies bytes. Any other response is returned as
+/// [`AttemptError::Declined`], to be forwarded normally.
 pub(crate) async fn run(
     attempt: &mut Attempt<'_>,
     response: PendingResponse,
@@ -46,7 +46,7 @@ pub(crate) async fn run(
     let sending = async {
         for chunk in request_body {
             if stream.data(chunk, false).await.is_err() {
-                // Why, its answer tells.
+                // The response reports the cause.
                 break;
             }
             progress.touch();
@@ -64,17 +64,17 @@ pub(crate) async fn run(
     };
     let (parts, body) = upstream_response.into_parts();
     if unsent > 0 {
-        // The client's bytes would be taken for the rest of the request's body.
+        // The service would read the new protocol's bytes as the rest of the request body.
         return Err(AttemptError::fatal(Failure::BadResponse));
     }
     note_remote_agent(attempt, &parts.headers);
     let mut head = ResponseHeader::from(switching_protocols(parts, protocol, accept));
     filter_head(attempt, &mut head).await?;
     if head.status != StatusCode::SWITCHING_PROTOCOLS {
-        // A plugin may refuse what the service took; then there is nothing to switch to.
+        // A plugin rejected the upgrade that the service accepted.
         return Err(AttemptError::fatal(Failure::Plugin));
     }
-    // How long it stays open says nothing about how much its service has to do.
+    // A connection's lifetime does not reflect the load on the service.
     attempt.release_permits();
     let client = attempt.client;
     client.queue_head(head, false).map_err(AttemptError::Client)?;
@@ -82,7 +82,7 @@ pub(crate) async fn run(
     splice(attempt, upgrade, stream, ResponseBody::new(body)).await
 }
 
-/// The protocol that was switched to, and the answer to a WebSocket's key where this node gives it.
+/// The protocol that the upstream accepted, and `Sec-WebSocket-Accept` if this node computes it.
 fn accepted_protocol(
     attempt: &Attempt<'_>,
     upgrade: &Upgrade,
@@ -101,9 +101,9 @@ fn accepted_protocol(
     }
 }
 
-/// Copies both ways. Each side's end is passed on as such; then the other direction has its time. A side that breaks off
-/// does so for the other one, too, which has been passed all that came before. A WebSocket that this node, or what is
-/// behind it, cuts off ends with a close frame: see [`GOING_AWAY`].
+/// Copies in both directions. EOF is forwarded as a half-close, after which the other direction has an idle timeout. An
+/// abort is forwarded after the data that preceded it. A WebSocket interrupted by this node or the upstream ends with a
+/// [`GOING_AWAY`] close frame.
 async fn splice(
     attempt: &Attempt<'_>,
     upgrade: &Upgrade,
@@ -119,19 +119,19 @@ async fn splice(
                 BodyChunk::Data(data) => {
                     activity.touch();
                     if stream.data(data, false).await.is_err() {
-                        // The service may have said why: its side ends as it did.
+                        // The download direction reports how the upstream ended.
                         return Ok(());
                     }
                 }
                 BodyChunk::Trailers(_) | BodyChunk::End => {
-                    // It fails only on a stream that has ended already.
+                    // Fails only if the stream has already ended.
                     let _ = stream.finish();
                     return Ok(());
                 }
             }
         }
     };
-    // Of any other protocol nothing is known: a frame of ours would be taken for its bytes.
+    // A close frame would corrupt any other protocol.
     let is_websocket = match upgrade {
         Upgrade::Tcp(_, encoding) => *encoding == TcpEncoding::WebSocket,
         Upgrade::Service(protocols) => headers::has_token(protocols, "websocket"),
@@ -141,7 +141,7 @@ async fn splice(
         loop {
             let next = tokio::select! {
                 biased;
-                // In the middle of a frame there is nothing to be said yet. Other protocols are broken off at the very end.
+                // A close frame can only be sent between frames. Other protocols are aborted at the shutdown deadline.
                 () = attempt.gateway.close_websockets.cancelled(), if is_websocket && frames.is_border() => None,
                 next = body.next() => Some(next),
             };
@@ -151,7 +151,7 @@ async fn splice(
                 interrupted => {
                     if is_websocket && frames.is_border() {
                         write_to_client(client, GOING_AWAY).await?;
-                        // A reset would take the frame away.
+                        // A TCP reset could discard the frame.
                         client.close_write().await;
                     }
                     match interrupted {
@@ -187,8 +187,8 @@ async fn splice(
                 activity.touch();
                 activity.within(idle_timeout, up).await
             }
-            // A client that takes no more may have said something before it went. One that only does not read could go on
-            // for ever.
+            // Forward what the client sent before it disconnected. Not after a write timeout, because a client that
+            // only stopped reading could send forever.
             Err(AttemptError::Client(disconnected)) if *disconnected.etype() != ErrorType::WriteTimedout => {
                 let _ = activity.within(idle_timeout, up).await;
                 Some(Err(AttemptError::Client(disconnected)))
@@ -197,17 +197,17 @@ async fn splice(
         },
     };
     if !matches!(ended, Some(Ok(()))) {
-        // What was passed on last leaves before the stream is reset.
+        // Let the last forwarded bytes flush before the stream is reset.
         sleep(FLUSH_DELAY).await;
     }
-    // How an upgraded connection ends is no failure: both sides have seen it. Cut off by this node, it must not look whole.
+    // The idle timeout is not a request failure, but the client must not see it as a clean close.
     ended.unwrap_or_else(|| {
         client.cancel();
         Ok(())
     })
 }
 
-/// Passes bytes on to the client. The connection itself keeps the time of one that does not read.
+/// Writes bytes to the client. The connection enforces the write timeout.
 async fn write_to_client(client: &Client, data: Bytes) -> Result<(), AttemptError> {
     client.queue(data, false).map_err(AttemptError::Client)?;
     client.flush(None).await.map_err(AttemptError::Client)

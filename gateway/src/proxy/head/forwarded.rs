@@ -1,8 +1,8 @@
-//! Who the client is, and what its service is told of the way it came.
+//! Client address resolution and forwarding headers.
 //!
-//! `X-Forwarded-…`, `X-Real-IP` and `Forwarded` (RFC 7239) are facts to a service: it builds links, limits and locks
-//! from them. Only a proxy that this node trusts may state them. From anybody else they are taken away before a plugin
-//! sees the request, and the node states its own. The same for HTTP/1 and 2.
+//! Services rely on `X-Forwarded-*`, `X-Real-IP` and `Forwarded` (RFC 7239) for links, rate limits and access control,
+//! so only a trusted proxy may set them. For any other peer they are stripped before plugins run, and the node sets its
+//! own. HTTP/1 and HTTP/2 are treated alike.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
@@ -21,24 +21,24 @@ const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(crate) const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-/// Proxies that a request may name before the node stops to ask which of them it trusts. More are no honest chain.
+/// Maximum `X-Forwarded-For` entries to examine. No legitimate chain is longer.
 const MAX_HOPS: usize = 64;
 
-/// How the client came here.
+/// The origin of a request.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct ClientInfo {
-    /// The other end of the connection.
+    /// The connection's peer address.
     peer: Option<SocketAddr>,
-    /// It is a proxy whose word is taken.
+    /// The peer is a trusted proxy.
     trusted: bool,
-    /// The first on the way back that is not trusted: the client, as far as this node can know.
+    /// The nearest untrusted address in the chain, which is taken as the client.
     client: Option<IpAddr>,
-    /// `http` or `https`: how the peer speaks to this node.
+    /// The scheme between the peer and this node: `http` or `https`.
     scheme: &'static str,
 }
 
 impl ClientInfo {
-    /// Finds out who sent a request, and takes from its head what only a trusted proxy may say.
+    /// Resolves the client address, and strips the forwarding headers unless the peer is trusted.
     pub(crate) fn from_request(
         head: &mut RequestHeader,
         peer: Option<SocketAddr>,
@@ -51,13 +51,14 @@ impl ClientInfo {
             return ClientInfo { peer, trusted: true, client, scheme };
         }
         if head.headers.keys().any(is_forwarding_header) {
-            let names: Vec<_> = head.headers.keys().filter(|name| is_forwarding_header(name)).cloned().collect();
+            let names: Vec<_> =
+                head.headers.keys().filter(|name| is_forwarding_header(name)).cloned().collect();
             names.iter().for_each(|name| drop(head.remove_header(name)));
         }
         ClientInfo { peer, trusted: false, client: from, scheme }
     }
 
-    /// For logs: with the port, where the client is the other end of the connection.
+    /// The client address for logs. Includes the port if the client is the direct peer.
     pub(crate) fn client(&self) -> Option<String> {
         match (self.peer, self.client) {
             (Some(peer), Some(client)) if peer.ip() == client => Some(peer.to_string()),
@@ -70,13 +71,13 @@ impl ClientInfo {
         self.client.map(|client| client.to_canonical())
     }
 
-    /// Did the client encrypt it, as far as this node, or a trusted proxy, can tell?
+    /// Whether the client used TLS, to this node or to a trusted proxy.
     pub(crate) fn is_secure(&self, headers: &HeaderMap) -> bool {
         let sent = headers.get(PROTO).filter(|_| self.trusted);
         sent.map_or(self.scheme == "https", |proto| proto.as_bytes().eq_ignore_ascii_case(b"https"))
     }
 
-    /// States the way in the request to the service. `fields` has what a trusted proxy, or a plugin, says of it.
+    /// Adds the forwarding headers to an upstream request, which may already have some from a trusted proxy or plugin.
     pub(crate) fn set_forwarded_headers(
         &self,
         headers: &mut HeaderMap,
@@ -95,7 +96,7 @@ impl ClientInfo {
             headers.entry(HOST).or_insert(host);
         }
         if self.trusted {
-            // `Forwarded` stays as it came; what a proxy does not say, nobody makes up for it.
+            // Leave `Forwarded` unchanged, and do not guess values that the proxy omitted.
             return;
         }
         if let Some(peer) = &peer {
@@ -106,8 +107,8 @@ impl ClientInfo {
         headers.insert(PORT, HeaderValue::from(host.and_then(port).unwrap_or(default_port)));
     }
 
-    /// Names the client alone to the agent of a TCP service, which may be told by the PROXY protocol. A trusted proxy need not
-    /// have said who it is, and a chain of addresses begins with what the client made up.
+    /// Sets `X-Real-IP` to the resolved client, which the agent of a TCP service can pass on with the PROXY protocol. A
+    /// trusted proxy may not have set the header, and the client controls the start of `X-Forwarded-For`.
     pub(crate) fn set_real_ip(&self, headers: &mut HeaderMap) {
         if let Some(client) = self.client() {
             set(headers, REAL_IP, &client);
@@ -115,13 +116,12 @@ impl ClientInfo {
     }
 }
 
-/// Is it a field that says how a request came here? `X-Forwarded-` also has users and certificates that proxies
-/// have checked.
+/// Matches all of `X-Forwarded-*`, because proxies also use that prefix for verified users and certificates.
 fn is_forwarding_header(name: &HeaderName) -> bool {
     *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with("x-forwarded-")
 }
 
-/// Goes back along `X-Forwarded-For` from the connection's other end, as long as those who speak are trusted.
+/// Walks `X-Forwarded-For` from right to left, up to the first untrusted address.
 fn first_untrusted(headers: &HeaderMap, peer: IpAddr, trusted: &TrustedProxies) -> IpAddr {
     let lines = headers.get_all(FOR).into_iter().rev().filter_map(|line| line.to_str().ok());
     let mut client = peer;
@@ -154,7 +154,7 @@ fn element(from: &str, host: Option<&str>, scheme: &str) -> String {
     element
 }
 
-/// Adds to a list, in one line: CGI knows one alone.
+/// Appends to a list header and folds it into one line, because CGI only sees one.
 fn extend(headers: &mut HeaderMap, name: HeaderName, item: &str) {
     let mut list = String::new();
     for value in headers.get_all(&name) {
@@ -171,23 +171,22 @@ fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     }
 }
 
-/// The port of an authority, where it has one.
+/// The port of an authority, if present.
 fn port(authority: &str) -> Option<u16> {
     authority.rsplit_once(':')?.1.parse().ok()
 }
 
-/// The other end of the connection, as the system has it.
+/// The peer address as the operating system reports it.
 fn client_addr(session: &Session) -> Option<SocketAddr> {
     session.client_addr().and_then(|addr| addr.as_inet()).copied()
 }
 
-/// The client's address for logs, headers and plugins. On a socket for both families, Linux shows an IPv4
-/// client as `::ffff:a.b.c.d`; this is its plain address.
+/// The peer address for logs, headers and plugins. Unmaps the `::ffff:a.b.c.d` form that dual-stack sockets report.
 pub(crate) fn client(session: &Session) -> Option<SocketAddr> {
     client_addr(session).map(|addr| SocketAddr::new(addr.ip().to_canonical(), addr.port()))
 }
 
-/// How the client connected to this node.
+/// The scheme of the connection to this node.
 pub(crate) fn scheme(session: &Session) -> &'static str {
     let tls = session.digest().is_some_and(|digest| digest.ssl_digest.is_some());
     if tls { "https" } else { "http" }
@@ -204,7 +203,7 @@ mod tests {
         TrustedProxies::parse(&list.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap()
     }
 
-    /// What a service is told, and who the log says it was.
+    /// Returns the headers that the service receives and the logged client address.
     fn forwarded_headers(peer: &str, trusted: &[&str], sent: &[(&str, &str)]) -> (HeaderMap, String) {
         let mut head = RequestHeader::build("GET", b"/", None).unwrap();
         head.append_header("host", "shop.example:8443").unwrap();
@@ -216,7 +215,11 @@ mod tests {
             ClientInfo::from_request(&mut head, Some(peer.parse().unwrap()), "http", &networks(trusted));
         let mut headers = head.headers.clone();
         headers.remove("host");
-        client_info.set_forwarded_headers(&mut headers, crate::proxy::head::parse::authority(&head).ok().flatten(), None);
+        client_info.set_forwarded_headers(
+            &mut headers,
+            crate::proxy::head::parse::authority(&head).ok().flatten(),
+            None,
+        );
         (headers, client_info.client().unwrap())
     }
 
@@ -260,7 +263,7 @@ mod tests {
         assert_eq!(headers["x-forwarded-prefix"], "/admin");
         assert_eq!(headers["x-real-ip"], "6.6.6.6");
         let chain: Vec<_> = headers.get_all("forwarded").into_iter().collect();
-        assert_eq!(chain, ["for=6.6.6.6;proto=https", "for=7.7.7.7"], "as it came");
+        assert_eq!(chain, ["for=6.6.6.6;proto=https", "for=7.7.7.7"], "unchanged");
         let (headers, _) = forwarded_headers("10.0.0.9:5000", &["10.0.0.0/8"], &[]);
         assert_eq!(headers.len(), 3, "for, proto and host alone: {headers:?}");
     }
@@ -272,11 +275,11 @@ mod tests {
             forwarded_headers("10.0.0.9:5000", &["10.0.0.0/8", "fd00::/8", "192.0.2.1"], &sent).1
         };
         assert_eq!(client(&[]), "10.0.0.9:5000");
-        assert_eq!(client(&["6.6.6.6, 198.51.100.1, 10.1.1.1"]), "198.51.100.1", "what it said is its own");
+        assert_eq!(client(&["6.6.6.6, 198.51.100.1, 10.1.1.1"]), "198.51.100.1", "spoofed entry ignored");
         assert_eq!(client(&["198.51.100.1", "10.1.1.1"]), "198.51.100.1", "two lines are one list");
         assert_eq!(client(&["198.51.100.1:4000, [fd00::1]:80, 192.0.2.1"]), "198.51.100.1");
         assert_eq!(client(&["::ffff:10.2.2.2"]), "10.2.2.2");
-        assert_eq!(client(&["10.3.3.3, unknown, 10.1.1.1"]), "10.1.1.1", "no further than is understood");
+        assert_eq!(client(&["10.3.3.3, unknown, 10.1.1.1"]), "10.1.1.1", "stops at an invalid entry");
         assert_eq!(client(&[&"10.1.1.1,".repeat(10_000)]), "10.0.0.9:5000");
     }
 
@@ -291,10 +294,10 @@ mod tests {
         };
         assert!(secure(&["10.0.0.0/8"], Some("HTTPS")));
         assert!(!secure(&["10.0.0.0/8"], Some("http")) && !secure(&["10.0.0.0/8"], None));
-        assert!(!secure(&[], Some("https")), "a client's own word");
+        assert!(!secure(&[], Some("https")), "untrusted peer");
     }
 
-    /// The first of a chain is what the client made up, and would have been told to the service.
+    /// The client controls the first entry of the chain, so it must not reach the service.
     #[test]
     fn real_ip_is_the_resolved_client() {
         let named = |peer: &str, sent: &'static str| {
@@ -302,7 +305,8 @@ mod tests {
             head.append_header(FOR, sent).unwrap();
             head.append_header(REAL_IP, "6.6.6.6").unwrap();
             let trusted = networks(&["10.0.0.0/8"]);
-            let client_info = ClientInfo::from_request(&mut head, Some(peer.parse().unwrap()), "http", &trusted);
+            let client_info =
+                ClientInfo::from_request(&mut head, Some(peer.parse().unwrap()), "http", &trusted);
             let mut headers = head.headers.clone();
             client_info.set_real_ip(&mut headers);
             headers[REAL_IP].to_str().unwrap().to_owned()
@@ -313,7 +317,8 @@ mod tests {
 
     #[test]
     fn extend_preserves_non_ascii_values() {
-        let mut headers = HeaderMap::from_iter([(FOR, HeaderValue::from_bytes("\u{fc}".as_bytes()).unwrap())]);
+        let mut headers =
+            HeaderMap::from_iter([(FOR, HeaderValue::from_bytes("\u{fc}".as_bytes()).unwrap())]);
         extend(&mut headers, FOR, "10.0.0.9");
         assert_eq!(headers[FOR].as_bytes(), "\u{fc}, 10.0.0.9".as_bytes());
     }

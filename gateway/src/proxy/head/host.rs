@@ -1,5 +1,5 @@
-//! Which endpoint a request asks for: the one in `x-piko-endpoint`, else the one that its host names. And whose: hosts
-//! under a tenant's domain are the tenant's. Which listener that is, `route/resolve.rs` knows.
+//! Extraction of the requested endpoint name, from `x-piko-endpoint` or the host, and of the tenant that owns the
+//! host's domain. `route/resolve.rs` maps the name to a listener.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -12,18 +12,18 @@ use crate::config::normal_domain;
 use crate::error::Failure;
 use crate::route::RequestedName;
 
-/// Hosts whose first label names an endpoint: all, or only those under given domains, some of them tenants'.
+/// The domains whose subdomains name endpoints, and the tenants that own them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Domains {
-    /// Domain in lower case, to its owner; `None` is the default tenant.
+    /// Owner by lowercase domain. `None` is the default tenant.
     owners: Arc<HashMap<String, Option<TenantId>>>,
-    /// `proxy.domains` is not empty: no other host names an endpoint.
+    /// `proxy.domains` is set, so hosts outside these domains do not name an endpoint.
     restricted: bool,
 }
 
 impl Domains {
-    /// `domains` as in `proxy.domains`, each with or without a leading dot; empty: all hosts. `tenants`: the
-    /// domains of each.
+    /// `domains` is `proxy.domains`, with optional leading dots; empty allows all hosts. `tenants` lists each tenant's
+    /// domains.
     pub(crate) fn new<'d>(
         domains: &[String],
         tenants: impl IntoIterator<Item = (TenantId, &'d [String])>,
@@ -35,14 +35,14 @@ impl Domains {
         Domains { owners: Arc::new(owners), restricted: !domains.is_empty() }
     }
 
-    /// The domains below which hosts name endpoints, for people. Empty where all hosts do.
+    /// The domains as a comma-separated list for messages. Empty if all hosts are allowed.
     pub(crate) fn display_list(&self) -> String {
         let mut all: Vec<_> = self.owners.keys().map(String::as_str).collect();
         all.sort_unstable();
         if self.restricted { all.join(", ") } else { String::new() }
     }
 
-    /// The longest domain that the host is, or is below: what stands before it, and its owner.
+    /// Finds the longest domain that is or contains the host. Returns the labels before it, and its owner.
     fn under<'h>(&self, host: &'h str) -> Option<(&'h str, Option<&TenantId>)> {
         if self.owners.is_empty() {
             return None;
@@ -56,13 +56,13 @@ impl Domains {
         })
     }
 
-    /// The tenant whose domain the host is, or is below.
+    /// The tenant that owns the host's domain.
     pub(crate) fn tenant(&self, authority: &str) -> Option<&TenantId> {
         let host = without_port(authority)?;
         self.under(host.strip_suffix('.').unwrap_or(host))?.1
     }
 
-    /// The endpoint that a host names. Returns `None` for addresses, single labels and hosts under no domain.
+    /// The endpoint name in a host. Returns `None` for IP addresses, single labels and hosts outside the domains.
     fn requested<'h>(&self, host: &'h str) -> Option<RequestedName<'h>> {
         let host = without_port(host)?;
         if host.parse::<IpAddr>().is_ok() {
@@ -77,7 +77,7 @@ impl Domains {
     }
 }
 
-/// The host of an authority. Returns `None` for an IPv6 literal, which names no endpoint anyway.
+/// Strips the port. Returns `None` for an IPv6 literal, which cannot name an endpoint.
 fn without_port(authority: &str) -> Option<&str> {
     if authority.starts_with('[') {
         return None;
@@ -85,7 +85,7 @@ fn without_port(authority: &str) -> Option<&str> {
     Some(authority.split_once(':').map_or(authority, |(host, _port)| host))
 }
 
-/// What a request asks for. The header wins; its first value counts if it is repeated.
+/// Finds the requested name. The header overrides the host; if it is repeated, the first value is used.
 pub(crate) fn find<'h>(
     headers: &HeaderMap,
     authority: Option<&'h str>,
@@ -98,7 +98,7 @@ pub(crate) fn find<'h>(
     }
 }
 
-/// The name of an endpoint that is asked for. A wildcard is a listener's: a request is for one name below it.
+/// Parses a requested endpoint name. Wildcards are only valid for listeners.
 pub(crate) fn name(text: &str) -> Result<EndpointId, Failure> {
     let id: EndpointId = text.parse().map_err(|_| Failure::InvalidEndpoint)?;
     if id.is_wildcard() { Err(Failure::InvalidEndpoint) } else { Ok(id) }
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(
             find("a.shop.acme.example.com"),
             (Some("shop"), Some(RequestedName::Under("a"))),
-            "the longest counts"
+            "the longest domain wins"
         );
         assert_eq!(find("acme.example.com"), (Some("acme"), None), "not the default tenant's `acme`");
         assert_eq!(find("a.b.acme.example.com"), (Some("acme"), Some(RequestedName::Under("a.b"))));
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(
             domains.requested("a.other.com"),
             Some(RequestedName::Host("a.other.com")),
-            "without proxy.domains any host names one"
+            "without proxy.domains any host is allowed"
         );
     }
 

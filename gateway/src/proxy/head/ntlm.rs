@@ -1,8 +1,8 @@
-//! Logins that belong to a client's connection and not to a request: NTLM and Negotiate (RFC 4559, section 6).
+//! Connection-based authentication: NTLM and Negotiate (RFC 4559, section 6).
 //!
-//! From the first request with such credentials, all requests on that connection carry its name and go to the same
-//! agent, which keeps a connection to the service for it alone. HTTP/2 clients have no such logins: requests of
-//! many share a connection there.
+//! After the first request with such credentials, every request on the connection carries the connection's name and
+//! goes to the same agent, which pins a service connection to it. HTTP/2 is excluded, because requests from many users
+//! can share a connection.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -11,17 +11,17 @@ use http::{HeaderMap, HeaderValue};
 use piko_wire::ntlm::logs_in_connection;
 use pingora_http::RequestHeader;
 
-/// A client's HTTP/1 connection: what is the same for each of its requests.
+/// State shared by all requests on an HTTP/1 client connection.
 #[derive(Default)]
 pub(crate) struct Connection {
-    /// Its other end, as text.
+    /// The formatted peer address.
     address: OnceLock<String>,
-    /// Its name, once a login has begun. Random: nodes need not agree on names, and nobody guesses one.
+    /// Assigned when a login starts. Random, so it is unguessable and needs no coordination between nodes.
     name: OnceLock<HeaderValue>,
 }
 
 impl Connection {
-    /// Looks at a request's head: a login may begin with it.
+    /// Names the connection if this request starts a login.
     fn observe(&self, request: &HeaderMap) {
         if self.name.get().is_none() && logs_in_connection(request) {
             self.name.get_or_init(|| {
@@ -33,18 +33,18 @@ impl Connection {
         }
     }
 
-    /// Its other end's address as text, which is made once.
+    /// The peer address, formatted once per connection.
     pub(crate) fn address(&self, address: IpAddr) -> &str {
         self.address.get_or_init(|| address.to_string())
     }
 
-    /// Its name, if a login has begun on it.
+    /// The connection's name, if a login has started.
     pub(crate) fn name(&self) -> Option<&HeaderValue> {
         self.name.get()
     }
 }
 
-/// The connection that a request came on, which has seen it now. `None` over HTTP/2.
+/// Checks the request for a login and returns its connection. Returns `None` for HTTP/2.
 pub(crate) fn observe_request(request: &RequestHeader) -> Option<Arc<Connection>> {
     let connection = request.extensions.get::<Arc<Connection>>()?;
     connection.observe(&request.headers);

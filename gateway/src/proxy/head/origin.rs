@@ -1,10 +1,11 @@
-//! Web pages that ask for TCP connections. A browser lets any page open a WebSocket to any host that it can reach, a
-//! developer's own machine among them, and names the page's site in `Origin` (RFC 6455, section 10.2). Databases know no
-//! such thing, so it is checked here.
+//! Cross-origin check for TCP over WebSocket.
+//!
+//! Browsers let any page open a WebSocket to any reachable host, including localhost, and identify the page in `Origin`
+//! (RFC 6455, section 10.2). TCP services such as databases cannot check that header, so the node does.
 
 use http::{HeaderMap, HeaderValue, header};
 
-/// Is it a request of a web page of another site than the `host` it goes to? Programs that are no browsers name no site.
+/// Whether `Origin` differs from `host`. Non-browser clients send no `Origin` and pass.
 pub(crate) fn is_cross_origin(headers: &HeaderMap, host: Option<&str>) -> bool {
     let Some(origin) = headers.get(header::ORIGIN).map(HeaderValue::to_str) else { return false };
     let site = origin.ok().and_then(|origin| origin.split_once("://"));

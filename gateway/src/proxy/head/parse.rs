@@ -1,4 +1,4 @@
-//! A client's head, parsed once: later phases read this and never the raw head.
+//! Request head validation. The head is parsed once, and later phases use the result.
 
 use http::{HeaderMap, HeaderValue, Method, Version, header, uri};
 use piko_tunnel::handshake::TCP_PATH;
@@ -14,44 +14,45 @@ use super::origin;
 use crate::error::Failure;
 use crate::route::RequestedName;
 
-/// What a request asks for, apart from its path and the headers that go through.
+/// The parts of a request head that affect routing and framing.
 #[derive(Debug, Default)]
 pub(crate) struct ParsedHead {
     /// From `Host`, or else from the request target.
     pub(crate) authority: Option<uri::Authority>,
     /// `Host` is present but empty, and the target has no authority.
     empty_host: bool,
-    /// How long the body is.
+    /// Body framing.
     pub(crate) body: Framing,
-    /// What the client wants to go on with after the answer's head.
+    /// The requested protocol upgrade.
     pub(crate) upgrade: Option<Upgrade>,
-    /// Names, values and 32 bytes each (RFC 9113, section 6.5.2).
+    /// Header list size: names, values and 32 bytes per header (RFC 9113, section 6.5.2).
     pub(crate) header_bytes: usize,
 }
 
-/// A change of protocol that is asked for on this connection (RFC 9110, section 7.8).
+/// A protocol upgrade (RFC 9110, section 7.8).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Upgrade {
-    /// To one of these protocols, with the service: `websocket` (RFC 6455), or what docker and others speak.
+    /// The protocols offered to the service, such as `websocket` (RFC 6455) or Docker's `tcp`.
     Service(HeaderValue),
     /// A TCP connection to this endpoint.
     Tcp(EndpointId, TcpEncoding),
 }
 
-/// How the bytes of a TCP connection travel between client and agent.
+/// The encoding of a TCP connection between client and agent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TcpEncoding {
-    /// As they are, after `Upgrade: piko-tcp`.
+    /// Raw bytes, after `Upgrade: piko-tcp`.
     Raw,
-    /// In binary WebSocket messages, as Piko's clients and most balancers know it.
+    /// Binary WebSocket messages, which Piko's clients and most load balancers support.
     WebSocket,
 }
 
 impl ParsedHead {
-    /// Parses a head whose `Connection` is settled. `bodiless`: an HTTP/2 stream that ended with it.
+    /// Parses a head whose `Connection` header is already normalized. `bodiless` means that the head ended its HTTP/2
+    /// stream.
     ///
     /// # Errors
-    /// A head that means more than one thing, or that asks for an upgrade which cannot be.
+    /// Fails if the head is ambiguous or requests an invalid upgrade.
     pub(crate) fn parse(head: &RequestHeader, bodiless: bool) -> Result<ParsedHead, Failure> {
         let authority = validate(head)?;
         let empty_host = authority.is_none() && head.headers.contains_key(header::HOST);
@@ -71,7 +72,7 @@ impl ParsedHead {
         })
     }
 
-    /// The kind of listener that it needs.
+    /// The listener protocol that the request needs.
     pub(crate) fn protocol(&self) -> Protocol {
         match self.upgrade {
             Some(Upgrade::Tcp(..)) => Protocol::Tcp,
@@ -99,8 +100,8 @@ impl ParsedHead {
     }
 }
 
-/// Does a head mean one thing only? Host and length are the two that smuggling plays with
-/// (RFC 9110, sections 7.2 and 8.6; RFC 9112, section 3.2; RFC 9113, section 8.3.1).
+/// Rejects ambiguous heads, in particular the conflicting hosts and lengths used in request smuggling (RFC 9110,
+/// sections 7.2 and 8.6; RFC 9112, section 3.2; RFC 9113, section 8.3.1).
 pub(crate) fn well_formed(head: &RequestHeader) -> Result<(), Failure> {
     validate(head).map(drop)
 }
@@ -126,15 +127,15 @@ fn validate(head: &RequestHeader) -> Result<Option<uri::Authority>, Failure> {
         if has_userinfo || authority.as_str().contains(',') {
             return Err(Failure::InvalidHost);
         }
-        // HTTP/2 has one or both, so has HTTP/1 with a target in absolute form; both have to agree.
+        // HTTP/2 and absolute-form HTTP/1 requests can carry both an authority and `Host`. They must agree.
         if named.is_some_and(|named| named != authority) {
             return Err(Failure::InvalidHost);
         }
     }
     let is_forbidden = |byte: &u8| byte.is_ascii_control() || *byte == b' ';
     let path = head.raw_path();
-    // The whole server has options and nothing else (RFC 9110, section 7.1). An HTTP/2 client may leave the slash out, and
-    // who compares or extends paths would take the rest for none.
+    // `*` is only valid for OPTIONS (RFC 9110, section 7.1). An HTTP/2 client can omit the leading slash, which would
+    // break code that matches or prefixes paths.
     let is_path = path.starts_with(b"/") || path == b"*" && head.method == Method::OPTIONS;
     if !is_path || path.iter().any(is_forbidden) {
         return Err(Failure::BadRequest);
@@ -142,8 +143,8 @@ fn validate(head: &RequestHeader) -> Result<Option<uri::Authority>, Failure> {
     Ok(authority)
 }
 
-/// The unvalidated host, for logging a request that did not parse. HTTP/1.1 has to have one (RFC 9112, section 3.2). An empty `Host` says nothing beside
-/// a target that names one.
+/// The unvalidated host, for logging a request that did not parse. HTTP/1.1 requires one (RFC 9112, section 3.2). An
+/// empty `Host` is ignored if the target has an authority.
 pub(crate) fn authority(head: &RequestHeader) -> Result<Option<&str>, Failure> {
     let named = head.uri.authority().map(uri::Authority::as_str);
     let host = head.headers.get(header::HOST).filter(|host| named.is_none() || !host.is_empty());
@@ -155,8 +156,8 @@ pub(crate) fn authority(head: &RequestHeader) -> Result<Option<&str>, Failure> {
     Ok(authority)
 }
 
-/// The framing of an HTTP/1 request (RFC 9112, section 6.3). Two framings, or one that is not the last coding,
-/// are how smuggling begins. `protocols`: those that it asks for.
+/// The body framing of an HTTP/1 request (RFC 9112, section 6.3). Conflicting framing and codings other than `chunked`
+/// are rejected to prevent smuggling. `protocols` is the requested upgrade.
 pub(crate) fn framing(head: &RequestHeader, protocols: Option<&HeaderValue>) -> Result<Framing, Failure> {
     let framing = body_framing(head)?;
     match protocols {
@@ -178,20 +179,21 @@ fn body_framing(head: &RequestHeader) -> Result<Framing, Failure> {
     let only = only.and_then(|coding| coding.to_str().ok()).map(str::trim);
     match only {
         Some(coding) if coding.eq_ignore_ascii_case("chunked") => Ok(Framing::Open),
-        // The service would get the bytes without their coding's name.
+        // The service would receive encoded bytes without the name of the coding.
         Some(_) => Err(Failure::TransferCoding),
         None => Err(Failure::BadRequest),
     }
 }
 
-/// The protocols that are asked for and may be switched to. Others are ignored, as RFC 9110 allows: Java and curl
-/// ask for h2c with any request.
+/// The requested upgrade protocols that can be forwarded. Others are ignored, as RFC 9110 allows: Java and curl offer
+/// h2c on ordinary requests.
 pub(crate) fn protocols(head: &RequestHeader) -> Option<HeaderValue> {
-    let requested = head.version == Version::HTTP_11 && header_has_token(&head.headers, header::CONNECTION, "upgrade");
+    let requested =
+        head.version == Version::HTTP_11 && header_has_token(&head.headers, header::CONNECTION, "upgrade");
     if requested { framing::upgrades(&head.headers) } else { None }
 }
 
-/// The upgrade that is passed on, if one is asked for.
+/// The upgrade to forward, if any.
 fn upgrade(
     head: &RequestHeader,
     protocols: Option<HeaderValue>,
@@ -296,11 +298,11 @@ mod tests {
         assert_eq!(requested("POST", "SPDY/3.1"), service("SPDY/3.1"));
         assert_eq!(requested("GET", "h2c, websocket"), service("websocket"));
         assert_eq!(requested("GET", "h2c"), None);
-        // Java's client asks for h2c with every first request, whatever its body.
+        // Java's client offers h2c on every first request, even with a body.
         let java = [("connection", "upgrade"), ("upgrade", "h2c"), ("content-length", "5")];
         let java = parse("POST", &java).unwrap();
         assert_eq!((java.upgrade, java.body), (None, Framing::Length(5)));
-        // Without `Connection: upgrade`, `Upgrade` says nothing (RFC 9110, section 7.8).
+        // `Upgrade` is ignored without `Connection: upgrade` (RFC 9110, section 7.8).
         let alone = parse("POST", &[("upgrade", "websocket"), ("content-length", "5")]).unwrap();
         assert_eq!((alone.upgrade, alone.body), (None, Framing::Length(5)));
     }
@@ -319,7 +321,7 @@ mod tests {
         }
         let none = head(Version::HTTP_11, "GET", "/", &[]);
         assert_eq!(authority(&none), Err(Failure::InvalidHost));
-        // What goes to the service is what plugins and logs see.
+        // Plugins and logs must see the same host as the service.
         let empty = head(Version::HTTP_11, "GET", "http://a.example/", &[("host", "")]);
         assert_eq!((well_formed(&empty), authority(&empty)), (Ok(()), Ok(Some("a.example"))));
     }
@@ -330,7 +332,7 @@ mod tests {
         assert_eq!((whole("OPTIONS"), whole("GET")), (Ok(()), Err(Failure::BadRequest)));
     }
 
-    /// A service below a path was asked for what is above it.
+    /// Without the slash, a request could escape a service's path prefix.
     #[test]
     fn path_requires_leading_slash() {
         let path = |uri| well_formed(&head(Version::HTTP_2, "GET", uri, &[]));
@@ -352,6 +354,6 @@ mod tests {
         assert_eq!(get(&[]), Err(Failure::UpgradeRequired));
         assert_eq!(get(&messages[..2]), Err(Failure::UpgradeRequired));
         let page = [&messages[..], &[("origin", "https://evil.example")]].concat();
-        assert_eq!(get(&page), Err(Failure::NotPermitted), "a web page spoke to a database");
+        assert_eq!(get(&page), Err(Failure::NotPermitted), "cross-origin request must be rejected");
     }
 }

@@ -19,7 +19,7 @@ pub(super) struct LocalReply {
     pub(super) body: Bytes,
 }
 
-/// The error response in the format that the client understands. `gone`: the time since the endpoint's last upstream left.
+/// Builds the error response in the client's format. `gone` is the time since the endpoint's last upstream left.
 pub(super) fn for_failure(
     failure: Failure,
     gone: Option<Duration>,

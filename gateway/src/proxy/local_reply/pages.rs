@@ -1,6 +1,7 @@
-//! What a browser reads where programs read JSON: the same words and code, as a page of ours or of the operator's.
+//! HTML error pages for browsers, built in or operator supplied, with the same message and code as the JSON errors.
 //!
-//! Every page is made at the start, but for the request's id, which names it in the logs of node, agent and service.
+//! Pages are rendered up front. Only the request ID, which correlates the node, agent and service logs, is filled in
+//! per response.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -15,47 +16,48 @@ use pingora_http::ResponseHeader;
 use crate::error::Failure;
 
 const BUILTIN_PAGE: &str = include_str!("page.html");
-/// Where a page has the request's id.
+/// Template variable for the request ID.
 const ID_PLACEHOLDER: &str = "{{request_id}}";
-/// Largest file of a page: it is sent with each error, and stays in memory once for each code.
+/// Maximum page size, in bytes. A page is sent with every error and kept in memory once per error code.
 const MAX_PAGE: u64 = 256 << 10;
-/// Our page loads nothing and runs nothing, also if somebody should get something into it.
-const BUILTIN_CSP: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'";
+/// Defense in depth: the built-in page can neither load nor run anything.
+const BUILTIN_CSP: &str =
+    "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'";
 
-/// A page for each code.
+/// Error pages by error code.
 #[derive(Debug)]
 pub(crate) struct Pages {
-    /// Of failures of a node, and of agents: one code may have words of its own at each.
+    /// Node and agent failures are separate, because the same code can have a different message in each.
     nodes: HashMap<&'static str, Page>,
     agents: HashMap<&'static str, Page>,
 }
 
-/// A directory of pages cannot be used.
+/// An invalid error page directory.
 #[derive(Debug, thiserror::Error)]
 pub enum PagesError {
-    /// It, or a file in it, cannot be read.
+    /// The directory or one of its files cannot be read.
     #[error("proxy.error_pages.dir: cannot read {path}: {source}")]
     Read {
         /// The directory or file.
         path: PathBuf,
-        /// The system's error.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A page that is too large.
-    #[error("proxy.error_pages.dir: {path} has {size} bytes; a page may have 256 KiB")]
+    /// A page exceeds the size limit.
+    #[error("proxy.error_pages.dir: {path} is {size} bytes; the limit is 256 KiB")]
     TooLarge {
         /// The file that is too large.
         path: PathBuf,
-        /// How many bytes it has.
+        /// Its size in bytes.
         size: u64,
     },
-    /// Its name says of no error that it is for it.
+    /// A file name matches no error code or status.
     #[error(
-        "proxy.error_pages.dir: {path} is for no error; name it CODE.html or STATUS.html, after docs/errors.md, or \
-         error.html for all others"
+        "proxy.error_pages.dir: {path} matches no error; name it CODE.html or STATUS.html (see \
+         docs/reference/errors.md), or error.html for the fallback page"
     )]
     Name {
-        /// The file with that name.
+        /// The misnamed file.
         path: PathBuf,
     },
 }
@@ -64,7 +66,7 @@ pub enum PagesError {
 pub(crate) struct Page {
     body: Bytes,
     builtin: bool,
-    /// Does it say the request's id?
+    /// The body contains the request ID placeholder.
     has_id: bool,
 }
 
@@ -75,10 +77,10 @@ struct Row {
 }
 
 impl Pages {
-    /// The pages of a directory, and ours where it has none. Without a directory, all are ours.
+    /// Loads the pages in `dir`, falling back to the built-in page.
     ///
     /// # Errors
-    /// A file that cannot be read, is too large, or is named after no error: it would never be seen.
+    /// Fails if a file is unreadable, too large, or named so that it would never be served.
     pub(crate) fn load(dir: Option<&Path>) -> Result<Pages, PagesError> {
         let nodes = Failure::ALL.iter().map(|failure| failure.reply());
         let nodes: Vec<_> =
@@ -95,12 +97,12 @@ impl Pages {
         Ok(Pages { nodes: make(nodes), agents: make(agents) })
     }
 
-    /// The page of a failure of this node. Returns `None` if the client does not ask for pages.
+    /// The page for a node failure. Returns `None` unless the client accepts HTML.
     pub(crate) fn of_node(&self, code: &str, request: &HeaderMap) -> Option<&Page> {
         self.nodes.get(code).filter(|_| wants_page(request))
     }
 
-    /// The same for an answer that an agent made.
+    /// The page for an error response that an agent generated.
     pub(crate) fn of_agent(&self, response: &ResponseHeader, request: &HeaderMap) -> Option<&Page> {
         let code = response.headers.get(headers::ERROR)?.to_str().ok()?;
         self.agents.get(code).filter(|_| wants_page(request))
@@ -108,7 +110,7 @@ impl Pages {
 }
 
 impl Page {
-    /// Makes the head of an answer with another body the page's, and gives its body.
+    /// Sets the page's headers on `head` and returns its body.
     pub(crate) fn render(&self, head: &mut ResponseHeader, request: &HeaderMap) -> Result<Bytes> {
         let body = match self.has_id {
             true => {
@@ -120,7 +122,7 @@ impl Page {
         head.insert_header(header::CONTENT_TYPE, "text/html; charset=utf-8")?;
         head.insert_header(header::CONTENT_LENGTH, body.len())?;
         head.insert_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")?;
-        // The next answer may be the service's, and to another `Accept` it is JSON.
+        // The error is transient, and the body depends on `Accept`.
         head.insert_header(header::CACHE_CONTROL, "no-store")?;
         if self.builtin {
             head.insert_header(header::CONTENT_SECURITY_POLICY, BUILTIN_CSP)?;
@@ -129,7 +131,7 @@ impl Page {
     }
 }
 
-/// A client may have chosen it: nothing of it is markup.
+/// HTML-escapes the request ID, which the client may control.
 fn escaped(id: Option<&HeaderValue>) -> String {
     let escape = |byte: &u8| match byte {
         b'0'..=b'9' | b'A'..=b'Z' | b'a'..=b'z' | b'-' => char::from(*byte).to_string(),
@@ -139,7 +141,7 @@ fn escaped(id: Option<&HeaderValue>) -> String {
 }
 
 impl Row {
-    /// By code, else by status, else what is for all, else ours.
+    /// Selects the template by code, then status, then `error.html`, then the built-in page.
     fn page(&self, files: &HashMap<String, String>) -> Page {
         let file = [self.code, self.status.as_str(), "error"].into_iter().find_map(|name| files.get(name));
         let text = file.map_or(BUILTIN_PAGE, String::as_str);
@@ -149,7 +151,7 @@ impl Row {
     }
 }
 
-/// The pages in a directory, by name without `.html`. Other files may lie there, too.
+/// Reads the pages in `dir`, keyed by file stem. Files other than `.html` are ignored.
 fn read(dir: &Path, known: &dyn Fn(&str) -> bool) -> Result<HashMap<String, String>, PagesError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
@@ -173,8 +175,8 @@ fn read(dir: &Path, known: &dyn Fn(&str) -> bool) -> Result<HashMap<String, Stri
     Ok(files)
 }
 
-/// Does the request name `text/html` among what it takes? Browsers do when they open a page, and not when a script or
-/// an image asks. gRPC has statuses of its own.
+/// Whether `Accept` lists `text/html` explicitly, as it does for browser navigation but not for scripts or images. gRPC
+/// clients get a gRPC status instead.
 fn wants_page(request: &HeaderMap) -> bool {
     let named = request.get_all(header::ACCEPT).iter().any(accepts_html);
     named && grpc::content_type(request).is_none()
@@ -188,7 +190,7 @@ fn accepts_html(accept: &HeaderValue) -> bool {
     })
 }
 
-/// `q=0`, `q=0.000`: not that (RFC 9110, section 12.4.2).
+/// `q=0` or `q=0.000` means "not acceptable" (RFC 9110, section 12.4.2).
 fn is_zero_weight(parameter: &[u8]) -> bool {
     let weight = parameter.strip_prefix(b"q=").or_else(|| parameter.strip_prefix(b"Q="));
     weight.is_some_and(|weight| weight.iter().all(|byte| matches!(byte, b'0' | b'.')))
@@ -221,7 +223,7 @@ mod tests {
         }
         let mut call = accept(firefox);
         call.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc-web"));
-        assert!(!wants_page(&call), "gRPC-Web comes from a browser, and reads no page");
+        assert!(!wants_page(&call), "gRPC-Web clients never get a page");
     }
 
     fn page(pages: &Pages, code: &str) -> (ResponseHeader, String) {
@@ -241,10 +243,7 @@ mod tests {
             let (head, text) = page(&pages, reply.code);
             assert!(text.contains(reply.message) && text.contains(reply.code), "{text}");
             assert!(!text.contains("{{"), "{text}");
-            assert!(
-                text.contains("<code>a-1&#60;b&#62;</code>"),
-                "what a person quotes who asks why: {text}"
-            );
+            assert!(text.contains("<code>a-1&#60;b&#62;</code>"), "missing escaped request ID: {text}");
             assert!(!reply.message.contains(['<', '&', '"']), "{}", reply.message);
             assert_eq!(head.headers[header::CONTENT_LENGTH], text.len().to_string());
             assert!(head.headers.contains_key(header::CONTENT_SECURITY_POLICY));
@@ -274,7 +273,7 @@ mod tests {
         let (head, text) = page(&pages, "draining");
         assert_eq!(text, format!("all {}", Failure::Draining.reply().message));
         let policy = head.headers.get(header::CONTENT_SECURITY_POLICY);
-        assert_eq!(policy, None, "what a page of the operator's loads is the operator's to say");
+        assert_eq!(policy, None, "custom pages get no CSP");
     }
 
     #[test]
@@ -284,7 +283,7 @@ mod tests {
         assert!(refused(&dir.path().join("none")).contains("cannot read"));
         let typo = dir.path().join("no_upstraem.html");
         std::fs::write(&typo, "x").unwrap();
-        assert!(refused(dir.path()).contains("no_upstraem.html is for no error"));
+        assert!(refused(dir.path()).contains("no_upstraem.html matches no error"));
         std::fs::remove_file(typo).unwrap();
         std::fs::write(dir.path().join("error.html"), vec![b'x'; (MAX_PAGE + 1) as usize]).unwrap();
         assert!(refused(dir.path()).contains("262145 bytes"));
