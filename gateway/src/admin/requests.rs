@@ -44,7 +44,7 @@ pub(super) async fn handle(inspector_query: InspectorQuery, state: &State) -> Ad
                 "this agent only shows its requests locally; set `inspect.nodes: true` on the agent";
             error(StatusCode::FORBIDDEN, "not_shown", message)
         }
-        Err(e @ QueryError::Late) => error(StatusCode::GATEWAY_TIMEOUT, "agent_timeout", &e.to_string()),
+        Err(e @ QueryError::Timeout) => error(StatusCode::GATEWAY_TIMEOUT, "agent_timeout", &e.to_string()),
         Err(e) => error(StatusCode::BAD_GATEWAY, "agent_unreachable", &e.to_string()),
     }
 }

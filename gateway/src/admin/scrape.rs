@@ -25,7 +25,7 @@ fn registered(state: &State) {
     let registered = state.registry.counts();
     gauges.endpoints.set(registered.endpoints as i64);
     gauges.upstreams.set(registered.upstreams as i64);
-    gauges.aside.set(registered.aside as i64);
+    gauges.aside.set(registered.ejected as i64);
     let nodes = state.table.nodes();
     for status in [Status::Active, Status::Unreachable, Status::Left] {
         let count = nodes.iter().filter(|node| node.status == status).count();
@@ -66,7 +66,7 @@ fn links(state: &State) {
         }
         if let Some(link) = state.links.target(&node) {
             metrics.link_streams.with_label_values(&id).set(link.inflight() as i64);
-            metrics.set_link_bytes(node.id.as_str(), link.moved());
+            metrics.set_link_bytes(node.id.as_str(), link.byte_counters());
         }
     }
 }

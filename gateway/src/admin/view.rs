@@ -220,15 +220,15 @@ pub(super) fn ejected(registry: &Registry) -> Vec<EjectedRow> {
     let now = Instant::now();
     let upstreams = registry.endpoints().into_values().flatten();
     let row = |upstream: crate::route::UpstreamView| {
-        if !upstream.down && upstream.out.is_none() {
+        if !upstream.down && upstream.ejection.is_none() {
             return None;
         }
-        let out = upstream.out.filter(|_| !upstream.down);
+        let out = upstream.ejection.filter(|_| !upstream.down);
         Some(EjectedRow {
             endpoint: upstream.route.to_string(),
             agent: upstream.agent_id,
             addr: upstream.addr.to_string(),
-            reason: out.map_or("probe", |out| out.why.as_str()),
+            reason: out.map_or("probe", |out| out.fault.as_str()),
             for_secs: out.map(|out| now.duration_since(out.since).as_secs()),
             tried_in_secs: out.map(|out| out.until.duration_since(now).as_secs_f64().ceil() as u64),
         })

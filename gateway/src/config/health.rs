@@ -66,7 +66,7 @@ impl HealthConfig {
         OutlierConfig {
             consecutive: self.consecutive_failures,
             rate: self.failure_rate,
-            least: self.min_requests.into(),
+            min_requests: self.min_requests.into(),
             window: self.window.into(),
             base: self.base_time.into(),
             max: self.max_time.into(),

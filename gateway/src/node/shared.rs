@@ -117,11 +117,11 @@ impl Shared {
         let parts = PeerParts {
             router: self.routing.router.clone(),
             traces: self.traces.clone(),
-            answers: Arc::new(move |method, path, query| {
+            query_handler: Arc::new(move |method, path, query| {
                 let state = state.clone();
                 Box::pin(async move {
                     let query = query.as_deref();
-                    let internal = peer::sync::answer(&method, &path, query, &state.table)
+                    let internal = peer::sync::respond(&method, &path, query, &state.table)
                         .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels));
                     match internal {
                         Some(response) => response,

@@ -63,12 +63,12 @@ impl RelayAttempt<'_> {
     pub(super) fn can_retry_locally(&self) -> bool {
         self.bodiless
             && self.attempts.count < MAX_ATTEMPTS
-            && self.router.alternatives(self.route, &self.attempts.excluded).here
+            && self.router.alternatives(self.route, &self.attempts.excluded).local
     }
 
     /// Whether any other agent could, here or on another node.
     pub(super) fn has_alternative(&self) -> bool {
-        self.can_retry_locally() || self.router.alternatives(self.route, &self.attempts.excluded).away
+        self.can_retry_locally() || self.router.alternatives(self.route, &self.attempts.excluded).remote
     }
 
     /// Names the responding agent for the other node's access log. On a detour, the last node has done that.

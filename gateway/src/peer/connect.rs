@@ -34,7 +34,7 @@ pub(super) enum LinkError {
     #[error("ask which process it is: {0}")]
     Query(#[from] QueryError),
     #[error("another process lives at that address")]
-    Another,
+    WrongProcess,
 }
 
 pub(crate) struct Connector {
@@ -45,7 +45,7 @@ pub(crate) struct Connector {
 pub(super) struct Connection {
     pub(super) opener: Opener,
     /// Moves its bytes, to its end.
-    pub(super) driving: Pin<Box<dyn Future<Output = SessionError> + Send>>,
+    pub(super) driver: Pin<Box<dyn Future<Output = SessionError> + Send>>,
     pub(super) control: ControlStream,
 }
 
@@ -54,20 +54,20 @@ impl Connector {
     pub(super) async fn connect(
         &self,
         node: &RemoteNode,
-        moved: &Arc<ByteCounters>,
+        byte_counters: &Arc<ByteCounters>,
     ) -> Result<Connection, LinkError> {
         let connect = TcpStream::connect(&*node.peer_addr);
         let stream = timeout(CONNECT_TIMEOUT, connect).await.map_err(|_| LinkError::ConnectTimeout)??;
         limit_unsent(&stream);
         let io = self.link_auth.dial(&node.peer_addr, stream).await?;
-        let settings = Settings { moved: moved.clone(), ..self.settings.clone() };
+        let settings = Settings { moved: byte_counters.clone(), ..self.settings.clone() };
         let (opener, driver, control): (_, Driver<BoxIo>, _) = node::handshake(io, &settings).await?;
-        let mut connection = Connection { opener, driving: Box::pin(driver.run()), control };
-        let is_it = tokio::select! {
+        let mut connection = Connection { opener, driver: Box::pin(driver.run()), control };
+        let expected = tokio::select! {
             // The connection moves only while it is driven: the question alone would never leave.
-            ended = &mut connection.driving => return Err(ended.into()),
-            is_it = sync::is_it(&connection.opener, node) => is_it?,
+            ended = &mut connection.driver => return Err(ended.into()),
+            expected = sync::is_expected_process(&connection.opener, node) => expected?,
         };
-        if is_it { Ok(connection) } else { Err(LinkError::Another) }
+        if expected { Ok(connection) } else { Err(LinkError::WrongProcess) }
     }
 }

@@ -26,22 +26,22 @@ use crate::route::{Entry, Links};
 use crate::workers::Workers;
 
 /// First pause between tries: a node that is back should be reached quickly.
-const PAUSE: Duration = Duration::from_millis(50);
+const MIN_BACKOFF: Duration = Duration::from_millis(50);
 /// Longest pause between tries.
-const MAX_PAUSE: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
 /// How long the link to a node that is gone is still read: what it sent is here already, and takes a moment.
-const LAST_ANSWERS: Duration = Duration::from_secs(1);
+const LINGER: Duration = Duration::from_secs(1);
 
 /// How often the other end of a link is asked whether it lives. There is one link a node, so that is little; and a cut
 /// is found out before anybody asks for something there.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long its answer may take before the link is doubted: more than any round trip on Earth.
-const ANSWER: Duration = Duration::from_secs(1);
+const SUSPECT_AFTER: Duration = Duration::from_secs(1);
 /// A node that is asked for news as often, each time after two seconds of silence, has lost more than some packets.
-const ALL_LOST: u32 = 4;
+const WARN_AFTER_SYNCS: u32 = 4;
 /// And if it is not asked for so many seconds, some were lost.
-const SOME_LOST: u32 = 5;
+const RESET_AFTER_IDLE_POLLS: u32 = 5;
 
 /// Dials the other nodes, once it runs.
 pub(crate) struct Dialer {
@@ -56,27 +56,27 @@ impl Dialer {
     /// Keeps a link to each node that is active in the table, until stopped.
     pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         let mut changes = self.table.subscribe_changes();
-        let mut wanted: HashMap<cluster::Link, CancellationToken> = HashMap::new();
+        let mut dialing: HashMap<cluster::Link, CancellationToken> = HashMap::new();
         let mut tasks = JoinSet::new();
         let lanes = Arc::new(Lanes::new(self.connector.clone(), self.workers.clone()));
         loop {
             let nodes: HashMap<_, _> =
                 self.table.active_remotes().into_iter().map(|node| (node.as_link(), node)).collect();
-            wanted.retain(|far, unwanted| {
-                let keep = nodes.contains_key(far);
+            dialing.retain(|peer, cancel| {
+                let keep = nodes.contains_key(peer);
                 if !keep {
-                    unwanted.cancel();
+                    cancel.cancel();
                 }
                 keep
             });
-            for (far, node) in nodes {
-                wanted.entry(far).or_insert_with(|| {
-                    let unwanted = stop.child_token();
+            for (peer, node) in nodes {
+                dialing.entry(peer).or_insert_with(|| {
+                    let cancel = stop.child_token();
                     tasks.spawn_on(
-                        self.clone().keep_linked(node, lanes.clone(), unwanted.clone()),
+                        self.clone().keep_linked(node, lanes.clone(), cancel.clone()),
                         self.workers.next(),
                     );
-                    unwanted
+                    cancel
                 });
             }
             tokio::select! {
@@ -95,15 +95,15 @@ impl Dialer {
         self: Arc<Self>,
         node: Arc<RemoteNode>,
         lanes: Arc<Lanes>,
-        unwanted: CancellationToken,
+        cancel: CancellationToken,
     ) {
-        let mut backoff = Backoff::new(PAUSE, MAX_PAUSE);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut warned = false;
         // Of all its connections: a counter that fell whenever one ends would be taken for one that began anew.
-        let moved = Arc::default();
+        let byte_counters = Arc::default();
         loop {
-            let once = async {
-                match self.connector.connect(&node, &moved).await {
+            let attempt = async {
+                match self.connector.connect(&node, &byte_counters).await {
                     Ok(connection) => {
                         backoff.reset();
                         let ended = self.serve(&node, connection, &lanes).await;
@@ -126,12 +126,12 @@ impl Dialer {
                 }
                 sleep(backoff.pause()).await;
             };
-            let mut once = pin!(once);
+            let mut attempt = pin!(attempt);
             tokio::select! {
-                () = &mut once => {}
-                () = unwanted.cancelled() => {
+                () = &mut attempt => {}
+                () = cancel.cancelled() => {
                     // The news that a node has left may overtake the end of its last answers.
-                    let _ = timeout(LAST_ANSWERS, once).await;
+                    let _ = timeout(LINGER, attempt).await;
                     return;
                 }
             }
@@ -145,40 +145,40 @@ impl Dialer {
         connection: Connection,
         lanes: &Arc<Lanes>,
     ) -> SessionError {
-        let Connection { opener, driving, control } = connection;
+        let Connection { opener, driver, control } = connection;
         info!(node.id = %node.id, peer.addr = %node.peer_addr, "linked to peer");
         let target = self.targets.add(Kind::Node { id: node.id.clone() }, opener);
-        let entry = self.links.enter(node.clone(), target.clone());
+        let entry = self.links.register(node.clone(), target.clone());
         let (mut sender, mut receiver) = control.split();
         // Nothing is said on it yet, but its end: the other node is leaving.
-        let told = async {
+        let leaving = async {
             while let Ok(Some(_)) = receiver.recv().await {}
             target.set_leaving();
             sender.finish();
             std::future::pending().await
         };
-        let over = CancellationToken::new();
-        let _over = over.clone().drop_guard();
+        let parent_closed = CancellationToken::new();
+        let _close_guard = parent_closed.clone().drop_guard();
         tokio::select! {
-            ended = driving => ended,
-            ended = told => ended,
-            never = watch(&node.id, &target, &entry) => match never {},
-            never = keep_informed(node, &target, &self.table) => match never {},
-            never = lanes.keep(node, &target, &over) => match never {},
+            ended = driver => ended,
+            ended = leaving => ended,
+            never = watch_liveness(&node.id, &target, &entry) => match never {},
+            never = poll_updates(node, &target, &self.table) => match never {},
+            never = lanes.keep(node, &target, &parent_closed) => match never {},
         }
     }
 }
 
 /// Asks the other end again and again whether it lives, and doubts the link while it owes an answer.
-async fn watch(node: &NodeId, target: &Target, entry: &Entry<'_>) -> Infallible {
+async fn watch_liveness(node: &NodeId, target: &Target, entry: &Entry<'_>) -> Infallible {
     loop {
-        sleep(ASK_EVERY).await;
-        let mut answer = std::pin::pin!(query::is_there(target));
-        if timeout(ANSWER, &mut answer).await.is_err() {
+        sleep(PING_INTERVAL).await;
+        let mut pong = std::pin::pin!(query::ping(target));
+        if timeout(SUSPECT_AFTER, &mut pong).await.is_err() {
             warn!(node.id = %node, "peer link does not answer: going round it");
             entry.set_good(false);
             // Without a limit: if the link is dead, its own PINGs find out and end this with it.
-            answer.await;
+            pong.await;
             info!(node.id = %node, "peer link answers again");
             entry.set_good(true);
         }
@@ -187,35 +187,35 @@ async fn watch(node: &NodeId, target: &Target, entry: &Entry<'_>) -> Infallible 
 
 /// Asks the other end for what it has said in packets that did not come. Not where it is asked whether it lives: a whole
 /// table takes its time.
-async fn keep_informed(node: &RemoteNode, target: &Target, table: &Table) -> Infallible {
-    let (far, mut needless, mut needed) = (node.as_link(), 0, 0);
+async fn poll_updates(node: &RemoteNode, target: &Target, table: &Table) -> Infallible {
+    let (peer, mut idle_polls, mut syncs) = (node.as_link(), 0, 0);
     let mut pause = POLL_INTERVAL;
     loop {
         sleep(pause).await;
         pause = POLL_INTERVAL;
-        let Some(have) = table.needs_sync(far) else {
-            needless += 1;
-            if needless > SOME_LOST {
-                needed = 0;
+        let Some(have) = table.needs_sync(peer) else {
+            idle_polls += 1;
+            if idle_polls > RESET_AFTER_IDLE_POLLS {
+                syncs = 0;
             }
             continue;
         };
-        let news = match sync::news(target, far, have).await {
-            Ok(news) => news,
+        let updates = match sync::fetch_updates(target, peer, have).await {
+            Ok(updates) => updates,
             Err(error) => {
                 debug!(node.id = %node.id, %error, "failed to ask a peer for news");
                 pause = POLL_RETRY_DELAY;
                 continue;
             }
         };
-        (needless, needed) = (0, needed + 1);
-        if needed == ALL_LOST {
+        (idle_polls, syncs) = (0, syncs + 1);
+        if syncs == WARN_AFTER_SYNCS {
             warn!(
-                node.id = %node.id, gossip.addr = %far.0,
+                node.id = %node.id, gossip.addr = %peer.0,
                 "UDP packets of gossip do not come through from this node: asking it over the peer link"
             );
         }
-        if let Err(ignored) = table.apply_updates(far, news) {
+        if let Err(ignored) = table.apply_updates(peer, updates) {
             debug!(node.id = %node.id, reason = ignored.as_str(), "not all of a peer's news was taken");
         }
     }

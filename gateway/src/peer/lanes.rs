@@ -19,7 +19,7 @@ use crate::route::target::Target;
 use crate::workers::{self, Workers};
 
 /// How often a link is looked at. A worker that could not be given a lane is tried again as often.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The further lanes of all links, which may outlive those.
 pub(super) struct Lanes {
@@ -27,17 +27,17 @@ pub(super) struct Lanes {
     workers: Arc<Workers>,
     open: TaskTracker,
     /// Ends them at once.
-    cut: CancellationToken,
+    abort: CancellationToken,
 }
 
 impl Lanes {
     pub(super) fn new(connector: Arc<Connector>, workers: Arc<Workers>) -> Lanes {
-        Lanes { connector, workers, open: TaskTracker::new(), cut: CancellationToken::new() }
+        Lanes { connector, workers, open: TaskTracker::new(), abort: CancellationToken::new() }
     }
 
     /// Cuts those that are left.
     pub(super) async fn close(&self) {
-        self.cut.cancel();
+        self.abort.cancel();
         self.open.close();
         self.open.wait().await;
     }
@@ -47,35 +47,35 @@ impl Lanes {
         self: &Arc<Self>,
         node: &Arc<RemoteNode>,
         target: &Arc<Target>,
-        over: &CancellationToken,
+        parent_closed: &CancellationToken,
     ) -> Infallible {
         loop {
-            sleep(LOOK_EVERY).await;
+            sleep(CHECK_INTERVAL).await;
             if target.inflight() <= BUSY {
                 continue;
             }
-            for (worker, on) in self.workers.all().enumerate().take(MAX_LANES) {
+            for (worker, runtime) in self.workers.all().enumerate().take(MAX_LANES) {
                 if !target.has_lane(worker) {
-                    let opening = self.clone().open(node.clone(), target.clone(), over.clone());
+                    let opening = self.clone().open(node.clone(), target.clone(), parent_closed.clone());
                     // One that fails has said so.
-                    let _ = AbortOnDropHandle::new(on.spawn(opening)).await;
+                    let _ = AbortOnDropHandle::new(runtime.spawn(opening)).await;
                 }
             }
         }
     }
 
     /// Dials a lane for the worker that runs this, which serves it from then on.
-    async fn open(self: Arc<Self>, node: Arc<RemoteNode>, target: Arc<Target>, over: CancellationToken) {
-        let connection = match self.connector.connect(&node, target.moved()).await {
+    async fn open(self: Arc<Self>, node: Arc<RemoteNode>, target: Arc<Target>, parent_closed: CancellationToken) {
+        let connection = match self.connector.connect(&node, target.byte_counters()).await {
             Ok(connection) => connection,
             Err(error) => return debug!(node.id = %node.id, %error, "failed to open a lane to a peer"),
         };
-        let Connection { opener, driving, control } = connection;
+        let Connection { opener, driver, control } = connection;
         let Some(lane) = workers::current().and_then(|worker| target.add_lane(worker, opener)) else {
             return;
         };
-        let cut = self.cut.clone();
-        let serving = async move { lane::serve(lane, driving, control, &over, &cut).await };
+        let abort = self.abort.clone();
+        let serving = async move { lane::serve(lane, driver, control, &parent_closed, &abort).await };
         self.open.spawn_on(serving, &Handle::current());
     }
 }

@@ -29,7 +29,7 @@ use crate::route::outlier::{Fault, Outcome};
 use crate::transport::{PendingResponse, RequestSender, ResponseHead};
 
 /// How long what a client said before it went may take to the service, which may read no more.
-const LAST_WORDS: Duration = Duration::from_secs(10);
+const UPLOAD_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Is it a TCP connection or an upgrade? Their bytes come after the answer.
 pub(super) fn wants_byte_stream(request: &request::Parts) -> bool {
@@ -66,9 +66,9 @@ pub(super) async fn pump(
         done = &mut down => match done? {
             Remainder::Nothing => Ok(()),
             Remainder::RestOfUpload => up.await.map_err(Stop::Reset),
-            Remainder::LastWords => {
+            Remainder::FlushUpload => {
                 // How it ends, its stream tells the agent.
-                let _ = timeout(LAST_WORDS, up).await;
+                let _ = timeout(UPLOAD_FLUSH_TIMEOUT, up).await;
                 Err(Reason::CANCEL.into())
             }
         },
@@ -131,7 +131,7 @@ async fn send_down(
         true => parts.status.is_success(),
         false => parts.headers.contains_key(headers::UPGRADED),
     };
-    let after = if byte_stream { Remainder::RestOfUpload } else { Remainder::Nothing };
+    let remainder = if byte_stream { Remainder::RestOfUpload } else { Remainder::Nothing };
     if byte_stream || grpc::may_stay_open(&parts.headers) {
         attempt.upstream.release();
     }
@@ -143,14 +143,14 @@ async fn send_down(
     let download = respond.send_response(Response::from_parts(parts, ()), end);
     let download = download.map_err(|_| Reason::INTERNAL_ERROR)?;
     if end {
-        return Ok(after);
+        return Ok(remainder);
     }
     tokio::select! {
         sent = Sender::new(download, size.clone()).body(RecvBody::new(body, None)) => match sent {
-            Ok(()) => Ok(after),
+            Ok(()) => Ok(remainder),
             Err(SendBodyError::Source(ReceiveError::Stream(_))) => Err(Stop::Truncated),
             Err(SendBodyError::Source(e)) => Err(e.reset_reason().into()),
-            Err(SendBodyError::Stream(_)) if byte_stream => Ok(Remainder::LastWords),
+            Err(SendBodyError::Stream(_)) if byte_stream => Ok(Remainder::FlushUpload),
             Err(SendBodyError::Stream(_)) => Err(Reason::CANCEL.into()),
         },
         () = stalled.wait() => Err(ReceiveError::Stalled.reset_reason().into()),
@@ -163,5 +163,5 @@ enum Remainder {
     /// It is a byte stream: each side may still speak when the other has ended.
     RestOfUpload,
     /// The same, and the client is gone. What it said before is still on its way to the service.
-    LastWords,
+    FlushUpload,
 }

@@ -24,31 +24,31 @@ use crate::route::{Links, Target};
 use crate::transport::{RequestSender, ResponseHead, StreamError, StreamErrorKind, Transport};
 
 /// The whole answer of the other node.
-const WITHIN: Duration = Duration::from_secs(15);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// A node that has just come is linked within milliseconds.
-const LINK: Duration = Duration::from_secs(1);
+const LINK_WAIT: Duration = Duration::from_secs(1);
 /// Largest answer passed on, bytes: metrics and status of a busy node are far below.
-const MAX_ANSWER: usize = 64 << 20;
+const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// What a question's path begins with. Traffic has a listener's header, and a path of its own.
 const PREFIX: &str = "/piko/v1/node";
 
 /// Why a node gave no answer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueryError {
-    /// There is no link to it, and none came within [`LINK`].
+    /// There is no link to it, and none came within [`LINK_WAIT`].
     #[error("no link to that node")]
     NoLink,
     /// The link broke, or it would not.
     #[error("the other end did not answer: {0}")]
-    Broke(String),
+    Failed(String),
     /// It takes no such question.
     #[error("the other end takes no such question")]
     Refused,
     /// Nothing within the time, or not all of it.
-    #[error("no answer within {WITHIN:?}")]
-    Late,
+    #[error("no answer within {QUERY_TIMEOUT:?}")]
+    Timeout,
     /// An answer that cannot be meant.
-    #[error("an answer of more than {MAX_ANSWER} bytes")]
+    #[error("an answer of more than {MAX_RESPONSE_BYTES} bytes")]
     TooLarge,
     /// An answer to something else.
     #[error("an answer that is none")]
@@ -57,10 +57,10 @@ pub(crate) enum QueryError {
 
 /// What this node says of itself to another one that asks: a method, a path, and what is behind its question mark.
 pub(crate) type QueryHandler =
-    Arc<dyn Fn(Method, String, Option<String>) -> BoxFuture<'static, WholeAnswer> + Send + Sync>;
-type WholeAnswer = Response<Full<Bytes>>;
+    Arc<dyn Fn(Method, String, Option<String>) -> BoxFuture<'static, FullResponse> + Send + Sync>;
+type FullResponse = Response<Full<Bytes>>;
 
-/// A node's answer, held whole: at most [`MAX_ANSWER`] bytes.
+/// A node's answer, held whole: at most [`MAX_RESPONSE_BYTES`] bytes.
 pub(crate) struct QueryResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
@@ -74,7 +74,7 @@ pub(crate) async fn query(
     method: &Method,
     path: &str,
 ) -> Result<QueryResponse, QueryError> {
-    let target = match timeout(LINK, linked(links, node)).await {
+    let target = match timeout(LINK_WAIT, wait_for_link(links, node)).await {
         Ok(target) => target,
         Err(_) => return Err(QueryError::NoLink),
     };
@@ -112,19 +112,19 @@ async fn exchange(
     method: &Method,
     path: &str,
 ) -> Result<QueryResponse, QueryError> {
-    let whole = async {
+    let read_response = async {
         let (head, mut rest) = send(transport, sender, method, path).await?.into_parts();
         let mut body = BytesMut::new();
         while let Some(chunk) = rest.data().await {
-            let chunk = chunk.map_err(broke)?;
-            if body.len() + chunk.len() > MAX_ANSWER {
+            let chunk = chunk.map_err(failed)?;
+            if body.len() + chunk.len() > MAX_RESPONSE_BYTES {
                 return Err(QueryError::TooLarge);
             }
             body.extend_from_slice(&chunk);
         }
         Ok(QueryResponse { status: head.status, headers: head.headers, body: body.freeze() })
     };
-    timeout(WITHIN, whole).await.map_err(|_| QueryError::Late)?
+    timeout(QUERY_TIMEOUT, read_response).await.map_err(|_| QueryError::Timeout)?
 }
 
 /// Sends a bodiless request and waits for the final response head.
@@ -135,20 +135,20 @@ async fn send(
     path: &str,
 ) -> Result<Response<Receiver>, QueryError> {
     let request =
-        Request::builder().method(method).uri(format!("http://piko{path}")).body(()).map_err(broke)?;
-    let mut response = transport.send_query(sender.map_err(broke)?, request).map_err(broke)?;
+        Request::builder().method(method).uri(format!("http://piko{path}")).body(()).map_err(failed)?;
+    let mut response = transport.send_query(sender.map_err(failed)?, request).map_err(failed)?;
     loop {
         match transport.next_head(&mut response).await {
             Ok(ResponseHead::Final(response)) => return Ok(response),
             Ok(ResponseHead::Informational(_)) => {}
             Err(error) if error.kind() == StreamErrorKind::Refused => return Err(QueryError::Refused),
-            Err(error) => return Err(broke(error)),
+            Err(error) => return Err(failed(error)),
         }
     }
 }
 
 /// Waits until the other end sends any response, even a refusal, or the link fails.
-pub(crate) async fn is_there(target: &Target) {
+pub(crate) async fn ping(target: &Target) {
     let (lane, sender) = target.open().await;
     if let Err(error) = send(&lane.transport, sender, &Method::HEAD, &format!("{PREFIX}/health")).await {
         debug!(%error, "peer health query failed");
@@ -156,10 +156,10 @@ pub(crate) async fn is_there(target: &Target) {
 }
 
 /// The link to a node, as soon as there is one.
-async fn linked(links: &Links, node: &NodeId) -> Arc<Target> {
+async fn wait_for_link(links: &Links, node: &NodeId) -> Arc<Target> {
     let mut changes = links.subscribe();
     loop {
-        if let Some((target, _)) = links.named(node) {
+        if let Some((target, _)) = links.by_id(node) {
             return target;
         }
         if changes.changed().await.is_err() {
@@ -168,12 +168,12 @@ async fn linked(links: &Links, node: &NodeId) -> Arc<Target> {
     }
 }
 
-fn broke(error: impl std::fmt::Display) -> QueryError {
-    QueryError::Broke(error.to_string())
+fn failed(error: impl std::fmt::Display) -> QueryError {
+    QueryError::Failed(error.to_string())
 }
 
 /// Is this stream of a peer's a question, and about what?
-pub(crate) fn question<B>(request: &Request<B>) -> Option<&str> {
+pub(crate) fn query_path<B>(request: &Request<B>) -> Option<&str> {
     if request.headers().contains_key(headers::LISTENER) {
         return None;
     }
@@ -181,12 +181,12 @@ pub(crate) fn question<B>(request: &Request<B>) -> Option<&str> {
 }
 
 /// Answers a peer's question. A stream that is none is reset.
-pub(crate) async fn answer(incoming: Incoming, answers: &QueryHandler) {
+pub(crate) async fn serve_query(incoming: Incoming, query_handler: &QueryHandler) {
     let Incoming { request, mut respond } = incoming;
-    let Some(path) = question(&request) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
-    let answer = answers(request.method().clone(), path.to_owned(), request.uri().query().map(str::to_owned));
+    let Some(path) = query_path(&request) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
+    let response = query_handler(request.method().clone(), path.to_owned(), request.uri().query().map(str::to_owned));
     // The node that asked does not wait longer either.
-    match timeout(WITHIN, async { send_response(respond, answer.await).await }).await {
+    match timeout(QUERY_TIMEOUT, async { send_response(respond, response.await).await }).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => debug!(%error, "failed to answer a peer's question"),
         Err(_) => debug!("a peer does not read the answer to its question"),
@@ -199,16 +199,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn traffic_is_never_taken_for_a_question() {
+    fn client_traffic_is_never_a_query() {
         let request = |path: &str, listener: Option<&str>| {
             let builder = Request::builder().uri(format!("http://x{path}"));
             let builder = listener.iter().fold(builder, |b, name| b.header(headers::LISTENER, *name));
             builder.body(()).unwrap()
         };
-        assert_eq!(question(&request("/piko/v1/node/ready", None)), Some("/ready"));
+        assert_eq!(query_path(&request("/piko/v1/node/ready", None)), Some("/ready"));
         // A client's request carries its endpoint, whatever its path.
-        assert_eq!(question(&request("/piko/v1/node/ready", Some("my-endpoint"))), None);
-        assert_eq!(question(&request("/piko/v1/nodes", None)), None);
-        assert_eq!(question(&request("/ready", None)), None);
+        assert_eq!(query_path(&request("/piko/v1/node/ready", Some("my-endpoint"))), None);
+        assert_eq!(query_path(&request("/piko/v1/nodes", None)), None);
+        assert_eq!(query_path(&request("/ready", None)), None);
     }
 }

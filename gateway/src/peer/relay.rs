@@ -25,7 +25,7 @@ use crate::error::Failure;
 use crate::route::affinity::Key;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use crate::route::retry::{FailurePoint, RetryFacts};
-use crate::route::{Criteria, InFlight, Resend, Router};
+use crate::route::{Criteria, InFlight, RemoteRetry, Router};
 use crate::transport::{RequestSender, StreamError, Transport};
 
 /// A relayed stream in the retry loop.
@@ -39,7 +39,7 @@ struct Relay<'a> {
     body: Option<Receiver>,
     repeatable: bool,
     key: Option<Key>,
-    resend: Resend,
+    remote_retry: RemoteRetry,
     attempts: Attempts,
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router) {
         frame_size,
         repeatable: head.method.is_idempotent() && body.is_end_stream(),
         key,
-        resend: Resend::take(&mut head.headers, bodiless),
+        remote_retry: RemoteRetry::take(&mut head.headers, bodiless),
         head: Some(head),
         body: Some(body),
         attempts: Attempts::default(),
@@ -100,9 +100,9 @@ impl Dispatch for Relay<'_> {
 
     async fn select(&mut self) -> Result<InFlight, Option<Reason>> {
         let criteria =
-            Criteria { tried: &self.attempts.excluded, repeatable: self.repeatable, key: self.key };
+            Criteria { excluded: &self.attempts.excluded, repeatable: self.repeatable, key: self.key };
         let selected = tokio::select! {
-            selected = self.router.select_local(self.route, criteria, self.resend) => selected,
+            selected = self.router.select_local(self.route, criteria, self.remote_retry) => selected,
             // The client disconnected, or the other node retries elsewhere.
             _ = poll_fn(|cx| self.respond.poll_reset(cx)) => return Err(None),
         };
@@ -158,7 +158,7 @@ impl Relay<'_> {
 }
 
 /// The stream's span, if the node that it comes from traces it: what goes on from here is a part of it.
-pub(super) fn traced(request: &mut Request<Receiver>, traces: &Traces) -> Option<Recording> {
+pub(super) fn start_span(request: &mut Request<Receiver>, traces: &Traces) -> Option<Recording> {
     if !traces.is_on() {
         return None;
     }

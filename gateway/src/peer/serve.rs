@@ -21,16 +21,16 @@ use tracing::debug;
 
 use super::query;
 use super::query::QueryHandler;
-use super::relay::{relay, traced};
-use super::worker_balance::Spread;
+use super::relay::{relay, start_span};
+use super::worker_balance::WorkerBalancer;
 use crate::route::Router;
 use crate::trust::LinkAuth;
 use crate::workers::Workers;
 
 /// Questions answered at once, of all peers together: each may hold an answer of some MiB.
-const MAX_QUESTIONS: usize = 16;
+const MAX_QUERIES: usize = 16;
 /// A node speaks at once. Until it has proven that it is one, a full port may cut it for another.
-const FIRST_BYTE: Duration = Duration::from_secs(2);
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long what was cut may take to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -39,7 +39,7 @@ pub(crate) struct PeerPort {
     port: Port,
     /// Criteria the other nodes to open no more streams.
     leaving: CancellationToken,
-    cut: CancellationToken,
+    abort: CancellationToken,
     tasks: TaskTracker,
 }
 
@@ -47,13 +47,13 @@ pub(crate) struct PeerPort {
 struct Shared {
     router: Arc<Router>,
     traces: Traces,
-    answers: QueryHandler,
+    query_handler: QueryHandler,
     /// Questions about this node that are answered now.
-    questions: Arc<Semaphore>,
+    query_permits: Arc<Semaphore>,
     link_auth: LinkAuth,
     settings: Settings,
     leaving: CancellationToken,
-    cut: CancellationToken,
+    abort: CancellationToken,
     tasks: TaskTracker,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct PeerParts {
     pub(crate) router: Arc<Router>,
     pub(crate) traces: Traces,
     /// Answers questions about this node.
-    pub(crate) answers: QueryHandler,
+    pub(crate) query_handler: QueryHandler,
     pub(crate) link_auth: LinkAuth,
     pub(crate) settings: Settings,
 }
@@ -75,31 +75,31 @@ impl PeerPort {
         parts: PeerParts,
         workers: Arc<Workers>,
     ) -> std::io::Result<PeerPort> {
-        let PeerParts { router, traces, answers, link_auth, settings } = parts;
+        let PeerParts { router, traces, query_handler, link_auth, settings } = parts;
         let peer = PeerPort {
             port,
             leaving: CancellationToken::new(),
-            cut: CancellationToken::new(),
+            abort: CancellationToken::new(),
             tasks: TaskTracker::new(),
         };
         let shared = Shared {
             router,
             traces,
-            answers,
-            questions: Arc::new(Semaphore::new(MAX_QUESTIONS)),
+            query_handler,
+            query_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
             link_auth,
             settings,
             leaving: peer.leaving.clone(),
-            cut: peer.cut.clone(),
+            abort: peer.abort.clone(),
             tasks: peer.tasks.clone(),
         };
-        let spread = Spread::new(workers);
-        let seat = move |from| spread.seat(from);
-        peer.port.accept(listener, &Handle::current(), seat, move |accepted| {
+        let balancer = WorkerBalancer::new(workers);
+        let assign = move |from| balancer.assign(from);
+        peer.port.accept(listener, &Handle::current(), assign, move |accepted| {
             let shared = shared.clone();
             async move {
-                let cut = shared.cut.clone();
-                cut.run_until_cancelled(link(accepted, shared)).await;
+                let abort = shared.abort.clone();
+                abort.run_until_cancelled(serve_link(accepted, shared)).await;
             }
         })?;
         Ok(peer)
@@ -107,8 +107,8 @@ impl PeerPort {
 
     /// Takes no new streams, lets those open finish until the deadline, then cuts the rest. A worker that does
     /// not come round is not waited for.
-    pub(crate) async fn stop(self, within: Duration) {
-        let deadline = Instant::now() + within;
+    pub(crate) async fn stop(self, grace: Duration) {
+        let deadline = Instant::now() + grace;
         self.leaving.cancel();
         self.port.close();
         self.tasks.close();
@@ -117,7 +117,7 @@ impl PeerPort {
             self.tasks.wait().await;
         };
         if tokio::time::timeout_at(deadline, all).await.is_err() {
-            self.cut.cancel();
+            self.abort.cancel();
             let _ = tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await;
         }
         self.port.drain(deadline).await;
@@ -125,9 +125,9 @@ impl PeerPort {
 }
 
 /// One link of another node.
-async fn link(accepted: AcceptedConnection, shared: Shared) {
+async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
     let AcceptedConnection { stream, from: addr, permit } = accepted;
-    if let Err(e) = first_byte(&stream, FIRST_BYTE).await {
+    if let Err(e) = first_byte(&stream, FIRST_BYTE_TIMEOUT).await {
         if e.kind() == std::io::ErrorKind::TimedOut {
             permit.counts().record(Reason::NoFirstByte, &addr.ip());
         }
@@ -148,37 +148,37 @@ async fn link(accepted: AcceptedConnection, shared: Shared) {
         Err(e) => return debug!(peer.addr = %addr, error = %e, "peer link failed"),
     };
     let (mut control, _unread) = control.split();
-    let mut told = false;
+    let mut draining = false;
     loop {
         let incoming = tokio::select! {
             incoming = session.accept() => incoming,
-            () = shared.leaving.cancelled(), if !told => {
-                told = true;
+            () = shared.leaving.cancelled(), if !draining => {
+                draining = true;
                 control.finish();
                 session.graceful_shutdown();
                 continue;
             }
         };
         match incoming {
-            Some(Ok(incoming)) if query::question(&incoming.request).is_some() => {
-                let (answers, cut) = (shared.answers.clone(), shared.cut.clone());
+            Some(Ok(incoming)) if query::query_path(&incoming.request).is_some() => {
+                let (query_handler, abort) = (shared.query_handler.clone(), shared.abort.clone());
                 // One more than may be is reset, as the incoming stream is dropped.
-                let Ok(permit) = shared.questions.clone().try_acquire_owned() else { continue };
+                let Ok(permit) = shared.query_permits.clone().try_acquire_owned() else { continue };
                 shared.tasks.spawn(async move {
                     tokio::select! {
-                        () = query::answer(incoming, &answers) => {}
-                        () = cut.cancelled() => {}
+                        () = query::serve_query(incoming, &query_handler) => {}
+                        () = abort.cancelled() => {}
                     }
                     drop(permit);
                 });
             }
             Some(Ok(mut incoming)) => {
-                let (router, cut) = (shared.router.clone(), shared.cut.clone());
-                let span = traced(&mut incoming.request, &shared.traces);
+                let (router, abort) = (shared.router.clone(), shared.abort.clone());
+                let span = start_span(&mut incoming.request, &shared.traces);
                 shared.tasks.spawn(boxed(|| async move {
                     tokio::select! {
                         () = relay(incoming, &router) => {}
-                        () = cut.cancelled() => {}
+                        () = abort.cancelled() => {}
                     }
                     drop(span);
                 }));

@@ -18,55 +18,55 @@ use super::query::{QueryError, query_connection, query_over};
 use crate::cluster::{Link, RemoteNode, Table};
 use crate::route::Target;
 
-const NEWS: &str = "/news";
+const UPDATES_PATH: &str = "/news";
 /// The id of the node that answers.
 const NODE: HeaderName = handshake::NODE_ID;
 /// The epoch of its process: a successor at the same address has another.
 const EPOCH: HeaderName = HeaderName::from_static("x-piko-node-epoch");
 
 /// Is the process at the other end of a link the one that it was dialled for?
-pub(super) async fn is_it(opener: &Opener, node: &RemoteNode) -> Result<bool, QueryError> {
-    let answer = query_connection(&opener.clone().into(), &Method::HEAD, NEWS).await?;
-    Ok(is_of(&answer.headers, node))
+pub(super) async fn is_expected_process(opener: &Opener, node: &RemoteNode) -> Result<bool, QueryError> {
+    let response = query_connection(&opener.clone().into(), &Method::HEAD, UPDATES_PATH).await?;
+    Ok(identifies(&response.headers, node))
 }
 
-fn is_of(headers: &HeaderMap, node: &RemoteNode) -> bool {
-    let says = |name, what: &str| headers.get(name).is_some_and(|value| value.as_bytes() == what.as_bytes());
-    says(NODE, node.id.as_str()) && says(EPOCH, &node.epoch.to_string())
+fn identifies(headers: &HeaderMap, node: &RemoteNode) -> bool {
+    let has = |name, expected: &str| headers.get(name).is_some_and(|value| value.as_bytes() == expected.as_bytes());
+    has(NODE, node.id.as_str()) && has(EPOCH, &node.epoch.to_string())
 }
 
 /// Asks for the table messages that have not come in packets.
-pub(super) async fn news(link: &Target, far: Link, have: u64) -> Result<Vec<Message>, QueryError> {
-    let question = format!("{NEWS}?epoch={}&have={have}", far.1);
-    let answer = query_over(link, &Method::GET, &question).await?;
-    encoding::decode_all(&answer.body).ok_or(QueryError::Malformed)
+pub(super) async fn fetch_updates(link: &Target, peer: Link, have: u64) -> Result<Vec<Message>, QueryError> {
+    let path = format!("{UPDATES_PATH}?epoch={}&have={have}", peer.1);
+    let response = query_over(link, &Method::GET, &path).await?;
+    encoding::decode_all(&response.body).ok_or(QueryError::Malformed)
 }
 
 /// The answer to such a question. Returns `None` for another one.
-pub(crate) fn answer(
+pub(crate) fn respond(
     method: &Method,
     path: &str,
     query: Option<&str>,
     table: &Table,
 ) -> Option<Response<Full<Bytes>>> {
-    if path != NEWS {
+    if path != UPDATES_PATH {
         return None;
     }
     let identity = table.identity();
-    let news = match (method, query.and_then(asked)) {
+    let updates = match (method, query.and_then(parse_query)) {
         (&Method::GET, Some((epoch, have))) => encoding::encode_all(&table.news(epoch, have)),
         _ => Vec::new(),
     };
-    let mut answer = Response::new(Full::new(Bytes::from(news)));
+    let mut response = Response::new(Full::new(Bytes::from(updates)));
     if let Ok(id) = HeaderValue::from_str(identity.id.as_str()) {
-        answer.headers_mut().insert(NODE, id);
+        response.headers_mut().insert(NODE, id);
     }
-    answer.headers_mut().insert(EPOCH, identity.epoch.into());
-    Some(answer)
+    response.headers_mut().insert(EPOCH, identity.epoch.into());
+    Some(response)
 }
 
 /// The epoch and the version in a question.
-fn asked(query: &str) -> Option<(u64, u64)> {
+fn parse_query(query: &str) -> Option<(u64, u64)> {
     let (epoch, have) = query.strip_prefix("epoch=")?.split_once("&have=")?;
     Some((epoch.parse().ok()?, have.parse().ok()?))
 }
@@ -97,26 +97,26 @@ mod tests {
     }
 
     #[test]
-    fn a_node_says_which_process_it_is() {
-        let answer = answer(&Method::HEAD, NEWS, None, &table()).unwrap();
-        assert!(is_of(answer.headers(), &node("n", 7)));
-        assert!(!is_of(answer.headers(), &node("n", 6)), "the process before, under the same id");
-        assert!(!is_of(answer.headers(), &node("m", 7)));
-        assert!(!is_of(&HeaderMap::new(), &node("n", 7)), "it did not say");
+    fn response_identifies_the_process() {
+        let response = respond(&Method::HEAD, UPDATES_PATH, None, &table()).unwrap();
+        assert!(identifies(response.headers(), &node("n", 7)));
+        assert!(!identifies(response.headers(), &node("n", 6)), "the process before, under the same id");
+        assert!(!identifies(response.headers(), &node("m", 7)));
+        assert!(!identifies(&HeaderMap::new(), &node("n", 7)), "it did not say");
     }
 
     #[tokio::test]
-    async fn news_are_for_those_that_say_what_they_have() {
+    async fn updates_require_get_with_a_valid_query() {
         let body = async |method: Method, query| {
-            let answer = answer(&method, NEWS, query, &table()).unwrap();
-            answer.into_body().collect().await.unwrap().to_bytes()
+            let response = respond(&method, UPDATES_PATH, query, &table()).unwrap();
+            response.into_body().collect().await.unwrap().to_bytes()
         };
-        let news = body(Method::GET, Some("epoch=7&have=0")).await;
-        assert!(matches!(encoding::decode_all(&news).unwrap()[..], [Message::Links { .. }, _]));
-        for none in [None, Some(""), Some("epoch=7"), Some("epoch=7&have=-1"), Some("have=0&epoch=7")] {
-            assert!(body(Method::GET, none).await.is_empty(), "{none:?}");
+        let updates = body(Method::GET, Some("epoch=7&have=0")).await;
+        assert!(matches!(encoding::decode_all(&updates).unwrap()[..], [Message::Links { .. }, _]));
+        for invalid in [None, Some(""), Some("epoch=7"), Some("epoch=7&have=-1"), Some("have=0&epoch=7")] {
+            assert!(body(Method::GET, invalid).await.is_empty(), "{invalid:?}");
         }
         assert!(body(Method::HEAD, Some("epoch=7&have=0")).await.is_empty());
-        assert!(answer(&Method::GET, "/ready", None, &table()).is_none());
+        assert!(respond(&Method::GET, "/ready", None, &table()).is_none());
     }
 }

@@ -13,42 +13,42 @@ use crate::watchdog::STALL_THRESHOLD;
 use crate::workers::Workers;
 
 /// The connections of the peer port, by worker.
-pub(super) struct Spread {
+pub(super) struct WorkerBalancer {
     workers: Arc<Workers>,
     /// For each worker, the address of each of its connections. The port limits how many there are.
     links: Mutex<Vec<Vec<IpAddr>>>,
 }
 
-impl Spread {
-    pub(super) fn new(workers: Arc<Workers>) -> Arc<Spread> {
+impl WorkerBalancer {
+    pub(super) fn new(workers: Arc<Workers>) -> Arc<WorkerBalancer> {
         let links = Mutex::new(vec![Vec::new(); workers.count()]);
-        Arc::new(Spread { workers, links })
+        Arc::new(WorkerBalancer { workers, links })
     }
 
     /// A seat for a connection from that address. A worker whose heartbeat is late gets none, unless all are late.
-    pub(super) fn seat(self: &Arc<Self>, from: IpAddr) -> Placement {
+    pub(super) fn assign(self: &Arc<Self>, from: IpAddr) -> Placement {
         let mut links = self.links.lock();
         let load = |worker: usize| {
             let same = links[worker].iter().filter(|other| **other == from).count();
             (self.workers.hearts()[worker].late(STALL_THRESHOLD), same, links[worker].len())
         };
-        let least = self.workers.all().enumerate().min_by_key(|(worker, _)| load(*worker));
-        let (worker, on) = least.expect("there is at least one worker");
+        let least_loaded = self.workers.all().enumerate().min_by_key(|(worker, _)| load(*worker));
+        let (worker, runtime) = least_loaded.expect("there is at least one worker");
         links[worker].push(from);
-        Placement::new(on.clone(), Counted { spread: self.clone(), worker, from })
+        Placement::new(runtime.clone(), ConnectionGuard { balancer: self.clone(), worker, from })
     }
 }
 
 /// One of a worker's connections, until it is dropped.
-struct Counted {
-    spread: Arc<Spread>,
+struct ConnectionGuard {
+    balancer: Arc<WorkerBalancer>,
     worker: usize,
     from: IpAddr,
 }
 
-impl Drop for Counted {
+impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        let links = &mut self.spread.links.lock()[self.worker];
+        let links = &mut self.balancer.links.lock()[self.worker];
         if let Some(at) = links.iter().position(|from| *from == self.from) {
             links.swap_remove(at);
         }
@@ -66,25 +66,25 @@ mod tests {
     const A: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
     const B: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 2));
 
-    fn two_workers() -> Arc<Spread> {
-        Spread::new(Workers::start(NonZero::new(2).unwrap()).unwrap())
+    fn two_workers() -> Arc<WorkerBalancer> {
+        WorkerBalancer::new(Workers::start(NonZero::new(2).unwrap()).unwrap())
     }
 
     /// In a third of all starts, both lanes of a link were on one worker.
     #[test]
-    fn a_nodes_lanes_get_a_worker_each_whoever_connects_between_them() {
-        let spread = two_workers();
-        let _seats = [A, B, A, B].map(|from| spread.seat(from));
-        assert_eq!(*spread.links.lock(), [[A, B], [B, A]]);
+    fn lanes_of_one_node_get_different_workers() {
+        let balancer = two_workers();
+        let _placements = [A, B, A, B].map(|from| balancer.assign(from));
+        assert_eq!(*balancer.links.lock(), [[A, B], [B, A]]);
     }
 
     #[test]
-    fn a_lane_that_is_dialled_again_gets_the_worker_that_has_lost_it() {
-        let spread = two_workers();
-        let [_first, second, _third] = [A, A, B].map(|from| spread.seat(from));
+    fn redialed_lane_returns_to_the_vacated_worker() {
+        let balancer = two_workers();
+        let [_first, second, _third] = [A, A, B].map(|from| balancer.assign(from));
         drop(second);
-        assert_eq!(*spread.links.lock(), [vec![A, B], vec![]]);
-        let _again = spread.seat(A);
-        assert_eq!(*spread.links.lock(), [vec![A, B], vec![A]]);
+        assert_eq!(*balancer.links.lock(), [vec![A, B], vec![]]);
+        let _again = balancer.assign(A);
+        assert_eq!(*balancer.links.lock(), [vec![A, B], vec![A]]);
     }
 }

@@ -65,7 +65,7 @@ pub(crate) fn client_head(input: &[u8]) {
     let Ok(requested) = parsed_head.requested_name(&head, &Domains::default()) else { return };
     let endpoint = match requested {
         RequestedName::Exact(endpoint) => endpoint,
-        RequestedName::Under(name) | RequestedName::Host(name) => {
+        RequestedName::Subdomain(name) | RequestedName::Host(name) => {
             match name.split('.').next().unwrap_or_default().parse() {
                 Ok(endpoint) => endpoint,
                 Err(_) => return,

@@ -25,7 +25,7 @@ use super::target::agent_key;
 
 /// Rings that are kept, each of the agents that some endpoints have: some 1.3 KiB an agent. One is made anew in 10 µs an
 /// agent.
-const KEPT: usize = 256;
+const MAX_CACHED_RINGS: usize = 256;
 /// A node's weight at most. What is above it says nothing more of how many keys it should have, and costs points.
 const MAX_WEIGHT: u32 = 64;
 
@@ -54,38 +54,38 @@ impl Key {
 
 /// An owner of keys: it has points on a ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Seat {
+pub(crate) enum RingMember {
     /// An agent, by its key.
     Agent(u32),
     /// A node whose agents are too many to be told.
     Node { key: u32, weight: u32 },
 }
 
-impl Seat {
+impl RingMember {
     /// The seat of a node whose agents are too many to be told.
-    pub(crate) fn node(id: &str, agents: u32) -> Seat {
-        Seat::Node { key: agent_key(id), weight: agents.clamp(1, MAX_WEIGHT) }
+    pub(crate) fn node(id: &str, agents: u32) -> RingMember {
+        RingMember::Node { key: agent_key(id), weight: agents.clamp(1, MAX_WEIGHT) }
     }
 
     /// The seats of the agents that a node has for an endpoint.
-    pub(crate) fn of(id: &str, listed: &Listing) -> impl Iterator<Item = Seat> {
-        let crowd = listed.agents().next().is_none().then(|| Seat::node(id, listed.good()));
-        listed.agents().map(Seat::Agent).chain(crowd)
+    pub(crate) fn of(id: &str, listed: &Listing) -> impl Iterator<Item = RingMember> {
+        let unlisted = listed.agents().next().is_none().then(|| RingMember::node(id, listed.good()));
+        listed.agents().map(RingMember::Agent).chain(unlisted)
     }
 
     /// ketama's points are made from an address: this one is made up from the key, and belongs to no machine.
     fn addr(self) -> SocketAddr {
         let (key, port) = match self {
-            Seat::Agent(key) => (key, 0),
-            Seat::Node { key, .. } => (key, 1),
+            RingMember::Agent(key) => (key, 0),
+            RingMember::Node { key, .. } => (key, 1),
         };
         (Ipv4Addr::from(key), port).into()
     }
 
     fn bucket(self) -> Bucket {
         let weight = match self {
-            Seat::Agent(_) => 1,
-            Seat::Node { weight, .. } => weight,
+            RingMember::Agent(_) => 1,
+            RingMember::Node { weight, .. } => weight,
         };
         Bucket::new(self.addr(), weight)
     }
@@ -94,34 +94,34 @@ impl Seat {
 /// The rings of one node, by the seats on them: endpoints with the same agents share one.
 #[derive(Default)]
 pub(crate) struct Rings {
-    kept: RwLock<HashMap<Box<[Seat]>, Arc<Continuum>>>,
+    cache: RwLock<HashMap<Box<[RingMember]>, Arc<Continuum>>>,
 }
 
 impl Rings {
     /// The seat that has the key. Returns `None` if there are no seats.
-    pub(crate) fn owner(&self, mut seats: Vec<Seat>, key: Key) -> Option<Seat> {
-        seats.sort_unstable();
-        seats.dedup();
-        if let [] | [_] = &seats[..] {
-            return seats.first().copied();
+    pub(crate) fn owner(&self, mut members: Vec<RingMember>, key: Key) -> Option<RingMember> {
+        members.sort_unstable();
+        members.dedup();
+        if let [] | [_] = &members[..] {
+            return members.first().copied();
         }
-        let addr = self.ring(&seats).node(&key.0.to_be_bytes())?;
-        seats.into_iter().find(|seat| seat.addr() == addr)
+        let addr = self.ring(&members).node(&key.0.to_be_bytes())?;
+        members.into_iter().find(|member| member.addr() == addr)
     }
 
-    fn ring(&self, seats: &[Seat]) -> Arc<Continuum> {
-        if let Some(ring) = self.kept.read().get(seats) {
+    fn ring(&self, members: &[RingMember]) -> Arc<Continuum> {
+        if let Some(ring) = self.cache.read().get(members) {
             return ring.clone();
         }
-        let buckets: Vec<_> = seats.iter().map(|seat| seat.bucket()).collect();
+        let buckets: Vec<_> = members.iter().map(|member| member.bucket()).collect();
         let ring = Arc::new(Continuum::new(&buckets));
-        let mut kept = self.kept.write();
-        if kept.len() >= KEPT {
+        let mut cache = self.cache.write();
+        if cache.len() >= MAX_CACHED_RINGS {
             // All at once: an order of last use would cost each request something, and a ring is soon made anew.
-            kept.clear();
+            cache.clear();
         }
         // Another thread may have made the same ring meanwhile: either will do.
-        kept.insert(seats.into(), ring.clone());
+        cache.insert(members.into(), ring.clone());
         ring
     }
 }
@@ -140,69 +140,69 @@ mod tests {
         (0..KEYS).map(|n| Key::of(format!("client-{n}").as_bytes()))
     }
 
-    fn agents() -> impl Strategy<Value = Vec<Seat>> {
-        let seats = proptest::collection::hash_set(any::<u32>(), 2..12);
-        seats.prop_map(|keys: HashSet<u32>| keys.into_iter().map(Seat::Agent).collect())
+    fn agents() -> impl Strategy<Value = Vec<RingMember>> {
+        let members = proptest::collection::hash_set(any::<u32>(), 2..12);
+        members.prop_map(|keys: HashSet<u32>| keys.into_iter().map(RingMember::Agent).collect())
     }
 
-    fn owners(seats: &[Seat]) -> Vec<Option<Seat>> {
+    fn owners(members: &[RingMember]) -> Vec<Option<RingMember>> {
         let rings = Rings::default();
-        keys().map(|key| rings.owner(seats.to_vec(), key)).collect()
+        keys().map(|key| rings.owner(members.to_vec(), key)).collect()
     }
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn one_that_leaves_takes_only_its_own_keys_along(seats in agents(), which in any::<prop::sample::Index>()) {
-            let gone = seats[which.index(seats.len())];
-            let rest: Vec<_> = seats.iter().copied().filter(|seat| *seat != gone).collect();
-            for (before, after) in owners(&seats).into_iter().zip(owners(&rest)) {
-                prop_assert!(after.is_some() && after != Some(gone));
-                prop_assert!(before == Some(gone) || before == after, "a key of {before:?} moved to {after:?}");
+        fn removing_an_agent_moves_only_its_keys(members in agents(), which in any::<prop::sample::Index>()) {
+            let removed = members[which.index(members.len())];
+            let rest: Vec<_> = members.iter().copied().filter(|member| *member != removed).collect();
+            for (before, after) in owners(&members).into_iter().zip(owners(&rest)) {
+                prop_assert!(after.is_some() && after != Some(removed));
+                prop_assert!(before == Some(removed) || before == after, "a key of {before:?} moved to {after:?}");
             }
         }
 
         /// 160 points each: the share of one is seldom more than twice, or less than a third of, its due.
         #[test]
-        fn one_that_comes_takes_its_share_and_nothing_else_moves(seats in agents(), new in any::<u32>()) {
-            prop_assume!(!seats.contains(&Seat::Agent(new)));
-            let more: Vec<_> = seats.iter().copied().chain([Seat::Agent(new)]).collect();
+        fn adding_an_agent_moves_only_its_share(members in agents(), new in any::<u32>()) {
+            prop_assume!(!members.contains(&RingMember::Agent(new)));
+            let more: Vec<_> = members.iter().copied().chain([RingMember::Agent(new)]).collect();
             let mut moved = 0;
-            for (before, after) in owners(&seats).into_iter().zip(owners(&more)) {
-                prop_assert!(after == before || after == Some(Seat::Agent(new)));
+            for (before, after) in owners(&members).into_iter().zip(owners(&more)) {
+                prop_assert!(after == before || after == Some(RingMember::Agent(new)));
                 moved += u64::from(after != before);
             }
-            let due = KEYS / more.len() as u64;
-            prop_assert!((due / 3..=due * 2).contains(&moved), "{moved} of {KEYS} moved, {due} are due");
+            let expected = KEYS / more.len() as u64;
+            prop_assert!((expected / 3..=expected * 2).contains(&moved), "{moved} of {KEYS} moved, {expected} are due");
         }
 
         /// What is chosen among all and relayed to a node is chosen there again, among its own.
         #[test]
-        fn fewer_agents_agree_on_a_key_that_is_theirs(seats in agents(), mask in any::<u16>()) {
-            let few = seats.iter().enumerate().filter(|(n, _)| mask & (1 << n) != 0);
-            let few: Vec<_> = few.map(|(_, seat)| *seat).collect();
-            for (all, few_own) in owners(&seats).into_iter().zip(owners(&few)) {
-                prop_assert!(!all.is_some_and(|owner| few.contains(&owner)) || few_own == all);
+        fn subset_containing_the_owner_selects_the_same_owner(members in agents(), mask in any::<u16>()) {
+            let subset = members.iter().enumerate().filter(|(n, _)| mask & (1 << n) != 0);
+            let subset: Vec<_> = subset.map(|(_, member)| *member).collect();
+            for (all, subset_owner) in owners(&members).into_iter().zip(owners(&subset)) {
+                prop_assert!(!all.is_some_and(|owner| subset.contains(&owner)) || subset_owner == all);
             }
         }
 
         #[test]
-        fn order_says_nothing(seats in agents()) {
-            let turned: Vec<_> = seats.iter().rev().copied().collect();
-            prop_assert_eq!(owners(&seats), owners(&turned));
+        fn member_order_is_irrelevant(members in agents()) {
+            let reversed: Vec<_> = members.iter().rev().copied().collect();
+            prop_assert_eq!(owners(&members), owners(&reversed));
         }
     }
 
     #[test]
-    fn a_crowded_node_has_as_much_as_its_agents() {
-        let seats = [Seat::node("node-a", 9), Seat::Agent(1)];
-        let crowd = owners(&seats).into_iter().filter(|owner| *owner == Some(seats[0])).count();
-        assert!((1_700..1_900).contains(&crowd), "{crowd} of {KEYS}, 1800 are due");
+    fn node_member_is_weighted_by_agent_count() {
+        let members = [RingMember::node("node-a", 9), RingMember::Agent(1)];
+        let unlisted = owners(&members).into_iter().filter(|owner| *owner == Some(members[0])).count();
+        assert!((1_700..1_900).contains(&unlisted), "{unlisted} of {KEYS}, 1800 are due");
     }
 
     #[test]
-    fn keys_cross_from_node_to_node() {
+    fn key_round_trips_through_a_header() {
         let key = Key::of(b"alice");
         assert_eq!(Key::read(&key.write()), Some(key));
         assert_eq!(Key::read(&HeaderValue::from_static("no key")), None);
@@ -210,11 +210,11 @@ mod tests {
     }
 
     #[test]
-    fn kept_rings_are_bounded() {
+    fn ring_cache_is_bounded() {
         let rings = Rings::default();
-        for n in 0..3 * KEPT as u32 {
-            rings.owner(vec![Seat::Agent(n), Seat::Agent(n + 1)], Key(7));
+        for n in 0..3 * MAX_CACHED_RINGS as u32 {
+            rings.owner(vec![RingMember::Agent(n), RingMember::Agent(n + 1)], Key(7));
         }
-        assert!(rings.kept.read().len() <= KEPT);
+        assert!(rings.cache.read().len() <= MAX_CACHED_RINGS);
     }
 }

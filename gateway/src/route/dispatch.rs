@@ -81,7 +81,7 @@ impl Attempts {
             // The other node may have lost only one of its agents.
             FailurePoint::RemoteTunnelLost => {
                 let exclusion = self.excluded.pop();
-                self.excluded.extend(exclusion.and_then(Exclusion::beyond));
+                self.excluded.extend(exclusion.and_then(Exclusion::after_remote_failure));
             }
             _ => {}
         }

@@ -18,7 +18,7 @@ use crate::cluster::RemoteRoute;
 #[derive(Debug)]
 pub(crate) struct CandidateView {
     /// Where it leads.
-    pub to: To,
+    pub to: CandidateTarget,
     /// What speaks for or against it.
     pub state: CandidateState,
     /// The part of new requests that it gets, from 0 to 1.
@@ -30,9 +30,9 @@ pub(crate) struct CandidateView {
 
 /// The end of a way.
 #[derive(Debug)]
-pub(crate) enum To {
+pub(crate) enum CandidateTarget {
     /// An agent of this node.
-    Here {
+    Local {
         /// The id that the agent gave.
         agent: String,
         /// Where its connection comes from.
@@ -40,7 +40,7 @@ pub(crate) enum To {
         /// Its probe says that the service does not work.
         down: bool,
         /// Why it was set aside, and how soon a request tries it.
-        out: Option<(Fault, Duration)>,
+        ejection: Option<(Fault, Duration)>,
     },
     /// The agents of another node.
     Node {
@@ -48,7 +48,7 @@ pub(crate) enum To {
         /// How many upstreams it has, and how many of them it has set aside.
         upstreams: u32,
         /// Of these.
-        aside: u32,
+        ejected: u32,
         /// The node between, where the link to it is down.
         through: Option<NodeId>,
     },
@@ -62,61 +62,61 @@ impl Router {
         let remote = self.table.remote(route);
         let remote = remote.as_deref().unwrap_or_default();
         let good = local.iter().filter(|upstream| CandidateState::of(upstream) == CandidateState::Good);
-        let here: Vec<_> = good.filter_map(|upstream| upstream.target.kind().agent_key()).collect();
-        let mut ways: Vec<_> = local.iter().filter_map(|upstream| way_here(upstream, &here)).collect();
-        ways.extend(remote.iter().map(|there| self.way_there(there, remote, &here)));
+        let local_agents: Vec<_> = good.filter_map(|upstream| upstream.target.kind().agent_key()).collect();
+        let mut views: Vec<_> = local.iter().filter_map(|upstream| local_view(upstream, &local_agents)).collect();
+        views.extend(remote.iter().map(|peer| self.remote_view(peer, remote, &local_agents)));
         // For want of good ones, those set aside share what comes.
-        let takes = |state| match ways.iter().any(|way| way.state == CandidateState::Good) {
+        let gets_traffic = |state| match views.iter().any(|view| view.state == CandidateState::Good) {
             true => state == CandidateState::Good,
             false => {
                 matches!(state, CandidateState::HalfOpen | CandidateState::Ejected | CandidateState::Suspect)
             }
         };
-        let parts = ways.iter().map(|way| if takes(way.state) { f64::from(way.weight) } else { 0.0 });
-        let parts: Vec<_> = parts.collect();
-        let all: f64 = parts.iter().sum();
-        for (way, part) in ways.iter_mut().zip(parts) {
-            way.share = if all > 0.0 { part / all } else { 0.0 };
+        let weights = views.iter().map(|view| if gets_traffic(view.state) { f64::from(view.weight) } else { 0.0 });
+        let weights: Vec<_> = weights.collect();
+        let all: f64 = weights.iter().sum();
+        for (view, weight) in views.iter_mut().zip(weights) {
+            view.share = if all > 0.0 { weight / all } else { 0.0 };
         }
-        ways
+        views
     }
 
-    fn way_there(&self, there: &RemoteRoute, all: &[RemoteRoute], here: &[u32]) -> CandidateView {
-        let (state, way, weight) = match self.away(there, all, here, &[]) {
-            RemoteAgents::NoWay => (CandidateState::NoLink, None, 0),
-            RemoteAgents::AlsoHere => (CandidateState::AlsoHere, None, 0),
-            RemoteAgents::Good(way, weight) => (CandidateState::Good, Some(way), weight),
-            RemoteAgents::Ejected(way, weight) => {
-                let silent = !way.good || way.target.is_suspect();
-                (if silent { CandidateState::Suspect } else { CandidateState::Ejected }, Some(way), weight)
+    fn remote_view(&self, peer: &RemoteRoute, all: &[RemoteRoute], local_agents: &[u32]) -> CandidateView {
+        let (state, path, weight) = match self.remote_agents(peer, all, local_agents, &[]) {
+            RemoteAgents::NoPath => (CandidateState::NoLink, None, 0),
+            RemoteAgents::AlsoLocal => (CandidateState::AlsoLocal, None, 0),
+            RemoteAgents::Good(path, weight) => (CandidateState::Good, Some(path), weight),
+            RemoteAgents::Ejected(path, weight) => {
+                let suspect = !path.good || path.target.is_suspect();
+                (if suspect { CandidateState::Suspect } else { CandidateState::Ejected }, Some(path), weight)
             }
         };
-        let through = way.as_ref().and_then(|way| way.through.as_ref());
-        let to = To::Node {
-            id: there.node.id.clone(),
-            upstreams: there.listed.upstreams,
-            aside: there.listed.out,
-            through: through.and(way.as_ref()).and_then(|way| match way.target.kind() {
+        let through = path.as_ref().and_then(|path| path.through.as_ref());
+        let to = CandidateTarget::Node {
+            id: peer.node.id.clone(),
+            upstreams: peer.listed.upstreams,
+            ejected: peer.listed.out,
+            through: through.and(path.as_ref()).and_then(|path| match path.target.kind() {
                 Kind::Node { id } => Some(id.clone()),
                 Kind::Agent { .. } => None,
             }),
         };
-        let inflight = way.map_or(0, |way| way.target.inflight());
+        let inflight = path.map_or(0, |path| path.target.inflight());
         CandidateView { to, state, share: 0.0, inflight, weight }
     }
 }
 
-fn way_here(upstream: &Upstream, here: &[u32]) -> Option<CandidateView> {
+fn local_view(upstream: &Upstream, local_agents: &[u32]) -> Option<CandidateView> {
     let Kind::Agent { addr, agent_id, key, .. } = upstream.target.kind() else { return None };
     let state = CandidateState::of(upstream);
-    let weight = if state == CandidateState::Good { weight::local(Some(*key), here) } else { 1 };
+    let weight = if state == CandidateState::Good { weight::local(Some(*key), local_agents) } else { 1 };
     let now = Instant::now();
-    let out = upstream.out();
-    let to = To::Here {
+    let ejection = upstream.ejection();
+    let to = CandidateTarget::Local {
         agent: agent_id.clone(),
         addr: *addr,
         down: upstream.is_down(),
-        out: out.map(|out| (out.why, out.until.saturating_duration_since(now))),
+        ejection: ejection.map(|ejection| (ejection.fault, ejection.until.saturating_duration_since(now))),
     };
     Some(CandidateView { to, state, share: 0.0, inflight: upstream.target.inflight(), weight })
 }

@@ -17,7 +17,7 @@ use crate::cluster::RemoteNode;
 pub(crate) struct InFlight {
     target: Arc<Target>,
     load: Load,
-    working: AtomicBool,
+    counts_as_load: AtomicBool,
     /// The node that the one at the link's far end is to pass it on to.
     through: Option<Arc<RemoteNode>>,
     /// For an agent of this node. Other nodes judge their own.
@@ -35,13 +35,13 @@ pub(crate) struct Exclusion {
 
 impl Exclusion {
     /// Is this the way to the target, or through it to the node?
-    pub(super) fn is(&self, target: TargetId, through: Option<&NodeId>) -> bool {
-        self.target.is_none_or(|own| own == target) && self.through.as_ref() == through
+    pub(super) fn matches(&self, target: TargetId, through: Option<&NodeId>) -> bool {
+        self.target.is_none_or(|id| id == target) && self.through.as_ref() == through
     }
 
     /// What not to try again when the far end says that what is behind it broke. A node that has lost an agent may have
     /// others. A node that broke at the end of a detour is gone, most likely: other detours would fail, too.
-    pub(crate) fn beyond(self) -> Option<Exclusion> {
+    pub(crate) fn after_remote_failure(self) -> Option<Exclusion> {
         let through = self.through?;
         Some(Exclusion { target: None, through: Some(through) })
     }
@@ -53,34 +53,34 @@ struct Local {
     /// The request tries an upstream that was set aside, for so long.
     probe: Option<Duration>,
     /// Good answers of the upstream when it was sent.
-    sent: u64,
+    successes_at_send: u64,
     recorded: AtomicBool,
 }
 
 impl InFlight {
     /// A request to another node, or through its link to the node `through`.
-    pub(super) fn away(target: Arc<Target>, load: Load, through: Option<Arc<RemoteNode>>) -> InFlight {
-        let mut there = InFlight::enter(target, load, None);
-        there.through = through;
-        there
+    pub(super) fn remote(target: Arc<Target>, load: Load, through: Option<Arc<RemoteNode>>) -> InFlight {
+        let mut in_flight = InFlight::enter(target, load, None);
+        in_flight.through = through;
+        in_flight
     }
 
     /// A request to an agent of this node. With `trial`, it finds out for so long whether the service works again.
-    pub(super) fn here(
+    pub(super) fn local(
         registry: &Arc<Registry>,
         upstream: Arc<Upstream>,
         probe: Option<Duration>,
     ) -> InFlight {
         let (target, load) = (upstream.target.clone(), upstream.load.clone());
         let (registry, recorded) = (registry.clone(), AtomicBool::new(false));
-        let sent = upstream.served.load(Relaxed);
-        InFlight::enter(target, load, Some(Local { registry, upstream, probe, sent, recorded }))
+        let successes_at_send = upstream.successes.load(Relaxed);
+        InFlight::enter(target, load, Some(Local { registry, upstream, probe, successes_at_send, recorded }))
     }
 
     fn enter(target: Arc<Target>, load: Load, local: Option<Local>) -> InFlight {
         target.enter();
         load.fetch_add(1, Relaxed);
-        InFlight { target, load, working: AtomicBool::new(true), through: None, local }
+        InFlight { target, load, counts_as_load: AtomicBool::new(true), through: None, local }
     }
 
     /// The tunnel or link that the request is on.
@@ -107,17 +107,17 @@ impl InFlight {
     }
 
     /// Judges the service by what it did with the request. Only the first call counts.
-    pub(crate) fn record(&self, verdict: Outcome) {
+    pub(crate) fn record(&self, outcome: Outcome) {
         if let Some(local) = &self.local
             && !local.recorded.swap(true, Relaxed)
         {
-            local.registry.record(&local.upstream, verdict, local.sent, local.probe.is_some());
+            local.registry.record(&local.upstream, outcome, local.successes_at_send, local.probe.is_some());
         }
     }
 
     /// The stream stays open, but is no work any more: a WebSocket may be idle for days.
     pub(crate) fn release(&self) {
-        if self.working.swap(false, Relaxed) {
+        if self.counts_as_load.swap(false, Relaxed) {
             self.load.fetch_sub(1, Relaxed);
         }
     }
@@ -143,23 +143,23 @@ mod tests {
     const FIRST: TargetId = TargetId::test(1);
 
     #[test]
-    fn a_node_that_could_not_pass_a_request_on_may_still_be_asked_itself() {
+    fn failed_detour_does_not_exclude_the_intermediate_node() {
         let (far, other): (NodeId, NodeId) = ("far".parse().unwrap(), "other".parse().unwrap());
         let detour = Exclusion { target: Some(FIRST), through: Some(far.clone()) };
-        assert!(detour.is(FIRST, Some(&far)));
-        assert!(!detour.is(FIRST, None), "its own upstreams were not asked");
-        assert!(!detour.is(FIRST, Some(&other)) && !detour.is(TargetId::test(2), Some(&far)));
-        let straight = Exclusion { target: Some(FIRST), through: None };
-        assert!(straight.is(FIRST, None) && !straight.is(FIRST, Some(&far)));
+        assert!(detour.matches(FIRST, Some(&far)));
+        assert!(!detour.matches(FIRST, None), "its own upstreams were not asked");
+        assert!(!detour.matches(FIRST, Some(&other)) && !detour.matches(TargetId::test(2), Some(&far)));
+        let direct = Exclusion { target: Some(FIRST), through: None };
+        assert!(direct.matches(FIRST, None) && !direct.matches(FIRST, Some(&far)));
     }
 
     #[test]
-    fn a_node_that_broke_behind_a_detour_is_not_asked_by_another() {
+    fn remote_failure_excludes_all_detours_to_the_node() {
         let far: NodeId = "far".parse().unwrap();
-        let broke = Exclusion { target: Some(FIRST), through: Some(far.clone()) }.beyond().unwrap();
-        assert!(broke.is(FIRST, Some(&far)) && broke.is(TargetId::test(2), Some(&far)));
-        assert!(!broke.is(TargetId::test(2), None), "the way straight there may work again");
-        let straight = Exclusion { target: Some(FIRST), through: None };
-        assert_eq!(straight.beyond(), None, "it may have other agents");
+        let failed = Exclusion { target: Some(FIRST), through: Some(far.clone()) }.after_remote_failure().unwrap();
+        assert!(failed.matches(FIRST, Some(&far)) && failed.matches(TargetId::test(2), Some(&far)));
+        assert!(!failed.matches(TargetId::test(2), None), "the way straight there may work again");
+        let direct = Exclusion { target: Some(FIRST), through: None };
+        assert_eq!(direct.after_remote_failure(), None, "it may have other agents");
     }
 }

@@ -17,25 +17,25 @@ const LINGER: Duration = Duration::from_secs(300);
 /// it at once.
 pub(crate) async fn serve(
     lane: LaneGuard,
-    driving: impl Future<Output = SessionError>,
+    driver: impl Future<Output = SessionError>,
     control: ControlStream,
-    over: &CancellationToken,
-    cut: &CancellationToken,
+    parent_closed: &CancellationToken,
+    abort: &CancellationToken,
 ) {
-    let outlived = async {
-        over.cancelled().await;
+    let linger_expired = async {
+        parent_closed.cancelled().await;
         sleep(LINGER).await;
     };
     tokio::select! {
-        ended = driving => debug!(reason = %ended, "a lane ended"),
-        () = leave(control, lane) => {}
-        () = outlived => {}
-        () = cut.cancelled() => {}
+        ended = driver => debug!(reason = %ended, "a lane ended"),
+        () = drain(control, lane) => {}
+        () = linger_expired => {}
+        () = abort.cancelled() => {}
     }
 }
 
 /// Nothing is said on a lane's control stream. Its end means that the other side takes no more streams here.
-async fn leave(control: ControlStream, lane: LaneGuard) {
+async fn drain(control: ControlStream, lane: LaneGuard) {
     let (mut sender, mut receiver) = control.split();
     while let Ok(Some(_)) = receiver.recv().await {}
     // Before the other side is told: no request may begin on the lane after that.

@@ -32,7 +32,7 @@ impl Links {
     }
 
     /// Offers a link to the router until the entry drops.
-    pub(crate) fn enter(&self, node: Arc<RemoteNode>, target: Arc<Target>) -> Entry<'_> {
+    pub(crate) fn register(&self, node: Arc<RemoteNode>, target: Arc<Target>) -> Entry<'_> {
         let suspected = Arc::<AtomicBool>::default();
         let link = Link { node: node.clone(), target: target.clone(), suspected: suspected.clone() };
         self.live.write().insert(node.as_link(), link);
@@ -53,7 +53,7 @@ impl Links {
     }
 
     /// The live link to the node of that id, and whether it is good; to its latest process, should there be two.
-    pub(crate) fn named(&self, id: &NodeId) -> Option<(Arc<Target>, bool)> {
+    pub(crate) fn by_id(&self, id: &NodeId) -> Option<(Arc<Target>, bool)> {
         let live = self.live.read();
         let all = live.values().filter(|link| link.node.id == *id);
         let link = all.max_by_key(|link| (link.is_good(), link.node.epoch))?;
@@ -93,10 +93,10 @@ impl Drop for Entry<'_> {
     fn drop(&mut self) {
         self.target.set_leaving();
         let mut live = self.links.live.write();
-        let far = self.node.as_link();
+        let key = self.node.as_link();
         // A newer link to the same process may have taken the place.
-        if live.get(&far).is_some_and(|link| link.target.id() == self.target.id()) {
-            live.remove(&far);
+        if live.get(&key).is_some_and(|link| link.target.id() == self.target.id()) {
+            live.remove(&key);
             // First: those that are told read the map.
             drop(live);
             self.set_good(false);

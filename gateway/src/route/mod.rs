@@ -11,7 +11,7 @@ mod p2c;
 mod pick;
 mod recent;
 pub(crate) mod registry;
-mod resend;
+mod remote_retry;
 mod resolve;
 pub(crate) mod retry;
 pub(crate) mod state;
@@ -38,7 +38,7 @@ use outlier::OutlierConfig;
 use recent::Recent;
 pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;
-pub(crate) use resend::{MAX_RETRY_BUFFER, Resend};
+pub(crate) use remote_retry::{MAX_RETRY_BUFFER, RemoteRetry};
 use resolve::Liveness;
 pub(crate) use resolve::{Destination, RequestedName};
 pub(crate) use target::{Kind, Target};
@@ -52,14 +52,14 @@ pub(crate) struct Router {
     rings: Rings,
     grace: Duration,
     /// Other nodes' tables are here, or are not waited for any more: what is not in them is not there.
-    knows: AtomicBool,
+    has_joined: AtomicBool,
 }
 
 /// What routing has to know of a request, besides where it goes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Criteria<'a> {
     /// Ways that are not taken again.
-    pub tried: &'a [Exclusion],
+    pub excluded: &'a [Exclusion],
     /// Its service may do it twice, and all of it is at hand: it may find out whether an upstream that was set
     /// aside works again, and go elsewhere if not.
     pub repeatable: bool,
@@ -70,8 +70,8 @@ pub(crate) struct Criteria<'a> {
 
 impl Criteria<'_> {
     /// An upstream of this node, or a link, that takes requests and was not tried.
-    fn is_fresh(&self, target: &Target) -> bool {
-        is_fresh(self.tried, target, None)
+    fn is_available(&self, target: &Target) -> bool {
+        is_available(self.excluded, target, None)
     }
 }
 
@@ -79,9 +79,9 @@ impl Criteria<'_> {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Alternatives {
     /// To an agent of this node.
-    pub here: bool,
+    pub local: bool,
     /// To an agent of another node, over a good link.
-    pub away: bool,
+    pub remote: bool,
 }
 
 impl Router {
@@ -92,13 +92,13 @@ impl Router {
         links: Arc<Links>,
         grace: Duration,
     ) -> Self {
-        let (recent, rings, knows) = (Recent::default(), Rings::default(), AtomicBool::new(false));
-        Router { registry, table, links, recent, rings, grace, knows }
+        let (recent, rings, has_joined) = (Recent::default(), Rings::default(), AtomicBool::new(false));
+        Router { registry, table, links, recent, rings, grace, has_joined }
     }
 
     /// The node has joined, and so knows where the endpoints are.
     pub(crate) fn joined(&self) {
-        self.knows.store(true, Relaxed);
+        self.has_joined.store(true, Relaxed);
     }
 
     /// Which listener a request means, of one protocol or the other. Without one, what it would be called.
@@ -108,54 +108,54 @@ impl Router {
     pub(crate) fn resolve(
         &self,
         tenant: &Option<TenantId>,
-        asked: &RequestedName<'_>,
+        requested: &RequestedName<'_>,
     ) -> Result<Destination, Failure> {
-        let lives = |key: &EndpointKey| {
+        let liveness = |key: &EndpointKey| {
             let routes = [Protocol::Http, Protocol::Tcp].map(|protocol| key.by(protocol));
-            let is = |route| self.registry.lookup(route).is_some() || self.table.remote(route).is_some();
+            let exists = |route| self.registry.lookup(route).is_some() || self.table.remote(route).is_some();
             match () {
-                () if routes.iter().any(is) => Liveness::Now,
-                () if routes.iter().any(|route| self.had_lately(route)) => Liveness::Lately,
-                () => Liveness::No,
+                () if routes.iter().any(exists) => Liveness::Live,
+                () if routes.iter().any(|route| self.had_upstream_recently(route)) => Liveness::Recent,
+                () => Liveness::Absent,
             }
         };
-        resolve::resolve(self.table.names(), &lives, tenant, asked)
+        resolve::resolve(self.table.names(), &liveness, tenant, requested)
     }
 
     /// An upstream of the endpoint that speaks the protocol and was not tried; the request counts as in flight there.
     /// Waits up to the grace where the endpoint had one a moment ago, so that an agent that reconnects loses no
     /// request; and where this node has just started and does not know yet what others have.
     pub(crate) async fn select(&self, route: &RouteKey, criteria: Criteria<'_>) -> Option<InFlight> {
-        let knows = self.knows.load(Relaxed);
-        self.soon(route, !knows, || self.pick(route, criteria), || self.is_full(route, criteria.tried)).await
+        let has_joined = self.has_joined.load(Relaxed);
+        self.pick_or_wait(route, !has_joined, || self.pick(route, criteria), || self.is_full(route, criteria.excluded)).await
     }
 
-    /// What `pick` finds, now or within the grace; nothing any more once it is `in_vain`. `anyway`: it waits even if the
+    /// What `pick` finds, now or within the grace; nothing any more once it is `give_up`. `anyway`: it waits even if the
     /// endpoint had no upstream a moment ago.
-    async fn soon(
+    async fn pick_or_wait(
         &self,
         route: &RouteKey,
-        anyway: bool,
+        always_wait: bool,
         pick: impl Fn() -> Option<InFlight>,
-        in_vain: impl Fn() -> bool,
+        give_up: impl Fn() -> bool,
     ) -> Option<InFlight> {
-        if let Some(there) = pick() {
-            self.recent.saw(route);
-            return Some(there);
+        if let Some(upstream) = pick() {
+            self.recent.touch(route);
+            return Some(upstream);
         }
-        let may_come = anyway || self.had_lately(route);
-        if self.grace.is_zero() || !may_come {
+        let may_appear = always_wait || self.had_upstream_recently(route);
+        if self.grace.is_zero() || !may_appear {
             return None;
         }
         // Boxed: requests that find an upstream at once, which are nearly all, have no room for waiting.
-        Box::pin(self.wait(route, pick, in_vain)).await
+        Box::pin(self.wait(route, pick, give_up)).await
     }
 
     /// Had the endpoint an upstream a moment ago? Known from its last request, or, if nobody has asked for long, from
     /// when its last listener left.
-    fn had_lately(&self, route: &RouteKey) -> bool {
-        let left = || self.table.gone_for(&route.endpoint).is_some_and(|gone| gone < recent::MEMORY);
-        self.recent.contains(route) || left()
+    fn had_upstream_recently(&self, route: &RouteKey) -> bool {
+        let left_recently = || self.table.gone_for(&route.endpoint).is_some_and(|gone| gone < recent::RETENTION);
+        self.recent.contains(route) || left_recently()
     }
 
     /// What `pick` finds within the grace.
@@ -163,7 +163,7 @@ impl Router {
         &self,
         route: &RouteKey,
         pick: impl Fn() -> Option<InFlight>,
-        in_vain: impl Fn() -> bool,
+        give_up: impl Fn() -> bool,
     ) -> Option<InFlight> {
         let deadline = Instant::now() + self.grace;
         // Before looking again: a change between the two would be slept through.
@@ -171,11 +171,11 @@ impl Router {
         let mut remote = self.table.subscribe_changes();
         let mut links = self.links.subscribe();
         loop {
-            if let Some(there) = pick() {
-                self.recent.saw(route);
-                return Some(there);
+            if let Some(upstream) = pick() {
+                self.recent.touch(route);
+                return Some(upstream);
             }
-            if in_vain() {
+            if give_up() {
                 return None;
             }
             let changed = async {
@@ -195,13 +195,13 @@ impl Router {
     pub(crate) fn no_upstream_reason(
         &self,
         route: &RouteKey,
-        tried: &[Exclusion],
+        excluded: &[Exclusion],
     ) -> (Failure, Option<Duration>) {
         let other = route.other_protocol();
         let has_other = || self.registry.lookup(&other).is_some() || self.table.remote(&other).is_some();
-        let why = match route.protocol {
-            _ if self.is_full(route, tried) => Failure::TunnelOverloaded,
-            _ if !tried.is_empty() => Failure::Unreachable,
+        let failure = match route.protocol {
+            _ if self.is_full(route, excluded) => Failure::TunnelOverloaded,
+            _ if !excluded.is_empty() => Failure::Unreachable,
             _ if self.table.remote(route).is_some() || self.table.is_unreachable(route) => {
                 Failure::NodeUnreachable
             }
@@ -212,29 +212,29 @@ impl Router {
             Protocol::Tcp => Failure::NotTcp,
             Protocol::Http => Failure::NotHttp,
         };
-        (why, None)
+        (failure, None)
     }
 
     /// Are there upstreams that would take a request, had their tunnels, or the links to their nodes, not as many as they
     /// may have? Nobody waits for one to be free: the places before it ([`crate::config::LimitsConfig`]) have a queue.
-    fn is_full(&self, route: &RouteKey, tried: &[Exclusion]) -> bool {
-        let full = |target: &Target| target.is_full() && is_untried(tried, target, None);
+    fn is_full(&self, route: &RouteKey, excluded: &[Exclusion]) -> bool {
+        let full = |target: &Target| target.is_full() && is_eligible(excluded, target, None);
         let local = self.registry.lookup(route);
         let mut local = local.iter().flat_map(|all| all.iter());
         let remote = self.table.remote(route);
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
-        local.any(|one| full(&one.target))
-            || remote.any(|there| self.links.target(&there.node).is_some_and(|link| full(&link)))
+        local.any(|upstream| full(&upstream.target))
+            || remote.any(|peer| self.links.target(&peer.node).is_some_and(|link| full(&link)))
     }
 
     /// How long ago the last listener of an endpoint left, or of a wildcard that it is below. Returns `None` if this
     /// node has seen none.
     fn gone_for(&self, endpoint: &EndpointKey) -> Option<Duration> {
         let has_wildcards = self.table.names().has_wildcards();
-        let wild = has_wildcards.then(|| endpoint.endpoint.wildcards()).into_iter().flatten();
-        let wild = wild.filter_map(|pattern| pattern.parse().ok());
-        let wild = wild.map(|id| EndpointKey { tenant: endpoint.tenant.clone(), endpoint: id });
-        let all = std::iter::once(endpoint.clone()).chain(wild);
+        let wildcards = has_wildcards.then(|| endpoint.endpoint.wildcards()).into_iter().flatten();
+        let wildcards = wildcards.filter_map(|pattern| pattern.parse().ok());
+        let wildcards = wildcards.map(|id| EndpointKey { tenant: endpoint.tenant.clone(), endpoint: id });
+        let all = std::iter::once(endpoint.clone()).chain(wildcards);
         all.filter_map(|endpoint| self.table.gone_for(&endpoint)).min()
     }
 
@@ -249,15 +249,15 @@ impl Router {
     }
 
     /// Where there are upstreams that were not tried, and are not doubted.
-    pub(crate) fn alternatives(&self, route: &RouteKey, tried: &[Exclusion]) -> Alternatives {
-        let fresh = |target: &Target| is_fresh(tried, target, None) && !target.is_suspect();
+    pub(crate) fn alternatives(&self, route: &RouteKey, excluded: &[Exclusion]) -> Alternatives {
+        let available = |target: &Target| is_available(excluded, target, None) && !target.is_suspect();
         let local = self.registry.lookup(route);
         let mut local = local.iter().flat_map(|all| all.iter());
         let remote = self.table.remote(route);
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
         Alternatives {
-            here: local.any(|one| fresh(&one.target)),
-            away: remote.any(|there| self.way(&there.node, tried).is_some_and(|way| way.good)),
+            local: local.any(|upstream| available(&upstream.target)),
+            remote: remote.any(|peer| self.path_to(&peer.node, excluded).is_some_and(|path| path.good)),
         }
     }
 
@@ -268,28 +268,28 @@ impl Router {
         &self,
         route: &RouteKey,
         criteria: Criteria<'_>,
-        resend: Resend,
+        remote_retry: RemoteRetry,
     ) -> Option<InFlight> {
-        let in_vain = || self.table.remote(route).is_some() || self.is_full(route, criteria.tried);
-        self.soon(route, false, || self.pick_local(route, criteria, resend), in_vain).await
+        let give_up = || self.table.remote(route).is_some() || self.is_full(route, criteria.excluded);
+        self.pick_or_wait(route, false, || self.pick_local(route, criteria, remote_retry), give_up).await
     }
 
     /// The link to a node, for a stream that another node wants passed on to it.
     pub(crate) fn link(&self, node: &NodeId) -> Option<InFlight> {
         let (target, _) =
-            self.links.named(node).filter(|(target, good)| *good && is_fresh(&[], target, None))?;
-        Some(InFlight::away(target, Load::default(), None))
+            self.links.by_id(node).filter(|(target, good)| *good && is_available(&[], target, None))?;
+        Some(InFlight::remote(target, Load::default(), None))
     }
 }
 
 /// Does the target take one more request, and was it not tried that way?
-fn is_fresh(tried: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
-    !target.is_full() && is_untried(tried, target, through)
+fn is_available(excluded: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
+    !target.is_full() && is_eligible(excluded, target, through)
 }
 
 /// The same, be it full or not.
-fn is_untried(tried: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
-    target.accepts() && !tried.iter().any(|way| way.is(target.id(), through.map(|node| &node.id)))
+fn is_eligible(excluded: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
+    target.accepts() && !excluded.iter().any(|exclusion| exclusion.matches(target.id(), through.map(|node| &node.id)))
 }
 
 /// Waits for a change; for ever if there can be none any more.

@@ -27,7 +27,7 @@ pub(crate) struct OutlierConfig {
     /// The share of requests that failed within the window. 0: however many.
     pub rate: f64,
     /// Requests in the window below which the share says nothing.
-    pub least: u64,
+    pub min_requests: u64,
     /// How far back the share looks.
     pub window: Duration,
     /// How long for, the first time.
@@ -65,27 +65,27 @@ pub(crate) enum Outcome {
 pub(crate) struct Health {
     streak: u32,
     /// The counter of good answers at the last failure.
-    served: u64,
+    successes: u64,
     /// The failures in the window: when, and that counter then.
     recent: VecDeque<(Instant, u64)>,
     /// How often it was set aside without having been well for long in between.
-    times: u32,
+    ejection_count: u32,
     /// When it last came back. Well for longer than [`OutlierConfig::max`], it begins with the shortest time again.
-    back: Option<Instant>,
-    out: Option<Ejection>,
+    recovered_at: Option<Instant>,
+    ejection: Option<Ejection>,
 }
 
 /// An upstream that is set aside.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ejection {
     /// The fault of the last request or trial.
-    pub why: Fault,
+    pub fault: Fault,
     /// When it was set aside first. Failed trials do not change it.
     pub since: Instant,
     /// When a request tries it again.
     pub until: Instant,
     /// How long this time lasts.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// A request tries it now.
     pub probing: bool,
 }
@@ -94,7 +94,7 @@ pub(crate) struct Ejection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HealthState {
     /// Any request may.
-    In,
+    Healthy,
     /// Not while there is another.
     Ejected,
     /// One may, to see whether it works again. It has been waiting for one for so long.
@@ -118,8 +118,8 @@ impl Fault {
 
 impl Outcome {
     /// Judges an answer. `blame` is its agent's, if that has answered instead of the service.
-    pub(crate) fn of(status: StatusCode, blame: Option<FailureClass>, rules: &OutlierConfig) -> Outcome {
-        match (blame, status) {
+    pub(crate) fn of(status: StatusCode, class: Option<FailureClass>, rules: &OutlierConfig) -> Outcome {
+        match (class, status) {
             (Some(FailureClass::NotReached), _) => Outcome::Bad(Fault::Unreachable),
             (Some(FailureClass::Timeout), _) => Outcome::Bad(Fault::Timeout),
             (Some(FailureClass::Broken), _) => Outcome::Bad(Fault::Broken),
@@ -142,103 +142,103 @@ impl Health {
     pub(crate) fn failed(
         &mut self,
         fault: Fault,
-        (sent, served): (u64, u64),
+        (successes_at_send, successes): (u64, u64),
         now: Instant,
         rules: &OutlierConfig,
-        may: impl FnOnce() -> bool,
+        may_eject: impl FnOnce() -> bool,
     ) -> bool {
-        if self.out.is_some() {
+        if self.ejection.is_some() {
             return false; // sent before it was, or for want of another
         }
-        if served != self.served {
+        if successes != self.successes {
             self.streak = 0;
-            self.served = served;
+            self.successes = successes;
         }
         // Not one good answer for as long as this request has waited: that is as much as several refusals, and has
         // cost its client far more.
-        let dumb = fault == Fault::Timeout && sent == served;
-        self.streak = self.streak.saturating_add(if dumb { rules.consecutive.max(1) } else { 1 });
-        self.recent.push_back((now, served));
+        let unresponsive = fault == Fault::Timeout && successes_at_send == successes;
+        self.streak = self.streak.saturating_add(if unresponsive { rules.consecutive.max(1) } else { 1 });
+        self.recent.push_back((now, successes));
         while self.recent.len() > MAX_RECENT
             || self.recent.front().is_some_and(|(at, _)| now.duration_since(*at) > rules.window)
         {
             self.recent.pop_front();
         }
         let streak = rules.consecutive > 0 && self.streak >= rules.consecutive;
-        if !(streak || self.fails_too_often(served, rules)) || !may() {
+        if !(streak || self.exceeds_failure_rate(successes, rules)) || !may_eject() {
             return false;
         }
-        if self.back.is_none_or(|back| now.duration_since(back) > rules.max) {
-            self.times = 0;
+        if self.recovered_at.is_none_or(|recovered_at| now.duration_since(recovered_at) > rules.max) {
+            self.ejection_count = 0;
         }
-        self.set_aside(fault, now, now, rules);
+        self.eject(fault, now, now, rules);
         true
     }
 
-    fn fails_too_often(&self, served: u64, rules: &OutlierConfig) -> bool {
+    fn exceeds_failure_rate(&self, successes: u64, rules: &OutlierConfig) -> bool {
         let Some((_, before)) = self.recent.front() else { return false };
         let failed = self.recent.len() as u64;
-        let all = failed + served.saturating_sub(*before);
-        rules.rate > 0.0 && all >= rules.least && failed as f64 >= rules.rate * all as f64
+        let all = failed + successes.saturating_sub(*before);
+        rules.rate > 0.0 && all >= rules.min_requests && failed as f64 >= rules.rate * all as f64
     }
 
-    fn set_aside(&mut self, why: Fault, since: Instant, now: Instant, rules: &OutlierConfig) {
+    fn eject(&mut self, fault: Fault, since: Instant, now: Instant, rules: &OutlierConfig) {
         // After 16 doublings `max` counts in any case, and the shift must not overflow.
-        let doubled = rules.base.saturating_mul(1 << self.times.min(16));
-        let lasts = doubled.min(rules.max);
-        self.times = self.times.saturating_add(1);
+        let doubled = rules.base.saturating_mul(1 << self.ejection_count.min(16));
+        let duration = doubled.min(rules.max);
+        self.ejection_count = self.ejection_count.saturating_add(1);
         self.streak = 0;
         self.recent.clear();
-        self.out = Some(Ejection { why, since, until: now + lasts, lasts, probing: false });
+        self.ejection = Some(Ejection { fault, since, until: now + duration, duration, probing: false });
     }
 
     /// Whether requests may go there now.
-    pub(crate) fn standing(&self, now: Instant) -> HealthState {
-        match self.out {
-            None => HealthState::In,
-            Some(out) if out.probing || now < out.until => HealthState::Ejected,
-            Some(out) => HealthState::HalfOpen(now.duration_since(out.until)),
+    pub(crate) fn state(&self, now: Instant) -> HealthState {
+        match self.ejection {
+            None => HealthState::Healthy,
+            Some(ejection) if ejection.probing || now < ejection.until => HealthState::Ejected,
+            Some(ejection) => HealthState::HalfOpen(now.duration_since(ejection.until)),
         }
     }
 
     /// Why it is set aside, and until when.
-    pub(crate) fn out(&self) -> Option<Ejection> {
-        self.out
+    pub(crate) fn ejection(&self) -> Option<Ejection> {
+        self.ejection
     }
 
     /// A request tries it, if it is due: for so long, at most. It ends with one of the three that follow.
     pub(crate) fn begin_probe(&mut self, now: Instant) -> Option<Duration> {
-        let out = self.out.as_mut().filter(|out| !out.probing && now >= out.until)?;
-        out.probing = true;
-        Some(out.lasts)
+        let ejection = self.ejection.as_mut().filter(|ejection| !ejection.probing && now >= ejection.until)?;
+        ejection.probing = true;
+        Some(ejection.duration)
     }
 
     /// The service has answered the trial well: it is in again.
     pub(crate) fn probe_passed(&mut self, now: Instant) {
-        if self.out.take().is_some() {
-            self.back = Some(now);
+        if self.ejection.take().is_some() {
+            self.recovered_at = Some(now);
         }
     }
 
     /// It still does not work: aside for twice as long.
     pub(crate) fn probe_failed(&mut self, fault: Fault, now: Instant, rules: &OutlierConfig) {
-        if let Some(out) = self.out {
-            self.set_aside(fault, out.since, now, rules);
+        if let Some(ejection) = self.ejection {
+            self.eject(fault, ejection.since, now, rules);
         }
     }
 
     /// The request ended before it could tell: the next one does.
     pub(crate) fn probe_ended(&mut self) {
-        if let Some(out) = &mut self.out {
-            out.probing = false;
+        if let Some(ejection) = &mut self.ejection {
+            ejection.probing = false;
         }
     }
 }
 
-/// May one more be set aside, of `all` upstreams of an endpoint of which `out` are? Half of them have to stay: what
+/// May one more be set aside, of `all` upstreams of an endpoint of which `ejected` are? Half of them have to stay: what
 /// is wrong with more is not theirs alone, and the rest could not carry the load.
-pub(crate) fn has_room(all: u64, out: u64) -> bool {
-    (out + 1) * 2 <= all
+pub(crate) fn within_ejection_limit(all: u64, ejected: u64) -> bool {
+    (ejected + 1) * 2 <= all
 }
 
 #[cfg(test)]
@@ -254,7 +254,7 @@ mod tests {
         OutlierConfig {
             consecutive: 5,
             rate: 0.5,
-            least: 20,
+            min_requests: 20,
             window: 30 * SECOND,
             base: SECOND,
             max: 60 * SECOND,
@@ -263,13 +263,13 @@ mod tests {
     }
 
     /// Fails it that often in a row; how many failures it took until it was set aside.
-    fn fail(health: &mut Health, fault: Fault, now: Instant, most: u32) -> Option<u32> {
-        let served = health.served + 1;
-        (1..=most).find(|_| health.failed(fault, (0, served), now, &rules(), || true))
+    fn fail(health: &mut Health, fault: Fault, now: Instant, max: u32) -> Option<u32> {
+        let successes = health.successes + 1;
+        (1..=max).find(|_| health.failed(fault, (0, successes), now, &rules(), || true))
     }
 
     #[test]
-    fn five_failures_in_a_row_or_a_silence_set_it_aside() {
+    fn consecutive_failures_or_an_unresponsive_service_eject() {
         let now = Instant::now();
         for fault in Fault::ALL {
             assert_eq!(fail(&mut Health::default(), fault, now, 9), Some(5), "{fault:?}");
@@ -283,86 +283,86 @@ mod tests {
     }
 
     #[test]
-    fn a_good_answer_in_between_ends_the_streak_but_not_the_share() {
+    fn success_resets_the_streak_but_not_the_failure_rate() {
         let (mut health, now) = (Health::default(), Instant::now());
         // Two of three fail: never three in a row, but too many.
         let failures = (0..60u64).filter(|n| n % 3 != 0);
-        let served = |n: u64| n / 3 + 1;
-        let out = failures
+        let successes = |n: u64| n / 3 + 1;
+        let ejected_at = failures
             .clone()
-            .position(|n| health.failed(Fault::Status, (0, served(n)), now, &rules(), || true));
-        assert_eq!(out.map(|at| at + 1), Some(14), "14 of 20, the first of them being a failure");
+            .position(|n| health.failed(Fault::Status, (0, successes(n)), now, &rules(), || true));
+        assert_eq!(ejected_at.map(|at| at + 1), Some(14), "14 of 20, the first of them being a failure");
         // One of three: never.
         let mut health = Health::default();
         assert!((0..500).all(|n| !health.failed(Fault::Status, (0, n * 2), now, &rules(), || true)));
         // What is older than the window does not count: 31 requests in 30 s are too few here.
-        let (mut health, many) = (Health::default(), OutlierConfig { least: 40, ..rules() });
-        let out = |n| health.failed(Fault::Status, (0, u64::from(n)), now + SECOND * 2 * n, &many, || true);
-        assert!(!(0..300).any(out));
+        let (mut health, many) = (Health::default(), OutlierConfig { min_requests: 40, ..rules() });
+        let ejects = |n| health.failed(Fault::Status, (0, u64::from(n)), now + SECOND * 2 * n, &many, || true);
+        assert!(!(0..300).any(ejects));
     }
 
     #[test]
-    fn each_time_takes_twice_as_long_and_one_request_tries_first() {
+    fn ejection_time_doubles_and_one_probe_runs_at_a_time() {
         let (mut health, mut now) = (Health::default(), Instant::now());
         let start = now;
         assert_eq!(fail(&mut health, Fault::Unreachable, now, 5), Some(5));
         for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
-            assert_eq!(health.standing(now), HealthState::Ejected);
+            assert_eq!(health.state(now), HealthState::Ejected);
             assert_eq!(health.begin_probe(now), None, "not before its time");
             now += SECOND * expected;
-            assert_eq!(health.standing(now), HealthState::HalfOpen(Duration::ZERO));
+            assert_eq!(health.state(now), HealthState::HalfOpen(Duration::ZERO));
             assert_eq!(health.begin_probe(now), Some(SECOND * expected));
             assert_eq!(
-                (health.begin_probe(now), health.standing(now)),
+                (health.begin_probe(now), health.state(now)),
                 (None, HealthState::Ejected),
                 "one at a time"
             );
             health.probe_failed(Fault::Timeout, now, &rules());
         }
-        let out = health.out().map(|out| (out.why, out.since == start));
-        assert_eq!(out, Some((Fault::Timeout, true)));
+        let ejection = health.ejection().map(|ejection| (ejection.fault, ejection.since == start));
+        assert_eq!(ejection, Some((Fault::Timeout, true)));
         now += SECOND * 60;
         assert!(health.begin_probe(now).is_some());
         health.probe_ended();
         assert_eq!(
-            health.standing(now),
+            health.state(now),
             HealthState::HalfOpen(Duration::ZERO),
             "it told nothing: the next one does"
         );
         assert!(health.begin_probe(now).is_some());
         health.probe_passed(now);
-        assert_eq!(health.standing(now), HealthState::In);
+        assert_eq!(health.state(now), HealthState::Healthy);
         // Soon again: as long as before. After a good minute: the shortest time.
-        let lasts = |health: &Health| health.out().map(|out| out.lasts);
+        let duration = |health: &Health| health.ejection().map(|ejection| ejection.duration);
         assert_eq!(fail(&mut health, Fault::Status, now + SECOND, 5), Some(5));
-        assert_eq!(lasts(&health), Some(60 * SECOND));
+        assert_eq!(duration(&health), Some(60 * SECOND));
         now += SECOND * 61;
         assert!(health.begin_probe(now).is_some());
         health.probe_passed(now);
         assert_eq!(fail(&mut health, Fault::Status, now + 61 * SECOND, 5), Some(5));
-        assert_eq!(lasts(&health), Some(SECOND));
+        assert_eq!(duration(&health), Some(SECOND));
     }
 
     #[test]
-    fn without_room_it_stays_and_goes_when_there_is() {
+    fn ejection_waits_until_the_limit_allows_it() {
         let (mut health, now) = (Health::default(), Instant::now());
         assert!((0..50).all(|_| !health.failed(Fault::Status, (0, 0), now, &rules(), || false)));
         assert!(health.failed(Fault::Status, (0, 0), now, &rules(), || true));
-        for (all, out, room) in
+        for (all, ejected, allowed) in
             [(0, 0, false), (1, 0, false), (2, 0, true), (2, 1, false), (5, 1, true), (5, 2, false)]
         {
-            assert_eq!(has_room(all, out), room, "{out} of {all}");
+            assert_eq!(within_ejection_limit(all, ejected), allowed, "{ejected} of {all}");
         }
     }
 
     #[test]
-    fn answers_are_judged_by_who_gave_them() {
+    fn outcome_depends_on_status_and_failure_class() {
         let plain = rules();
         let strict = OutlierConfig { eject_on_5xx: true, ..rules() };
-        let record = |status: u16, blame, rules| {
-            Outcome::of(StatusCode::from_u16(status).unwrap_or_default(), blame, rules)
+        let record = |status: u16, class, rules| {
+            Outcome::of(StatusCode::from_u16(status).unwrap_or_default(), class, rules)
         };
-        for (status, verdict) in [
+        for (status, outcome) in [
             (200, Outcome::Good),
             (404, Outcome::Good),
             (500, Outcome::Good),
@@ -370,7 +370,7 @@ mod tests {
             (503, Outcome::Bad(Fault::Status)),
             (504, Outcome::Bad(Fault::Status)),
         ] {
-            assert_eq!(record(status, None, &plain), verdict, "{status}");
+            assert_eq!(record(status, None, &plain), outcome, "{status}");
         }
         assert_eq!(record(500, None, &strict), Outcome::Bad(Fault::Status));
         assert_eq!((record(501, None, &strict), record(505, None, &strict)), (Outcome::Good, Outcome::Good));
@@ -383,20 +383,20 @@ mod tests {
     /// Whatever happens in whatever order: aside never for longer than the rules say, never two trials at once,
     /// and a service that works again is back after one request.
     #[test]
-    fn whatever_happens_the_states_stay_sound() {
+    fn invariants_hold_for_random_events() {
         for seed in 0..500 {
             let mut rng = StdRng::seed_from_u64(seed);
             let (rules, mut now) = (rules(), Instant::now());
-            let (mut health, mut served, mut probing) = (Health::default(), 0, false);
+            let (mut health, mut successes, mut probing) = (Health::default(), 0, false);
             for _ in 0..300 {
                 now += Duration::from_millis(rng.random_range(0..3000));
                 let fault = Fault::ALL[rng.random_range(0..Fault::ALL.len())];
                 match rng.random_range(0..6) {
-                    0 => served += rng.random_range(0..10),
+                    0 => successes += rng.random_range(0..10),
                     1 | 2 => {
-                        let sent = served - served.min(rng.random_range(0..3));
-                        let room = rng.random_bool(0.7);
-                        health.failed(fault, (sent, served), now, &rules, || room);
+                        let successes_at_send = successes - successes.min(rng.random_range(0..3));
+                        let allowed = rng.random_bool(0.7);
+                        health.failed(fault, (successes_at_send, successes), now, &rules, || allowed);
                     }
                     3 => {
                         let begun = health.begin_probe(now);
@@ -413,18 +413,18 @@ mod tests {
                     }
                     _ => {}
                 }
-                if let Some(out) = health.out() {
-                    assert!(out.lasts >= rules.base && out.lasts <= rules.max, "seed {seed}: {out:?}");
-                    assert!(out.until <= now + rules.max && out.probing == probing, "seed {seed}: {out:?}");
+                if let Some(ejection) = health.ejection() {
+                    assert!(ejection.duration >= rules.base && ejection.duration <= rules.max, "seed {seed}: {ejection:?}");
+                    assert!(ejection.until <= now + rules.max && ejection.probing == probing, "seed {seed}: {ejection:?}");
                 }
                 assert!(health.recent.len() <= MAX_RECENT);
             }
-            if health.out().is_some() {
+            if health.ejection().is_some() {
                 now += rules.max;
                 assert!(probing || health.begin_probe(now).is_some(), "seed {seed}");
                 health.probe_passed(now);
             }
-            assert_eq!(health.standing(now), HealthState::In, "seed {seed}");
+            assert_eq!(health.state(now), HealthState::Healthy, "seed {seed}");
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use piko_cluster::Load;
 use rand::Rng as _;
 
-use super::affinity::{Key, Rings, Seat};
+use super::affinity::{Key, Rings, RingMember};
 use super::target::Target;
 use super::upstream::Upstream;
 use crate::cluster::{RemoteNode, RemoteRoute};
@@ -17,19 +17,19 @@ pub(super) struct Candidate<'a> {
     pub(super) target: Arc<Target>,
     pub(super) weight: u32,
     pub(super) load: Load,
-    pub(super) place: Place<'a>,
+    pub(super) location: Location<'a>,
     /// The node that the link's far end passes the request on to.
     pub(super) through: Option<Arc<RemoteNode>>,
 }
 
 /// Where a candidate is, and what is known of it there.
-pub(super) enum Place<'a> {
+pub(super) enum Location<'a> {
     /// An agent of this node.
-    Here(Arc<Upstream>),
+    Local(Arc<Upstream>),
     /// The same. It was set aside, and a request is to find out whether it works again.
     HalfOpen(Arc<Upstream>),
     /// Another node, with these agents.
-    Away(&'a RemoteRoute),
+    Remote(&'a RemoteRoute),
 }
 
 /// The ways a request could take, the better ones apart.
@@ -38,21 +38,21 @@ pub(super) struct Choices<'a> {
     pub(super) good: Vec<Candidate<'a>>,
     /// For want of good ones: set aside, or on a tunnel that is doubted, but a request may do better there than
     /// nowhere.
-    pub(super) aside: Vec<Candidate<'a>>,
+    pub(super) fallback: Vec<Candidate<'a>>,
 }
 
 impl Candidate<'_> {
     /// The agents that it leads to. `own`: the seat of this node, where its agents are too many to have one each.
-    fn seats(&self, own: Option<Seat>) -> impl Iterator<Item = Seat> {
-        let (here, away) = match &self.place {
-            Place::Here(_) | Place::HalfOpen(_) => (own.or_else(|| self.agent()), None),
-            Place::Away(there) => (None, Some(Seat::of(there.node.id.as_str(), &there.listed))),
+    fn members(&self, local_member: Option<RingMember>) -> impl Iterator<Item = RingMember> {
+        let (local, remote) = match &self.location {
+            Location::Local(_) | Location::HalfOpen(_) => (local_member.or_else(|| self.agent()), None),
+            Location::Remote(peer) => (None, Some(RingMember::of(peer.node.id.as_str(), &peer.listed))),
         };
-        here.into_iter().chain(away.into_iter().flatten())
+        local.into_iter().chain(remote.into_iter().flatten())
     }
 
-    fn agent(&self) -> Option<Seat> {
-        self.target.kind().agent_key().map(Seat::Agent)
+    fn agent(&self) -> Option<RingMember> {
+        self.target.kind().agent_key().map(RingMember::Agent)
     }
 }
 
@@ -69,23 +69,23 @@ pub(super) fn by_load(mut candidates: Vec<Candidate<'_>>) -> Option<Candidate<'_
 pub(super) fn by_key<'a>(
     rings: &Rings,
     key: Key,
-    own: Option<Seat>,
+    local_member: Option<RingMember>,
     candidates: &mut Vec<Candidate<'a>>,
 ) -> Option<Candidate<'a>> {
-    let is_here = |one: &Candidate| matches!(one.place, Place::Here(_) | Place::HalfOpen(_));
-    let seats = candidates.iter().flat_map(|one| one.seats(own)).collect();
-    let mut owner = rings.owner(seats, key)?;
-    let among_own = own == Some(owner);
-    if among_own {
+    let is_local = |candidate: &Candidate| matches!(candidate.location, Location::Local(_) | Location::HalfOpen(_));
+    let members = candidates.iter().flat_map(|candidate| candidate.members(local_member)).collect();
+    let mut owner = rings.owner(members, key)?;
+    let owner_is_local = local_member == Some(owner);
+    if owner_is_local {
         // On the ring of all nodes this one has a single place. Which of its agents it is, a ring of theirs says.
         owner = rings.owner(candidates.iter().filter_map(Candidate::agent).collect(), key)?;
     }
-    let leads_there = |one: &Candidate| match among_own {
-        true => one.agent() == Some(owner),
-        false => one.seats(own).any(|seat| seat == owner),
+    let reaches_owner = |candidate: &Candidate| match owner_is_local {
+        true => candidate.agent() == Some(owner),
+        false => candidate.members(local_member).any(|member| member == owner),
     };
-    let ways = candidates.iter().enumerate().filter(|(_, one)| leads_there(one));
-    let (at, _) = ways.min_by_key(|(_, one)| (!is_here(one), one.load.load(Relaxed)))?;
+    let matching = candidates.iter().enumerate().filter(|(_, candidate)| reaches_owner(candidate));
+    let (at, _) = matching.min_by_key(|(_, candidate)| (!is_local(candidate), candidate.load.load(Relaxed)))?;
     Some(candidates.swap_remove(at))
 }
 
@@ -97,9 +97,9 @@ fn draw<'a>(candidates: &mut Vec<Candidate<'a>>) -> Option<Candidate<'a>> {
     }
     let mut at = rand::rng().random_range(0..total);
     let index = candidates.iter().position(|c| {
-        let here = at < u64::from(c.weight);
+        let hit = at < u64::from(c.weight);
         at = at.saturating_sub(u64::from(c.weight));
-        here
+        hit
     })?;
     Some(candidates.swap_remove(index))
 }

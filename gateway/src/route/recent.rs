@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use piko_wire::RouteKey;
 
 /// How long an endpoint counts as recent after its last request was routed.
-pub(super) const MEMORY: Duration = Duration::from_secs(30);
+pub(super) const RETENTION: Duration = Duration::from_secs(30);
 /// Endpoints remembered at most; old ones go first when it is reached.
 const CAPACITY: usize = 100_000;
 
@@ -26,7 +26,7 @@ impl Default for Recent {
 
 impl Recent {
     /// Notes that the endpoint has an upstream now.
-    pub(super) fn saw(&self, route: &RouteKey) {
+    pub(super) fn touch(&self, route: &RouteKey) {
         let now = self.now();
         if let Some(seen) = self.seen.read().get(route) {
             seen.store(now, Relaxed);
@@ -35,7 +35,7 @@ impl Recent {
         let mut seen = self.seen.write();
         if seen.len() >= CAPACITY {
             // `min`: another thread may have noted a later moment than this one's `now`.
-            seen.retain(|_, at| now - at.load(Relaxed).min(now) < MEMORY.as_millis() as u64);
+            seen.retain(|_, at| now - at.load(Relaxed).min(now) < RETENTION.as_millis() as u64);
         }
         // Still full: this endpoint is not remembered, and a request for it not kept waiting should its agent leave.
         if seen.len() < CAPACITY {
@@ -47,7 +47,7 @@ impl Recent {
     pub(super) fn contains(&self, route: &RouteKey) -> bool {
         let now = self.now();
         let seen = self.seen.read();
-        seen.get(route).is_some_and(|at| now - at.load(Relaxed).min(now) < MEMORY.as_millis() as u64)
+        seen.get(route).is_some_and(|at| now - at.load(Relaxed).min(now) < RETENTION.as_millis() as u64)
     }
 
     fn now(&self) -> u64 {

@@ -17,7 +17,7 @@ pub(crate) enum RequestedName<'a> {
     /// This very endpoint, by header, path or plugin.
     Exact(EndpointId),
     /// The part of a host before a configured domain: `my-endpoint`, or `bucket.s3`.
-    Under(&'a str),
+    Subdomain(&'a str),
     /// A whole host, of two labels or more: the first is the name, and any number may belong to a wildcard.
     Host(&'a str),
 }
@@ -74,10 +74,10 @@ fn names_another(host: &str, wildcard: &EndpointId, own: &EndpointId) -> bool {
 /// Has a name listeners, by whatever protocol?
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Liveness {
-    No,
+    Absent,
     /// Not now, but a moment ago: they are waited for.
-    Lately,
-    Now,
+    Recent,
+    Live,
 }
 
 /// Which listener a request means. Without one, what it would be called.
@@ -86,41 +86,41 @@ pub(super) enum Liveness {
 /// A host that names nothing, or what cannot be an endpoint.
 pub(super) fn resolve(
     names: &Names,
-    lives: &dyn Fn(&EndpointKey) -> Liveness,
+    liveness: &dyn Fn(&EndpointKey) -> Liveness,
     tenant: &Option<TenantId>,
-    asked: &RequestedName<'_>,
+    requested: &RequestedName<'_>,
 ) -> Result<Destination, Failure> {
-    match asked {
-        RequestedName::Exact(id) => Ok(by_name(names, lives, tenant, id)),
-        RequestedName::Under(name) => by_host(names, lives, tenant, (name, name), false),
+    match requested {
+        RequestedName::Exact(id) => Ok(by_name(names, liveness, tenant, id)),
+        RequestedName::Subdomain(name) => by_host(names, liveness, tenant, (name, name), false),
         RequestedName::Host(host) => {
-            by_host(names, lives, tenant, (host, host.split('.').next().unwrap_or_default()), true)
+            by_host(names, liveness, tenant, (host, host.split('.').next().unwrap_or_default()), true)
         }
     }
 }
 
 fn by_name(
     names: &Names,
-    lives: &dyn Fn(&EndpointKey) -> Liveness,
+    liveness: &dyn Fn(&EndpointKey) -> Liveness,
     tenant: &Option<TenantId>,
     id: &EndpointId,
 ) -> Destination {
     let exact = Destination::exact(EndpointKey { tenant: tenant.clone(), endpoint: id.clone() });
-    if !names.has_wildcards() || lives(&exact.endpoint) == Liveness::Now {
+    if !names.has_wildcards() || liveness(&exact.endpoint) == Liveness::Live {
         return exact;
     }
-    let wild = id.wildcards().flat_map(|pattern| {
+    let wildcards = id.wildcards().flat_map(|pattern| {
         let case_variants = names.case_variants(tenant, &pattern.to_ascii_lowercase());
         case_variants.into_iter().filter(move |name| name.as_str() == pattern)
     });
-    let wild = wild.map(|pattern| Destination { wildcard: Some(pattern), ..exact.clone() });
-    first(lives, std::iter::once(exact.clone()).chain(wild).collect()).unwrap_or(exact)
+    let wildcards = wildcards_for.map(|pattern| Destination { wildcard: Some(pattern), ..exact.clone() });
+    first_live(liveness, std::iter::once(exact.clone()).chain(wildcards).collect()).unwrap_or(exact)
 }
 
 /// `name`: what of the host is the endpoint's name. `whole`: where its domain begins is not known.
 fn by_host(
     names: &Names,
-    lives: &dyn Fn(&EndpointKey) -> Liveness,
+    liveness: &dyn Fn(&EndpointKey) -> Liveness,
     tenant: &Option<TenantId>,
     (host, name): (&str, &str),
     whole: bool,
@@ -139,25 +139,25 @@ fn by_host(
     let mut exact = names.case_variants(tenant, &lower);
     exact.push(plain.endpoint.endpoint.clone());
     exact.sort_by_key(|id| (id.as_str() != name, id.as_str() != lower, id.clone()));
-    let mut wanted: Vec<_> = exact.into_iter().map(of).collect();
+    let mut candidates: Vec<_> = exact.into_iter().map(of).collect();
     if names.has_wildcards() {
-        wanted.extend(wild(names, tenant, host, whole));
+        candidates.extend(wildcards_for(names, tenant, host, whole));
     }
-    if wanted.len() == 1 && one_label {
+    if candidates.len() == 1 && one_label {
         return Ok(plain);
     }
     // Several labels are nobody's name by themselves.
-    first(lives, wanted).or(one_label.then_some(plain)).ok_or(Failure::MissingEndpoint)
+    first_live(liveness, candidates).or(one_label.then_some(plain)).ok_or(Failure::MissingEndpoint)
 }
 
 /// The first that has a listener, else the first that had one a moment ago.
-fn first(lives: &dyn Fn(&EndpointKey) -> Liveness, wanted: Vec<Destination>) -> Option<Destination> {
-    let is = |state| wanted.iter().find(|wanted| lives(&wanted.listener()) == state);
-    is(Liveness::Now).or_else(|| is(Liveness::Lately)).cloned()
+fn first_live(liveness: &dyn Fn(&EndpointKey) -> Liveness, candidates: Vec<Destination>) -> Option<Destination> {
+    let is = |state| candidates.iter().find(|candidate| liveness(&candidate.listener()) == state);
+    is(Liveness::Live).or_else(|| is(Liveness::Recent)).cloned()
 }
 
 /// The wildcards that a host may be under, those of most labels first.
-fn wild(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bool) -> Vec<Destination> {
+fn wildcards_for(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bool) -> Vec<Destination> {
     let lower = host.to_ascii_lowercase();
     let labels: Vec<&str> = lower.split('.').collect();
     if labels.len() > MAX_LABELS || labels.iter().any(|label| label.is_empty()) {
@@ -191,12 +191,12 @@ mod tests {
     use super::*;
 
     /// Registers some, and says where a request goes: the endpoint, and the listener that serves it.
-    fn go(registered: &[&str], asked: RequestedName<'_>) -> Result<(String, String), Failure> {
+    fn resolve_among(registered: &[&str], requested: RequestedName<'_>) -> Result<(String, String), Failure> {
         let names = Names::default();
         let keys: Vec<EndpointKey> = registered.iter().map(|name| name.parse().unwrap()).collect();
         keys.iter().for_each(|key| names.learn(key));
-        let lives = |key: &EndpointKey| if keys.contains(key) { Liveness::Now } else { Liveness::No };
-        let found = resolve(&names, &lives, &None, &asked)?;
+        let liveness = |key: &EndpointKey| if keys.contains(key) { Liveness::Live } else { Liveness::Absent };
+        let found = resolve(&names, &liveness, &None, &requested)?;
         Ok((found.endpoint.to_string(), found.listener().to_string()))
     }
 
@@ -209,21 +209,21 @@ mod tests {
     }
 
     #[test]
-    fn hosts_have_no_case_and_names_keep_theirs() {
+    fn only_hosts_are_case_insensitive() {
         let both = ["Shop", "shop", "SHOP"];
-        assert_eq!(go(&["shop"], RequestedName::Host("SHOP.Example.com")), to("shop", "shop"));
-        assert_eq!(go(&["Shop"], RequestedName::Host("shop.example.com")), to("Shop", "Shop"));
-        assert_eq!(go(&["Shop"], RequestedName::Under("sHOP")), to("Shop", "Shop"));
-        assert_eq!(go(&both, RequestedName::Under("SHOP")), to("SHOP", "SHOP"), "as it was written");
-        assert_eq!(go(&both, RequestedName::Under("sHoP")), to("shop", "shop"), "else in lower case");
-        assert_eq!(go(&["Shop", "SHOP"], RequestedName::Under("shop")), to("SHOP", "SHOP"), "else the first");
-        assert_eq!(go(&["Shop"], exact("shop")), to("shop", "shop"), "a header is exact");
-        assert_eq!(go(&[], RequestedName::Under("Nobody")), to("nobody", "nobody"));
-        assert_eq!(go(&["Shop"], RequestedName::Under("a b")), Err(Failure::InvalidEndpoint));
+        assert_eq!(resolve_among(&["shop"], RequestedName::Host("SHOP.Example.com")), to("shop", "shop"));
+        assert_eq!(resolve_among(&["Shop"], RequestedName::Host("shop.example.com")), to("Shop", "Shop"));
+        assert_eq!(resolve_among(&["Shop"], RequestedName::Subdomain("sHOP")), to("Shop", "Shop"));
+        assert_eq!(resolve_among(&both, RequestedName::Subdomain("SHOP")), to("SHOP", "SHOP"), "as it was written");
+        assert_eq!(resolve_among(&both, RequestedName::Subdomain("sHoP")), to("shop", "shop"), "else in lower case");
+        assert_eq!(resolve_among(&["Shop", "SHOP"], RequestedName::Subdomain("shop")), to("SHOP", "SHOP"), "else the first");
+        assert_eq!(resolve_among(&["Shop"], exact("shop")), to("shop", "shop"), "a header is exact");
+        assert_eq!(resolve_among(&[], RequestedName::Subdomain("Nobody")), to("nobody", "nobody"));
+        assert_eq!(resolve_among(&["Shop"], RequestedName::Subdomain("a b")), Err(Failure::InvalidEndpoint));
     }
 
     #[test]
-    fn the_longest_wildcard_wins_and_exact_names_before_it() {
+    fn exact_name_wins_then_longest_wildcard() {
         let all = ["*.s3", "*.eu.s3", "logs.s3", "*.S4"];
         for (host, endpoint, listener) in [
             ("photos.s3", "photos.s3", "*.s3"),
@@ -234,49 +234,49 @@ mod tests {
             ("x.s4", "x.s4", "*.S4"),
             ("s3", "s3", "s3"),
         ] {
-            assert_eq!(go(&all, RequestedName::Under(host)), to(endpoint, listener), "{host}");
+            assert_eq!(resolve_among(&all, RequestedName::Subdomain(host)), to(endpoint, listener), "{host}");
             if host != "logs.s3" && host != "s3" {
                 let whole = format!("{host}.example.com");
-                assert_eq!(go(&all, RequestedName::Host(&whole)), to(endpoint, listener), "{whole}");
+                assert_eq!(resolve_among(&all, RequestedName::Host(&whole)), to(endpoint, listener), "{whole}");
             }
         }
-        assert_eq!(go(&all, exact("photos.eu.s3")), to("photos.eu.s3", "*.eu.s3"));
-        assert_eq!(go(&all, exact("x.s4")), to("x.s4", "x.s4"), "a header is exact, here too");
-        assert_eq!(go(&all, RequestedName::Under("photos.other")), Err(Failure::MissingEndpoint));
+        assert_eq!(resolve_among(&all, exact("photos.eu.s3")), to("photos.eu.s3", "*.eu.s3"));
+        assert_eq!(resolve_among(&all, exact("x.s4")), to("x.s4", "x.s4"), "a header is exact, here too");
+        assert_eq!(resolve_among(&all, RequestedName::Subdomain("photos.other")), Err(Failure::MissingEndpoint));
         assert_eq!(
-            go(&["*.s3", "photos"], RequestedName::Host("photos.s3.example.com")),
+            resolve_among(&["*.s3", "photos"], RequestedName::Host("photos.s3.example.com")),
             to("photos", "photos")
         );
-        assert_eq!(go(&["a.b"], RequestedName::Under("a.b")), to("a.b", "a.b"));
+        assert_eq!(resolve_among(&["a.b"], RequestedName::Subdomain("a.b")), to("a.b", "a.b"));
         let long = format!("{}s3", "a.".repeat(60));
         assert_eq!(
-            go(&all, RequestedName::Under(&long)),
+            resolve_among(&all, RequestedName::Subdomain(&long)),
             Err(Failure::MissingEndpoint),
             "look-ups are bounded"
         );
     }
 
     #[test]
-    fn a_wildcard_that_has_just_gone_is_waited_for() {
+    fn recently_removed_wildcard_still_resolves() {
         let names = Names::default();
         names.learn(&"*.s3".parse().unwrap());
         names.forget(&"*.s3".parse().unwrap());
-        let lives = |key: &EndpointKey| match key.endpoint.as_str() {
-            "*.s3" => Liveness::Lately,
-            _ => Liveness::No,
+        let liveness = |key: &EndpointKey| match key.endpoint.as_str() {
+            "*.s3" => Liveness::Recent,
+            _ => Liveness::Absent,
         };
-        let found = resolve(&names, &lives, &None, &RequestedName::Host("photos.s3.example.com")).unwrap();
+        let found = resolve(&names, &liveness, &None, &RequestedName::Host("photos.s3.example.com")).unwrap();
         assert_eq!(found.listener().to_string(), "*.s3");
     }
 
     /// The service takes the bucket from `Host`: a token for one, named in a header, opened all.
     #[test]
-    fn a_wildcard_named_by_anything_but_the_host_has_to_be_permitted_whole() {
+    fn wildcard_not_selected_by_host_needs_full_permission() {
         let names = Names::default();
         names.learn(&"*.s3".parse().unwrap());
-        let lives = |key: &EndpointKey| if key.endpoint.is_wildcard() { Liveness::Now } else { Liveness::No };
-        let permitted = |asked, good: &[&str]| {
-            let found = resolve(&names, &lives, &None, &asked).unwrap();
+        let liveness = |key: &EndpointKey| if key.endpoint.is_wildcard() { Liveness::Live } else { Liveness::Absent };
+        let permitted = |requested, good: &[&str]| {
+            let found = resolve(&names, &liveness, &None, &requested).unwrap();
             found.all_permitted(|key| good.contains(&key.endpoint.as_str()))
         };
         assert!(permitted(RequestedName::Host("a.s3.example.com"), &["a.s3"]));
@@ -288,11 +288,11 @@ mod tests {
 
     /// A plugin let in who may see one bucket, named in a header, and the service showed another.
     #[test]
-    fn a_part_of_a_wildcard_is_not_asked_for_by_the_host_of_another() {
+    fn host_must_not_name_another_wildcard_endpoint() {
         let names = Names::default();
         names.learn(&"*.s3".parse().unwrap());
-        let lives = |key: &EndpointKey| if key.endpoint.is_wildcard() { Liveness::Now } else { Liveness::No };
-        let fits = |asked, host: &str| resolve(&names, &lives, &None, &asked).unwrap().fits_host(host);
+        let liveness = |key: &EndpointKey| if key.endpoint.is_wildcard() { Liveness::Live } else { Liveness::Absent };
+        let fits = |requested, host: &str| resolve(&names, &liveness, &None, &requested).unwrap().fits_host(host);
         for host in ["a.s3.example.com", "A.S3:8000", "a.s3", "localhost:8000", "s3.example.com", ""] {
             assert!(fits(exact("a.s3"), host), "{host}");
         }

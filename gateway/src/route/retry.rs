@@ -48,7 +48,7 @@ pub(crate) struct RetryFacts {
 
 /// May the request go to another upstream?
 pub(crate) fn may_retry(point: FailurePoint, request: RetryFacts) -> bool {
-    let may = match point {
+    let allowed = match point {
         FailurePoint::NothingSent | FailurePoint::Refused | FailurePoint::NotReached => {
             request.attempts < MAX_ATTEMPTS
         }
@@ -58,7 +58,7 @@ pub(crate) fn may_retry(point: FailurePoint, request: RetryFacts) -> bool {
         | FailurePoint::ProbeFailed => request.idempotent && request.attempts < MAX_REPEATS,
         FailurePoint::Reset | FailurePoint::ResponseStarted => false,
     };
-    may && request.replayable
+    allowed && request.replayable
 }
 
 #[cfg(test)]
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_cannot_be_done_twice_is_tried_again() {
+    fn retries_only_when_safe() {
         //                              idempotent  other
         let table = [
             (FailurePoint::NothingSent, true, true),
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_is_gone_or_the_last_try_ends_it() {
+    fn no_retry_without_body_or_after_last_attempt() {
         let known = [
             (FailurePoint::NothingSent, MAX_ATTEMPTS),
             (FailurePoint::Refused, MAX_ATTEMPTS),
@@ -97,10 +97,10 @@ mod tests {
             (FailurePoint::Suspect, MAX_REPEATS),
             (FailurePoint::ProbeFailed, MAX_REPEATS),
         ];
-        for (point, most) in known {
+        for (point, max) in known {
             let after = |attempts| RetryFacts { idempotent: true, replayable: true, attempts };
-            assert!(may_retry(point, after(most - 1)), "{point:?}");
-            assert!(!may_retry(point, after(most)), "{point:?}");
+            assert!(may_retry(point, after(max - 1)), "{point:?}");
+            assert!(!may_retry(point, after(max)), "{point:?}");
             assert!(!may_retry(point, RetryFacts { replayable: false, ..after(1) }), "{point:?}");
         }
     }

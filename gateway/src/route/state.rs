@@ -1,6 +1,6 @@
 //! What speaks for and against a way, whoever asks. Routing goes by it, and `explain.rs` tells it.
 
-use super::upstream::{Mark, Upstream};
+use super::upstream::{UpstreamStatus, Upstream};
 
 /// How a way stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub(crate) enum CandidateState {
     /// The agent or node is leaving, and takes no new requests.
     Leaving,
     /// Another node's agents have tunnels to this one, too, and are reached without a hop.
-    AlsoHere,
+    AlsoLocal,
     /// No link leads to the other node.
     NoLink,
 }
@@ -24,12 +24,12 @@ pub(crate) enum CandidateState {
 impl CandidateState {
     /// Of an upstream of this node.
     pub(crate) fn of(upstream: &Upstream) -> CandidateState {
-        match upstream.mark() {
+        match upstream.status() {
             _ if !upstream.target.accepts() => CandidateState::Leaving,
             _ if upstream.target.is_suspect() => CandidateState::Suspect,
-            Mark::In => CandidateState::Good,
-            Mark::HalfOpen => CandidateState::HalfOpen,
-            Mark::Ejected => CandidateState::Ejected,
+            UpstreamStatus::Healthy => CandidateState::Good,
+            UpstreamStatus::HalfOpen => CandidateState::HalfOpen,
+            UpstreamStatus::Ejected => CandidateState::Ejected,
         }
     }
 
@@ -41,7 +41,7 @@ impl CandidateState {
             CandidateState::Ejected => "set_aside",
             CandidateState::Suspect => "doubted",
             CandidateState::Leaving => "leaving",
-            CandidateState::AlsoHere => "also_here",
+            CandidateState::AlsoLocal => "also_here",
             CandidateState::NoLink => "no_link",
         }
     }

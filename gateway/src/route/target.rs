@@ -92,14 +92,14 @@ pub(crate) struct Target {
     id: TargetId,
     kind: Kind,
     /// The tunnel it began with, which ends with the target, and the worker that has it.
-    first: Transport,
-    first_worker: Option<usize>,
+    primary: Transport,
+    primary_worker: Option<usize>,
     /// By worker: the lanes that came after it. A request that takes its own worker's wakes no other thread
     /// and shares no lock with one.
     lanes: ArcSwap<Vec<Option<Transport>>>,
     inflight: AtomicUsize,
     /// The most requests that it may have in flight.
-    most: u32,
+    max_inflight: u32,
     leaving: AtomicBool,
 }
 
@@ -119,13 +119,13 @@ impl Targets {
     pub(crate) fn add(&self, kind: Kind, transport: impl Into<Transport>) -> Arc<Target> {
         let id = TargetId(self.next.fetch_add(1, Relaxed) + 1);
         let (inflight, leaving) = (AtomicUsize::new(0), AtomicBool::new(false));
-        let (lanes, first_worker) = (ArcSwap::default(), workers::current());
-        let most = match kind {
+        let (lanes, primary_worker) = (ArcSwap::default(), workers::current());
+        let max_inflight = match kind {
             Kind::Agent { .. } => self.per_tunnel,
             // It carries what is for all agents there: what each may have, its own node knows.
             Kind::Node { .. } => MAX_REQUESTS,
         };
-        Arc::new(Target { id, kind, first: transport.into(), first_worker, lanes, inflight, most, leaving })
+        Arc::new(Target { id, kind, primary: transport.into(), primary_worker, lanes, inflight, max_inflight, leaving })
     }
 }
 
@@ -142,28 +142,28 @@ impl Target {
 
     /// Opens streams on it: by the calling worker's own lane, where it has one.
     fn lane(&self) -> Lane {
-        let own = workers::current().and_then(|worker| self.lanes.load().get(worker)?.clone());
-        match own {
+        let worker_lane = workers::current().and_then(|worker| self.lanes.load().get(worker)?.clone());
+        match worker_lane {
             Some(transport) => Lane { transport, is_primary: false },
-            None => Lane { transport: self.first.clone(), is_primary: true },
+            None => Lane { transport: self.primary.clone(), is_primary: true },
         }
     }
 
     /// A sender for one stream, and the lane it is of. Where the worker's own has ended, and the worker has not seen that
     /// yet, the tunnel that the target began with takes its place: an agent that leaves would use up a request's tries.
     pub(crate) async fn open(&self) -> (Lane, Result<RequestSender, StreamError>) {
-        let own = self.lane();
-        let sender = own.transport.ready().await;
-        if own.is_primary || sender.is_ok() {
-            return (own, sender);
+        let worker_lane = self.lane();
+        let sender = worker_lane.transport.ready().await;
+        if worker_lane.is_primary || sender.is_ok() {
+            return (worker_lane, sender);
         }
-        let sender = self.first.ready().await;
-        (Lane { transport: self.first.clone(), is_primary: true }, sender)
+        let sender = self.primary.ready().await;
+        (Lane { transport: self.primary.clone(), is_primary: true }, sender)
     }
 
     /// Does that worker have a lane?
     pub(crate) fn has_lane(&self, worker: usize) -> bool {
-        self.first_worker == Some(worker) || self.lanes.load().get(worker).is_some_and(Option::is_some)
+        self.primary_worker == Some(worker) || self.lanes.load().get(worker).is_some_and(Option::is_some)
     }
 
     /// Gives a worker its lane until the guard drops. Returns `None` if it has one.
@@ -199,7 +199,7 @@ impl Target {
     /// Has it as many requests in flight as it may? Those that come at the same moment may all take the last place: h2 has
     /// room for them.
     pub(crate) fn is_full(&self) -> bool {
-        self.inflight() >= self.most as usize
+        self.inflight() >= self.max_inflight as usize
     }
 
     /// May new requests go there, if it is not full?
@@ -210,18 +210,18 @@ impl Target {
     /// Is it not certain that the other end is still there? By the lane that the calling worker would take.
     pub(crate) fn is_suspect(&self) -> bool {
         let lanes = self.lanes.load();
-        let own = workers::current().and_then(|worker| lanes.get(worker)?.as_ref());
-        own.unwrap_or(&self.first).is_suspect()
+        let worker_lane = workers::current().and_then(|worker| lanes.get(worker)?.as_ref());
+        worker_lane.unwrap_or(&self.primary).is_suspect()
     }
 
     /// How long the other end took to answer the last PING. Returns `None` before the first one.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        self.first.round_trip()
+        self.primary.round_trip()
     }
 
     /// Bytes on it, whatever lane they took. A tunnel counts them together with all others.
-    pub(crate) fn moved(&self) -> &Arc<ByteCounters> {
-        self.first.byte_counters()
+    pub(crate) fn byte_counters(&self) -> &Arc<ByteCounters> {
+        self.primary.byte_counters()
     }
 
     /// From now on, no new requests.
@@ -303,26 +303,26 @@ mod tests {
 
     /// A leaving agent closed its lanes before their workers saw it, and each try of a request took the same one.
     #[tokio::test]
-    async fn where_a_lane_has_ended_the_first_one_is_taken() {
+    async fn closed_lane_falls_back_to_the_primary() {
         let workers = Workers::start(NonZero::new(1).unwrap()).unwrap();
-        let (first, _goes_on) = tunnel().await;
-        let (lane, ends) = tunnel().await;
-        let target = Targets::new(2).add(Kind::Node { id: "far".parse().unwrap() }, first);
-        let takes = async || {
+        let (primary, _primary_driver) = tunnel().await;
+        let (lane, lane_driver) = tunnel().await;
+        let target = Targets::new(2).add(Kind::Node { id: "far".parse().unwrap() }, primary);
+        let open = async || {
             let target = target.clone();
             let opened = workers.next().spawn(async move { target.open().await });
             let (lane, sender) = opened.await.unwrap();
             (lane.is_primary, sender.is_ok())
         };
         let added = target.clone();
-        let _listed = workers.next().spawn(async move { added.add_lane(0, lane) }).await.unwrap().unwrap();
-        assert_eq!(takes().await, (false, true));
-        drop(ends);
-        assert_eq!(takes().await, (true, true));
+        let _guard = workers.next().spawn(async move { added.add_lane(0, lane) }).await.unwrap().unwrap();
+        assert_eq!(open().await, (false, true));
+        drop(lane_driver);
+        assert_eq!(open().await, (true, true));
     }
 
     #[tokio::test]
-    async fn a_tunnel_is_full_at_its_limit_and_a_link_at_the_most_there_is() {
+    async fn tunnel_and_link_are_full_at_their_limits() {
         let targets = Targets::new(2);
         let agent =
             Kind::Agent { addr: ([127, 0, 0, 1], 1).into(), agent_id: "a".into(), key: 1, version: None };

@@ -19,8 +19,8 @@ pub(crate) struct Upstream {
     pub(super) route: RouteKey,
     pub(super) load: Load,
     /// Good answers so far: a streak of failures is one in which this did not move.
-    pub(super) served: AtomicU64,
-    mark: AtomicU8,
+    pub(super) successes: AtomicU64,
+    status: AtomicU8,
     /// Its agent's probe says that the service does not work.
     down: AtomicBool,
     /// Allocated at the first failure: most upstreams never have one.
@@ -30,9 +30,9 @@ pub(crate) struct Upstream {
 /// An upstream's health as routing reads it, without a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Mark {
+pub(super) enum UpstreamStatus {
     /// Requests go there as to any other.
-    In,
+    Healthy,
     /// None does while there is another.
     Ejected,
     /// One request may try it.
@@ -41,14 +41,14 @@ pub(super) enum Mark {
 
 impl Upstream {
     pub(super) fn new(target: Arc<Target>, route: RouteKey) -> Arc<Upstream> {
-        let (load, served) = (Load::default(), AtomicU64::new(0));
-        let (mark, down) = (AtomicU8::new(Mark::In as u8), AtomicBool::new(false));
-        Arc::new(Upstream { target, route, load, served, mark, down, health: LazyLock::new(Box::default) })
+        let (load, successes) = (Load::default(), AtomicU64::new(0));
+        let (status, down) = (AtomicU8::new(UpstreamStatus::Healthy as u8), AtomicBool::new(false));
+        Arc::new(Upstream { target, route, load, successes, status, down, health: LazyLock::new(Box::default) })
     }
 
     /// The mark by requests and probe together.
-    pub(super) fn mark(&self) -> Mark {
-        if self.is_down() { Mark::Ejected } else { self.by_requests() }
+    pub(super) fn status(&self) -> UpstreamStatus {
+        if self.is_down() { UpstreamStatus::Ejected } else { self.passive_status() }
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -61,20 +61,20 @@ impl Upstream {
     }
 
     /// The mark by requests alone, whatever the probe says.
-    pub(super) fn by_requests(&self) -> Mark {
-        match self.mark.load(Relaxed) {
-            0 => Mark::In,
-            1 => Mark::Ejected,
-            _ => Mark::HalfOpen,
+    pub(super) fn passive_status(&self) -> UpstreamStatus {
+        match self.status.load(Relaxed) {
+            0 => UpstreamStatus::Healthy,
+            1 => UpstreamStatus::Ejected,
+            _ => UpstreamStatus::HalfOpen,
         }
     }
 
     /// Why requests have set it aside, and until when. Allocates no `health` for one that is well.
-    pub(super) fn out(&self) -> Option<Ejection> {
-        if self.by_requests() == Mark::In { None } else { self.health.lock().out() }
+    pub(super) fn ejection(&self) -> Option<Ejection> {
+        if self.passive_status() == UpstreamStatus::Healthy { None } else { self.health.lock().ejection() }
     }
 
-    pub(super) fn set_mark(&self, mark: Mark) {
-        self.mark.store(mark as u8, Relaxed);
+    pub(super) fn set_passive_status(&self, status: UpstreamStatus) {
+        self.status.store(status as u8, Relaxed);
     }
 }

@@ -51,7 +51,7 @@ impl Reporter {
                 tunnels.bundles.close(name);
                 continue;
             }
-            let linked = self.links.named(&node).is_some();
+            let linked = self.links.by_id(&node).is_some();
             let Some(permit) = self.permits.clone().try_acquire_owned().ok().filter(|_| linked) else {
                 continue;
             };

@@ -117,7 +117,7 @@ impl Explainer {
             Ok(RequestedName::Exact(id)) => {
                 format!("`x-piko-endpoint: {id}` names it and overrides the host")
             }
-            Ok(RequestedName::Under(name)) => {
+            Ok(RequestedName::Subdomain(name)) => {
                 let host = host.unwrap_or_default().split(':').next().unwrap_or_default();
                 let under = host.get(name.len() + 1..).unwrap_or_default();
                 format!("{name:?} is the part of the host before the domain {under}")
@@ -155,7 +155,7 @@ impl Explainer {
         explanation.served = candidates.iter().any(|candidate| {
             !matches!(
                 candidate.state,
-                CandidateState::Leaving | CandidateState::NoLink | CandidateState::AlsoHere
+                CandidateState::Leaving | CandidateState::NoLink | CandidateState::AlsoLocal
             )
         });
         explanation.candidates =

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::error::Failure;
 use crate::proxy::limiter::Usage;
-use crate::route::explain::{CandidateView, To};
+use crate::route::explain::{CandidateView, CandidateTarget};
 use crate::route::state::CandidateState;
 
 /// `GET /status/explain`.
@@ -77,15 +77,15 @@ impl Row {
     pub(super) fn of(candidate: CandidateView, local: &NodeId) -> Row {
         let (state, share, inflight) = (candidate.state.as_str(), round(candidate.share), candidate.inflight);
         match candidate.to {
-            To::Here { agent, addr, down, out } => {
-                let out = out.filter(|_| !down);
+            CandidateTarget::Local { agent, addr, down, ejection } => {
+                let ejection = ejection.filter(|_| !down);
                 let why = match candidate.state {
                     CandidateState::Good => "agent connected to this node".to_owned(),
                     CandidateState::Ejected if down => {
                         "the agent's health check reports the service as unhealthy".to_owned()
                     }
                     CandidateState::Ejected | CandidateState::HalfOpen => {
-                        let fault = out.map_or("failing", |(fault, _)| fault.as_str());
+                        let fault = ejection.map_or("failing", |(fault, _)| fault.as_str());
                         let next = if candidate.state == CandidateState::HalfOpen {
                             "; the next retryable request will probe it"
                         } else {
@@ -98,7 +98,7 @@ impl Row {
                     }
                     _ => "the agent is shutting down".to_owned(),
                 };
-                let tried_in_secs = out.map(|(_, left)| left.as_secs_f64().ceil() as u64);
+                let tried_in_secs = ejection.map(|(_, left)| left.as_secs_f64().ceil() as u64);
                 let (agent, addr) = (Some(agent), Some(addr.to_string()));
                 Row {
                     node: local.clone(),
@@ -112,18 +112,18 @@ impl Row {
                     tried_in_secs,
                 }
             }
-            To::Node { id, upstreams, aside, through } => {
+            CandidateTarget::Node { id, upstreams, ejected, through } => {
                 let by = through.map(|via| format!(" via node {via}")).unwrap_or_default();
                 let why = match candidate.state {
                     CandidateState::Good => {
-                        format!("agents connected to another node{by}; {aside} ejected there")
+                        format!("agents connected to another node{by}; {ejected} ejected there")
                     }
-                    CandidateState::AlsoHere => {
+                    CandidateState::AlsoLocal => {
                         "its agents are also connected to this node, so no hop is needed".to_owned()
                     }
                     CandidateState::NoLink => "no direct or relayed link to that node".to_owned(),
                     CandidateState::Suspect => "the link to that node is unresponsive".to_owned(),
-                    _ => format!("that node has ejected {aside} of its upstreams{by}"),
+                    _ => format!("that node has ejected {ejected} of its upstreams{by}"),
                 };
                 Row {
                     node: id,

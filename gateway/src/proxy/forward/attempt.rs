@@ -61,7 +61,7 @@ impl Attempt<'_> {
     /// Whether an untried, healthy upstream exists.
     pub(super) fn has_alternative(&self) -> bool {
         let alternatives = self.gateway.router.alternatives(self.route, &self.ctx.attempts.excluded);
-        alternatives.here || alternatives.away
+        alternatives.local || alternatives.remote
     }
 
     /// A gRPC deadline does not count against the service: clients with short deadlines could get it ejected.

@@ -18,7 +18,7 @@ pub(crate) async fn select_upstream(
         ctx.retried += start - previous;
     }
     let criteria =
-        Criteria { tried: &ctx.attempts.excluded, repeatable: ctx.repeatable, key: ctx.hash_key() };
+        Criteria { excluded: &ctx.attempts.excluded, repeatable: ctx.repeatable, key: ctx.hash_key() };
     let selected = gateway.router.select(route, criteria).await;
     ctx.queued += *ctx.attempt_started.insert(Instant::now()) - start;
     let Some(upstream) = selected else {

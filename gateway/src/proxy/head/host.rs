@@ -69,7 +69,7 @@ impl Domains {
             return None;
         }
         let name = match self.under(host.strip_suffix('.').unwrap_or(host)) {
-            Some((name, _)) => return (!name.is_empty()).then_some(RequestedName::Under(name)),
+            Some((name, _)) => return (!name.is_empty()).then_some(RequestedName::Subdomain(name)),
             None if self.restricted => return None,
             None => host.split_once('.')?.0,
         };
@@ -128,10 +128,10 @@ mod tests {
 
     #[test]
     fn configured_domains_restrict_hosts() {
-        assert_eq!(by_host("a.example.com", &["*.example.com"]), Ok(RequestedName::Under("a")));
+        assert_eq!(by_host("a.example.com", &["*.example.com"]), Ok(RequestedName::Subdomain("a")));
         let domains = [".Tunnel.example.com"];
-        assert_eq!(by_host("a.tunnel.EXAMPLE.com:80", &domains), Ok(RequestedName::Under("a")));
-        assert_eq!(by_host("A.b.tunnel.example.com", &domains), Ok(RequestedName::Under("A.b")));
+        assert_eq!(by_host("a.tunnel.EXAMPLE.com:80", &domains), Ok(RequestedName::Subdomain("a")));
+        assert_eq!(by_host("A.b.tunnel.example.com", &domains), Ok(RequestedName::Subdomain("A.b")));
         for none in ["tunnel.example.com", "a.other.com", ".tunnel.example.com"] {
             assert_eq!(by_host(none, &domains), Err(Failure::MissingEndpoint), "{none}");
         }
@@ -146,17 +146,17 @@ mod tests {
             let endpoint = find(&HeaderMap::new(), Some(host), &domains);
             (domains.tenant(host).map(TenantId::as_str), endpoint.ok())
         };
-        assert_eq!(find("a.example.com"), (None, Some(RequestedName::Under("a"))));
-        assert_eq!(find("a.ACME.example.com:80"), (Some("acme"), Some(RequestedName::Under("a"))));
-        assert_eq!(find("a.acme.example.com."), (Some("acme"), Some(RequestedName::Under("a"))));
+        assert_eq!(find("a.example.com"), (None, Some(RequestedName::Subdomain("a"))));
+        assert_eq!(find("a.ACME.example.com:80"), (Some("acme"), Some(RequestedName::Subdomain("a"))));
+        assert_eq!(find("a.acme.example.com."), (Some("acme"), Some(RequestedName::Subdomain("a"))));
         assert_eq!(
             find("a.shop.acme.example.com"),
-            (Some("shop"), Some(RequestedName::Under("a"))),
+            (Some("shop"), Some(RequestedName::Subdomain("a"))),
             "the longest domain wins"
         );
         assert_eq!(find("acme.example.com"), (Some("acme"), None), "not the default tenant's `acme`");
-        assert_eq!(find("a.b.acme.example.com"), (Some("acme"), Some(RequestedName::Under("a.b"))));
-        assert_eq!(find("a.notacme.example.com"), (None, Some(RequestedName::Under("a.notacme"))));
+        assert_eq!(find("a.b.acme.example.com"), (Some("acme"), Some(RequestedName::Subdomain("a.b"))));
+        assert_eq!(find("a.notacme.example.com"), (None, Some(RequestedName::Subdomain("a.notacme"))));
         assert_eq!(find("a.other.com"), (None, None));
         let domains = Domains::new(&[], tenants());
         assert_eq!(domains.tenant("a.other.com"), None);

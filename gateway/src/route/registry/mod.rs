@@ -20,10 +20,10 @@ use super::outlier;
 use super::outlier::{Fault, HealthState, Outcome, OutlierConfig};
 use crate::cluster::{Listing, MAX_AGENTS, Table};
 use crate::route::target::Target;
-use crate::route::upstream::{Mark, Upstream};
+use crate::route::upstream::{UpstreamStatus, Upstream};
 
 /// How soon after its time an upstream that is set aside may be tried.
-const DUE_EVERY: Duration = Duration::from_millis(100);
+const HALF_OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The upstreams of one endpoint.
 pub(super) type Upstreams = Arc<[Arc<Upstream>]>;
@@ -32,15 +32,15 @@ pub(super) type Upstreams = Arc<[Arc<Upstream>]>;
 pub(crate) struct Registry {
     endpoints: RwLock<HashMap<RouteKey, Upstreams>>,
     /// How many of them each tenant has.
-    of_tenants: Mutex<HashMap<TenantId, usize>>,
+    tenant_counts: Mutex<HashMap<TenantId, usize>>,
     table: Arc<Table>,
     changes: watch::Sender<u64>,
     rules: ArcSwap<OutlierConfig>,
     /// Held while one is set aside: two that fail at once do not both take the last place.
-    deciding: Mutex<()>,
+    ejection_lock: Mutex<()>,
     /// Those set aside, for [`Registry::run_timers`], which `more` wakes.
-    aside: Mutex<Vec<Weak<Upstream>>>,
-    more: Notify,
+    ejected: Mutex<Vec<Weak<Upstream>>>,
+    ejection_added: Notify,
     ejections: IntCounterVec,
 }
 
@@ -56,13 +56,13 @@ impl Registry {
     pub(crate) fn new(table: Arc<Table>, rules: OutlierConfig, ejections: IntCounterVec) -> Arc<Self> {
         Arc::new(Registry {
             endpoints: RwLock::default(),
-            of_tenants: Mutex::default(),
+            tenant_counts: Mutex::default(),
             table,
             changes: watch::Sender::new(0),
             rules: ArcSwap::from_pointee(rules),
-            deciding: Mutex::default(),
-            aside: Mutex::default(),
-            more: Notify::new(),
+            ejection_lock: Mutex::default(),
+            ejected: Mutex::default(),
+            ejection_added: Notify::new(),
             ejections,
         })
     }
@@ -77,12 +77,12 @@ impl Registry {
     /// How often `target` is an upstream of the endpoint.
     pub(crate) fn count(&self, route: &RouteKey, target: &Arc<Target>) -> usize {
         let all = self.lookup(route);
-        all.iter().flat_map(|all| all.iter()).filter(|one| Arc::ptr_eq(&one.target, target)).count()
+        all.iter().flat_map(|all| all.iter()).filter(|upstream| Arc::ptr_eq(&upstream.target, target)).count()
     }
 
     /// How many endpoints of this node are the tenant's.
-    pub(crate) fn of_tenant(&self, tenant: &TenantId) -> usize {
-        self.of_tenants.lock().get(tenant).copied().unwrap_or_default()
+    pub(crate) fn tenant_endpoints(&self, tenant: &TenantId) -> usize {
+        self.tenant_counts.lock().get(tenant).copied().unwrap_or_default()
     }
 
     /// The upstreams of an endpoint on this node that speak the protocol.
@@ -107,15 +107,15 @@ impl Registry {
 
     /// Notes what a service did with a request. `sent`: how many it had answered well when that was sent. `trial`:
     /// the request was to find out whether it works again.
-    pub(super) fn record(&self, upstream: &Arc<Upstream>, verdict: Outcome, sent: u64, probe: bool) {
+    pub(super) fn record(&self, upstream: &Arc<Upstream>, outcome: Outcome, successes_at_send: u64, probe: bool) {
         let now = Instant::now();
-        match (verdict, probe) {
-            (Outcome::Good, false) => drop(upstream.served.fetch_add(1, Relaxed)),
-            (Outcome::Bad(fault), false) => self.failed(upstream, fault, sent, now),
+        match (outcome, probe) {
+            (Outcome::Good, false) => drop(upstream.successes.fetch_add(1, Relaxed)),
+            (Outcome::Bad(fault), false) => self.failed(upstream, fault, successes_at_send, now),
             (Outcome::Good, true) => {
-                upstream.served.fetch_add(1, Relaxed);
+                upstream.successes.fetch_add(1, Relaxed);
                 upstream.health.lock().probe_passed(now);
-                self.set(upstream, Mark::In);
+                self.set_status(upstream, UpstreamStatus::Healthy);
                 let (endpoint, agent) = (&upstream.route, upstream.target.kind().name());
                 info!(%endpoint, agent, "upstream works again");
             }
@@ -123,18 +123,18 @@ impl Registry {
         }
     }
 
-    fn failed(&self, upstream: &Arc<Upstream>, fault: Fault, sent: u64, now: Instant) {
-        let deciding = self.deciding.lock();
-        let served = upstream.served.load(Relaxed);
-        let may = || self.has_room(&upstream.route);
-        if !upstream.health.lock().failed(fault, (sent, served), now, &self.rules(), may) {
+    fn failed(&self, upstream: &Arc<Upstream>, fault: Fault, successes_at_send: u64, now: Instant) {
+        let ejection_lock = self.ejection_lock.lock();
+        let successes = upstream.successes.load(Relaxed);
+        let may_eject = || self.within_ejection_limit(&upstream.route);
+        if !upstream.health.lock().failed(fault, (successes_at_send, successes), now, &self.rules(), may_eject) {
             return;
         }
-        upstream.set_mark(Mark::Ejected);
+        upstream.set_passive_status(UpstreamStatus::Ejected);
         // Marked by now, so that the next decision counts it.
-        drop(deciding);
-        self.aside.lock().push(Arc::downgrade(upstream));
-        self.more.notify_one();
+        drop(ejection_lock);
+        self.ejected.lock().push(Arc::downgrade(upstream));
+        self.ejection_added.notify_one();
         self.ejections.with_label_values(&[fault.as_str()]).inc();
         let (endpoint, agent) = (&upstream.route, upstream.target.kind().name());
         warn!(%endpoint, agent, reason = fault.as_str(), "upstream is set aside");
@@ -142,33 +142,33 @@ impl Registry {
     }
 
     /// May one more upstream of the endpoint be set aside, those of other nodes counted?
-    fn has_room(&self, route: &RouteKey) -> bool {
-        let here = self.lookup(route);
-        let here = here.iter().flat_map(|all| all.iter());
-        let (mut all, mut out) =
-            here.fold((0, 0), |(all, out), one| (all + 1, out + u64::from(one.mark() != Mark::In)));
-        for there in self.table.remote(route).iter().flat_map(|routes| routes.iter()) {
-            all += u64::from(there.listed.upstreams);
-            out += u64::from(there.listed.out);
+    fn within_ejection_limit(&self, route: &RouteKey) -> bool {
+        let local = self.lookup(route);
+        let local = local.iter().flat_map(|all| all.iter());
+        let (mut all, mut ejected) =
+            local.fold((0, 0), |(all, ejected), upstream| (all + 1, ejected + u64::from(upstream.status() != UpstreamStatus::Healthy)));
+        for peer in self.table.remote(route).iter().flat_map(|routes| routes.iter()) {
+            all += u64::from(peer.listed.upstreams);
+            ejected += u64::from(peer.listed.out);
         }
-        outlier::has_room(all, out)
+        outlier::within_ejection_limit(all, ejected)
     }
 
     /// Lets a request try an upstream that is due. Returns `None` if another one does already.
     pub(super) fn begin_probe(&self, upstream: &Arc<Upstream>) -> Option<Duration> {
-        let patience = upstream.health.lock().begin_probe(Instant::now())?;
-        self.set(upstream, Mark::Ejected);
-        Some(patience)
+        let timeout = upstream.health.lock().begin_probe(Instant::now())?;
+        self.set_status(upstream, UpstreamStatus::Ejected);
+        Some(timeout)
     }
 
     /// Ends a trial that has told nothing: the upstream is due for another.
     pub(super) fn probe_ended(&self, upstream: &Arc<Upstream>) {
         upstream.health.lock().probe_ended();
-        self.set(upstream, Mark::HalfOpen);
+        self.set_status(upstream, UpstreamStatus::HalfOpen);
     }
 
-    fn set(&self, upstream: &Upstream, mark: Mark) {
-        upstream.set_mark(mark);
+    fn set_status(&self, upstream: &Upstream, status: UpstreamStatus) {
+        upstream.set_passive_status(status);
         self.change(&upstream.route, |_| {});
     }
 
@@ -177,38 +177,38 @@ impl Registry {
     pub(crate) async fn run_timers(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let next = async {
-                if self.aside.lock().is_empty() {
+                if self.ejected.lock().is_empty() {
                     // `Notify` keeps a permit: one that was set aside since the look above is not missed.
-                    self.more.notified().await;
+                    self.ejection_added.notified().await;
                 }
-                sleep(DUE_EVERY).await;
+                sleep(HALF_OPEN_CHECK_INTERVAL).await;
             };
             if stop.run_until_cancelled(next).await.is_none() {
                 return;
             }
             let mut all = Vec::new();
             // Collected, since `set` below takes other locks.
-            self.aside.lock().retain(|one| {
-                let kept = one.upgrade().filter(|upstream| upstream.by_requests() != Mark::In);
+            self.ejected.lock().retain(|upstream| {
+                let kept = upstream.upgrade().filter(|upstream| upstream.passive_status() != UpstreamStatus::Healthy);
                 all.extend(kept.clone());
                 kept.is_some()
             });
             let now = Instant::now();
             for upstream in all {
-                let due = matches!(upstream.health.lock().standing(now), HealthState::HalfOpen(_));
-                if due && upstream.by_requests() == Mark::Ejected {
-                    self.set(&upstream, Mark::HalfOpen);
+                let half_open = matches!(upstream.health.lock().state(now), HealthState::HalfOpen(_));
+                if half_open && upstream.passive_status() == UpstreamStatus::Ejected {
+                    self.set_status(&upstream, UpstreamStatus::HalfOpen);
                 }
             }
         }
     }
 
     /// Counts an endpoint that has come, or gone.
-    fn count_of_tenant(&self, route: &RouteKey, came: bool) {
+    fn update_tenant_count(&self, route: &RouteKey, added: bool) {
         let Some(tenant) = &route.endpoint.tenant else { return };
-        let mut all = self.of_tenants.lock();
+        let mut all = self.tenant_counts.lock();
         let count = all.entry(tenant.clone()).or_default();
-        *count = if came { *count + 1 } else { count.saturating_sub(1) };
+        *count = if added { *count + 1 } else { count.saturating_sub(1) };
         if *count == 0 {
             all.remove(tenant);
         }
@@ -225,7 +225,7 @@ impl Registry {
         }
         self.table.set_local(route, listed(&all));
         if (before == 0) != all.is_empty() {
-            self.count_of_tenant(route, before == 0);
+            self.update_tenant_count(route, before == 0);
         }
         if all.is_empty() {
             endpoints.remove(route);
@@ -240,14 +240,14 @@ impl Registry {
 /// The part of an endpoint's upstreams that other nodes are told.
 pub(super) fn listed(all: &[Arc<Upstream>]) -> Listing {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-    let out = all.iter().filter(|one| one.mark() == Mark::Ejected).count();
-    let agents = agents(all.iter().filter(|one| one.mark() != Mark::Ejected));
-    Listing { upstreams: count(all.len()), out: count(out), agents }
+    let ejected = all.iter().filter(|upstream| upstream.status() == UpstreamStatus::Ejected).count();
+    let agents = agents(all.iter().filter(|upstream| upstream.status() != UpstreamStatus::Ejected));
+    Listing { upstreams: count(all.len()), out: count(ejected), agents }
 }
 
 /// The keys of the agents that these upstreams belong to, each once; 0 where there are too many to name.
 fn agents<'u>(upstreams: impl Iterator<Item = &'u Arc<Upstream>>) -> [u32; MAX_AGENTS] {
-    let mut keys: Vec<_> = upstreams.filter_map(|one| one.target.kind().agent_key()).collect();
+    let mut keys: Vec<_> = upstreams.filter_map(|upstream| upstream.target.kind().agent_key()).collect();
     keys.sort_unstable();
     keys.dedup();
     let mut listed = [0; MAX_AGENTS];
@@ -283,10 +283,10 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let gone = &self.upstream;
-        self.registry.change(&gone.route, |all| {
+        let removed = &self.upstream;
+        self.registry.change(&removed.route, |all| {
             // One registration, one entry: a tunnel may listen on an endpoint twice.
-            if let Some(at) = all.iter().position(|one| Arc::ptr_eq(one, gone)) {
+            if let Some(at) = all.iter().position(|upstream| Arc::ptr_eq(upstream, removed)) {
                 all.remove(at);
             }
         });

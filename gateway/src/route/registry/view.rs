@@ -10,7 +10,7 @@ use piko_wire::{EndpointKey, RouteKey};
 use super::Registry;
 use crate::route::outlier::Ejection;
 use crate::route::target::{Kind, Target, TargetId};
-use crate::route::upstream::Mark;
+use crate::route::upstream::UpstreamStatus;
 
 /// What is registered at this node.
 pub(crate) struct RegistryCounts {
@@ -18,7 +18,7 @@ pub(crate) struct RegistryCounts {
     /// Of all endpoints together.
     pub(crate) upstreams: usize,
     /// Upstreams that are set aside.
-    pub(crate) aside: usize,
+    pub(crate) ejected: usize,
 }
 
 /// One upstream, as status shows it.
@@ -41,7 +41,7 @@ pub(crate) struct UpstreamView {
     /// How long the agent took to answer the tunnel's last PING.
     pub round_trip: Option<Duration>,
     /// Why it is set aside, if it is.
-    pub out: Option<Ejection>,
+    pub ejection: Option<Ejection>,
     /// Its agent's probe says that the service does not work.
     pub down: bool,
 }
@@ -50,10 +50,10 @@ impl Registry {
     /// Every endpoint with its upstreams, whatever they speak.
     pub(crate) fn endpoints(&self) -> BTreeMap<EndpointKey, Vec<UpstreamView>> {
         let all: Vec<_> = self.endpoints.read().values().flat_map(|all| all.iter().cloned()).collect();
-        let mut shown = BTreeMap::<_, Vec<_>>::new();
+        let mut views = BTreeMap::<_, Vec<_>>::new();
         for upstream in all {
             if let Kind::Agent { addr, agent_id, version, .. } = upstream.target.kind() {
-                shown.entry(upstream.route.endpoint.clone()).or_default().push(UpstreamView {
+                views.entry(upstream.route.endpoint.clone()).or_default().push(UpstreamView {
                     route: upstream.route.clone(),
                     addr: *addr,
                     agent_id: agent_id.clone(),
@@ -62,34 +62,34 @@ impl Registry {
                     tunnel: upstream.target.id(),
                     key: upstream.target.kind().agent_key(),
                     round_trip: upstream.target.round_trip(),
-                    out: upstream.out(),
+                    ejection: upstream.ejection(),
                     down: upstream.is_down(),
                 });
             }
         }
-        shown
+        views
     }
 
     /// The tunnel with a number, if an agent listens on it.
     pub(crate) fn tunnel(&self, id: TargetId) -> Option<Arc<Target>> {
         let endpoints = self.endpoints.read();
         let mut all = endpoints.values().flat_map(|all| all.iter());
-        all.find(|one| one.target.id() == id).map(|one| one.target.clone())
+        all.find(|upstream| upstream.target.id() == id).map(|upstream| upstream.target.clone())
     }
 
     /// Each tunnel that an agent listens on.
     pub(crate) fn tunnels(&self) -> Vec<Arc<Target>> {
         let endpoints = self.endpoints.read();
         let all = endpoints.values().flat_map(|all| all.iter());
-        let once: HashMap<_, _> = all.map(|one| (one.target.id(), &one.target)).collect();
-        once.into_values().cloned().collect()
+        let unique: HashMap<_, _> = all.map(|upstream| (upstream.target.id(), &upstream.target)).collect();
+        unique.into_values().cloned().collect()
     }
 
     /// What is registered here, counted.
     pub(crate) fn counts(&self) -> RegistryCounts {
         let endpoints = self.endpoints.read();
         let all = || endpoints.values().flat_map(|all| all.iter());
-        let aside = all().filter(|one| one.mark() != Mark::In).count();
-        RegistryCounts { endpoints: endpoints.len(), upstreams: all().count(), aside }
+        let ejected = all().filter(|upstream| upstream.status() != UpstreamStatus::Healthy).count();
+        RegistryCounts { endpoints: endpoints.len(), upstreams: all().count(), ejected }
     }
 }
