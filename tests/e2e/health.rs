@@ -290,6 +290,6 @@ async fn flapping_health_reports_are_rate_limited() {
     })
     .await;
     eventually("the last report wins", || async { ejected(node).await.is_empty().then_some(()) }).await;
-    let changes = node.program.log().matches("upstream is set aside").count();
+    let changes = node.program.log().matches("upstream ejected").count();
     assert!(changes <= 5, "ejected {changes} times");
 }

@@ -36,9 +36,10 @@ pub(super) async fn to_node(node: &NodeId, state: &State, request: &Request<Inco
             debug!(node.id = %node, error = %e, "failed to forward a status request");
             let (status, code) = match &e {
                 QueryError::NoLink => (StatusCode::BAD_GATEWAY, "no_link"),
-                QueryError::Failed(_) | QueryError::Refused | QueryError::TooLarge | QueryError::Malformed => {
-                    (StatusCode::BAD_GATEWAY, "node_unreachable")
-                }
+                QueryError::Failed(_)
+                | QueryError::Refused
+                | QueryError::TooLarge
+                | QueryError::Malformed => (StatusCode::BAD_GATEWAY, "node_unreachable"),
                 QueryError::Timeout => (StatusCode::GATEWAY_TIMEOUT, "node_timeout"),
             };
             error(status, code, &e.to_string())

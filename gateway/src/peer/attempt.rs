@@ -14,7 +14,7 @@ use crate::route::outlier::{Fault, Outcome};
 use crate::route::{InFlight, Kind, Router};
 use crate::transport::{PendingResponse, ResponseHead, StreamError, StreamErrorKind, Transport};
 
-/// Most attempts at local agents before the stream is refused.
+/// Maximum attempts at local agents before the stream is refused.
 pub(super) const MAX_ATTEMPTS: usize = 3;
 
 /// Why a stream was not relayed to its end.

@@ -1,4 +1,4 @@
-//! One connection to another node: dialled, both ends proved, and the process there is the one that was meant.
+//! Connection setup to another node: dialing, mutual authentication and a check of the remote process's identity.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -25,15 +25,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) enum LinkError {
     #[error("connect: {0}")]
     Connect(#[from] std::io::Error),
-    #[error("connect: no answer within {CONNECT_TIMEOUT:?}")]
+    #[error("connect: timed out after {CONNECT_TIMEOUT:?}")]
     ConnectTimeout,
     #[error("authenticate: {0}")]
     Handshake(#[from] HandshakeError),
     #[error(transparent)]
     Session(#[from] SessionError),
-    #[error("ask which process it is: {0}")]
+    #[error("verify node identity: {0}")]
     Query(#[from] QueryError),
-    #[error("another process lives at that address")]
+    #[error("a different node process is listening at that address")]
     WrongProcess,
 }
 
@@ -44,13 +44,13 @@ pub(crate) struct Connector {
 
 pub(super) struct Connection {
     pub(super) opener: Opener,
-    /// Moves its bytes, to its end.
+    /// Performs the connection's I/O until it closes.
     pub(super) driver: Pin<Box<dyn Future<Output = SessionError> + Send>>,
     pub(super) control: ControlStream,
 }
 
 impl Connector {
-    /// `moved` counts its bytes.
+    /// Connects to `node`, counting the connection's traffic in `byte_counters`.
     pub(super) async fn connect(
         &self,
         node: &RemoteNode,
@@ -64,7 +64,7 @@ impl Connector {
         let (opener, driver, control): (_, Driver<BoxIo>, _) = node::handshake(io, &settings).await?;
         let mut connection = Connection { opener, driver: Box::pin(driver.run()), control };
         let expected = tokio::select! {
-            // The connection moves only while it is driven: the question alone would never leave.
+            // The connection must be driven for the query to be sent.
             ended = &mut connection.driver => return Err(ended.into()),
             expected = sync::is_expected_process(&connection.opener, node) => expected?,
         };

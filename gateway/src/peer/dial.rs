@@ -1,7 +1,7 @@
-//! A link to every active node: dialled when the node appears, redialled as long as it is there.
+//! Outbound links: one to every active node, redialed for as long as the node is active.
 //!
-//! A link counts once its far end has said that it is the process that was dialled, and while it answers. Then it is a
-//! sign of life, and brings the tables where packets do not ([`super::sync`]).
+//! A link is used once the remote process has confirmed its identity, and while it responds to pings. It then also
+//! proves that the node is alive, and synchronizes the table if gossip packets are lost ([`super::sync`]).
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -25,25 +25,24 @@ use crate::route::target::{Kind, Target, Targets};
 use crate::route::{Entry, Links};
 use crate::workers::Workers;
 
-/// First pause between tries: a node that is back should be reached quickly.
+/// The initial reconnect delay. It is short so that a restarted node is reached quickly.
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
-/// Longest pause between tries.
+/// The maximum reconnect delay.
 const MAX_BACKOFF: Duration = Duration::from_secs(2);
 
-/// How long the link to a node that is gone is still read: what it sent is here already, and takes a moment.
+/// How long to keep reading the link to a departed node, to deliver the responses that it already sent.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// How often the other end of a link is asked whether it lives. There is one link a node, so that is little; and a cut
-/// is found out before anybody asks for something there.
+/// How often a link is pinged. With one link per node this is cheap, and it detects a failure before a request does.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// How long its answer may take before the link is doubted: more than any round trip on Earth.
+/// How long a ping may take before the link becomes suspect. It exceeds any terrestrial round trip.
 const SUSPECT_AFTER: Duration = Duration::from_secs(1);
-/// A node that is asked for news as often, each time after two seconds of silence, has lost more than some packets.
+/// This many syncs, each after two seconds without gossip, indicate more than occasional packet loss.
 const WARN_AFTER_SYNCS: u32 = 4;
-/// And if it is not asked for so many seconds, some were lost.
+/// The sync count resets after this many polls, one per second, that needed no sync.
 const RESET_AFTER_IDLE_POLLS: u32 = 5;
 
-/// Dials the other nodes, once it runs.
+/// Maintains the outbound links to other nodes.
 pub(crate) struct Dialer {
     pub(crate) links: Arc<Links>,
     pub(crate) table: Arc<Table>,
@@ -81,7 +80,7 @@ impl Dialer {
             }
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { break },
-                // Ended links are taken out, so that they do not pile up.
+                // Reap finished tasks so that they do not accumulate.
                 Some(_) = tasks.join_next() => {}
                 () = stop.cancelled() => break,
             }
@@ -90,7 +89,7 @@ impl Dialer {
         lanes.close().await;
     }
 
-    /// One node's link, redialled until unwanted.
+    /// Keeps a link to one node, redialing until canceled.
     async fn keep_linked(
         self: Arc<Self>,
         node: Arc<RemoteNode>,
@@ -99,7 +98,7 @@ impl Dialer {
     ) {
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut warned = false;
-        // Of all its connections: a counter that fell whenever one ends would be taken for one that began anew.
+        // Shared by all connections to the node, because a decrease would look like a counter reset.
         let byte_counters = Arc::default();
         loop {
             let attempt = async {
@@ -107,18 +106,18 @@ impl Dialer {
                     Ok(connection) => {
                         backoff.reset();
                         let ended = self.serve(&node, connection, &lanes).await;
-                        // A clean close means that the peer is leaving: it closes this port before gossip spreads the news,
-                        // so there is nothing to warn of.
+                        // A clean close needs no warning: a peer that shuts down closes this port before gossip
+                        // announces it.
                         warned = matches!(ended, SessionError::Closed);
                         match ended {
                             SessionError::Closed => info!(node.id = %node.id, "peer closed its link"),
-                            ended => warn!(node.id = %node.id, reason = %ended, "peer link broke"),
+                            ended => warn!(node.id = %node.id, reason = %ended, "peer link lost"),
                         }
                     }
-                    // Said once for a node: it looks active, and requests for it would fail without a word.
+                    // Warn once per node: it appears active, so its requests would otherwise fail without explanation.
                     Err(e) if !warned => {
                         warned = true;
-                        warn!(node.id = %node.id, peer.addr = %node.peer_addr, error = %e, "failed to link to peer; trying on");
+                        warn!(node.id = %node.id, peer.addr = %node.peer_addr, error = %e, "failed to link to peer; retrying");
                     }
                     Err(e) => {
                         debug!(node.id = %node.id, peer.addr = %node.peer_addr, error = %e, "failed to link to peer");
@@ -130,7 +129,7 @@ impl Dialer {
             tokio::select! {
                 () = &mut attempt => {}
                 () = cancel.cancelled() => {
-                    // The news that a node has left may overtake the end of its last answers.
+                    // The announcement that a node has left may overtake its last responses.
                     let _ = timeout(LINGER, attempt).await;
                     return;
                 }
@@ -138,7 +137,7 @@ impl Dialer {
         }
     }
 
-    /// Offers the link to the router for as long as it lives.
+    /// Registers the link with the router until the connection ends.
     async fn serve(
         &self,
         node: &Arc<RemoteNode>,
@@ -150,7 +149,7 @@ impl Dialer {
         let target = self.targets.add(Kind::Node { id: node.id.clone() }, opener);
         let entry = self.links.register(node.clone(), target.clone());
         let (mut sender, mut receiver) = control.split();
-        // Nothing is said on it yet, but its end: the other node is leaving.
+        // The control stream carries no messages. Its end means that the other node is shutting down.
         let leaving = async {
             while let Ok(Some(_)) = receiver.recv().await {}
             target.set_leaving();
@@ -169,24 +168,24 @@ impl Dialer {
     }
 }
 
-/// Asks the other end again and again whether it lives, and doubts the link while it owes an answer.
+/// Pings the other node periodically, and marks the link as suspect while a response is overdue.
 async fn watch_liveness(node: &NodeId, target: &Target, entry: &Entry<'_>) -> Infallible {
     loop {
         sleep(PING_INTERVAL).await;
         let mut pong = std::pin::pin!(query::ping(target));
         if timeout(SUSPECT_AFTER, &mut pong).await.is_err() {
-            warn!(node.id = %node, "peer link does not answer: going round it");
+            warn!(node.id = %node, "peer link is not responding; routing around it");
             entry.set_good(false);
-            // Without a limit: if the link is dead, its own PINGs find out and end this with it.
+            // No timeout: if the link is dead, its h2 PINGs close it and cancel this future.
             pong.await;
-            info!(node.id = %node, "peer link answers again");
+            info!(node.id = %node, "peer link recovered");
             entry.set_good(true);
         }
     }
 }
 
-/// Asks the other end for what it has said in packets that did not come. Not where it is asked whether it lives: a whole
-/// table takes its time.
+/// Fetches table updates that gossip failed to deliver. Separate from [`watch_liveness`] because a full table can take
+/// long to transfer.
 async fn poll_updates(node: &RemoteNode, target: &Target, table: &Table) -> Infallible {
     let (peer, mut idle_polls, mut syncs) = (node.as_link(), 0, 0);
     let mut pause = POLL_INTERVAL;
@@ -203,7 +202,7 @@ async fn poll_updates(node: &RemoteNode, target: &Target, table: &Table) -> Infa
         let updates = match sync::fetch_updates(target, peer, have).await {
             Ok(updates) => updates,
             Err(error) => {
-                debug!(node.id = %node.id, %error, "failed to ask a peer for news");
+                debug!(node.id = %node.id, %error, "failed to fetch table updates from peer");
                 pause = POLL_RETRY_DELAY;
                 continue;
             }
@@ -212,11 +211,11 @@ async fn poll_updates(node: &RemoteNode, target: &Target, table: &Table) -> Infa
         if syncs == WARN_AFTER_SYNCS {
             warn!(
                 node.id = %node.id, gossip.addr = %peer.0,
-                "UDP packets of gossip do not come through from this node: asking it over the peer link"
+                "UDP gossip from this node is not arriving; syncing over the peer link"
             );
         }
         if let Err(ignored) = table.apply_updates(peer, updates) {
-            debug!(node.id = %node.id, reason = ignored.as_str(), "not all of a peer's news was taken");
+            debug!(node.id = %node.id, reason = ignored.as_str(), "ignored some table updates from peer");
         }
     }
 }

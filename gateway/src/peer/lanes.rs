@@ -1,5 +1,5 @@
-//! More lanes for a link that is busy, one for each worker: a request for another node then wakes no other thread of
-//! this one. To the other node, a lane is a link like the first.
+//! Additional lanes for a busy link, one per worker, so that relaying a request wakes no other thread. The remote node
+//! treats each lane as an ordinary link.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use crate::route::lane;
 use crate::route::target::Target;
 use crate::workers::{self, Workers};
 
-/// How often a link is looked at. A worker that could not be given a lane is tried again as often.
+/// How often a link's load is checked, and failed lanes are redialed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The further lanes of all links, which may outlive those.
+/// The additional lanes of all links. A lane may outlive its link.
 pub(super) struct Lanes {
     connector: Arc<Connector>,
     workers: Arc<Workers>,
     open: TaskTracker,
-    /// Ends them at once.
+    /// Closes all lanes immediately.
     abort: CancellationToken,
 }
 
@@ -35,14 +35,14 @@ impl Lanes {
         Lanes { connector, workers, open: TaskTracker::new(), abort: CancellationToken::new() }
     }
 
-    /// Cuts those that are left.
+    /// Aborts the remaining lanes and waits for them to end.
     pub(super) async fn close(&self) {
         self.abort.cancel();
         self.open.close();
         self.open.wait().await;
     }
 
-    /// Gives each worker a lane of its own once the link is busy. `over` is cancelled when the link ends.
+    /// Gives each worker its own lane once the link is busy. `parent_closed` is canceled when the link ends.
     pub(super) async fn keep(
         self: &Arc<Self>,
         node: &Arc<RemoteNode>,
@@ -57,15 +57,20 @@ impl Lanes {
             for (worker, runtime) in self.workers.all().enumerate().take(MAX_LANES) {
                 if !target.has_lane(worker) {
                     let opening = self.clone().open(node.clone(), target.clone(), parent_closed.clone());
-                    // One that fails has said so.
+                    // `open` logs its own failures.
                     let _ = AbortOnDropHandle::new(runtime.spawn(opening)).await;
                 }
             }
         }
     }
 
-    /// Dials a lane for the worker that runs this, which serves it from then on.
-    async fn open(self: Arc<Self>, node: Arc<RemoteNode>, target: Arc<Target>, parent_closed: CancellationToken) {
+    /// Dials a lane for the current worker, which then serves it.
+    async fn open(
+        self: Arc<Self>,
+        node: Arc<RemoteNode>,
+        target: Arc<Target>,
+        parent_closed: CancellationToken,
+    ) {
         let connection = match self.connector.connect(&node, target.byte_counters()).await {
             Ok(connection) => connection,
             Err(error) => return debug!(node.id = %node.id, %error, "failed to open a lane to a peer"),

@@ -1,7 +1,8 @@
-//! The peer port and peer links: to a node, another node is one more agent.
+//! The peer port and peer links. A node treats another node like one more agent.
 //!
-//! A node keeps one link to every active node: the same h2 session as a tunnel, dialled to the
-//! peer port, encrypted and authenticated by the cluster secret. A request that crosses it may not hop again.
+//! A node keeps one link to every active node. A link is the same h2 session as a tunnel, dialed to the peer port, and
+//! encrypted and authenticated with the cluster secret. A request that crosses it is not routed again, except on an
+//! explicit detour.
 
 mod attempt;
 mod connect;

@@ -1,12 +1,12 @@
-//! Moves a stream of another node to an agent and back, stream to stream, with no HTTP/1 in between.
+//! Bidirectional copying between another node's stream and an agent's, with no HTTP/1 in between.
 //!
 //! ```text
 //!             link              tunnel
 //!  request ──Receiver──► up ────Sender────►  agent
-//!          ◄──Sender─── down ◄──Receiver───  its answer, 1xx and trailers with it
+//!          ◄──Sender─── down ◄──Receiver───  response, including 1xx and trailers
 //! ```
-//! The directions know nothing of each other, except that the answer's end ends the upload: HTTP has
-//! no use for the rest of a request that was answered. A reset of either side reaches the other.
+//! The directions are independent, except that the end of the response ends the upload: HTTP has no use for the rest of
+//! the request at that point. A reset on either side propagates to the other.
 
 use std::future::poll_fn;
 use std::time::Duration;
@@ -28,16 +28,16 @@ use super::attempt::{RelayAttempt, Stop};
 use crate::route::outlier::{Fault, Outcome};
 use crate::transport::{PendingResponse, RequestSender, ResponseHead};
 
-/// How long what a client said before it went may take to the service, which may read no more.
+/// How long to keep delivering a disconnected client's data to a service that may have stopped reading.
 const UPLOAD_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Is it a TCP connection or an upgrade? Their bytes come after the answer.
+/// Whether the request is a TCP connection or an upgrade, whose data follows the response head.
 pub(super) fn wants_byte_stream(request: &request::Parts) -> bool {
     request.method == Method::CONNECT || request.headers.contains_key(headers::UPGRADE)
 }
 
-/// Moves the request one way and the response the other, until the response is complete or one breaks.
-/// What is dropped unfinished is reset: the agent sees CANCEL where the client went away.
+/// Copies the request and the response until the response is complete or either fails. Dropping an unfinished stream
+/// resets it, so the agent sees CANCEL if the client disconnects.
 pub(super) async fn pump(
     (parts, body): (request::Parts, Option<Receiver>),
     respond: &mut SendResponse<Bytes>,
@@ -67,7 +67,7 @@ pub(super) async fn pump(
             Remainder::Nothing => Ok(()),
             Remainder::RestOfUpload => up.await.map_err(Stop::Reset),
             Remainder::FlushUpload => {
-                // How it ends, its stream tells the agent.
+                // The agent learns the result from its stream.
                 let _ = timeout(UPLOAD_FLUSH_TIMEOUT, up).await;
                 Err(Reason::CANCEL.into())
             }
@@ -79,12 +79,12 @@ pub(super) async fn pump(
     }
 }
 
-/// The upload. Ends well when it is complete, or when the agent wants no more of it: its answer tells.
+/// Copies the request body. It also succeeds if the agent stops reading, since the response then decides the outcome.
 async fn send_up(body: Receiver, upload: Sender) -> Result<(), Reason> {
     let stalled = body.stalled();
     tokio::select! {
         sent = upload.body(RecvBody::new(body, None)) => match sent {
-            // The client broke off. `Sender::body` has told the agent.
+            // The client aborted. `Sender::body` has reset the agent's stream.
             Err(SendBodyError::Source(e)) => Err(e.reset_reason()),
             Ok(()) | Err(SendBodyError::Stream(_)) => Ok(()),
         },
@@ -92,7 +92,7 @@ async fn send_up(body: Receiver, upload: Sender) -> Result<(), Reason> {
     }
 }
 
-/// The answer: informational heads as they come, then the final one, the body and its trailers.
+/// Copies the response: informational heads as they arrive, then the final head, the body and trailers.
 async fn send_down(
     mut pending: PendingResponse,
     respond: &mut SendResponse<Bytes>,
@@ -104,7 +104,7 @@ async fn send_down(
     let response = loop {
         let head = tokio::select! {
             head = attempt.next_head(&mut pending) => head?,
-            // The client hung up before there was an answer, or the other node has waited long enough.
+            // The client disconnected before the response, or the other node timed out.
             reset = poll_fn(|cx| respond.poll_reset(cx)) => {
                 if reset.is_ok_and(|reason| reason == timeout_reason()) {
                     attempt.upstream.record(Outcome::Bad(Fault::Timeout));
@@ -113,7 +113,7 @@ async fn send_down(
             }
         };
         match head {
-            // More are dropped, and the wait goes on.
+            // Drop informational responses over the limit and keep waiting.
             ResponseHead::Informational(_) if informational == MAX_INFORMATIONAL => {}
             ResponseHead::Informational(head) => {
                 informational += 1;
@@ -122,7 +122,7 @@ async fn send_down(
             ResponseHead::Final(response) => break response,
         }
     };
-    // The head is here: from now on the service may be silent, and that is no reason to doubt the tunnel.
+    // After the head, a silent service is no reason to suspect the tunnel.
     drop(pending);
     let (mut parts, body) = response.into_parts();
     attempt.name_agent(&mut parts.headers);
@@ -157,11 +157,11 @@ async fn send_down(
     }
 }
 
-/// What is left of a stream whose answer is complete.
+/// The work that remains after the response has ended.
 enum Remainder {
     Nothing,
-    /// It is a byte stream: each side may still speak when the other has ended.
+    /// A byte stream is half-closed, and the client may keep sending.
     RestOfUpload,
-    /// The same, and the client is gone. What it said before is still on its way to the service.
+    /// The client of a byte stream has disconnected, but its data is still being delivered to the service.
     FlushUpload,
 }

@@ -1,8 +1,7 @@
-//! A question to another node about itself, over the link: what `?forward=` on the admin port asks, and what links
-//! ask for themselves, in `about`.
+//! Queries to another node about itself over the peer link, for `?forward=` on the admin port and for [`super::sync`].
 //!
-//! The node that was asked first has checked who asks; over the link goes the question alone, no credential. The
-//! other node answers from its own knowledge and asks nobody: a question makes one hop.
+//! The first node authenticates the client, and no credentials cross the link. The other node responds from its own
+//! state, so a query makes exactly one hop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,51 +22,51 @@ use tracing::debug;
 use crate::route::{Links, Target};
 use crate::transport::{RequestSender, ResponseHead, StreamError, StreamErrorKind, Transport};
 
-/// The whole answer of the other node.
+/// The timeout for the complete response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
-/// A node that has just come is linked within milliseconds.
+/// How long to wait for a link. A node that has just joined is linked within milliseconds.
 const LINK_WAIT: Duration = Duration::from_secs(1);
-/// Largest answer passed on, bytes: metrics and status of a busy node are far below.
+/// The maximum response size. The metrics and status of a busy node are far smaller.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
-/// What a question's path begins with. Traffic has a listener's header, and a path of its own.
+/// The path prefix of queries. Client traffic may use any path, but always carries the listener header.
 const PREFIX: &str = "/piko/v1/node";
 
-/// Why a node gave no answer.
+/// Why a query failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueryError {
-    /// There is no link to it, and none came within [`LINK_WAIT`].
+    /// No link to the node came up within [`LINK_WAIT`].
     #[error("no link to that node")]
     NoLink,
-    /// The link broke, or it would not.
-    #[error("the other end did not answer: {0}")]
+    /// The connection or stream failed.
+    #[error("query failed: {0}")]
     Failed(String),
-    /// It takes no such question.
-    #[error("the other end takes no such question")]
+    /// The remote side refused the stream.
+    #[error("query refused by the remote side")]
     Refused,
-    /// Nothing within the time, or not all of it.
-    #[error("no answer within {QUERY_TIMEOUT:?}")]
+    /// The response was not complete within [`QUERY_TIMEOUT`].
+    #[error("no response within {QUERY_TIMEOUT:?}")]
     Timeout,
-    /// An answer that cannot be meant.
-    #[error("an answer of more than {MAX_RESPONSE_BYTES} bytes")]
+    /// The response exceeds [`MAX_RESPONSE_BYTES`].
+    #[error("response exceeds {MAX_RESPONSE_BYTES} bytes")]
     TooLarge,
-    /// An answer to something else.
-    #[error("an answer that is none")]
+    /// The response could not be decoded.
+    #[error("malformed response")]
     Malformed,
 }
 
-/// What this node says of itself to another one that asks: a method, a path, and what is behind its question mark.
+/// Handles another node's query, given its method, path and query string.
 pub(crate) type QueryHandler =
     Arc<dyn Fn(Method, String, Option<String>) -> BoxFuture<'static, FullResponse> + Send + Sync>;
 type FullResponse = Response<Full<Bytes>>;
 
-/// A node's answer, held whole: at most [`MAX_RESPONSE_BYTES`] bytes.
+/// A buffered response of at most [`MAX_RESPONSE_BYTES`].
 pub(crate) struct QueryResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
 }
 
-/// Asks a node for one of its admin port's routes.
+/// Queries one of a node's admin routes.
 pub(crate) async fn query(
     links: &Links,
     node: &NodeId,
@@ -81,7 +80,7 @@ pub(crate) async fn query(
     query_over(&target, method, path).await
 }
 
-/// Asks the node at the other end of a link.
+/// Queries the node at the remote end of a link.
 pub(crate) async fn query_over(
     link: &Target,
     method: &Method,
@@ -155,7 +154,7 @@ pub(crate) async fn ping(target: &Target) {
     }
 }
 
-/// The link to a node, as soon as there is one.
+/// Waits for a link to the node.
 async fn wait_for_link(links: &Links, node: &NodeId) -> Arc<Target> {
     let mut changes = links.subscribe();
     loop {
@@ -172,7 +171,7 @@ fn failed(error: impl std::fmt::Display) -> QueryError {
     QueryError::Failed(error.to_string())
 }
 
-/// Is this stream of a peer's a question, and about what?
+/// The path after the query prefix, or `None` if the stream is not a query.
 pub(crate) fn query_path<B>(request: &Request<B>) -> Option<&str> {
     if request.headers().contains_key(headers::LISTENER) {
         return None;
@@ -180,16 +179,17 @@ pub(crate) fn query_path<B>(request: &Request<B>) -> Option<&str> {
     request.uri().path().strip_prefix(PREFIX).filter(|path| path.starts_with('/'))
 }
 
-/// Answers a peer's question. A stream that is none is reset.
+/// Responds to a peer's query. Any other stream is reset.
 pub(crate) async fn serve_query(incoming: Incoming, query_handler: &QueryHandler) {
     let Incoming { request, mut respond } = incoming;
     let Some(path) = query_path(&request) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
-    let response = query_handler(request.method().clone(), path.to_owned(), request.uri().query().map(str::to_owned));
-    // The node that asked does not wait longer either.
+    let response =
+        query_handler(request.method().clone(), path.to_owned(), request.uri().query().map(str::to_owned));
+    // The querying node gives up after the same timeout.
     match timeout(QUERY_TIMEOUT, async { send_response(respond, response.await).await }).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => debug!(%error, "failed to answer a peer's question"),
-        Err(_) => debug!("a peer does not read the answer to its question"),
+        Ok(Err(error)) => debug!(%error, "failed to respond to a peer's query"),
+        Err(_) => debug!("timed out responding to a peer's query"),
     }
 }
 
@@ -206,7 +206,7 @@ mod tests {
             builder.body(()).unwrap()
         };
         assert_eq!(query_path(&request("/piko/v1/node/ready", None)), Some("/ready"));
-        // A client's request carries its endpoint, whatever its path.
+        // A client request always carries the listener header, whatever its path.
         assert_eq!(query_path(&request("/piko/v1/node/ready", Some("my-endpoint"))), None);
         assert_eq!(query_path(&request("/piko/v1/nodes", None)), None);
         assert_eq!(query_path(&request("/ready", None)), None);

@@ -1,7 +1,8 @@
 //! Relay of another node's stream to a local agent, or to a third node on a detour. [`super::pump`] moves the bytes.
 //!
-//! A bodiless request is retried at another local agent if no service got it, or if it is idempotent and the tunnel was lost
-//! before the response. A stream that no agent started on is refused, so the other node may retry it whatever its method.
+//! A bodiless request is retried at another local agent if no service got it, or if it is idempotent and the tunnel was
+//! lost before the response. A stream that no agent started on is refused, so the other node may retry it whatever its
+//! method.
 
 use std::future::poll_fn;
 
@@ -157,7 +158,7 @@ impl Relay<'_> {
     }
 }
 
-/// The stream's span, if the node that it comes from traces it: what goes on from here is a part of it.
+/// Starts a span for the stream if the sending node traces it, and makes it the parent for the next hop.
 pub(super) fn start_span(request: &mut Request<Receiver>, traces: &Traces) -> Option<Recording> {
     if !traces.is_on() {
         return None;
@@ -169,8 +170,8 @@ pub(super) fn start_span(request: &mut Request<Receiver>, traces: &Traces) -> Op
     Some(span)
 }
 
-/// What the stream asks of this node. Returns `None` if that cannot be read. The header is taken off: the next node
-/// gives the stream to an agent of its own, or refuses it.
+/// Parses and removes the detour header, so that the next node either serves the stream locally or refuses it. Returns
+/// `None` if the header is invalid.
 fn hop(headers: &mut HeaderMap) -> Option<Hop> {
     match headers.remove(headers::THROUGH) {
         None => Some(Hop::Last),

@@ -1,4 +1,4 @@
-//! The peer port: links of other nodes arrive here; their requests go to agents of this node.
+//! The peer port, which accepts links from other nodes and relays their requests to local agents.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -27,17 +27,17 @@ use crate::route::Router;
 use crate::trust::LinkAuth;
 use crate::workers::Workers;
 
-/// Questions answered at once, of all peers together: each may hold an answer of some MiB.
+/// Maximum concurrent queries across all peers. Each may buffer a response of several MiB.
 const MAX_QUERIES: usize = 16;
-/// A node speaks at once. Until it has proven that it is one, a full port may cut it for another.
+/// Nodes send data immediately. Until a connection is authenticated, a full port may also evict it.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long what was cut may take to end.
+/// How long to wait for aborted tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running peer port. Everything it started ends with [`PeerPort::stop`].
 pub(crate) struct PeerPort {
     port: Port,
-    /// Criteria the other nodes to open no more streams.
+    /// Tells the other nodes to open no more streams.
     leaving: CancellationToken,
     abort: CancellationToken,
     tasks: TaskTracker,
@@ -48,7 +48,7 @@ struct Shared {
     router: Arc<Router>,
     traces: Traces,
     query_handler: QueryHandler,
-    /// Questions about this node that are answered now.
+    /// Limits concurrent queries to [`MAX_QUERIES`].
     query_permits: Arc<Semaphore>,
     link_auth: LinkAuth,
     settings: Settings,
@@ -57,11 +57,11 @@ struct Shared {
     tasks: TaskTracker,
 }
 
-/// What the port for other nodes works with.
+/// The dependencies of the peer port.
 pub(crate) struct PeerParts {
     pub(crate) router: Arc<Router>,
     pub(crate) traces: Traces,
-    /// Answers questions about this node.
+    /// Handles queries about this node.
     pub(crate) query_handler: QueryHandler,
     pub(crate) link_auth: LinkAuth,
     pub(crate) settings: Settings,
@@ -105,8 +105,8 @@ impl PeerPort {
         Ok(peer)
     }
 
-    /// Takes no new streams, lets those open finish until the deadline, then cuts the rest. A worker that does
-    /// not come round is not waited for.
+    /// Stops accepting streams, lets open ones finish within `grace`, then aborts the rest. Does not wait for a stalled
+    /// worker.
     pub(crate) async fn stop(self, grace: Duration) {
         let deadline = Instant::now() + grace;
         self.leaving.cancel();
@@ -124,7 +124,7 @@ impl PeerPort {
     }
 }
 
-/// One link of another node.
+/// Serves one inbound link.
 async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
     let AcceptedConnection { stream, from: addr, permit } = accepted;
     if let Err(e) = first_byte(&stream, FIRST_BYTE_TIMEOUT).await {
@@ -141,7 +141,7 @@ async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
             return permit.counts().record(Reason::Unauthenticated, &detail);
         }
     };
-    // It has proved that it is a node: it is not cut for another any more.
+    // The peer is authenticated, so the connection can no longer be evicted.
     permit.set(ConnState::Busy);
     let (mut session, control) = match AgentSession::handshake(io, &shared.settings).await {
         Ok(parts) => parts,
@@ -162,7 +162,7 @@ async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
         match incoming {
             Some(Ok(incoming)) if query::query_path(&incoming.request).is_some() => {
                 let (query_handler, abort) = (shared.query_handler.clone(), shared.abort.clone());
-                // One more than may be is reset, as the incoming stream is dropped.
+                // Over the limit, dropping the stream resets it.
                 let Ok(permit) = shared.query_permits.clone().try_acquire_owned() else { continue };
                 shared.tasks.spawn(async move {
                     tokio::select! {

@@ -1,11 +1,11 @@
-//! What the two ends of a link ask each other for themselves: which process are you, and what have I missed of you?
+//! Internal queries over a peer link: the identity check and table synchronization.
 //!
 //! ```text
 //! HEAD /piko/v1/node/news                    → x-piko-node-id, x-piko-node-epoch
 //! GET  /piko/v1/node/news?epoch=..&have=..   → the same, and table messages: its links, and what is newer than `have`
 //! ```
-//! The first is asked once, before a link counts: at a node's address there may be its successor, or somebody else, and
-//! the link would keep routes alive that lead nowhere. The second is asked while packets of gossip do not come through.
+//! `HEAD` is sent once, before a link is used. A restarted or unrelated node may be listening at the address, and the
+//! link would keep stale routes alive. `GET` is polled while gossip packets are not getting through.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
@@ -19,30 +19,31 @@ use crate::cluster::{Link, RemoteNode, Table};
 use crate::route::Target;
 
 const UPDATES_PATH: &str = "/news";
-/// The id of the node that answers.
+/// The ID of the responding node.
 const NODE: HeaderName = handshake::NODE_ID;
-/// The epoch of its process: a successor at the same address has another.
+/// The epoch of its process, which changes on restart.
 const EPOCH: HeaderName = HeaderName::from_static("x-piko-node-epoch");
 
-/// Is the process at the other end of a link the one that it was dialled for?
+/// Whether the remote end of a connection is the process that was dialed.
 pub(super) async fn is_expected_process(opener: &Opener, node: &RemoteNode) -> Result<bool, QueryError> {
     let response = query_connection(&opener.clone().into(), &Method::HEAD, UPDATES_PATH).await?;
     Ok(identifies(&response.headers, node))
 }
 
 fn identifies(headers: &HeaderMap, node: &RemoteNode) -> bool {
-    let has = |name, expected: &str| headers.get(name).is_some_and(|value| value.as_bytes() == expected.as_bytes());
+    let has =
+        |name, expected: &str| headers.get(name).is_some_and(|value| value.as_bytes() == expected.as_bytes());
     has(NODE, node.id.as_str()) && has(EPOCH, &node.epoch.to_string())
 }
 
-/// Asks for the table messages that have not come in packets.
+/// Fetches the table messages newer than version `have`, which gossip failed to deliver.
 pub(super) async fn fetch_updates(link: &Target, peer: Link, have: u64) -> Result<Vec<Message>, QueryError> {
     let path = format!("{UPDATES_PATH}?epoch={}&have={have}", peer.1);
     let response = query_over(link, &Method::GET, &path).await?;
     encoding::decode_all(&response.body).ok_or(QueryError::Malformed)
 }
 
-/// The answer to such a question. Returns `None` for another one.
+/// Responds to an identity or synchronization query. Returns `None` for any other path.
 pub(crate) fn respond(
     method: &Method,
     path: &str,
@@ -65,7 +66,7 @@ pub(crate) fn respond(
     Some(response)
 }
 
-/// The epoch and the version in a question.
+/// Parses the epoch and version from a query string.
 fn parse_query(query: &str) -> Option<(u64, u64)> {
     let (epoch, have) = query.strip_prefix("epoch=")?.split_once("&have=")?;
     Some((epoch.parse().ok()?, have.parse().ok()?))
@@ -100,9 +101,9 @@ mod tests {
     fn response_identifies_the_process() {
         let response = respond(&Method::HEAD, UPDATES_PATH, None, &table()).unwrap();
         assert!(identifies(response.headers(), &node("n", 7)));
-        assert!(!identifies(response.headers(), &node("n", 6)), "the process before, under the same id");
+        assert!(!identifies(response.headers(), &node("n", 6)), "an earlier process with the same ID");
         assert!(!identifies(response.headers(), &node("m", 7)));
-        assert!(!identifies(&HeaderMap::new(), &node("n", 7)), "it did not say");
+        assert!(!identifies(&HeaderMap::new(), &node("n", 7)), "missing headers");
     }
 
     #[tokio::test]

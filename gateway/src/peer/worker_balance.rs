@@ -1,7 +1,7 @@
-//! Which worker serves a link that arrives: the one with the fewest from the same address.
+//! Assignment of inbound links to workers: each goes to the worker with the fewest links from the same address.
 //!
-//! A busy node dials a lane for each of its workers. If two of them land on one worker here, that worker does all their work
-//! while another is idle. Round robin does not prevent that, since other connections arrive between the lanes.
+//! A busy node dials one lane per worker. If two lanes land on the same worker here, it does all their work while
+//! another is idle. Round robin does not prevent that, since other connections arrive between the lanes.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ impl WorkerBalancer {
         Arc::new(WorkerBalancer { workers, links })
     }
 
-    /// A seat for a connection from that address. A worker whose heartbeat is late gets none, unless all are late.
+    /// Assigns a connection to a worker. Stalled workers are skipped unless all are stalled.
     pub(super) fn assign(self: &Arc<Self>, from: IpAddr) -> Placement {
         let mut links = self.links.lock();
         let load = |worker: usize| {
@@ -39,7 +39,7 @@ impl WorkerBalancer {
     }
 }
 
-/// One of a worker's connections, until it is dropped.
+/// Counts a connection toward its worker until dropped.
 struct ConnectionGuard {
     balancer: Arc<WorkerBalancer>,
     worker: usize,
@@ -70,7 +70,7 @@ mod tests {
         WorkerBalancer::new(Workers::start(NonZero::new(2).unwrap()).unwrap())
     }
 
-    /// In a third of all starts, both lanes of a link were on one worker.
+    /// Connections from other nodes in between must not put two lanes of a link on one worker.
     #[test]
     fn lanes_of_one_node_get_different_workers() {
         let balancer = two_workers();

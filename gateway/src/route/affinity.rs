@@ -1,16 +1,16 @@
-//! The same agent for the same client: a consistent hash over agents, the same on every node.
+//! Session affinity: a consistent hash over agents that gives the same result on every node.
 //!
 //! ```text
 //!            key ──► hash
-//!    ────a──b──▼──────c──a────b──c────   each agent has 160 points (ketama, as NGINX's `hash … consistent`);
-//!                     └ c has the key    the next point clockwise says which one has the key
+//!    ────a──b──▼──────c──a────b──c────   each agent has 160 points (ketama, as in NGINX's `hash … consistent`);
+//!                     └ c owns the key   the next point clockwise owns the key
 //! ```
-//! Agents are told apart by the key of their id, which an agent keeps for as long as its process runs: a tunnel that is
-//! dialled anew, to the same node or another, changes nothing. Where one leaves, its keys go to those next to its
-//! points and no other key moves; where one comes, it takes about as many from each.
+//! Agents are identified by the hash of their ID, which is stable for the life of the process, so reconnecting to any
+//! node moves no keys. When an agent is removed, only its own keys move. A new agent takes about the same number of
+//! keys from each of the others.
 //!
-//! A node with more agents for an endpoint than it tells the others of takes one place on the ring, by its own id and with
-//! their number as weight, and then chooses among them by a ring of their own. So all nodes agree, still.
+//! A node with too many agents to list them joins the ring as one member, keyed by its node ID and weighted by its
+//! agent count. It then chooses among its agents on a second ring, so all nodes still agree.
 
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -23,57 +23,55 @@ use pingora_ketama::{Bucket, Continuum};
 
 use super::target::agent_key;
 
-/// Rings that are kept, each of the agents that some endpoints have: some 1.3 KiB an agent. One is made anew in 10 µs an
-/// agent.
+/// Maximum number of cached rings. A ring takes about 1.3 KiB per agent, and 10 µs per agent to rebuild.
 const MAX_CACHED_RINGS: usize = 256;
-/// A node's weight at most. What is above it says nothing more of how many keys it should have, and costs points.
+/// Maximum weight of a node. A higher one would cost more points without improving the distribution.
 const MAX_WEIGHT: u32 = 64;
 
-/// The hash of the cookie, header or address by which a client is known again. Nodes tell each other only the hash.
+/// The hash of the cookie, header or address that identifies a sticky client. Nodes exchange only the hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Key(u64);
 
 impl Key {
-    /// The key of a cookie's or header's value, an address, or a login's name (FNV-1a: the same on all nodes,
-    /// whatever their version).
+    /// Hashes a cookie or header value, an address or a login name. FNV-1a is stable across nodes and versions.
     pub(crate) fn of(bytes: &[u8]) -> Key {
         let hash = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
         Key(bytes.iter().fold(0xcbf2_9ce4_8422_2325, hash))
     }
 
-    /// Reads what another node has written. Returns `None` if that is no key.
+    /// Parses a header value from another node. Returns `None` if it is not a valid key.
     pub(crate) fn read(value: &HeaderValue) -> Option<Key> {
         u64::from_str_radix(value.to_str().ok()?, 16).ok().map(Key)
     }
 
-    /// The key as another node reads it.
+    /// Encodes the key as a header value for another node.
     pub(crate) fn write(self) -> HeaderValue {
         HeaderValue::try_from(format!("{:016x}", self.0)).unwrap_or(HeaderValue::from_static("0"))
     }
 }
 
-/// An owner of keys: it has points on a ring.
+/// A member of a hash ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum RingMember {
     /// An agent, by its key.
     Agent(u32),
-    /// A node whose agents are too many to be told.
+    /// A node with too many agents to list them.
     Node { key: u32, weight: u32 },
 }
 
 impl RingMember {
-    /// The seat of a node whose agents are too many to be told.
+    /// The member for a node with too many agents to list them.
     pub(crate) fn node(id: &str, agents: u32) -> RingMember {
         RingMember::Node { key: agent_key(id), weight: agents.clamp(1, MAX_WEIGHT) }
     }
 
-    /// The seats of the agents that a node has for an endpoint.
+    /// The members for a node's agents on one endpoint.
     pub(crate) fn of(id: &str, listed: &Listing) -> impl Iterator<Item = RingMember> {
         let unlisted = listed.agents().next().is_none().then(|| RingMember::node(id, listed.good()));
         listed.agents().map(RingMember::Agent).chain(unlisted)
     }
 
-    /// ketama's points are made from an address: this one is made up from the key, and belongs to no machine.
+    /// A synthetic address derived from the key, because ketama computes its points from addresses.
     fn addr(self) -> SocketAddr {
         let (key, port) = match self {
             RingMember::Agent(key) => (key, 0),
@@ -91,14 +89,14 @@ impl RingMember {
     }
 }
 
-/// The rings of one node, by the seats on them: endpoints with the same agents share one.
+/// A cache of rings, keyed by their members. Endpoints with the same agents share a ring.
 #[derive(Default)]
 pub(crate) struct Rings {
     cache: RwLock<HashMap<Box<[RingMember]>, Arc<Continuum>>>,
 }
 
 impl Rings {
-    /// The seat that has the key. Returns `None` if there are no seats.
+    /// The member that owns the key. Returns `None` if there are no members.
     pub(crate) fn owner(&self, mut members: Vec<RingMember>, key: Key) -> Option<RingMember> {
         members.sort_unstable();
         members.dedup();
@@ -117,10 +115,10 @@ impl Rings {
         let ring = Arc::new(Continuum::new(&buckets));
         let mut cache = self.cache.write();
         if cache.len() >= MAX_CACHED_RINGS {
-            // All at once: an order of last use would cost each request something, and a ring is soon made anew.
+            // Clear everything: LRU tracking would cost every request, and rings are cheap to rebuild.
             cache.clear();
         }
-        // Another thread may have made the same ring meanwhile: either will do.
+        // Another thread may have built the same ring in the meantime, which is harmless.
         cache.insert(members.into(), ring.clone());
         ring
     }
@@ -163,7 +161,7 @@ mod tests {
             }
         }
 
-        /// 160 points each: the share of one is seldom more than twice, or less than a third of, its due.
+        /// With 160 points each, an agent's share is rarely above twice or below a third of the average.
         #[test]
         fn adding_an_agent_moves_only_its_share(members in agents(), new in any::<u32>()) {
             prop_assume!(!members.contains(&RingMember::Agent(new)));
@@ -174,10 +172,10 @@ mod tests {
                 moved += u64::from(after != before);
             }
             let expected = KEYS / more.len() as u64;
-            prop_assert!((expected / 3..=expected * 2).contains(&moved), "{moved} of {KEYS} moved, {expected} are due");
+            prop_assert!((expected / 3..=expected * 2).contains(&moved), "{moved} moved, expected {expected}");
         }
 
-        /// What is chosen among all and relayed to a node is chosen there again, among its own.
+        /// The node that receives a relayed request must select the same agent among its own.
         #[test]
         fn subset_containing_the_owner_selects_the_same_owner(members in agents(), mask in any::<u16>()) {
             let subset = members.iter().enumerate().filter(|(n, _)| mask & (1 << n) != 0);
@@ -198,7 +196,7 @@ mod tests {
     fn node_member_is_weighted_by_agent_count() {
         let members = [RingMember::node("node-a", 9), RingMember::Agent(1)];
         let unlisted = owners(&members).into_iter().filter(|owner| *owner == Some(members[0])).count();
-        assert!((1_700..1_900).contains(&unlisted), "{unlisted} of {KEYS}, 1800 are due");
+        assert!((1_700..1_900).contains(&unlisted), "{unlisted} of {KEYS}, expected 1800");
     }
 
     #[test]
@@ -206,7 +204,7 @@ mod tests {
         let key = Key::of(b"alice");
         assert_eq!(Key::read(&key.write()), Some(key));
         assert_eq!(Key::read(&HeaderValue::from_static("no key")), None);
-        assert_eq!(key.write(), "508b2abb65a03907", "the same in all versions");
+        assert_eq!(key.write(), "508b2abb65a03907", "must be stable across versions");
     }
 
     #[test]

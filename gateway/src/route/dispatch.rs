@@ -1,7 +1,7 @@
 //! The retry loop, shared by client requests and streams relayed for other nodes.
 //!
-//! It selects an upstream, opens a lane and runs one attempt, until one succeeds or [`super::retry`] forbids another. It
-//! knows nothing about HTTP sessions, so it dispatches byte streams as well as requests.
+//! It selects an upstream, opens a lane and runs one attempt, until one succeeds or [`super::retry`] forbids another.
+//! It knows nothing about HTTP sessions, so it dispatches byte streams as well as requests.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::transport::{RequestSender, StreamError, Transport};
 pub(crate) trait Dispatch {
     type Error;
 
-    /// Most attempts, including the first.
+    /// Maximum attempts, including the first.
     const MAX_ATTEMPTS: usize;
 
     fn attempts(&mut self) -> &mut Attempts;

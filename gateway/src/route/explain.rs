@@ -1,5 +1,4 @@
-//! Every way that a request for an endpoint could take, with what speaks for and against it: the rules of
-//! [`Router::select`], told and not acted on.
+//! A dry run of [`Router::select`]: every candidate for an endpoint, with its state and share of traffic.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,45 +16,43 @@ use crate::cluster::RemoteRoute;
 
 #[derive(Debug)]
 pub(crate) struct CandidateView {
-    /// Where it leads.
+    /// The agent or node.
     pub to: CandidateTarget,
-    /// What speaks for or against it.
     pub state: CandidateState,
-    /// The part of new requests that it gets, from 0 to 1.
+    /// Its share of new requests, from 0 to 1.
     pub share: f64,
-    /// Requests in flight on it.
+    /// Requests in flight on its tunnel or link.
     pub inflight: usize,
     weight: u32,
 }
 
-/// The end of a way.
+/// The agent or node behind a candidate.
 #[derive(Debug)]
 pub(crate) enum CandidateTarget {
     /// An agent of this node.
     Local {
-        /// The id that the agent gave.
+        /// The ID from the agent's handshake.
         agent: String,
-        /// Where its connection comes from.
+        /// The remote address of its connection.
         addr: SocketAddr,
-        /// Its probe says that the service does not work.
+        /// The agent's health check reports the service as down.
         down: bool,
-        /// Why it was set aside, and how soon a request tries it.
+        /// Why it was ejected, and the time until it becomes half-open.
         ejection: Option<(Fault, Duration)>,
     },
     /// The agents of another node.
     Node {
         id: NodeId,
-        /// How many upstreams it has, and how many of them it has set aside.
+        /// The number of its upstreams, including ejected ones.
         upstreams: u32,
-        /// Of these.
         ejected: u32,
-        /// The node between, where the link to it is down.
+        /// The intermediate node, if the direct link is down.
         through: Option<NodeId>,
     },
 }
 
 impl Router {
-    /// All ways, those of this node first.
+    /// All candidates, local ones first.
     pub(crate) fn candidates(&self, route: &RouteKey) -> Vec<CandidateView> {
         let local = self.registry.lookup(route);
         let local = local.as_deref().unwrap_or_default();
@@ -63,16 +60,18 @@ impl Router {
         let remote = remote.as_deref().unwrap_or_default();
         let good = local.iter().filter(|upstream| CandidateState::of(upstream) == CandidateState::Good);
         let local_agents: Vec<_> = good.filter_map(|upstream| upstream.target.kind().agent_key()).collect();
-        let mut views: Vec<_> = local.iter().filter_map(|upstream| local_view(upstream, &local_agents)).collect();
+        let mut views: Vec<_> =
+            local.iter().filter_map(|upstream| local_view(upstream, &local_agents)).collect();
         views.extend(remote.iter().map(|peer| self.remote_view(peer, remote, &local_agents)));
-        // For want of good ones, those set aside share what comes.
+        // If no candidate is healthy, the fallbacks share the traffic.
         let gets_traffic = |state| match views.iter().any(|view| view.state == CandidateState::Good) {
             true => state == CandidateState::Good,
             false => {
                 matches!(state, CandidateState::HalfOpen | CandidateState::Ejected | CandidateState::Suspect)
             }
         };
-        let weights = views.iter().map(|view| if gets_traffic(view.state) { f64::from(view.weight) } else { 0.0 });
+        let weights =
+            views.iter().map(|view| if gets_traffic(view.state) { f64::from(view.weight) } else { 0.0 });
         let weights: Vec<_> = weights.collect();
         let all: f64 = weights.iter().sum();
         for (view, weight) in views.iter_mut().zip(weights) {

@@ -1,4 +1,4 @@
-//! One request on its way: counted at its target until it is dropped, and judged there by its answer.
+//! Accounting for requests in flight, and exclusions for retries.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -13,34 +13,35 @@ use super::target::{Target, TargetId};
 use super::upstream::Upstream;
 use crate::cluster::RemoteNode;
 
-/// One request at a target: counted until it is dropped, and judged by its answer.
+/// A request at a target. It is counted there until dropped, and its outcome feeds outlier detection.
 pub(crate) struct InFlight {
     target: Arc<Target>,
     load: Load,
     counts_as_load: AtomicBool,
-    /// The node that the one at the link's far end is to pass it on to.
+    /// The final node, if the link leads to an intermediate one.
     through: Option<Arc<RemoteNode>>,
-    /// For an agent of this node. Other nodes judge their own.
+    /// Set for a local agent. Other nodes track the health of their own agents.
     local: Option<Local>,
 }
 
-/// A way that a request took and that came to nothing: an upstream, and for a detour the node beyond it. The node
-/// that could not pass the request on may still have upstreams itself.
+/// A path that a request must not take again: a target and, for a detour, the final node. An intermediate node that
+/// failed to forward the request may still have upstreams of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Exclusion {
-    /// `None`: each of them.
+    /// `None` matches every target.
     target: Option<TargetId>,
     through: Option<NodeId>,
 }
 
 impl Exclusion {
-    /// Is this the way to the target, or through it to the node?
+    /// Whether this excludes the target itself or, with `through`, the detour via the target to that node.
     pub(super) fn matches(&self, target: TargetId, through: Option<&NodeId>) -> bool {
         self.target.is_none_or(|id| id == target) && self.through.as_ref() == through
     }
 
-    /// What not to try again when the far end says that what is behind it broke. A node that has lost an agent may have
-    /// others. A node that broke at the end of a detour is gone, most likely: other detours would fail, too.
+    /// The exclusion to keep when the remote node reports a failure behind it. A node that lost an agent may have
+    /// others, so it is not excluded. A node that failed at the end of a detour is probably gone, so all detours to it
+    /// are.
     pub(crate) fn after_remote_failure(self) -> Option<Exclusion> {
         let through = self.through?;
         Some(Exclusion { target: None, through: Some(through) })
@@ -50,9 +51,9 @@ impl Exclusion {
 struct Local {
     registry: Arc<Registry>,
     upstream: Arc<Upstream>,
-    /// The request tries an upstream that was set aside, for so long.
+    /// The probe timeout, if the request is a half-open probe.
     probe: Option<Duration>,
-    /// Good answers of the upstream when it was sent.
+    /// The upstream's success counter when the request was sent.
     successes_at_send: u64,
     recorded: AtomicBool,
 }
@@ -65,7 +66,7 @@ impl InFlight {
         in_flight
     }
 
-    /// A request to an agent of this node. With `trial`, it finds out for so long whether the service works again.
+    /// A request to a local agent. `probe` is the probe timeout, if it is a half-open probe.
     pub(super) fn local(
         registry: &Arc<Registry>,
         upstream: Arc<Upstream>,
@@ -88,12 +89,12 @@ impl InFlight {
         &self.target
     }
 
-    /// The node that the one at the link's far end is to pass it on to.
+    /// The final node, if the link leads to an intermediate one.
     pub(crate) fn through(&self) -> Option<&str> {
         self.through.as_ref().map(|node| node.id.as_str())
     }
 
-    /// The way that the request takes.
+    /// An exclusion for the path that this request takes.
     pub(crate) fn exclusion(&self) -> Exclusion {
         Exclusion {
             target: Some(self.target.id()),
@@ -101,12 +102,12 @@ impl InFlight {
         }
     }
 
-    /// The request tries an upstream that was set aside. It has so long to be answered, and may then go elsewhere.
+    /// For a half-open probe, how long to wait for a response before the request may be retried elsewhere.
     pub(crate) fn probe(&self) -> Option<Duration> {
         self.local.as_ref()?.probe
     }
 
-    /// Judges the service by what it did with the request. Only the first call counts.
+    /// Records the outcome for outlier detection. Only the first call counts.
     pub(crate) fn record(&self, outcome: Outcome) {
         if let Some(local) = &self.local
             && !local.recorded.swap(true, Relaxed)
@@ -115,7 +116,7 @@ impl InFlight {
         }
     }
 
-    /// The stream stays open, but is no work any more: a WebSocket may be idle for days.
+    /// Stops counting the stream as load while it stays open. A WebSocket may be idle for days.
     pub(crate) fn release(&self) {
         if self.counts_as_load.swap(false, Relaxed) {
             self.load.fetch_sub(1, Relaxed);
@@ -147,7 +148,7 @@ mod tests {
         let (far, other): (NodeId, NodeId) = ("far".parse().unwrap(), "other".parse().unwrap());
         let detour = Exclusion { target: Some(FIRST), through: Some(far.clone()) };
         assert!(detour.matches(FIRST, Some(&far)));
-        assert!(!detour.matches(FIRST, None), "its own upstreams were not asked");
+        assert!(!detour.matches(FIRST, None), "its own upstreams were not tried");
         assert!(!detour.matches(FIRST, Some(&other)) && !detour.matches(TargetId::test(2), Some(&far)));
         let direct = Exclusion { target: Some(FIRST), through: None };
         assert!(direct.matches(FIRST, None) && !direct.matches(FIRST, Some(&far)));
@@ -156,9 +157,10 @@ mod tests {
     #[test]
     fn remote_failure_excludes_all_detours_to_the_node() {
         let far: NodeId = "far".parse().unwrap();
-        let failed = Exclusion { target: Some(FIRST), through: Some(far.clone()) }.after_remote_failure().unwrap();
+        let failed =
+            Exclusion { target: Some(FIRST), through: Some(far.clone()) }.after_remote_failure().unwrap();
         assert!(failed.matches(FIRST, Some(&far)) && failed.matches(TargetId::test(2), Some(&far)));
-        assert!(!failed.matches(TargetId::test(2), None), "the way straight there may work again");
+        assert!(!failed.matches(TargetId::test(2), None), "the direct link may have recovered");
         let direct = Exclusion { target: Some(FIRST), through: None };
         assert_eq!(direct.after_remote_failure(), None, "it may have other agents");
     }

@@ -1,4 +1,4 @@
-//! One lane of a tunnel or of a peer link, from the first request that may take it to its end.
+//! The lifecycle of an additional lane of a tunnel or peer link.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use tracing::debug;
 
 use super::target::LaneGuard;
 
-/// How long lanes outlive the tunnel or the link they belong to: an end that leaves well finishes what is on them.
+/// How long a lane may outlive its tunnel or link, so that a graceful shutdown can finish the lane's streams.
 const LINGER: Duration = Duration::from_secs(300);
 
-/// Serves a lane until its connection ends. `driving` moves its bytes. `over`: what it belongs to has ended. `cut`: ends
-/// it at once.
+/// Serves a lane until its connection ends. `driver` performs the I/O, `parent_closed` signals that the tunnel or link
+/// has ended, and `abort` closes the lane immediately.
 pub(crate) async fn serve(
     lane: LaneGuard,
     driver: impl Future<Output = SessionError>,
@@ -27,18 +27,19 @@ pub(crate) async fn serve(
         sleep(LINGER).await;
     };
     tokio::select! {
-        ended = driver => debug!(reason = %ended, "a lane ended"),
+        ended = driver => debug!(reason = %ended, "lane closed"),
         () = drain(control, lane) => {}
         () = linger_expired => {}
         () = abort.cancelled() => {}
     }
 }
 
-/// Nothing is said on a lane's control stream. Its end means that the other side takes no more streams here.
+/// Waits for the end of the lane's control stream, which carries no messages. Its end means that the remote side
+/// accepts no more streams on this lane.
 async fn drain(control: ControlStream, lane: LaneGuard) {
     let (mut sender, mut receiver) = control.split();
     while let Ok(Some(_)) = receiver.recv().await {}
-    // Before the other side is told: no request may begin on the lane after that.
+    // Unregister first: no request may start on the lane after the acknowledgment.
     drop(lane);
     sender.finish();
     std::future::pending().await

@@ -1,4 +1,4 @@
-//! The live links to other nodes, as routing sees them. `peer/dial.rs` makes them, and enters them here.
+//! The live links to other nodes, as seen by routing. `peer/dial.rs` establishes and registers them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use crate::cluster::{self, RemoteNode, Table};
 struct Link {
     node: Arc<RemoteNode>,
     target: Arc<Target>,
-    /// The other end owes an answer. Requests take another way, if there is one.
+    /// A ping is overdue. Requests take another path if there is one.
     suspected: Arc<AtomicBool>,
 }
 
-/// The live links, by process: its successor may have the same id.
+/// The live links, keyed by process, since a restarted node may reuse its ID.
 pub(crate) struct Links {
     live: RwLock<HashMap<cluster::Link, Link>>,
     table: Arc<Table>,
@@ -26,12 +26,12 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Without a link yet. Each that comes or goes is told to `table`, and so to the cluster.
+    /// Creates an empty set. Each change is reported to `table`, and through it to the cluster.
     pub(crate) fn new(table: Arc<Table>) -> Arc<Self> {
         Arc::new(Links { live: RwLock::default(), table, changes: watch::Sender::new(0) })
     }
 
-    /// Offers a link to the router until the entry drops.
+    /// Makes a link available to the router until the entry is dropped.
     pub(crate) fn register(&self, node: Arc<RemoteNode>, target: Arc<Target>) -> Entry<'_> {
         let suspected = Arc::<AtomicBool>::default();
         let link = Link { node: node.clone(), target: target.clone(), suspected: suspected.clone() };
@@ -46,13 +46,14 @@ impl Links {
         self.live.read().get(&node.as_link()).map(|link| link.target.clone())
     }
 
-    /// The same, while what is sent on it is answered.
+    /// The live link to a node, unless it is suspect.
     pub(crate) fn good(&self, node: &RemoteNode) -> Option<Arc<Target>> {
         let live = self.live.read();
         live.get(&node.as_link()).filter(|link| link.is_good()).map(|link| link.target.clone())
     }
 
-    /// The live link to the node of that id, and whether it is good; to its latest process, should there be two.
+    /// The live link to the node with this ID, and whether it is healthy. If two processes share the ID, it prefers a
+    /// healthy link, then the newer process.
     pub(crate) fn by_id(&self, id: &NodeId) -> Option<(Arc<Target>, bool)> {
         let live = self.live.read();
         let all = live.values().filter(|link| link.node.id == *id);
@@ -60,7 +61,7 @@ impl Links {
         Some((link.target.clone(), link.is_good()))
     }
 
-    /// Counts up at each change.
+    /// Subscribes to a counter that increments on each change.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
@@ -72,7 +73,7 @@ impl Link {
     }
 }
 
-/// A live link's place in the map; gone when dropped, on cancel too.
+/// A link's registration. Dropping it removes the link, also on cancellation.
 pub(crate) struct Entry<'a> {
     links: &'a Links,
     node: Arc<RemoteNode>,
@@ -81,7 +82,7 @@ pub(crate) struct Entry<'a> {
 }
 
 impl Entry<'_> {
-    /// Is what is sent on it answered? Tells routing, and the cluster.
+    /// Marks the link as healthy or suspect, and notifies routing and the cluster.
     pub(crate) fn set_good(&self, good: bool) {
         self.suspected.store(!good, Relaxed);
         self.links.table.set_link(self.node.as_link(), good);
@@ -94,10 +95,10 @@ impl Drop for Entry<'_> {
         self.target.set_leaving();
         let mut live = self.links.live.write();
         let key = self.node.as_link();
-        // A newer link to the same process may have taken the place.
+        // A newer link to the same process may have replaced this one.
         if live.get(&key).is_some_and(|link| link.target.id() == self.target.id()) {
             live.remove(&key);
-            // First: those that are told read the map.
+            // Unlock first: subscribers read the map.
             drop(live);
             self.set_good(false);
         }

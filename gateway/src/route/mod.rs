@@ -1,4 +1,4 @@
-//! Finds an upstream for a request, at once or a moment later, or says why there is none.
+//! Upstream selection for requests, with a grace period for agents that are reconnecting.
 
 pub(crate) mod affinity;
 pub(crate) mod dispatch;
@@ -43,7 +43,7 @@ use resolve::Liveness;
 pub(crate) use resolve::{Destination, RequestedName};
 pub(crate) use target::{Kind, Target};
 
-/// Finds upstreams. One a node, shared by the proxy port and the peer port.
+/// Selects upstreams. One per node, shared by the proxy port and the peer port.
 pub(crate) struct Router {
     registry: Arc<Registry>,
     table: Arc<Table>,
@@ -51,36 +51,36 @@ pub(crate) struct Router {
     recent: Recent,
     rings: Rings,
     grace: Duration,
-    /// Other nodes' tables are here, or are not waited for any more: what is not in them is not there.
+    /// Set once the other nodes' tables have arrived or the wait for them has ended. From then on, an endpoint missing
+    /// from the table does not exist.
     has_joined: AtomicBool,
 }
 
-/// What routing has to know of a request, besides where it goes.
+/// The properties of a request that affect selection, besides its route.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Criteria<'a> {
-    /// Ways that are not taken again.
+    /// Candidates that must not be selected again.
     pub excluded: &'a [Exclusion],
-    /// Its service may do it twice, and all of it is at hand: it may find out whether an upstream that was set
-    /// aside works again, and go elsewhere if not.
+    /// The request is idempotent and can be replayed, so it can probe an ejected upstream and be retried if that fails.
     pub repeatable: bool,
-    /// What its client is known again by, where all its requests go to one agent for as long as that is there: the
-    /// endpoint asks for it, or a login of the client's connection has begun, which is known to one service alone.
+    /// The affinity key of a sticky client. It is set if the endpoint configures affinity, or if the client's
+    /// connection has started a login that only one service knows about.
     pub key: Option<Key>,
 }
 
 impl Criteria<'_> {
-    /// An upstream of this node, or a link, that takes requests and was not tried.
+    /// Whether a local upstream or a link accepts requests, is not full and is not excluded.
     fn is_available(&self, target: &Target) -> bool {
         is_available(self.excluded, target, None)
     }
 }
 
-/// Where else a request could go.
+/// Other upstreams that could take a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Alternatives {
-    /// To an agent of this node.
+    /// An agent of this node.
     pub local: bool,
-    /// To an agent of another node, over a good link.
+    /// An agent of another node, over a healthy link.
     pub remote: bool,
 }
 
@@ -96,15 +96,16 @@ impl Router {
         Router { registry, table, links, recent, rings, grace, has_joined }
     }
 
-    /// The node has joined, and so knows where the endpoints are.
+    /// Records that the node has joined the cluster, so its table of endpoints is complete.
     pub(crate) fn joined(&self) {
         self.has_joined.store(true, Relaxed);
     }
 
-    /// Which listener a request means, of one protocol or the other. Without one, what it would be called.
+    /// Resolves a requested name to its listener, of either protocol. If there is no listener, returns the name that it
+    /// would have.
     ///
     /// # Errors
-    /// A host that names nothing, or what cannot be an endpoint.
+    /// The host names no endpoint, or the name is invalid.
     pub(crate) fn resolve(
         &self,
         tenant: &Option<TenantId>,
@@ -122,16 +123,23 @@ impl Router {
         resolve::resolve(self.table.names(), &liveness, tenant, requested)
     }
 
-    /// An upstream of the endpoint that speaks the protocol and was not tried; the request counts as in flight there.
-    /// Waits up to the grace where the endpoint had one a moment ago, so that an agent that reconnects loses no
-    /// request; and where this node has just started and does not know yet what others have.
+    /// Selects an upstream for the route and counts the request as in flight there.
+    ///
+    /// Waits up to the grace period if the endpoint had an upstream recently, so that a reconnecting agent loses no
+    /// requests, or if this node has not joined the cluster yet.
     pub(crate) async fn select(&self, route: &RouteKey, criteria: Criteria<'_>) -> Option<InFlight> {
         let has_joined = self.has_joined.load(Relaxed);
-        self.pick_or_wait(route, !has_joined, || self.pick(route, criteria), || self.is_full(route, criteria.excluded)).await
+        self.pick_or_wait(
+            route,
+            !has_joined,
+            || self.pick(route, criteria),
+            || self.is_full(route, criteria.excluded),
+        )
+        .await
     }
 
-    /// What `pick` finds, now or within the grace; nothing any more once it is `give_up`. `anyway`: it waits even if the
-    /// endpoint had no upstream a moment ago.
+    /// Runs `pick` until it finds an upstream, the grace period ends or `give_up` returns true. With `always_wait`, it
+    /// waits even if the endpoint had no upstream recently.
     async fn pick_or_wait(
         &self,
         route: &RouteKey,
@@ -147,18 +155,19 @@ impl Router {
         if self.grace.is_zero() || !may_appear {
             return None;
         }
-        // Boxed: requests that find an upstream at once, which are nearly all, have no room for waiting.
+        // Boxed to keep the future small for the vast majority of requests, which never wait.
         Box::pin(self.wait(route, pick, give_up)).await
     }
 
-    /// Had the endpoint an upstream a moment ago? Known from its last request, or, if nobody has asked for long, from
-    /// when its last listener left.
+    /// Whether the endpoint had an upstream recently, judging by its last request or, if it was idle, by when its last
+    /// listener disconnected.
     fn had_upstream_recently(&self, route: &RouteKey) -> bool {
-        let left_recently = || self.table.gone_for(&route.endpoint).is_some_and(|gone| gone < recent::RETENTION);
+        let left_recently =
+            || self.table.gone_for(&route.endpoint).is_some_and(|gone| gone < recent::RETENTION);
         self.recent.contains(route) || left_recently()
     }
 
-    /// What `pick` finds within the grace.
+    /// Reruns `pick` after each routing change during the grace period.
     async fn wait(
         &self,
         route: &RouteKey,
@@ -166,7 +175,7 @@ impl Router {
         give_up: impl Fn() -> bool,
     ) -> Option<InFlight> {
         let deadline = Instant::now() + self.grace;
-        // Before looking again: a change between the two would be slept through.
+        // Subscribe before picking again, so that no change in between is missed.
         let mut local = self.registry.subscribe();
         let mut remote = self.table.subscribe_changes();
         let mut links = self.links.subscribe();
@@ -189,9 +198,11 @@ impl Router {
         }
     }
 
-    /// Why [`Router::select`] found none. An endpoint that has listeners of the other protocol only is asked for
-    /// what it does not have: it would get bytes past all that is done to requests, or requests as bytes. With
-    /// [`Failure::NoUpstream`] comes for how long there has been none.
+    /// The reason why [`Router::select`] found no upstream. For [`Failure::NoUpstream`], also how long there has been
+    /// none.
+    ///
+    /// Listeners of the other protocol are never a fallback: raw bytes would bypass all HTTP processing, or a TCP
+    /// service would receive HTTP requests.
     pub(crate) fn no_upstream_reason(
         &self,
         route: &RouteKey,
@@ -215,8 +226,8 @@ impl Router {
         (failure, None)
     }
 
-    /// Are there upstreams that would take a request, had their tunnels, or the links to their nodes, not as many as they
-    /// may have? Nobody waits for one to be free: the places before it ([`crate::config::LimitsConfig`]) have a queue.
+    /// Whether an otherwise eligible tunnel or link is at its request limit. Requests do not wait for one to free up,
+    /// because the concurrency limits in front of it ([`crate::config::LimitsConfig`]) already have a queue.
     fn is_full(&self, route: &RouteKey, excluded: &[Exclusion]) -> bool {
         let full = |target: &Target| target.is_full() && is_eligible(excluded, target, None);
         let local = self.registry.lookup(route);
@@ -227,7 +238,7 @@ impl Router {
             || remote.any(|peer| self.links.target(&peer.node).is_some_and(|link| full(&link)))
     }
 
-    /// How long ago the last listener of an endpoint left, or of a wildcard that it is below. Returns `None` if this
+    /// Time since the last listener of the endpoint, or of a wildcard covering it, disconnected. Returns `None` if this
     /// node has seen none.
     fn gone_for(&self, endpoint: &EndpointKey) -> Option<Duration> {
         let has_wildcards = self.table.names().has_wildcards();
@@ -238,17 +249,17 @@ impl Router {
         all.filter_map(|endpoint| self.table.gone_for(&endpoint)).min()
     }
 
-    /// When an upstream of this node is set aside, and for how long.
+    /// The outlier detection settings for local upstreams.
     pub(crate) fn rules(&self) -> arc_swap::Guard<Arc<OutlierConfig>> {
         self.registry.rules()
     }
 
-    /// Other ones, from now on.
+    /// Replaces the outlier detection settings.
     pub(crate) fn set_rules(&self, rules: OutlierConfig) {
         self.registry.set_rules(rules);
     }
 
-    /// Where there are upstreams that were not tried, and are not doubted.
+    /// Reports where there are upstreams that are neither excluded nor suspect.
     pub(crate) fn alternatives(&self, route: &RouteKey, excluded: &[Exclusion]) -> Alternatives {
         let available = |target: &Target| is_available(excluded, target, None) && !target.is_suspect();
         let local = self.registry.lookup(route);
@@ -261,9 +272,10 @@ impl Router {
         }
     }
 
-    /// An upstream of this node for the endpoint, for requests that already made their hop. While no other node has
-    /// one, it waits up to the grace as [`Router::select`] does: to the node that asks this one is a way that it has
-    /// tried, so it would not come back for an agent that connects here a moment later.
+    /// Selects a local upstream for a relayed request.
+    ///
+    /// While no other node has an upstream, it waits up to the grace period like [`Router::select`]. The sending node
+    /// excludes this one after a refusal, so it would miss an agent that connects here a moment later.
     pub(crate) async fn select_local(
         &self,
         route: &RouteKey,
@@ -274,7 +286,7 @@ impl Router {
         self.pick_or_wait(route, false, || self.pick_local(route, criteria, remote_retry), give_up).await
     }
 
-    /// The link to a node, for a stream that another node wants passed on to it.
+    /// The direct link to a node, for forwarding a stream on a detour.
     pub(crate) fn link(&self, node: &NodeId) -> Option<InFlight> {
         let (target, _) =
             self.links.by_id(node).filter(|(target, good)| *good && is_available(&[], target, None))?;
@@ -282,17 +294,18 @@ impl Router {
     }
 }
 
-/// Does the target take one more request, and was it not tried that way?
+/// Whether the target is eligible and has capacity for another request.
 fn is_available(excluded: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
     !target.is_full() && is_eligible(excluded, target, through)
 }
 
-/// The same, be it full or not.
+/// Whether the target accepts requests and this path to it is not excluded. It may be full.
 fn is_eligible(excluded: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
-    target.accepts() && !excluded.iter().any(|exclusion| exclusion.matches(target.id(), through.map(|node| &node.id)))
+    target.accepts()
+        && !excluded.iter().any(|exclusion| exclusion.matches(target.id(), through.map(|node| &node.id)))
 }
 
-/// Waits for a change; for ever if there can be none any more.
+/// Waits for a change. Never completes once the sender is dropped.
 async fn changed(watch: &mut watch::Receiver<u64>) {
     if watch.changed().await.is_err() {
         std::future::pending::<()>().await;

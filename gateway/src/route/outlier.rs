@@ -1,13 +1,13 @@
-//! Is an upstream set aside for what its service did? Pure: failures and times in, a state out.
+//! Outlier detection: a pure state machine that ejects an upstream whose service keeps failing.
 //!
 //! ```text
-//!  In ──failures──► Out ──its time is over──► Due ──one request──► Trial ──good──► In
-//!                    ▲                         ▲                     │ │
-//!                    │                         └──────unfinished─────┘ │
-//!                    └───────────────for twice as long─────────bad─────┘
+//!  Healthy ──failures──► Ejected ──time is up──► HalfOpen ──one request──► probing ──success──► Healthy
+//!                           ▲                       ▲                        │ │
+//!                           │                       └───────no outcome───────┘ │
+//!                           └──────────failure: ejected twice as long──────────┘
 //! ```
-//! Good answers cost one counter and no lock: `served` is what that counter stands at, and a streak of failures is
-//! one between whose failures it did not move.
+//! A success only increments a counter and takes no lock. `successes` is the value of that counter, and failures are
+//! consecutive if it did not change between them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,88 +16,88 @@ use http::StatusCode;
 use piko_tunnel::stream::classify::FailureClass;
 use tokio::time::Instant;
 
-/// Failures remembered. Where more of them fit into the window, it is as long as these take.
+/// Maximum number of failures tracked. If more occur within the window, it shrinks to cover only these.
 const MAX_RECENT: usize = 128;
 
-/// When an upstream is set aside, and for how long.
+/// When to eject an upstream, and for how long.
 #[derive(Debug, Clone)]
 pub(crate) struct OutlierConfig {
-    /// Failures one after the other. 0: however many.
+    /// Consecutive failures that cause an ejection. 0 disables the check.
     pub consecutive: u32,
-    /// The share of requests that failed within the window. 0: however many.
+    /// Failure rate within the window that causes an ejection. 0 disables the check.
     pub rate: f64,
-    /// Requests in the window below which the share says nothing.
+    /// Minimum number of requests in the window for the failure rate to apply.
     pub min_requests: u64,
-    /// How far back the share looks.
+    /// The period over which the failure rate is measured.
     pub window: Duration,
-    /// How long for, the first time.
+    /// Duration of the first ejection.
     pub base: Duration,
-    /// How long for at most: each time takes twice as long as the one before.
+    /// Maximum duration of an ejection. Each one lasts twice as long as the previous one.
     pub max: Duration,
-    /// 500 and its like are failures, too.
+    /// Counts 500 and similar statuses as failures too.
     pub eject_on_5xx: bool,
 }
 
-/// The ways in which a service fails.
+/// The kind of a service failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// It could not be reached.
     Unreachable,
-    /// It did not answer in time.
+    /// It did not respond in time.
     Timeout,
-    /// It broke off, or what it said is no answer.
+    /// Its response was truncated or invalid.
     Broken,
-    /// It answered 502, 503 or 504, or another 5xx where the rules say so.
+    /// It responded with 502, 503 or 504, or with another 5xx if [`OutlierConfig::eject_on_5xx`] is set.
     Status,
 }
 
-/// The judgement of an answer on the service.
+/// The result of a request, as evidence of the service's health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It works: it answered, if only that the request was wrong.
+    /// The service responded, possibly with a client error.
     Good,
-    /// It does not, and this is how that showed.
+    /// The service failed.
     Bad(Fault),
 }
 
-/// An upstream, as far as its service is known.
+/// The outlier detection state of one upstream.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     streak: u32,
-    /// The counter of good answers at the last failure.
+    /// The success counter at the last failure.
     successes: u64,
-    /// The failures in the window: when, and that counter then.
+    /// The time and success counter of each failure in the window.
     recent: VecDeque<(Instant, u64)>,
-    /// How often it was set aside without having been well for long in between.
+    /// Ejections since the last long healthy period.
     ejection_count: u32,
-    /// When it last came back. Well for longer than [`OutlierConfig::max`], it begins with the shortest time again.
+    /// When it last recovered. After a healthy period longer than [`OutlierConfig::max`], the backoff resets.
     recovered_at: Option<Instant>,
     ejection: Option<Ejection>,
 }
 
-/// An upstream that is set aside.
+/// An ongoing ejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Ejection {
-    /// The fault of the last request or trial.
+    /// The fault of the last request or probe.
     pub fault: Fault,
-    /// When it was set aside first. Failed trials do not change it.
+    /// When it was first ejected. Failed probes do not change this.
     pub since: Instant,
-    /// When a request tries it again.
+    /// When it becomes half-open.
     pub until: Instant,
-    /// How long this time lasts.
+    /// The length of the current ejection period.
     pub duration: Duration,
-    /// A request tries it now.
+    /// A probe is in flight.
     pub probing: bool,
 }
 
-/// Whether requests may go to an upstream, by what its service did.
+/// Whether outlier detection lets requests go to an upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HealthState {
     /// Any request may.
     Healthy,
-    /// Not while there is another.
+    /// Only if there is no alternative.
     Ejected,
-    /// One may, to see whether it works again. It has been waiting for one for so long.
+    /// One request may, as a probe. Holds the time since it became half-open.
     HalfOpen(Duration),
 }
 
@@ -105,7 +105,7 @@ impl Fault {
     #[cfg(test)]
     const ALL: [Fault; 4] = [Fault::Unreachable, Fault::Timeout, Fault::Broken, Fault::Status];
 
-    /// As in status and metrics.
+    /// The name in status output and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Fault::Unreachable => "unreachable",
@@ -117,7 +117,7 @@ impl Fault {
 }
 
 impl Outcome {
-    /// Judges an answer. `blame` is its agent's, if that has answered instead of the service.
+    /// Classifies a response. `class` is set if the agent generated the response instead of the service.
     pub(crate) fn of(status: StatusCode, class: Option<FailureClass>, rules: &OutlierConfig) -> Outcome {
         match (class, status) {
             (Some(FailureClass::NotReached), _) => Outcome::Bad(Fault::Unreachable),
@@ -128,7 +128,7 @@ impl Outcome {
                 None,
                 StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT,
             ) => Outcome::Bad(Fault::Status),
-            // These say that the request is of a kind the service does not know: any client can have them.
+            // Any client can provoke these with a request that the service does not support.
             (None, StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED) => Outcome::Good,
             (None, status) if status.is_server_error() && rules.eject_on_5xx => Outcome::Bad(Fault::Status),
             (None, _) => Outcome::Good,
@@ -137,8 +137,8 @@ impl Outcome {
 }
 
 impl Health {
-    /// A request failed that was sent there as to any other. `served`: good answers so far, and when it was sent.
-    /// `may`: is there room for one more that is set aside? Returns true if it is set aside by this.
+    /// Records the failure of a request other than a probe, and returns whether it ejects the upstream. The tuple holds
+    /// the success counter when the request was sent and now. `may_eject` checks the ejection limit.
     pub(crate) fn failed(
         &mut self,
         fault: Fault,
@@ -148,14 +148,14 @@ impl Health {
         may_eject: impl FnOnce() -> bool,
     ) -> bool {
         if self.ejection.is_some() {
-            return false; // sent before it was, or for want of another
+            return false; // sent before the ejection, or as a fallback
         }
         if successes != self.successes {
             self.streak = 0;
             self.successes = successes;
         }
-        // Not one good answer for as long as this request has waited: that is as much as several refusals, and has
-        // cost its client far more.
+        // A timeout with no success while the request waited counts as a full streak: it is as conclusive as several
+        // refusals, and costs the client far more.
         let unresponsive = fault == Fault::Timeout && successes_at_send == successes;
         self.streak = self.streak.saturating_add(if unresponsive { rules.consecutive.max(1) } else { 1 });
         self.recent.push_back((now, successes));
@@ -183,7 +183,7 @@ impl Health {
     }
 
     fn eject(&mut self, fault: Fault, since: Instant, now: Instant, rules: &OutlierConfig) {
-        // After 16 doublings `max` counts in any case, and the shift must not overflow.
+        // After 16 doublings `max` applies anyway, and the shift must not overflow.
         let doubled = rules.base.saturating_mul(1 << self.ejection_count.min(16));
         let duration = doubled.min(rules.max);
         self.ejection_count = self.ejection_count.saturating_add(1);
@@ -192,7 +192,6 @@ impl Health {
         self.ejection = Some(Ejection { fault, since, until: now + duration, duration, probing: false });
     }
 
-    /// Whether requests may go there now.
     pub(crate) fn state(&self, now: Instant) -> HealthState {
         match self.ejection {
             None => HealthState::Healthy,
@@ -201,33 +200,34 @@ impl Health {
         }
     }
 
-    /// Why it is set aside, and until when.
     pub(crate) fn ejection(&self) -> Option<Ejection> {
         self.ejection
     }
 
-    /// A request tries it, if it is due: for so long, at most. It ends with one of the three that follow.
+    /// Starts a probe if the upstream is half-open, and returns the probe timeout. The caller must follow up with
+    /// [`Health::probe_passed`], [`Health::probe_failed`] or [`Health::probe_ended`].
     pub(crate) fn begin_probe(&mut self, now: Instant) -> Option<Duration> {
-        let ejection = self.ejection.as_mut().filter(|ejection| !ejection.probing && now >= ejection.until)?;
+        let ejection =
+            self.ejection.as_mut().filter(|ejection| !ejection.probing && now >= ejection.until)?;
         ejection.probing = true;
         Some(ejection.duration)
     }
 
-    /// The service has answered the trial well: it is in again.
+    /// Ends the ejection after a successful probe.
     pub(crate) fn probe_passed(&mut self, now: Instant) {
         if self.ejection.take().is_some() {
             self.recovered_at = Some(now);
         }
     }
 
-    /// It still does not work: aside for twice as long.
+    /// Ejects the upstream again, for twice as long.
     pub(crate) fn probe_failed(&mut self, fault: Fault, now: Instant, rules: &OutlierConfig) {
         if let Some(ejection) = self.ejection {
             self.eject(fault, ejection.since, now, rules);
         }
     }
 
-    /// The request ended before it could tell: the next one does.
+    /// Ends a probe that had no outcome, so that the next request can probe.
     pub(crate) fn probe_ended(&mut self) {
         if let Some(ejection) = &mut self.ejection {
             ejection.probing = false;
@@ -235,8 +235,8 @@ impl Health {
     }
 }
 
-/// May one more be set aside, of `all` upstreams of an endpoint of which `ejected` are? Half of them have to stay: what
-/// is wrong with more is not theirs alone, and the rest could not carry the load.
+/// Whether one more of an endpoint's `all` upstreams may be ejected. At least half must remain: a wider failure
+/// probably has a common cause, and the rest could not carry the load.
 pub(crate) fn within_ejection_limit(all: u64, ejected: u64) -> bool {
     (ejected + 1) * 2 <= all
 }
@@ -262,7 +262,7 @@ mod tests {
         }
     }
 
-    /// Fails it that often in a row; how many failures it took until it was set aside.
+    /// Records up to `max` consecutive failures, and returns how many it took to eject the upstream.
     fn fail(health: &mut Health, fault: Fault, now: Instant, max: u32) -> Option<u32> {
         let successes = health.successes + 1;
         (1..=max).find(|_| health.failed(fault, (0, successes), now, &rules(), || true))
@@ -275,29 +275,33 @@ mod tests {
             assert_eq!(fail(&mut Health::default(), fault, now, 9), Some(5), "{fault:?}");
         }
         let mut health = Health::default();
-        assert!(!health.failed(Fault::Timeout, (7, 8), now, &rules(), || true), "others were answered");
-        assert!(health.failed(Fault::Timeout, (8, 8), now, &rules(), || true), "nobody was meanwhile");
+        assert!(!health.failed(Fault::Timeout, (7, 8), now, &rules(), || true), "other requests succeeded");
+        assert!(
+            health.failed(Fault::Timeout, (8, 8), now, &rules(), || true),
+            "no request succeeded meanwhile"
+        );
         let off = OutlierConfig { consecutive: 0, rate: 0.0, ..rules() };
         let mut health = Health::default();
-        assert!((0..100).all(|_| !health.failed(Fault::Timeout, (0, 0), now, &off, || true)), "switched off");
+        assert!((0..100).all(|_| !health.failed(Fault::Timeout, (0, 0), now, &off, || true)), "disabled");
     }
 
     #[test]
     fn success_resets_the_streak_but_not_the_failure_rate() {
         let (mut health, now) = (Health::default(), Instant::now());
-        // Two of three fail: never three in a row, but too many.
+        // Two of three fail: never three in a row, but above the failure rate.
         let failures = (0..60u64).filter(|n| n % 3 != 0);
         let successes = |n: u64| n / 3 + 1;
         let ejected_at = failures
             .clone()
             .position(|n| health.failed(Fault::Status, (0, successes(n)), now, &rules(), || true));
-        assert_eq!(ejected_at.map(|at| at + 1), Some(14), "14 of 20, the first of them being a failure");
-        // One of three: never.
+        assert_eq!(ejected_at.map(|at| at + 1), Some(14), "14 of 20, starting with a failure");
+        // One of three fails: never ejected.
         let mut health = Health::default();
         assert!((0..500).all(|n| !health.failed(Fault::Status, (0, n * 2), now, &rules(), || true)));
-        // What is older than the window does not count: 31 requests in 30 s are too few here.
+        // Failures older than the window do not count, and 31 requests in 30 s are below the minimum.
         let (mut health, many) = (Health::default(), OutlierConfig { min_requests: 40, ..rules() });
-        let ejects = |n| health.failed(Fault::Status, (0, u64::from(n)), now + SECOND * 2 * n, &many, || true);
+        let ejects =
+            |n| health.failed(Fault::Status, (0, u64::from(n)), now + SECOND * 2 * n, &many, || true);
         assert!(!(0..300).any(ejects));
     }
 
@@ -308,7 +312,7 @@ mod tests {
         assert_eq!(fail(&mut health, Fault::Unreachable, now, 5), Some(5));
         for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
             assert_eq!(health.state(now), HealthState::Ejected);
-            assert_eq!(health.begin_probe(now), None, "not before its time");
+            assert_eq!(health.begin_probe(now), None, "still ejected");
             now += SECOND * expected;
             assert_eq!(health.state(now), HealthState::HalfOpen(Duration::ZERO));
             assert_eq!(health.begin_probe(now), Some(SECOND * expected));
@@ -327,12 +331,12 @@ mod tests {
         assert_eq!(
             health.state(now),
             HealthState::HalfOpen(Duration::ZERO),
-            "it told nothing: the next one does"
+            "a probe without an outcome leaves it half-open"
         );
         assert!(health.begin_probe(now).is_some());
         health.probe_passed(now);
         assert_eq!(health.state(now), HealthState::Healthy);
-        // Soon again: as long as before. After a good minute: the shortest time.
+        // A quick relapse keeps the backoff. A healthy minute resets it.
         let duration = |health: &Health| health.ejection().map(|ejection| ejection.duration);
         assert_eq!(fail(&mut health, Fault::Status, now + SECOND, 5), Some(5));
         assert_eq!(duration(&health), Some(60 * SECOND));
@@ -380,8 +384,8 @@ mod tests {
         assert_eq!(record(502, Some(FailureClass::Unrelated), &plain), Outcome::Good);
     }
 
-    /// Whatever happens in whatever order: aside never for longer than the rules say, never two trials at once,
-    /// and a service that works again is back after one request.
+    /// In any order of events, an ejection stays within the configured bounds, at most one probe runs, and one
+    /// successful probe restores the upstream.
     #[test]
     fn invariants_hold_for_random_events() {
         for seed in 0..500 {
@@ -400,7 +404,7 @@ mod tests {
                     }
                     3 => {
                         let begun = health.begin_probe(now);
-                        assert!(begun.is_none() || !probing, "seed {seed}: a second trial");
+                        assert!(begun.is_none() || !probing, "seed {seed}: a second probe");
                         probing |= begun.is_some();
                     }
                     4 if probing => {
@@ -414,8 +418,14 @@ mod tests {
                     _ => {}
                 }
                 if let Some(ejection) = health.ejection() {
-                    assert!(ejection.duration >= rules.base && ejection.duration <= rules.max, "seed {seed}: {ejection:?}");
-                    assert!(ejection.until <= now + rules.max && ejection.probing == probing, "seed {seed}: {ejection:?}");
+                    assert!(
+                        ejection.duration >= rules.base && ejection.duration <= rules.max,
+                        "seed {seed}: {ejection:?}"
+                    );
+                    assert!(
+                        ejection.until <= now + rules.max && ejection.probing == probing,
+                        "seed {seed}: {ejection:?}"
+                    );
                 }
                 assert!(health.recent.len() <= MAX_RECENT);
             }

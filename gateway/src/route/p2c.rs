@@ -1,5 +1,4 @@
-//! One upstream out of those there are: of two drawn at random the one with less to do, or the one that has the
-//! client's key.
+//! Load balancing among candidates: power of two choices, or consistent hashing for sticky clients.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -7,42 +6,41 @@ use std::sync::atomic::Ordering::Relaxed;
 use piko_cluster::Load;
 use rand::Rng as _;
 
-use super::affinity::{Key, Rings, RingMember};
+use super::affinity::{Key, RingMember, Rings};
 use super::target::Target;
 use super::upstream::Upstream;
 use crate::cluster::{RemoteNode, RemoteRoute};
 
-/// One choice: a target and how many upstreams stand behind it.
+/// A target, weighted by the upstreams behind it.
 pub(super) struct Candidate<'a> {
     pub(super) target: Arc<Target>,
     pub(super) weight: u32,
     pub(super) load: Load,
     pub(super) location: Location<'a>,
-    /// The node that the link's far end passes the request on to.
+    /// The final node, if the link leads to an intermediate one.
     pub(super) through: Option<Arc<RemoteNode>>,
 }
 
-/// Where a candidate is, and what is known of it there.
+/// The location of a candidate.
 pub(super) enum Location<'a> {
     /// An agent of this node.
     Local(Arc<Upstream>),
-    /// The same. It was set aside, and a request is to find out whether it works again.
+    /// An agent of this node that was ejected and awaits a probe.
     HalfOpen(Arc<Upstream>),
-    /// Another node, with these agents.
+    /// Another node and its agents.
     Remote(&'a RemoteRoute),
 }
 
-/// The ways a request could take, the better ones apart.
+/// The candidates for a request, by priority.
 #[derive(Default)]
 pub(super) struct Choices<'a> {
     pub(super) good: Vec<Candidate<'a>>,
-    /// For want of good ones: set aside, or on a tunnel that is doubted, but a request may do better there than
-    /// nowhere.
+    /// Ejected or suspect candidates. If none is healthy, trying one of these is better than failing the request.
     pub(super) fallback: Vec<Candidate<'a>>,
 }
 
 impl Candidate<'_> {
-    /// The agents that it leads to. `own`: the seat of this node, where its agents are too many to have one each.
+    /// The ring members behind this candidate. `local_member` represents all local agents if they are too many to list.
     fn members(&self, local_member: Option<RingMember>) -> impl Iterator<Item = RingMember> {
         let (local, remote) = match &self.location {
             Location::Local(_) | Location::HalfOpen(_) => (local_member.or_else(|| self.agent()), None),
@@ -56,7 +54,7 @@ impl Candidate<'_> {
     }
 }
 
-/// Of two candidates drawn by weight, the one with less to do for its weight.
+/// Draws two candidates by weight and returns the one with the lower load per weight.
 pub(super) fn by_load(mut candidates: Vec<Candidate<'_>>) -> Option<Candidate<'_>> {
     let first = draw(&mut candidates)?;
     let Some(second) = draw(&mut candidates) else { return Some(first) };
@@ -65,19 +63,20 @@ pub(super) fn by_load(mut candidates: Vec<Candidate<'_>>) -> Option<Candidate<'_
     Some(if load(&first, &second) <= load(&second, &first) { first } else { second })
 }
 
-/// Takes the way to the agent that has the key: the tunnel here, else the node with the least to do.
+/// Removes and returns the candidate for the agent that owns the key: a local tunnel, else the least loaded node.
 pub(super) fn by_key<'a>(
     rings: &Rings,
     key: Key,
     local_member: Option<RingMember>,
     candidates: &mut Vec<Candidate<'a>>,
 ) -> Option<Candidate<'a>> {
-    let is_local = |candidate: &Candidate| matches!(candidate.location, Location::Local(_) | Location::HalfOpen(_));
+    let is_local =
+        |candidate: &Candidate| matches!(candidate.location, Location::Local(_) | Location::HalfOpen(_));
     let members = candidates.iter().flat_map(|candidate| candidate.members(local_member)).collect();
     let mut owner = rings.owner(members, key)?;
     let owner_is_local = local_member == Some(owner);
     if owner_is_local {
-        // On the ring of all nodes this one has a single place. Which of its agents it is, a ring of theirs says.
+        // This node is a single member of the cluster-wide ring. A second ring selects among its agents.
         owner = rings.owner(candidates.iter().filter_map(Candidate::agent).collect(), key)?;
     }
     let reaches_owner = |candidate: &Candidate| match owner_is_local {
@@ -85,11 +84,12 @@ pub(super) fn by_key<'a>(
         false => candidate.members(local_member).any(|member| member == owner),
     };
     let matching = candidates.iter().enumerate().filter(|(_, candidate)| reaches_owner(candidate));
-    let (at, _) = matching.min_by_key(|(_, candidate)| (!is_local(candidate), candidate.load.load(Relaxed)))?;
+    let (at, _) =
+        matching.min_by_key(|(_, candidate)| (!is_local(candidate), candidate.load.load(Relaxed)))?;
     Some(candidates.swap_remove(at))
 }
 
-/// Takes one candidate out, each as likely as its weight.
+/// Removes and returns a random candidate, with probability proportional to its weight.
 fn draw<'a>(candidates: &mut Vec<Candidate<'a>>) -> Option<Candidate<'a>> {
     let total: u64 = candidates.iter().map(|c| u64::from(c.weight)).sum();
     if total == 0 {

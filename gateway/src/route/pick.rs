@@ -1,4 +1,4 @@
-//! Which upstream takes a request now: local and remote together, of two the one with less to do.
+//! Immediate selection among local and remote upstreams, by load or by affinity key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,37 +12,38 @@ use super::p2c;
 use super::p2c::{Candidate, Choices, Location};
 use super::registry::{self, Upstreams};
 use super::state::CandidateState;
-use super::upstream::{UpstreamStatus, Upstream};
+use super::upstream::{Upstream, UpstreamStatus};
 use super::{Criteria, Exclusion, InFlight, RemoteRetry, Router, Target, is_available, weight};
 use crate::cluster::{RemoteNode, RemoteRoute};
 
-/// How long an upstream that is due waits for a request which may be repeated elsewhere. Then any request tries it.
+/// How long a half-open upstream waits for a repeatable request. After that, any request may probe it.
 const PROBE_WAIT: Duration = Duration::from_secs(5);
 
-/// A way to another node.
+/// A direct or indirect path to another node.
 pub(super) struct NodePath {
-    /// The link to take, to the node itself or to one that passes the request on.
+    /// The link to use, either to the node itself or to an intermediate node.
     pub(super) target: Arc<Target>,
-    /// The node to be reached, where the link is to another one that has a link to it.
+    /// The final node, if the link leads to an intermediate one.
     pub(super) through: Option<Arc<RemoteNode>>,
-    /// What is sent on the link is answered.
+    /// The link responds to pings.
     pub(super) good: bool,
 }
 
-/// The agents of another node, as a request sees them, and what they weigh.
+/// The agents of another node as candidates for a request, with their weight.
 pub(super) enum RemoteAgents {
-    /// No way that was not tried leads there.
+    /// Every path to the node is down, full or excluded.
     NoPath,
-    /// They are here, too: nobody goes a long way round to them.
+    /// The same agents are connected to this node, which saves a hop.
     AlsoLocal,
-    /// One of the good choices.
+    /// A healthy candidate.
     Good(NodePath, u32),
-    /// For want of good ones.
+    /// A fallback, used only if no candidate is healthy.
     Ejected(NodePath, u32),
 }
 
 impl Router {
-    /// An upstream for a relayed request. `None` also if all here are set aside and the request can go to a node with a good one.
+    /// Picks a local upstream for a relayed request. Also returns `None` if all are ejected and the request can be
+    /// retried at a node with a healthy one.
     pub(super) fn pick_local(
         &self,
         route: &RouteKey,
@@ -64,14 +65,15 @@ impl Router {
         }
         let remote = self.table.remote(route);
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
-        let better_elsewhere = remote_retry != RemoteRetry::Impossible && remote.any(|peer| peer.listed.good() > 0);
+        let better_elsewhere =
+            remote_retry != RemoteRetry::Impossible && remote.any(|peer| peer.listed.good() > 0);
         if better_elsewhere { None } else { self.choose_fallback(choices, criteria, None) }
     }
 
     pub(super) fn pick(&self, route: &RouteKey, criteria: Criteria<'_>) -> Option<InFlight> {
         let local = self.registry.lookup(route);
         let remote = self.table.remote(route);
-        // The usual case, without a list of choices. A doubted tunnel is taken, too: there is no other.
+        // Fast path for a single local upstream. Even a suspect tunnel is used, since there is no other.
         if let (Some(local), None) = (&local, &remote)
             && let [only] = &local[..]
             && only.status() == UpstreamStatus::Healthy
@@ -89,7 +91,8 @@ impl Router {
         let remote = remote.as_deref().unwrap_or_default();
         let is_local = |candidate: &&Candidate| matches!(candidate.location, Location::Local(_));
         let local_agents = choices.good.iter().filter(is_local);
-        let local_agents: Vec<_> = local_agents.filter_map(|candidate| candidate.target.kind().agent_key()).collect();
+        let local_agents: Vec<_> =
+            local_agents.filter_map(|candidate| candidate.target.kind().agent_key()).collect();
         for candidate in &mut choices.good {
             candidate.weight = weight::local(candidate.target.kind().agent_key(), &local_agents);
         }
@@ -109,10 +112,11 @@ impl Router {
             });
         }
         let local_member = criteria.key.and(local.as_deref()).and_then(|local| self.local_ring_member(local));
-        self.choose_healthy(&mut choices, criteria, local_member).or_else(|| self.choose_fallback(choices, criteria, local_member))
+        self.choose_healthy(&mut choices, criteria, local_member)
+            .or_else(|| self.choose_fallback(choices, criteria, local_member))
     }
 
-    /// How another node's agents stand with a request that may go to them.
+    /// Classifies another node's agents as candidates for a request.
     pub(super) fn remote_agents(
         &self,
         peer: &RemoteRoute,
@@ -129,8 +133,8 @@ impl Router {
         }
     }
 
-    /// The upstreams of this node. One that was set aside and is due takes the request at once, if it may: a client
-    /// that belongs to another agent stays there.
+    /// Adds the local upstreams to `choices`. Returns early if the request can probe a half-open one. A sticky request
+    /// probes only the agent that owns its key, which is decided later.
     fn add_local(
         &self,
         choices: &mut Choices<'_>,
@@ -162,7 +166,7 @@ impl Router {
         None
     }
 
-    /// One of the good choices. Those that turn out not to be are among the others then.
+    /// Chooses a healthy candidate. Half-open ones that this request cannot probe move to the fallback list.
     fn choose_healthy(
         &self,
         choices: &mut Choices<'_>,
@@ -182,7 +186,7 @@ impl Router {
         None
     }
 
-    /// One of the choices for want of good ones.
+    /// Chooses a fallback candidate.
     fn choose_fallback(
         &self,
         mut choices: Choices<'_>,
@@ -196,14 +200,14 @@ impl Router {
         chosen.map(|chosen| self.enter(chosen))
     }
 
-    /// The place of this node on a ring, where its agents are more than other nodes are told of.
+    /// This node's ring member, if it has too many agents to list them to other nodes.
     fn local_ring_member(&self, local: &[Arc<Upstream>]) -> Option<RingMember> {
         let listed = registry::listed(local);
         let unlisted = listed.good() > 0 && listed.agents().next().is_none();
         unlisted.then(|| RingMember::node(self.table.local_id().as_str(), listed.good()))
     }
 
-    /// Has the request find out whether an upstream that was set aside works again, if it may and no other does.
+    /// Starts a half-open probe, if the request qualifies and no other probe is running.
     fn begin_probe(&self, upstream: &Arc<Upstream>, criteria: Criteria<'_>) -> Option<InFlight> {
         if !(criteria.repeatable || is_overdue(upstream)) {
             return None;
@@ -211,10 +215,11 @@ impl Router {
         self.probe(upstream)
     }
 
-    /// Has a request try an upstream that is due, whatever its method.
+    /// Starts a probe of any half-open upstream, even if the request is not repeatable.
     fn probe_any_half_open(&self, local: &Upstreams, criteria: Criteria<'_>) -> Option<InFlight> {
         let mut half_open = local.iter().filter(|upstream| {
-            criteria.is_available(&upstream.target) && CandidateState::of(upstream) == CandidateState::HalfOpen
+            criteria.is_available(&upstream.target)
+                && CandidateState::of(upstream) == CandidateState::HalfOpen
         });
         half_open.find_map(|upstream| self.probe(upstream))
     }
@@ -233,8 +238,8 @@ impl Router {
         }
     }
 
-    /// The way to another node: its link, while that is good; else the least busy of the good links to nodes that have
-    /// a link to it; else its link, which may be better than nothing. None where all of that was tried.
+    /// The best path to a node: its direct link if healthy, else the least loaded healthy link to a node that is linked
+    /// to it, else the suspect direct link. Returns `None` if none is available.
     pub(super) fn path_to(&self, node: &Arc<RemoteNode>, excluded: &[Exclusion]) -> Option<NodePath> {
         let available = |target: &Arc<Target>| is_available(excluded, target, None);
         if let Some(target) = self.links.good(node) {
@@ -250,7 +255,7 @@ impl Router {
     }
 }
 
-/// It has waited long enough for a request that could go elsewhere.
+/// Whether a half-open upstream has waited [`PROBE_WAIT`] for a repeatable request.
 fn is_overdue(upstream: &Upstream) -> bool {
     let state = upstream.health.lock().state(Instant::now());
     matches!(state, HealthState::HalfOpen(since) if since >= PROBE_WAIT)

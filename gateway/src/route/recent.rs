@@ -1,4 +1,4 @@
-//! Which endpoints had an upstream a moment ago: only for these is it worth waiting.
+//! Endpoints that recently had an upstream. Requests wait for an agent to reconnect only for these.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use piko_wire::RouteKey;
 
 /// How long an endpoint counts as recent after its last request was routed.
 pub(super) const RETENTION: Duration = Duration::from_secs(30);
-/// Endpoints remembered at most; old ones go first when it is reached.
+/// Maximum number of endpoints. Expired entries are evicted when it is reached.
 const CAPACITY: usize = 100_000;
 
-/// Endpoint to the time, in milliseconds since the start, when it last had an upstream.
+/// Maps each route to when it last had an upstream, in milliseconds since `start`.
 pub(super) struct Recent {
     start: Instant,
     seen: RwLock<HashMap<RouteKey, AtomicU64>>,
@@ -25,7 +25,7 @@ impl Default for Recent {
 }
 
 impl Recent {
-    /// Notes that the endpoint has an upstream now.
+    /// Records that the endpoint has an upstream now.
     pub(super) fn touch(&self, route: &RouteKey) {
         let now = self.now();
         if let Some(seen) = self.seen.read().get(route) {
@@ -34,16 +34,16 @@ impl Recent {
         }
         let mut seen = self.seen.write();
         if seen.len() >= CAPACITY {
-            // `min`: another thread may have noted a later moment than this one's `now`.
+            // Another thread may have stored a time later than `now`, hence the `min`.
             seen.retain(|_, at| now - at.load(Relaxed).min(now) < RETENTION.as_millis() as u64);
         }
-        // Still full: this endpoint is not remembered, and a request for it not kept waiting should its agent leave.
+        // If the map is still full, the endpoint is not tracked, so its requests may get no grace period.
         if seen.len() < CAPACITY {
             seen.insert(route.clone(), AtomicU64::new(now));
         }
     }
 
-    /// Had the endpoint an upstream a moment ago?
+    /// Whether the endpoint had an upstream within [`RETENTION`].
     pub(super) fn contains(&self, route: &RouteKey) -> bool {
         let now = self.now();
         let seen = self.seen.read();

@@ -1,28 +1,30 @@
-//! Can the node that relayed a request send it elsewhere, if this node refuses it?
+//! The sending node's ability to retry a relayed request that this node refuses.
 //!
-//! Nodes list upstreams that are due for a trial as good, so that requests come to try them. A node refuses those that
-//! cannot be repeated, to spare them the risk. That helps only a request which can still go elsewhere.
+//! Nodes advertise half-open upstreams as healthy to attract probes, and refuse requests that are not repeatable to
+//! spare them the risk. That helps only if the sending node can still retry the request elsewhere.
 
 use http::HeaderMap;
 use piko_wire::framing::content_length;
 use piko_wire::headers::FINAL_ATTEMPT;
 
-/// Bytes of a request's body that a node keeps, so that it can send them to another upstream.
+/// Maximum bytes of a request body that a node buffers for retries.
 pub(crate) const MAX_RETRY_BUFFER: usize = 64 << 10;
 
-/// What becomes of a relayed request that is refused.
+/// Whether the sending node can retry a refused request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RemoteRetry {
-    /// It goes to another upstream.
+    /// It can retry at another upstream.
     Possible,
-    /// More of its body than is kept may be gone when the refusal arrives. It tries an upstream that is due instead.
+    /// The body may exceed the retry buffer before the refusal arrives, so the request probes a half-open upstream
+    /// instead.
     Uncertain,
-    /// It has no other way left. It takes any upstream instead, even one that is set aside.
+    /// This is the final attempt, so the request goes to any upstream, even an ejected one.
     Impossible,
 }
 
 impl RemoteRetry {
-    /// Reads it from a relayed head, and takes [`FINAL_ATTEMPT`] off. `bodyless`: nothing but the head is sent before the answer.
+    /// Derives the value from relayed headers and removes [`FINAL_ATTEMPT`]. `bodiless` means that only the head is
+    /// sent before the response.
     pub(crate) fn take(headers: &mut HeaderMap, bodiless: bool) -> RemoteRetry {
         if headers.remove(FINAL_ATTEMPT).is_some() {
             return RemoteRetry::Impossible;

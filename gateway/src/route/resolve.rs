@@ -1,40 +1,40 @@
-//! From the name that a request asks for to the listener that serves it.
+//! Resolution of a requested name to the listener that serves it.
 //!
-//! Exact names first, then wildcards, the longest first. A name in a header, a path or from a plugin is compared as it
-//! is written; a host has no case (RFC 9110, section 4.2.3), so a name in a host has none either.
+//! Exact names take precedence, then wildcards, longest first. A name from a header, a path or a plugin is
+//! case-sensitive. A name from the host is not (RFC 9110, section 4.2.3).
 
 use piko_cluster::Names;
 use piko_wire::{EndpointId, EndpointKey, TenantId};
 
 use crate::error::Failure;
 
-/// Labels of a host that are looked at. A name of more is no host of anybody's wildcard.
+/// Maximum number of labels in a host that can match a wildcard.
 const MAX_LABELS: usize = 10;
 
-/// The name that a request asks for, by where it was found.
+/// The name in a request, by source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RequestedName<'a> {
-    /// This very endpoint, by header, path or plugin.
+    /// An endpoint named by a header, a path or a plugin.
     Exact(EndpointId),
     /// The part of a host before a configured domain: `my-endpoint`, or `bucket.s3`.
     Subdomain(&'a str),
-    /// A whole host, of two labels or more: the first is the name, and any number may belong to a wildcard.
+    /// A full host of two or more labels. The first is the endpoint name, and any number may match a wildcard.
     Host(&'a str),
 }
 
-/// Which endpoint a request means, and which listener serves it.
+/// The endpoint of a request and the listener that serves it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Destination {
-    /// The endpoint it asks for, as it is registered.
+    /// The requested endpoint, spelled as it is registered.
     pub endpoint: EndpointKey,
-    /// The listener that serves it, where that is a wildcard.
+    /// The listener that serves it, if that is a wildcard.
     wildcard: Option<EndpointId>,
-    /// The service reads the same name in `Host`.
+    /// The name came from `Host`, so the service sees the same one.
     by_host: bool,
 }
 
 impl Destination {
-    /// An endpoint with listeners of its own name, or none at all.
+    /// An endpoint that is not served by a wildcard.
     pub(crate) fn exact(endpoint: EndpointKey) -> Destination {
         Destination { endpoint, wildcard: None, by_host: false }
     }
@@ -45,22 +45,22 @@ impl Destination {
         EndpointKey { tenant: self.endpoint.tenant.clone(), endpoint: endpoint.clone() }
     }
 
-    /// What has to be permitted, all of it. A service behind a wildcard tells its parts apart by `Host`: a token that
-    /// is good for one of them, named in a header, must not open another that is named there.
+    /// Whether `permits` allows every name that the request can reach. A service behind a wildcard dispatches on
+    /// `Host`, so a token for one endpoint, named in a header, must not give access to another one named in `Host`.
     pub(crate) fn all_permitted(&self, permits: impl Fn(&EndpointKey) -> bool) -> bool {
         let whole = self.wildcard.is_some() && !self.by_host;
         permits(&self.endpoint) && (!whole || permits(&self.listener()))
     }
 
-    /// The same for plugins, which are asked about one name: may they judge a request with this `Host` by this endpoint?
+    /// The equivalent check for plugins, which see only one name: whether `host` is consistent with this endpoint.
     pub(crate) fn fits_host(&self, host: &str) -> bool {
         let wildcard = self.wildcard.as_ref().filter(|_| !self.by_host);
         !wildcard.is_some_and(|wildcard| names_another(host, wildcard, &self.endpoint.endpoint))
     }
 }
 
-/// Does `host` name another part of the service behind this wildcard than `own`, at whatever place? A host's part is in
-/// lower case to plugins: one that is to guard `a.s3` would not be asked about `A.s3`, which the service takes for the same.
+/// Whether any part of `host` names an endpoint under `wildcard` other than `own`. `own` must be lowercase to match: a
+/// plugin that guards `a.s3` would not run for `A.s3`, which the service treats as the same name.
 fn names_another(host: &str, wildcard: &EndpointId, own: &EndpointId) -> bool {
     let (host, below) =
         (host.to_ascii_lowercase(), wildcard.as_str().trim_start_matches('*').to_ascii_lowercase());
@@ -71,19 +71,19 @@ fn names_another(host: &str, wildcard: &EndpointId, own: &EndpointId) -> bool {
     })
 }
 
-/// Has a name listeners, by whatever protocol?
+/// Whether a name has listeners of either protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Liveness {
     Absent,
-    /// Not now, but a moment ago: they are waited for.
+    /// It had one recently, so requests wait for it to reconnect.
     Recent,
     Live,
 }
 
-/// Which listener a request means. Without one, what it would be called.
+/// Resolves a requested name to its listener. If there is no listener, returns the name that it would have.
 ///
 /// # Errors
-/// A host that names nothing, or what cannot be an endpoint.
+/// The host names no endpoint, or the name is invalid.
 pub(super) fn resolve(
     names: &Names,
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
@@ -113,11 +113,11 @@ fn by_name(
         let case_variants = names.case_variants(tenant, &pattern.to_ascii_lowercase());
         case_variants.into_iter().filter(move |name| name.as_str() == pattern)
     });
-    let wildcards = wildcards_for.map(|pattern| Destination { wildcard: Some(pattern), ..exact.clone() });
+    let wildcards = wildcards.map(|pattern| Destination { wildcard: Some(pattern), ..exact.clone() });
     first_live(liveness, std::iter::once(exact.clone()).chain(wildcards).collect()).unwrap_or(exact)
 }
 
-/// `name`: what of the host is the endpoint's name. `whole`: where its domain begins is not known.
+/// `name` is the part of the host that names the endpoint. `whole` means that the host still includes its domain.
 fn by_host(
     names: &Names,
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
@@ -135,7 +135,7 @@ fn by_host(
     if names.is_empty() && one_label {
         return Ok(plain);
     }
-    // As it was written, else in lower case, else as the first that is registered.
+    // Prefer the requested spelling, then lowercase, then the first registered spelling in sort order.
     let mut exact = names.case_variants(tenant, &lower);
     exact.push(plain.endpoint.endpoint.clone());
     exact.sort_by_key(|id| (id.as_str() != name, id.as_str() != lower, id.clone()));
@@ -146,17 +146,20 @@ fn by_host(
     if candidates.len() == 1 && one_label {
         return Ok(plain);
     }
-    // Several labels are nobody's name by themselves.
+    // A name of several labels is valid only if it has a listener.
     first_live(liveness, candidates).or(one_label.then_some(plain)).ok_or(Failure::MissingEndpoint)
 }
 
-/// The first that has a listener, else the first that had one a moment ago.
-fn first_live(liveness: &dyn Fn(&EndpointKey) -> Liveness, candidates: Vec<Destination>) -> Option<Destination> {
+/// The first candidate that has a listener, else the first that had one recently.
+fn first_live(
+    liveness: &dyn Fn(&EndpointKey) -> Liveness,
+    candidates: Vec<Destination>,
+) -> Option<Destination> {
     let is = |state| candidates.iter().find(|candidate| liveness(&candidate.listener()) == state);
     is(Liveness::Live).or_else(|| is(Liveness::Recent)).cloned()
 }
 
-/// The wildcards that a host may be under, those of most labels first.
+/// The wildcards that match a host, longest first.
 fn wildcards_for(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bool) -> Vec<Destination> {
     let lower = host.to_ascii_lowercase();
     let labels: Vec<&str> = lower.split('.').collect();
@@ -165,11 +168,11 @@ fn wildcards_for(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bo
     }
     let mut found = Vec::new();
     for length in (1..labels.len()).rev() {
-        // From the end: what stands before the domain is the name, all of it. A service that looks for its part there would
-        // take `a.s3.b.s3.example.com` for one of `b`.
+        // Match from the end, so that everything before the domain is the name. The service would attribute
+        // `a.s3.b.s3.example.com` to `b`.
         for start in (1..=labels.len() - length).rev() {
             let end = start + length;
-            // The domain was cut off already: the pattern has to reach to the end of what is left.
+            // The domain is already stripped, so the pattern must extend to the end.
             if !whole && end != labels.len() {
                 continue;
             }
@@ -190,7 +193,7 @@ fn wildcards_for(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bo
 mod tests {
     use super::*;
 
-    /// Registers some, and says where a request goes: the endpoint, and the listener that serves it.
+    /// Registers the names and returns the resolved endpoint and listener.
     fn resolve_among(registered: &[&str], requested: RequestedName<'_>) -> Result<(String, String), Failure> {
         let names = Names::default();
         let keys: Vec<EndpointKey> = registered.iter().map(|name| name.parse().unwrap()).collect();
@@ -214,9 +217,21 @@ mod tests {
         assert_eq!(resolve_among(&["shop"], RequestedName::Host("SHOP.Example.com")), to("shop", "shop"));
         assert_eq!(resolve_among(&["Shop"], RequestedName::Host("shop.example.com")), to("Shop", "Shop"));
         assert_eq!(resolve_among(&["Shop"], RequestedName::Subdomain("sHOP")), to("Shop", "Shop"));
-        assert_eq!(resolve_among(&both, RequestedName::Subdomain("SHOP")), to("SHOP", "SHOP"), "as it was written");
-        assert_eq!(resolve_among(&both, RequestedName::Subdomain("sHoP")), to("shop", "shop"), "else in lower case");
-        assert_eq!(resolve_among(&["Shop", "SHOP"], RequestedName::Subdomain("shop")), to("SHOP", "SHOP"), "else the first");
+        assert_eq!(
+            resolve_among(&both, RequestedName::Subdomain("SHOP")),
+            to("SHOP", "SHOP"),
+            "the requested spelling"
+        );
+        assert_eq!(
+            resolve_among(&both, RequestedName::Subdomain("sHoP")),
+            to("shop", "shop"),
+            "else in lower case"
+        );
+        assert_eq!(
+            resolve_among(&["Shop", "SHOP"], RequestedName::Subdomain("shop")),
+            to("SHOP", "SHOP"),
+            "else the first"
+        );
         assert_eq!(resolve_among(&["Shop"], exact("shop")), to("shop", "shop"), "a header is exact");
         assert_eq!(resolve_among(&[], RequestedName::Subdomain("Nobody")), to("nobody", "nobody"));
         assert_eq!(resolve_among(&["Shop"], RequestedName::Subdomain("a b")), Err(Failure::InvalidEndpoint));
@@ -237,12 +252,19 @@ mod tests {
             assert_eq!(resolve_among(&all, RequestedName::Subdomain(host)), to(endpoint, listener), "{host}");
             if host != "logs.s3" && host != "s3" {
                 let whole = format!("{host}.example.com");
-                assert_eq!(resolve_among(&all, RequestedName::Host(&whole)), to(endpoint, listener), "{whole}");
+                assert_eq!(
+                    resolve_among(&all, RequestedName::Host(&whole)),
+                    to(endpoint, listener),
+                    "{whole}"
+                );
             }
         }
         assert_eq!(resolve_among(&all, exact("photos.eu.s3")), to("photos.eu.s3", "*.eu.s3"));
         assert_eq!(resolve_among(&all, exact("x.s4")), to("x.s4", "x.s4"), "a header is exact, here too");
-        assert_eq!(resolve_among(&all, RequestedName::Subdomain("photos.other")), Err(Failure::MissingEndpoint));
+        assert_eq!(
+            resolve_among(&all, RequestedName::Subdomain("photos.other")),
+            Err(Failure::MissingEndpoint)
+        );
         assert_eq!(
             resolve_among(&["*.s3", "photos"], RequestedName::Host("photos.s3.example.com")),
             to("photos", "photos")
@@ -252,7 +274,7 @@ mod tests {
         assert_eq!(
             resolve_among(&all, RequestedName::Subdomain(&long)),
             Err(Failure::MissingEndpoint),
-            "look-ups are bounded"
+            "lookups are bounded"
         );
     }
 
@@ -269,12 +291,13 @@ mod tests {
         assert_eq!(found.listener().to_string(), "*.s3");
     }
 
-    /// The service takes the bucket from `Host`: a token for one, named in a header, opened all.
+    /// The service reads the bucket from `Host`, so a token for one bucket, named in a header, must not open others.
     #[test]
     fn wildcard_not_selected_by_host_needs_full_permission() {
         let names = Names::default();
         names.learn(&"*.s3".parse().unwrap());
-        let liveness = |key: &EndpointKey| if key.endpoint.is_wildcard() { Liveness::Live } else { Liveness::Absent };
+        let liveness =
+            |key: &EndpointKey| if key.endpoint.is_wildcard() { Liveness::Live } else { Liveness::Absent };
         let permitted = |requested, good: &[&str]| {
             let found = resolve(&names, &liveness, &None, &requested).unwrap();
             found.all_permitted(|key| good.contains(&key.endpoint.as_str()))
@@ -286,13 +309,15 @@ mod tests {
         assert!(permitted(exact("a.s3"), &["a.s3", "*.s3"]));
     }
 
-    /// A plugin let in who may see one bucket, named in a header, and the service showed another.
+    /// A plugin must not authorize the bucket named in a header while the service serves the one in `Host`.
     #[test]
     fn host_must_not_name_another_wildcard_endpoint() {
         let names = Names::default();
         names.learn(&"*.s3".parse().unwrap());
-        let liveness = |key: &EndpointKey| if key.endpoint.is_wildcard() { Liveness::Live } else { Liveness::Absent };
-        let fits = |requested, host: &str| resolve(&names, &liveness, &None, &requested).unwrap().fits_host(host);
+        let liveness =
+            |key: &EndpointKey| if key.endpoint.is_wildcard() { Liveness::Live } else { Liveness::Absent };
+        let fits =
+            |requested, host: &str| resolve(&names, &liveness, &None, &requested).unwrap().fits_host(host);
         for host in ["a.s3.example.com", "A.S3:8000", "a.s3", "localhost:8000", "s3.example.com", ""] {
             assert!(fits(exact("a.s3"), host), "{host}");
         }

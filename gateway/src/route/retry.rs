@@ -1,52 +1,52 @@
-//! What may be tried again at another upstream: one table, tested as a table.
+//! The retry policy.
 //!
-//! A request is repeated only where that cannot do its work twice (RFC 9110, section 9.2.2), and
-//! only while its body is still held here.
+//! A request is retried only if that cannot duplicate its effects (RFC 9110, section 9.2.2), and only while its body is
+//! still buffered.
 
-/// Most tries of one request, the first included. When a node is killed, its link, a detour to it and the last lanes of
-/// both may fail one after the other within a millisecond.
+/// Maximum attempts per request, including the first. When a node is killed, its link, a detour to it and the last
+/// lanes of both may fail in succession within a millisecond.
 pub(crate) const MAX_ATTEMPTS: usize = 6;
 
-/// After this many tries, a request that may have reached a service is not tried again: one that makes agents crash must
-/// not go through all of them.
+/// Maximum attempts for a request that may have reached a service, so that one that crashes agents cannot take down all
+/// of them.
 const MAX_REPEATS: usize = 3;
 
 /// How far an upstream got with a request before it failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FailurePoint {
-    /// No stream could be opened: the upstream has seen nothing.
+    /// No stream could be opened, so the upstream received nothing.
     NothingSent,
-    /// The other end says that it did not start on the request (RFC 9113, section 8.7:
-    /// `REFUSED_STREAM`, or a GOAWAY that excludes the stream).
+    /// The remote side did not process the request (RFC 9113, section 8.7: `REFUSED_STREAM`, or a GOAWAY that excludes
+    /// the stream).
     Refused,
-    /// The agent could not reach its service, which so has nothing of the request.
+    /// The agent could not reach its service, so the service received nothing.
     NotReached,
-    /// The request tried an upstream that had been set aside, and it still does not work.
+    /// The request was a half-open probe, and it failed.
     ProbeFailed,
-    /// The other end of the tunnel is silent, and so is the service: see `piko_tunnel::liveness::suspicion`.
+    /// Neither the tunnel nor the service responds: see `piko_tunnel::liveness::suspicion`.
     Suspect,
-    /// The tunnel broke before an answer. Whether the service has the request is not known.
+    /// The tunnel failed before the response. The service may have received the request.
     TunnelLost,
-    /// The tunnel of another node's agent broke before an answer; that node is well.
+    /// The tunnel of another node's agent failed before the response. That node itself is healthy.
     RemoteTunnelLost,
-    /// The agent reset the stream before an answer: it had the request and gave up on it.
+    /// The agent received the request and reset the stream before the response.
     Reset,
-    /// The answer has begun, and the client may have read some of it.
+    /// The response has started, and the client may have read some of it.
     ResponseStarted,
 }
 
-/// What decides about a repetition, besides what happened.
+/// The properties of a request that decide whether it may be retried.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RetryFacts {
     /// The method is idempotent (RFC 9110, section 9.2.2).
     pub(crate) idempotent: bool,
-    /// Everything of the body that was read is still here.
+    /// All of the body read so far is still buffered.
     pub(crate) replayable: bool,
-    /// How many ways were tried so far.
+    /// Attempts so far.
     pub(crate) attempts: usize,
 }
 
-/// May the request go to another upstream?
+/// Whether the request may be retried at another upstream.
 pub(crate) fn may_retry(point: FailurePoint, request: RetryFacts) -> bool {
     let allowed = match point {
         FailurePoint::NothingSent | FailurePoint::Refused | FailurePoint::NotReached => {

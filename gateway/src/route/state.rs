@@ -1,28 +1,28 @@
-//! What speaks for and against a way, whoever asks. Routing goes by it, and `explain.rs` tells it.
+//! Candidate states, shared by selection and [`super::explain`].
 
-use super::upstream::{UpstreamStatus, Upstream};
+use super::upstream::{Upstream, UpstreamStatus};
 
-/// How a way stands.
+/// The state of a candidate, independent of any request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CandidateState {
-    /// It takes its share of requests.
+    /// Receives its share of requests.
     Good,
-    /// It was set aside, and a request is to find out whether it works again.
+    /// Was ejected and awaits a probe.
     HalfOpen,
-    /// It is set aside: for want of good ones only.
+    /// Used only if no candidate is healthy.
     Ejected,
-    /// The other end of the tunnel or link owes an answer: for want of good ones only.
+    /// The tunnel or link has an overdue ping. Used only if no candidate is healthy.
     Suspect,
-    /// The agent or node is leaving, and takes no new requests.
+    /// The agent or node is draining and accepts no new requests.
     Leaving,
-    /// Another node's agents have tunnels to this one, too, and are reached without a hop.
+    /// The other node's agents are also connected to this node, which saves a hop.
     AlsoLocal,
     /// No link leads to the other node.
     NoLink,
 }
 
 impl CandidateState {
-    /// Of an upstream of this node.
+    /// The state of a local upstream.
     pub(crate) fn of(upstream: &Upstream) -> CandidateState {
         match upstream.status() {
             _ if !upstream.target.accepts() => CandidateState::Leaving,
@@ -33,7 +33,7 @@ impl CandidateState {
         }
     }
 
-    /// Stable, for programs.
+    /// The name in JSON output, which must stay stable.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             CandidateState::Good => "good",

@@ -1,4 +1,4 @@
-//! Something a request can be sent to: an agent's tunnel, or the link to another node.
+//! Request targets: an agent's tunnel, or the link to another node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,29 +14,29 @@ use serde::Serialize;
 use crate::transport::{RequestSender, StreamError, Transport};
 use crate::workers;
 
-/// The other end of a target: an agent or a node.
+/// The remote end of a target.
 #[derive(Debug, Clone)]
 pub(crate) enum Kind {
     /// An agent connected to this node.
     Agent {
-        /// The address its connection comes from, a balancer's if there is one.
+        /// The remote address of its connection, which may be a load balancer's.
         addr: SocketAddr,
-        /// The id it gave in its handshake, which nobody checks.
+        /// The ID from its handshake. It is not verified.
         agent_id: String,
-        /// The same in short, see [`agent_key`].
+        /// The hash of the ID: see [`agent_key`].
         key: u32,
-        /// The version that it says it is of.
+        /// The version that it reported.
         version: Option<String>,
     },
     /// Another node, over the link to it.
     Node {
-        /// The id by which the cluster knows it.
+        /// Its ID in the cluster.
         id: NodeId,
     },
 }
 
-/// An agent's id in short, the same on all nodes (FNV-1a). Two agents with the same key would share one's weight,
-/// and nothing else. Never 0, which is nobody's.
+/// The FNV-1a hash of an agent ID, the same on all nodes. A collision only makes two agents share one agent's weight.
+/// Never 0, which means no agent.
 pub(crate) fn agent_key(id: &str) -> u32 {
     let key = id.bytes().fold(0x811c_9dc5, |key, byte| (key ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     u32::max(key, 1)
@@ -51,7 +51,7 @@ impl Kind {
         }
     }
 
-    /// The id of the agent or node, for logs.
+    /// The ID of the agent or node, for logs.
     pub(crate) fn name(&self) -> &str {
         match self {
             Kind::Agent { agent_id, .. } => agent_id,
@@ -60,7 +60,7 @@ impl Kind {
     }
 }
 
-/// The number of a live tunnel or link: a node uses each once.
+/// Identifies a tunnel or link. A node never reuses an ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub(crate) struct TargetId(u64);
 
@@ -73,74 +73,81 @@ impl std::fmt::Display for TargetId {
 impl std::str::FromStr for TargetId {
     type Err = std::num::ParseIntError;
 
-    /// As status shows it.
+    /// Parses the number shown in status output.
     fn from_str(number: &str) -> Result<TargetId, Self::Err> {
         number.parse().map(TargetId)
     }
 }
 
 impl TargetId {
-    /// One for a test that has no target.
+    /// An ID for tests that need no target.
     #[cfg(test)]
     pub(crate) const fn test(number: u64) -> TargetId {
         TargetId(number)
     }
 }
 
-/// A live agent or peer link: one upstream, however many lanes it has.
+/// A live tunnel or peer link, including all of its lanes.
 pub(crate) struct Target {
     id: TargetId,
     kind: Kind,
-    /// The tunnel it began with, which ends with the target, and the worker that has it.
+    /// The initial connection, which lives as long as the target, and the worker that drives it.
     primary: Transport,
     primary_worker: Option<usize>,
-    /// By worker: the lanes that came after it. A request that takes its own worker's wakes no other thread
-    /// and shares no lock with one.
+    /// Additional lanes, indexed by worker. A request on its own worker's lane wakes no other thread and shares no lock
+    /// with one.
     lanes: ArcSwap<Vec<Option<Transport>>>,
     inflight: AtomicUsize,
-    /// The most requests that it may have in flight.
     max_inflight: u32,
     leaving: AtomicBool,
 }
 
-/// Numbers the targets of one node, so that a request can say which of them it has tried.
+/// Creates targets and assigns their IDs, which exclusions refer to.
 pub(crate) struct Targets {
     next: AtomicU64,
     per_tunnel: u32,
 }
 
 impl Targets {
-    /// `per_tunnel`: the most requests that one agent's tunnel may have in flight.
+    /// `per_tunnel` is the maximum number of requests in flight on one agent's tunnel.
     pub(crate) fn new(per_tunnel: u32) -> Targets {
         Targets { next: AtomicU64::new(0), per_tunnel }
     }
 
-    /// A live tunnel or link, with a number of its own.
+    /// Creates a target with a new ID.
     pub(crate) fn add(&self, kind: Kind, transport: impl Into<Transport>) -> Arc<Target> {
         let id = TargetId(self.next.fetch_add(1, Relaxed) + 1);
         let (inflight, leaving) = (AtomicUsize::new(0), AtomicBool::new(false));
         let (lanes, primary_worker) = (ArcSwap::default(), workers::current());
         let max_inflight = match kind {
             Kind::Agent { .. } => self.per_tunnel,
-            // It carries what is for all agents there: what each may have, its own node knows.
+            // A link carries requests for all of the node's agents, and that node enforces the per-tunnel limit.
             Kind::Node { .. } => MAX_REQUESTS,
         };
-        Arc::new(Target { id, kind, primary: transport.into(), primary_worker, lanes, inflight, max_inflight, leaving })
+        Arc::new(Target {
+            id,
+            kind,
+            primary: transport.into(),
+            primary_worker,
+            lanes,
+            inflight,
+            max_inflight,
+            leaving,
+        })
     }
 }
 
 impl Target {
-    /// Tells this target from every other that the node has or had.
     pub(crate) fn id(&self) -> TargetId {
         self.id
     }
 
-    /// The agent or node at the other end.
+    /// The agent or node at the remote end.
     pub(crate) fn kind(&self) -> &Kind {
         &self.kind
     }
 
-    /// Opens streams on it: by the calling worker's own lane, where it has one.
+    /// The calling worker's lane if it has one, else the primary lane.
     fn lane(&self) -> Lane {
         let worker_lane = workers::current().and_then(|worker| self.lanes.load().get(worker)?.clone());
         match worker_lane {
@@ -149,8 +156,8 @@ impl Target {
         }
     }
 
-    /// A sender for one stream, and the lane it is of. Where the worker's own has ended, and the worker has not seen that
-    /// yet, the tunnel that the target began with takes its place: an agent that leaves would use up a request's tries.
+    /// Returns a lane and a sender for one stream on it. Falls back to the primary lane if the worker's lane has closed
+    /// but is still registered. Otherwise a draining agent could use up all of a request's attempts.
     pub(crate) async fn open(&self) -> (Lane, Result<RequestSender, StreamError>) {
         let worker_lane = self.lane();
         let sender = worker_lane.transport.ready().await;
@@ -161,12 +168,11 @@ impl Target {
         (Lane { transport: self.primary.clone(), is_primary: true }, sender)
     }
 
-    /// Does that worker have a lane?
     pub(crate) fn has_lane(&self, worker: usize) -> bool {
         self.primary_worker == Some(worker) || self.lanes.load().get(worker).is_some_and(Option::is_some)
     }
 
-    /// Gives a worker its lane until the guard drops. Returns `None` if it has one.
+    /// Registers a worker's lane until the guard is dropped. Returns `None` if the worker already has one.
     pub(crate) fn add_lane(
         self: &Arc<Self>,
         worker: usize,
@@ -175,7 +181,7 @@ impl Target {
         if self.has_lane(worker) {
             return None;
         }
-        // Only the worker's own thread adds its lane, so nothing comes between these lines.
+        // Only the worker's own thread adds its lane, so the check above cannot race.
         self.set_lane(worker, Some(transport.into()));
         Some(LaneGuard { target: self.clone(), worker })
     }
@@ -191,45 +197,45 @@ impl Target {
         });
     }
 
-    /// Requests in flight, byte streams that rest included.
+    /// Requests in flight, including idle byte streams.
     pub(crate) fn inflight(&self) -> usize {
         self.inflight.load(Relaxed)
     }
 
-    /// Has it as many requests in flight as it may? Those that come at the same moment may all take the last place: h2 has
-    /// room for them.
+    /// Whether the target is at its request limit. Concurrent requests may overshoot it slightly, which h2 has headroom
+    /// for.
     pub(crate) fn is_full(&self) -> bool {
         self.inflight() >= self.max_inflight as usize
     }
 
-    /// May new requests go there, if it is not full?
+    /// Whether the target accepts new requests, capacity aside.
     pub(crate) fn accepts(&self) -> bool {
         !self.leaving.load(Relaxed)
     }
 
-    /// Is it not certain that the other end is still there? By the lane that the calling worker would take.
+    /// Whether the lane that the calling worker would use is suspect.
     pub(crate) fn is_suspect(&self) -> bool {
         let lanes = self.lanes.load();
         let worker_lane = workers::current().and_then(|worker| lanes.get(worker)?.as_ref());
         worker_lane.unwrap_or(&self.primary).is_suspect()
     }
 
-    /// How long the other end took to answer the last PING. Returns `None` before the first one.
+    /// The round-trip time of the last PING. Returns `None` before the first one.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.primary.round_trip()
     }
 
-    /// Bytes on it, whatever lane they took. A tunnel counts them together with all others.
+    /// Bytes transferred on all lanes. All agent tunnels share one set of counters.
     pub(crate) fn byte_counters(&self) -> &Arc<ByteCounters> {
         self.primary.byte_counters()
     }
 
-    /// From now on, no new requests.
+    /// Stops routing new requests to the target.
     pub(crate) fn set_leaving(&self) {
         self.leaving.store(true, Relaxed);
     }
 
-    /// One request more, until [`Target::leave`].
+    /// Counts a request as in flight until [`Target::leave`].
     pub(crate) fn enter(&self) {
         self.inflight.fetch_add(1, Relaxed);
     }
@@ -239,15 +245,14 @@ impl Target {
     }
 }
 
-/// A way to a target.
+/// One connection to a target.
 pub(crate) struct Lane {
-    /// Opens streams on that lane.
     pub transport: Transport,
-    /// It ends with the target. Should another lane break, the target may still be reached by this one.
+    /// The primary lane lives as long as the target, so it may still work when another lane fails.
     pub is_primary: bool,
 }
 
-/// A worker's lane, for as long as it lives.
+/// Unregisters a worker's lane when dropped.
 pub(crate) struct LaneGuard {
     target: Arc<Target>,
     worker: usize,
@@ -273,7 +278,7 @@ mod tests {
     use super::*;
     use crate::workers::Workers;
 
-    /// It ends when the driver is dropped.
+    /// Opens a tunnel that closes when the driver is dropped.
     async fn tunnel() -> (Opener, Driver<DuplexStream>) {
         let (near, far) = tokio::io::duplex(64 << 10);
         let settings = Settings {
@@ -301,7 +306,7 @@ mod tests {
         tunnel().await.0
     }
 
-    /// A leaving agent closed its lanes before their workers saw it, and each try of a request took the same one.
+    /// A draining agent may close its lanes before the workers notice. Retries must not keep using the closed lane.
     #[tokio::test]
     async fn closed_lane_falls_back_to_the_primary() {
         let workers = Workers::start(NonZero::new(1).unwrap()).unwrap();
@@ -334,7 +339,7 @@ mod tests {
         }
         assert!(agent.is_full() && !link.is_full());
         agent.leave();
-        assert!(!agent.is_full(), "a place is free again");
+        assert!(!agent.is_full(), "a slot is free again");
         (2..MAX_REQUESTS).for_each(|_| link.enter());
         assert!(link.is_full());
     }

@@ -1,7 +1,7 @@
-//! One upstream of one endpoint: a tunnel that listens on it, how its service does there, and how much it works.
+//! An upstream: a tunnel that listens on one endpoint, with its health and load.
 //!
-//! Health and load are the endpoint's, not the tunnel's: one bad listener does not take an agent's other
-//! endpoints off, and their traffic is no reason to starve this one.
+//! Health and load are tracked per endpoint rather than per tunnel. One failing listener does not eject the agent's
+//! other endpoints, and their traffic does not starve this one.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
@@ -13,29 +13,29 @@ use piko_wire::RouteKey;
 use super::outlier::{Ejection, Health};
 use super::target::Target;
 
-/// A tunnel, as one endpoint's upstream.
+/// A tunnel in its role as an upstream of one endpoint.
 pub(crate) struct Upstream {
     pub(super) target: Arc<Target>,
     pub(super) route: RouteKey,
     pub(super) load: Load,
-    /// Good answers so far: a streak of failures is one in which this did not move.
+    /// Successful responses so far. Failures are consecutive if this did not change between them.
     pub(super) successes: AtomicU64,
     status: AtomicU8,
-    /// Its agent's probe says that the service does not work.
+    /// The agent's health check reports the service as down.
     down: AtomicBool,
     /// Allocated at the first failure: most upstreams never have one.
     pub(super) health: LazyLock<Box<Mutex<Health>>>,
 }
 
-/// An upstream's health as routing reads it, without a lock.
+/// An upstream's health, which routing reads without a lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum UpstreamStatus {
-    /// Requests go there as to any other.
+    /// Receives its share of requests.
     Healthy,
-    /// None does while there is another.
+    /// Receives requests only if there is no alternative.
     Ejected,
-    /// One request may try it.
+    /// One request may probe it.
     HalfOpen,
 }
 
@@ -43,10 +43,18 @@ impl Upstream {
     pub(super) fn new(target: Arc<Target>, route: RouteKey) -> Arc<Upstream> {
         let (load, successes) = (Load::default(), AtomicU64::new(0));
         let (status, down) = (AtomicU8::new(UpstreamStatus::Healthy as u8), AtomicBool::new(false));
-        Arc::new(Upstream { target, route, load, successes, status, down, health: LazyLock::new(Box::default) })
+        Arc::new(Upstream {
+            target,
+            route,
+            load,
+            successes,
+            status,
+            down,
+            health: LazyLock::new(Box::default),
+        })
     }
 
-    /// The mark by requests and probe together.
+    /// The combined status from outlier detection and the agent's health check.
     pub(super) fn status(&self) -> UpstreamStatus {
         if self.is_down() { UpstreamStatus::Ejected } else { self.passive_status() }
     }
@@ -55,12 +63,12 @@ impl Upstream {
         self.down.load(Relaxed)
     }
 
-    /// Returns true if it was otherwise before.
+    /// Returns whether the value changed.
     pub(super) fn set_down(&self, down: bool) -> bool {
         self.down.swap(down, Relaxed) != down
     }
 
-    /// The mark by requests alone, whatever the probe says.
+    /// The status from outlier detection alone.
     pub(super) fn passive_status(&self) -> UpstreamStatus {
         match self.status.load(Relaxed) {
             0 => UpstreamStatus::Healthy,
@@ -69,7 +77,7 @@ impl Upstream {
         }
     }
 
-    /// Why requests have set it aside, and until when. Allocates no `health` for one that is well.
+    /// The current ejection by outlier detection. Does not allocate `health` for a healthy upstream.
     pub(super) fn ejection(&self) -> Option<Ejection> {
         if self.passive_status() == UpstreamStatus::Healthy { None } else { self.health.lock().ejection() }
     }

@@ -1,22 +1,22 @@
-//! What each way to an agent weighs: an agent counts once, however many tunnels to however many nodes it has.
+//! Candidate weights. An agent counts once, regardless of how many tunnels it has to how many nodes.
 
 use crate::cluster::RemoteRoute;
 
-/// The weight of one agent. Two, three or four ways to it share this without a rest.
+/// The weight of one agent. It divides evenly among two, three or four paths.
 const AGENT: u32 = 12;
 
-/// One of an agent's tunnels to this node. `here`: the agents of all upstreams here.
+/// The weight of one local tunnel of `agent`. `local_agents` has the agent key of each local upstream.
 pub(super) fn local(agent: Option<u32>, local_agents: &[u32]) -> u32 {
     let tunnels = local_agents.iter().filter(|key| Some(**key) == agent).count();
     share(tunnels)
 }
 
-/// The way to another node, for those of its agents that are not here as well: those are reached without a hop.
-/// `all`: the other nodes with agents.
+/// The weight of another node. Agents that are also connected locally do not count, since they need no hop. `all` lists
+/// every other node with agents.
 pub(super) fn remote(peer: &RemoteRoute, all: &[RemoteRoute], local_agents: &[u32]) -> u32 {
     let listed = &peer.listed;
     if listed.agents().next().is_none() {
-        // The node has too many agents to name them, or none.
+        // The node has too many agents to list them, or none.
         return listed.good().saturating_mul(AGENT);
     }
     let remote_only = listed.agents().filter(|key| !local_agents.contains(key));
@@ -53,11 +53,11 @@ mod tests {
         // Agent 1 on two other nodes, agent 2 on one.
         let all = [node("a", 2, &[1, 2]), node("b", 1, &[1])];
         let weights: Vec<_> = all.iter().map(|peer| remote(peer, &all, &[])).collect();
-        assert_eq!(weights, [AGENT / 2 + AGENT, AGENT / 2], "together two agents");
-        // Agent 1 is here, too: nobody goes a long way round to it.
+        assert_eq!(weights, [AGENT / 2 + AGENT, AGENT / 2], "two agents in total");
+        // Agent 1 is also local, so it adds no remote weight.
         let weights: Vec<_> = all.iter().map(|peer| remote(peer, &all, &[1])).collect();
         assert_eq!((local(Some(1), &[1]), &weights[..]), (AGENT, &[AGENT, 0][..]));
-        // Twice here.
+        // Agent 1 has two local tunnels.
         assert_eq!(local(Some(1), &[1, 3, 1]), AGENT / 2);
     }
 

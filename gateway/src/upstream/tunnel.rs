@@ -227,7 +227,8 @@ impl Listeners<'_> {
             ));
         }
         let max = self.shared.options.per_tenant;
-        if endpoint.tenant.as_ref().is_some_and(|tenant| self.shared.registry.tenant_endpoints(tenant) >= max) {
+        if endpoint.tenant.as_ref().is_some_and(|tenant| self.shared.registry.tenant_endpoints(tenant) >= max)
+        {
             return Err(("too_many_listeners", format!("a tenant has at most {max} endpoints on a node")));
         }
         let route = endpoint.by(protocol);

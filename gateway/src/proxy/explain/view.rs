@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::error::Failure;
 use crate::proxy::limiter::Usage;
-use crate::route::explain::{CandidateView, CandidateTarget};
+use crate::route::explain::{CandidateTarget, CandidateView};
 use crate::route::state::CandidateState;
 
 /// `GET /status/explain`.

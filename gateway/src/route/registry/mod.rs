@@ -1,4 +1,4 @@
-//! The endpoints served by agents connected to this node, and which of their upstreams are set aside.
+//! The registry of local upstreams by endpoint, including their ejections.
 
 pub(crate) mod view;
 
@@ -20,39 +20,39 @@ use super::outlier;
 use super::outlier::{Fault, HealthState, Outcome, OutlierConfig};
 use crate::cluster::{Listing, MAX_AGENTS, Table};
 use crate::route::target::Target;
-use crate::route::upstream::{UpstreamStatus, Upstream};
+use crate::route::upstream::{Upstream, UpstreamStatus};
 
-/// How soon after its time an upstream that is set aside may be tried.
+/// How often ejected upstreams are checked for the transition to half-open.
 const HALF_OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The upstreams of one endpoint.
 pub(super) type Upstreams = Arc<[Arc<Upstream>]>;
 
-/// Endpoint, by protocol, to its tunnels. Entries are copied on change, so a look-up is one clone of an `Arc`.
+/// Maps each route to its local upstreams. Entries are copy-on-write, so a lookup only clones an `Arc`.
 pub(crate) struct Registry {
     endpoints: RwLock<HashMap<RouteKey, Upstreams>>,
-    /// How many of them each tenant has.
+    /// The number of endpoints per tenant.
     tenant_counts: Mutex<HashMap<TenantId, usize>>,
     table: Arc<Table>,
     changes: watch::Sender<u64>,
     rules: ArcSwap<OutlierConfig>,
-    /// Held while one is set aside: two that fail at once do not both take the last place.
+    /// Serializes ejection decisions, so that concurrent failures cannot exceed the ejection limit.
     ejection_lock: Mutex<()>,
-    /// Those set aside, for [`Registry::run_timers`], which `more` wakes.
+    /// The ejected upstreams, for [`Registry::run_timers`], which `ejection_added` wakes.
     ejected: Mutex<Vec<Weak<Upstream>>>,
     ejection_added: Notify,
     ejections: IntCounterVec,
 }
 
-/// A registered upstream. Dropping it takes the upstream out, on panic and cancel too, and once only.
+/// A registered upstream. Dropping it unregisters the upstream exactly once, also on panic or cancellation.
 pub(crate) struct Registration {
     registry: Arc<Registry>,
     upstream: Arc<Upstream>,
 }
 
 impl Registry {
-    /// An empty registry which tells `table`, and so the cluster, of each change. `ejections` counts those set aside,
-    /// by why.
+    /// Creates an empty registry that reports each change to `table`, and through it to the cluster. `ejections` counts
+    /// ejections by reason.
     pub(crate) fn new(table: Arc<Table>, rules: OutlierConfig, ejections: IntCounterVec) -> Arc<Self> {
         Arc::new(Registry {
             endpoints: RwLock::default(),
@@ -67,47 +67,53 @@ impl Registry {
         })
     }
 
-    /// Makes `target` an upstream of the endpoint, for that protocol, until the registration drops.
+    /// Adds `target` as an upstream of the route until the registration is dropped.
     pub(crate) fn register(self: &Arc<Self>, route: RouteKey, target: Arc<Target>) -> Registration {
         let upstream = Upstream::new(target, route);
         self.change(&upstream.route, |all| all.push(upstream.clone()));
         Registration { registry: self.clone(), upstream }
     }
 
-    /// How often `target` is an upstream of the endpoint.
+    /// How many times `target` is registered for the route.
     pub(crate) fn count(&self, route: &RouteKey, target: &Arc<Target>) -> usize {
         let all = self.lookup(route);
         all.iter().flat_map(|all| all.iter()).filter(|upstream| Arc::ptr_eq(&upstream.target, target)).count()
     }
 
-    /// How many endpoints of this node are the tenant's.
+    /// The number of the tenant's endpoints on this node.
     pub(crate) fn tenant_endpoints(&self, tenant: &TenantId) -> usize {
         self.tenant_counts.lock().get(tenant).copied().unwrap_or_default()
     }
 
-    /// The upstreams of an endpoint on this node that speak the protocol.
+    /// The local upstreams of a route.
     pub(super) fn lookup(&self, route: &RouteKey) -> Option<Upstreams> {
         self.endpoints.read().get(route).cloned()
     }
 
-    /// Counts up at each change.
+    /// Subscribes to a counter that increments on each change.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// When an upstream is set aside, and for how long.
+    /// The outlier detection settings.
     pub(crate) fn rules(&self) -> Guard<Arc<OutlierConfig>> {
         self.rules.load()
     }
 
-    /// Sets upstreams aside by these from now on.
+    /// Replaces the outlier detection settings.
     pub(crate) fn set_rules(&self, rules: OutlierConfig) {
         self.rules.store(Arc::new(rules));
     }
 
-    /// Notes what a service did with a request. `sent`: how many it had answered well when that was sent. `trial`:
-    /// the request was to find out whether it works again.
-    pub(super) fn record(&self, upstream: &Arc<Upstream>, outcome: Outcome, successes_at_send: u64, probe: bool) {
+    /// Records the outcome of a request. `successes_at_send` is the upstream's success counter when the request was
+    /// sent, and `probe` marks a half-open probe.
+    pub(super) fn record(
+        &self,
+        upstream: &Arc<Upstream>,
+        outcome: Outcome,
+        successes_at_send: u64,
+        probe: bool,
+    ) {
         let now = Instant::now();
         match (outcome, probe) {
             (Outcome::Good, false) => drop(upstream.successes.fetch_add(1, Relaxed)),
@@ -117,7 +123,7 @@ impl Registry {
                 upstream.health.lock().probe_passed(now);
                 self.set_status(upstream, UpstreamStatus::Healthy);
                 let (endpoint, agent) = (&upstream.route, upstream.target.kind().name());
-                info!(%endpoint, agent, "upstream works again");
+                info!(%endpoint, agent, "upstream recovered");
             }
             (Outcome::Bad(fault), true) => upstream.health.lock().probe_failed(fault, now, &self.rules()),
         }
@@ -127,26 +133,33 @@ impl Registry {
         let ejection_lock = self.ejection_lock.lock();
         let successes = upstream.successes.load(Relaxed);
         let may_eject = || self.within_ejection_limit(&upstream.route);
-        if !upstream.health.lock().failed(fault, (successes_at_send, successes), now, &self.rules(), may_eject) {
+        if !upstream.health.lock().failed(
+            fault,
+            (successes_at_send, successes),
+            now,
+            &self.rules(),
+            may_eject,
+        ) {
             return;
         }
         upstream.set_passive_status(UpstreamStatus::Ejected);
-        // Marked by now, so that the next decision counts it.
+        // Unlock only after the status is set, so that the next decision counts this ejection.
         drop(ejection_lock);
         self.ejected.lock().push(Arc::downgrade(upstream));
         self.ejection_added.notify_one();
         self.ejections.with_label_values(&[fault.as_str()]).inc();
         let (endpoint, agent) = (&upstream.route, upstream.target.kind().name());
-        warn!(%endpoint, agent, reason = fault.as_str(), "upstream is set aside");
+        warn!(%endpoint, agent, reason = fault.as_str(), "upstream ejected");
         self.change(&upstream.route, |_| {});
     }
 
-    /// May one more upstream of the endpoint be set aside, those of other nodes counted?
+    /// Whether one more upstream of the route may be ejected, counting those on other nodes.
     fn within_ejection_limit(&self, route: &RouteKey) -> bool {
         let local = self.lookup(route);
         let local = local.iter().flat_map(|all| all.iter());
-        let (mut all, mut ejected) =
-            local.fold((0, 0), |(all, ejected), upstream| (all + 1, ejected + u64::from(upstream.status() != UpstreamStatus::Healthy)));
+        let (mut all, mut ejected) = local.fold((0, 0), |(all, ejected), upstream| {
+            (all + 1, ejected + u64::from(upstream.status() != UpstreamStatus::Healthy))
+        });
         for peer in self.table.remote(route).iter().flat_map(|routes| routes.iter()) {
             all += u64::from(peer.listed.upstreams);
             ejected += u64::from(peer.listed.out);
@@ -154,14 +167,14 @@ impl Registry {
         outlier::within_ejection_limit(all, ejected)
     }
 
-    /// Lets a request try an upstream that is due. Returns `None` if another one does already.
+    /// Starts a probe of a half-open upstream and returns the probe timeout. Returns `None` if one is already running.
     pub(super) fn begin_probe(&self, upstream: &Arc<Upstream>) -> Option<Duration> {
         let timeout = upstream.health.lock().begin_probe(Instant::now())?;
         self.set_status(upstream, UpstreamStatus::Ejected);
         Some(timeout)
     }
 
-    /// Ends a trial that has told nothing: the upstream is due for another.
+    /// Ends a probe that had no outcome. The upstream becomes half-open again.
     pub(super) fn probe_ended(&self, upstream: &Arc<Upstream>) {
         upstream.health.lock().probe_ended();
         self.set_status(upstream, UpstreamStatus::HalfOpen);
@@ -172,13 +185,13 @@ impl Registry {
         self.change(&upstream.route, |_| {});
     }
 
-    /// Makes upstreams due when their time is over, and tells the cluster, which sends one a request then. Until
-    /// stopped.
+    /// Makes upstreams half-open when their ejection expires, until stopped. The cluster is notified so that other
+    /// nodes send probes too.
     pub(crate) async fn run_timers(self: Arc<Self>, stop: CancellationToken) {
         loop {
             let next = async {
                 if self.ejected.lock().is_empty() {
-                    // `Notify` keeps a permit: one that was set aside since the look above is not missed.
+                    // `Notify` stores a permit, so an ejection since the check above is not missed.
                     self.ejection_added.notified().await;
                 }
                 sleep(HALF_OPEN_CHECK_INTERVAL).await;
@@ -187,9 +200,11 @@ impl Registry {
                 return;
             }
             let mut all = Vec::new();
-            // Collected, since `set` below takes other locks.
+            // Collect first, because `set_status` takes other locks.
             self.ejected.lock().retain(|upstream| {
-                let kept = upstream.upgrade().filter(|upstream| upstream.passive_status() != UpstreamStatus::Healthy);
+                let kept = upstream
+                    .upgrade()
+                    .filter(|upstream| upstream.passive_status() != UpstreamStatus::Healthy);
                 all.extend(kept.clone());
                 kept.is_some()
             });
@@ -203,7 +218,7 @@ impl Registry {
         }
     }
 
-    /// Counts an endpoint that has come, or gone.
+    /// Updates the tenant's count for an added or removed endpoint.
     fn update_tenant_count(&self, route: &RouteKey, added: bool) {
         let Some(tenant) = &route.endpoint.tenant else { return };
         let mut all = self.tenant_counts.lock();
@@ -215,13 +230,13 @@ impl Registry {
     }
 
     fn change(&self, route: &RouteKey, edit: impl FnOnce(&mut Vec<Arc<Upstream>>)) {
-        // Under the one lock: the table must hear of counts in the order they came about.
+        // Hold the lock throughout, so that the table sees changes in order.
         let mut endpoints = self.endpoints.write();
         let mut all = endpoints.get(route).map(|all| all.to_vec()).unwrap_or_default();
         let before = all.len();
         edit(&mut all);
         if before == 0 && all.is_empty() {
-            return; // the tunnel of one that was judged is gone
+            return; // a health update for an upstream that is already unregistered
         }
         self.table.set_local(route, listed(&all));
         if (before == 0) != all.is_empty() {
@@ -237,7 +252,7 @@ impl Registry {
     }
 }
 
-/// The part of an endpoint's upstreams that other nodes are told.
+/// The summary of an endpoint's upstreams that is advertised to other nodes.
 pub(super) fn listed(all: &[Arc<Upstream>]) -> Listing {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let ejected = all.iter().filter(|upstream| upstream.status() == UpstreamStatus::Ejected).count();
@@ -245,7 +260,7 @@ pub(super) fn listed(all: &[Arc<Upstream>]) -> Listing {
     Listing { upstreams: count(all.len()), out: count(ejected), agents }
 }
 
-/// The keys of the agents that these upstreams belong to, each once; 0 where there are too many to name.
+/// The distinct agent keys of these upstreams, or all zeros if there are too many to list.
 fn agents<'u>(upstreams: impl Iterator<Item = &'u Arc<Upstream>>) -> [u32; MAX_AGENTS] {
     let mut keys: Vec<_> = upstreams.filter_map(|upstream| upstream.target.kind().agent_key()).collect();
     keys.sort_unstable();
@@ -258,22 +273,21 @@ fn agents<'u>(upstreams: impl Iterator<Item = &'u Arc<Upstream>>) -> [u32; MAX_A
 }
 
 impl Registration {
-    /// What it is an upstream of.
     pub(crate) fn route(&self) -> &RouteKey {
         &self.upstream.route
     }
 
-    /// Takes what the agent's probe says of the service. Returns `false` if it is nothing new.
+    /// Applies the result of the agent's health check. Returns `false` if nothing changed.
     pub(crate) fn report(&self, healthy: bool) -> bool {
         if !self.upstream.set_down(!healthy) {
             return false;
         }
         let (endpoint, agent) = (&self.upstream.route, self.upstream.target.kind().name());
         match healthy {
-            true => info!(%endpoint, agent, "upstream works again, by its probe"),
+            true => info!(%endpoint, agent, "upstream recovered: health check passed"),
             false => {
                 self.registry.ejections.with_label_values(&["probe"]).inc();
-                warn!(%endpoint, agent, reason = "probe", "upstream is set aside");
+                warn!(%endpoint, agent, reason = "probe", "upstream ejected");
             }
         }
         self.registry.change(endpoint, |_| {});
@@ -285,7 +299,7 @@ impl Drop for Registration {
     fn drop(&mut self) {
         let removed = &self.upstream;
         self.registry.change(&removed.route, |all| {
-            // One registration, one entry: a tunnel may listen on an endpoint twice.
+            // Remove only this entry: a tunnel may listen on an endpoint twice.
             if let Some(at) = all.iter().position(|upstream| Arc::ptr_eq(upstream, removed)) {
                 all.remove(at);
             }

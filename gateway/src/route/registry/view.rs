@@ -1,4 +1,4 @@
-//! What is registered at this node, as status and metrics show it.
+//! Read-only views of the registry for status output and metrics.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -12,42 +12,42 @@ use crate::route::outlier::Ejection;
 use crate::route::target::{Kind, Target, TargetId};
 use crate::route::upstream::UpstreamStatus;
 
-/// What is registered at this node.
+/// Totals for this node.
 pub(crate) struct RegistryCounts {
     pub(crate) endpoints: usize,
-    /// Of all endpoints together.
+    /// Summed over all endpoints.
     pub(crate) upstreams: usize,
-    /// Upstreams that are set aside.
+    /// Upstreams that are ejected or half-open.
     pub(crate) ejected: usize,
 }
 
-/// One upstream, as status shows it.
+/// One upstream in status output.
 #[derive(Debug, Clone)]
 pub(crate) struct UpstreamView {
-    /// The endpoint it is an upstream of, and the protocol.
+    /// Its endpoint and protocol.
     pub route: RouteKey,
-    /// Where the agent's connection comes from.
+    /// The remote address of the agent's connection.
     pub addr: SocketAddr,
-    /// The id that the agent gave in its handshake.
+    /// The ID from the agent's handshake.
     pub agent_id: String,
-    /// The version that the agent says it is of.
+    /// The version that the agent reported.
     pub version: Option<String>,
     /// Requests in flight on its tunnel.
     pub inflight: usize,
-    /// The tunnel it is on, by which those of one agent are told apart.
+    /// Its tunnel, which distinguishes upstreams of the same agent.
     pub tunnel: TargetId,
-    /// Its agent, as other nodes know it.
+    /// The agent key that is advertised to other nodes.
     pub key: Option<u32>,
-    /// How long the agent took to answer the tunnel's last PING.
+    /// The round-trip time of the tunnel's last PING.
     pub round_trip: Option<Duration>,
-    /// Why it is set aside, if it is.
+    /// Its ejection by outlier detection, if any.
     pub ejection: Option<Ejection>,
-    /// Its agent's probe says that the service does not work.
+    /// The agent's health check reports the service as down.
     pub down: bool,
 }
 
 impl Registry {
-    /// Every endpoint with its upstreams, whatever they speak.
+    /// Every endpoint with its upstreams of both protocols.
     pub(crate) fn endpoints(&self) -> BTreeMap<EndpointKey, Vec<UpstreamView>> {
         let all: Vec<_> = self.endpoints.read().values().flat_map(|all| all.iter().cloned()).collect();
         let mut views = BTreeMap::<_, Vec<_>>::new();
@@ -70,14 +70,14 @@ impl Registry {
         views
     }
 
-    /// The tunnel with a number, if an agent listens on it.
+    /// The tunnel with this ID, if it has a listener.
     pub(crate) fn tunnel(&self, id: TargetId) -> Option<Arc<Target>> {
         let endpoints = self.endpoints.read();
         let mut all = endpoints.values().flat_map(|all| all.iter());
         all.find(|upstream| upstream.target.id() == id).map(|upstream| upstream.target.clone())
     }
 
-    /// Each tunnel that an agent listens on.
+    /// Every tunnel that has a listener.
     pub(crate) fn tunnels(&self) -> Vec<Arc<Target>> {
         let endpoints = self.endpoints.read();
         let all = endpoints.values().flat_map(|all| all.iter());
@@ -85,7 +85,6 @@ impl Registry {
         unique.into_values().cloned().collect()
     }
 
-    /// What is registered here, counted.
     pub(crate) fn counts(&self) -> RegistryCounts {
         let endpoints = self.endpoints.read();
         let all = || endpoints.values().flat_map(|all| all.iter());
