@@ -371,7 +371,7 @@ fn risky_settings_warn_at_startup() {
         "connect.token_file: every user of this machine can read the secret in",
         "chmod o= ",
         "http://***@piko.invalid:8001 is not encrypted",
-        "PIKO_CONECT_TOKEN: no such variable, so it changes nothing; did you mean PIKO_CONNECT_TOKEN?",
+        "PIKO_CONECT_TOKEN: unknown variable, ignored; did you mean PIKO_CONNECT_TOKEN?",
         "user and password in it are not sent",
     ] {
         assert!(by_file.contains(expected), "{expected}: {by_file}");
@@ -452,15 +452,15 @@ fn include_merges_several_files() {
     for (name, line, expected) in [
         ("services/a.yaml", 3, "listeners[0].adr: unknown key"),
         ("services/b.yaml", 3, "listeners[0].addr: "),
-        ("more.yaml", 1, "timeout: is in "),
+        ("more.yaml", 1, "timeout: is already set in "),
     ] {
         assert!(has_diagnostic(&stderr, &at(name), line, expected), "{name}:{line}: {expected}\n{stderr}");
     }
     for (text, expected) in [
         ("include: nowhere.yaml\n", "include[0]: "),
-        ("include: [more.yaml, more.yaml]\n", "more.yaml is there twice"),
-        ("include: [{a: b}]\n", "expected a file or a folder"),
-        ("include: circle.yaml\n", "this file is included itself"),
+        ("include: [more.yaml, more.yaml]\n", "more.yaml is included twice"),
+        ("include: [{a: b}]\n", "expected a file or a directory"),
+        ("include: circle.yaml\n", "nested includes are not supported"),
     ] {
         write("agent.yaml", text);
         write("circle.yaml", "include: agent.yaml\n");
@@ -506,7 +506,7 @@ fn another_tools_file_is_recognized_and_migrated() {
     let checked = run(piko(), &["config", "check", frp.to_str().unwrap()]);
     assert_eq!(checked.status.code(), Some(78));
     assert!(
-        stderr_of(&checked).contains("a configuration of frp; `piko migrate "),
+        stderr_of(&checked).contains("a configuration file for frp; `piko migrate "),
         "{}",
         stderr_of(&checked)
     );

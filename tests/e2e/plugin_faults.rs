@@ -285,7 +285,7 @@ fn invalid_plugins_are_reported_at_startup() {
         ),
         (chaos(json!({ "timeout": "0s" })), "plugins[0].timeout: must be more than 0"),
         (chaos(json!({ "name": "a b" })), "plugins[0].name: must have 1 to 64"),
-        (chaos(json!({ "on_error": "maybe" })), "unknown value `maybe`; known here: deny, allow"),
+        (chaos(json!({ "on_error": "maybe" })), "unknown value `maybe`; expected one of: deny, allow"),
         (chaos(json!({ "endpoint": "a" })), "unknown key; did you mean `endpoints`?"),
     ];
     for (entry, expected) in cases {

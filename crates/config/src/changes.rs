@@ -1,4 +1,4 @@
-//! Which keys of a file have changed while a program ran with it.
+//! Detection of keys that changed in the file while the process was running.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,13 +11,13 @@ use crate::error::ConfigError;
 use crate::flags::Flags;
 use crate::keys::below;
 
-/// What a file said. Has secrets in it, and shows none.
+/// A snapshot of a file's keys and values. It contains secrets, so values are never exposed.
 pub struct FileKeys(BTreeMap<String, Value>);
 
-/// What the file of a command says now. Without one: nothing.
+/// Takes a snapshot of the command's configuration file. It is empty if there is no file.
 ///
 /// # Errors
-/// If it cannot be read, or a value is not what its key takes.
+/// If the file cannot be read, or a value has the wrong type.
 pub fn seen<T: ConfigSpec>(flags: &Flags<T>) -> Result<FileKeys, ConfigError> {
     let mut all = BTreeMap::new();
     if let Some(path) = flags.path() {
@@ -27,12 +27,12 @@ pub fn seen<T: ConfigSpec>(flags: &Flags<T>) -> Result<FileKeys, ConfigError> {
 }
 
 impl FileKeys {
-    /// Did the file say nothing, or was there none?
+    /// Whether the file was empty or absent.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The keys that are not as they were: other values, new ones, and ones that are gone. Lists count as one.
+    /// Returns the keys that were changed, added or removed. A list counts as one key.
     pub fn changed(&self, now: &FileKeys) -> Vec<String> {
         let either = self.0.keys().chain(now.0.keys()).collect::<std::collections::BTreeSet<_>>();
         either.into_iter().filter(|key| self.0.get(*key) != now.0.get(*key)).cloned().collect()

@@ -1,4 +1,4 @@
-//! Reading a configuration: the file that was named and those it includes, as one.
+//! A configuration document: the main file merged with the files it includes.
 
 use std::path::Path;
 
@@ -12,13 +12,13 @@ use crate::places::{Places, Source};
 use crate::references::{MOST, unset};
 use crate::{expand, include};
 
-/// A configuration, parsed: the file that was named, then those it includes.
+/// A parsed configuration: the main file first, then its includes.
 pub(crate) struct Document {
     pub(crate) files: Vec<File>,
     pub(crate) schema: Json,
 }
 
-/// Reads the file and those it includes, and moves old spellings to today's. Types are not checked yet.
+/// Reads the file and its includes, and translates old spellings. Types are not checked yet.
 pub(crate) fn parse<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<Document, ConfigError> {
     let context = Context::new::<T>(expand_env);
     let mut first = File::parse::<T>(path, &context)?;
@@ -32,7 +32,7 @@ pub(crate) fn parse<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<Docu
     Ok(Document { files, schema: context.schema })
 }
 
-/// Reads and checks a configuration, and returns it with today's spellings, and where each key is.
+/// Reads and type-checks a configuration. Returns it in current spellings, with the positions of its keys.
 pub(crate) fn read<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<(Value, Places), ConfigError> {
     let mut parsed = parse::<T>(path, expand_env)?;
     if let Some(open) = parsed.files.iter().flat_map(unset).find(|unset| unset.opens) {
@@ -51,14 +51,14 @@ pub(crate) fn read<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<(Valu
 }
 
 impl Document {
-    /// Puts the values of the variables in.
+    /// Expands variable references.
     pub(crate) fn fill(&mut self) {
         for file in self.files.iter_mut().filter(|file| !file.references.is_empty()) {
             expand::fill(&mut file.root, file.plain.as_ref(), &self.schema, &file.references);
         }
     }
 
-    /// Where each key is.
+    /// Builds the map from keys to positions.
     pub(crate) fn places(&self) -> Places {
         let source = |file: &File| Source {
             path: file.path.clone(),
@@ -69,7 +69,7 @@ impl Document {
         Places::new(self.files.iter().map(source).collect())
     }
 
-    /// All files as one, and a mistake for each value that stands in two.
+    /// Merges all files. Also returns an error for each key that is set in two of them.
     pub(crate) fn whole(&self, places: &Places) -> (Value, Vec<ConfigError>) {
         let mut root = Value::Mapping(Mapping::new());
         let mut mistakes = Vec::new();
@@ -78,7 +78,7 @@ impl Document {
                 let there = places.all(&key);
                 let first = there.first().map_or("another file", String::as_str);
                 let at = file.place(&key);
-                let message = format!("{key}: is in {first} already; a value has one place");
+                let message = format!("{key}: is already set in {first}; remove one of the two");
                 mistakes.push(ConfigError::File { path: file.path.clone(), at, message });
             }
         }

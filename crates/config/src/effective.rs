@@ -1,4 +1,4 @@
-//! `piko config print --effective`: what a command would run with, and where each value came from. No secrets.
+//! `piko config print --effective`: the values a command would use and their origins, with secrets redacted.
 
 use std::path::Path;
 
@@ -37,7 +37,7 @@ pub fn effective<T: ConfigSpec>(flags: &Flags<T>) -> Result<String, ConfigError>
     ))
 }
 
-/// Where a value was given: its flag, its variable, or its places in files. `None` for a default.
+/// Returns the flag, variable or file positions that set a key. `None` for a default.
 pub(crate) fn origin<T: ConfigSpec>(flags: &Flags<T>, places: Option<&Places>, key: &Key) -> Option<String> {
     if let Some((name, _)) = flags.values(key).first() {
         return Some(format!("--{}", keys::flag(name)));
@@ -48,7 +48,7 @@ pub(crate) fn origin<T: ConfigSpec>(flags: &Flags<T>, places: Option<&Places>, k
     Some(places?.all(&key.path).join(", ")).filter(|places| !places.is_empty())
 }
 
-/// A configuration as it may be shown: without secrets, also those in URLs and in what plugins are given.
+/// Returns the configuration with secrets redacted, including those in URLs and plugin configuration.
 pub fn redacted<T: ConfigSpec>(config: &T) -> Json {
     let mut json = serde_json::to_value(config).unwrap_or(Json::Null);
     for plugin in json["plugins"].as_array_mut().into_iter().flatten() {
@@ -58,7 +58,7 @@ pub fn redacted<T: ConfigSpec>(config: &T) -> Json {
     json
 }
 
-/// What a plugin is given is its own business: its keys may hold secrets under any name.
+/// Redacts every value. A plugin's configuration is opaque, so any key may hold a secret.
 fn hide(value: &mut Json) {
     match value {
         Json::Null => {}
@@ -68,7 +68,7 @@ fn hide(value: &mut Json) {
     }
 }
 
-/// `http://user:password@host` and `?token=…`, wherever a URL is.
+/// Redacts the userinfo and the query of every URL.
 fn scrub(value: &mut Json) {
     match value {
         Json::Object(fields) => fields.values_mut().for_each(scrub),

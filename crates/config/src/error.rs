@@ -1,4 +1,4 @@
-//! Why a configuration is refused: where, what was given, what would be right.
+//! Configuration errors.
 
 use std::path::PathBuf;
 
@@ -7,41 +7,41 @@ use piko_units::Invalid;
 use crate::lines::Place;
 use crate::terminal::escape;
 
-/// Why a configuration is refused.
+/// The reason a configuration was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file cannot be read.
     #[error("config: read {}: {source}", escape(&path.to_string_lossy()))]
     Read {
-        /// The file that was asked for.
+        /// The path of the file.
         path: PathBuf,
-        /// The system's error.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The file was read, and something in it is wrong.
+    /// The file has invalid content.
     #[error("config: {}{}: {}", escape(&path.to_string_lossy()), shown(at.as_ref()), escape(message))]
     File {
-        /// The file with the mistake.
+        /// The path of the file.
         path: PathBuf,
-        /// Where in it. `None` where the mistake has no one place.
+        /// The position of the error, if it has one.
         at: Option<Place>,
-        /// Which key, what is wrong, what would be right.
+        /// The key, the problem and the expected value.
         message: String,
     },
-    /// A flag or an environment variable is wrong.
+    /// A flag or an environment variable is invalid.
     #[error("config: {}: {}", escape(origin), escape(message))]
     Value {
         /// Its name as it was typed: `--proxy.timeout` or `PIKO_PROXY_TIMEOUT`.
         origin: String,
-        /// What its type says against the value.
+        /// The reason the value was rejected.
         message: String,
     },
-    /// The whole makes no sense.
+    /// Validation failed, and the error cannot be attributed to a file.
     #[error("config: {}: {}", escape(&.0.key), escape(&.0.message))]
     Invalid(Invalid),
 }
 
-/// A place as it follows the file's name: `:3:5`, or nothing.
+/// Formats a position as the suffix of a file name: `:3:5`, or an empty string.
 pub(crate) fn shown(at: Option<&Place>) -> String {
     at.map_or_else(String::new, |at| format!(":{at}"))
 }

@@ -1,8 +1,8 @@
-//! `${VAR}`, `$VAR` and `${VAR:default}` in a file: expanded in its scalars, after it has been parsed.
+//! Expansion of `${VAR}`, `$VAR` and `${VAR:default}` in the scalars of a parsed file.
 //!
-//! What a variable holds is one value, whatever is in it: a `#` does not cut it, a line break adds no keys. So a
-//! reference is first replaced by a mark that means nothing to YAML, and the mark by its value in the parsed
-//! document. A value is text unless its key asks for a number, a boolean or a list.
+//! A variable always yields a single value: a `#` does not truncate it, and a line break adds no keys. To ensure this,
+//! each reference is replaced before parsing by a marker that has no meaning in YAML, and the marker by the value
+//! afterwards. A value is a string unless its key expects a number, a boolean or a list.
 
 use serde_json::Value as Json;
 use serde_yaml::Value;
@@ -11,31 +11,31 @@ use crate::keys;
 use crate::typed::scalars;
 
 impl Reference {
-    /// Does it stand for nothing: no such variable, and no default?
+    /// Whether the variable is unset or empty and the reference has no default.
     pub(crate) fn is_unset(&self) -> bool {
         self.value.is_empty() && !self.text.contains(':')
     }
 
-    /// As it is written.
+    /// The source text of the reference.
     pub(crate) fn text(&self) -> &str {
         &self.text
     }
 }
 
-/// Ends a mark on both sides. A private-use character (Unicode, section 23.5): nobody's YAML has it for anything.
+/// Delimits a marker on both sides. A private-use character (Unicode, section 23.5), so real files do not contain it.
 const EDGE: char = '\u{F8FF}';
 
 /// One reference of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reference {
-    /// The reference as it is written, for places that are not expanded (keys).
+    /// The source text, which is restored where references are not expanded (in keys).
     text: String,
     pub(crate) name: String,
-    /// The text that takes its place: the variable's, else the default, else nothing.
+    /// The variable's value, else the default, else an empty string.
     value: String,
 }
 
-/// The text with a mark for each reference, and the references by their numbers. `$$` is a literal `$`.
+/// Replaces each reference with a marker that holds its index in the returned list. `$$` is a literal `$`.
 pub(crate) fn mark(text: &str, lookup: impl Fn(&str) -> Option<String>) -> (String, Vec<Reference>) {
     let mut out = String::with_capacity(text.len());
     let mut references = Vec::new();
@@ -61,7 +61,7 @@ pub(crate) fn mark(text: &str, lookup: impl Fn(&str) -> Option<String>) -> (Stri
     (out, references)
 }
 
-/// Does a value that was read without expansion hold a reference?
+/// Whether a value that was read without expansion contains a reference.
 pub(crate) fn is_in(value: &Value) -> bool {
     match value {
         Value::String(text) => !mark(text, |_| None).1.is_empty(),
@@ -71,17 +71,17 @@ pub(crate) fn is_in(value: &Value) -> bool {
     }
 }
 
-/// The mark of a reference, by its number.
+/// The marker for the reference at index `at`.
 pub(crate) fn written(at: usize) -> String {
     format!("{EDGE}{at}{EDGE}")
 }
 
-/// The numbers of the references in a text.
+/// The indexes of the references in a marked text.
 pub(crate) fn numbers(text: &str) -> impl Iterator<Item = usize> {
     text.split(EDGE).skip(1).step_by(2).filter_map(|number| number.parse().ok())
 }
 
-/// The reference that `text` starts with: its variable, its default, its length.
+/// Parses the reference at the start of `text` into variable name, default and length.
 fn reference(text: &str) -> Option<(&str, &str, usize)> {
     if let Some(rest) = text.strip_prefix("${") {
         // A reference ends on its own line, so lines keep their numbers, and before the next one, so the scan is linear.
@@ -97,24 +97,24 @@ fn reference(text: &str) -> Option<(&str, &str, usize)> {
     starts_well.then_some((&name[..end], "", end + 1))
 }
 
-/// The text as a parser sees which marks are whole plain scalars: those are numbers then.
+/// Replaces each marker with `0`. Markers that are whole unquoted scalars then parse as numbers, which identifies them.
 pub(crate) fn numbered(marked: &str, references: &[Reference]) -> String {
     filled(marked, references, |_| "0")
 }
 
-/// Does a value of the parsed text hold a reference?
+/// Whether a parsed string contains a marker.
 pub(crate) fn is_marked(value: &str) -> bool {
     value.contains(EDGE)
 }
 
-/// Puts the values of the references into a parsed document. `plain` is the same document of [`numbered`],
-/// `schema` says what each key takes.
+/// Substitutes the values of the references in a parsed document. `plain` is the same document parsed from
+/// [`numbered`], and `schema` gives the type of each key.
 pub(crate) fn fill(value: &mut Value, plain: Option<&Value>, schema: &Json, references: &[Reference]) {
     match value {
         Value::Mapping(mapping) => {
-            // Built anew, since a key cannot be changed in place. The order stays.
+            // Rebuilt in the same order, since a key cannot be changed in place.
             for (key, value) in std::mem::take(mapping) {
-                // A key is no place for a value: what is written there stays.
+                // References in keys are not expanded.
                 let name = key.as_str().map(|key| filled(key, references, |reference| &reference.text));
                 let name = name.unwrap_or_default();
                 let schema = keys::field(schema, &name);
@@ -138,12 +138,12 @@ pub(crate) fn fill(value: &mut Value, plain: Option<&Value>, schema: &Json, refe
     }
 }
 
-/// A text with the values of its references.
+/// Replaces each marker with the value of its reference.
 pub(crate) fn expanded(text: &str, references: &[Reference]) -> String {
     filled(text, references, |reference| &reference.value)
 }
 
-/// A text with its marks replaced.
+/// Replaces each marker with the result of `by`.
 fn filled<'r>(text: &str, references: &'r [Reference], by: impl Fn(&'r Reference) -> &'r str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -165,7 +165,8 @@ fn filled<'r>(text: &str, references: &'r [Reference], by: impl Fn(&'r Reference
     out + rest
 }
 
-/// A value as its key takes it. Where the key takes anything, what a plain scalar says is a number or a boolean.
+/// Converts text to the type of its key. If the key accepts any type, an unquoted scalar may become a number or
+/// boolean.
 fn typed(text: String, is_plain: bool, schema: &Json) -> Value {
     let takes = |kind| keys::takes(schema, kind);
     if text.is_empty() && is_plain && takes("null") {
@@ -185,7 +186,7 @@ fn typed(text: String, is_plain: bool, schema: &Json) -> Value {
     if anything && !is_plain {
         return Value::String(text);
     }
-    // Only what is written as it would be printed: 007 and 1e400 are text.
+    // Convert only if the value round-trips: 007 and 1e400 stay strings.
     match serde_yaml::from_str::<Value>(&text) {
         Ok(Value::Bool(yes)) if text == yes.to_string() => Value::Bool(yes),
         Ok(Value::Number(number)) if text == number.to_string() => Value::Number(number),
@@ -232,7 +233,7 @@ mod tests {
         let inside = expand("{a: [x, ${T}], b: -${T}-}", &schema, &[("T", "1, 2")]);
         assert_eq!(inside, json!({ "a": ["x", "1, 2"], "b": "-1, 2-" }));
         let nested = expand("token: ${T}", &schema, &[("T", "${T} $T")]);
-        assert_eq!(nested, json!({ "token": "${T} $T" }), "a value is not looked through again");
+        assert_eq!(nested, json!({ "token": "${T} $T" }), "expansion is not recursive");
     }
 
     #[test]
@@ -254,6 +255,6 @@ mod tests {
             } })
         );
         let wrong = expand("n: ${N}", &schema, &[("N", "8000 # x")]);
-        assert_eq!(wrong, json!({ "n": "8000 # x" }), "for its type to refuse");
+        assert_eq!(wrong, json!({ "n": "8000 # x" }), "left for deserialization to reject");
     }
 }

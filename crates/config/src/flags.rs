@@ -1,4 +1,4 @@
-//! A flag for every key, and the two flags that say where the file is.
+//! Command-line flags: one per key, plus `--config.path` and `--config.expand-env`.
 
 use std::ffi::OsString;
 use std::marker::PhantomData;
@@ -10,17 +10,17 @@ use piko_units::ConfigSpec;
 use crate::keys::{self, Key, Shape};
 use crate::typed::scalars;
 
-/// The flags of a configuration among a command's arguments: `--config.path`, `--config.expand-env` and one for every
-/// key. They join the command's own by `#[command(flatten)]`.
+/// The configuration flags of a command: `--config.path`, `--config.expand-env` and one per key. Add them to a command
+/// with `#[command(flatten)]`.
 pub struct Flags<T> {
-    /// Of the command, and of the one around it. The first that knows a flag has it.
+    /// The matches of the command, then of its parent. The first that sets a flag wins.
     matches: Vec<ArgMatches>,
     config: PhantomData<fn() -> T>,
 }
 
 impl<T: ConfigSpec> Args for Flags<T> {
     fn augment_args(command: Command) -> Command {
-        // Made for the command that is typed, not for all of them at each start.
+        // Deferred, so that flags are built only for the command that runs.
         command.defer(with_flags::<T>)
     }
 
@@ -41,27 +41,27 @@ impl<T: ConfigSpec> FromArgMatches for Flags<T> {
 }
 
 impl<T: ConfigSpec> Flags<T> {
-    /// Reads flags alone; the first word is the program's name.
+    /// Parses configuration flags alone. The first argument is the program name.
     ///
     /// # Errors
-    /// A flag that there is not. Says so as a command with these flags would.
+    /// If a flag is unknown. The error is the one a command with these flags would report.
     pub fn parse<W: Into<OsString> + Clone>(words: impl IntoIterator<Item = W>) -> Result<Self, clap::Error> {
         Self::from_arg_matches(&with_flags::<T>(Command::new("piko")).try_get_matches_from(words)?)
     }
 
-    /// These flags and those of the command around it: `piko agent --log.level debug http 4000` has one of each kind.
-    /// A flag that both have is this command's.
+    /// Combines these flags with those of the parent command, as in `piko agent --log.level debug http 4000`. This
+    /// command's flags take precedence.
     pub fn and_around(&self, around: &Flags<T>) -> Flags<T> {
         Flags { matches: [&self.matches[..], &around.matches[..]].concat(), config: PhantomData }
     }
 
-    /// The file, where one is named.
+    /// The path of the configuration file, if one is set.
     pub fn path(&self) -> Option<String> {
         let path = self.matches.iter().find_map(|matches| matches.get_one::<String>("config.path").cloned());
         path.or_else(|| std::env::var("PIKO_CONFIG_PATH").ok()).filter(|path| !path.is_empty())
     }
 
-    /// Are variables in the file expanded?
+    /// Whether variable references in the file are expanded.
     pub(crate) fn expands(&self) -> bool {
         let variable = || std::env::var("PIKO_CONFIG_EXPAND_ENV").is_ok_and(|v| v == "true" || v == "1");
         self.switch("config.expand-env").unwrap_or_else(variable)
@@ -168,7 +168,7 @@ fn with_flags<T: ConfigSpec>(command: Command) -> Command {
     command.args(hidden.into_iter().map(|arg| arg.hide(true)))
 }
 
-/// Under which heading of `--help` a key stands: nobody reads a hundred flags in one list.
+/// The `--help` heading for a key.
 fn heading(path: &str) -> &'static str {
     let has = |word: &str| path.split('.').any(|segment| segment == word);
     let last = path.rsplit('.').next().unwrap_or_default();
@@ -186,8 +186,8 @@ fn heading(path: &str) -> &'static str {
         "connect" => "Connect",
         "plugins" | "plugin_cache_dir" => "Plugins",
         "endpoints" | "listeners" | "ports" => "Listeners",
-        "grace_period" | "shutdown_delay" => "Leaving",
-        "health" => "Health of services",
+        "grace_period" | "shutdown_delay" => "Shutdown",
+        "health" => "Health checks",
         _ if has("limits") || has("connections") || last.starts_with("max_") || last.contains("timeout") => {
             "Limits and timeouts"
         }

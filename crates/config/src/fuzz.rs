@@ -1,12 +1,12 @@
-//! What has to hold for any configuration text, and for any value of a variable in it. Run by the tests below and
-//! by `make fuzz` (tests/fuzz).
+//! Invariants that hold for any configuration text and any variable value. Run by the tests below and by `make fuzz`
+//! (tests/fuzz).
 
 use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::{expand, lines};
 
-/// A document keeps its shape whatever its variables hold: no value adds a key, an item or a line.
+/// Checks that no variable value adds a key, an item or a line to a document.
 pub fn config_expand(input: &[u8]) {
     let Ok(input) = std::str::from_utf8(input) else { return };
     // The value of every variable, then the document.
@@ -35,7 +35,7 @@ fn shape(value: &Value) -> String {
     }
 }
 
-/// The line of a key, in any document, is a line of the document.
+/// Checks that the reported line of a key lies within the document.
 pub fn config_lines(input: &[u8]) {
     let Ok(input) = std::str::from_utf8(input) else { return };
     if let Some((path, text)) = input.split_once('\n') {

@@ -1,5 +1,5 @@
-//! `include:`: one configuration in several files. It does not matter which of them says what: lists stand one after the
-//! other, sections are put together, and a value has one place.
+//! The `include` key, which splits a configuration across files. Lists are concatenated, sections are merged, and a
+//! scalar may be set in only one file.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
@@ -14,10 +14,10 @@ use crate::file::File;
 use crate::input::limits::MAX_INCLUDES;
 use crate::keys;
 
-/// Not a key of any configuration, but of the file it is in.
+/// A file-level directive, not a key of any configuration type.
 pub(crate) const KEY: &str = "include";
 
-/// Takes `include` out of a file. Returns the files it names: in the order of the list, those of a folder by their names.
+/// Removes `include` from a file and returns the files it names, in list order. A directory's files are sorted by name.
 pub(crate) fn take(file: &mut File) -> Result<Vec<PathBuf>, ConfigError> {
     let Some(mut named) = keys::take(&mut file.root, KEY) else { return Ok(Vec::new()) };
     expand::fill(&mut named, None, &Json::Null, &file.references);
@@ -30,7 +30,7 @@ pub(crate) fn take(file: &mut File) -> Result<Vec<PathBuf>, ConfigError> {
     let (mut paths, mut seen) = (Vec::new(), HashSet::new());
     for (at, name) in named.iter().enumerate() {
         let Some(name) = name.as_str() else {
-            return Err(wrong(file, "include: expected a file or a folder, or a list of them"));
+            return Err(wrong(file, "include: expected a file or a directory, or a list of them"));
         };
         let path = folder.join(expand_home(Path::new(name)));
         let found = match path.is_dir() {
@@ -39,7 +39,7 @@ pub(crate) fn take(file: &mut File) -> Result<Vec<PathBuf>, ConfigError> {
         };
         let found = found.map_err(|e| wrong(file, &format!("include[{at}]: {}: {e}", path.display())))?;
         if let Some(twice) = found.iter().find(|path| !seen.insert((*path).clone())) {
-            return Err(wrong(file, &format!("include[{at}]: {} is there twice", twice.display())));
+            return Err(wrong(file, &format!("include[{at}]: {} is included twice", twice.display())));
         }
         paths.extend(found);
         if paths.len() > MAX_INCLUDES {
@@ -49,7 +49,7 @@ pub(crate) fn take(file: &mut File) -> Result<Vec<PathBuf>, ConfigError> {
     Ok(paths)
 }
 
-/// The `.yaml` and `.yml` files of a folder. Editors' copies and hidden files are none.
+/// Lists the `.yaml` and `.yml` files of a directory, skipping hidden files and editor backups.
 fn in_folder(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder)? {
@@ -64,14 +64,13 @@ fn in_folder(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
 }
 
 /// # Errors
-/// If a file that was included includes others: then nobody could say which one a value is from, and there could be
-/// circles.
+/// If an included file has includes of its own. Nesting would obscure the origin of values and allow cycles.
 pub(crate) fn refuse(file: &File, by: &Path) -> Result<(), ConfigError> {
     match file.root.get(KEY) {
         None => Ok(()),
         Some(_) => {
             let by = by.display();
-            Err(wrong(file, &format!("include: this file is included itself; name its files in {by}")))
+            Err(wrong(file, &format!("include: nested includes are not supported; list these files in {by}")))
         }
     }
 }
@@ -80,7 +79,7 @@ fn wrong(file: &File, message: &str) -> ConfigError {
     ConfigError::File { path: file.path.clone(), at: file.place(KEY), message: message.to_owned() }
 }
 
-/// Adds what another file says. Returns the keys that have a value in both; the first one's stays.
+/// Merges `more` into `all`. Returns the keys that are set in both, which keep their first value.
 pub(crate) fn add(all: &mut Value, more: &Value) -> Vec<String> {
     let mut twice = Vec::new();
     put_together(all, more, "", &mut twice);

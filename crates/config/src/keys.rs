@@ -1,25 +1,25 @@
-//! The keys of a configuration, taken from its type.
+//! Configuration keys, derived from the configuration type.
 
 use piko_units::ConfigSpec;
 use schemars::generate::SchemaSettings;
 use serde_json::Value as Json;
 use serde_yaml::{Mapping, Value};
 
-/// What a key's value looks like on a command line.
+/// The form of a key's value on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
     Bool,
     Number,
     Text,
     List,
-    /// A list or a map of mappings: in the file only.
+    /// A list or a map of mappings. Has no flag.
     Structs,
 }
 
-/// A key, with all that its flag, its variable and `piko config print` need.
+/// A key and the metadata for its flag, its variable and `piko config print`.
 #[derive(Debug, Clone)]
 pub(crate) struct Key {
-    /// From the root of the file, with dots: `proxy.bind_addr`.
+    /// The full dotted path: `proxy.bind_addr`.
     pub(crate) path: String,
     /// The doc comment of its field.
     pub(crate) help: String,
@@ -38,7 +38,7 @@ pub(crate) fn of<T: ConfigSpec>() -> Vec<Key> {
     keys
 }
 
-/// The JSON Schema with nothing by reference.
+/// The JSON Schema with all `$ref`s inlined.
 pub(crate) fn inlined<T: ConfigSpec>() -> Json {
     let mut settings = SchemaSettings::draft2020_12();
     settings.inline_subschemas = true;
@@ -63,7 +63,7 @@ pub(crate) fn takes(schema: &Json, kind: &str) -> bool {
 }
 
 fn walk(path: &str, default: &Json, schema: &Json, keys: &mut Vec<Key>) {
-    // A map that is empty by default has names of the user's for keys: in the file only.
+    // A map that is empty by default has user-defined keys, so it is a leaf.
     let Some(fields) = default.as_object().filter(|fields| !fields.is_empty()) else {
         let help = schema["description"].as_str().unwrap_or_default().to_owned();
         let shape = match default {
@@ -78,7 +78,7 @@ fn walk(path: &str, default: &Json, schema: &Json, keys: &mut Vec<Key>) {
         keys.push(Key { path: path.to_owned(), help, default: default.clone(), shape, schema });
         return;
     };
-    // The fields in the order they are declared, which the schema keeps or the default does.
+    // Fields are visited in declaration order.
     for (name, value) in fields {
         walk(&below(path, name), value, &schema["properties"][name], keys);
     }
@@ -122,7 +122,7 @@ impl Key {
     }
 }
 
-/// A value of JSON as it would be written in YAML, on one line.
+/// Formats a JSON value as single-line YAML.
 pub(crate) fn scalar(value: &Json, shape: Shape) -> String {
     match value {
         Json::Null => "null".into(),
@@ -132,7 +132,7 @@ pub(crate) fn scalar(value: &Json, shape: Shape) -> String {
     }
 }
 
-/// Needs no quotes in YAML.
+/// Whether the text needs no quotes in YAML.
 fn plain(text: &str) -> bool {
     let number = text.parse::<f64>().is_ok();
     let word = !matches!(text, "true" | "false" | "null" | "yes" | "no" | "on" | "off" | "");
@@ -144,7 +144,7 @@ pub(crate) fn below(path: &str, key: &str) -> String {
     if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
 }
 
-/// A key between its dots: `plugins[1]` is the list `plugins` and its second item.
+/// Splits a path segment into name and list index: `plugins[1]` gives `("plugins", Some(1))`.
 pub(crate) fn part(text: &str) -> (&str, Option<usize>) {
     let item = text.strip_suffix(']').and_then(|text| text.split_once('['));
     match item.and_then(|(list, index)| Some((list, index.parse().ok()?))) {
@@ -161,7 +161,7 @@ pub(crate) fn lookup<'v>(root: &'v Value, path: &str) -> Option<&'v Value> {
     })
 }
 
-/// The value at a path, to change it.
+/// Mutable version of [`lookup`].
 pub(crate) fn lookup_mut<'v>(root: &'v mut Value, path: &str) -> Option<&'v mut Value> {
     path.split('.').filter(|part| !part.is_empty()).map(part).try_fold(root, |at, (name, index)| {
         let value = at.get_mut(name)?;
@@ -172,11 +172,11 @@ pub(crate) fn lookup_mut<'v>(root: &'v mut Value, path: &str) -> Option<&'v mut 
     })
 }
 
-/// Puts a value at a path, making the mappings on the way.
+/// Sets the value at a path, creating intermediate mappings.
 pub(crate) fn put(root: &mut Value, path: &str, value: Value) {
     let mut at = root;
     for part in path.split('.') {
-        // Also a scalar that is in the way: what is read later wins.
+        // This also replaces a scalar on the path: the later value wins.
         if !at.is_mapping() {
             *at = Value::Mapping(Mapping::new());
         }
@@ -186,7 +186,7 @@ pub(crate) fn put(root: &mut Value, path: &str, value: Value) {
     *at = value;
 }
 
-/// Takes the value at a path out.
+/// Removes and returns the value at a path.
 pub(crate) fn take(root: &mut Value, path: &str) -> Option<Value> {
     match path.split_once('.') {
         Some((first, rest)) => take(root.get_mut(first)?, rest),
@@ -194,7 +194,7 @@ pub(crate) fn take(root: &mut Value, path: &str) -> Option<Value> {
     }
 }
 
-/// Takes the value at a path out, and with it the sections that held nothing else.
+/// Like [`take`], but also removes sections that become empty.
 pub(crate) fn take_pruning(root: &mut Value, path: &str) -> Option<Value> {
     let Some((first, rest)) = path.split_once('.') else { return take(root, path) };
     let section = root.get_mut(first)?;
@@ -205,7 +205,7 @@ pub(crate) fn take_pruning(root: &mut Value, path: &str) -> Option<Value> {
     Some(value)
 }
 
-/// The strings that `wanted` accepts, by their keys as errors write them: `upstream.tenants[0].id`.
+/// Returns the strings that `wanted` accepts, with their keys in the form `upstream.tenants[0].id`.
 pub(crate) fn strings<'v>(root: &'v Json, wanted: &dyn Fn(&str, &str) -> bool) -> Vec<(String, &'v str)> {
     let (mut found, mut pending) = (Vec::new(), vec![(String::new(), root)]);
     while let Some((key, value)) = pending.pop() {

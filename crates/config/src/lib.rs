@@ -1,11 +1,10 @@
-//! One YAML file; every key of it also a flag with dots and an environment variable.
+//! Configuration loading. Every key of the YAML file is also a dotted flag and an environment variable.
 //!
-//! `flag > environment > file > default`. All of it is derived from the configuration's own type:
-//! its serialised default names the keys, its doc comments are the help and the comments of
-//! `piko config print`. What is wrong is refused before a port opens, with the file, the line, the
-//! key and what would be right.
+//! Precedence is `flag > environment > file > default`. Everything is derived from the configuration type: its
+//! serialized default lists the keys, and its doc comments become `--help` and the comments of `piko config print`.
+//! Invalid input is rejected before any port opens, with the file, line, key and expected value.
 //!
-//! A program that embeds an agent needs neither this nor clap nor YAML.
+//! A program that embeds an agent does not need this crate, clap or YAML.
 
 mod changes;
 mod compat;

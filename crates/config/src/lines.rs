@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use crate::keys;
 
-/// Where something is in a text, both counted from 1 as editors do.
+/// A position in a text. Line and column start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
     /// The line.
     pub line: usize,
-    /// The character in it.
+    /// The column.
     pub column: usize,
 }
 
@@ -94,7 +94,7 @@ impl Lines {
         self.follow(path).0.map(|entry| entry.place)
     }
 
-    /// The same, under the old spelling if `renamed` has the key.
+    /// Like [`Self::nearest`], but uses the old spelling if `renamed` has the key.
     pub(crate) fn nearest_spelling(&self, path: &str, renamed: &[(&str, &str)]) -> Option<Place> {
         self.nearest(renamed.iter().find(|(_, current)| *current == path).map_or(path, |(old, _)| old))
     }

@@ -44,7 +44,7 @@ pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
     Ok(finish(&root, file_of).map_err(|e| located(e, &places))?.0)
 }
 
-/// Checks one file as a command would, environment and flags aside.
+/// Checks one file as a command would, ignoring flags and environment overrides.
 pub fn check_file<T: ConfigSpec>(path: &Path, expand: bool) -> Result<T, ConfigError> {
     let (root, places) = document::read::<T>(path, expand)?;
     Ok(finish(&root, |key| places.file_of(key)).map_err(|e| located(e, &places))?.0)

@@ -1,7 +1,7 @@
 //! Migration of a file with old spellings or removed keys.
 //!
 //! An invalid setting is dropped only if it is known not to affect access. Anything else stays in the output, where it
-//! stops a start until it is fixed.
+//! prevents startup until it is fixed.
 
 use std::cmp::Reverse;
 use std::path::Path;
@@ -66,7 +66,7 @@ fn sift(root: &mut Value, cuts: Vec<Cut>) -> (Vec<ConfigError>, Vec<ConfigError>
     let (mut dropped, mut kept, mut stays, mut gone) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for Cut { key, mistake, follows } in cuts {
         let value = keys::lookup(root, &key).unwrap_or(&Value::Null);
-        // It may be valid once its reference is filled in, or the key that it depends on is fixed.
+        // It may become valid once its reference is expanded, or the key that it depends on is fixed.
         let is_undecided = expand::is_in(value) && !mistake.to_string().contains(UNKNOWN)
             || follows.is_some_and(|cause: usize| stays[cause]);
         stays.push(is_undecided || !is_harmless(&key));
@@ -148,13 +148,13 @@ mod tests {
         migrated::<Now>(&file).unwrap()
     }
 
-    /// The new file, what is left out of it, and what is wrong in it.
+    /// Returns the migrated YAML, the dropped settings and the remaining errors.
     fn told(text: &str) -> (String, Vec<String>, Vec<String>) {
         let MigratedFile { yaml, left_out, kept, .. } = migrated_text(text);
         (yaml, left_out, kept.iter().map(ToString::to_string).collect())
     }
 
-    /// A port that asked for tokens took everybody once its short secret was left out.
+    /// Dropping a secret that is too short would disable authentication on its port.
     #[test]
     fn what_guards_a_port_stays_however_wrong_it_is() {
         let text = "auth:\n  secret: short\n  unknown: 1\ntunnel:\n  number: many\n";

@@ -1,8 +1,8 @@
-//! All mistakes of a file, not the first alone.
+//! Collection of all errors in a configuration.
 //!
-//! Types and checks stop at what is wrong first. So that is told, taken out of the document, and the rest looked at
-//! again, until nothing is wrong any more. What only follows from a mistake that was told is not told: a secret that
-//! was taken out is missing, but the file has one.
+//! Deserialization and validation stop at the first error. The check therefore records it, removes the offending key
+//! and repeats until the rest is valid. Follow-on errors are suppressed: a removed secret is not also reported as
+//! missing.
 
 use std::iter::successors;
 use std::path::{Path, PathBuf};
@@ -20,21 +20,21 @@ use crate::terminal::escape;
 use crate::typed::paths::PathSetting;
 use crate::warnings::file_warnings;
 
-/// What became of a file that was looked at.
+/// The result of checking a configuration file.
 pub struct CheckResult<T> {
-    /// What it says, without what is wrong in it. `None`: nothing can be read.
+    /// The configuration without its invalid keys. `None` if no valid configuration remains.
     pub config: Option<T>,
-    /// What is wrong, in the order of the file.
+    /// The errors, in file order.
     pub mistakes: Vec<ConfigError>,
-    /// What is no mistake, but ought to be known to its owner.
+    /// The warnings.
     pub notes: Vec<String>,
-    /// Where its keys are.
+    /// The positions of the keys.
     pub places: Places,
-    /// The files and folders that it names.
+    /// The files and directories that the configuration refers to.
     pub paths: Vec<PathSetting>,
 }
 
-/// Looks at a configuration as a command would, environment and flags aside.
+/// Checks a configuration as a command would, ignoring flags and environment overrides, and reports all errors.
 pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let mut parsed = match document::parse::<T>(path, expand) {
         Ok(parsed) => parsed,
@@ -43,9 +43,9 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
             return CheckResult { config: None, mistakes: vec![mistake], notes, places, paths };
         }
     };
-    // Before variables are put in: a secret that one of them holds is not in the file.
+    // Taken before expansion: a secret that comes from a variable is not in the file.
     let written = parsed.places();
-    // No mistakes here: variables may be set where the command runs.
+    // Only warnings, since the variables may be set where the command actually runs.
     let mut notes: Vec<_> = parsed.files.iter().flat_map(|file| references::notes(file, expand)).collect();
     notes.extend(parsed.files.iter().flat_map(|file| file.warnings.clone()));
     parsed.fill();
@@ -55,7 +55,7 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let wrong = search.cut.into_iter().filter(|cut| cut.follows.is_none()).map(|cut| cut.mistake);
     let mut mistakes: Vec<_> = search.told.into_iter().chain(wrong).collect();
     sort(&mut mistakes, &places);
-    // Of two mistakes, the file's text may name one first, and what is left of it the other.
+    // The source text and the value tree may fail at different keys first, so an error can be found twice.
     mistakes.dedup_by_key(|mistake| mistake.to_string());
     if let Some(config) = &config {
         notes.extend(file_warnings(&written, config));
@@ -64,22 +64,22 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     CheckResult { config, mistakes, notes, places, paths: paths.unwrap_or_default() }
 }
 
-/// What has to be taken out of a document for the rest to be right.
+/// A key that must be removed for the rest of the document to be valid.
 pub(crate) struct Cut {
-    /// As it is named in the file.
+    /// The key, with the list indexes of the original document.
     pub(crate) key: String,
     pub(crate) mistake: ConfigError,
-    /// The cut before, by its number, that alone makes this one a mistake.
+    /// The index of the earlier removal that caused this error, if any.
     pub(crate) follows: Option<usize>,
 }
 
-/// What is wrong, in the order in which it was found, and the mistakes for which nothing can be taken out.
+/// Returns the removals in the order found, and the errors that no removal resolves.
 pub(crate) fn cuts_of<T: ConfigSpec>(places: &Places, parsed: &Document) -> (Vec<Cut>, Vec<ConfigError>) {
     let (_, search) = search::<T>(places, parsed);
     (search.cut, search.told)
 }
 
-/// Puts mistakes in the order of the files.
+/// Sorts errors by file and position.
 pub(crate) fn sort(mistakes: &mut [ConfigError], places: &Places) {
     let file = |path: &PathBuf| places.files.iter().position(|file| file.path == *path);
     mistakes.sort_by_key(|mistake| match mistake {
@@ -94,7 +94,7 @@ type Loaded<T> = (T, Vec<PathSetting>);
 fn search<'p, T: ConfigSpec>(places: &'p Places, parsed: &Document) -> (Option<Loaded<T>>, Search<'p>) {
     let (mut root, told) = parsed.whole(places);
     let mut search = Search { places, cut: Vec::new(), told };
-    // A file's own text knows places that are lost once several are one.
+    // The source text of a single file gives exact positions, which merging loses.
     let first = match &parsed.files[..] {
         [only] => only.mistyped::<T>(),
         _ => None,
@@ -105,12 +105,12 @@ fn search<'p, T: ConfigSpec>(places: &'p Places, parsed: &Document) -> (Option<L
 struct Search<'p> {
     places: &'p Places,
     cut: Vec<Cut>,
-    /// Mistakes for which nothing could be taken out.
+    /// Errors that no removal resolves.
     told: Vec<ConfigError>,
 }
 
 impl Search<'_> {
-    /// What is left is right. `first` replaces the first error.
+    /// Removes invalid keys until the rest loads. `first` replaces the first error.
     fn run<T: ConfigSpec>(&mut self, root: &mut Value, mut first: Option<ConfigError>) -> Option<Loaded<T>> {
         loop {
             let Invalid { key, message } =
@@ -128,7 +128,7 @@ impl Search<'_> {
             let error =
                 first.take().unwrap_or_else(|| self.places.mistake(&named, &format!("{named}: {message}")));
             let follows = self.cause(&named, &error);
-            // What is not there is missing in what should hold it.
+            // If the key is absent, remove its closest parent.
             let Some(key) = successors(Some(key.as_str()), |key| parent(key)).find(|key| cut(root, key))
             else {
                 self.told.extend(follows.is_none().then_some(error));
@@ -138,7 +138,7 @@ impl Search<'_> {
         }
     }
 
-    /// What was taken out, if a mistake only says that it is missing.
+    /// Returns the index of the earlier removal that caused this error, if any.
     fn cause(&self, key: &str, error: &ConfigError) -> Option<usize> {
         let message = error.to_string();
         self.cut.iter().position(|Cut { key: cut, .. }| {
@@ -148,7 +148,7 @@ impl Search<'_> {
         })
     }
 
-    /// A key of what is left, as the file counts: items that were taken out are still in it.
+    /// Maps list indexes in `key` back to the original document, accounting for removed items.
     fn as_written(&self, key: &str) -> String {
         let mut written = String::new();
         for part in key.split('.') {
@@ -172,23 +172,23 @@ impl Search<'_> {
     }
 }
 
-/// `plugins[1]` of the list `plugins`: 1.
+/// Returns the index if the key is an item of `list`: 1 for `plugins[1]` and `plugins`.
 fn item_of(cut: &str, list: &str) -> Option<usize> {
     cut.strip_prefix(list)?.strip_prefix('[')?.strip_suffix(']')?.parse().ok()
 }
 
-/// Do the words of a mistake at `key` name the key that was taken out?
+/// Whether the error message for `key` mentions the removed key.
 fn names(words: &str, cut: &str, key: &str) -> bool {
-    // A name without a section may be any word.
+    // A top-level key could match an ordinary word of the message.
     cut != key && cut.contains('.') && words.contains(cut)
 }
 
-/// What holds a key: `a.b[1]` for `a.b[1].c`, and `a.b` for that. `None`: the document.
+/// Returns the parent of a key: `a.b[1]` for `a.b[1].c`, then `a.b`. `None` for a top-level key.
 fn parent(key: &str) -> Option<&str> {
     key.rfind(['.', '[']).map(|at| &key[..at])
 }
 
-/// Takes a key out of a document; of a list, the item.
+/// Removes a key or a list item. Returns whether it was present.
 pub(crate) fn cut(root: &mut Value, key: &str) -> bool {
     let (parent, last) = key.rsplit_once('.').unwrap_or(("", key));
     let Some(parent) = keys::lookup_mut(root, parent) else { return false };

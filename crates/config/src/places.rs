@@ -1,4 +1,4 @@
-//! Where each key of a configuration stands: in which of its files, at which line and column.
+//! Mapping from configuration keys to their file, line and column.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::error::ConfigError;
 use crate::keys;
 use crate::lines::{Lines, Place};
 
-/// The files of a configuration, the one that was named first.
+/// The positions of the keys in all files of a configuration.
 #[derive(Default)]
 pub struct Places {
     pub(crate) files: Vec<Source>,
@@ -24,16 +24,16 @@ pub(crate) struct Source {
     pub(crate) path: PathBuf,
     pub(crate) lines: Lines,
     pub(crate) renamed: Vec<Alias>,
-    /// What it says, in today's spellings.
+    /// The content, in current spellings.
     pub(crate) root: Value,
 }
 
-/// A key where it is written.
+/// A key, resolved to the file that contains it.
 pub(crate) struct Spot<'p> {
     pub(crate) source: &'p Source,
-    /// As its own file counts: `listeners[0]` may be the third of all.
+    /// Indexes are relative to that file: its `listeners[0]` may be the third listener overall.
     pub(crate) key: String,
-    /// Is it there, or only what would hold it?
+    /// False if only a parent of the key is present.
     pub(crate) is_there: bool,
 }
 
@@ -65,22 +65,22 @@ impl Places {
         })
     }
 
-    /// A mistake, where its key is. The message speaks of the key first.
+    /// Builds an error at the position of `key`. The message must start with the key.
     pub(crate) fn mistake(&self, key: &str, message: &str) -> ConfigError {
         let Some(spot) = self.find(key) else { return ConfigError::Invalid(Invalid::new(key, message)) };
-        // As its own file counts.
+        // Make list indexes relative to the file.
         let mut message =
             if key.is_empty() { message.to_owned() } else { message.replacen(key, &spot.key, 1) };
         let value = keys::lookup(&spot.source.root, &spot.key).and_then(Value::as_str);
-        // A secret says so itself.
+        // Errors about secrets already include this hint.
         let is_told = message.contains("--config.expand-env");
         if let Some(reference) = value.and_then(reference_in).filter(|_| !is_told) {
-            message += &format!(" ({reference} stays as it is written without --config.expand-env)");
+            message += &format!(" ({reference} is not expanded without --config.expand-env)");
         }
         ConfigError::File { path: spot.source.path.clone(), at: self.place(&spot), message }
     }
 
-    /// All places of a key: a list may be in several files.
+    /// Returns all positions of a key: a list may be spread over several files.
     pub(crate) fn all(&self, key: &str) -> Vec<String> {
         let has = |source: &&Source| keys::lookup(&source.root, key).is_some();
         let show = |source: &Source| {
@@ -90,7 +90,7 @@ impl Places {
         self.files.iter().filter(has).map(show).collect()
     }
 
-    /// The file that has the key, or most of what leads to it.
+    /// Finds the file that contains the key, or its closest parent.
     pub(crate) fn find(&self, key: &str) -> Option<Spot<'_>> {
         // With one file for each listener, searching all files for each of them would take quadratic time.
         let (first, rest) = key.split_at(key.find('.').unwrap_or(key.len()));
@@ -120,7 +120,7 @@ impl Places {
             }
             written.push_str(name);
             let Some(mut index) = index else { continue };
-            // Lists of several files stand one after the other.
+            // Lists from several files are concatenated.
             for (file, list) in holders.clone().into_iter().filter(|_| is_there) {
                 let items = list.as_sequence().map_or(&[][..], Vec::as_slice);
                 if let Some(item) = items.get(index) {

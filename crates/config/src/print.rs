@@ -1,4 +1,4 @@
-//! `piko config print` and `piko config schema`: what the types say, for people and editors.
+//! Output of `piko config print` and `piko config schema`.
 
 use piko_units::ConfigSpec;
 use serde_json::{Value as Json, json};
@@ -11,7 +11,7 @@ pub fn commented<T: ConfigSpec>() -> String {
     sections::<T>(|key| key.help.clone(), |key| scalar(&key.default, key.shape))
 }
 
-/// Every key in its section: comment and value.
+/// Renders all keys as nested YAML with the given comments and values.
 pub(crate) fn sections<T: ConfigSpec>(
     comment: impl Fn(&Key) -> String,
     value: impl Fn(&Key) -> String,
@@ -44,7 +44,7 @@ pub(crate) fn sections<T: ConfigSpec>(
 pub fn schema<T: ConfigSpec>() -> Json {
     let mut schema = schemars::schema_for!(T).to_value();
     schema["properties"][include::KEY] = json!({
-        "description": "Files, or folders of them, that say more of this configuration. Relative to this file.",
+        "description": "Files or directories to merge into this configuration, relative to this file.",
         "type": ["string", "array", "null"],
         "items": {"type": "string"},
     });

@@ -1,4 +1,4 @@
-//! What to say of variables that a file names: of those that nobody has set, and of all where files are not expanded.
+//! Diagnostics for variable references that are unset, or that appear in a file read without expansion.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -12,18 +12,18 @@ use crate::file::File;
 use crate::keys;
 use crate::lines::Place;
 
-/// Nobody reads more at once; and the work for each grows with the file.
+/// Maximum number of errors or warnings reported at once. Each costs time proportional to the file size.
 pub(crate) const MOST: usize = 100;
 
-/// Sections that say who gets in. Without the variable's value, that could be everybody.
+/// Sections that control access. An empty value there could disable authentication.
 const DOORS: [&str; 3] = ["auth", "basic_auth", "tls"];
 
-/// A variable that a file names and nobody has set.
+/// A reference to a variable that is not set.
 pub(crate) struct Unset {
     path: PathBuf,
     at: Option<Place>,
     message: String,
-    /// With nothing in its place, everybody might get in.
+    /// Whether an empty value could disable access control.
     pub(crate) opens: bool,
 }
 
@@ -39,12 +39,12 @@ impl From<Unset> for ConfigError {
     }
 }
 
-/// What the owner of a file that is not filled in yet ought to know of its references. `expands`: is it to be filled in?
+/// Returns the warnings about a file's references. Must be called before they are expanded.
 pub(crate) fn notes(file: &File, expands: bool) -> Vec<String> {
     if expands { unset(file).iter().map(ToString::to_string).collect() } else { unfilled(file) }
 }
 
-/// Those of a file that is not filled in yet.
+/// Returns the references to unset variables. Must be called before they are expanded.
 pub(crate) fn unset(file: &File) -> Vec<Unset> {
     if file.references.is_empty() {
         return Vec::new();
@@ -56,14 +56,14 @@ pub(crate) fn unset(file: &File) -> Vec<Unset> {
         let (name, text) = (&reference.name, reference.text());
         let opens = opens(key);
         let why = match opens {
-            true => format!("and this says who gets in; write ${{{name}:}} if it may be empty"),
-            false => "so nothing stands there".to_owned(),
+            true => format!("and this key controls access; write ${{{name}:}} to allow an empty value"),
+            false => "so it expands to an empty string".to_owned(),
         };
         let message = format!("{key}: {text}: {name} is not set, {why}");
         Unset { path: file.path.clone(), at: file.place(key), message, opens }
     };
     let mut unset: Vec<_> = references.filter(|(_, reference)| reference.is_unset()).collect();
-    // Those that stop a start come first, so that the limit hides none of them.
+    // Errors that prevent startup come first, so that the limit hides none of them.
     unset.sort_by_key(|(key, _)| !opens(key));
     unset.into_iter().take(MOST).map(say).collect()
 }
@@ -72,21 +72,21 @@ fn opens(key: &str) -> bool {
     key.split('.').any(|part| DOORS.contains(&part))
 }
 
-/// References in a file that is read without `--config.expand-env`.
+/// Warns about references in a file that is read without `--config.expand-env`.
 fn unfilled(file: &File) -> Vec<String> {
     let say = |(key, text): (String, String)| {
         let reference = reference_in(&text)?;
         let at = shown(file.place(&key).as_ref());
         let path = file.path.display();
         Some(format!(
-            "{path}{at}: {key}: {reference} stays as it is written; --config.expand-env or PIKO_CONFIG_EXPAND_ENV=true \
-             puts in what the variable holds"
+            "{path}{at}: {key}: {reference} is not expanded; set --config.expand-env or PIKO_CONFIG_EXPAND_ENV=true \
+             to expand it"
         ))
     };
     scalars(file, |text| reference_in(text).is_some()).into_iter().take(MOST).filter_map(say).collect()
 }
 
-/// The strings of a file that `wanted` accepts, by their keys.
+/// Returns the strings of a file that `wanted` accepts, with their keys.
 fn scalars(file: &File, wanted: fn(&str) -> bool) -> Vec<(String, String)> {
     let json = serde_json::to_value(&file.root).unwrap_or(Json::Null);
     keys::strings(&json, &|_, text| wanted(text))
@@ -125,7 +125,7 @@ mod tests {
             [false, true].map(|expand| File::parse::<Any>(&path, &Context::new::<Any>(expand)).unwrap());
         let (as_written, nowhere) = (unfilled(&written), unset(&expanded));
         assert!(
-            as_written.len() == 1 && as_written[0].contains(":3:5: keys[0].key: ${PIKO_TEST_NONE} stays")
+            as_written.len() == 1 && as_written[0].contains(":3:5: keys[0].key: ${PIKO_TEST_NONE} is not")
         );
         assert!(
             nowhere.len() == 1 && nowhere[0].to_string().contains(":3:5: keys[0].key: ${PIKO_TEST_NONE}: ")
@@ -133,7 +133,7 @@ mod tests {
         assert!(unfilled(&expanded).is_empty() && unset(&written).is_empty());
     }
 
-    /// A node without its `client_cas` asked nobody for a certificate.
+    /// Without `client_cas`, a node would not require client certificates.
     #[test]
     fn a_door_is_not_left_open_for_want_of_a_variable() {
         let dir = tempfile::tempdir().unwrap();

@@ -41,17 +41,17 @@ pub(crate) fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Val
             if let Some(key) = written_twice(&message) {
                 // The parser only reports where the mapping begins.
                 let at = Lines::of(text).duplicate(&key).or(at);
-                return wrong(at, format!("{key}: is written twice; one of them has to go"));
+                return wrong(at, format!("{key}: is written twice; remove one of the two"));
             }
             let mut message = format!("not valid YAML: {message}{}", hint(text, at));
             if path.extension().is_some_and(|name| name == "toml") {
-                message += "; configuration is YAML here (`piko migrate` translates frp's TOML)";
+                message += "; Piko's configuration is YAML (`piko migrate` translates frp's TOML)";
             }
             wrong(at, message)
         }
     })?;
     yaml::merge(&mut root, "").map_err(|key| {
-        let message = format!("{key}: expected the name of keys and values, such as `<<: *web` for `&web`");
+        let message = format!("{key}: expected an alias of a mapping, such as `<<: *web` for `&web`");
         wrong(Lines::of(text).nearest(&key), message)
     })?;
     Ok(root)

@@ -1,5 +1,4 @@
-//! What is no mistake in a configuration, but ought to be known to its owner: who can read its secrets, and
-//! variables that mean nothing.
+//! Warnings about a valid configuration, such as exposed secrets and unknown environment variables.
 
 use std::path::Path;
 
@@ -14,16 +13,16 @@ use crate::places::Places;
 use crate::terminal::escape;
 use crate::{effective, expand, references};
 
-/// Variables of every command that are no keys.
+/// Variables that every command accepts and that do not correspond to keys.
 const ALWAYS_KNOWN: [&str; 3] = ["PIKO_CONFIG_PATH", "PIKO_CONFIG_EXPAND_ENV", DUMPABLE];
-/// Lets debuggers and core dumps at a process (`src/memory.rs` of the program).
+/// The variable that allows debuggers and core dumps (see the binary's `src/memory.rs`).
 pub const DUMPABLE: &str = "PIKO_DUMPABLE";
-/// Keys below `PORT.auth` that have a port ask for tokens.
+/// Keys under `PORT.auth` that enable token authentication.
 const LOCKS: [&str; 4] = ["hmac_secret_key", "rsa_public_key", "ecdsa_public_key", "jwks.endpoint"];
-/// Keys that name a file with a secret in it, by how they end.
+/// Suffixes of keys that name a file containing a secret.
 const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.client.key"];
 
-/// The variables that mean something to a command with that configuration.
+/// Returns the environment variables that a command with configuration `T` recognizes.
 pub fn variables<T: ConfigSpec>() -> Vec<String> {
     let keys = keys::of::<T>();
     let names = keys.iter().flat_map(|key| key.env_names(T::ALIASES));
@@ -31,8 +30,8 @@ pub fn variables<T: ConfigSpec>() -> Vec<String> {
     names.chain(removed).chain(ALWAYS_KNOWN.map(str::to_owned)).collect()
 }
 
-/// The warnings about a configuration that was loaded. `known`: variables of all commands, for one environment
-/// may serve several.
+/// Returns the warnings about a loaded configuration. `known` lists the variables of all commands, since several may
+/// share one environment.
 pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -> Vec<String> {
     let keys = keys::of::<T>();
     let json = serde_json::to_value(config).unwrap_or(Json::Null);
@@ -76,14 +75,14 @@ fn removed_overrides<T: ConfigSpec>(flags: &Flags<T>) -> Vec<String> {
     all
 }
 
-/// The warnings about files alone.
+/// Returns the warnings that do not depend on flags or the environment.
 pub(crate) fn file_warnings<T: ConfigSpec>(places: &Places, config: &T) -> Vec<String> {
     of_config(config, &serde_json::to_value(config).unwrap_or(Json::Null), Some(places))
 }
 
 fn of_config<T: ConfigSpec>(config: &T, json: &Json, places: Option<&Places>) -> Vec<String> {
     let mut all = Vec::new();
-    // Below a plugin, a key means what the plugin says.
+    // Plugins define the meaning of their own keys.
     let names_file = |key: &str, _: &str| {
         SECRET_FILES.iter().any(|end| key.ends_with(end)) && !key.starts_with("plugins[")
     };
@@ -103,14 +102,14 @@ fn of_config<T: ConfigSpec>(config: &T, json: &Json, places: Option<&Places>) ->
     all
 }
 
-/// Arguments are read by every user of the machine.
+/// Warns about secrets on the command line, which every local user can read.
 fn in_arguments<T: ConfigSpec>(flags: &Flags<T>, json: &Json, keys: &[Key]) -> Vec<String> {
     let typed = keys.iter().filter(|key| !flags.values(key).is_empty());
     let pointer = |key: &Key| format!("/{}", key.path.replace('.', "/"));
     let secret = typed.filter(|key| json.pointer(&pointer(key)).is_some_and(is_secret));
     let say = |key: &Key| {
         format!(
-            "--{}: every user of this machine can read arguments; give it as {} instead, or by a file",
+            "--{}: every user of this machine can read arguments; use {} or a file instead",
             key.flag(),
             key.env_names(&[]).join("")
         )
@@ -118,7 +117,7 @@ fn in_arguments<T: ConfigSpec>(flags: &Flags<T>, json: &Json, keys: &[Key]) -> V
     secret.map(say).collect()
 }
 
-/// Keys that a flag or a variable should fill, and that are empty: the port takes everyone, which is hardly meant.
+/// Warns about auth keys that a flag or variable sets to an empty value, which leaves the port unauthenticated.
 fn left_open(json: &Json, keys: &[Key], origin: impl Fn(&Key) -> Option<String>) -> Vec<String> {
     let given =
         |path: &str| json.pointer(&format!("/{}", path.replace('.', "/"))).is_some_and(|value| value != "");
@@ -127,13 +126,12 @@ fn left_open(json: &Json, keys: &[Key], origin: impl Fn(&Key) -> Option<String>)
         let is_open =
             LOCKS.contains(&name) && !LOCKS.iter().any(|lock| given(&format!("{port}.auth.{lock}")));
         let origin = origin(key).filter(|_| is_open)?;
-        Some(format!("{}: is empty ({origin}), so the {port} port asks nobody for a token", key.path))
+        Some(format!("{}: is empty ({origin}), so the {port} port does not require a token", key.path))
     };
     keys.iter().filter_map(say).collect()
 }
 
-/// Says how to close a file that everybody can read. Returns `None` if only its owner and group can, or if it is
-/// not there.
+/// Returns a warning if the file exists and is world-readable.
 #[cfg(unix)]
 fn open_to_all(path: &Path) -> Option<String> {
     use std::os::unix::fs::MetadataExt as _;
@@ -143,13 +141,13 @@ fn open_to_all(path: &Path) -> Option<String> {
         .then(|| format!("every user of this machine can read the secret in {path}: chmod o= {path}"))
 }
 
-/// Windows has lists of who may do what, and files inherit their folder's.
+/// Not checked on Windows, where files inherit the ACL of their directory.
 #[cfg(not(unix))]
 fn open_to_all(_: &Path) -> Option<String> {
     None
 }
 
-/// Variables that look like ours and are not, with what may have been meant. Values are not repeated.
+/// Warns about unknown `PIKO_` variables and suggests the closest known name. Never includes values.
 fn unknown_variables(variables: &[(String, String)], known: &[String], named: &[&str]) -> Vec<String> {
     let mut unknown: Vec<_> = variables
         .iter()
@@ -163,15 +161,15 @@ fn unknown_variables(variables: &[(String, String)], known: &[String], named: &[
         let nearest = known.iter().max_by(|a, b| near(a).total_cmp(&near(b)));
         match nearest {
             Some(known) if near(&known) > 0.85 => {
-                format!("{name}: no such variable, so it changes nothing; did you mean {known}?")
+                format!("{name}: unknown variable, ignored; did you mean {known}?")
             }
-            _ => format!("{name}: no such variable, so it changes nothing"),
+            _ => format!("{name}: unknown variable, ignored"),
         }
     };
     unknown.into_iter().map(say).collect()
 }
 
-/// Kubernetes and Docker describe a service named `piko` like this to every container beside it.
+/// Whether Kubernetes or Docker injected this variable to describe a service named `piko`.
 fn is_service_link(name: &str, value: &str) -> bool {
     let of_port =
         name.split("_PORT_").nth(1).is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
@@ -230,9 +228,9 @@ mod tests {
         let said = left_open(&json, &keys, |_| Some("PIKO_X".into()));
         assert_eq!(
             said,
-            ["admin.auth.hmac_secret_key: is empty (PIKO_X), so the admin port asks nobody for a token"]
+            ["admin.auth.hmac_secret_key: is empty (PIKO_X), so the admin port does not require a token"]
         );
-        assert!(left_open(&json, &keys, |_| None).is_empty(), "as the default is");
+        assert!(left_open(&json, &keys, |_| None).is_empty(), "an empty default needs no warning");
     }
 
     #[test]

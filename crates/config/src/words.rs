@@ -1,4 +1,4 @@
-//! What serde says against a value, in words for who wrote the file: what is there, and what would be right.
+//! Translation of serde errors into messages that state what was found and what was expected.
 
 use piko_units::{ConfigSpec, Invalid};
 use serde_json::Value as Json;
@@ -6,10 +6,10 @@ use serde_json::Value as Json;
 use crate::keys::{self, Shape, below, scalar};
 use crate::typed::deserialize::TypeError;
 
-/// What the message about a key that does not exist says behind the key.
+/// The start of the message for an unknown key.
 pub(crate) const UNKNOWN: &str = "unknown key; ";
 
-/// serde_yaml ends its messages with the place, which we print first.
+/// Strips the position that serde_yaml appends, since it is printed before the message instead.
 pub(crate) fn without_location(error: &serde_yaml::Error) -> String {
     let message = error.to_string();
     match message.rfind(" at line ") {
@@ -18,7 +18,7 @@ pub(crate) fn without_location(error: &serde_yaml::Error) -> String {
     }
 }
 
-/// The key that a message of the parser is about: `proxy: duplicate entry with key "timeout"`.
+/// Extracts the key from a parser error such as `proxy: duplicate entry with key "timeout"`.
 pub(crate) fn written_twice(message: &str) -> Option<String> {
     let (section, key) = message.split_once("duplicate entry with key \"")?;
     Some(format!("{}{}", section.replace(": ", "."), key.strip_suffix('"')?))
@@ -36,7 +36,7 @@ pub(crate) fn explain<T: ConfigSpec>(error: &TypeError) -> String {
     format!("{key}: {message}")
 }
 
-/// A type error in plain words. The messages of Piko's own types are kept.
+/// Rewrites a type error for users. Messages from Piko's own types are kept.
 pub(crate) fn invalid<T: ConfigSpec>(TypeError { key, message }: &TypeError) -> Invalid {
     let quoted = |start: &str| message.strip_prefix(start)?.split_once('`');
     if let Some((unknown, known)) = quoted("unknown field `") {
@@ -47,7 +47,7 @@ pub(crate) fn invalid<T: ConfigSpec>(TypeError { key, message }: &TypeError) -> 
     }
     if let Some((missing, _)) = quoted("missing field `") {
         let key = below(key, missing);
-        return Invalid::new(&key, format!("is missing; give one{}", example::<T>(&key)));
+        return Invalid::new(&key, format!("is missing; set a value{}", example::<T>(&key)));
     }
     let wrong = message.strip_prefix("invalid type: ").or_else(|| message.strip_prefix("invalid value: "));
     match wrong.and_then(|wrong| wrong.rsplit_once(", expected ")) {
@@ -66,17 +66,17 @@ pub(crate) fn type_error(error: &serde_yaml::Error) -> TypeError {
     TypeError { key: key.into(), message: message.into() }
 }
 
-/// The nearest of the names that serde lists in back-quotes; all of them if none is near.
+/// Suggests the closest of the names that serde lists in backticks, or lists all if none is close.
 fn nearest(unknown: &str, listed: &str) -> String {
     let known: Vec<_> = listed.split('`').skip(1).step_by(2).collect();
     let near = |known: &str| strsim::jaro_winkler(known, unknown);
     match known.iter().max_by(|a, b| near(a).total_cmp(&near(b))) {
         Some(known) if near(known) > 0.7 => format!("did you mean `{known}`?"),
-        _ => format!("known here: {}", known.join(", ")),
+        _ => format!("expected one of: {}", known.join(", ")),
     }
 }
 
-/// What stands there. A text is not repeated: it may be a secret in the wrong place.
+/// Describes the value that was found. Strings are not echoed, since one may be a misplaced secret.
 fn found(there: &str) -> String {
     let kind = there.split([' ', '`']).next().unwrap_or_default();
     let value = there.split('`').nth(1).unwrap_or_default();
@@ -91,7 +91,7 @@ fn found(there: &str) -> String {
     }
 }
 
-/// What would be right, as serde calls it or one of our types does.
+/// Describes the expected type, given its name from serde or from one of Piko's types.
 fn wanted<T: ConfigSpec>(path: &str, expected: &str) -> String {
     let plain = match expected {
         "a boolean" => return "true or false".to_owned(),
@@ -99,8 +99,8 @@ fn wanted<T: ConfigSpec>(path: &str, expected: &str) -> String {
         _ if expected.starts_with("struct ") => return "keys and values".to_owned(),
         "a sequence" => "a list",
         "a string" | "path string" => "text",
-        "u8" | "u16" | "u32" | "u64" | "usize" => "a whole number from 0",
-        "i8" | "i16" | "i32" | "i64" | "isize" => "a whole number",
+        "u8" | "u16" | "u32" | "u64" | "usize" => "a non-negative integer",
+        "i8" | "i16" | "i32" | "i64" | "isize" => "an integer",
         "f32" | "f64" => "a number",
         ours => return ours.to_owned(),
     };
@@ -179,8 +179,8 @@ mod tests {
     #[test]
     fn a_mistake_says_what_is_there_and_what_would_be_right() {
         for (yaml, told) in [
-            ("number: s3cret", "number: expected a whole number from 0, such as 64, not text"),
-            ("number: -1", "number: expected a whole number from 0, such as 64, not the number -1"),
+            ("number: s3cret", "number: expected a non-negative integer, such as 64, not text"),
+            ("number: -1", "number: expected a non-negative integer, such as 64, not the number -1"),
             ("yes: 7", "yes: expected true or false, not the number 7"),
             ("timeout: [1]", "timeout: expected a duration like 30s or 1m30s, not a list"),
             (
@@ -190,12 +190,12 @@ mod tests {
             ("domains: 1.5", "domains: expected a list, such as [\"example.com\"], not the number 1.5"),
             ("items: {a: b}", "items: expected a list, not keys and values"),
             ("items: [true]", "items[0]: expected keys and values, not true"),
-            ("items: [{}]", "items[0].addr: is missing; give one, such as \"localhost:4000\""),
-            ("named: {x: {}}", "named.x.addr: is missing; give one, such as \"localhost:4000\""),
+            ("items: [{}]", "items[0].addr: is missing; set a value, such as \"localhost:4000\""),
+            ("named: {x: {}}", "named.x.addr: is missing; set a value, such as \"localhost:4000\""),
             ("way: htpp", "way: unknown value `htpp`; did you mean `http`?"),
-            ("way: udp", "way: unknown value `udp`; known here: http, tcp"),
+            ("way: udp", "way: unknown value `udp`; expected one of: http, tcp"),
             ("items: [{adr: 1}]", "items[0].adr: unknown key; did you mean `addr`?"),
-            ("zzz: 1", "zzz: unknown key; known here: number, yes, timeout, way, domains, items, named"),
+            ("zzz: 1", "zzz: unknown key; expected one of: number, yes, timeout, way, domains, items, named"),
         ] {
             let root = serde_yaml::from_str(yaml).expect(yaml);
             let error = crate::typed::deserialize::from_value::<Root>(&root, None).expect_err(yaml);

@@ -1,4 +1,4 @@
-# line 5: listeners[1].<<: expected the name of keys and values
+# line 5: listeners[1].<<: expected an alias of a mapping
 listeners:
   - &web {endpoint_id: a, addr: '4000'}
   - endpoint_id: b

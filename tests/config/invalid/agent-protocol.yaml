@@ -1,4 +1,4 @@
-# line 5: unknown value `udp`; known here: http, tcp
+# line 5: unknown value `udp`; expected one of: http, tcp
 listeners:
   - endpoint_id: a
     addr: "4000"

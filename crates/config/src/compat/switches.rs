@@ -58,7 +58,7 @@ fn is_zero_duration(value: &Value) -> bool {
 
 fn drop_empty_files(tls: &mut Mapping) {
     let has_cert = tls.get("cert").is_some_and(|cert| cert != "");
-    // Beside a certificate, an empty `client_cas` may be a slip that lets everybody in.
+    // With a certificate, an empty `client_cas` may be an accident that disables client authentication.
     tls.retain(|name, file| file != "" || name == "client_cas" && has_cert);
 }
 

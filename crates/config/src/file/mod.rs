@@ -31,13 +31,13 @@ impl Context {
     }
 }
 
-/// One file in current spellings. References are not filled in yet.
+/// One file in current spellings. References are not expanded yet.
 pub(crate) struct File {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
     pub(crate) lines: Lines,
     pub(crate) root: Value,
-    /// The same with numbers in place of references.
+    /// The same tree with numbers in place of references.
     pub(crate) plain: Option<Value>,
     pub(crate) references: Vec<Reference>,
     /// The old spellings that it uses.
@@ -54,7 +54,7 @@ impl File {
         let wrong = |at, message| ConfigError::File { path: path.clone(), at, message };
         let foreign = |tool: Tool| {
             let (name, path) = (tool.name(), path.display());
-            wrong(None, format!("this is a configuration of {name}; `piko migrate {path}` translates it"))
+            wrong(None, format!("this is a configuration file for {name}; `piko migrate {path}` translates it"))
         };
         if let Some(tool) = Tool::of_text(&text) {
             return Err(foreign(tool));
@@ -113,7 +113,7 @@ impl File {
     }
 }
 
-/// The tree that tells which references have no quotes. Without it, all count as quoted.
+/// Parses the tree that shows which references are unquoted. Without it, all count as quoted.
 fn unquoted<T: ConfigSpec>(text: &str, references: &[Reference]) -> Option<Value> {
     if references.is_empty() {
         return None;

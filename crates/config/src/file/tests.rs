@@ -1,4 +1,4 @@
-//! Files as people and editors write them: anchors, merge keys, ends of lines, marks, none or very many of them.
+//! Tests of YAML input: anchors, merge keys, line endings, byte order marks, and empty or very large files.
 
 use piko_units::{ConfigSpec, Invalid};
 use schemars::JsonSchema;
@@ -30,7 +30,7 @@ impl ConfigSpec for Root {
     }
 }
 
-/// What a file says, or all that is wrong with it, without the file's name.
+/// Returns the configuration, or all errors without the file name.
 fn read(text: impl AsRef<[u8]>) -> Result<Root, Vec<String>> {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), text).unwrap();
@@ -38,7 +38,7 @@ fn read(text: impl AsRef<[u8]>) -> Result<Root, Vec<String>> {
     let checked = check_all::<Root>(file.path(), true);
     let told = checked.mistakes.iter().map(|mistake| mistake.to_string().replacen(&start, "", 1));
     let told: Vec<_> = told.collect();
-    assert_eq!(check_file::<Root>(file.path(), true).is_ok(), told.is_empty(), "a start agrees: {told:?}");
+    assert_eq!(check_file::<Root>(file.path(), true).is_ok(), told.is_empty(), "startup must agree with the check: {told:?}");
     if told.is_empty() { Ok(checked.config.unwrap()) } else { Err(told) }
 }
 
@@ -74,7 +74,7 @@ fn mistakes_beside_merge_keys_have_their_lines() {
     let told = |from: &str, to: &str| read(MERGED.replace(from, to)).unwrap_err();
     assert_eq!(told("name: last", "nmae: last"), ["7:5: items[3].nmae: unknown key; did you mean `name`?"]);
     assert_eq!(told("    name: more", "    name: bad")[0], "5:5: items[1].name: is bad");
-    let wrong = "4:5: items[1].<<: expected the name of keys and values, such as `<<: *web` for `&web`";
+    let wrong = "4:5: items[1].<<: expected an alias of a mapping, such as `<<: *web` for `&web`";
     assert_eq!(told("<<: *web", "<<: web"), [wrong]);
     assert!(told("<<: *web", "<<: *wbe")[0].starts_with("4:9: not valid YAML: unknown anchor"));
 }

@@ -19,7 +19,7 @@ pub(crate) type Resolve<'a> = &'a dyn Fn(&str, &str) -> PathBuf;
 pub(crate) struct TypeError {
     /// Empty for the root.
     pub(crate) key: String,
-    /// As serde words it.
+    /// The message from serde.
     pub(crate) message: String,
 }
 

@@ -6,7 +6,7 @@ use serde_yaml::Value;
 use crate::input::yaml;
 use crate::keys;
 
-/// Keys whose default lets everybody in or listens everywhere. Without a value they are an error, not the default.
+/// Keys whose default disables authentication or listens on all interfaces. Leaving their value out is an error.
 const NO_IMPLICIT_DEFAULT: [&str; 9] = [
     "basic_auth",
     "bind_addr",
