@@ -8,7 +8,7 @@ use serde_yaml::{Mapping, Value};
 
 use crate::error::ConfigError;
 use crate::file::{Context, File};
-use crate::places::{Places, Source};
+use crate::positions::{Places, Source};
 use crate::references::{MOST, unset};
 use crate::{expand, include};
 

@@ -9,7 +9,7 @@ use crate::error::ConfigError;
 use crate::flags::Flags;
 use crate::keys::{self, Key};
 use crate::load::load;
-use crate::places::Places;
+use crate::positions::Places;
 use crate::{document, print};
 
 /// Every key with its value and, where that is not the default, its origin.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use piko_units::Invalid;
 
-use crate::lines::Place;
+use crate::line_index::Place;
 use crate::terminal::escape;
 
 /// The reason a configuration was rejected.

@@ -4,7 +4,7 @@
 use serde_json::Value as Json;
 use serde_yaml::Value;
 
-use crate::{expand, lines};
+use crate::{expand, line_index};
 
 /// Checks that no variable value adds a key, an item or a line to a document.
 pub fn config_expand(input: &[u8]) {
@@ -39,7 +39,7 @@ fn shape(value: &Value) -> String {
 pub fn config_lines(input: &[u8]) {
     let Ok(input) = std::str::from_utf8(input) else { return };
     if let Some((path, text)) = input.split_once('\n') {
-        let line = lines::Lines::of(text).nearest(path).map(|place| place.line);
+        let line = line_index::Lines::of(text).nearest(path).map(|place| place.line);
         assert!(line.is_none_or(|line| (1..=text.lines().count()).contains(&line)), "{line:?}");
     }
 }

@@ -6,6 +6,10 @@
 //!
 //! A program that embeds an agent does not need this crate, clap or YAML.
 
+mod messages;
+mod positions;
+mod check;
+mod line_index;
 mod changes;
 mod compat;
 mod document;
@@ -20,18 +24,14 @@ pub mod fuzz;
 mod include;
 mod input;
 mod keys;
-mod lines;
 mod load;
 mod migrate;
-mod mistakes;
-mod places;
 mod print;
 mod references;
 mod terminal;
 pub mod text;
 mod typed;
 mod warnings;
-mod words;
 
 pub use changes::{FileKeys, seen};
 pub use effective::{effective, redacted};
@@ -39,8 +39,8 @@ pub use error::ConfigError;
 pub use flags::Flags;
 pub use load::{check_file, load};
 pub use migrate::{MigratedFile, migrated};
-pub use mistakes::{CheckResult, check_all};
-pub use places::Places;
+pub use check::{CheckResult, check_all};
+pub use positions::Places;
 pub use print::{commented, schema};
 pub use terminal::escape;
 pub use typed::paths::PathSetting;

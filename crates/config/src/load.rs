@@ -12,10 +12,10 @@ use crate::flags::Flags;
 use crate::input::limits::Budget;
 use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
-use crate::places::Places;
+use crate::positions::Places;
 use crate::typed::paths::{self, PathSetting};
 use crate::typed::{deserialize, scalars};
-use crate::{document, words};
+use crate::{document, messages};
 
 /// The configuration of a command: file, then environment, then flags; validated.
 pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
@@ -69,7 +69,7 @@ pub(crate) fn finish<'p, T: ConfigSpec>(
         settings.borrow_mut().push(setting);
         resolved
     };
-    let config: T = deserialize::from_value(root, Some(&resolve)).map_err(|e| words::invalid::<T>(&e))?;
+    let config: T = deserialize::from_value(root, Some(&resolve)).map_err(|e| messages::invalid::<T>(&e))?;
     config.validate()?;
     Ok((config, settings.into_inner()))
 }
@@ -143,7 +143,7 @@ fn set<T: ConfigSpec>(root: &mut Value, key: &Key, setting: &Setting) -> Result<
     let mut alone = Value::Mapping(Mapping::new());
     keys::put(&mut alone, &key.path, value.clone());
     if let Err(e) = deserialize::from_value::<T>(&alone, None) {
-        let Invalid { key: wrong, message } = words::invalid::<T>(&e);
+        let Invalid { key: wrong, message } = messages::invalid::<T>(&e);
         let message = if wrong == key.path { message } else { format!("{wrong}: {message}") };
         return Err(ConfigError::Value { origin: setting.origin.clone(), message });
     }

@@ -12,8 +12,8 @@ use serde_yaml::Value;
 use crate::document::Document;
 use crate::error::ConfigError;
 use crate::file::{Context, File};
-use crate::mistakes::{Cut, cut, cuts_of, sort};
-use crate::words::UNKNOWN;
+use crate::check::{Cut, cut, cuts_of, sort};
+use crate::messages::UNKNOWN;
 use crate::{expand, include, keys};
 
 /// Sections, at any depth, that only tune performance or diagnostics.

@@ -10,7 +10,7 @@ use crate::error::{ConfigError, shown};
 use crate::expand::{self, Reference};
 use crate::file::File;
 use crate::keys;
-use crate::lines::Place;
+use crate::line_index::Place;
 
 /// Maximum number of errors or warnings reported at once. Each costs time proportional to the file size.
 pub(crate) const MOST: usize = 100;

@@ -9,8 +9,8 @@ use serde_yaml::Value;
 use crate::error::ConfigError;
 use crate::input::limits::{Budget, Exceeded, MAX_BYTES};
 use crate::input::yaml;
-use crate::lines::{Lines, Place};
-use crate::words::{without_location, written_twice};
+use crate::line_index::{Lines, Place};
+use crate::messages::{without_location, written_twice};
 
 /// Reads a YAML file within the input limits, merge keys expanded.
 ///

@@ -9,7 +9,7 @@ use crate::compat::removed;
 use crate::document::{self, Document};
 use crate::flags::Flags;
 use crate::keys::{self, Key};
-use crate::places::Places;
+use crate::positions::Places;
 use crate::terminal::escape;
 use crate::{effective, expand, references};
 

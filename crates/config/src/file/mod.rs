@@ -14,9 +14,9 @@ use crate::expand::{self, Reference};
 use crate::foreign::Tool;
 use crate::input::limits::Budget;
 use crate::input::yaml;
-use crate::lines::{Lines, Place};
+use crate::line_index::{Lines, Place};
 use crate::typed::{deserialize, scalars};
-use crate::{keys, text, words};
+use crate::{keys, text, messages};
 
 /// State shared by the files of one configuration.
 pub(crate) struct Context {
@@ -94,8 +94,8 @@ impl File {
     /// The first unknown key, or value that its type rejects.
     pub(crate) fn mistyped<T: ConfigSpec>(&self) -> Option<ConfigError> {
         let e = deserialize::from_value::<T>(&self.root, None).err()?;
-        let key = words::key_of(&e);
-        let message = words::explain::<T>(&e);
+        let key = messages::key_of(&e);
+        let message = messages::explain::<T>(&e);
         Some(ConfigError::File { path: self.path.clone(), at: self.place_of_type_error::<T>(&key), message })
     }
 
@@ -103,7 +103,7 @@ impl File {
         // The parser knows positions inside `{…}`, provided that the text as written fails at the same key.
         let e = self.references.is_empty().then(|| serde_yaml::from_str::<T>(&self.text).err()).flatten();
         let exact =
-            e.filter(|e| words::key_of(&words::type_error(e)) == key).and_then(|e| yaml::place_of(&e));
+            e.filter(|e| messages::key_of(&messages::type_error(e)) == key).and_then(|e| yaml::place_of(&e));
         exact.or_else(|| self.place(key))
     }
 

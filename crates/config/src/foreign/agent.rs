@@ -10,7 +10,7 @@ use super::frp_template;
 use crate::input::limits::MAX_BYTES;
 use crate::terminal::escape;
 use crate::typed::deserialize;
-use crate::words;
+use crate::messages;
 
 /// An unknown key that lists the lost protections. No agent starts until someone removes it.
 const GUARDED: &str = "remove_once_guarded";
@@ -164,7 +164,7 @@ impl Agent {
             let hint = "check it with `piko config check --expand-env`, and start with --config.expand-env";
             errors.push(format!("the file refers to environment variables as ${{NAME}}; {hint}"));
         } else {
-            let config = deserialize::from_value::<T>(&root, None).map_err(|e| words::invalid::<T>(&e));
+            let config = deserialize::from_value::<T>(&root, None).map_err(|e| messages::invalid::<T>(&e));
             let invalid = config.and_then(|config| config.validate()).err();
             errors.extend(invalid.map(|invalid| format!("{}: {}", invalid.key, invalid.message)));
         }

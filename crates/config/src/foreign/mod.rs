@@ -15,7 +15,7 @@ use serde_yaml::Value;
 
 use crate::error::ConfigError;
 use crate::input::limits::{self, Budget, MAX_BYTES};
-use crate::lines::Place;
+use crate::line_index::Place;
 use crate::text;
 pub use agent::Translation;
 use agent::{Agent, MAX_LISTENERS};

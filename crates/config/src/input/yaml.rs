@@ -11,7 +11,7 @@ use serde_yaml::{Mapping, Value};
 
 use super::limits::{self, Budget, Exceeded, MAX_DEPTH, MAX_KEYS};
 use crate::keys::below;
-use crate::lines::Place;
+use crate::line_index::Place;
 
 /// Tag of a number or boolean that would print differently than it was written: `1.10`, `0x1F`, `True`.
 const LITERAL: &str = "piko-literal";

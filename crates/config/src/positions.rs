@@ -9,7 +9,7 @@ use serde_yaml::Value;
 use crate::compat::aliases::Alias;
 use crate::error::ConfigError;
 use crate::keys;
-use crate::lines::{Lines, Place};
+use crate::line_index::{Lines, Place};
 
 /// The positions of the keys in all files of a configuration.
 #[derive(Default)]

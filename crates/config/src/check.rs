@@ -14,7 +14,7 @@ use crate::document::{self, Document};
 use crate::error::ConfigError;
 use crate::keys;
 use crate::load::finish;
-use crate::places::Places;
+use crate::positions::Places;
 use crate::references::{self, MOST};
 use crate::terminal::escape;
 use crate::typed::paths::PathSetting;
