@@ -112,11 +112,11 @@ fn report<T>(
     preflight: impl Fn(&T) -> Preflight,
 ) -> anyhow::Result<ExitCode> {
     let shown = path.display();
-    let mut errors: Vec<String> = checked.mistakes.iter().map(ToString::to_string).collect();
-    let mut warnings = checked.notes;
+    let mut errors: Vec<String> = checked.errors.iter().map(ToString::to_string).collect();
+    let mut warnings = checked.warnings;
     let findings = checked.config.as_ref().map(|config| preflight(config).findings(live)).unwrap_or_default();
     for finding in findings {
-        let at = checked.places.show(&finding.key).unwrap_or_else(|| shown.to_string());
+        let at = checked.positions.show(&finding.key).unwrap_or_else(|| shown.to_string());
         let message = format!("config: {at}: {}: {}", finding.key, finding.message);
         // The file may be meant for another machine, but a port conflict is an error on any.
         match finding.harmless || !(live || finding.anywhere) {

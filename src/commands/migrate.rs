@@ -37,7 +37,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     if let Some((tool, translation)) = foreign::translated::<AgentConfig>(path)? {
         let text = format!("agent configuration converted from {}:\n", tool.name());
         let mut report = Report { text, failed: false };
-        report.add("not converted", &translation.left_out);
+        report.add("not converted", &translation.omitted);
         report.add_errors("must be fixed, affects access control", &translation.kept);
         report.add_errors("must be fixed", &translation.errors);
         return report.finish(&translation.yaml, out);
@@ -53,7 +53,7 @@ fn write<T: ConfigSpec>(path: &Path, out: Option<&str>) -> anyhow::Result<ExitCo
     let migrated = migrated::<T>(path)?;
     let mut report = Report::default();
     report.add("renamed", migrated.renamed.iter().map(|(old, now)| format!("{old} is now {now}")));
-    report.add("left out", &migrated.left_out);
+    report.add("left out", &migrated.omitted);
     report.add_errors("must be fixed, may affect access control", &migrated.kept);
     report.finish(&migrated.yaml, out)
 }

@@ -49,7 +49,7 @@ async fn serve(config: Config, workers: Arc<Workers>, flags: &Flags<Config>) -> 
     let signals = signal::shutdown();
     let mut hangup = signal::hangup().context("listen for SIGHUP")?;
     // Kept so that a reload can report changed keys that need a restart.
-    let seen = piko_config::seen(flags)?;
+    let seen = piko_config::snapshot(flags)?;
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
     // Startup may wait for plugins to compile.
@@ -120,7 +120,7 @@ async fn reload(
     flags: &Flags<Config>,
     started_with: &FileKeys,
 ) -> ReloadResult {
-    let read = process::load(flags).and_then(|config| Ok((config, piko_config::seen(flags)?)));
+    let read = process::load(flags).and_then(|config| Ok((config, piko_config::snapshot(flags)?)));
     let (config, now) = read.map_err(|e| process::error_chain(&e))?;
     // An empty file may be due to a full disk or a write in progress, and the defaults disable authentication.
     if now.is_empty() && !started_with.is_empty() {

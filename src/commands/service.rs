@@ -156,10 +156,10 @@ fn check_visible(path: &Path, suggestion: &str) -> anyhow::Result<()> {
 fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
     fn check<T: ConfigSpec>(path: &Path) -> anyhow::Result<Vec<PathSetting>> {
         let checked = check_all::<T>(path, true);
-        match checked.mistakes.is_empty() {
+        match checked.errors.is_empty() {
             true => Ok(checked.paths),
             false => {
-                let lines: Vec<_> = checked.mistakes.iter().map(ToString::to_string).collect();
+                let lines: Vec<_> = checked.errors.iter().map(ToString::to_string).collect();
                 Err(BadConfig(lines.join("\nerror: ")).into())
             }
         }

@@ -18,7 +18,7 @@ pub struct FileKeys(BTreeMap<String, Value>);
 ///
 /// # Errors
 /// If the file cannot be read, or a value has the wrong type.
-pub fn seen<T: ConfigSpec>(flags: &Flags<T>) -> Result<FileKeys, ConfigError> {
+pub fn snapshot<T: ConfigSpec>(flags: &Flags<T>) -> Result<FileKeys, ConfigError> {
     let mut all = BTreeMap::new();
     if let Some(path) = flags.path() {
         leaves("", &document::read::<T>(Path::new(&path), flags.expands())?.0, &mut all);
@@ -59,14 +59,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_other_new_or_gone_has_changed() {
-        let seen = |text: &str| {
+    fn detects_changed_added_and_removed_keys() {
+        let snapshot = |text: &str| {
             let mut all = BTreeMap::new();
             leaves("", &serde_yaml::from_str(text).unwrap(), &mut all);
             FileKeys(all)
         };
-        let before = seen("a: {b: 1, c: [1, 2]}\nd: x\nsame: 1");
-        let after = seen("a: {b: 2, c: [1]}\ne: {f: y}\nsame: 1");
+        let before = snapshot("a: {b: 1, c: [1, 2]}\nd: x\nsame: 1");
+        let after = snapshot("a: {b: 2, c: [1]}\ne: {f: y}\nsame: 1");
         assert_eq!(before.changed(&after), ["a.b", "a.c", "d", "e.f"]);
         assert_eq!(before.changed(&before), [""; 0]);
     }

@@ -14,8 +14,8 @@ use crate::document::{self, Document};
 use crate::error::ConfigError;
 use crate::keys;
 use crate::load::finish;
-use crate::positions::Places;
-use crate::references::{self, MOST};
+use crate::positions::Positions;
+use crate::references::{self, MAX_REPORTED};
 use crate::terminal::escape;
 use crate::typed::paths::PathSetting;
 use crate::warnings::file_warnings;
@@ -25,11 +25,11 @@ pub struct CheckResult<T> {
     /// The configuration without its invalid keys. `None` if no valid configuration remains.
     pub config: Option<T>,
     /// The errors, in file order.
-    pub mistakes: Vec<ConfigError>,
+    pub errors: Vec<ConfigError>,
     /// The warnings.
-    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
     /// The positions of the keys.
-    pub places: Places,
+    pub positions: Positions,
     /// The files and directories that the configuration refers to.
     pub paths: Vec<PathSetting>,
 }
@@ -38,51 +38,56 @@ pub struct CheckResult<T> {
 pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let mut parsed = match document::parse::<T>(path, expand) {
         Ok(parsed) => parsed,
-        Err(mistake) => {
-            let (notes, places, paths) = Default::default();
-            return CheckResult { config: None, mistakes: vec![mistake], notes, places, paths };
+        Err(error) => {
+            let (warnings, positions, paths) = Default::default();
+            return CheckResult { config: None, errors: vec![error], warnings, positions, paths };
         }
     };
     // Taken before expansion: a secret that comes from a variable is not in the file.
-    let written = parsed.places();
+    let written = parsed.positions();
     // Only warnings, since the variables may be set where the command actually runs.
-    let mut notes: Vec<_> = parsed.files.iter().flat_map(|file| references::notes(file, expand)).collect();
-    notes.extend(parsed.files.iter().flat_map(|file| file.warnings.clone()));
+    let mut warnings: Vec<_> =
+        parsed.files.iter().flat_map(|file| references::warnings(file, expand)).collect();
+    warnings.extend(parsed.files.iter().flat_map(|file| file.warnings.clone()));
     parsed.fill();
-    let places = parsed.places();
-    let (loaded, search) = search(&places, &parsed);
+    let positions = parsed.positions();
+    let (loaded, search) = search(&positions, &parsed);
     let (config, paths) = loaded.unzip();
-    let wrong = search.cut.into_iter().filter(|cut| cut.follows.is_none()).map(|cut| cut.mistake);
-    let mut mistakes: Vec<_> = search.told.into_iter().chain(wrong).collect();
-    sort(&mut mistakes, &places);
+    let independent =
+        search.removed.into_iter().filter(|removal| removal.caused_by.is_none()).map(|removal| removal.error);
+    let mut errors: Vec<_> = search.unresolved.into_iter().chain(independent).collect();
+    sort(&mut errors, &positions);
     // The source text and the value tree may fail at different keys first, so an error can be found twice.
-    mistakes.dedup_by_key(|mistake| mistake.to_string());
+    errors.dedup_by_key(|error| error.to_string());
     if let Some(config) = &config {
-        notes.extend(file_warnings(&written, config));
+        warnings.extend(file_warnings(&written, config));
     }
-    let notes = notes.iter().map(|note| escape(note)).collect();
-    CheckResult { config, mistakes, notes, places, paths: paths.unwrap_or_default() }
+    let warnings = warnings.iter().map(|note| escape(note)).collect();
+    CheckResult { config, errors, warnings, positions, paths: paths.unwrap_or_default() }
 }
 
 /// A key that must be removed for the rest of the document to be valid.
-pub(crate) struct Cut {
+pub(crate) struct Removal {
     /// The key, with the list indexes of the original document.
     pub(crate) key: String,
-    pub(crate) mistake: ConfigError,
+    pub(crate) error: ConfigError,
     /// The index of the earlier removal that caused this error, if any.
-    pub(crate) follows: Option<usize>,
+    pub(crate) caused_by: Option<usize>,
 }
 
 /// Returns the removals in the order found, and the errors that no removal resolves.
-pub(crate) fn cuts_of<T: ConfigSpec>(places: &Places, parsed: &Document) -> (Vec<Cut>, Vec<ConfigError>) {
-    let (_, search) = search::<T>(places, parsed);
-    (search.cut, search.told)
+pub(crate) fn find_removals<T: ConfigSpec>(
+    positions: &Positions,
+    parsed: &Document,
+) -> (Vec<Removal>, Vec<ConfigError>) {
+    let (_, search) = search::<T>(positions, parsed);
+    (search.removed, search.unresolved)
 }
 
 /// Sorts errors by file and position.
-pub(crate) fn sort(mistakes: &mut [ConfigError], places: &Places) {
-    let file = |path: &PathBuf| places.files.iter().position(|file| file.path == *path);
-    mistakes.sort_by_key(|mistake| match mistake {
+pub(crate) fn sort(errors: &mut [ConfigError], positions: &Positions) {
+    let file = |path: &PathBuf| positions.files.iter().position(|file| file.path == *path);
+    errors.sort_by_key(|error| match error {
         ConfigError::File { path, at, .. } => (file(path), *at),
         _ => (Some(usize::MAX), None),
     });
@@ -91,22 +96,22 @@ pub(crate) fn sort(mistakes: &mut [ConfigError], places: &Places) {
 /// A configuration and the paths in it.
 type Loaded<T> = (T, Vec<PathSetting>);
 
-fn search<'p, T: ConfigSpec>(places: &'p Places, parsed: &Document) -> (Option<Loaded<T>>, Search<'p>) {
-    let (mut root, told) = parsed.whole(places);
-    let mut search = Search { places, cut: Vec::new(), told };
+fn search<'p, T: ConfigSpec>(positions: &'p Positions, parsed: &Document) -> (Option<Loaded<T>>, Search<'p>) {
+    let (mut root, unresolved) = parsed.merge(positions);
+    let mut search = Search { positions, removed: Vec::new(), unresolved };
     // The source text of a single file gives exact positions, which merging loses.
     let first = match &parsed.files[..] {
-        [only] => only.mistyped::<T>(),
+        [only] => only.first_type_error::<T>(),
         _ => None,
     };
     (search.run::<T>(&mut root, first), search)
 }
 
 struct Search<'p> {
-    places: &'p Places,
-    cut: Vec<Cut>,
+    positions: &'p Positions,
+    removed: Vec<Removal>,
     /// Errors that no removal resolves.
-    told: Vec<ConfigError>,
+    unresolved: Vec<ConfigError>,
 }
 
 impl Search<'_> {
@@ -114,37 +119,39 @@ impl Search<'_> {
     fn run<T: ConfigSpec>(&mut self, root: &mut Value, mut first: Option<ConfigError>) -> Option<Loaded<T>> {
         loop {
             let Invalid { key, message } =
-                match finish(root, |key| self.places.file_of(&self.as_written(key))) {
+                match finish(root, |key| self.positions.file_of(&self.as_written(key))) {
                     Ok(loaded) => return Some(loaded),
                     Err(invalid) => invalid,
                 };
-            if self.cut.len() == MOST {
-                let message =
-                    format!("has more errors than the {MOST} that were found; fix these and run again");
-                self.told.push(ConfigError::Invalid(Invalid::new("configuration", message)));
+            if self.removed.len() == MAX_REPORTED {
+                let message = format!(
+                    "has more errors than the {MAX_REPORTED} that were found; fix these and run again"
+                );
+                self.unresolved.push(ConfigError::Invalid(Invalid::new("configuration", message)));
                 return None;
             }
             let named = self.as_written(&key);
             let error =
-                first.take().unwrap_or_else(|| self.places.mistake(&named, &format!("{named}: {message}")));
-            let follows = self.cause(&named, &error);
+                first.take().unwrap_or_else(|| self.positions.error(&named, &format!("{named}: {message}")));
+            let caused_by = self.cause(&named, &error);
             // If the key is absent, remove its closest parent.
-            let Some(key) = successors(Some(key.as_str()), |key| parent(key)).find(|key| cut(root, key))
+            let Some(key) =
+                successors(Some(key.as_str()), |key| parent(key)).find(|key| remove_key(root, key))
             else {
-                self.told.extend(follows.is_none().then_some(error));
+                self.unresolved.extend(caused_by.is_none().then_some(error));
                 return None;
             };
-            self.cut.push(Cut { key: self.as_written(key), mistake: error, follows });
+            self.removed.push(Removal { key: self.as_written(key), error, caused_by });
         }
     }
 
     /// Returns the index of the earlier removal that caused this error, if any.
     fn cause(&self, key: &str, error: &ConfigError) -> Option<usize> {
         let message = error.to_string();
-        self.cut.iter().position(|Cut { key: cut, .. }| {
+        self.removed.iter().position(|Removal { key: removed, .. }| {
             let below =
-                cut.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']));
-            below || message.split_once(": ").is_some_and(|(_, words)| names(words, cut, key))
+                removed.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']));
+            below || message.split_once(": ").is_some_and(|(_, text)| mentions(text, removed, key))
         })
     }
 
@@ -158,11 +165,11 @@ impl Search<'_> {
             let (name, index) = keys::part(part);
             written.push_str(name);
             let Some(mut index) = index else { continue };
-            let mut gone: Vec<usize> =
-                self.cut.iter().filter_map(|cut| item_of(&cut.key, &written)).collect();
-            gone.sort_unstable();
-            for gone in gone {
-                if gone <= index {
+            let mut removed_indexes: Vec<usize> =
+                self.removed.iter().filter_map(|removal| item_of(&removal.key, &written)).collect();
+            removed_indexes.sort_unstable();
+            for removed_index in removed_indexes {
+                if removed_index <= index {
                     index += 1;
                 }
             }
@@ -173,14 +180,14 @@ impl Search<'_> {
 }
 
 /// Returns the index if the key is an item of `list`: 1 for `plugins[1]` and `plugins`.
-fn item_of(cut: &str, list: &str) -> Option<usize> {
-    cut.strip_prefix(list)?.strip_prefix('[')?.strip_suffix(']')?.parse().ok()
+fn item_of(removed: &str, list: &str) -> Option<usize> {
+    removed.strip_prefix(list)?.strip_prefix('[')?.strip_suffix(']')?.parse().ok()
 }
 
 /// Whether the error message for `key` mentions the removed key.
-fn names(words: &str, cut: &str, key: &str) -> bool {
+fn mentions(message: &str, removed: &str, key: &str) -> bool {
     // A top-level key could match an ordinary word of the message.
-    cut != key && cut.contains('.') && words.contains(cut)
+    removed != key && removed.contains('.') && message.contains(removed)
 }
 
 /// Returns the parent of a key: `a.b[1]` for `a.b[1].c`, then `a.b`. `None` for a top-level key.
@@ -189,7 +196,7 @@ fn parent(key: &str) -> Option<&str> {
 }
 
 /// Removes a key or a list item. Returns whether it was present.
-pub(crate) fn cut(root: &mut Value, key: &str) -> bool {
+pub(crate) fn remove_key(root: &mut Value, key: &str) -> bool {
     let (parent, last) = key.rsplit_once('.').unwrap_or(("", key));
     let Some(parent) = keys::lookup_mut(root, parent) else { return false };
     match keys::part(last) {
@@ -210,17 +217,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_taken_out_of_a_list_keeps_its_number() {
+    fn removed_items_keep_their_original_index() {
         let mut root: Value = serde_yaml::from_str("a: {b: [0, 1, 2, 3]}\nc: 1").unwrap();
-        let mut search = Search { places: &Places::default(), cut: Vec::new(), told: Vec::new() };
+        let mut search =
+            Search { positions: &Positions::default(), removed: Vec::new(), unresolved: Vec::new() };
         for (now, written) in
             [("a.b[1]", "a.b[1]"), ("a.b[1]", "a.b[2]"), ("a.b[0]", "a.b[0]"), ("a.b[0]", "a.b[3]")]
         {
             assert_eq!(search.as_written(now), written);
-            assert!(cut(&mut root, now));
-            let mistake = ConfigError::Invalid(Invalid::new(written, ""));
-            search.cut.push(Cut { key: written.into(), mistake, follows: None });
+            assert!(remove_key(&mut root, now));
+            let error = ConfigError::Invalid(Invalid::new(written, ""));
+            search.removed.push(Removal { key: written.into(), error, caused_by: None });
         }
-        assert!(cut(&mut root, "c") && !cut(&mut root, "c") && !cut(&mut root, "a.b[0]"));
+        assert!(
+            remove_key(&mut root, "c") && !remove_key(&mut root, "c") && !remove_key(&mut root, "a.b[0]")
+        );
     }
 }

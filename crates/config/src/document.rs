@@ -8,8 +8,8 @@ use serde_yaml::{Mapping, Value};
 
 use crate::error::ConfigError;
 use crate::file::{Context, File};
-use crate::positions::{Places, Source};
-use crate::references::{MOST, unset};
+use crate::positions::{Positions, Source};
+use crate::references::{MAX_REPORTED, unset};
 use crate::{expand, include};
 
 /// A parsed configuration: the main file first, then its includes.
@@ -26,27 +26,27 @@ pub(crate) fn parse<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<Docu
     let mut files = vec![first];
     for included in included {
         let file = File::parse::<T>(&included, &context)?;
-        include::refuse(&file, path)?;
+        include::reject_nested(&file, path)?;
         files.push(file);
     }
     Ok(Document { files, schema: context.schema })
 }
 
 /// Reads and type-checks a configuration. Returns it in current spellings, with the positions of its keys.
-pub(crate) fn read<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<(Value, Places), ConfigError> {
+pub(crate) fn read<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<(Value, Positions), ConfigError> {
     let mut parsed = parse::<T>(path, expand_env)?;
-    if let Some(open) = parsed.files.iter().flat_map(unset).find(|unset| unset.opens) {
-        return Err(open.into());
+    if let Some(unsafe_reference) = parsed.files.iter().flat_map(unset).find(|unset| unset.affects_access) {
+        return Err(unsafe_reference.into());
     }
     parsed.fill();
-    if let Some(mistake) = parsed.files.iter().find_map(File::mistyped::<T>) {
-        return Err(mistake);
+    if let Some(error) = parsed.files.iter().find_map(File::first_type_error::<T>) {
+        return Err(error);
     }
-    let places = parsed.places();
-    let (root, twice) = parsed.whole(&places);
-    match twice.into_iter().next() {
-        Some(mistake) => Err(mistake),
-        None => Ok((root, places)),
+    let positions = parsed.positions();
+    let (root, conflicts) = parsed.merge(&positions);
+    match conflicts.into_iter().next() {
+        Some(error) => Err(error),
+        None => Ok((root, positions)),
     }
 }
 
@@ -59,29 +59,29 @@ impl Document {
     }
 
     /// Builds the map from keys to positions.
-    pub(crate) fn places(&self) -> Places {
+    pub(crate) fn positions(&self) -> Positions {
         let source = |file: &File| Source {
             path: file.path.clone(),
             lines: file.lines.clone(),
             renamed: file.renamed.clone(),
             root: file.root.clone(),
         };
-        Places::new(self.files.iter().map(source).collect())
+        Positions::new(self.files.iter().map(source).collect())
     }
 
     /// Merges all files. Also returns an error for each key that is set in two of them.
-    pub(crate) fn whole(&self, places: &Places) -> (Value, Vec<ConfigError>) {
+    pub(crate) fn merge(&self, positions: &Positions) -> (Value, Vec<ConfigError>) {
         let mut root = Value::Mapping(Mapping::new());
-        let mut mistakes = Vec::new();
+        let mut errors = Vec::new();
         for file in &self.files {
-            for key in include::add(&mut root, &file.root).into_iter().take(MOST - mistakes.len()) {
-                let there = places.all(&key);
-                let first = there.first().map_or("another file", String::as_str);
-                let at = file.place(&key);
+            for key in include::add(&mut root, &file.root).into_iter().take(MAX_REPORTED - errors.len()) {
+                let defined_at = positions.all(&key);
+                let first = defined_at.first().map_or("another file", String::as_str);
+                let at = file.position(&key);
                 let message = format!("{key}: is already set in {first}; remove one of the two");
-                mistakes.push(ConfigError::File { path: file.path.clone(), at, message });
+                errors.push(ConfigError::File { path: file.path.clone(), at, message });
             }
         }
-        (root, mistakes)
+        (root, errors)
     }
 }

@@ -9,7 +9,7 @@ use crate::error::ConfigError;
 use crate::flags::Flags;
 use crate::keys::{self, Key};
 use crate::load::load;
-use crate::positions::Places;
+use crate::positions::Positions;
 use crate::{document, print};
 
 /// Every key with its value and, where that is not the default, its origin.
@@ -19,11 +19,11 @@ use crate::{document, print};
 pub fn effective<T: ConfigSpec>(flags: &Flags<T>) -> Result<String, ConfigError> {
     let config: T = load(flags)?;
     let json = redacted(&config);
-    let places = match flags.path() {
-        Some(path) => Some(document::parse::<T>(Path::new(&path), flags.expands())?.places()),
+    let positions = match flags.path() {
+        Some(path) => Some(document::parse::<T>(Path::new(&path), flags.expands())?.positions()),
         None => None,
     };
-    let origin = |key: &Key| origin(flags, places.as_ref(), key);
+    let origin = |key: &Key| origin(flags, positions.as_ref(), key);
     let value = |key: &Key| {
         let pointer = format!("/{}", key.path.replace('.', "/"));
         json.pointer(&pointer).cloned().unwrap_or(Json::Null)
@@ -38,41 +38,45 @@ pub fn effective<T: ConfigSpec>(flags: &Flags<T>) -> Result<String, ConfigError>
 }
 
 /// Returns the flag, variable or file positions that set a key. `None` for a default.
-pub(crate) fn origin<T: ConfigSpec>(flags: &Flags<T>, places: Option<&Places>, key: &Key) -> Option<String> {
+pub(crate) fn origin<T: ConfigSpec>(
+    flags: &Flags<T>,
+    positions: Option<&Positions>,
+    key: &Key,
+) -> Option<String> {
     if let Some((name, _)) = flags.values(key).first() {
         return Some(format!("--{}", keys::flag(name)));
     }
     if let Some(name) = key.env_names(T::ALIASES).into_iter().find(|name| std::env::var_os(name).is_some()) {
         return Some(name);
     }
-    Some(places?.all(&key.path).join(", ")).filter(|places| !places.is_empty())
+    Some(positions?.all(&key.path).join(", ")).filter(|positions| !positions.is_empty())
 }
 
 /// Returns the configuration with secrets redacted, including those in URLs and plugin configuration.
 pub fn redacted<T: ConfigSpec>(config: &T) -> Json {
     let mut json = serde_json::to_value(config).unwrap_or(Json::Null);
     for plugin in json["plugins"].as_array_mut().into_iter().flatten() {
-        hide(&mut plugin["config"]);
+        redact_all(&mut plugin["config"]);
     }
-    scrub(&mut json);
+    redact_urls(&mut json);
     json
 }
 
 /// Redacts every value. A plugin's configuration is opaque, so any key may hold a secret.
-fn hide(value: &mut Json) {
+fn redact_all(value: &mut Json) {
     match value {
         Json::Null => {}
-        Json::Object(fields) => fields.values_mut().for_each(hide),
-        Json::Array(items) => items.iter_mut().for_each(hide),
+        Json::Object(fields) => fields.values_mut().for_each(redact_all),
+        Json::Array(items) => items.iter_mut().for_each(redact_all),
         _ => *value = Secret::SHOWN.into(),
     }
 }
 
 /// Redacts the userinfo and the query of every URL.
-fn scrub(value: &mut Json) {
+fn redact_urls(value: &mut Json) {
     match value {
-        Json::Object(fields) => fields.values_mut().for_each(scrub),
-        Json::Array(items) => items.iter_mut().for_each(scrub),
+        Json::Object(fields) => fields.values_mut().for_each(redact_urls),
+        Json::Array(items) => items.iter_mut().for_each(redact_urls),
         Json::String(text) => {
             let Some((scheme, rest)) = text.split_once("://") else { return };
             let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
@@ -98,12 +102,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_secret_in_urls_and_plugins_is_not_shown() {
+    fn redacts_urls_and_plugin_config() {
         let mut urls = json!(["http://u:p@h:1/a?key=b", "https://h/a", "file:///x", "plain", ":8000"]);
-        scrub(&mut urls);
+        redact_urls(&mut urls);
         assert_eq!(urls, json!(["http://***@h:1/a?***", "https://h/a", "file:///x", "plain", ":8000"]));
         let mut config = json!({ "keys": ["a", { "b": 1 }], "none": null });
-        hide(&mut config);
+        redact_all(&mut config);
         assert_eq!(config, json!({ "keys": ["********", { "b": "********" }], "none": null }));
     }
 }

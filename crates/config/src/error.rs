@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use piko_units::Invalid;
 
-use crate::line_index::Place;
+use crate::line_index::Position;
 use crate::terminal::escape;
 
 /// The reason a configuration was rejected.
@@ -19,12 +19,12 @@ pub enum ConfigError {
         source: std::io::Error,
     },
     /// The file has invalid content.
-    #[error("config: {}{}: {}", escape(&path.to_string_lossy()), shown(at.as_ref()), escape(message))]
+    #[error("config: {}{}: {}", escape(&path.to_string_lossy()), position_suffix(at.as_ref()), escape(message))]
     File {
         /// The path of the file.
         path: PathBuf,
         /// The position of the error, if it has one.
-        at: Option<Place>,
+        at: Option<Position>,
         /// The key, the problem and the expected value.
         message: String,
     },
@@ -42,6 +42,6 @@ pub enum ConfigError {
 }
 
 /// Formats a position as the suffix of a file name: `:3:5`, or an empty string.
-pub(crate) fn shown(at: Option<&Place>) -> String {
+pub(crate) fn position_suffix(at: Option<&Position>) -> String {
     at.map_or_else(String::new, |at| format!(":{at}"))
 }

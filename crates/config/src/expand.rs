@@ -23,7 +23,7 @@ impl Reference {
 }
 
 /// Delimits a marker on both sides. A private-use character (Unicode, section 23.5), so real files do not contain it.
-const EDGE: char = '\u{F8FF}';
+const DELIMITER: char = '\u{F8FF}';
 
 /// One reference of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub(crate) fn mark(text: &str, lookup: impl Fn(&str) -> Option<String>) -> (Stri
         } else if let Some((name, default, length)) = reference(rest) {
             let value = lookup(name).filter(|value| !value.is_empty());
             let value = value.unwrap_or_else(|| default.to_owned());
-            out.push_str(&written(references.len()));
+            out.push_str(&marker(references.len()));
             references.push(Reference { text: rest[..length].to_owned(), name: name.to_owned(), value });
             rest = &rest[length..];
         } else {
@@ -72,13 +72,13 @@ pub(crate) fn is_in(value: &Value) -> bool {
 }
 
 /// The marker for the reference at index `at`.
-pub(crate) fn written(at: usize) -> String {
-    format!("{EDGE}{at}{EDGE}")
+pub(crate) fn marker(at: usize) -> String {
+    format!("{DELIMITER}{at}{DELIMITER}")
 }
 
 /// The indexes of the references in a marked text.
 pub(crate) fn numbers(text: &str) -> impl Iterator<Item = usize> {
-    text.split(EDGE).skip(1).step_by(2).filter_map(|number| number.parse().ok())
+    text.split(DELIMITER).skip(1).step_by(2).filter_map(|number| number.parse().ok())
 }
 
 /// Parses the reference at the start of `text` into variable name, default and length.
@@ -93,18 +93,18 @@ fn reference(text: &str) -> Option<(&str, &str, usize)> {
     }
     let name = &text[1..];
     let end = name.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(name.len());
-    let starts_well = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
-    starts_well.then_some((&name[..end], "", end + 1))
+    let has_valid_start = name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    has_valid_start.then_some((&name[..end], "", end + 1))
 }
 
 /// Replaces each marker with `0`. Markers that are whole unquoted scalars then parse as numbers, which identifies them.
 pub(crate) fn numbered(marked: &str, references: &[Reference]) -> String {
-    filled(marked, references, |_| "0")
+    replace_markers(marked, references, |_| "0")
 }
 
 /// Whether a parsed string contains a marker.
 pub(crate) fn is_marked(value: &str) -> bool {
-    value.contains(EDGE)
+    value.contains(DELIMITER)
 }
 
 /// Substitutes the values of the references in a parsed document. `plain` is the same document parsed from
@@ -115,7 +115,8 @@ pub(crate) fn fill(value: &mut Value, plain: Option<&Value>, schema: &Json, refe
             // Rebuilt in the same order, since a key cannot be changed in place.
             for (key, value) in std::mem::take(mapping) {
                 // References in keys are not expanded.
-                let name = key.as_str().map(|key| filled(key, references, |reference| &reference.text));
+                let name =
+                    key.as_str().map(|key| replace_markers(key, references, |reference| &reference.text));
                 let name = name.unwrap_or_default();
                 let schema = keys::field(schema, &name);
                 let mut value = value;
@@ -140,16 +141,20 @@ pub(crate) fn fill(value: &mut Value, plain: Option<&Value>, schema: &Json, refe
 
 /// Replaces each marker with the value of its reference.
 pub(crate) fn expanded(text: &str, references: &[Reference]) -> String {
-    filled(text, references, |reference| &reference.value)
+    replace_markers(text, references, |reference| &reference.value)
 }
 
 /// Replaces each marker with the result of `by`.
-fn filled<'r>(text: &str, references: &'r [Reference], by: impl Fn(&'r Reference) -> &'r str) -> String {
+fn replace_markers<'r>(
+    text: &str,
+    references: &'r [Reference],
+    by: impl Fn(&'r Reference) -> &'r str,
+) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
-    while let Some((before, after)) = rest.split_once(EDGE) {
+    while let Some((before, after)) = rest.split_once(DELIMITER) {
         out.push_str(before);
-        let marked = after.split_once(EDGE);
+        let marked = after.split_once(DELIMITER);
         let found = marked.and_then(|(n, after)| Some((references.get(n.parse::<usize>().ok()?)?, after)));
         match found {
             Some((reference, after)) => {
@@ -157,7 +162,7 @@ fn filled<'r>(text: &str, references: &'r [Reference], by: impl Fn(&'r Reference
                 rest = after;
             }
             None => {
-                out.push(EDGE);
+                out.push(DELIMITER);
                 rest = after;
             }
         }
@@ -220,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_one_value_whatever_is_in_it() {
+    fn variable_always_yields_a_single_value() {
         let schema = json!({ "properties": { "token": { "type": "string" } } });
         let values =
             ["s3cret #1", "0x1F", "a: b", "@x", "*x", "p\"w", "a\nadmin: {x: y}", "]", "- a", "null", ""];
@@ -237,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_takes_no_text_gets_what_it_takes() {
+    fn values_convert_to_the_type_of_their_key() {
         let schema = json!({ "properties": {
             "n": { "type": "integer" },
             "yes": { "type": "boolean" },
@@ -254,7 +259,7 @@ mod tests {
                 "a": 8000, "b": "8000", "c": "0x1F", "d": true, "e": "1e400", "${N}": "f",
             } })
         );
-        let wrong = expand("n: ${N}", &schema, &[("N", "8000 # x")]);
-        assert_eq!(wrong, json!({ "n": "8000 # x" }), "left for deserialization to reject");
+        let invalid = expand("n: ${N}", &schema, &[("N", "8000 # x")]);
+        assert_eq!(invalid, json!({ "n": "8000 # x" }), "left for deserialization to reject");
     }
 }

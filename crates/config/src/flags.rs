@@ -45,14 +45,14 @@ impl<T: ConfigSpec> Flags<T> {
     ///
     /// # Errors
     /// If a flag is unknown. The error is the one a command with these flags would report.
-    pub fn parse<W: Into<OsString> + Clone>(words: impl IntoIterator<Item = W>) -> Result<Self, clap::Error> {
-        Self::from_arg_matches(&with_flags::<T>(Command::new("piko")).try_get_matches_from(words)?)
+    pub fn parse<W: Into<OsString> + Clone>(args: impl IntoIterator<Item = W>) -> Result<Self, clap::Error> {
+        Self::from_arg_matches(&with_flags::<T>(Command::new("piko")).try_get_matches_from(args)?)
     }
 
     /// Combines these flags with those of the parent command, as in `piko agent --log.level debug http 4000`. This
     /// command's flags take precedence.
-    pub fn and_around(&self, around: &Flags<T>) -> Flags<T> {
-        Flags { matches: [&self.matches[..], &around.matches[..]].concat(), config: PhantomData }
+    pub fn with_parent(&self, parent: &Flags<T>) -> Flags<T> {
+        Flags { matches: [&self.matches[..], &parent.matches[..]].concat(), config: PhantomData }
     }
 
     /// The path of the configuration file, if one is set.

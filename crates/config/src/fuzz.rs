@@ -39,7 +39,7 @@ fn shape(value: &Value) -> String {
 pub fn config_lines(input: &[u8]) {
     let Ok(input) = std::str::from_utf8(input) else { return };
     if let Some((path, text)) = input.split_once('\n') {
-        let line = line_index::Lines::of(text).nearest(path).map(|place| place.line);
+        let line = line_index::LineIndex::of(text).nearest(path).map(|position| position.line);
         assert!(line.is_none_or(|line| (1..=text.lines().count()).contains(&line)), "{line:?}");
     }
 }

@@ -26,33 +26,40 @@ pub(crate) fn take(file: &mut File) -> Result<Vec<PathBuf>, ConfigError> {
         Value::Sequence(items) => items,
         one => vec![one],
     };
-    let folder = file.path.parent().unwrap_or(Path::new(""));
+    let dir = file.path.parent().unwrap_or(Path::new(""));
     let (mut paths, mut seen) = (Vec::new(), HashSet::new());
     for (at, name) in named.iter().enumerate() {
         let Some(name) = name.as_str() else {
-            return Err(wrong(file, "include: expected a file or a directory, or a list of them"));
+            return Err(file_error(file, "include: expected a file or a directory, or a list of them"));
         };
-        let path = folder.join(expand_home(Path::new(name)));
+        let path = dir.join(expand_home(Path::new(name)));
         let found = match path.is_dir() {
-            true => in_folder(&path),
+            true => yaml_files_in(&path),
             false => std::fs::metadata(&path).map(|_| vec![path.clone()]),
         };
-        let found = found.map_err(|e| wrong(file, &format!("include[{at}]: {}: {e}", path.display())))?;
-        if let Some(twice) = found.iter().find(|path| !seen.insert((*path).clone())) {
-            return Err(wrong(file, &format!("include[{at}]: {} is included twice", twice.display())));
+        let found =
+            found.map_err(|e| file_error(file, &format!("include[{at}]: {}: {e}", path.display())))?;
+        if let Some(duplicate) = found.iter().find(|path| !seen.insert((*path).clone())) {
+            return Err(file_error(
+                file,
+                &format!("include[{at}]: {} is included twice", duplicate.display()),
+            ));
         }
         paths.extend(found);
         if paths.len() > MAX_INCLUDES {
-            return Err(wrong(file, &format!("include[{at}]: exceeds the limit of {MAX_INCLUDES} files")));
+            return Err(file_error(
+                file,
+                &format!("include[{at}]: exceeds the limit of {MAX_INCLUDES} files"),
+            ));
         }
     }
     Ok(paths)
 }
 
 /// Lists the `.yaml` and `.yml` files of a directory, skipping hidden files and editor backups.
-fn in_folder(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
+fn yaml_files_in(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         let hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
         if !hidden && path.extension().is_some_and(|end| end == "yaml" || end == "yml") {
@@ -65,28 +72,31 @@ fn in_folder(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
 
 /// # Errors
 /// If an included file has includes of its own. Nesting would obscure the origin of values and allow cycles.
-pub(crate) fn refuse(file: &File, by: &Path) -> Result<(), ConfigError> {
+pub(crate) fn reject_nested(file: &File, by: &Path) -> Result<(), ConfigError> {
     match file.root.get(KEY) {
         None => Ok(()),
         Some(_) => {
             let by = by.display();
-            Err(wrong(file, &format!("include: nested includes are not supported; list these files in {by}")))
+            Err(file_error(
+                file,
+                &format!("include: nested includes are not supported; list these files in {by}"),
+            ))
         }
     }
 }
 
-fn wrong(file: &File, message: &str) -> ConfigError {
-    ConfigError::File { path: file.path.clone(), at: file.place(KEY), message: message.to_owned() }
+fn file_error(file: &File, message: &str) -> ConfigError {
+    ConfigError::File { path: file.path.clone(), at: file.position(KEY), message: message.to_owned() }
 }
 
 /// Merges `more` into `all`. Returns the keys that are set in both, which keep their first value.
 pub(crate) fn add(all: &mut Value, more: &Value) -> Vec<String> {
-    let mut twice = Vec::new();
-    put_together(all, more, "", &mut twice);
-    twice
+    let mut duplicates = Vec::new();
+    merge_at(all, more, "", &mut duplicates);
+    duplicates
 }
 
-fn put_together(all: &mut Value, more: &Value, key: &str, twice: &mut Vec<String>) {
+fn merge_at(all: &mut Value, more: &Value, key: &str, duplicates: &mut Vec<String>) {
     match (all, more) {
         (_, Value::Null) => {}
         (all @ Value::Null, more) => *all = more.clone(),
@@ -94,9 +104,9 @@ fn put_together(all: &mut Value, more: &Value, key: &str, twice: &mut Vec<String
         (Value::Mapping(all), Value::Mapping(more)) => {
             for (name, value) in more {
                 let key = keys::below(key, name.as_str().unwrap_or_default());
-                put_together(all.entry(name.clone()).or_insert(Value::Null), value, &key, twice);
+                merge_at(all.entry(name.clone()).or_insert(Value::Null), value, &key, duplicates);
             }
         }
-        _ => twice.push(key.to_owned()),
+        _ => duplicates.push(key.to_owned()),
     }
 }

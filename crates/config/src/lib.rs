@@ -6,11 +6,8 @@
 //!
 //! A program that embeds an agent does not need this crate, clap or YAML.
 
-mod messages;
-mod positions;
-mod check;
-mod line_index;
 mod changes;
+mod check;
 mod compat;
 mod document;
 mod effective;
@@ -24,8 +21,11 @@ pub mod fuzz;
 mod include;
 mod input;
 mod keys;
+mod line_index;
 mod load;
+mod messages;
 mod migrate;
+mod positions;
 mod print;
 mod references;
 mod terminal;
@@ -33,14 +33,14 @@ pub mod text;
 mod typed;
 mod warnings;
 
-pub use changes::{FileKeys, seen};
+pub use changes::{FileKeys, snapshot};
+pub use check::{CheckResult, check_all};
 pub use effective::{effective, redacted};
 pub use error::ConfigError;
 pub use flags::Flags;
 pub use load::{check_file, load};
 pub use migrate::{MigratedFile, migrated};
-pub use check::{CheckResult, check_all};
-pub use positions::Places;
+pub use positions::Positions;
 pub use print::{commented, schema};
 pub use terminal::escape;
 pub use typed::paths::PathSetting;

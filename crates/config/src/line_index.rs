@@ -8,14 +8,14 @@ use crate::keys;
 
 /// A position in a text. Line and column start at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Position {
     /// The line.
     pub line: usize,
     /// The column.
     pub column: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.line, self.column)
     }
@@ -24,7 +24,7 @@ impl fmt::Display for Place {
 /// The keys and list items of a text, by indentation. Whatever is inside `{…}` on one line has the position of its
 /// parent. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Lines(Arc<HashMap<(Id, Step), Entry>>);
+pub(crate) struct LineIndex(Arc<HashMap<(Id, Step), Entry>>);
 
 /// Identifies a key or an item. The root is 0.
 type Id = usize;
@@ -37,8 +37,8 @@ enum Step {
 
 struct Entry {
     id: Id,
-    place: Place,
-    duplicate: Option<Place>,
+    position: Position,
+    duplicate: Option<Position>,
 }
 
 /// A key or an item whose children may still follow.
@@ -49,8 +49,8 @@ struct Open {
     items: usize,
 }
 
-impl Lines {
-    pub(crate) fn of(text: &str) -> Lines {
+impl LineIndex {
+    pub(crate) fn of(text: &str) -> LineIndex {
         let mut entries: HashMap<(Id, Step), Entry> = HashMap::new();
         let mut open: Vec<Open> = Vec::new();
         for (number, line) in (1..).zip(text.lines()) {
@@ -75,32 +75,32 @@ impl Lines {
                     _ => Step::Key(name.unwrap_or_default().into()),
                 };
                 let content = item.filter(|item| !item.is_empty()).unwrap_or(rest);
-                let place = Place { line: number, column: line.len() - content.len() + 1 };
+                let position = Position { line: number, column: line.len() - content.len() + 1 };
                 let (parent, id) = (open.last().map_or(0, |top| top.id), entries.len() + 1);
                 let entry = entries.entry((parent, step)).and_modify(|entry| {
-                    entry.duplicate.get_or_insert(place);
+                    entry.duplicate.get_or_insert(position);
                 });
-                let id = entry.or_insert(Entry { id, place, duplicate: None }).id;
+                let id = entry.or_insert(Entry { id, position, duplicate: None }).id;
                 open.push(Open { id, column, is_item: item.is_some(), items: 0 });
                 let Some(item) = item else { break };
                 rest = item;
             }
         }
-        Lines(Arc::new(entries))
+        LineIndex(Arc::new(entries))
     }
 
     /// The position of a key such as `plugins[1].path`, or of its closest parent that has one.
-    pub(crate) fn nearest(&self, path: &str) -> Option<Place> {
-        self.follow(path).0.map(|entry| entry.place)
+    pub(crate) fn nearest(&self, path: &str) -> Option<Position> {
+        self.follow(path).0.map(|entry| entry.position)
     }
 
     /// Like [`Self::nearest`], but uses the old spelling if `renamed` has the key.
-    pub(crate) fn nearest_spelling(&self, path: &str, renamed: &[(&str, &str)]) -> Option<Place> {
+    pub(crate) fn nearest_spelling(&self, path: &str, renamed: &[(&str, &str)]) -> Option<Position> {
         self.nearest(renamed.iter().find(|(_, current)| *current == path).map_or(path, |(old, _)| old))
     }
 
     /// The second position of a key that is written twice.
-    pub(crate) fn duplicate(&self, path: &str) -> Option<Place> {
+    pub(crate) fn duplicate(&self, path: &str) -> Option<Position> {
         let (entry, is_whole) = self.follow(path);
         entry.filter(|_| is_whole)?.duplicate
     }
@@ -136,8 +136,8 @@ fn key_name(content: &str) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn place_of_key(text: &str, path: &str) -> Option<Place> {
-        Lines::of(text).nearest(path)
+    fn position_of_key(text: &str, path: &str) -> Option<Position> {
+        LineIndex::of(text).nearest(path)
     }
 
     #[test]
@@ -177,15 +177,15 @@ lists:
             ("admin.bind_addr", 16),
             ("lists[1].b", 19),
         ] {
-            assert_eq!(place_of_key(text, path).map(|place| place.line), Some(line), "{path}");
+            assert_eq!(position_of_key(text, path).map(|position| position.line), Some(line), "{path}");
         }
-        assert_eq!(place_of_key(text, "nowhere.at.all"), None);
-        assert_eq!(place_of_key("a:\n  log: 1\nlog: 2\n", "log").map(|place| place.line), Some(3));
+        assert_eq!(position_of_key(text, "nowhere.at.all"), None);
+        assert_eq!(position_of_key("a:\n  log: 1\nlog: 2\n", "log").map(|position| position.line), Some(3));
         let twice = "a:\n  b: 1\n  c: {b: 1}\n  b: 2\nb: 3\n";
-        assert_eq!(Lines::of(twice).duplicate("a.b"), Some(Place { line: 4, column: 3 }));
-        assert_eq!(Lines::of(twice).duplicate("b"), None);
+        assert_eq!(LineIndex::of(twice).duplicate("a.b"), Some(Position { line: 4, column: 3 }));
+        assert_eq!(LineIndex::of(twice).duplicate("b"), None);
         let json = "{\n  \"a\": {\n    \"b\": 1\n  }\n}\n";
-        assert_eq!(place_of_key(json, "a.b"), Some(Place { line: 3, column: 5 }));
-        assert_eq!(place_of_key(text, "plugins[1].name"), Some(Place { line: 12, column: 5 }));
+        assert_eq!(position_of_key(json, "a.b"), Some(Position { line: 3, column: 5 }));
+        assert_eq!(position_of_key(text, "plugins[1].name"), Some(Position { line: 12, column: 5 }));
     }
 }

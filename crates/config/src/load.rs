@@ -12,20 +12,20 @@ use crate::flags::Flags;
 use crate::input::limits::Budget;
 use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
-use crate::positions::Places;
+use crate::positions::Positions;
 use crate::typed::paths::{self, PathSetting};
 use crate::typed::{deserialize, scalars};
 use crate::{document, messages};
 
 /// The configuration of a command: file, then environment, then flags; validated.
 pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
-    let (mut root, places) = match flags.path() {
+    let (mut root, positions) = match flags.path() {
         Some(path) => document::read::<T>(Path::new(&path), flags.expands())?,
-        None => (Value::Mapping(Mapping::new()), Places::default()),
+        None => (Value::Mapping(Mapping::new()), Positions::default()),
     };
     let mut overridden = Vec::new();
     for key in keys::of::<T>() {
-        let mut below = in_file(&root, &places, &key);
+        let mut below = in_file(&root, &positions, &key);
         for layer in [from_env::<T>(&key), from_flags(flags, &key)] {
             let Some(setting) = agreed(layer)? else { continue };
             refuse_clearing(&setting, below.as_ref())?;
@@ -40,20 +40,20 @@ pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
             switches::tls_enabled(tls, &section, &mut Vec::new()).map_err(ConfigError::Invalid)?;
         }
     }
-    let file_of = |key: &str| places.file_of(key).filter(|_| !overridden.iter().any(|other| other == key));
-    Ok(finish(&root, file_of).map_err(|e| located(e, &places))?.0)
+    let file_of = |key: &str| positions.file_of(key).filter(|_| !overridden.iter().any(|other| other == key));
+    Ok(finish(&root, file_of).map_err(|e| located(e, &positions))?.0)
 }
 
 /// Checks one file as a command would, ignoring flags and environment overrides.
 pub fn check_file<T: ConfigSpec>(path: &Path, expand: bool) -> Result<T, ConfigError> {
-    let (root, places) = document::read::<T>(path, expand)?;
-    Ok(finish(&root, |key| places.file_of(key)).map_err(|e| located(e, &places))?.0)
+    let (root, positions) = document::read::<T>(path, expand)?;
+    Ok(finish(&root, |key| positions.file_of(key)).map_err(|e| located(e, &positions))?.0)
 }
 
-fn located(Invalid { key, message }: Invalid, places: &Places) -> ConfigError {
-    match places.files.is_empty() {
+fn located(Invalid { key, message }: Invalid, positions: &Positions) -> ConfigError {
+    match positions.files.is_empty() {
         true => ConfigError::Invalid(Invalid { key, message }),
-        false => places.mistake(&key, &format!("{key}: {message}")),
+        false => positions.error(&key, &format!("{key}: {message}")),
     }
 }
 
@@ -88,11 +88,11 @@ impl Setting {
     }
 }
 
-fn in_file(root: &Value, places: &Places, key: &Key) -> Option<Setting> {
+fn in_file(root: &Value, positions: &Positions, key: &Key) -> Option<Setting> {
     let text = yaml::scalar_text(keys::lookup(root, &key.path)?)?;
-    let renamed = &places.find(&key.path)?.source.renamed;
+    let renamed = &positions.find(&key.path)?.source.renamed;
     let old = renamed.iter().find(|(_, current)| *current == key.path).map(|(old, _)| *old);
-    let origin = format!("{} ({})", old.unwrap_or(&key.path), places.show(&key.path)?);
+    let origin = format!("{} ({})", old.unwrap_or(&key.path), positions.show(&key.path)?);
     Some(Setting { origin, texts: vec![text], is_old_spelling: old.is_some() })
 }
 
@@ -143,8 +143,8 @@ fn set<T: ConfigSpec>(root: &mut Value, key: &Key, setting: &Setting) -> Result<
     let mut alone = Value::Mapping(Mapping::new());
     keys::put(&mut alone, &key.path, value.clone());
     if let Err(e) = deserialize::from_value::<T>(&alone, None) {
-        let Invalid { key: wrong, message } = messages::invalid::<T>(&e);
-        let message = if wrong == key.path { message } else { format!("{wrong}: {message}") };
+        let Invalid { key: invalid_key, message } = messages::invalid::<T>(&e);
+        let message = if invalid_key == key.path { message } else { format!("{invalid_key}: {message}") };
         return Err(ConfigError::Value { origin: setting.origin.clone(), message });
     }
     keys::put(root, &key.path, value);

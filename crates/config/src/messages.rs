@@ -19,7 +19,7 @@ pub(crate) fn without_location(error: &serde_yaml::Error) -> String {
 }
 
 /// Extracts the key from a parser error such as `proxy: duplicate entry with key "timeout"`.
-pub(crate) fn written_twice(message: &str) -> Option<String> {
+pub(crate) fn duplicate_key(message: &str) -> Option<String> {
     let (section, key) = message.split_once("duplicate entry with key \"")?;
     Some(format!("{}{}", section.replace(": ", "."), key.strip_suffix('"')?))
 }
@@ -49,11 +49,12 @@ pub(crate) fn invalid<T: ConfigSpec>(TypeError { key, message }: &TypeError) -> 
         let key = below(key, missing);
         return Invalid::new(&key, format!("is missing; set a value{}", example::<T>(&key)));
     }
-    let wrong = message.strip_prefix("invalid type: ").or_else(|| message.strip_prefix("invalid value: "));
-    match wrong.and_then(|wrong| wrong.rsplit_once(", expected ")) {
-        Some((there, expected)) => {
-            Invalid::new(key, format!("expected {}, not {}", wanted::<T>(key, expected), found(there)))
-        }
+    let mismatch = message.strip_prefix("invalid type: ").or_else(|| message.strip_prefix("invalid value: "));
+    match mismatch.and_then(|mismatch| mismatch.rsplit_once(", expected ")) {
+        Some((actual, expected)) => Invalid::new(
+            key,
+            format!("expected {}, not {}", describe_expected::<T>(key, expected), describe_actual(actual)),
+        ),
         None => Invalid::new(key, message),
     }
 }
@@ -77,9 +78,9 @@ fn nearest(unknown: &str, listed: &str) -> String {
 }
 
 /// Describes the value that was found. Strings are not echoed, since one may be a misplaced secret.
-fn found(there: &str) -> String {
-    let kind = there.split([' ', '`']).next().unwrap_or_default();
-    let value = there.split('`').nth(1).unwrap_or_default();
+fn describe_actual(actual: &str) -> String {
+    let kind = actual.split([' ', '`']).next().unwrap_or_default();
+    let value = actual.split('`').nth(1).unwrap_or_default();
     match kind {
         "boolean" => value.to_owned(),
         "integer" | "floating" => format!("the number {value}"),
@@ -87,12 +88,12 @@ fn found(there: &str) -> String {
         "unit" => "nothing".to_owned(),
         "sequence" => "a list".to_owned(),
         "map" => "keys and values".to_owned(),
-        _ => there.to_owned(),
+        _ => actual.to_owned(),
     }
 }
 
 /// Describes the expected type, given its name from serde or from one of Piko's types.
-fn wanted<T: ConfigSpec>(path: &str, expected: &str) -> String {
+fn describe_expected<T: ConfigSpec>(path: &str, expected: &str) -> String {
     let plain = match expected {
         "a boolean" => return "true or false".to_owned(),
         "a map" => return "keys and values".to_owned(),
@@ -102,7 +103,7 @@ fn wanted<T: ConfigSpec>(path: &str, expected: &str) -> String {
         "u8" | "u16" | "u32" | "u64" | "usize" => "a non-negative integer",
         "i8" | "i16" | "i32" | "i64" | "isize" => "an integer",
         "f32" | "f64" => "a number",
-        ours => return ours.to_owned(),
+        custom => return custom.to_owned(),
     };
     format!("{plain}{}", example::<T>(path))
 }
@@ -114,13 +115,13 @@ fn example<T: ConfigSpec>(key: &str) -> String {
         let at = keys::field(at, name);
         if index.is_some() { &at["items"] } else { at }
     });
-    let says_nothing = |value: &&Json| match value {
+    let is_empty_value = |value: &&Json| match value {
         Json::Null | Json::Object(_) => true,
         Json::String(text) => text.is_empty(),
         Json::Array(items) => items.is_empty(),
         _ => false,
     };
-    let example = [&at["examples"][0], &at["default"]].into_iter().find(|value| !says_nothing(value));
+    let example = [&at["examples"][0], &at["default"]].into_iter().find(|value| !is_empty_value(value));
     example.map_or_else(String::new, |value| format!(", such as {}", scalar(value, Shape::Text)))
 }
 
@@ -177,8 +178,8 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_says_what_is_there_and_what_would_be_right() {
-        for (yaml, told) in [
+    fn errors_state_expected_and_actual_values() {
+        for (yaml, expected) in [
             ("number: s3cret", "number: expected a non-negative integer, such as 64, not text"),
             ("number: -1", "number: expected a non-negative integer, such as 64, not the number -1"),
             ("yes: 7", "yes: expected true or false, not the number 7"),
@@ -199,7 +200,7 @@ mod tests {
         ] {
             let root = serde_yaml::from_str(yaml).expect(yaml);
             let error = crate::typed::deserialize::from_value::<Root>(&root, None).expect_err(yaml);
-            assert_eq!(explain::<Root>(&error), told, "{yaml}");
+            assert_eq!(explain::<Root>(&error), expected, "{yaml}");
         }
     }
 }

@@ -9,10 +9,10 @@ use std::path::Path;
 use piko_units::ConfigSpec;
 use serde_yaml::Value;
 
+use crate::check::{Removal, find_removals, remove_key, sort};
 use crate::document::Document;
 use crate::error::ConfigError;
 use crate::file::{Context, File};
-use crate::check::{Cut, cut, cuts_of, sort};
 use crate::messages::UNKNOWN;
 use crate::{expand, include, keys};
 
@@ -28,7 +28,7 @@ pub struct MigratedFile {
     /// Renamed keys: old, new.
     pub renamed: Vec<(&'static str, &'static str)>,
     /// Settings that were dropped, each with its position and the reason.
-    pub left_out: Vec<String>,
+    pub omitted: Vec<String>,
     /// Invalid settings that are still in it.
     pub kept: Vec<ConfigError>,
 }
@@ -42,47 +42,47 @@ pub fn migrated<T: ConfigSpec>(path: &Path) -> Result<MigratedFile, ConfigError>
     let mut file = File::parse::<T>(path, &context)?;
     // Included files are migrated one by one.
     let included = keys::take(&mut file.root, include::KEY);
-    let (renamed, mut left_out, mut root) = (file.renamed.clone(), file.warnings.clone(), file.root.clone());
+    let (renamed, mut omitted, mut root) = (file.renamed.clone(), file.warnings.clone(), file.root.clone());
     let parsed = Document { files: vec![file], schema: context.schema };
-    let places = parsed.places();
-    let (cuts, keyless) = cuts_of::<T>(&places, &parsed);
-    let (mut dropped, mut kept) = sift(&mut root, cuts);
+    let positions = parsed.positions();
+    let (removals, keyless) = find_removals::<T>(&positions, &parsed);
+    let (mut dropped, mut kept) = drop_harmless(&mut root, removals);
     kept.extend(keyless);
-    sort(&mut dropped, &places);
-    sort(&mut kept, &places);
-    left_out.extend(dropped.iter().map(ToString::to_string));
+    sort(&mut dropped, &positions);
+    sort(&mut kept, &positions);
+    omitted.extend(dropped.iter().map(ToString::to_string));
     if let Some(included) = included {
         keys::put(&mut root, include::KEY, included);
     }
     let yaml = match root.as_mapping().is_some_and(|all| !all.is_empty()) {
-        true => serde_yaml::to_string(&root).map_err(|e| places.mistake("", &e.to_string()))?,
+        true => serde_yaml::to_string(&root).map_err(|e| positions.error("", &e.to_string()))?,
         false => String::new(),
     };
-    Ok(MigratedFile { yaml, renamed, left_out, kept })
+    Ok(MigratedFile { yaml, renamed, omitted, kept })
 }
 
 /// Removes the invalid settings that are harmless. Returns their errors, and the errors of those that stay.
-fn sift(root: &mut Value, cuts: Vec<Cut>) -> (Vec<ConfigError>, Vec<ConfigError>) {
-    let (mut dropped, mut kept, mut stays, mut gone) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for Cut { key, mistake, follows } in cuts {
+fn drop_harmless(root: &mut Value, removals: Vec<Removal>) -> (Vec<ConfigError>, Vec<ConfigError>) {
+    let (mut dropped, mut kept, mut stays, mut to_remove) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    for Removal { key, error, caused_by } in removals {
         let value = keys::lookup(root, &key).unwrap_or(&Value::Null);
         // It may become valid once its reference is expanded, or the key that it depends on is fixed.
-        let is_undecided = expand::is_in(value) && !mistake.to_string().contains(UNKNOWN)
-            || follows.is_some_and(|cause: usize| stays[cause]);
+        let is_undecided = expand::is_in(value) && !error.to_string().contains(UNKNOWN)
+            || caused_by.is_some_and(|cause: usize| stays[cause]);
         stays.push(is_undecided || !is_harmless(&key));
         match (is_undecided, is_harmless(&key)) {
             (true, _) => {}
-            (false, false) => kept.push(mistake),
+            (false, false) => kept.push(error),
             (false, true) => {
-                gone.push(key);
-                dropped.extend(follows.is_none().then_some(mistake));
+                to_remove.push(key);
+                dropped.extend(caused_by.is_none().then_some(error));
             }
         }
     }
     // The last item of a list goes first, so that the others keep their indexes.
-    gone.sort_by_key(|key| Reverse((key.len(), key.clone())));
-    for key in &gone {
-        cut(root, key);
+    to_remove.sort_by_key(|key| Reverse((key.len(), key.clone())));
+    for key in &to_remove {
+        remove_key(root, key);
     }
     (dropped, kept)
 }
@@ -111,7 +111,7 @@ mod tests {
 
     #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(deny_unknown_fields, default)]
-    struct Now {
+    struct Root {
         tunnel: Section,
         auth: Auth,
     }
@@ -130,7 +130,7 @@ mod tests {
         secret: String,
     }
 
-    impl ConfigSpec for Now {
+    impl ConfigSpec for Root {
         const ALIASES: &'static [(&'static str, &'static str)] = &[("there.name", "tunnel.name")];
 
         fn validate(&self) -> Result<(), Invalid> {
@@ -145,22 +145,22 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("old.yaml");
         std::fs::write(&file, text).unwrap();
-        migrated::<Now>(&file).unwrap()
+        migrated::<Root>(&file).unwrap()
     }
 
     /// Returns the migrated YAML, the dropped settings and the remaining errors.
-    fn told(text: &str) -> (String, Vec<String>, Vec<String>) {
-        let MigratedFile { yaml, left_out, kept, .. } = migrated_text(text);
-        (yaml, left_out, kept.iter().map(ToString::to_string).collect())
+    fn report(text: &str) -> (String, Vec<String>, Vec<String>) {
+        let MigratedFile { yaml, omitted, kept, .. } = migrated_text(text);
+        (yaml, omitted, kept.iter().map(ToString::to_string).collect())
     }
 
     /// Dropping a secret that is too short would disable authentication on its port.
     #[test]
-    fn what_guards_a_port_stays_however_wrong_it_is() {
+    fn invalid_auth_settings_are_kept() {
         let text = "auth:\n  secret: short\n  unknown: 1\ntunnel:\n  number: many\n";
-        let (yaml, left_out, kept) = told(text);
+        let (yaml, omitted, kept) = report(text);
         assert_eq!(yaml, "auth:\n  secret: short\n  unknown: 1\ntunnel: {}\n");
-        assert!(left_out.len() == 1 && left_out[0].contains("tunnel.number"), "{left_out:?}");
+        assert!(omitted.len() == 1 && omitted[0].contains("tunnel.number"), "{omitted:?}");
         assert!(
             kept[0].contains(":2:3: auth.secret: ") && kept[1].contains(":3:3: auth.unknown: "),
             "{kept:?}"
@@ -168,37 +168,37 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_is_not_judged_before_it_is_filled_in() {
+    fn unexpanded_references_are_not_validated() {
         let text = "auth:\n  secret: ${SECRET}\ntunnel:\n  number: ${N:1}\n";
-        let (yaml, left_out, kept) = told(&format!("{text}x-gone: ${{N}}\n"));
+        let (yaml, omitted, kept) = report(&format!("{text}x-gone: ${{N}}\n"));
         assert_eq!(yaml, text);
         assert!(
-            left_out.len() == 1 && left_out[0].contains("x-gone: unknown key") && kept.is_empty(),
-            "{left_out:?}"
+            omitted.len() == 1 && omitted[0].contains("x-gone: unknown key") && kept.is_empty(),
+            "{omitted:?}"
         );
     }
 
     #[test]
-    fn items_that_are_left_out_take_no_others_with_them() {
+    fn dropping_list_items_keeps_the_others() {
         let items: Vec<String> =
             (0..12).map(|n| if n % 9 == 1 { "x".into() } else { n.to_string() }).collect();
-        let (yaml, left_out, _) = told(&format!("tunnel:\n  list: [{}]\n", items.join(", ")));
+        let (yaml, omitted, _) = report(&format!("tunnel:\n  list: [{}]\n", items.join(", ")));
         let list: Value = serde_yaml::from_str(&yaml).unwrap();
         let left: Vec<_> =
             list["tunnel"]["list"].as_sequence().unwrap().iter().filter_map(|n| n.as_u64()).collect();
-        assert_eq!((left, left_out.len()), (vec![0, 2, 3, 4, 5, 6, 7, 8, 9, 11], 2));
+        assert_eq!((left, omitted.len()), (vec![0, 2, 3, 4, 5, 6, 7, 8, 9, 11], 2));
     }
 
     #[test]
-    fn old_names_are_new_ones_and_what_has_no_place_is_told() {
+    fn renames_old_keys_and_reports_dropped_ones() {
         let migrated = migrated_text("there:\n  name: ${NAME}\ntunnel:\n  number: many\nx-gone: 1\n");
         assert_eq!(migrated.renamed, [("there.name", "tunnel.name")]);
         assert_eq!(migrated.yaml, "tunnel:\n  name: ${NAME}\n");
-        let told = migrated.left_out;
-        assert_eq!(told.len(), 2, "{told:?}");
+        let report = migrated.omitted;
+        assert_eq!(report.len(), 2, "{report:?}");
         assert!(
-            told[0].contains(":4:3: tunnel.number: ") && told[1].contains(":5:1: x-gone: unknown key"),
-            "{told:?}"
+            report[0].contains(":4:3: tunnel.number: ") && report[1].contains(":5:1: x-gone: unknown key"),
+            "{report:?}"
         );
     }
 }

@@ -9,11 +9,11 @@ use serde_yaml::Value;
 use crate::compat::aliases::Alias;
 use crate::error::ConfigError;
 use crate::keys;
-use crate::line_index::{Lines, Place};
+use crate::line_index::{LineIndex, Position};
 
 /// The positions of the keys in all files of a configuration.
 #[derive(Default)]
-pub struct Places {
+pub struct Positions {
     pub(crate) files: Vec<Source>,
     /// For each top-level list, the file and the index in that file of every item.
     items: HashMap<String, Vec<(usize, usize)>>,
@@ -22,23 +22,23 @@ pub struct Places {
 /// A file as it was read.
 pub(crate) struct Source {
     pub(crate) path: PathBuf,
-    pub(crate) lines: Lines,
+    pub(crate) lines: LineIndex,
     pub(crate) renamed: Vec<Alias>,
     /// The content, in current spellings.
     pub(crate) root: Value,
 }
 
 /// A key, resolved to the file that contains it.
-pub(crate) struct Spot<'p> {
+pub(crate) struct ResolvedKey<'p> {
     pub(crate) source: &'p Source,
     /// Indexes are relative to that file: its `listeners[0]` may be the third listener overall.
     pub(crate) key: String,
     /// False if only a parent of the key is present.
-    pub(crate) is_there: bool,
+    pub(crate) is_present: bool,
 }
 
-impl Places {
-    pub(crate) fn new(files: Vec<Source>) -> Places {
+impl Positions {
+    pub(crate) fn new(files: Vec<Source>) -> Positions {
         let mut items: HashMap<String, Vec<_>> = HashMap::new();
         for (file, source) in files.iter().enumerate() {
             for (name, value) in source.root.as_mapping().into_iter().flatten() {
@@ -47,37 +47,37 @@ impl Places {
                 }
             }
         }
-        Places { files, items }
+        Positions { files, items }
     }
 
     /// The file that sets a key.
     pub(crate) fn file_of(&self, key: &str) -> Option<&Path> {
-        self.find(key).filter(|spot| spot.is_there).map(|spot| spot.source.path.as_path())
+        self.find(key).filter(|resolved| resolved.is_present).map(|resolved| resolved.source.path.as_path())
     }
 
     /// `FILE:LINE:COLUMN` of a key, or of the section that it would be in.
     pub fn show(&self, key: &str) -> Option<String> {
-        let spot = self.find(key)?;
-        let path = spot.source.path.display();
-        Some(match self.place(&spot) {
-            Some(place) => format!("{path}:{place}"),
+        let resolved = self.find(key)?;
+        let path = resolved.source.path.display();
+        Some(match self.position(&resolved) {
+            Some(position) => format!("{path}:{position}"),
             None => path.to_string(),
         })
     }
 
     /// Builds an error at the position of `key`. The message must start with the key.
-    pub(crate) fn mistake(&self, key: &str, message: &str) -> ConfigError {
-        let Some(spot) = self.find(key) else { return ConfigError::Invalid(Invalid::new(key, message)) };
+    pub(crate) fn error(&self, key: &str, message: &str) -> ConfigError {
+        let Some(resolved) = self.find(key) else { return ConfigError::Invalid(Invalid::new(key, message)) };
         // Make list indexes relative to the file.
         let mut message =
-            if key.is_empty() { message.to_owned() } else { message.replacen(key, &spot.key, 1) };
-        let value = keys::lookup(&spot.source.root, &spot.key).and_then(Value::as_str);
+            if key.is_empty() { message.to_owned() } else { message.replacen(key, &resolved.key, 1) };
+        let value = keys::lookup(&resolved.source.root, &resolved.key).and_then(Value::as_str);
         // Errors about secrets already include this hint.
-        let is_told = message.contains("--config.expand-env");
-        if let Some(reference) = value.and_then(reference_in).filter(|_| !is_told) {
+        let has_hint = message.contains("--config.expand-env");
+        if let Some(reference) = value.and_then(reference_in).filter(|_| !has_hint) {
             message += &format!(" ({reference} is not expanded without --config.expand-env)");
         }
-        ConfigError::File { path: spot.source.path.clone(), at: self.place(&spot), message }
+        ConfigError::File { path: resolved.source.path.clone(), at: self.position(&resolved), message }
     }
 
     /// Returns all positions of a key: a list may be spread over several files.
@@ -85,35 +85,35 @@ impl Places {
         let has = |source: &&Source| keys::lookup(&source.root, key).is_some();
         let show = |source: &Source| {
             let path = source.path.display();
-            self.place_in(source, key).map_or_else(|| path.to_string(), |at| format!("{path}:{at}"))
+            self.position_in(source, key).map_or_else(|| path.to_string(), |at| format!("{path}:{at}"))
         };
         self.files.iter().filter(has).map(show).collect()
     }
 
     /// Finds the file that contains the key, or its closest parent.
-    pub(crate) fn find(&self, key: &str) -> Option<Spot<'_>> {
+    pub(crate) fn find(&self, key: &str) -> Option<ResolvedKey<'_>> {
         // With one file for each listener, searching all files for each of them would take quadratic time.
         let (first, rest) = key.split_at(key.find('.').unwrap_or(key.len()));
         let (list, index) = keys::part(first);
         match index.and_then(|index| self.items.get(list)?.get(index)) {
             Some(&(file, index)) => {
-                Places::find_in(&self.files[file..=file], &format!("{list}[{index}]{rest}"))
+                Positions::find_in(&self.files[file..=file], &format!("{list}[{index}]{rest}"))
             }
-            None => Places::find_in(&self.files, key),
+            None => Positions::find_in(&self.files, key),
         }
     }
 
-    fn find_in<'p>(files: &'p [Source], key: &str) -> Option<Spot<'p>> {
-        let mut holders: Vec<(&Source, &Value)> = files.iter().map(|file| (file, &file.root)).collect();
+    fn find_in<'p>(files: &'p [Source], key: &str) -> Option<ResolvedKey<'p>> {
+        let mut candidates: Vec<(&Source, &Value)> = files.iter().map(|file| (file, &file.root)).collect();
         let mut written = String::new();
-        let mut is_there = true;
+        let mut is_present = true;
         for part in key.split('.') {
             let (name, index) = keys::part(part);
             let below: Vec<_> =
-                holders.iter().filter_map(|(file, value)| Some((*file, value.get(name)?))).collect();
-            is_there &= !below.is_empty();
-            if is_there {
-                holders = below;
+                candidates.iter().filter_map(|(file, value)| Some((*file, value.get(name)?))).collect();
+            is_present &= !below.is_empty();
+            if is_present {
+                candidates = below;
             }
             if !written.is_empty() {
                 written.push('.');
@@ -121,25 +121,25 @@ impl Places {
             written.push_str(name);
             let Some(mut index) = index else { continue };
             // Lists from several files are concatenated.
-            for (file, list) in holders.clone().into_iter().filter(|_| is_there) {
+            for (file, list) in candidates.clone().into_iter().filter(|_| is_present) {
                 let items = list.as_sequence().map_or(&[][..], Vec::as_slice);
                 if let Some(item) = items.get(index) {
-                    holders = vec![(file, item)];
+                    candidates = vec![(file, item)];
                     break;
                 }
                 index -= items.len();
             }
             written.push_str(&format!("[{index}]"));
         }
-        let (source, _) = holders.first()?;
-        Some(Spot { source, key: written, is_there })
+        let (source, _) = candidates.first()?;
+        Some(ResolvedKey { source, key: written, is_present })
     }
 
-    fn place(&self, spot: &Spot) -> Option<Place> {
-        self.place_in(spot.source, &spot.key)
+    fn position(&self, resolved: &ResolvedKey) -> Option<Position> {
+        self.position_in(resolved.source, &resolved.key)
     }
 
-    fn place_in(&self, source: &Source, key: &str) -> Option<Place> {
+    fn position_in(&self, source: &Source, key: &str) -> Option<Position> {
         source.lines.nearest_spelling(key, &source.renamed)
     }
 }
@@ -153,11 +153,11 @@ mod tests {
     fn a_key_is_found_in_the_file_that_has_it() {
         let file = |path: &str, text: &str| Source {
             path: path.into(),
-            lines: Lines::of(text),
+            lines: LineIndex::of(text),
             renamed: vec![("old.b", "new.b")],
             root: serde_yaml::from_str(text).unwrap(),
         };
-        let places = Places::new(vec![
+        let positions = Positions::new(vec![
             file("a", "old:\n  b: 1\nlist:\n  - x: 1\n  - x: 2\n"),
             file("b", "list:\n  - x: 3\n    y: 1\nmore: {c: 1}\n"),
             file("c", "list: []\n"),
@@ -170,10 +170,10 @@ mod tests {
             ("new.b", "a:2:3"),
             ("nowhere", "a"),
         ] {
-            assert_eq!(places.show(key).as_deref(), Some(at), "{key}");
+            assert_eq!(positions.show(key).as_deref(), Some(at), "{key}");
         }
-        assert_eq!(places.all("list"), ["a:3:1", "b:1:1", "c:1:1"]);
-        let told = places.mistake("list[2].y", "list[2].y: is wrong").to_string();
-        assert_eq!(told, "config: b:3:5: list[0].y: is wrong");
+        assert_eq!(positions.all("list"), ["a:3:1", "b:1:1", "c:1:1"]);
+        let message = positions.error("list[2].y", "list[2].y: is wrong").to_string();
+        assert_eq!(message, "config: b:3:5: list[0].y: is wrong");
     }
 }

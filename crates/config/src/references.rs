@@ -6,30 +6,30 @@ use std::path::PathBuf;
 use piko_units::reference_in;
 use serde_json::Value as Json;
 
-use crate::error::{ConfigError, shown};
+use crate::error::{ConfigError, position_suffix};
 use crate::expand::{self, Reference};
 use crate::file::File;
 use crate::keys;
-use crate::line_index::Place;
+use crate::line_index::Position;
 
 /// Maximum number of errors or warnings reported at once. Each costs time proportional to the file size.
-pub(crate) const MOST: usize = 100;
+pub(crate) const MAX_REPORTED: usize = 100;
 
 /// Sections that control access. An empty value there could disable authentication.
-const DOORS: [&str; 3] = ["auth", "basic_auth", "tls"];
+const ACCESS_SECTIONS: [&str; 3] = ["auth", "basic_auth", "tls"];
 
 /// A reference to a variable that is not set.
 pub(crate) struct Unset {
     path: PathBuf,
-    at: Option<Place>,
+    at: Option<Position>,
     message: String,
     /// Whether an empty value could disable access control.
-    pub(crate) opens: bool,
+    pub(crate) affects_access: bool,
 }
 
 impl fmt::Display for Unset {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}: {}", self.path.display(), shown(self.at.as_ref()), self.message)
+        write!(f, "{}{}: {}", self.path.display(), position_suffix(self.at.as_ref()), self.message)
     }
 }
 
@@ -40,8 +40,8 @@ impl From<Unset> for ConfigError {
 }
 
 /// Returns the warnings about a file's references. Must be called before they are expanded.
-pub(crate) fn notes(file: &File, expands: bool) -> Vec<String> {
-    if expands { unset(file).iter().map(ToString::to_string).collect() } else { unfilled(file) }
+pub(crate) fn warnings(file: &File, expands: bool) -> Vec<String> {
+    if expands { unset(file).iter().map(ToString::to_string).collect() } else { unexpanded(file) }
 }
 
 /// Returns the references to unset variables. Must be called before they are expanded.
@@ -52,38 +52,42 @@ pub(crate) fn unset(file: &File) -> Vec<Unset> {
     let scalars = scalars(file, expand::is_marked);
     let named = scalars.iter().flat_map(|(key, text)| expand::numbers(text).map(move |number| (key, number)));
     let references = named.filter_map(|(key, number)| Some((key, file.references.get(number)?)));
-    let say = |(key, reference): (&String, &Reference)| {
+    let describe = |(key, reference): (&String, &Reference)| {
         let (name, text) = (&reference.name, reference.text());
-        let opens = opens(key);
-        let why = match opens {
+        let affects_access = affects_access(key);
+        let why = match affects_access {
             true => format!("and this key controls access; write ${{{name}:}} to allow an empty value"),
             false => "so it expands to an empty string".to_owned(),
         };
         let message = format!("{key}: {text}: {name} is not set, {why}");
-        Unset { path: file.path.clone(), at: file.place(key), message, opens }
+        Unset { path: file.path.clone(), at: file.position(key), message, affects_access }
     };
     let mut unset: Vec<_> = references.filter(|(_, reference)| reference.is_unset()).collect();
     // Errors that prevent startup come first, so that the limit hides none of them.
-    unset.sort_by_key(|(key, _)| !opens(key));
-    unset.into_iter().take(MOST).map(say).collect()
+    unset.sort_by_key(|(key, _)| !affects_access(key));
+    unset.into_iter().take(MAX_REPORTED).map(describe).collect()
 }
 
-fn opens(key: &str) -> bool {
-    key.split('.').any(|part| DOORS.contains(&part))
+fn affects_access(key: &str) -> bool {
+    key.split('.').any(|part| ACCESS_SECTIONS.contains(&part))
 }
 
 /// Warns about references in a file that is read without `--config.expand-env`.
-fn unfilled(file: &File) -> Vec<String> {
-    let say = |(key, text): (String, String)| {
+fn unexpanded(file: &File) -> Vec<String> {
+    let describe = |(key, text): (String, String)| {
         let reference = reference_in(&text)?;
-        let at = shown(file.place(&key).as_ref());
+        let at = position_suffix(file.position(&key).as_ref());
         let path = file.path.display();
         Some(format!(
             "{path}{at}: {key}: {reference} is not expanded; set --config.expand-env or PIKO_CONFIG_EXPAND_ENV=true \
              to expand it"
         ))
     };
-    scalars(file, |text| reference_in(text).is_some()).into_iter().take(MOST).filter_map(say).collect()
+    scalars(file, |text| reference_in(text).is_some())
+        .into_iter()
+        .take(MAX_REPORTED)
+        .filter_map(describe)
+        .collect()
 }
 
 /// Returns the strings of a file that `wanted` accepts, with their keys.
@@ -116,35 +120,37 @@ mod tests {
     }
 
     #[test]
-    fn a_reference_that_is_not_filled_in_is_told_and_one_in_a_comment_is_not() {
+    fn reports_unexpanded_references_except_in_comments() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("server.yaml");
         std::fs::write(&path, "# ${PIKO_TEST_NONE}\nkeys:\n  - key: ${PIKO_TEST_NONE}\n    more: 1\n")
             .unwrap();
         let [written, expanded] =
             [false, true].map(|expand| File::parse::<Any>(&path, &Context::new::<Any>(expand)).unwrap());
-        let (as_written, nowhere) = (unfilled(&written), unset(&expanded));
+        let (as_written, missing) = (unexpanded(&written), unset(&expanded));
         assert!(
             as_written.len() == 1 && as_written[0].contains(":3:5: keys[0].key: ${PIKO_TEST_NONE} is not")
         );
         assert!(
-            nowhere.len() == 1 && nowhere[0].to_string().contains(":3:5: keys[0].key: ${PIKO_TEST_NONE}: ")
+            missing.len() == 1 && missing[0].to_string().contains(":3:5: keys[0].key: ${PIKO_TEST_NONE}: ")
         );
-        assert!(unfilled(&expanded).is_empty() && unset(&written).is_empty());
+        assert!(unexpanded(&expanded).is_empty() && unset(&written).is_empty());
     }
 
     /// Without `client_cas`, a node would not require client certificates.
     #[test]
-    fn a_door_is_not_left_open_for_want_of_a_variable() {
+    fn unset_variable_cannot_disable_access_control() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("server.yaml");
-        let opens = |text: &str| {
+        let affects_access = |text: &str| {
             std::fs::write(&path, text).unwrap();
             unset(&File::parse::<Any>(&path, &Context::new::<Any>(true)).unwrap())
                 .iter()
-                .any(|unset| unset.opens)
+                .any(|unset| unset.affects_access)
         };
-        assert!(opens("proxy: {tls: {client_cas: '${PIKO_TEST_NONE}'}}"));
-        assert!(!opens("proxy: {tls: {client_cas: '${PIKO_TEST_NONE:}'}, url: '${PIKO_TEST_NONE}'}"));
+        assert!(affects_access("proxy: {tls: {client_cas: '${PIKO_TEST_NONE}'}}"));
+        assert!(!affects_access(
+            "proxy: {tls: {client_cas: '${PIKO_TEST_NONE:}'}, url: '${PIKO_TEST_NONE}'}"
+        ));
     }
 }

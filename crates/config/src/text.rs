@@ -9,8 +9,8 @@ use serde_yaml::Value;
 use crate::error::ConfigError;
 use crate::input::limits::{Budget, Exceeded, MAX_BYTES};
 use crate::input::yaml;
-use crate::line_index::{Lines, Place};
-use crate::messages::{without_location, written_twice};
+use crate::line_index::{LineIndex, Position};
+use crate::messages::{duplicate_key, without_location};
 
 /// Reads a YAML file within the input limits, merge keys expanded.
 ///
@@ -33,32 +33,32 @@ pub(crate) fn read_within(path: &Path, budget: &Budget) -> Result<String, Config
 }
 
 pub(crate) fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, ConfigError> {
-    let wrong = |at, message| ConfigError::File { path: path.into(), at, message };
+    let file_error = |at, message| ConfigError::File { path: path.into(), at, message };
     let mut root = yaml::parse(text, budget).map_err(|e| match e {
-        yaml::Error::Limit(limit, at) => wrong(at, limit.to_string()),
+        yaml::Error::Limit(limit, at) => file_error(at, limit.to_string()),
         yaml::Error::Syntax(e) => {
-            let (message, at) = (without_location(&e), yaml::place_of(&e));
-            if let Some(key) = written_twice(&message) {
+            let (message, at) = (without_location(&e), yaml::position_of(&e));
+            if let Some(key) = duplicate_key(&message) {
                 // The parser only reports where the mapping begins.
-                let at = Lines::of(text).duplicate(&key).or(at);
-                return wrong(at, format!("{key}: is written twice; remove one of the two"));
+                let at = LineIndex::of(text).duplicate(&key).or(at);
+                return file_error(at, format!("{key}: is written twice; remove one of the two"));
             }
             let mut message = format!("not valid YAML: {message}{}", hint(text, at));
             if path.extension().is_some_and(|name| name == "toml") {
                 message += "; Piko's configuration is YAML (`piko migrate` translates frp's TOML)";
             }
-            wrong(at, message)
+            file_error(at, message)
         }
     })?;
     yaml::merge(&mut root, "").map_err(|key| {
         let message = format!("{key}: expected an alias of a mapping, such as `<<: *web` for `&web`");
-        wrong(Lines::of(text).nearest(&key), message)
+        file_error(LineIndex::of(text).nearest(&key), message)
     })?;
     Ok(root)
 }
 
 /// A hint for common syntax errors that the parser's message does not explain.
-fn hint(text: &str, at: Option<Place>) -> &'static str {
+fn hint(text: &str, at: Option<Position>) -> &'static str {
     let line = at.and_then(|at| text.lines().nth(at.line.checked_sub(1)?)).unwrap_or_default();
     let value = line.split_once(": ").map_or_else(|| line.trim_start_matches([' ', '-']), |(_, value)| value);
     if line.trim_start_matches(' ').starts_with('\t') {

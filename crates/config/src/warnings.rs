@@ -9,7 +9,7 @@ use crate::compat::removed;
 use crate::document::{self, Document};
 use crate::flags::Flags;
 use crate::keys::{self, Key};
-use crate::positions::Places;
+use crate::positions::Positions;
 use crate::terminal::escape;
 use crate::{effective, expand, references};
 
@@ -18,7 +18,7 @@ const ALWAYS_KNOWN: [&str; 3] = ["PIKO_CONFIG_PATH", "PIKO_CONFIG_EXPAND_ENV", D
 /// The variable that allows debuggers and core dumps (see the binary's `src/memory.rs`).
 pub const DUMPABLE: &str = "PIKO_DUMPABLE";
 /// Keys under `PORT.auth` that enable token authentication.
-const LOCKS: [&str; 4] = ["hmac_secret_key", "rsa_public_key", "ecdsa_public_key", "jwks.endpoint"];
+const AUTH_KEYS: [&str; 4] = ["hmac_secret_key", "rsa_public_key", "ecdsa_public_key", "jwks.endpoint"];
 /// Suffixes of keys that name a file containing a secret.
 const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.client.key"];
 
@@ -36,22 +36,22 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     let keys = keys::of::<T>();
     let json = serde_json::to_value(config).unwrap_or(Json::Null);
     let document = flags.path().and_then(|path| document::parse::<T>(Path::new(&path), flags.expands()).ok());
-    let places = document.as_ref().map(Document::places);
-    let mut all = in_arguments(flags, &json, &keys);
-    all.extend(of_config(config, &json, places.as_ref()));
+    let positions = document.as_ref().map(Document::positions);
+    let mut all = secrets_in_arguments(flags, &json, &keys);
+    all.extend(config_warnings(config, &json, positions.as_ref()));
     let variables: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
         .collect();
     let by_reference = |key: &Key| {
-        let places = places.as_ref()?;
-        let spot = places.find(&key.path).filter(|spot| spot.is_there)?;
-        let text = keys::lookup(&spot.source.root, &spot.key)?.as_str()?;
-        expand::is_marked(text).then(|| places.show(&key.path))?
+        let positions = positions.as_ref()?;
+        let resolved = positions.find(&key.path).filter(|resolved| resolved.is_present)?;
+        let text = keys::lookup(&resolved.source.root, &resolved.key)?.as_str()?;
+        expand::is_marked(text).then(|| positions.show(&key.path))?
     };
     let origin = |key: &Key| effective::origin(flags, None, key).or_else(|| by_reference(key));
-    all.extend(left_open(&json, &keys, origin));
+    all.extend(empty_auth_keys(&json, &keys, origin));
     let files = || document.iter().flat_map(|document| &document.files);
-    all.extend(files().flat_map(|file| references::notes(file, flags.expands())));
+    all.extend(files().flat_map(|file| references::warnings(file, flags.expands())));
     let references = files().flat_map(|file| &file.references);
     let named: Vec<&str> = references.map(|reference| reference.name.as_str()).collect();
     all.extend(unknown_variables(&variables, known, &named));
@@ -76,25 +76,26 @@ fn removed_overrides<T: ConfigSpec>(flags: &Flags<T>) -> Vec<String> {
 }
 
 /// Returns the warnings that do not depend on flags or the environment.
-pub(crate) fn file_warnings<T: ConfigSpec>(places: &Places, config: &T) -> Vec<String> {
-    of_config(config, &serde_json::to_value(config).unwrap_or(Json::Null), Some(places))
+pub(crate) fn file_warnings<T: ConfigSpec>(positions: &Positions, config: &T) -> Vec<String> {
+    config_warnings(config, &serde_json::to_value(config).unwrap_or(Json::Null), Some(positions))
 }
 
-fn of_config<T: ConfigSpec>(config: &T, json: &Json, places: Option<&Places>) -> Vec<String> {
+fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Positions>) -> Vec<String> {
     let mut all = Vec::new();
     // Plugins define the meaning of their own keys.
     let names_file = |key: &str, _: &str| {
         SECRET_FILES.iter().any(|end| key.ends_with(end)) && !key.starts_with("plugins[")
     };
     for (key, path) in keys::strings(json, &names_file) {
-        all.extend(open_to_all(Path::new(path)).map(|cure| format!("{key}: {cure}")));
+        all.extend(world_readable(Path::new(path)).map(|hint| format!("{key}: {hint}")));
     }
-    if let Some(places) = places {
+    if let Some(positions) = positions {
         for (key, _) in &keys::strings(json, &|_, text| text == Secret::SHOWN) {
-            let Some(spot) = places.find(key).filter(|spot| spot.is_there) else { continue };
-            let value = keys::lookup(&spot.source.root, &spot.key).and_then(serde_yaml::Value::as_str);
+            let Some(resolved) = positions.find(key).filter(|resolved| resolved.is_present) else { continue };
+            let value =
+                keys::lookup(&resolved.source.root, &resolved.key).and_then(serde_yaml::Value::as_str);
             if value.is_some_and(|text| !expand::is_marked(text)) {
-                all.extend(open_to_all(&spot.source.path).map(|cure| format!("{key}: {cure}")));
+                all.extend(world_readable(&resolved.source.path).map(|hint| format!("{key}: {hint}")));
             }
         }
     }
@@ -103,37 +104,37 @@ fn of_config<T: ConfigSpec>(config: &T, json: &Json, places: Option<&Places>) ->
 }
 
 /// Warns about secrets on the command line, which every local user can read.
-fn in_arguments<T: ConfigSpec>(flags: &Flags<T>, json: &Json, keys: &[Key]) -> Vec<String> {
+fn secrets_in_arguments<T: ConfigSpec>(flags: &Flags<T>, json: &Json, keys: &[Key]) -> Vec<String> {
     let typed = keys.iter().filter(|key| !flags.values(key).is_empty());
     let pointer = |key: &Key| format!("/{}", key.path.replace('.', "/"));
     let secret = typed.filter(|key| json.pointer(&pointer(key)).is_some_and(is_secret));
-    let say = |key: &Key| {
+    let describe = |key: &Key| {
         format!(
             "--{}: every user of this machine can read arguments; use {} or a file instead",
             key.flag(),
             key.env_names(&[]).join("")
         )
     };
-    secret.map(say).collect()
+    secret.map(describe).collect()
 }
 
 /// Warns about auth keys that a flag or variable sets to an empty value, which leaves the port unauthenticated.
-fn left_open(json: &Json, keys: &[Key], origin: impl Fn(&Key) -> Option<String>) -> Vec<String> {
+fn empty_auth_keys(json: &Json, keys: &[Key], origin: impl Fn(&Key) -> Option<String>) -> Vec<String> {
     let given =
         |path: &str| json.pointer(&format!("/{}", path.replace('.', "/"))).is_some_and(|value| value != "");
-    let say = |key: &Key| {
+    let describe = |key: &Key| {
         let (port, name) = key.path.split_once(".auth.")?;
-        let is_open =
-            LOCKS.contains(&name) && !LOCKS.iter().any(|lock| given(&format!("{port}.auth.{lock}")));
+        let is_open = AUTH_KEYS.contains(&name)
+            && !AUTH_KEYS.iter().any(|auth_key| given(&format!("{port}.auth.{auth_key}")));
         let origin = origin(key).filter(|_| is_open)?;
         Some(format!("{}: is empty ({origin}), so the {port} port does not require a token", key.path))
     };
-    keys.iter().filter_map(say).collect()
+    keys.iter().filter_map(describe).collect()
 }
 
 /// Returns a warning if the file exists and is world-readable.
 #[cfg(unix)]
-fn open_to_all(path: &Path) -> Option<String> {
+fn world_readable(path: &Path) -> Option<String> {
     use std::os::unix::fs::MetadataExt as _;
     let meta = std::fs::metadata(path).ok()?;
     let path = path.display();
@@ -143,7 +144,7 @@ fn open_to_all(path: &Path) -> Option<String> {
 
 /// Not checked on Windows, where files inherit the ACL of their directory.
 #[cfg(not(unix))]
-fn open_to_all(_: &Path) -> Option<String> {
+fn world_readable(_: &Path) -> Option<String> {
     None
 }
 
@@ -156,7 +157,7 @@ fn unknown_variables(variables: &[(String, String)], known: &[String], named: &[
         .filter(|name| !known.iter().any(|known| known == name) && !named.contains(name))
         .collect();
     unknown.sort_unstable();
-    let say = |name: &str| {
+    let describe = |name: &str| {
         let near = |known: &&String| strsim::jaro_winkler(known, name);
         let nearest = known.iter().max_by(|a, b| near(a).total_cmp(&near(b)));
         match nearest {
@@ -166,7 +167,7 @@ fn unknown_variables(variables: &[(String, String)], known: &[String], named: &[
             _ => format!("{name}: unknown variable, ignored"),
         }
     };
-    unknown.into_iter().map(say).collect()
+    unknown.into_iter().map(describe).collect()
 }
 
 /// Whether Kubernetes or Docker injected this variable to describe a service named `piko`.
@@ -189,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_variable_that_means_nothing_is_named_with_what_may_have_been_meant() {
+    fn unknown_variable_warns_with_a_suggestion() {
         let known = ["PIKO_CONNECT_TOKEN", "PIKO_PROXY_BIND_ADDR"].map(str::to_owned);
         let set = [
             ("PIKO_CONNECT_TOKEN", "x"),
@@ -203,15 +204,17 @@ mod tests {
             ("PATH", "/bin"),
         ];
         let set = set.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let said = unknown_variables(&set, &known, &["PIKO_IN_THE_FILE"]);
-        assert_eq!(said.len(), 2, "{said:?}");
-        assert!(said[0].starts_with("PIKO_CONECT_TOKEN: ") && said[0].ends_with("PIKO_CONNECT_TOKEN?"));
-        assert!(said[1].starts_with("PIKO_ZZZ: ") && !said[1].contains("mean PIKO"), "{said:?}");
-        assert!(!said.concat().contains("hunter2"));
+        let warnings = unknown_variables(&set, &known, &["PIKO_IN_THE_FILE"]);
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert!(
+            warnings[0].starts_with("PIKO_CONECT_TOKEN: ") && warnings[0].ends_with("PIKO_CONNECT_TOKEN?")
+        );
+        assert!(warnings[1].starts_with("PIKO_ZZZ: ") && !warnings[1].contains("mean PIKO"), "{warnings:?}");
+        assert!(!warnings.concat().contains("hunter2"));
     }
 
     #[test]
-    fn a_port_that_an_empty_key_leaves_open_is_named() {
+    fn empty_auth_key_warns() {
         let key = |path: &str| Key {
             path: path.into(),
             help: String::new(),
@@ -225,24 +228,24 @@ mod tests {
             "admin": { "auth": { "hmac_secret_key": "", "audience": "" } },
             "proxy": { "auth": { "hmac_secret_key": "", "jwks": { "endpoint": "https://x" } } },
         });
-        let said = left_open(&json, &keys, |_| Some("PIKO_X".into()));
+        let warnings = empty_auth_keys(&json, &keys, |_| Some("PIKO_X".into()));
         assert_eq!(
-            said,
+            warnings,
             ["admin.auth.hmac_secret_key: is empty (PIKO_X), so the admin port does not require a token"]
         );
-        assert!(left_open(&json, &keys, |_| None).is_empty(), "an empty default needs no warning");
+        assert!(empty_auth_keys(&json, &keys, |_| None).is_empty(), "an empty default needs no warning");
     }
 
     #[test]
-    fn a_secret_that_all_may_read_is_named_with_the_cure() {
+    fn world_readable_secret_warns_with_a_hint() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mode = |mode| {
             std::fs::set_permissions(file.path(), std::fs::Permissions::from_mode(mode)).unwrap();
-            open_to_all(file.path())
+            world_readable(file.path())
         };
         assert!(mode(0o644).unwrap().ends_with(&format!("chmod o= {}", file.path().display())));
         assert_eq!(mode(0o640), None);
         assert_eq!(mode(0o600), None);
-        assert_eq!(open_to_all(Path::new("/does/not/exist")), None);
+        assert_eq!(world_readable(Path::new("/does/not/exist")), None);
     }
 }

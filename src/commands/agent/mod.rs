@@ -111,7 +111,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let flags = match &args.command {
         None => args.flags,
         Some(Command::Http(HttpArgs { flags, .. }) | Command::Tcp { flags, .. } | Command::Start(flags)) => {
-            flags.and_around(&args.flags)
+            flags.with_parent(&args.flags)
         }
     };
     let mut config = process::load(&flags)?;

@@ -9,14 +9,14 @@ use serde_yaml::{Mapping, Value};
 
 use crate::compat::aliases::{self, Alias};
 use crate::compat::{removed, switches};
-use crate::error::{ConfigError, shown};
+use crate::error::{ConfigError, position_suffix};
 use crate::expand::{self, Reference};
 use crate::foreign::Tool;
 use crate::input::limits::Budget;
 use crate::input::yaml;
-use crate::line_index::{Lines, Place};
+use crate::line_index::{LineIndex, Position};
 use crate::typed::{deserialize, scalars};
-use crate::{keys, text, messages};
+use crate::{keys, messages, text};
 
 /// State shared by the files of one configuration.
 pub(crate) struct Context {
@@ -35,7 +35,7 @@ impl Context {
 pub(crate) struct File {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
-    pub(crate) lines: Lines,
+    pub(crate) lines: LineIndex,
     pub(crate) root: Value,
     /// The same tree with numbers in place of references.
     pub(crate) plain: Option<Value>,
@@ -51,10 +51,13 @@ impl File {
     pub(crate) fn parse<T: ConfigSpec>(path: &Path, context: &Context) -> Result<File, ConfigError> {
         let path = &expand_home(path).into_owned();
         let mut text = text::read_within(path, &context.budget)?;
-        let wrong = |at, message| ConfigError::File { path: path.clone(), at, message };
+        let file_error = |at, message| ConfigError::File { path: path.clone(), at, message };
         let foreign = |tool: Tool| {
             let (name, path) = (tool.name(), path.display());
-            wrong(None, format!("this is a configuration file for {name}; `piko migrate {path}` translates it"))
+            file_error(
+                None,
+                format!("this is a configuration file for {name}; `piko migrate {path}` translates it"),
+            )
         };
         if let Some(tool) = Tool::of_text(&text) {
             return Err(foreign(tool));
@@ -68,23 +71,24 @@ impl File {
             root = Value::Mapping(Mapping::new());
         }
         if !root.is_mapping() {
-            return Err(wrong(
-                Some(Place { line: 1, column: 1 }),
+            return Err(file_error(
+                Some(Position { line: 1, column: 1 }),
                 "expected keys and values, such as `proxy: {bind_addr: \":8000\"}`".into(),
             ));
         }
         if let Some(tool) = Tool::of(&root) {
             return Err(foreign(tool));
         }
-        let lines = Lines::of(&text);
-        let position = |key: &str| format!("{}{}", path.display(), shown(lines.nearest(key).as_ref()));
+        let lines = LineIndex::of(&text);
+        let position =
+            |key: &str| format!("{}{}", path.display(), position_suffix(lines.nearest(key).as_ref()));
         let renamed = aliases::rename(&mut root, T::ALIASES, &references).map_err(|(old, current)| {
             let other = format!("{current} ({})", position(current));
-            wrong(lines.nearest(old), format!("{old}: {}", aliases::conflict(&other)))
+            file_error(lines.nearest(old), format!("{old}: {}", aliases::conflict(&other)))
         })?;
         let mut ignored = removed::take::<T>(&mut root);
         switches::translate(&mut root, &context.schema, "", &mut ignored)
-            .map_err(|e| wrong(lines.nearest(&e.key), format!("{}: {}", e.key, e.message)))?;
+            .map_err(|e| file_error(lines.nearest(&e.key), format!("{}: {}", e.key, e.message)))?;
         scalars::coerce(&mut root, &context.schema);
         let warnings = ignored.iter().map(|(key, why)| format!("{}: {key}: {why}", position(key))).collect();
         let plain = unquoted::<T>(&text, &references);
@@ -92,23 +96,28 @@ impl File {
     }
 
     /// The first unknown key, or value that its type rejects.
-    pub(crate) fn mistyped<T: ConfigSpec>(&self) -> Option<ConfigError> {
+    pub(crate) fn first_type_error<T: ConfigSpec>(&self) -> Option<ConfigError> {
         let e = deserialize::from_value::<T>(&self.root, None).err()?;
         let key = messages::key_of(&e);
         let message = messages::explain::<T>(&e);
-        Some(ConfigError::File { path: self.path.clone(), at: self.place_of_type_error::<T>(&key), message })
+        Some(ConfigError::File {
+            path: self.path.clone(),
+            at: self.position_of_type_error::<T>(&key),
+            message,
+        })
     }
 
-    fn place_of_type_error<T: ConfigSpec>(&self, key: &str) -> Option<Place> {
+    fn position_of_type_error<T: ConfigSpec>(&self, key: &str) -> Option<Position> {
         // The parser knows positions inside `{…}`, provided that the text as written fails at the same key.
         let e = self.references.is_empty().then(|| serde_yaml::from_str::<T>(&self.text).err()).flatten();
-        let exact =
-            e.filter(|e| messages::key_of(&messages::type_error(e)) == key).and_then(|e| yaml::place_of(&e));
-        exact.or_else(|| self.place(key))
+        let exact = e
+            .filter(|e| messages::key_of(&messages::type_error(e)) == key)
+            .and_then(|e| yaml::position_of(&e));
+        exact.or_else(|| self.position(key))
     }
 
     /// The position of a key under the spelling that the file uses, or of the section that should hold it.
-    pub(crate) fn place(&self, key: &str) -> Option<Place> {
+    pub(crate) fn position(&self, key: &str) -> Option<Position> {
         self.lines.nearest_spelling(key, &self.renamed)
     }
 }

@@ -36,10 +36,14 @@ fn read(text: impl AsRef<[u8]>) -> Result<Root, Vec<String>> {
     std::fs::write(file.path(), text).unwrap();
     let start = format!("config: {}:", file.path().display());
     let checked = check_all::<Root>(file.path(), true);
-    let told = checked.mistakes.iter().map(|mistake| mistake.to_string().replacen(&start, "", 1));
-    let told: Vec<_> = told.collect();
-    assert_eq!(check_file::<Root>(file.path(), true).is_ok(), told.is_empty(), "startup must agree with the check: {told:?}");
-    if told.is_empty() { Ok(checked.config.unwrap()) } else { Err(told) }
+    let errors = checked.errors.iter().map(|error| error.to_string().replacen(&start, "", 1));
+    let errors: Vec<_> = errors.collect();
+    assert_eq!(
+        check_file::<Root>(file.path(), true).is_ok(),
+        errors.is_empty(),
+        "startup must agree with the check: {errors:?}"
+    );
+    if errors.is_empty() { Ok(checked.config.unwrap()) } else { Err(errors) }
 }
 
 fn item(name: &str, port: u16, limits: &[u32]) -> Item {
@@ -58,7 +62,7 @@ items:
 ";
 
 #[test]
-fn anchors_and_merge_keys_stand_for_what_they_name() {
+fn expands_anchors_and_merge_keys() {
     let items = [
         item("web", 80, &[1, 2]),
         item("more", 80, &[1, 2]),
@@ -70,35 +74,35 @@ fn anchors_and_merge_keys_stand_for_what_they_name() {
 }
 
 #[test]
-fn mistakes_beside_merge_keys_have_their_lines() {
-    let told = |from: &str, to: &str| read(MERGED.replace(from, to)).unwrap_err();
-    assert_eq!(told("name: last", "nmae: last"), ["7:5: items[3].nmae: unknown key; did you mean `name`?"]);
-    assert_eq!(told("    name: more", "    name: bad")[0], "5:5: items[1].name: is bad");
-    let wrong = "4:5: items[1].<<: expected an alias of a mapping, such as `<<: *web` for `&web`";
-    assert_eq!(told("<<: *web", "<<: web"), [wrong]);
-    assert!(told("<<: *web", "<<: *wbe")[0].starts_with("4:9: not valid YAML: unknown anchor"));
+fn errors_near_merge_keys_have_positions() {
+    let errors = |from: &str, to: &str| read(MERGED.replace(from, to)).unwrap_err();
+    assert_eq!(errors("name: last", "nmae: last"), ["7:5: items[3].nmae: unknown key; did you mean `name`?"]);
+    assert_eq!(errors("    name: more", "    name: bad")[0], "5:5: items[1].name: is bad");
+    let expected = "4:5: items[1].<<: expected an alias of a mapping, such as `<<: *web` for `&web`";
+    assert_eq!(errors("<<: *web", "<<: web"), [expected]);
+    assert!(errors("<<: *web", "<<: *wbe")[0].starts_with("4:9: not valid YAML: unknown anchor"));
 }
 
 #[test]
-fn a_file_says_the_same_however_it_was_saved() {
+fn ignores_line_endings_and_byte_order_mark() {
     let windows = format!("\u{FEFF}level: high\n{MERGED}").replace('\n', "\r\n");
     assert_eq!(read(&windows).unwrap(), Root { level: "high".into(), ..read(MERGED).unwrap() });
-    let told = read(windows.replace("name: last", "name: bad")).unwrap_err();
-    assert_eq!(told, ["8:5: items[3].name: is bad"]);
+    let errors = read(windows.replace("name: last", "name: bad")).unwrap_err();
+    assert_eq!(errors, ["8:5: items[3].name: is bad"]);
     for empty in ["", "\u{FEFF}", "\r\n", "# nothing\n", "---\n", "{}\n"] {
         assert_eq!(read(empty).unwrap(), Root::default(), "{empty:?}");
     }
 }
 
 #[test]
-fn a_large_file_is_read_while_one_waits() {
+fn large_file_is_checked_quickly() {
     let mut text = String::from("items:\n");
     while text.len() < 1 << 20 {
         text.push_str("  - name: web-${PIKO_TEST_NONE}\n    port: ${PIKO_TEST_PORT:80}\n");
     }
     let line = text.lines().count() + 2;
-    let told = read(text + "  - name: x\n    port: many\n").unwrap_err();
-    assert!(told[0].starts_with(&format!("{line}:5: items[")), "{told:?}");
+    let errors = read(text + "  - name: x\n    port: many\n").unwrap_err();
+    assert!(errors[0].starts_with(&format!("{line}:5: items[")), "{errors:?}");
 }
 
 #[test]

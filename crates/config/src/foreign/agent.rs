@@ -8,9 +8,9 @@ use serde_yaml::{Mapping, Value};
 
 use super::frp_template;
 use crate::input::limits::MAX_BYTES;
+use crate::messages;
 use crate::terminal::escape;
 use crate::typed::deserialize;
-use crate::messages;
 
 /// An unknown key that lists the lost protections. No agent starts until someone removes it.
 const GUARDED: &str = "remove_once_guarded";
@@ -24,7 +24,7 @@ pub struct Translation {
     /// The agent's file. It includes the secrets that were translated.
     pub yaml: String,
     /// Harmless differences, and services that are not published.
-    pub left_out: Vec<String>,
+    pub omitted: Vec<String>,
     /// Lost protections. The file names them too, and no agent starts with it.
     pub kept: Vec<String>,
     /// Other reasons why the file cannot be used as it is.
@@ -176,7 +176,7 @@ impl Agent {
         self.notes.push("connect.url: write where the nodes' upstream port is".into());
         Translation {
             yaml: frp_template::to_references(serde_yaml::to_string(&root).unwrap_or_default()),
-            left_out: self.notes.iter().map(shown).collect(),
+            omitted: self.notes.iter().map(shown).collect(),
             kept: self.protections.iter().map(|(key, why)| shown(&format!("{key} {why}; {hint}"))).collect(),
             errors: errors.iter().map(shown).collect(),
         }

@@ -15,7 +15,7 @@ use serde_yaml::Value;
 
 use crate::error::ConfigError;
 use crate::input::limits::{self, Budget, MAX_BYTES};
-use crate::line_index::Place;
+use crate::line_index::Position;
 use crate::text;
 pub use agent::Translation;
 use agent::{Agent, MAX_LISTENERS};
@@ -81,12 +81,12 @@ fn has_frp_key(text: &str, separator: char) -> bool {
 /// # Errors
 /// If it cannot be read or parsed, exceeds a limit, or configures frp's server.
 pub fn translated<T: ConfigSpec>(path: &Path) -> Result<Option<(Tool, Translation)>, ConfigError> {
-    let wrong =
+    let file_error =
         |message: &str| ConfigError::File { path: path.to_owned(), at: None, message: message.into() };
     let root = parse(path)?;
     let Some(tool) = Tool::of(&root) else { return Ok(None) };
     if ["bindPort", "bind_port"].iter().any(|key| root.get(key).is_some()) {
-        return Err(wrong(
+        return Err(file_error(
             "this is the configuration of frps. `piko server` takes its place and needs no file to begin with; \
              docs/migrate-from-others.md has the keys",
         ));
@@ -98,7 +98,7 @@ pub fn translated<T: ConfigSpec>(path: &Path) -> Result<Option<(Tool, Translatio
         Tool::Cloudflared => cloudflared::translate(&root, &mut agent),
     }
     if agent.is_full() {
-        return Err(wrong(&format!(
+        return Err(file_error(&format!(
             "the result exceeds an agent's limit of {MAX_LISTENERS} listeners or {} MiB; split the file",
             MAX_BYTES >> 20
         )));
@@ -109,9 +109,9 @@ pub fn translated<T: ConfigSpec>(path: &Path) -> Result<Option<(Tool, Translatio
 fn parse(path: &Path) -> Result<Value, ConfigError> {
     let budget = Budget::default();
     let mut text = text::read_within(path, &budget)?;
-    let wrong = |line: Option<usize>, message: String| ConfigError::File {
+    let file_error = |line: Option<usize>, message: String| ConfigError::File {
         path: path.to_owned(),
-        at: line.map(|line| Place { line, column: 1 }),
+        at: line.map(|line| Position { line, column: 1 }),
         message,
     };
     let extension = path.extension().unwrap_or_default();
@@ -121,19 +121,19 @@ fn parse(path: &Path) -> Result<Value, ConfigError> {
         text = frp_template::mark(&text, is_toml).map_err(|line| {
             let message =
                 "only templates like {{ .Envs.NAME }} are translated; write out what frp renders here";
-            wrong(Some(line), message.into())
+            file_error(Some(line), message.into())
         })?;
     }
     if !is_ini && !is_toml {
         return text::parse_yaml(path, &text, &budget);
     }
-    limits::check_tokens(&text).map_err(|limit| wrong(None, limit.to_string()))?;
+    limits::check_tokens(&text).map_err(|limit| file_error(None, limit.to_string()))?;
     if is_ini {
-        return frp_ini::read(&text).map_err(|e| wrong(None, format!("not valid INI: {e}")));
+        return frp_ini::read(&text).map_err(|e| file_error(None, format!("not valid INI: {e}")));
     }
     toml::from_str(&text).map_err(|e| {
         let line = e.span().map(|at| text[..at.start].matches('\n').count() + 1);
-        wrong(line, format!("not valid TOML: {}", e.message()))
+        file_error(line, format!("not valid TOML: {}", e.message()))
     })
 }
 

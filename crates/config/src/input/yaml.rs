@@ -11,7 +11,7 @@ use serde_yaml::{Mapping, Value};
 
 use super::limits::{self, Budget, Exceeded, MAX_DEPTH, MAX_KEYS};
 use crate::keys::below;
-use crate::line_index::Place;
+use crate::line_index::Position;
 
 /// Tag of a number or boolean that would print differently than it was written: `1.10`, `0x1F`, `True`.
 const LITERAL: &str = "piko-literal";
@@ -23,17 +23,17 @@ const MERGE: &str = "<<";
 #[derive(Debug)]
 pub(crate) enum Error {
     Syntax(serde_yaml::Error),
-    Limit(Exceeded, Option<Place>),
+    Limit(Exceeded, Option<Position>),
 }
 
 /// Parses one document. Mapping keys are always strings. See [`literal`] for scalars.
 pub(crate) fn parse(text: &str, budget: &Budget) -> Result<Value, Error> {
-    limits::prescan(text).map_err(|(line, limit)| Error::Limit(limit, Some(Place { line, column: 1 })))?;
+    limits::prescan(text).map_err(|(line, limit)| Error::Limit(limit, Some(Position { line, column: 1 })))?;
     let exceeded = Cell::new(None);
     let builder = Builder { budget, exceeded: &exceeded, depth: 0 };
     let mut root =
         builder.deserialize(serde_yaml::Deserializer::from_str(text)).map_err(|e| match exceeded.get() {
-            Some(limit) => Error::Limit(limit, place_of(&e)),
+            Some(limit) => Error::Limit(limit, position_of(&e)),
             None if e.to_string().starts_with("repetition limit") => Error::Limit(Exceeded::Values, None),
             None => Error::Syntax(e),
         })?;
@@ -41,8 +41,8 @@ pub(crate) fn parse(text: &str, budget: &Budget) -> Result<Value, Error> {
     Ok(root)
 }
 
-pub(crate) fn place_of(e: &serde_yaml::Error) -> Option<Place> {
-    e.location().map(|at| Place { line: at.line(), column: at.column() })
+pub(crate) fn position_of(e: &serde_yaml::Error) -> Option<Position> {
+    e.location().map(|at| Position { line: at.line(), column: at.column() })
 }
 
 /// The source text of a number or boolean that [`parse`] left for the caller to interpret: as a name or a password,

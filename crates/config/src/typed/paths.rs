@@ -26,7 +26,7 @@ pub(crate) fn resolve(written: &str, file: Option<&Path>) -> PathBuf {
         return path.to_owned();
     }
     let home = expand_home(path).into_owned();
-    let beside = file.and_then(Path::parent).map(|folder| folder.join(&home));
+    let beside = file.and_then(Path::parent).map(|dir| dir.join(&home));
     beside.filter(|beside| beside.exists()).unwrap_or(home)
 }
 
