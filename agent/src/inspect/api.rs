@@ -1,18 +1,18 @@
-//! The inspector's port: its routes, and the page that uses them. What only shows something is `reading.rs`.
+//! The inspector's HTTP server: its routes and its web page. Read-only queries are in `reading.rs`.
 //!
-//! | Route | What it is |
+//! | Route | Purpose |
 //! |---|---|
 //! | `GET /`, `/inspect.js`, `/message.js`, `/inspect.css`, `/base.js`, `/base.css` | the page |
-//! | `GET /api/requests?FILTER` | a list, the newest first |
-//! | `GET /api/requests/ID` | one, whole |
-//! | `GET /api/requests/ID/request`, `…/response` | its body alone; packed as it came, where the asker can open that |
-//! | `GET /api/requests/ID/curl` | as a command |
-//! | `GET /api/requests/ID/diff/OTHER` | how two differ |
-//! | `POST /api/requests/ID/replay` | once more, with what the JSON changes |
-//! | `DELETE /api/requests` | forget all |
-//! | `GET /api/har?FILTER` | as an HTTP Archive |
-//! | `GET /api/news?after=VERSION` | waits until there is something new |
-//! | `GET /api/token` | what a write has to carry |
+//! | `GET /api/requests?FILTER` | list exchanges, newest first |
+//! | `GET /api/requests/ID` | one exchange in full |
+//! | `GET /api/requests/ID/request`, `…/response` | the raw body, with its encoding if the client accepts it |
+//! | `GET /api/requests/ID/curl` | export as a curl command |
+//! | `GET /api/requests/ID/diff/OTHER` | compare two exchanges |
+//! | `POST /api/requests/ID/replay` | replay, with the edits in the JSON body |
+//! | `DELETE /api/requests` | delete all exchanges |
+//! | `GET /api/har?FILTER` | export as an HTTP Archive |
+//! | `GET /api/news?after=VERSION` | long poll for changes |
+//! | `GET /api/token` | the token that writes require |
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -36,23 +36,23 @@ use crate::local_server::LocalServer;
 use crate::service::Services;
 use crate::threads::Threads;
 
-/// The page. It is the same for everybody: what it shows, and its token, its script asks for.
+/// The page is static. Its script fetches the data and the token.
 const PAGE: &str = include_str!("page/index.html");
 const SCRIPT: &str = include_str!("page/inspect.js");
 const MESSAGE: &str = include_str!("page/message.js");
 const STYLE: &str = include_str!("page/inspect.css");
-/// Ports that are tried where the one that is wanted is taken.
+/// Number of following ports to try if the configured one is in use.
 const NEXT: u16 = 16;
-/// Largest body of a request, bytes: an edited one.
+/// Maximum size of a replay edit, in bytes.
 const MAX_EDIT: usize = 4 << 20;
-/// How long one may take to come.
+/// Time limit for receiving a replay edit.
 const EDIT_TIME: Duration = Duration::from_secs(10);
-/// How long an asker waits for news: less than any proxy in between would.
+/// Long-poll timeout, shorter than that of any proxy in between.
 const WAIT: Duration = Duration::from_secs(25);
-/// Codings that browsers open.
+/// Content encodings that browsers can decode.
 const CODINGS: [&str; 5] = ["gzip", "x-gzip", "deflate", "br", "zstd"];
 
-/// What the port answers from.
+/// State shared by the request handlers.
 pub(crate) struct Desk {
     ring: Arc<Ring>,
     services: Services,
@@ -61,10 +61,10 @@ pub(crate) struct Desk {
     token: String,
 }
 
-/// The port, or one of the next, or any: an agent does not stay away for its inspector.
+/// Binds the configured port, else one of the following ports, else any: a busy port must not stop the agent.
 ///
 /// # Errors
-/// If the address is none of this machine's.
+/// If the address is not local.
 pub(crate) fn bind(wanted: SocketAddr) -> std::io::Result<TcpListener> {
     let next = (0..=NEXT).map(|n| wanted.port().saturating_add(n)).chain([0]);
     let mut taken = None;
@@ -77,7 +77,7 @@ pub(crate) fn bind(wanted: SocketAddr) -> std::io::Result<TcpListener> {
     Err(taken.unwrap_or_else(|| std::io::ErrorKind::AddrInUse.into()))
 }
 
-/// Serves the inspector until what it returns is dropped.
+/// Serves the inspector until the returned handle is dropped.
 pub(crate) fn serve(
     listener: TcpListener,
     ring: Arc<Ring>,
@@ -139,9 +139,9 @@ impl Desk {
     }
 
     fn replay(&self, exchange: &Exchange, edit: Edit) -> Result<u64, (StatusCode, String)> {
-        let gone = || (StatusCode::NOT_FOUND, "its endpoint is served no more".to_owned());
+        let gone = || (StatusCode::NOT_FOUND, "the request's endpoint is no longer served".to_owned());
         let service = self.services.get(&exchange.endpoint).cloned().ok_or_else(gone)?;
-        // Where tunnels begin, so that it finds their connections.
+        // Run on the thread where tunnels start, to reuse its pooled connections.
         self.replays.begin(&self.ring, service, (exchange, edit), self.threads.first())
     }
 }
@@ -149,7 +149,7 @@ impl Desk {
 async fn edit(body: Incoming) -> Result<Edit, (StatusCode, String)> {
     let wrong = |words: String| (StatusCode::BAD_REQUEST, words);
     let body = timeout(EDIT_TIME, Limited::new(body, MAX_EDIT).collect()).await;
-    let body = body.map_err(|_| wrong("it took too long".into()))?;
+    let body = body.map_err(|_| wrong("timed out reading the request body".into()))?;
     let body = body.map_err(|e| wrong(e.to_string()))?.to_bytes();
     if body.is_empty() {
         return Ok(Edit::default());
@@ -157,7 +157,8 @@ async fn edit(body: Incoming) -> Result<Edit, (StatusCode, String)> {
     serde_json::from_slice(&body).map_err(|e| wrong(e.to_string()))
 }
 
-/// A body alone. A browser opens what is packed; nothing of it is ever shown or run as what it says it is.
+/// Responds with a raw body, which the browser decompresses. It is served as a download, so it is never rendered or
+/// executed.
 fn body(exchange: &Exchange, request: bool, accepted: &str) -> Response<Full<Bytes>> {
     let answered = exchange.answered.get().map(|answered| &answered.fields);
     let (fields, recording): (_, &Recording) = match request {

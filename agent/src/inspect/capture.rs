@@ -1,7 +1,7 @@
-//! How traffic gets into the ring: a handle for each request, and a tap on each of its bodies.
+//! Traffic capture: a handle for each request and a tap on each of its bodies.
 //!
-//! What is kept of a body is copied: a reference to a chunk would keep the whole buffer that it was read into, and the
-//! ring's limit would be a guess.
+//! Body data is copied. A reference to a chunk would retain its whole read buffer and make the ring's memory accounting
+//! inaccurate.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use super::ring::Ring;
 use crate::client::body::BodyTap;
 use crate::client::request::ServiceRequest;
 
-/// One request that is being kept, until it is over.
+/// Handle to a request being recorded. Dropping it ends the exchange.
 pub(crate) struct RecordedRequest {
     ring: Arc<Ring>,
     exchange: Arc<Exchange>,
 }
 
-/// Which of the two bodies.
+/// The direction of a body.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Way {
     /// To the service.
@@ -33,7 +33,7 @@ pub(crate) enum Way {
 }
 
 impl RecordedRequest {
-    /// What the client asks, before it is addressed to the service.
+    /// Starts recording a request as the client sent it, before it is rewritten for the service.
     pub(crate) fn of(ring: &Arc<Ring>, endpoint: &str, ask: &ServiceRequest) -> Option<RecordedRequest> {
         RecordedRequest::again(ring, endpoint, ask, None)
     }
@@ -68,7 +68,7 @@ impl RecordedRequest {
         self.exchange.id
     }
 
-    /// The head of the answer. Its fields are kept only where there is room.
+    /// Records the response head. Headers are recorded only if memory is available.
     pub(crate) fn answered(&self, status: StatusCode, fields: &HeaderMap) {
         let bytes = weight(fields);
         let room = self.ring.reserve(bytes);
@@ -82,19 +82,19 @@ impl RecordedRequest {
         self.ring.touch();
     }
 
-    /// Has the head of an answer come?
+    /// Whether a response head has been recorded.
     pub(super) fn is_answered(&self) -> bool {
         self.exchange.answered.get().is_some()
     }
 
-    /// The service did not answer: the agent did, or nobody was left to be answered.
+    /// Records a failure: the agent generated the response, or the client went away.
     pub(crate) fn failed(&self, status: StatusCode, code: &'static str) {
-        // One that broke off in its answer keeps the status it began with.
+        // A truncated response keeps its original status.
         let _ = self.exchange.failure.set(code);
         self.answered(status, &HeaderMap::new());
     }
 
-    /// Boxed: a body is moved often, and without an inspector this is only room for a pointer.
+    /// Boxed, because bodies are moved often and should grow by only a pointer when the inspector is disabled.
     pub(crate) fn tap(&self, way: Way) -> Box<Tap> {
         Box::new(Tap { ring: self.ring.clone(), exchange: self.exchange.clone(), way })
     }
@@ -107,7 +107,7 @@ impl Drop for RecordedRequest {
     }
 }
 
-/// Copies what passes, up to the cap of a body.
+/// Copies body data up to the per-body limit.
 pub(crate) struct Tap {
     ring: Arc<Ring>,
     exchange: Arc<Exchange>,
@@ -121,7 +121,7 @@ impl Tap {
             Way::Down => &self.exchange.down,
         };
         recording.size.fetch_add(data.len() as u64, Relaxed);
-        // What is kept is the beginning: after a gap comes nothing more.
+        // Only a contiguous prefix is recorded, so stop after a gap.
         if recording.cut.load(Relaxed) || self.exchange.is_gone() {
             return;
         }
@@ -139,7 +139,7 @@ impl Tap {
         self.ring.touch();
     }
 
-    /// Room for `wanted` more bytes, counted to the byte.
+    /// Reserves space for `wanted` more bytes, with exact accounting.
     fn grow(&self, kept: &mut Vec<u8>, wanted: usize) -> bool {
         let (had, needed) = (kept.capacity(), kept.len() + wanted);
         if needed <= had {
@@ -149,7 +149,7 @@ impl Tap {
         if !self.ring.reserve(capacity - had) {
             return false;
         }
-        // Making room may have cost this very exchange its place.
+        // Reserving may have evicted this exchange itself.
         if self.exchange.is_gone() {
             self.ring.give_back(capacity - had);
             return false;
@@ -169,7 +169,7 @@ impl Tap {
         }
     }
 
-    /// What a frame of a body holds.
+    /// Records the data or trailers of a body frame.
     pub(crate) fn frame(&self, frame: &Frame<Bytes>) {
         if let Some(data) = frame.data_ref() {
             self.take(data);
@@ -190,7 +190,7 @@ impl BodyTap for Tap {
     }
 }
 
-/// A body that is kept as it passes: with `None`, it only passes.
+/// A body that is recorded as it is read, if it has a tap.
 pub(crate) struct TappedBody<B> {
     pub(crate) inner: B,
     pub(crate) tap: Option<Box<Tap>>,

@@ -1,5 +1,5 @@
-//! An exchange as a command for a shell: what it sends is what was sent, but for secrets, the rest of a body that was cut, and
-//! what was said after an upgrade.
+//! Export of an exchange as a curl command. The command reproduces the request, except for secrets, the rest of a
+//! truncated body, and data sent after an upgrade.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -12,7 +12,7 @@ use super::exchange::Exchange;
 use super::redact::Secrets;
 use super::shown;
 
-/// What proxies on the way have added: the next request gets its own.
+/// Headers added by proxies. They are omitted because the new request gets its own.
 const BY_PROXIES: [&str; 6] =
     ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-request-id", "forwarded", "via"];
 
@@ -24,39 +24,39 @@ pub(super) fn command(exchange: &Exchange, secrets: &Secrets) -> String {
     let (kept, size) = (body.len(), exchange.up.size.load(Relaxed));
     let command = with_body(exchange, secrets, body);
     match exchange.up.cut.load(Relaxed) {
-        true => format!("echo 'the body was cut: {kept} of {size} bytes are sent' >&2; {command}"),
+        true => format!("echo 'body truncated: sending {kept} of {size} bytes' >&2; {command}"),
         false => command,
     }
 }
 
 fn with_body(exchange: &Exchange, secrets: &Secrets, body: Vec<u8>) -> String {
     let asked = &exchange.asked;
-    // A URL is taken as it is: no `[a-z]` for many of them, no `/../` taken out.
+    // Send the URL verbatim: no `[a-z]` globbing and no removal of `/../`.
     let mut words = vec!["curl --globoff --path-as-is".to_owned()];
     match asked.method {
         // With a body, curl would make it a POST.
         Method::GET if body.is_empty() => {}
-        // It does not take `--head` and a body.
+        // curl rejects `--head` with a body.
         Method::HEAD if body.is_empty() => words.push("--head".into()),
         _ => words.push(format!("-X {}", quoted(asked.method.as_str()))),
     }
     words.push(quoted(shown::url(exchange, secrets)));
     if !names(&asked.host, &exchange.endpoint) {
-        // The client said it in a header, which no node passes on.
+        // The client named the endpoint in a header, which nodes do not forward.
         words.push(format!("-H {}", quoted(format!("{}: {}", headers::ENDPOINT, exchange.endpoint))));
     }
     if let Some(protocol) = &asked.upgrade {
-        // `Connection` and `Upgrade` are not among the fields: each hop has its own.
+        // `Connection` and `Upgrade` are hop-by-hop, so they are not among the recorded headers.
         let protocol = quoted([b"upgrade: ", protocol.as_bytes()].concat());
         words.push(format!("--http1.1 --no-buffer -H 'connection: upgrade' -H {protocol}"));
     }
     for (name, value) in &asked.fields {
         let name = name.as_str();
         if name == header::ACCEPT_ENCODING.as_str() {
-            // What the client can open, curl may not: it asks for what it opens, and nobody gets bytes for a text.
+            // curl may not support the client's encodings. `--compressed` requests only those it can decode.
             words.push("--compressed".into());
         } else if name != header::HOST.as_str() && !BY_PROXIES.contains(&name) {
-            // curl takes out a header with nothing behind its colon; with `;` it sends one that is empty.
+            // curl drops a header with nothing after the colon; `name;` sends an empty one.
             let value = secrets.field_bytes(name, value);
             let separator: &[u8] = if value.is_empty() { b";" } else { b": " };
             words.push(format!("-H {}", quoted([name.as_bytes(), separator, &value].concat())));
@@ -66,18 +66,18 @@ fn with_body(exchange: &Exchange, secrets: &Secrets, body: Vec<u8>) -> String {
         return words.join(" ");
     }
     if !asked.fields.contains_key(header::CONTENT_TYPE) {
-        // It would say that a form comes.
+        // Otherwise curl would add a form content type.
         words.push("-H 'content-type:'".into());
     }
     match printable(&body) {
-        // Not `--data-binary`, which takes what begins with `@` for the name of a file.
+        // Not `--data-binary`, which treats a leading `@` as a file name.
         Some(text) => format!("{} --data-raw {}", words.join(" "), quoted(text)),
         // An argument cannot hold NUL, and `$(…)` drops trailing newlines.
         None => format!("echo {} | base64 -d | {} --data-binary @-", STANDARD.encode(body), words.join(" ")),
     }
 }
 
-/// Does a host alone lead to an endpoint? One of a wildcard is only known by its host.
+/// Whether the host alone routes to the endpoint. A wildcard endpoint is only reachable by host.
 fn names(host: &str, endpoint: &str) -> bool {
     let start = host.get(..endpoint.len()).filter(|start| start.eq_ignore_ascii_case(endpoint));
     endpoint.starts_with('*') || start.is_some() && host[endpoint.len()..].starts_with('.')
@@ -96,12 +96,12 @@ fn printable(bytes: &[u8]) -> Option<&str> {
 /// One shell word, in printable characters, that expands to exactly these bytes.
 fn quoted(bytes: impl AsRef<[u8]>) -> String {
     if let Some(text) = printable(bytes.as_ref()) {
-        // Backslashes go outside the quotes too: inside, fish takes them for escapes.
+        // Backslashes go outside the quotes too: inside, fish treats them as escapes.
         let parts: Vec<_> = text.split('\\').map(|part| part.replace('\'', r"'\''")).collect();
         return format!("'{}'", parts.join(r"'\\'"));
     }
     let escaped = bytes.as_ref().iter().enumerate().map(|(i, &byte)| {
-        // printf takes a leading dash for an option.
+        // printf treats a leading dash as an option.
         match byte.is_ascii_alphanumeric() || b" :;,./=?&_".contains(&byte) || byte == b'-' && i > 0 {
             true => char::from(byte).to_string(),
             false => format!("\\{byte:03o}"),
@@ -143,7 +143,7 @@ mod tests {
         command(&ring.one(1).unwrap(), &ring.secrets)
     }
 
-    /// The words that a real shell makes of a command: `curl` is a function that prints them.
+    /// Returns the arguments that a real shell passes to `curl`, which is replaced by a function that prints them.
     fn words(command: &str) -> Vec<String> {
         let script = format!("curl() {{ printf '%s\\0' \"$@\"; }}; {command}");
         let output = Command::new("sh").args(["-c", &script]).output().unwrap();
@@ -164,7 +164,7 @@ mod tests {
         }
     }
 
-    /// Requests made as the README makes them were answered `missing_endpoint` when they were sent again.
+    /// Without the header, the command would fail with `missing_endpoint`.
     #[test]
     fn an_endpoint_that_no_host_names_is_in_a_header() {
         for (host, endpoint, named) in [
@@ -198,14 +198,14 @@ mod tests {
         );
     }
 
-    /// Browsers take more codings than curl opens, and a terminal showed their bytes.
+    /// Browsers accept encodings that curl cannot decode, which would print binary data to the terminal.
     #[test]
     fn an_answer_comes_as_text() {
         let got = told(Method::GET, "/", &[("accept-encoding", "gzip, br, zstd")], b"");
         assert_eq!(got, "curl --globoff --path-as-is 'http://a.example/' --compressed");
     }
 
-    /// It was a GET with the client's frames as its body.
+    /// The client's frames must not become the request body.
     #[test]
     fn a_websocket_is_asked_for_without_what_was_said_on_it() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
@@ -220,7 +220,7 @@ mod tests {
         assert!(!command.contains("content-type") && !command.contains("-X"), "{command}");
     }
 
-    /// A search by GET with a body, as Elasticsearch has it, became a POST.
+    /// curl would turn a GET with a body, as Elasticsearch uses, into a POST.
     #[test]
     fn a_body_does_not_change_the_method() {
         for method in [Method::GET, Method::HEAD, Method::POST] {
@@ -235,7 +235,7 @@ mod tests {
         for body in [[b'a'; 50], [0; 50]] {
             let command = told(Method::POST, "/", &[], &body);
             assert!(
-                command.starts_with("echo 'the body was cut: 40 of 50 bytes are sent' >&2; "),
+                command.starts_with("echo 'body truncated: sending 40 of 50 bytes' >&2; "),
                 "{command}"
             );
             words(&command);

@@ -1,4 +1,4 @@
-//! One request and its answer as they are kept. Traffic writes, the inspector reads, and neither waits for the other.
+//! A recorded request and its response. Traffic writes to it without ever waiting for a reader.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -10,12 +10,12 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use piko_wire::{grpc, headers};
 
-/// What an exchange takes beside what is counted: its places in maps and lists, roughly.
+/// Estimated fixed memory overhead of an exchange, in bytes.
 const EMPTY: usize = 1 << 10;
-/// The same for one header field.
+/// Estimated memory overhead of one header, in bytes.
 const FIELD: usize = 100;
 
-/// The bytes that all exchanges take. Each gives its share back when it is dropped: not before its memory is free.
+/// Memory used by all exchanges. Each releases its share only when its memory is actually freed.
 #[derive(Debug, Default)]
 pub(super) struct UsedBytes(AtomicUsize);
 
@@ -33,8 +33,8 @@ impl UsedBytes {
     }
 }
 
-/// A request's head, as the client sent it. It holds real credentials, for a replay: it has no `Debug`, and what shows it
-/// goes through `redact.rs`.
+/// A request head as the client sent it. It holds real credentials for replay, so it has no `Debug` and is only
+/// displayed through `redact.rs`.
 pub(super) struct RequestHead {
     pub(super) method: Method,
     pub(super) path: PathAndQuery,
@@ -43,13 +43,13 @@ pub(super) struct RequestHead {
     pub(super) upgrade: Option<HeaderValue>,
 }
 
-/// The head of an answer.
+/// A response head.
 pub(super) struct ResponseHead {
     pub(super) status: StatusCode,
     pub(super) fields: HeaderMap,
 }
 
-/// One request and its answer.
+/// One request and its response.
 pub(super) struct Exchange {
     pub(super) id: u64,
     pub(super) endpoint: String,
@@ -57,28 +57,28 @@ pub(super) struct Exchange {
     since: Instant,
     pub(super) asked: RequestHead,
     pub(super) answered: OnceLock<ResponseHead>,
-    /// The code of a failure: the agent answered, or nobody was left to answer.
+    /// The error code, if the agent generated the response or the client went away.
     pub(super) failure: OnceLock<&'static str>,
     pub(super) trailers: OnceLock<HeaderMap>,
     pub(super) up: Recording,
     pub(super) down: Recording,
-    /// The exchange that this one repeats.
+    /// The exchange that this one replays.
     pub(super) replay_of: Option<u64>,
-    /// Microseconds from begin to end; 0 while it is under way.
+    /// Duration in microseconds; 0 while in flight.
     lasted: AtomicU64,
-    /// It was dropped from the ring: nothing more is kept of it.
+    /// Set once evicted from the ring. Nothing more is recorded then.
     gone: AtomicBool,
     used: Arc<UsedBytes>,
     heads: AtomicUsize,
 }
 
-/// What is kept of a body.
+/// The recorded part of a body.
 #[derive(Default)]
 pub(super) struct Recording {
     pub(super) kept: Mutex<Vec<u8>>,
-    /// Bytes that passed.
+    /// Total bytes transferred.
     pub(super) size: AtomicU64,
-    /// Not all of them are kept.
+    /// Whether the recording is truncated.
     pub(super) cut: AtomicBool,
 }
 
@@ -111,18 +111,18 @@ impl Exchange {
         }
     }
 
-    /// Remembers that bytes counted already are a head's of this exchange.
+    /// Attributes already reserved header bytes to this exchange, to be released on drop.
     pub(super) fn weighs(&self, bytes: usize) {
         self.heads.fetch_add(bytes, Relaxed);
     }
 
     pub(super) fn end(&self) {
         let micros = u64::try_from(self.since.elapsed().as_micros()).unwrap_or(u64::MAX);
-        // The first end counts.
+        // Only the first call has an effect.
         let _ = self.lasted.compare_exchange(0, micros.max(1), Relaxed, Relaxed);
     }
 
-    /// How long it took, once it is over.
+    /// The duration, once the exchange has ended.
     pub(super) fn lasted(&self) -> Option<Duration> {
         match self.lasted.load(Relaxed) {
             0 => None,
@@ -134,8 +134,8 @@ impl Exchange {
         self.answered.get().map(|answered| answered.status)
     }
 
-    /// Drops what is kept of bodies: the ring has no room for it any more. A body that is being written keeps what it
-    /// has until the exchange ends.
+    /// Frees the recorded bodies on eviction. A body that is locked at that moment is freed when the exchange is
+    /// dropped.
     pub(super) fn forget(&self) {
         self.gone.store(true, Relaxed);
         for recording in [&self.up, &self.down] {
@@ -150,19 +150,19 @@ impl Exchange {
         self.gone.load(Relaxed)
     }
 
-    /// How a gRPC call went: in the trailers, or in the head of an answer without a body (gRPC over HTTP/2).
+    /// The gRPC status, from the trailers or from the headers of a trailers-only response.
     pub(super) fn grpc_status(&self) -> Option<&str> {
         let answered = self.answered.get().map(|answered| &answered.fields);
         let status = [self.trailers.get(), answered].into_iter().flatten().find_map(|f| f.get("grpc-status"));
         status.and_then(|status| status.to_str().ok())
     }
 
-    /// Was there no answer of the service, or one that says by gRPC that the call failed? Its HTTP status is 200 then.
+    /// Whether the service failed to respond, or returned a gRPC error (which has HTTP status 200).
     pub(super) fn has_failed(&self) -> bool {
         self.failure.get().is_some() || self.grpc_status().is_some_and(|status| status != "0")
     }
 
-    /// What is spoken: `http`, `grpc`, `sse` or `websocket`, or the name of another protocol.
+    /// The protocol: `http`, `grpc`, `sse`, `websocket`, or the name of another upgrade protocol.
     pub(super) fn kind(&self) -> String {
         let switched = self.status() == Some(StatusCode::SWITCHING_PROTOCOLS);
         match (&self.asked.upgrade, self.answered.get()) {
@@ -181,7 +181,7 @@ impl Drop for Exchange {
     }
 }
 
-/// What a head takes of memory.
+/// Estimates the memory that the headers use.
 pub(super) fn weight(fields: &HeaderMap) -> usize {
     fields.iter().map(|(name, value)| FIELD + name.as_str().len() + value.len()).sum()
 }

@@ -1,4 +1,4 @@
-//! Which exchanges somebody wants to see: the query of a list.
+//! Filters for the list of exchanges, parsed from a query string.
 
 use std::time::Duration;
 
@@ -8,16 +8,16 @@ use super::exchange::{Exchange, Recording};
 use super::redact::Secrets;
 use super::shown;
 
-/// What all exchanges of a list have.
+/// Conditions that an exchange must all meet.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Filter {
     method: Option<String>,
     endpoint: Option<String>,
-    /// A part of the path.
+    /// A substring of the path.
     path: Option<String>,
     status: Option<Statuses>,
     slower_than: Option<Duration>,
-    /// Somewhere: in endpoint, path, headers as they are shown, or bodies.
+    /// Searched for in the endpoint, host, path, redacted headers and bodies.
     text: Option<String>,
     pub(super) limit: Option<usize>,
 }
@@ -27,16 +27,16 @@ enum Statuses {
     One(u16),
     /// `2xx`: those from 200 to 299.
     Class(u16),
-    /// `error`: the service did not answer, or a gRPC call has failed.
+    /// `error`: the service did not respond, or a gRPC call failed.
     Error,
 }
 
 impl Filter {
-    /// `method=GET&status=5xx`. A name or a value that is none is an error, in words for people.
+    /// Parses a query such as `method=GET&status=5xx`. The error is a message for the user.
     pub(super) fn parse(query: &str) -> Result<Filter, String> {
         let mut filter = Filter::default();
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
-            let number = || value.parse().map_err(|_| format!("{name}: {value:?} is no number"));
+            let number = || value.parse().map_err(|_| format!("{name}: {value:?} is not a number"));
             let word = (!value.is_empty()).then(|| value.to_string());
             match &*name {
                 "method" => filter.method = word.map(|method| method.to_ascii_uppercase()),
@@ -51,7 +51,7 @@ impl Filter {
                 "min_ms" | "limit" => {}
                 _ => {
                     let known = "method, endpoint, path, status, min_ms, text, limit";
-                    return Err(format!("nothing is filtered by {name:?}; there are {known}"));
+                    return Err(format!("unknown filter {name:?}; expected one of: {known}"));
                 }
             }
         }
@@ -76,7 +76,7 @@ impl Filter {
 }
 
 fn statuses(text: &str) -> Result<Statuses, String> {
-    let wrong = || format!("status: {text:?} is none; write it like 404, 5xx or error");
+    let wrong = || format!("status: {text:?} is invalid; expected a value like 404, 5xx or error");
     match text.as_bytes() {
         b"error" => Ok(Statuses::Error),
         [class @ b'1'..=b'5', b'x', b'x'] => Ok(Statuses::Class(u16::from(class - b'0'))),
@@ -84,7 +84,7 @@ fn statuses(text: &str) -> Result<Statuses, String> {
     }
 }
 
-/// Is the text in it, as it is shown? A search must not find out what is hidden.
+/// Whether the exchange contains `text`. Only redacted values are searched, so that a search cannot reveal a secret.
 fn mentions(exchange: &Exchange, secrets: &Secrets, text: &str) -> bool {
     let found = |place: &str| place.to_lowercase().contains(text);
     let answered = exchange.answered.get().map(|answered| (&answered.fields, &exchange.down));
@@ -99,7 +99,7 @@ fn mentions(exchange: &Exchange, secrets: &Secrets, text: &str) -> bool {
 }
 
 fn in_body(exchange: &Exchange, fields: &HeaderMap, body: &Recording) -> String {
-    // Copied, so that nobody who writes it meets a lock that is held for the search.
+    // Copy the body, so that the lock is not held during the search.
     let kept = body.kept.lock().clone();
     String::from_utf8_lossy(&shown::open(exchange, fields, &kept).unwrap_or(kept)).into_owned()
 }
@@ -129,7 +129,7 @@ mod tests {
         seen.tap(Way::Up).take(b"{\"Name\": 1}");
         seen.answered(StatusCode::NOT_FOUND, &HeaderMap::new());
         let takes = |query: &str| Filter::parse(query).unwrap().takes(&ring.one(1).unwrap(), &ring.secrets);
-        assert!(!takes("min_ms=0"), "it is not over");
+        assert!(!takes("min_ms=0"), "the exchange is still in flight");
         drop(seen);
         for good in [
             "",
@@ -154,7 +154,7 @@ mod tests {
         }
     }
 
-    /// Its HTTP status is 200.
+    /// A failed gRPC call has HTTP status 200.
     #[test]
     fn a_grpc_call_that_failed_is_found_among_errors() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
@@ -173,8 +173,8 @@ mod tests {
     #[test]
     fn what_is_no_filter_is_said() {
         let wrong = |query: &str| Filter::parse(query).unwrap_err();
-        assert!(wrong("stauts=404").contains("there are method, endpoint"));
+        assert!(wrong("stauts=404").contains("expected one of: method, endpoint"));
         assert!(wrong("status=bad").contains("404, 5xx or error"));
-        assert!(wrong("min_ms=soon").contains("no number"));
+        assert!(wrong("min_ms=soon").contains("not a number"));
     }
 }

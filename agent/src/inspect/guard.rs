@@ -1,28 +1,28 @@
-//! Who may ask the inspector: programs of this machine, and its own page.
+//! Access control for the inspector port, which serves only local programs and its own page.
 //!
-//! | Attack | What stops it |
+//! | Attack | Defense |
 //! |---|---|
-//! | a page of the web, whose name is pointed at 127.0.0.1 (DNS rebinding) | `Host` is its name, not this machine's |
-//! | a page of the web that sends requests here | `Origin`, `Sec-Fetch-Site`; its script cannot read the token |
-//! | a form of one | a write needs the token, in a header that no form has |
-//! | a page that shows ours in a frame, or loads a body as a script | `Content-Security-Policy`, `nosniff` |
+//! | DNS rebinding of a website's name to 127.0.0.1 | `Host` must be a loopback address or `localhost` |
+//! | cross-site requests from a script | `Origin`, `Sec-Fetch-Site`; the script cannot read the token |
+//! | cross-site form submission | writes need the token in a header, which a form cannot set |
+//! | framing the page, or loading a body as a script | `Content-Security-Policy`, `nosniff` |
 
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 
-/// Where a write carries the token.
+/// The header that carries the token for writes.
 pub(crate) const TOKEN: &str = "x-piko-inspect-token";
 
-/// Why a request is not answered.
+/// The status and message for a rejected request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Refusal(pub(super) StatusCode, pub(super) &'static str);
 
-/// May it be answered? `read`: it changes nothing. `page`: it is the page, to which others may link.
+/// Checks whether a request is allowed. `page` is true for the HTML page, which other sites may link to.
 pub(super) fn check(method: &Method, headers: &HeaderMap, page: bool, token: &str) -> Result<(), Refusal> {
     let host = one(headers, header::HOST.as_str());
     let Some(host) = host.filter(|host| is_here(host)) else {
-        return Err(Refusal(StatusCode::MISDIRECTED_REQUEST, "ask by 127.0.0.1, [::1] or localhost"));
+        return Err(Refusal(StatusCode::MISDIRECTED_REQUEST, "the host must be 127.0.0.1, [::1] or localhost"));
     };
-    let foreign = Refusal(StatusCode::FORBIDDEN, "other pages have no business here");
+    let foreign = Refusal(StatusCode::FORBIDDEN, "cross-origin requests are not allowed");
     if let Some(origin) = headers.get(header::ORIGIN)
         && origin.to_str().ok().and_then(|origin| origin.strip_prefix("http://")) != Some(host)
     {
@@ -31,24 +31,25 @@ pub(super) fn check(method: &Method, headers: &HeaderMap, page: bool, token: &st
     let read = matches!(*method, Method::GET | Method::HEAD);
     match headers.get("sec-fetch-site").map(HeaderValue::as_bytes) {
         None | Some(b"same-origin" | b"none") => {}
-        // A link in a chat.
+        // Navigation from a link, for example in a chat.
         Some(_) if page && read => {}
         Some(_) => return Err(foreign),
     }
     if !read && !one(headers, TOKEN).is_some_and(|given| same(given.as_bytes(), token.as_bytes())) {
-        return Err(Refusal(StatusCode::FORBIDDEN, "a write needs the token, in x-piko-inspect-token"));
+        return Err(Refusal(StatusCode::FORBIDDEN, "writes require the token in x-piko-inspect-token"));
     }
     Ok(())
 }
 
-/// A field that is there once.
+/// Returns a header's value if it occurs exactly once.
 fn one<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let mut values = headers.get_all(name).into_iter();
     let value = values.next()?.to_str().ok()?;
     values.next().is_none().then_some(value)
 }
 
-/// Does a host name this machine? Names that resolve to it are no proof: anybody can have one.
+/// Whether the host is a loopback address or `localhost`. Other names are not resolved: anyone can point one at
+/// loopback.
 fn is_here(host: &str) -> bool {
     let Ok(authority) = host.parse::<http::uri::Authority>() else { return false };
     if authority.as_str().contains('@') {
@@ -59,7 +60,7 @@ fn is_here(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }
 
-/// In a time that says nothing of where they differ.
+/// Compares in constant time.
 fn same(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
 }

@@ -1,23 +1,23 @@
-//! The inspector: what came through an agent, kept in memory, and shown on a port of this machine.
+//! The request inspector, which records an agent's traffic in memory and serves it on a loopback port.
 //!
-//! | File | Its story |
+//! | File | Contents |
 //! |---|---|
-//! | `exchange.rs` | one request and its answer as they are kept |
-//! | `ring.rs` | all that are kept, within a limit of bytes |
-//! | `capture.rs` | how traffic gets there, without ever waiting |
-//! | `redact.rs` | what is a secret, and never shown |
-//! | `shown.rs` | an exchange as JSON |
-//! | `unpack.rs` | what is packed, opened |
-//! | `messages.rs` | what was said on a WebSocket |
-//! | `filter.rs` | which of them somebody wants to see |
-//! | `curl.rs`, `har.rs` | one as a command, and many as a file of browsers |
-//! | `diff.rs` | how two differ |
-//! | `replay.rs` | the same request once more, as it was or edited |
-//! | `guard.rs` | who may ask: this machine's own pages and programs |
-//! | `reading.rs` | what is shown, here and to nodes that may ask |
-//! | `api.rs` | the port, its other routes and the page |
+//! | `exchange.rs` | a recorded request and its response |
+//! | `ring.rs` | the ring buffer of exchanges, with a memory limit |
+//! | `capture.rs` | non-blocking capture of traffic |
+//! | `redact.rs` | redaction of secrets |
+//! | `shown.rs` | JSON views of an exchange |
+//! | `unpack.rs` | decompression |
+//! | `messages.rs` | WebSocket message decoding |
+//! | `filter.rs` | list filters |
+//! | `curl.rs`, `har.rs` | export as a curl command or an HTTP Archive |
+//! | `diff.rs` | comparison of two exchanges |
+//! | `replay.rs` | request replay, with optional edits |
+//! | `guard.rs` | access control for the port |
+//! | `reading.rs` | read-only queries, from the port or from nodes |
+//! | `api.rs` | the HTTP server, its remaining routes and the web page |
 //!
-//! Without an inspector a service has no [`ring::Ring`], and a request costs the look at that.
+//! With the inspector disabled, a service has no [`ring::Ring`], and each request pays only for that check.
 
 pub(crate) mod api;
 pub(crate) mod capture;

@@ -1,6 +1,6 @@
-//! What the inspector shows of the requests that are kept: lists, one of them, how two differ.
+//! Read-only inspector queries: lists, single exchanges and diffs.
 //!
-//! Its own port asks for it, and nodes may, over a tunnel, where `inspect.nodes` permits that. Nothing changes by it.
+//! They come from the inspector's own port or, if `inspect.nodes` allows it, from a node over a tunnel.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +22,24 @@ use super::filter::Filter;
 use super::ring::Ring;
 use super::{curl, diff, har, shown};
 
-/// Exchanges of a list, where nobody says how many.
+/// Default number of exchanges in a list.
 const USUAL: usize = 200;
-/// How long a node waits for news. It gives up after 15 seconds.
+/// Long-poll timeout for a node, which itself gives up after 15 seconds.
 const NODE_WAIT: Duration = Duration::from_secs(10);
-/// How long a node may take to read an answer.
+/// Time limit for a node to read a response.
 const READ_TIME: Duration = Duration::from_secs(15);
 
-/// A status and words for people, where there is nothing to show.
+/// A response, or an error status with a message for the user.
 pub(super) type Answer = Result<Response<Full<Bytes>>, (StatusCode, String)>;
 
-/// Answers a path below `/api/`. `wait`: how long an asker waits for news.
+/// Handles a path under `/api/`. `wait` is the long-poll timeout of `news`.
 pub(super) async fn answer(ring: &Arc<Ring>, path: &str, query: &str, wait: Duration) -> Answer {
     if path == "news" {
         return Ok(json(&news(ring, query, wait).await?));
     }
     let turn = ring.turn.clone().lock_owned().await;
     let (ring, path, query) = (ring.clone(), path.to_owned(), query.to_owned());
-    // Not on this thread, which has traffic to move: it may search all bodies that are kept.
+    // A query may search all recorded bodies, so it must not run on a thread that serves traffic.
     let looking = spawn_blocking(move || {
         let answer = look(&ring, &path.split('/').collect::<Vec<_>>(), &query);
         drop(turn);
@@ -52,7 +52,7 @@ fn look(ring: &Ring, path: &[&str], query: &str) -> Answer {
     let whole = |id| Ok(shown::whole(&*one(ring, id)?, &ring.secrets));
     match path {
         ["har"] => {
-            // An archive of the newest ones alone would look like one of them all.
+            // No default limit: a partial archive would look complete.
             let (mut found, _) = found(ring, &filter(query)?, usize::MAX);
             found.reverse();
             Ok(json(&har::archive(found.iter().map(|one| &**one), &ring.secrets)))
@@ -77,7 +77,8 @@ fn look(ring: &Ring, path: &[&str], query: &str) -> Answer {
     }
 }
 
-/// What a node asks for on a stream of a tunnel, if it is a question: `requests?status=5xx`. Traffic names its listener.
+/// Returns the path and query string if a tunnel request is an inspector query, such as `requests?status=5xx`. Proxied
+/// traffic is told apart by its listener header.
 pub(crate) fn question<B>(request: &Request<B>) -> Option<(String, String)> {
     if request.method() != Method::GET || request.headers().contains_key(headers::LISTENER) {
         return None;
@@ -86,25 +87,25 @@ pub(crate) fn question<B>(request: &Request<B>) -> Option<(String, String)> {
     Some((path.to_owned(), request.uri().query().unwrap_or_default().to_owned()))
 }
 
-/// Answers a node's question.
+/// Responds to a node's inspector query.
 pub(crate) async fn tell((path, query): (String, String), ring: Arc<Ring>, respond: SendResponse<Bytes>) {
     let answer = answer(&ring, &path, &query, NODE_WAIT).await.unwrap_or_else(refusal);
     match timeout(READ_TIME, send_response(respond, answer)).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => debug!(%error, "failed to answer a node's question"),
-        Err(_) => debug!("a node does not read the answer to its question"),
+        Ok(Err(error)) => debug!(%error, "failed to respond to a node's inspector query"),
+        Err(_) => debug!("timed out sending an inspector response to a node"),
     }
 }
 
-/// What every list says of the whole.
+/// The state of the ring, included in every list.
 pub(super) fn state(ring: &Ring) -> Value {
     json!({ "version": ring.version(), "lost": ring.lost(), "used_bytes": ring.used() })
 }
 
 async fn news(ring: &Ring, query: &str, wait: Duration) -> Result<Value, (StatusCode, String)> {
-    let wrong = || (StatusCode::BAD_REQUEST, "write it like ?after=1".to_owned());
+    let wrong = || (StatusCode::BAD_REQUEST, "expected a query like ?after=1".to_owned());
     let seen = query.strip_prefix("after=").and_then(|seen| seen.parse().ok()).ok_or_else(wrong)?;
-    // Without any, the asker asks again.
+    // After a timeout, the client polls again.
     let _ = timeout(wait, ring.newer(seen)).await;
     Ok(state(ring))
 }
@@ -113,7 +114,7 @@ fn filter(query: &str) -> Result<Filter, (StatusCode, String)> {
     Filter::parse(query).map_err(|words| (StatusCode::BAD_REQUEST, words))
 }
 
-/// Those that a filter takes, the newest first, and how many more there are than it wants: `usual`, if it does not say.
+/// Returns the matching exchanges, newest first, and the number of further matches beyond the limit.
 fn found(ring: &Ring, filter: &Filter, usual: usize) -> (Vec<Arc<Exchange>>, usize) {
     let mut found = ring.all();
     found.retain(|exchange| filter.takes(exchange, &ring.secrets));
@@ -124,11 +125,11 @@ fn found(ring: &Ring, filter: &Filter, usual: usize) -> (Vec<Arc<Exchange>>, usi
 
 pub(super) fn one(ring: &Ring, id: &str) -> Result<Arc<Exchange>, (StatusCode, String)> {
     let found = id.parse().ok().and_then(|id| ring.one(id));
-    found.ok_or_else(|| (StatusCode::NOT_FOUND, format!("no request {id} is kept (any more)")))
+    found.ok_or_else(|| (StatusCode::NOT_FOUND, format!("request {id} not found; it may have been evicted")))
 }
 
 pub(super) fn nothing() -> (StatusCode, String) {
-    (StatusCode::NOT_FOUND, "there is nothing here".to_owned())
+    (StatusCode::NOT_FOUND, "not found".to_owned())
 }
 
 pub(super) fn refusal((status, words): (StatusCode, String)) -> Response<Full<Bytes>> {
@@ -160,7 +161,7 @@ mod tests {
     use super::*;
     use crate::config::InspectConfig;
 
-    /// Whoever exported 2000 requests got 200 of them, and no word of it.
+    /// The default list limit must not silently truncate an export.
     #[tokio::test]
     async fn an_archive_has_all_of_them_and_a_list_says_how_many_more_there_are() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
@@ -185,7 +186,7 @@ mod tests {
         }
     }
 
-    /// A search through all bodies held up every request of its tunnel.
+    /// A search through all bodies must not stall the requests on its tunnel.
     #[tokio::test]
     async fn a_question_takes_none_of_the_traffics_time() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
@@ -200,7 +201,7 @@ mod tests {
         let one = ring.one(1).unwrap();
         let (begin, begun) = mpsc::channel();
         let (end, ended) = mpsc::channel::<()>();
-        // It makes the look last until this thread has come round.
+        // Holding the lock blocks the query until the runtime thread has made progress.
         let slow = std::thread::spawn(move || {
             let _kept = one.up.kept.lock();
             begin.send(()).unwrap();
@@ -209,9 +210,9 @@ mod tests {
         begun.recv().unwrap();
         let looking = tokio::spawn(async move { answer(&ring, "requests/1", "", NODE_WAIT).await });
         tokio::task::yield_now().await;
-        // Nobody hears it where the look is over.
+        // The receiver is gone if it has timed out.
         let _ = end.send(());
-        assert!(slow.join().unwrap(), "the look held this thread up");
+        assert!(slow.join().unwrap(), "the query blocked the runtime thread");
         assert_eq!(looking.await.unwrap().unwrap().status(), StatusCode::OK);
     }
 }

@@ -1,4 +1,4 @@
-//! What is a secret. An exchange keeps real heads, for a replay; whatever leaves this process of them goes through here.
+//! Redaction of secrets. Exchanges store the original heads for replay, so all output of them must pass through here.
 
 use std::collections::HashMap;
 
@@ -7,12 +7,12 @@ use http::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 use piko_units::Secret;
 
-/// How headers end that are secrets, without dashes: every service has names of its own, such as `X-Gitlab-Token`. No
-/// signatures: who writes a webhook has to see them, and they are good for one body.
+/// Suffixes of secret header names, without dashes. Services use their own names, such as `X-Gitlab-Token`. Signatures
+/// are not redacted: webhook authors need to see them, and each is valid for only one body.
 const FIELDS: [&str; 7] = ["authorization", "cookie", "token", "secret", "password", "apikey", "assertion"];
-/// Headers that hold URLs: what is hidden of a path is hidden there, too.
+/// Headers that contain URLs, which are redacted like the path.
 const URLS: [&str; 5] = ["referer", "location", "content-location", "link", "refresh"];
-/// Parameters of a URL that are secrets, without dashes and underscores. Whole names: `pageToken` is none.
+/// Secret query parameters, without dashes and underscores. The whole name must match, so `pageToken` does not.
 const PARAMETERS: [&str; 14] = [
     "accesstoken",
     "refreshtoken",
@@ -30,12 +30,12 @@ const PARAMETERS: [&str; 14] = [
     "xgoogsignature",
 ];
 
-/// How often a URL can be encoded within others. What is encoded more often is hidden unread.
+/// Maximum nesting of percent-encoded URLs. A value that is nested deeper is redacted entirely.
 const MAX_ENCODED: usize = 4;
 
-/// Which headers and parameters are secrets, and whether they are hidden.
+/// The redaction policy for headers and query parameters.
 pub(super) struct Secrets {
-    /// Beside those above.
+    /// Configured names, in addition to the built-in ones.
     more: Vec<String>,
     show: bool,
 }
@@ -45,18 +45,18 @@ impl Secrets {
         Secrets { more: more.iter().map(|name| name.to_ascii_lowercase()).collect(), show }
     }
 
-    /// `always`: is a name without dashes a secret everywhere?
+    /// Whether to redact `name`. `always` tests the name without dashes and underscores against the built-in list.
     fn hides(&self, name: &str, always: impl Fn(&str) -> bool) -> bool {
         let name = name.to_ascii_lowercase();
         !self.show && (always(&name.replace(['-', '_'], "")) || self.more.contains(&name))
     }
 
-    /// A head's fields as they may be shown.
+    /// Returns the redacted headers.
     pub(super) fn fields(&self, fields: &HeaderMap) -> Vec<(String, String)> {
         fields.iter().map(|(name, value)| (name.to_string(), self.field(name.as_str(), value))).collect()
     }
 
-    /// The value of a field as it may be shown.
+    /// Returns the redacted value of a header.
     pub(super) fn field(&self, name: &str, value: &HeaderValue) -> String {
         self.redact(name, &String::from_utf8_lossy(value.as_bytes()))
     }
@@ -76,12 +76,12 @@ impl Secrets {
         }
     }
 
-    /// A path as it may be shown.
+    /// Returns the redacted path and query.
     pub(super) fn path(&self, path: &PathAndQuery) -> String {
         self.parameters(path.as_str())
     }
 
-    /// A text with URLs in it. Whatever follows a secret up to the next `&` is hidden with it.
+    /// Redacts parameters in a text that contains URLs, from each secret up to the next `&`.
     fn parameters(&self, text: &str) -> String {
         if self.show {
             return text.to_owned();
@@ -94,7 +94,7 @@ impl Secrets {
         shown.collect::<Vec<_>>().join("&")
     }
 
-    /// What is before the `=` of the first secret, its name included.
+    /// Returns the text before the `=` of the first secret parameter, including its name.
     fn secret<'a>(&self, pair: &'a str) -> Option<&'a str> {
         let ends = pair.match_indices('=').map(|(end, _)| &pair[..end]);
         ends.into_iter().find(|before| {
@@ -103,7 +103,7 @@ impl Secrets {
         })
     }
 
-    /// Does a value hold an encoded URL with a secret, as in `next=%2Flab%3Ftoken%3D…`?
+    /// Whether a value contains an encoded URL with a secret, as in `next=%2Flab%3Ftoken%3D…`.
     fn hides_within(&self, value: &str) -> bool {
         let mut text = value.to_owned();
         for _ in 0..MAX_ENCODED {
@@ -120,7 +120,7 @@ impl Secrets {
     }
 }
 
-/// The scheme of credentials is none of the secret, and says what was tried.
+/// Masks a value but keeps its authentication scheme, which is not secret and helps with debugging.
 fn hidden(value: &str) -> String {
     match value.split_once(' ') {
         Some((scheme, _)) if ["basic", "bearer", "digest"].contains(&&*scheme.to_ascii_lowercase()) => {
@@ -130,12 +130,12 @@ fn hidden(value: &str) -> String {
     }
 }
 
-/// The real value of a field that was edited where it is hidden: the `nth` of its name.
+/// Returns the original value for a redacted header in an edit: the `nth` with that name.
 pub(super) fn real_field<'a>(fields: &'a HeaderMap, name: &str, nth: usize) -> Option<&'a HeaderValue> {
     fields.get_all(name).into_iter().nth(nth)
 }
 
-/// A path that was edited, with the real values of parameters that are hidden in it: each the `nth` of its name, too.
+/// Restores the original values of redacted parameters in an edited path, matched by name and occurrence.
 pub(super) fn real_path(edited: &str, real: &PathAndQuery) -> String {
     let Some((path, query)) = edited.split_once('?') else { return edited.to_owned() };
     let of = |name: &str, nth: usize| {
@@ -209,14 +209,14 @@ mod tests {
             "/a?pageToken=abc&accessToken=********&sig=********&X-Goog-Signature=********&design=abc"
         );
         let path: PathAndQuery = "/a?token=one&x=1&token=two".parse().unwrap();
-        assert_eq!(real_path(&secrets.path(&path), &path), path.to_string(), "each has its own");
+        assert_eq!(real_path(&secrets.path(&path), &path), path.to_string(), "each occurrence keeps its value");
         let path: PathAndQuery = "/login?next=/lab?token=abc&b".parse().unwrap();
         let shown = secrets.path(&path);
         assert_eq!(shown, "/login?next=/lab?token=********&b");
         assert_eq!(real_path(&shown, &path), path.to_string());
     }
 
-    /// A page that asks for a login hands on where the client was, encoded.
+    /// A login redirect carries the original URL in encoded form.
     #[test]
     fn parameters_are_hidden_in_encoded_urls() {
         let secrets = Secrets::new(&[], false);
@@ -230,7 +230,7 @@ mod tests {
         assert_eq!(Secrets::new(&[], true).path(&path), path.to_string());
     }
 
-    /// `/lab?token=…` was hidden, and what the page asked for next had it in `Referer`.
+    /// A token in a page's URL also appears in the `Referer` of the page's requests.
     #[test]
     fn parameters_are_hidden_in_headers_that_hold_urls() {
         let secrets = Secrets::new(&[], false);

@@ -1,5 +1,5 @@
-//! The same request once more, as it was or edited: to the same service, on the same connections, for nobody but the
-//! inspector. It carries the credentials that the first one had: whoever edits it sees them no more than before.
+//! Replay of a recorded request, optionally edited. It goes to the same service over the same connections, and only the
+//! inspector sees the response. The original credentials are sent without being revealed to the user.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -31,27 +31,27 @@ use crate::client::response::LimitedBody;
 use crate::service::{Service, Target};
 use crate::threads::ThreadSlot;
 
-/// Replays at once: a person makes one at a time.
+/// Maximum concurrent replays. A user normally runs one at a time.
 const AT_ONCE: usize = 16;
-/// How long the answer of one is read: that of an event stream has no end.
+/// Time limit for a replay, since an event stream never ends.
 const LASTS: Duration = Duration::from_secs(60);
 
-/// What somebody changed in a request. What is left out stays as it was.
+/// Edits to a request. Omitted fields keep their recorded values.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Edit {
     method: Option<String>,
     path: Option<String>,
-    /// All of them. A value that is hidden stays what it is.
+    /// Replaces all headers. A redacted value stands for the original one.
     headers: Option<Vec<(String, String)>>,
     text: Option<String>,
     base64: Option<String>,
 }
 
-/// Why there is no replay.
+/// The status and message for a rejected replay.
 pub(super) type Refusal = (StatusCode, String);
 
-/// Replays that are under way.
+/// Limits the replays in flight.
 pub(super) struct Replays(Arc<Semaphore>);
 
 impl Replays {
@@ -59,7 +59,7 @@ impl Replays {
         Replays(Arc::new(Semaphore::new(AT_ONCE)))
     }
 
-    /// Begins one on `place`, whose connections it uses, and returns its number.
+    /// Starts a replay on the given worker thread, using its connections. Returns the ID of the new exchange.
     pub(super) fn begin(
         &self,
         ring: &Arc<Ring>,
@@ -67,7 +67,7 @@ impl Replays {
         (exchange, edit): (&Exchange, Edit),
         place: ThreadSlot,
     ) -> Result<u64, Refusal> {
-        let busy = || (StatusCode::SERVICE_UNAVAILABLE, "too many at once; try again".to_owned());
+        let busy = || (StatusCode::SERVICE_UNAVAILABLE, "too many replays in progress; try again".to_owned());
         let turn = self.0.clone().try_acquire_owned().map_err(|_| busy())?;
         let (ask, body) = write(exchange, edit)?;
         let seen = RecordedRequest::again(ring, service.endpoint.as_str(), &ask, Some(exchange.id))
@@ -91,38 +91,38 @@ impl Replays {
     }
 }
 
-/// The request as it was, with what somebody changed.
+/// Builds the request from the recording and the edits.
 fn write(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Bytes), Refusal> {
-    let wrong = |what: &str| (StatusCode::BAD_REQUEST, format!("{what} makes no request"));
+    let wrong = |what: &str| (StatusCode::BAD_REQUEST, format!("invalid request: cannot use {what}"));
     let asked = &exchange.asked;
     if asked.upgrade.is_some() {
-        return Err((StatusCode::CONFLICT, "a connection that was upgraded cannot be sent again".into()));
+        return Err((StatusCode::CONFLICT, "an upgraded connection cannot be replayed".into()));
     }
     let method = edit.method.map(|method| Method::from_bytes(method.as_bytes())).transpose();
-    let method = method.map_err(|_| wrong("method"))?.unwrap_or_else(|| asked.method.clone());
+    let method = method.map_err(|_| wrong("this method"))?.unwrap_or_else(|| asked.method.clone());
     if method == Method::CONNECT {
         return Err(wrong("CONNECT"));
     }
     let path =
         edit.path.map(|path| PathAndQuery::try_from(redact::real_path(&path, &asked.path))).transpose();
-    let path = path.map_err(|_| wrong("path"))?.unwrap_or_else(|| asked.path.clone());
+    let path = path.map_err(|_| wrong("this path"))?.unwrap_or_else(|| asked.path.clone());
     let fields = match edit.headers {
-        Some(lines) => fields(&lines, &asked.fields).ok_or_else(|| wrong("a header"))?,
+        Some(lines) => fields(&lines, &asked.fields).ok_or_else(|| wrong("one of the headers"))?,
         None => asked.fields.clone(),
     };
     let body = match (edit.text, edit.base64) {
         (Some(text), None) => Bytes::from(text),
-        (None, Some(base64)) => STANDARD.decode(base64).map_err(|_| wrong("base64"))?.into(),
+        (None, Some(base64)) => STANDARD.decode(base64).map_err(|_| wrong("this base64 body"))?.into(),
         (Some(_), Some(_)) => return Err(wrong("both `text` and `base64`")),
         (None, None) if exchange.up.cut.load(Relaxed) => {
             let kept = exchange.up.kept.lock().len();
             let words =
-                format!("its body was cut: {kept} bytes are kept; raise inspect.max_body, or give one");
+                format!("the body was truncated to {kept} bytes; raise inspect.max_body or provide a body");
             return Err((StatusCode::CONFLICT, words));
         }
         (None, None) => Bytes::from(exchange.up.kept.lock().clone()),
     };
-    // A body that is empty is said to be for methods that have one (RFC 9110, section 8.6).
+    // Methods that expect a body declare its length even if it is zero (RFC 9110, section 8.6).
     let has_one = !body.is_empty() || [Method::POST, Method::PUT, Method::PATCH].contains(&method);
     let ask = ServiceRequest::new(
         method,
@@ -134,7 +134,7 @@ fn write(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Bytes), Ref
     Ok((ask, body))
 }
 
-/// Edited lines as fields. Where a value is hidden, it is the real one of that name, in their order.
+/// Builds the edited headers. Redacted values are restored from the original, matched by name and occurrence.
 fn fields(lines: &[(String, String)], real: &HeaderMap) -> Option<HeaderMap> {
     let mut fields = HeaderMap::new();
     for (name, value) in lines {
@@ -148,7 +148,7 @@ fn fields(lines: &[(String, String)], real: &HeaderMap) -> Option<HeaderMap> {
     Some(fields)
 }
 
-/// Asks the service, as for a client, and reads its answer to the end.
+/// Sends the request to the service like a proxied one, and reads the whole response.
 async fn exchanged(
     service: &Service,
     pool: &Pool,
@@ -227,7 +227,7 @@ mod tests {
         assert!(body.is_empty());
     }
 
-    /// It had no status, and `piko replay` took it for a success.
+    /// Without a status, `piko replay` would report success.
     #[tokio::test(start_paused = true)]
     async fn a_replay_without_an_answer_has_failed() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

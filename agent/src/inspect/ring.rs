@@ -1,7 +1,7 @@
-//! All exchanges that are kept, the oldest first, within a limit of bytes.
+//! Ring buffer of recorded exchanges, oldest first, with a memory limit.
 //!
-//! Traffic never waits here: where the ring is being looked at, what would have been kept is lost, and counted. The looks
-//! are short: whoever reads copies a list of references and lets go.
+//! Traffic never waits here: if the ring is locked, the capture is dropped and counted. Readers hold the lock only long
+//! enough to copy a list of references.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,24 +15,24 @@ use super::exchange::{Exchange, RequestHead, UsedBytes};
 use super::redact::Secrets;
 use crate::config::InspectConfig;
 
-/// Exchanges at most: a list of more is of no use to anybody, and takes long to read.
+/// Maximum number of exchanges. A longer list would be slow to read and of little use.
 const MOST: usize = 2000;
 
 /// The exchanges of an agent.
 pub(crate) struct Ring {
     kept: Mutex<VecDeque<Arc<Exchange>>>,
     used: Arc<UsedBytes>,
-    /// Bytes that all of it may take.
+    /// Memory limit in bytes.
     limit: usize,
     pub(super) max_body: usize,
     pub(super) secrets: Secrets,
     ids: AtomicU64,
-    /// Exchanges that were not kept, as the ring was in use.
+    /// Number of exchanges that were not recorded because the ring was locked or full.
     lost: AtomicU64,
-    /// Counts whatever changes, for those who wait for news.
+    /// Incremented on every change, for long polling.
     version: AtomicU64,
     news: Notify,
-    /// For who looks into many of them, which may copy all that is kept: one at a time.
+    /// Serializes queries, since each may copy all recorded data.
     pub(super) turn: Arc<Turn<()>>,
 }
 
@@ -53,7 +53,7 @@ impl Ring {
         }
     }
 
-    /// Takes a request in. Returns `None` where the ring is in use just now.
+    /// Records a new request. Returns `None` if the ring is locked or no memory can be freed.
     pub(super) fn add(
         &self,
         endpoint: &str,
@@ -66,7 +66,7 @@ impl Ring {
             while kept.len() >= MOST || self.used.now() > self.limit {
                 match kept.pop_front() {
                     Some(oldest) => oldest.forget(),
-                    // Others that are under way have all of it.
+                    // Exchanges in flight hold all of the memory.
                     None => return false,
                 }
             }
@@ -81,7 +81,7 @@ impl Ring {
         Some(exchange)
     }
 
-    /// Makes room for more of an exchange, at the cost of the oldest. Returns false if there is none.
+    /// Reserves memory, evicting the oldest exchanges if needed. Returns false if not enough can be freed.
     pub(super) fn reserve(&self, bytes: usize) -> bool {
         if self.used.add(bytes) <= self.limit {
             return true;
@@ -103,7 +103,7 @@ impl Ring {
         self.used.give_back(bytes);
     }
 
-    /// All of them, the newest first.
+    /// Returns all exchanges, newest first.
     pub(super) fn all(&self) -> Vec<Arc<Exchange>> {
         self.kept.lock().iter().rev().cloned().collect()
     }
@@ -113,7 +113,7 @@ impl Ring {
     }
 
     pub(super) fn clear(&self) {
-        // Dropped below, when nobody waits for the lock any more.
+        // Free the exchanges after releasing the lock.
         let all = std::mem::take(&mut *self.kept.lock());
         all.iter().for_each(|exchange| exchange.forget());
         self.touch();
@@ -131,16 +131,16 @@ impl Ring {
         self.version.load(Relaxed)
     }
 
-    /// Something has changed. Costs two counters while nobody waits for it.
+    /// Signals a change. Costs two atomic updates if there are no waiters.
     pub(super) fn touch(&self) {
         self.version.fetch_add(1, Relaxed);
         self.news.notify_waiters();
     }
 
-    /// Waits until there is something that a reader of version `seen` has not seen.
+    /// Waits until the version differs from `seen`.
     pub(super) async fn newer(&self, seen: u64) {
         loop {
-            // Enabled before the look: what comes between look and wait would be missed otherwise.
+            // Register before checking, or a change between the check and the wait would be missed.
             let mut news = std::pin::pin!(self.news.notified());
             news.as_mut().enable();
             if self.version() != seen {
@@ -182,7 +182,7 @@ mod tests {
         RequestHead { method: Method::GET, path, host: "a".into(), fields: headers, upgrade: None }
     }
 
-    /// Any order of requests, chunks, answers and ends: the limit holds, and in the end every byte is given back.
+    /// For any interleaving of requests, chunks, responses and ends, the limit holds and all memory is released.
     #[test]
     fn whatever_comes_it_takes_no_more_than_its_limit() {
         const LIMIT: u64 = 256 << 10;
@@ -207,7 +207,7 @@ mod tests {
                     9 if !open.is_empty() => drop(open.swap_remove(rng.random_range(0..open.len()))),
                     _ => {}
                 }
-                // One head may be above it, until the next comes.
+                // One head may exceed the limit until the next request arrives.
                 let above = ring.used().saturating_sub(LIMIT as usize);
                 assert!(above < 8 << 10, "seed {seed}: {above} bytes above");
                 for exchange in ring.all() {
@@ -237,7 +237,7 @@ mod tests {
         seen.tap(Way::Up).take(b" and on");
         drop(reading);
         seen.tap(Way::Up).take(b" and on");
-        assert_eq!(&*exchange.up.kept.lock(), b"goes on", "a gap is not papered over");
+        assert_eq!(&*exchange.up.kept.lock(), b"goes on", "recording must stop at a gap");
         assert!(exchange.up.cut.load(Relaxed));
         assert_eq!(exchange.up.size.load(Relaxed), 21);
     }

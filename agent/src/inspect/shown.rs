@@ -1,4 +1,4 @@
-//! An exchange as JSON: one line of the list, or the whole. What is packed is opened for people here.
+//! JSON views of an exchange: a summary for lists, and the full detail with decompressed bodies.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::UNIX_EPOCH;
@@ -14,7 +14,7 @@ use super::exchange::{Exchange, Recording};
 use super::redact::Secrets;
 use super::{messages, unpack};
 
-/// One line of the list.
+/// The summary of an exchange, for lists.
 pub(super) fn line(exchange: &Exchange, secrets: &Secrets) -> Value {
     let asked = &exchange.asked;
     let kind = exchange.kind();
@@ -42,7 +42,7 @@ pub(super) fn line(exchange: &Exchange, secrets: &Secrets) -> Value {
     line
 }
 
-/// All that is kept of an exchange.
+/// The full view of an exchange, with headers and bodies.
 pub(super) fn whole(exchange: &Exchange, secrets: &Secrets) -> Value {
     let mut whole = line(exchange, secrets);
     if let Some(failure) = exchange.failure.get().and_then(|code| Failure::of(code.as_bytes())) {
@@ -75,8 +75,8 @@ fn message(exchange: &Exchange, fields: &HeaderMap, body: &Recording, secrets: &
     Value::Object(shown)
 }
 
-/// What people read of a body that is not as it was written: opened where it was packed, and a WebSocket by message.
-/// `None`: it is to be read as it is.
+/// Decodes a body for display: decompresses it, or splits WebSocket data into messages. Returns `None` if it should be
+/// shown as is.
 pub(super) fn open(exchange: &Exchange, fields: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
     match exchange.kind() == "websocket" {
         true => Some(messages::lines(kept).into_bytes()),
@@ -84,13 +84,13 @@ pub(super) fn open(exchange: &Exchange, fields: &HeaderMap, kept: &[u8]) -> Opti
     }
 }
 
-/// A body as JSON can hold it.
+/// A body in a form that JSON can hold: text or base64.
 pub(super) enum Content {
     Text(String),
     Bytes(String),
 }
 
-/// Text, where it is some, and nobody has packed it.
+/// Returns the body as text if it is UTF-8 and has no content encoding, else as base64.
 pub(super) fn content(fields: &HeaderMap, kept: &[u8]) -> Content {
     if fields.contains_key(CONTENT_ENCODING) { Content::Bytes(STANDARD.encode(kept)) } else { plain(kept) }
 }
@@ -98,7 +98,7 @@ pub(super) fn content(fields: &HeaderMap, kept: &[u8]) -> Content {
 pub(super) fn plain(kept: &[u8]) -> Content {
     match std::str::from_utf8(kept) {
         Ok(text) => Content::Text(text.to_owned()),
-        // A text that was cut in the middle of a character is one all the same.
+        // A body that was truncated in the middle of a character is still text.
         Err(e) if e.error_len().is_none() => {
             Content::Text(String::from_utf8_lossy(&kept[..e.valid_up_to()]).into_owned())
         }
@@ -106,7 +106,7 @@ pub(super) fn plain(kept: &[u8]) -> Content {
     }
 }
 
-/// The text of a field, if it has one.
+/// The value of a header as text.
 pub(super) fn text(fields: &HeaderMap, name: &HeaderName) -> Option<String> {
     fields.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
@@ -115,7 +115,7 @@ pub(super) fn content_type(fields: &HeaderMap) -> String {
     text(fields, &CONTENT_TYPE).unwrap_or_default()
 }
 
-/// Where a client finds it: nobody but the node knows its scheme, and says it.
+/// The URL that the client used. The scheme comes from the node's `x-forwarded-proto`.
 pub(super) fn url(exchange: &Exchange, secrets: &Secrets) -> String {
     let asked = &exchange.asked;
     let proto = text(&asked.fields, &HeaderName::from_static("x-forwarded-proto"));

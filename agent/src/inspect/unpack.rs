@@ -1,19 +1,20 @@
-//! What was packed for its way, opened for people: bodies, and the messages of a WebSocket.
+//! Decompression of bodies and WebSocket messages for display.
 
 use std::io::Read;
 
 use http::HeaderMap;
 use http::header::CONTENT_ENCODING;
 
-/// Largest that is opened, bytes: a few of them may hold gigabytes.
+/// Maximum decompressed size in bytes. A small input can expand to gigabytes.
 const MOST: u64 = 1 << 20;
 
-/// What was packed, as far as it is kept. `None`: it was not, in a way that is not known here, or it is too large.
+/// Decompresses the recorded part of a body. Returns `None` if it is not compressed, uses an unknown encoding or is too
+/// large.
 pub(super) fn open(fields: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
     let coding = fields.get(CONTENT_ENCODING)?.to_str().ok()?.trim().to_ascii_lowercase();
     let mut opened = Vec::new();
     match reader(&coding, kept)?.take(MOST + 1).read_to_end(&mut opened) {
-        // Of a body that was cut, the end is missing: what came before it counts.
+        // A truncated body ends in an error, but the output up to that point is valid.
         Err(_) if opened.is_empty() => None,
         _ => (opened.len() as u64 <= MOST).then_some(opened),
     }
@@ -29,11 +30,12 @@ fn reader<'a>(coding: &str, packed: &'a [u8]) -> Option<Box<dyn Read + 'a>> {
     })
 }
 
-/// The packed messages of one side of a WebSocket, opened in their order: each may refer to those before it (RFC 7692).
+/// Decompressor for one direction of a WebSocket. Messages must be passed in order, since each may refer to earlier
+/// ones (RFC 7692).
 #[cfg(feature = "unpack")]
 pub(super) struct Messages {
     stream: flate2::Decompress,
-    /// Bytes that all of them have so far.
+    /// Total decompressed bytes so far.
     opened: usize,
 }
 
@@ -46,9 +48,10 @@ impl Default for Messages {
 
 #[cfg(feature = "unpack")]
 impl Messages {
-    /// Opens the next one. `cut`: its end is missing. Returns `None` if it is damaged, or all are too large together.
+    /// Decompresses the next message, which may be truncated. Returns `None` if it is corrupt or the total exceeds the
+    /// limit.
     pub(super) fn open(&mut self, packed: &[u8], cut: bool) -> Option<Vec<u8>> {
-        // Who packs a message leaves these out at its end (section 7.2.1).
+        // The sender strips these trailing bytes (section 7.2.1).
         let end: &[u8] = if cut { &[] } else { &[0, 0, 0xff, 0xff] };
         let packed = [packed, end].concat();
         let (mut rest, mut opened) = (&packed[..], Vec::new());
@@ -73,20 +76,20 @@ impl Messages {
     }
 }
 
-/// A program that embeds an agent need not bring the crates for it.
+/// Stub, so that a program that embeds an agent can omit the decompression crates.
 #[cfg(not(feature = "unpack"))]
 fn reader(_: &str, _: &[u8]) -> Option<std::io::Empty> {
     None
 }
 
-/// The same for messages.
+/// Stub for builds without the decompression crates.
 #[cfg(not(feature = "unpack"))]
 #[derive(Default)]
 pub(super) struct Messages;
 
 #[cfg(not(feature = "unpack"))]
 impl Messages {
-    #[allow(clippy::unused_self, reason = "with the crates, it has what came before")]
+    #[allow(clippy::unused_self, reason = "matches the stateful version")]
     pub(super) fn open(&mut self, _: &[u8], _: bool) -> Option<Vec<u8>> {
         None
     }

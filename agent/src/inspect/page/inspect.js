@@ -1,43 +1,43 @@
-// The inspector's page. All text of requests gets in by textContent: nothing of it is ever markup.
+// The inspector page. Request data is only inserted as textContent, never as markup.
 
 import { $, el, fill, say, still } from "/base.js";
-import { bytes, dropPicture, parameters, side } from "/message.js";
+import { bytes, releaseImage, parameters, side } from "/message.js";
 
 const METHODS = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
-// Upper ends of the histogram's bars, milliseconds.
-const BARS = [1, 3, 10, 30, 100, 300, 1000, 3000, 10000, Infinity];
-// More than an agent keeps.
+// Upper bounds of the histogram buckets, in milliseconds.
+const BUCKETS = [1, 3, 10, 30, 100, 300, 1000, 3000, 10000, Infinity];
+// A list limit above the number of requests that an agent retains.
 const ALL = 1_000_000;
-// An agent answers a question for news within 25 s, with none if there are none, milliseconds.
-const LATE = 40_000;
+// Fetch timeout in milliseconds. The agent responds to a long poll within 25 s.
+const TIMEOUT_MS = 40_000;
 
 let token = "";
-// The token that the requests shown belong to: each start of an agent has one of its own, and counts from 1.
+// The token of the agent run that the listed requests belong to. Each run has a new token and restarts IDs at 1.
 let agent = "";
 let version = 0;
-// Are all that are kept to be listed, not the newest alone?
+// Whether to list all recorded requests instead of only the newest.
 let all = false;
-// Counts the questions for the list: an answer that is overtaken is not shown.
-let turn = 0;
+// Sequence number of list requests, used to discard stale responses.
+let listSequence = 0;
 let requests = [];
-let chosen = null;
-// What the detail was drawn from: it is drawn again only where that has changed.
+let selected = null;
+// The JSON that the detail pane shows. It is redrawn only when this changes.
 let drawn = "";
-// The request that the next one chosen is compared with.
+// The request to compare with the next one selected.
 let marked = null;
 
-const reach = (path, options) => fetch(path, { ...options, cache: "no-store", signal: AbortSignal.timeout(LATE) });
+const fetchUncached = (path, options) => fetch(path, { ...options, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
 
-async function ask(path, options) {
-  const answer = await reach(path, options);
-  if (!answer.ok) {
-    const told = await answer.json().catch(() => ({}));
-    throw new Error(told.error ?? `status ${answer.status}`);
+async function fetchOk(path, options) {
+  const response = await fetchUncached(path, options);
+  if (!response.ok) {
+    const body = await response.json().catch(() => ({}));
+    throw new Error(body.error ?? `status ${response.status}`);
   }
-  return answer;
+  return response;
 }
 
-const write = (method, path, value) => ask(path, {
+const write = (method, path, value) => fetchOk(path, {
   method,
   headers: { "x-piko-inspect-token": token, "content-type": "application/json" },
   body: value === undefined ? undefined : JSON.stringify(value),
@@ -50,78 +50,78 @@ function query() {
   return new URLSearchParams(given).toString();
 }
 
-/** Asks for the list and shows it, once `wait` is over if it is given. */
+/** Fetches the list and renders it, after awaiting `wait` if given. */
 async function refresh(wait) {
   const filter = query();
   if (filter === null) return;
-  const mine = turn += 1;
-  const list = await (await ask(`/api/requests?${filter}${all ? `&limit=${ALL}` : ""}`)).json();
+  const sequence = listSequence += 1;
+  const list = await (await fetchOk(`/api/requests?${filter}${all ? `&limit=${ALL}` : ""}`)).json();
   await wait?.();
-  if (mine !== turn) return;
+  if (sequence !== listSequence) return;
   version = list.version;
   requests = list.requests;
   $("har").href = `/api/har?${filter}`;
-  const lost = list.lost > 0 ? `, ${list.lost} not kept` : "";
+  const lost = list.lost > 0 ? `, ${list.lost} not recorded` : "";
   const more = list.more > 0 ? ` of ${requests.length + list.more}` : "";
-  $("state").textContent = `${requests.length}${more} shown, ${bytes(list.used_bytes)} kept${lost}`;
+  $("state").textContent = `${requests.length}${more} shown, ${bytes(list.used_bytes)} used${lost}`;
   $("more").hidden = list.more === 0;
   drawList();
   drawHistogram();
-  if (chosen !== null) await show(chosen, wait);
+  if (selected !== null) await show(selected, wait);
 }
 
 const failed = (one) => one.error || (one.grpc_status ?? "0") !== "0";
-const took = (ms) => ms === null ? "…" : ms < 1000 ? `${ms.toFixed(ms < 10 ? 1 : 0)} ms` : `${(ms / 1000).toFixed(1)} s`;
+const formatDuration = (ms) => ms === null ? "…" : ms < 1000 ? `${ms.toFixed(ms < 10 ? 1 : 0)} ms` : `${(ms / 1000).toFixed(1)} s`;
 
-/** When it came, on the clock of who looks; with the day where that is another one. */
-function when(ms) {
+/** Formats a timestamp in local time, with the date if it is not today. */
+function formatTime(ms) {
   const at = new Date(ms);
   return at.toDateString() === new Date().toDateString() ? at.toLocaleTimeString() : at.toLocaleString();
 }
 
 function drawList() {
-  const make = ({ id }) => el("li", { id: `r${id}`, role: "option", onclick: () => choose(id) });
+  const make = ({ id }) => el("li", { id: `r${id}`, role: "option", onclick: () => select(id) });
   fill($("list"), requests, (one) => one.id, make, drawRow);
   $("none").hidden = requests.length > 0;
-  if (chosen !== null && $(`r${chosen}`)) $("list").setAttribute("aria-activedescendant", `r${chosen}`);
+  if (selected !== null && $(`r${selected}`)) $("list").setAttribute("aria-activedescendant", `r${selected}`);
   else $("list").removeAttribute("aria-activedescendant");
 }
 
 function drawRow(row, one) {
-  row.setAttribute("aria-selected", String(one.id === chosen));
-  const told = JSON.stringify(one);
-  if (row.told === told) return;
-  row.told = told;
+  row.setAttribute("aria-selected", String(one.id === selected));
+  const json = JSON.stringify(one);
+  if (row.json === json) return;
+  row.json = json;
   row.replaceChildren(
     el("span", {}, one.method),
     el("span", { class: failed(one) ? "error" : `s${Math.floor((one.status ?? 0) / 100)}` }, String(one.status ?? "…")),
     el("span", { class: "path" }, one.grpc_method ?? one.path,
-      el("small", {}, [when(one.started_ms), one.endpoint, one.kind === "http" ? "" : one.kind, one.error ?? "",
+      el("small", {}, [formatTime(one.started_ms), one.endpoint, one.kind === "http" ? "" : one.kind, one.error ?? "",
         one.grpc_status && failed(one) ? `status ${one.grpc_status}` : "", one.replay_of ? `replay of ${one.replay_of}` : ""]
         .filter(Boolean).join(" · "))),
-    el("span", { class: "took" }, took(one.duration_ms)));
+    el("span", { class: "took" }, formatDuration(one.duration_ms)));
 }
 
 function drawHistogram() {
-  const counts = BARS.map(() => 0);
+  const counts = BUCKETS.map(() => 0);
   for (const one of requests) {
-    if (one.duration_ms !== null) counts[BARS.findIndex((end) => one.duration_ms < end)] += 1;
+    if (one.duration_ms !== null) counts[BUCKETS.findIndex((end) => one.duration_ms < end)] += 1;
   }
-  const most = Math.max(1, ...counts);
+  const maxCount = Math.max(1, ...counts);
   const label = (end) => end === Infinity ? "more" : end < 1000 ? `<${end} ms` : `<${end / 1000} s`;
-  $("histogram").replaceChildren(...BARS.map((end, n) =>
+  $("histogram").replaceChildren(...BUCKETS.map((end, n) =>
     el("div", { title: `${counts[n]} requests ${label(end)}` },
-      el("meter", { min: 0, max: most, value: counts[n], "aria-label": `${label(end)}: ${counts[n]} requests` }), label(end))));
+      el("meter", { min: 0, max: maxCount, value: counts[n], "aria-label": `${label(end)}: ${counts[n]} requests` }), label(end))));
 }
 
-function choose(id) {
+function select(id) {
   if (marked !== null && marked !== id) {
     const other = marked;
     marked = null;
     compare(other, id).catch((error) => say(error.message));
     return;
   }
-  chosen = id;
+  selected = id;
   drawn = "";
   history.replaceState(null, "", `#${id}`);
   drawList();
@@ -129,62 +129,62 @@ function choose(id) {
   show(id).catch((error) => say(error.message));
 }
 
-/** No request is chosen any more: nothing is to be sent again or edited by a key. */
-function leave() {
-  chosen = null;
+/** Clears the selection, so that shortcuts cannot replay or edit it. */
+function clearSelection() {
+  selected = null;
   drawn = "";
 }
 
-/** Nothing that was shown is there any more. */
-function forget() {
-  leave();
+/** Resets the view after the recorded requests are gone. */
+function resetView() {
+  clearSelection();
   marked = null;
   history.replaceState(null, "", location.pathname);
   $("edit").close();
   $("detail").replaceChildren();
 }
 
-/** Shows how two requests differ, until another is chosen. */
+/** Shows the differences between two requests until another is selected. */
 async function compare(a, b) {
-  const { differences } = await (await ask(`/api/requests/${a}/diff/${b}`)).json();
-  leave();
+  const { differences } = await (await fetchOk(`/api/requests/${a}/diff/${b}`)).json();
+  clearSelection();
   drawList();
   const cell = (text) => el("td", {}, text ?? "–");
   const rows = differences.map((one) => el("tr", {}, cell(one.what), cell(one.a), cell(one.b)));
   const title = (text) => el("th", { scope: "col" }, text);
   $("detail").replaceChildren(
     el("h2", {}, `${a} and ${b}`),
-    differences.length === 0 ? el("p", { class: "hint" }, "They are the same.")
-      : el("table", { id: "diff" }, el("thead", {}, el("tr", {}, title("What differs"), title(`In ${a}`), title(`In ${b}`))), el("tbody", {}, ...rows)));
+    differences.length === 0 ? el("p", { class: "hint" }, "No differences.")
+      : el("table", { id: "diff" }, el("thead", {}, el("tr", {}, title("Field"), title(`Request ${a}`), title(`Request ${b}`))), el("tbody", {}, ...rows)));
 }
 
 function mark() {
-  if (chosen === null) return;
-  marked = chosen;
-  say("choose the request to compare it with");
+  if (selected === null) return;
+  marked = selected;
+  say("select the request to compare with");
 }
 
 async function show(id, wait) {
-  const answer = await reach(`/api/requests/${id}`);
-  if (id !== chosen) return;
-  if (answer.status === 404) {
-    $("detail").replaceChildren(el("p", { class: "hint" }, "It is not kept any more."));
+  const response = await fetchUncached(`/api/requests/${id}`);
+  if (id !== selected) return;
+  if (response.status === 404) {
+    $("detail").replaceChildren(el("p", { class: "hint" }, "This request is no longer available."));
     return;
   }
-  const text = await answer.text();
-  if (text === drawn || id !== chosen) return;
+  const text = await response.text();
+  if (text === drawn || id !== selected) return;
   drawn = text;
   const one = JSON.parse(text);
-  dropPicture();
-  const load = async (name) => (await ask(`/api/requests/${id}/${name}`)).arrayBuffer();
+  releaseImage();
+  const load = async (name) => (await fetchOk(`/api/requests/${id}/${name}`)).arrayBuffer();
   const sides = await Promise.all([side(one, "request", load), one.response ? side(one, "response", load) : null]);
   await wait?.();
-  if (id !== chosen) return;
-  const status = one.status === null ? "under way" : `${one.status}${one.error ? ` ${one.error}` : ""}`;
+  if (id !== selected) return;
+  const status = one.status === null ? "in flight" : `${one.status}${one.error ? ` ${one.error}` : ""}`;
   $("detail").replaceChildren(
     el("h2", {}, `${one.method} ${one.path}`),
-    el("p", {}, `${status} · ${took(one.duration_ms)} · ${one.host} · ${one.endpoint} · ${when(one.started_ms)}`
-      + (one.grpc_method ? ` · gRPC ${one.grpc_method}, status ${one.grpc_status ?? "none yet"}` : "")),
+    el("p", {}, `${status} · ${formatDuration(one.duration_ms)} · ${one.host} · ${one.endpoint} · ${formatTime(one.started_ms)}`
+      + (one.grpc_method ? ` · gRPC ${one.grpc_method}, status ${one.grpc_status ?? "pending"}` : "")),
     ...(one.means ? [el("p", {}, [one.means, one.helps].filter(Boolean).join(": "))] : []),
     el("div", { class: "actions" },
       el("button", { type: "button", onclick: replay }, "Replay"),
@@ -198,31 +198,31 @@ async function show(id, wait) {
 async function sent(promise) {
   try {
     const { id } = await (await promise).json();
-    chosen = id;
+    selected = id;
     drawn = "";
-    say(`sent again as ${id}`);
+    say(`replayed as request ${id}`);
     await refresh();
   } catch (error) { say(error.message); }
 }
 
 function replay() {
-  if (chosen !== null) return sent(write("POST", `/api/requests/${chosen}/replay`));
+  if (selected !== null) return sent(write("POST", `/api/requests/${selected}/replay`));
 }
 
 async function copy() {
-  if (chosen === null) return;
+  if (selected === null) return;
   try {
-    await navigator.clipboard.writeText((await (await ask(`/api/requests/${chosen}/curl`)).text()).trim());
+    await navigator.clipboard.writeText((await (await fetchOk(`/api/requests/${selected}/curl`)).text()).trim());
     say("copied");
   } catch (error) { say(error.message); }
 }
 
-/** An edited text with the line ends of the original: a textarea makes each of them LF, and a form (RFC 7578) needs its CRLF. */
+/** Restores the original line endings: a textarea converts them to LF, but multipart forms (RFC 7578) need CRLF. */
 function withLineEnds(edited, original) {
   const ends = original.match(/\r\n|\r|\n/g) ?? [], before = original.split(/\r\n|\r|\n/), lines = edited.split("\n");
   const changed = lines.findIndex((line, at) => line !== before[at]);
   return lines.slice(1).reduce((text, line, at) => {
-    // Lines above the change are counted from the first, all others from the last.
+    // Lines above the first change are matched from the start, the others from the end.
     const end = changed < 0 || at < changed ? at : at + before.length - lines.length;
     return text + (ends[Math.min(Math.max(end, 0), ends.length - 1)] ?? "\n") + line;
   }, lines[0]);
@@ -234,12 +234,12 @@ function edit(one) {
   method.value = one.method;
   path.value = one.path;
   headers.value = one.request.headers.map(([key, value]) => `${key}: ${value}`).join("\n");
-  // Its headers say that it is packed: as text it would be another.
+  // A decompressed body would no longer match its Content-Encoding header, so it is not editable.
   const whole = one.request.text !== undefined && !one.request.cut && !one.request.unpacked;
   text.value = whole ? one.request.text : "";
   const before = text.value;
   $("edit-hint").textContent = whole ? "" : one.request.cut
-    ? "The body was cut: give one." : "The body is no text, or packed: left empty, it stays as it was.";
+    ? "The body was truncated. Enter a body to send." : "The body is binary or compressed. Leave this empty to send it unchanged.";
   $("edit").onclose = () => {
     if ($("edit").returnValue !== "send") return;
     const lines = headers.value.split("\n").filter((line) => line.trim() !== "").map((line) => {
@@ -247,7 +247,7 @@ function edit(one) {
       return [line.slice(0, at).trim(), line.slice(at + 1).trim()];
     });
     const value = { method: method.value, headers: lines };
-    // What nobody has changed is sent as it is kept.
+    // Unchanged fields are omitted, so the agent uses the recorded values.
     if (path.value !== one.path) value.path = path.value;
     if (text.value !== before) value.text = whole ? withLineEnds(text.value, one.request.text) : text.value;
     sent(write("POST", `/api/requests/${one.id}/replay`, value));
@@ -257,9 +257,9 @@ function edit(one) {
 }
 
 function move(by) {
-  const at = requests.findIndex((one) => one.id === chosen);
+  const at = requests.findIndex((one) => one.id === selected);
   const next = requests[at < 0 ? 0 : Math.min(requests.length - 1, Math.max(0, at + by))];
-  if (next) choose(next.id);
+  if (next) select(next.id);
 }
 
 const KEYS = {
@@ -277,7 +277,7 @@ $("filter").addEventListener("input", () => refresh().catch((error) => say(error
 $("clear").addEventListener("click", async () => {
   try {
     await write("DELETE", "/api/requests");
-    forget();
+    resetView();
     await refresh();
   } catch (error) { say(error.message); }
 });
@@ -287,33 +287,33 @@ $("more").querySelector("button").addEventListener("click", () => {
 });
 $("filter").elements.method.append(...METHODS.map((name) => el("option", {}, name)));
 
-/** Waits while nobody looks: a browser opens six connections to an agent, and a seventh page would stay blank. */
-const looked = () => document.hidden
+/** Waits while the tab is hidden. Browsers allow six connections per host, so a seventh polling tab would stay blank. */
+const whenVisible = () => document.hidden
   ? new Promise((done) => addEventListener("visibilitychange", done, { once: true })) : null;
 
-/** Asks for news for ever, and again after a pause where the agent is gone. */
-async function live() {
+/** Long-polls for changes forever, retrying after a pause if the agent is unreachable. */
+async function poll() {
   for (;;) {
     try {
       if (!token) {
-        const told = (await (await ask("/api/token")).json()).token;
-        // What had this number then is another request now, and `r` would send it.
-        if (agent && agent !== told) forget();
-        token = agent = told;
+        const newToken = (await (await fetchOk("/api/token")).json()).token;
+        // After a restart the selected ID refers to a different request, which `r` would replay.
+        if (agent && agent !== newToken) resetView();
+        token = agent = newToken;
         await refresh();
-        // A link to one request, or the page read again.
-        if (chosen === null && /^#\d+$/.test(location.hash)) choose(Number(location.hash.slice(1)));
+        // Restore the selection from a link or a reload.
+        if (selected === null && /^#\d+$/.test(location.hash)) select(Number(location.hash.slice(1)));
       }
-      await looked();
-      await ask(`/api/news?after=${version}`);
+      await whenVisible();
+      await fetchOk(`/api/news?after=${version}`);
       await refresh(still);
       await new Promise((done) => setTimeout(done, 150));
     } catch {
       // A new agent has another token.
       token = "";
-      $("state").textContent = "the agent does not answer; asking again";
+      $("state").textContent = "the agent is not responding; retrying";
       await new Promise((done) => setTimeout(done, 1000));
     }
   }
 }
-live();
+poll();

@@ -1,36 +1,36 @@
-// One message of an exchange as people read it: its head, and its body by what it is. All of it gets in by textContent.
+// Rendering of a request or response: its headers, and its body by content type. Data is only inserted as textContent.
 
 import { el } from "/base.js";
 
-// Most of a body that is shown, bytes: more makes a page slow.
-const MOST_SHOWN = 512 * 1024;
+// Maximum body bytes to render. More would slow the page down.
+const MAX_RENDERED_BYTES = 512 * 1024;
 
-let picture = null;
+let imageUrl = null;
 
-/** Gives back the memory of the picture that was shown last. */
-export function dropPicture() {
-  if (picture) URL.revokeObjectURL(picture);
-  picture = null;
+/** Frees the most recently displayed image. */
+export function releaseImage() {
+  if (imageUrl) URL.revokeObjectURL(imageUrl);
+  imageUrl = null;
 }
 
 export const bytes = (n) => n < 1024 ? `${n} B` : n < 1048576 ? `${(n / 1024).toFixed(1)} KiB` : `${(n / 1048576).toFixed(1)} MiB`;
 
 /** A table of names and values. */
-const pairs = (rows, look = "") =>
-  el("table", { class: look }, el("tbody", {}, ...rows.map(([name, value]) => el("tr", {}, el("td", {}, name), el("td", {}, value)))));
+const pairs = (rows, className = "") =>
+  el("table", { class: className }, el("tbody", {}, ...rows.map(([name, value]) => el("tr", {}, el("td", {}, name), el("td", {}, value)))));
 
-/** What a path says behind its `?`, decoded. */
+/** Renders the decoded query parameters of a path. */
 export function parameters(path) {
   const rows = path.includes("?") ? [...new URLSearchParams(path.slice(path.indexOf("?")))] : [];
   return rows.length > 0 ? [el("h3", {}, "Parameters"), pairs(rows)] : [];
 }
 
-/** Head and body of a request or a response. `load` asks for its body alone. */
+/** Renders the headers and body of a request or response. `load` fetches the raw body. */
 export async function side(one, name, load) {
   const message = one[name];
   const rows = [...message.headers, ...(message.trailers ?? []).map(([key, value]) => [`${key} (trailer)`, value])];
   const title = name === "request" ? "Request" : "Response";
-  const size = message.size === 0 ? "no body" : bytes(message.size) + (message.cut ? `, cut: ${bytes(message.kept)} are kept` : "");
+  const size = message.size === 0 ? "no body" : bytes(message.size) + (message.cut ? `, truncated to ${bytes(message.kept)}` : "");
   const shown = [
     el("h3", {}, `${title} (${size})`),
     pairs(rows),
@@ -41,33 +41,33 @@ export async function side(one, name, load) {
 
 async function body(one, name, load) {
   const message = one[name];
-  const field = (wanted) => message.headers.find(([key]) => key === wanted)?.[1] ?? "";
-  // By message: the agent reads it.
+  const header = (wanted) => message.headers.find(([key]) => key === wanted)?.[1] ?? "";
+  // The agent has already decoded the messages.
   if (one.kind === "websocket") return [el("pre", { tabindex: 0 }, message.text)];
-  const type = field("content-type").split(";")[0].trim().toLowerCase();
-  const charset = /charset="?([^";\s]+)/i.exec(field("content-type"))?.[1];
-  let data, packed = "";
+  const type = header("content-type").split(";")[0].trim().toLowerCase();
+  const charset = /charset="?([^";\s]+)/i.exec(header("content-type"))?.[1];
+  let data, decodeError = "";
   try {
-    // The browser opens what is packed.
+    // The browser decompresses the body.
     data = new Uint8Array(await load(name));
   } catch {
     data = raw(message);
-    packed = message.unpacked ? "" : `packed (${field("content-encoding")}), and not to be opened`;
+    decodeError = message.unpacked ? "" : `compressed (${header("content-encoding")}) and could not be decoded`;
   }
-  const more = data.length > MOST_SHOWN ? `the first ${bytes(MOST_SHOWN)} of ${bytes(data.length)}` : "";
-  data = data.subarray(0, MOST_SHOWN);
-  const notes = [packed, more].filter(Boolean).map((words) => el("p", { class: "hint" }, words));
+  const more = data.length > MAX_RENDERED_BYTES ? `showing the first ${bytes(MAX_RENDERED_BYTES)} of ${bytes(data.length)}` : "";
+  data = data.subarray(0, MAX_RENDERED_BYTES);
+  const notes = [decodeError, more].filter(Boolean).map((note) => el("p", { class: "hint" }, note));
   if (one.kind === "tcp") return [...notes, el("pre", { tabindex: 0 }, hex(data))];
-  if (type.startsWith("image/") && !packed) {
-    picture = URL.createObjectURL(new Blob([data], { type }));
-    return [...notes, el("img", { src: picture, alt: `${name} body, ${type}` })];
+  if (type.startsWith("image/") && !decodeError) {
+    imageUrl = URL.createObjectURL(new Blob([data], { type }));
+    return [...notes, el("img", { src: imageUrl, alt: `${name} body, ${type}` })];
   }
-  const boundary = /boundary="?([^";]+)/i.exec(field("content-type"))?.[1];
-  if (type === "multipart/form-data" && boundary && !packed) {
+  const boundary = /boundary="?([^";]+)/i.exec(header("content-type"))?.[1];
+  if (type === "multipart/form-data" && boundary && !decodeError) {
     const rows = parts(data, boundary).map(([head, value]) => [head, el("pre", { tabindex: 0 }, decoded(value, true) ?? hex(value))]);
     return [...notes, pairs(rows, "body")];
   }
-  const text = packed ? null : decoded(data, message.cut || more !== "", charset);
+  const text = decodeError ? null : decoded(data, message.cut || more !== "", charset);
   if (text === null) return [...notes, el("pre", { tabindex: 0 }, hex(data))];
   if (type === "application/x-www-form-urlencoded") {
     return [...notes, pairs([...new URLSearchParams(text)], "body")];
@@ -75,9 +75,9 @@ async function body(one, name, load) {
   return [...notes, el("pre", { tabindex: 0 }, type.includes("json") ? pretty(text) : text)];
 }
 
-/** Head and value of each part of a form with files (RFC 7578), as far as they are kept. */
+/** Returns the headers and value of each recorded part of a multipart form (RFC 7578). */
 function parts(data, boundary) {
-  // A character for each byte, so that places in the text are places in the data.
+  // One character per byte, so that text offsets equal byte offsets.
   const text = new TextDecoder("latin1").decode(data);
   const found = [];
   for (let at = text.indexOf(`--${boundary}\r\n`); at >= 0;) {
@@ -95,22 +95,22 @@ const raw = (message) => message.base64 === undefined
   ? new TextEncoder().encode(message.text)
   : Uint8Array.from(atob(message.base64), (char) => char.charCodeAt(0));
 
-/** Text, or null. What was cut may end in the middle of a character. */
-function decoded(data, cut, charset = "utf-8") {
+/** Decodes text, or returns null for binary data. Truncated data may end in the middle of a character. */
+function decoded(data, truncated, charset = "utf-8") {
   try {
-    const text = new TextDecoder(charset, { fatal: true }).decode(data, { stream: cut });
+    const text = new TextDecoder(charset, { fatal: true }).decode(data, { stream: truncated });
     return /[\x00-\x08\x0e-\x1f]/.test(text) ? null : text;
   } catch { return null; }
 }
 
-/** JSON, a value a line. Numbers and the order of names stay as they came: a script's own numbers have 16 digits. */
+/** Indents JSON, preserving key order and numbers, which JavaScript would round to 16 digits. */
 function pretty(text) {
   try { JSON.parse(text); } catch { return text; }
   let depth = 0;
   const line = () => `\n${"  ".repeat(Math.min(depth, 40))}`;
   return text.replace(/"(?:[^"\\]+|\\.)*"|[{[]\s*[}\]]|[{}[\],:]|\s+/g, (part) => {
     switch (part[0]) {
-      // Escapes that need not be there are read more easily as what they stand for.
+      // Unnecessary escapes are decoded for readability.
       case '"': return JSON.stringify(JSON.parse(part));
       case "{": case "[": return part.length > 1 ? part[0] + part.at(-1) : (depth += 1, part + line());
       case "}": case "]": depth -= 1; return line() + part;
