@@ -27,7 +27,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::exchange::{Exchange, Recording};
-use super::reading::{self, Answer, json, typed};
+use super::reading::{self, ApiResult, json, typed_response};
 use super::replay::{Edit, Replays};
 use super::ring::Ring;
 use super::{guard, shown};
@@ -42,18 +42,18 @@ const SCRIPT: &str = include_str!("page/inspect.js");
 const MESSAGE: &str = include_str!("page/message.js");
 const STYLE: &str = include_str!("page/inspect.css");
 /// Number of following ports to try if the configured one is in use.
-const NEXT: u16 = 16;
+const FALLBACK_PORTS: u16 = 16;
 /// Maximum size of a replay edit, in bytes.
 const MAX_EDIT: usize = 4 << 20;
 /// Time limit for receiving a replay edit.
-const EDIT_TIME: Duration = Duration::from_secs(10);
+const EDIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Long-poll timeout, shorter than that of any proxy in between.
-const WAIT: Duration = Duration::from_secs(25);
+const POLL_TIMEOUT: Duration = Duration::from_secs(25);
 /// Content encodings that browsers can decode.
-const CODINGS: [&str; 5] = ["gzip", "x-gzip", "deflate", "br", "zstd"];
+const ENCODINGS: [&str; 5] = ["gzip", "x-gzip", "deflate", "br", "zstd"];
 
 /// State shared by the request handlers.
-pub(crate) struct Desk {
+pub(crate) struct ApiState {
     ring: Arc<Ring>,
     services: Services,
     threads: Arc<Threads>,
@@ -66,7 +66,7 @@ pub(crate) struct Desk {
 /// # Errors
 /// If the address is not local.
 pub(crate) fn bind(wanted: SocketAddr) -> std::io::Result<TcpListener> {
-    let next = (0..=NEXT).map(|n| wanted.port().saturating_add(n)).chain([0]);
+    let next = (0..=FALLBACK_PORTS).map(|n| wanted.port().saturating_add(n)).chain([0]);
     let mut taken = None;
     for port in next {
         match TcpListener::bind((wanted.ip(), port)) {
@@ -85,36 +85,36 @@ pub(crate) fn serve(
     threads: Arc<Threads>,
 ) -> std::io::Result<LocalServer> {
     let token = format!("{:032x}", rand::random::<u128>());
-    let desk = Arc::new(Desk { ring, services, threads, replays: Replays::new(), token });
+    let state = Arc::new(ApiState { ring, services, threads, replays: Replays::new(), token });
     local_server::serve(listener, "inspect", move |request| {
-        let desk = desk.clone();
-        async move { desk.answer(request).await }
+        let state = state.clone();
+        async move { state.handle(request).await }
     })
 }
 
-impl Desk {
-    async fn answer(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+impl ApiState {
+    async fn handle(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let is_page = matches!(request.uri().path(), "/");
         let answered = match guard::check(request.method(), request.headers(), is_page, &self.token) {
             Ok(()) => self.route(request).await,
-            Err(guard::Refusal(status, words)) => Err((status, words.to_owned())),
+            Err(guard::Rejection(status, message)) => Err((status, message.to_owned())),
         };
-        let mut response = answered.unwrap_or_else(reading::refusal);
+        let mut response = answered.unwrap_or_else(reading::error_response);
         page::harden(response.headers_mut());
         response
     }
 
-    async fn route(&self, request: Request<Incoming>) -> Answer {
+    async fn route(&self, request: Request<Incoming>) -> ApiResult {
         let uri = request.uri().clone();
         let query = uri.query().unwrap_or_default();
         let path: Vec<&str> = uri.path().split('/').skip(1).collect();
         match (request.method(), &path[..]) {
-            (&Method::GET, [""]) => Ok(typed(PAGE, "text/html; charset=utf-8")),
-            (&Method::GET, ["inspect.js"]) => Ok(typed(SCRIPT, "text/javascript; charset=utf-8")),
-            (&Method::GET, ["message.js"]) => Ok(typed(MESSAGE, "text/javascript; charset=utf-8")),
-            (&Method::GET, ["inspect.css"]) => Ok(typed(STYLE, "text/css; charset=utf-8")),
-            (&Method::GET, ["base.js"]) => Ok(typed(page::SCRIPT, "text/javascript; charset=utf-8")),
-            (&Method::GET, ["base.css"]) => Ok(typed(page::STYLE, "text/css; charset=utf-8")),
+            (&Method::GET, [""]) => Ok(typed_response(PAGE, "text/html; charset=utf-8")),
+            (&Method::GET, ["inspect.js"]) => Ok(typed_response(SCRIPT, "text/javascript; charset=utf-8")),
+            (&Method::GET, ["message.js"]) => Ok(typed_response(MESSAGE, "text/javascript; charset=utf-8")),
+            (&Method::GET, ["inspect.css"]) => Ok(typed_response(STYLE, "text/css; charset=utf-8")),
+            (&Method::GET, ["base.js"]) => Ok(typed_response(page::SCRIPT, "text/javascript; charset=utf-8")),
+            (&Method::GET, ["base.css"]) => Ok(typed_response(page::STYLE, "text/css; charset=utf-8")),
             (&Method::GET, ["api", "token"]) => Ok(json(&json!({ "token": self.token }))),
             (&Method::DELETE, ["api", "requests"]) => {
                 self.ring.clear();
@@ -132,9 +132,9 @@ impl Desk {
                 Ok(json(&json!({ "id": self.replay(&one, edit)? })))
             }
             (&Method::GET, ["api", path @ ..]) => {
-                reading::answer(&self.ring, &path.join("/"), query, WAIT).await
+                reading::handle(&self.ring, &path.join("/"), query, POLL_TIMEOUT).await
             }
-            _ => Err(reading::nothing()),
+            _ => Err(reading::not_found()),
         }
     }
 
@@ -147,14 +147,14 @@ impl Desk {
 }
 
 async fn edit(body: Incoming) -> Result<Edit, (StatusCode, String)> {
-    let wrong = |words: String| (StatusCode::BAD_REQUEST, words);
-    let body = timeout(EDIT_TIME, Limited::new(body, MAX_EDIT).collect()).await;
-    let body = body.map_err(|_| wrong("timed out reading the request body".into()))?;
-    let body = body.map_err(|e| wrong(e.to_string()))?.to_bytes();
+    let bad_request = |message: String| (StatusCode::BAD_REQUEST, message);
+    let body = timeout(EDIT_TIMEOUT, Limited::new(body, MAX_EDIT).collect()).await;
+    let body = body.map_err(|_| bad_request("timed out reading the request body".into()))?;
+    let body = body.map_err(|e| bad_request(e.to_string()))?.to_bytes();
     if body.is_empty() {
         return Ok(Edit::default());
     }
-    serde_json::from_slice(&body).map_err(|e| wrong(e.to_string()))
+    serde_json::from_slice(&body).map_err(|e| bad_request(e.to_string()))
 }
 
 /// Responds with a raw body, which the browser decompresses. It is served as a download, so it is never rendered or
@@ -166,10 +166,10 @@ fn body(exchange: &Exchange, request: bool, accepted: &str) -> Response<Full<Byt
         false => (answered, &exchange.down),
     };
     let kept = recording.kept.lock().clone();
-    let mut response = typed(kept, "application/octet-stream");
+    let mut response = typed_response(kept, "application/octet-stream");
     let coding = fields.and_then(|fields| shown::text(fields, &header::CONTENT_ENCODING));
     let known =
-        coding.as_deref().and_then(|coding| CODINGS.into_iter().find(|known| known == &coding.trim()));
+        coding.as_deref().and_then(|coding| ENCODINGS.into_iter().find(|known| known == &coding.trim()));
     if let Some(coding) = known
         && accepted.split(',').any(|one| one.split(';').next().unwrap_or_default().trim() == coding)
     {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 
-use super::exchange::{Exchange, RequestHead, ResponseHead, weight};
+use super::exchange::{Exchange, RequestHead, ResponseHead, header_size};
 use super::ring::Ring;
 use crate::client::body::BodyTap;
 use crate::client::request::ServiceRequest;
@@ -70,16 +70,16 @@ impl RecordedRequest {
 
     /// Records the response head. Headers are recorded only if memory is available.
     pub(crate) fn answered(&self, status: StatusCode, fields: &HeaderMap) {
-        let bytes = weight(fields);
-        let room = self.ring.reserve(bytes);
-        let kept = if room { fields.clone() } else { HeaderMap::new() };
+        let bytes = header_size(fields);
+        let reserved = self.ring.reserve(bytes);
+        let kept = if reserved { fields.clone() } else { HeaderMap::new() };
         let first = self.exchange.answered.set(ResponseHead { status, fields: kept }).is_ok();
-        match (room, first) {
-            (true, true) => self.exchange.weighs(bytes),
-            (true, false) => self.ring.give_back(bytes),
+        match (reserved, first) {
+            (true, true) => self.exchange.add_header_bytes(bytes),
+            (true, false) => self.ring.release(bytes),
             (false, _) => {}
         }
-        self.ring.touch();
+        self.ring.notify_change();
     }
 
     /// Whether a response head has been recorded.
@@ -103,7 +103,7 @@ impl RecordedRequest {
 impl Drop for RecordedRequest {
     fn drop(&mut self) {
         self.exchange.end();
-        self.ring.touch();
+        self.ring.notify_change();
     }
 }
 
@@ -122,7 +122,7 @@ impl Tap {
         };
         recording.size.fetch_add(data.len() as u64, Relaxed);
         // Only a contiguous prefix is recorded, so stop after a gap.
-        if recording.cut.load(Relaxed) || self.exchange.is_gone() {
+        if recording.cut.load(Relaxed) || self.exchange.is_evicted() {
             return;
         }
         let whole = recording.kept.try_lock().is_some_and(|mut kept| {
@@ -136,22 +136,22 @@ impl Tap {
         if !whole {
             recording.cut.store(true, Relaxed);
         }
-        self.ring.touch();
+        self.ring.notify_change();
     }
 
     /// Reserves space for `wanted` more bytes, with exact accounting.
     fn grow(&self, kept: &mut Vec<u8>, wanted: usize) -> bool {
-        let (had, needed) = (kept.capacity(), kept.len() + wanted);
-        if needed <= had {
+        let (old_capacity, needed) = (kept.capacity(), kept.len() + wanted);
+        if needed <= old_capacity {
             return true;
         }
-        let capacity = needed.max((2 * had).min(self.ring.max_body));
-        if !self.ring.reserve(capacity - had) {
+        let capacity = needed.max((2 * old_capacity).min(self.ring.max_body));
+        if !self.ring.reserve(capacity - old_capacity) {
             return false;
         }
         // Reserving may have evicted this exchange itself.
-        if self.exchange.is_gone() {
-            self.ring.give_back(capacity - had);
+        if self.exchange.is_evicted() {
+            self.ring.release(capacity - old_capacity);
             return false;
         }
         kept.reserve_exact(capacity - kept.len());
@@ -159,13 +159,13 @@ impl Tap {
     }
 
     fn trailers(&self, trailers: &HeaderMap) {
-        let bytes = weight(trailers);
+        let bytes = header_size(trailers);
         if !self.ring.reserve(bytes) {
             return;
         }
         match self.exchange.trailers.set(trailers.clone()) {
-            Ok(()) => self.exchange.weighs(bytes),
-            Err(_) => self.ring.give_back(bytes),
+            Ok(()) => self.exchange.add_header_bytes(bytes),
+            Err(_) => self.ring.release(bytes),
         }
     }
 

@@ -13,7 +13,7 @@ use super::redact::Secrets;
 use super::shown;
 
 /// Headers added by proxies. They are omitted because the new request gets its own.
-const BY_PROXIES: [&str; 6] =
+const PROXY_HEADERS: [&str; 6] =
     ["x-forwarded-for", "x-forwarded-proto", "x-forwarded-host", "x-request-id", "forwarded", "via"];
 
 pub(super) fn command(exchange: &Exchange, secrets: &Secrets) -> String {
@@ -32,53 +32,53 @@ pub(super) fn command(exchange: &Exchange, secrets: &Secrets) -> String {
 fn with_body(exchange: &Exchange, secrets: &Secrets, body: Vec<u8>) -> String {
     let asked = &exchange.asked;
     // Send the URL verbatim: no `[a-z]` globbing and no removal of `/../`.
-    let mut words = vec!["curl --globoff --path-as-is".to_owned()];
+    let mut args = vec!["curl --globoff --path-as-is".to_owned()];
     match asked.method {
         // With a body, curl would make it a POST.
         Method::GET if body.is_empty() => {}
         // curl rejects `--head` with a body.
-        Method::HEAD if body.is_empty() => words.push("--head".into()),
-        _ => words.push(format!("-X {}", quoted(asked.method.as_str()))),
+        Method::HEAD if body.is_empty() => args.push("--head".into()),
+        _ => args.push(format!("-X {}", quoted(asked.method.as_str()))),
     }
-    words.push(quoted(shown::url(exchange, secrets)));
-    if !names(&asked.host, &exchange.endpoint) {
+    args.push(quoted(shown::url(exchange, secrets)));
+    if !host_selects_endpoint(&asked.host, &exchange.endpoint) {
         // The client named the endpoint in a header, which nodes do not forward.
-        words.push(format!("-H {}", quoted(format!("{}: {}", headers::ENDPOINT, exchange.endpoint))));
+        args.push(format!("-H {}", quoted(format!("{}: {}", headers::ENDPOINT, exchange.endpoint))));
     }
     if let Some(protocol) = &asked.upgrade {
         // `Connection` and `Upgrade` are hop-by-hop, so they are not among the recorded headers.
         let protocol = quoted([b"upgrade: ", protocol.as_bytes()].concat());
-        words.push(format!("--http1.1 --no-buffer -H 'connection: upgrade' -H {protocol}"));
+        args.push(format!("--http1.1 --no-buffer -H 'connection: upgrade' -H {protocol}"));
     }
     for (name, value) in &asked.fields {
         let name = name.as_str();
         if name == header::ACCEPT_ENCODING.as_str() {
             // curl may not support the client's encodings. `--compressed` requests only those it can decode.
-            words.push("--compressed".into());
-        } else if name != header::HOST.as_str() && !BY_PROXIES.contains(&name) {
+            args.push("--compressed".into());
+        } else if name != header::HOST.as_str() && !PROXY_HEADERS.contains(&name) {
             // curl drops a header with nothing after the colon; `name;` sends an empty one.
             let value = secrets.field_bytes(name, value);
             let separator: &[u8] = if value.is_empty() { b";" } else { b": " };
-            words.push(format!("-H {}", quoted([name.as_bytes(), separator, &value].concat())));
+            args.push(format!("-H {}", quoted([name.as_bytes(), separator, &value].concat())));
         }
     }
     if body.is_empty() {
-        return words.join(" ");
+        return args.join(" ");
     }
     if !asked.fields.contains_key(header::CONTENT_TYPE) {
         // Otherwise curl would add a form content type.
-        words.push("-H 'content-type:'".into());
+        args.push("-H 'content-type:'".into());
     }
     match printable(&body) {
         // Not `--data-binary`, which treats a leading `@` as a file name.
-        Some(text) => format!("{} --data-raw {}", words.join(" "), quoted(text)),
+        Some(text) => format!("{} --data-raw {}", args.join(" "), quoted(text)),
         // An argument cannot hold NUL, and `$(…)` drops trailing newlines.
-        None => format!("echo {} | base64 -d | {} --data-binary @-", STANDARD.encode(body), words.join(" ")),
+        None => format!("echo {} | base64 -d | {} --data-binary @-", STANDARD.encode(body), args.join(" ")),
     }
 }
 
 /// Whether the host alone routes to the endpoint. A wildcard endpoint is only reachable by host.
-fn names(host: &str, endpoint: &str) -> bool {
+fn host_selects_endpoint(host: &str, endpoint: &str) -> bool {
     let start = host.get(..endpoint.len()).filter(|start| start.eq_ignore_ascii_case(endpoint));
     endpoint.starts_with('*') || start.is_some() && host[endpoint.len()..].starts_with('.')
 }
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
     use crate::config::InspectConfig;
 
-    fn told(method: Method, path: &str, fields: &[(&str, &str)], body: &[u8]) -> String {
+    fn command_of(method: Method, path: &str, fields: &[(&str, &str)], body: &[u8]) -> String {
         command_for("a.example", method, path, fields, body)
     }
 
@@ -144,7 +144,7 @@ mod tests {
     }
 
     /// Returns the arguments that a real shell passes to `curl`, which is replaced by a function that prints them.
-    fn words(command: &str) -> Vec<String> {
+    fn args(command: &str) -> Vec<String> {
         let script = format!("curl() {{ printf '%s\\0' \"$@\"; }}; {command}");
         let output = Command::new("sh").args(["-c", &script]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -155,18 +155,18 @@ mod tests {
     #[test]
     fn nothing_in_a_request_escapes_the_quotes() {
         for evil in ["'; touch /tmp/x; '", "$(id)", "`id`", "\\", "a\nb", "!!", "@/etc/passwd", "''"] {
-            let words = words(&told(Method::POST, "/a?b=[1]", &[("x-a", "it's")], evil.as_bytes()));
-            assert_eq!(words.last().unwrap(), evil);
+            let args = args(&command_of(Method::POST, "/a?b=[1]", &[("x-a", "it's")], evil.as_bytes()));
+            assert_eq!(args.last().unwrap(), evil);
             assert!(
-                words.contains(&"x-a: it's".to_owned())
-                    && words.contains(&"http://a.example/a?b=[1]".to_owned())
+                args.contains(&"x-a: it's".to_owned())
+                    && args.contains(&"http://a.example/a?b=[1]".to_owned())
             );
         }
     }
 
     /// Without the header, the command would fail with `missing_endpoint`.
     #[test]
-    fn an_endpoint_that_no_host_names_is_in_a_header() {
+    fn adds_endpoint_header_if_host_does_not_select_it() {
         for (host, endpoint, named) in [
             ("localhost:8000", "shop", false),
             ("shopping.example", "shop", false),
@@ -176,22 +176,22 @@ mod tests {
             ("bucket.s3.example", "bucket.s3", true),
             ("a.s3.example", "*.s3", true),
         ] {
-            assert_eq!(names(host, endpoint), named, "{host} {endpoint}");
+            assert_eq!(host_selects_endpoint(host, endpoint), named, "{host} {endpoint}");
         }
         let command = command_for("localhost:8000", Method::GET, "/", &[], b"");
-        assert!(words(&command).contains(&"x-piko-endpoint: a".to_owned()), "{command}");
+        assert!(args(&command).contains(&"x-piko-endpoint: a".to_owned()), "{command}");
     }
 
     #[test]
-    fn what_is_sent_is_what_was_sent() {
+    fn command_reproduces_the_request() {
         let https = [("x-forwarded-proto", "https"), ("authorization", "Basic abc"), ("x-empty", "")];
-        let got = told(Method::GET, "/", &https, b"");
+        let got = command_of(Method::GET, "/", &https, b"");
         assert_eq!(
             got,
             "curl --globoff --path-as-is 'https://a.example/' -H 'authorization: Basic ********' -H 'x-empty;'"
         );
-        assert!(told(Method::HEAD, "/", &[], b"").contains(" --head "));
-        let bytes = told(Method::PUT, "/", &[], b"\xff\0");
+        assert!(command_of(Method::HEAD, "/", &[], b"").contains(" --head "));
+        let bytes = command_of(Method::PUT, "/", &[], b"\xff\0");
         assert!(
             bytes.starts_with("echo /wA= | base64 -d | curl ") && bytes.ends_with("--data-binary @-"),
             "{bytes}"
@@ -200,14 +200,14 @@ mod tests {
 
     /// Browsers accept encodings that curl cannot decode, which would print binary data to the terminal.
     #[test]
-    fn an_answer_comes_as_text() {
-        let got = told(Method::GET, "/", &[("accept-encoding", "gzip, br, zstd")], b"");
+    fn accept_encoding_becomes_compressed_flag() {
+        let got = command_of(Method::GET, "/", &[("accept-encoding", "gzip, br, zstd")], b"");
         assert_eq!(got, "curl --globoff --path-as-is 'http://a.example/' --compressed");
     }
 
     /// The client's frames must not become the request body.
     #[test]
-    fn a_websocket_is_asked_for_without_what_was_said_on_it() {
+    fn websocket_command_omits_frames() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let (path, host) = ("/".parse().unwrap(), "a.example".into());
         let upgrade = Some("websocket".parse().unwrap());
@@ -224,21 +224,18 @@ mod tests {
     #[test]
     fn a_body_does_not_change_the_method() {
         for method in [Method::GET, Method::HEAD, Method::POST] {
-            let words = words(&told(method.clone(), "/", &[], b"{}"));
-            assert!(words.windows(2).any(|pair| pair == ["-X", method.as_str()]), "{words:?}");
-            assert!(!words.contains(&"--head".to_owned()), "{words:?}");
+            let args = args(&command_of(method.clone(), "/", &[], b"{}"));
+            assert!(args.windows(2).any(|pair| pair == ["-X", method.as_str()]), "{args:?}");
+            assert!(!args.contains(&"--head".to_owned()), "{args:?}");
         }
     }
 
     #[test]
-    fn a_command_says_that_it_sends_a_part_of_the_body() {
+    fn command_warns_about_a_truncated_body() {
         for body in [[b'a'; 50], [0; 50]] {
-            let command = told(Method::POST, "/", &[], &body);
-            assert!(
-                command.starts_with("echo 'body truncated: sending 40 of 50 bytes' >&2; "),
-                "{command}"
-            );
-            words(&command);
+            let command = command_of(Method::POST, "/", &[], &body);
+            assert!(command.starts_with("echo 'body truncated: sending 40 of 50 bytes' >&2; "), "{command}");
+            args(&command);
         }
     }
 
@@ -251,7 +248,7 @@ mod tests {
         };
         for body in ["a\x03\ntouch x #\n", "\x1b[201~", "a\tb", "a\r\n", "\x7f", "\u{9b}", "\u{202e}"] {
             assert!(
-                run(&told(Method::POST, "/", &[], body.as_bytes()))
+                run(&command_of(Method::POST, "/", &[], body.as_bytes()))
                     .ends_with(format!("@-\n{body}").as_bytes())
             );
         }
@@ -264,14 +261,14 @@ mod tests {
             RequestHead { method: Method::GET, path, host, fields: HeaderMap::from_iter(fields), upgrade };
         let _seen = RecordedRequest::begin(&ring, "a", asked, None).unwrap();
         let output = run(&command(&ring.one(1).unwrap(), &ring.secrets));
-        let words: Vec<_> = output.split(|byte| *byte == b'\n').collect();
+        let args: Vec<_> = output.split(|byte| *byte == b'\n').collect();
         for expected in [
             &b"http://a.example/\xc2\x9b1"[..],
             b"upgrade: a\tb",
             b"-x: caf\xe9\t'%s\\n$(id)!",
             b"referer: /\xe9?token=********",
         ] {
-            assert!(words.contains(&expected), "{}", output.escape_ascii());
+            assert!(args.contains(&expected), "{}", output.escape_ascii());
         }
     }
 

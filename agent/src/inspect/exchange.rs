@@ -11,9 +11,9 @@ use parking_lot::Mutex;
 use piko_wire::{grpc, headers};
 
 /// Estimated fixed memory overhead of an exchange, in bytes.
-const EMPTY: usize = 1 << 10;
+const EXCHANGE_OVERHEAD: usize = 1 << 10;
 /// Estimated memory overhead of one header, in bytes.
-const FIELD: usize = 100;
+const HEADER_OVERHEAD: usize = 100;
 
 /// Memory used by all exchanges. Each releases its share only when its memory is actually freed.
 #[derive(Debug, Default)]
@@ -24,7 +24,7 @@ impl UsedBytes {
         self.0.fetch_add(bytes, Relaxed) + bytes
     }
 
-    pub(super) fn give_back(&self, bytes: usize) {
+    pub(super) fn release(&self, bytes: usize) {
         self.0.fetch_sub(bytes, Relaxed);
     }
 
@@ -67,9 +67,9 @@ pub(super) struct Exchange {
     /// Duration in microseconds; 0 while in flight.
     lasted: AtomicU64,
     /// Set once evicted from the ring. Nothing more is recorded then.
-    gone: AtomicBool,
+    evicted: AtomicBool,
     used: Arc<UsedBytes>,
-    heads: AtomicUsize,
+    head_bytes: AtomicUsize,
 }
 
 /// The recorded part of a body.
@@ -90,8 +90,9 @@ impl Exchange {
         replay_of: Option<u64>,
         used: Arc<UsedBytes>,
     ) -> Exchange {
-        let heads = EMPTY + asked.path.as_str().len() + asked.host.len() + weight(&asked.fields);
-        used.add(heads);
+        let head_bytes =
+            EXCHANGE_OVERHEAD + asked.path.as_str().len() + asked.host.len() + header_size(&asked.fields);
+        used.add(head_bytes);
         Exchange {
             id,
             endpoint: endpoint.to_owned(),
@@ -105,15 +106,15 @@ impl Exchange {
             down: Recording::default(),
             replay_of,
             lasted: AtomicU64::new(0),
-            gone: AtomicBool::new(false),
+            evicted: AtomicBool::new(false),
             used,
-            heads: AtomicUsize::new(heads),
+            head_bytes: AtomicUsize::new(head_bytes),
         }
     }
 
     /// Attributes already reserved header bytes to this exchange, to be released on drop.
-    pub(super) fn weighs(&self, bytes: usize) {
-        self.heads.fetch_add(bytes, Relaxed);
+    pub(super) fn add_header_bytes(&self, bytes: usize) {
+        self.head_bytes.fetch_add(bytes, Relaxed);
     }
 
     pub(super) fn end(&self) {
@@ -136,18 +137,18 @@ impl Exchange {
 
     /// Frees the recorded bodies on eviction. A body that is locked at that moment is freed when the exchange is
     /// dropped.
-    pub(super) fn forget(&self) {
-        self.gone.store(true, Relaxed);
+    pub(super) fn evict(&self) {
+        self.evicted.store(true, Relaxed);
         for recording in [&self.up, &self.down] {
             if let Some(mut kept) = recording.kept.try_lock() {
                 recording.cut.store(true, Relaxed);
-                self.used.give_back(std::mem::take(&mut *kept).capacity());
+                self.used.release(std::mem::take(&mut *kept).capacity());
             }
         }
     }
 
-    pub(super) fn is_gone(&self) -> bool {
-        self.gone.load(Relaxed)
+    pub(super) fn is_evicted(&self) -> bool {
+        self.evicted.load(Relaxed)
     }
 
     /// The gRPC status, from the trailers or from the headers of a trailers-only response.
@@ -177,11 +178,11 @@ impl Exchange {
 impl Drop for Exchange {
     fn drop(&mut self) {
         let bodies = self.up.kept.get_mut().capacity() + self.down.kept.get_mut().capacity();
-        self.used.give_back(bodies + *self.heads.get_mut());
+        self.used.release(bodies + *self.head_bytes.get_mut());
     }
 }
 
 /// Estimates the memory that the headers use.
-pub(super) fn weight(fields: &HeaderMap) -> usize {
-    fields.iter().map(|(name, value)| FIELD + name.as_str().len() + value.len()).sum()
+pub(super) fn header_size(fields: &HeaderMap) -> usize {
+    fields.iter().map(|(name, value)| HEADER_OVERHEAD + name.as_str().len() + value.len()).sum()
 }

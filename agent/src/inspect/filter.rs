@@ -58,7 +58,7 @@ impl Filter {
         Ok(filter)
     }
 
-    pub(super) fn takes(&self, exchange: &Exchange, secrets: &Secrets) -> bool {
+    pub(super) fn matches(&self, exchange: &Exchange, secrets: &Secrets) -> bool {
         let path = || secrets.path(&exchange.asked.path);
         let is = |wanted: &Option<String>, found: &str| wanted.as_ref().is_none_or(|wanted| wanted == found);
         let status = exchange.status().map(|status| status.as_u16());
@@ -70,23 +70,23 @@ impl Filter {
                 Statuses::Class(class) => status.is_some_and(|status| status / 100 == *class),
                 Statuses::Error => exchange.has_failed(),
             })
-            && self.slower_than.is_none_or(|least| exchange.lasted().is_some_and(|lasted| lasted >= least))
+            && self.slower_than.is_none_or(|min| exchange.lasted().is_some_and(|lasted| lasted >= min))
             && self.text.as_ref().is_none_or(|text| mentions(exchange, secrets, text))
     }
 }
 
 fn statuses(text: &str) -> Result<Statuses, String> {
-    let wrong = || format!("status: {text:?} is invalid; expected a value like 404, 5xx or error");
+    let error = || format!("status: {text:?} is invalid; expected a value like 404, 5xx or error");
     match text.as_bytes() {
         b"error" => Ok(Statuses::Error),
         [class @ b'1'..=b'5', b'x', b'x'] => Ok(Statuses::Class(u16::from(class - b'0'))),
-        _ => text.parse().map(Statuses::One).map_err(|_| wrong()),
+        _ => text.parse().map(Statuses::One).map_err(|_| error()),
     }
 }
 
 /// Whether the exchange contains `text`. Only redacted values are searched, so that a search cannot reveal a secret.
 fn mentions(exchange: &Exchange, secrets: &Secrets, text: &str) -> bool {
-    let found = |place: &str| place.to_lowercase().contains(text);
+    let found = |haystack: &str| haystack.to_lowercase().contains(text);
     let answered = exchange.answered.get().map(|answered| (&answered.fields, &exchange.down));
     let messages = [Some((&exchange.asked.fields, &exchange.up)), answered];
     found(&secrets.path(&exchange.asked.path))
@@ -118,7 +118,7 @@ mod tests {
     use crate::config::InspectConfig;
 
     #[test]
-    fn each_part_of_a_filter_is_looked_at() {
+    fn every_condition_is_applied() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let mut fields = HeaderMap::new();
         fields.insert("authorization", "Bearer hidden".parse().unwrap());
@@ -128,8 +128,9 @@ mod tests {
         let seen = RecordedRequest::begin(&ring, "web", asked, None).unwrap();
         seen.tap(Way::Up).take(b"{\"Name\": 1}");
         seen.answered(StatusCode::NOT_FOUND, &HeaderMap::new());
-        let takes = |query: &str| Filter::parse(query).unwrap().takes(&ring.one(1).unwrap(), &ring.secrets);
-        assert!(!takes("min_ms=0"), "the exchange is still in flight");
+        let matches =
+            |query: &str| Filter::parse(query).unwrap().matches(&ring.one(1).unwrap(), &ring.secrets);
+        assert!(!matches("min_ms=0"), "the exchange is still in flight");
         drop(seen);
         for good in [
             "",
@@ -139,7 +140,7 @@ mod tests {
             "text=NAME",
             "method=&status=&min_ms=",
         ] {
-            assert!(takes(good), "{good}");
+            assert!(matches(good), "{good}");
         }
         for bad in [
             "method=GET",
@@ -150,7 +151,7 @@ mod tests {
             "min_ms=600000",
             "text=hidden",
         ] {
-            assert!(!takes(bad), "{bad}");
+            assert!(!matches(bad), "{bad}");
         }
     }
 
@@ -166,15 +167,15 @@ mod tests {
             RecordedRequest::begin(&ring, "web", asked, None).unwrap().answered(StatusCode::OK, &answer);
         }
         let errors = Filter::parse("status=error").unwrap();
-        let found = [1, 2].map(|id| errors.takes(&ring.one(id).unwrap(), &ring.secrets));
+        let found = [1, 2].map(|id| errors.matches(&ring.one(id).unwrap(), &ring.secrets));
         assert_eq!(found, [false, true]);
     }
 
     #[test]
-    fn what_is_no_filter_is_said() {
-        let wrong = |query: &str| Filter::parse(query).unwrap_err();
-        assert!(wrong("stauts=404").contains("expected one of: method, endpoint"));
-        assert!(wrong("status=bad").contains("404, 5xx or error"));
-        assert!(wrong("min_ms=soon").contains("not a number"));
+    fn invalid_filters_are_reported() {
+        let error = |query: &str| Filter::parse(query).unwrap_err();
+        assert!(error("stauts=404").contains("expected one of: method, endpoint"));
+        assert!(error("status=bad").contains("404, 5xx or error"));
+        assert!(error("min_ms=soon").contains("not a number"));
     }
 }

@@ -14,15 +14,18 @@ pub(crate) const TOKEN: &str = "x-piko-inspect-token";
 
 /// The status and message for a rejected request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Refusal(pub(super) StatusCode, pub(super) &'static str);
+pub(super) struct Rejection(pub(super) StatusCode, pub(super) &'static str);
 
 /// Checks whether a request is allowed. `page` is true for the HTML page, which other sites may link to.
-pub(super) fn check(method: &Method, headers: &HeaderMap, page: bool, token: &str) -> Result<(), Refusal> {
-    let host = one(headers, header::HOST.as_str());
-    let Some(host) = host.filter(|host| is_here(host)) else {
-        return Err(Refusal(StatusCode::MISDIRECTED_REQUEST, "the host must be 127.0.0.1, [::1] or localhost"));
+pub(super) fn check(method: &Method, headers: &HeaderMap, page: bool, token: &str) -> Result<(), Rejection> {
+    let host = single_header(headers, header::HOST.as_str());
+    let Some(host) = host.filter(|host| is_loopback_host(host)) else {
+        return Err(Rejection(
+            StatusCode::MISDIRECTED_REQUEST,
+            "the host must be 127.0.0.1, [::1] or localhost",
+        ));
     };
-    let foreign = Refusal(StatusCode::FORBIDDEN, "cross-origin requests are not allowed");
+    let foreign = Rejection(StatusCode::FORBIDDEN, "cross-origin requests are not allowed");
     if let Some(origin) = headers.get(header::ORIGIN)
         && origin.to_str().ok().and_then(|origin| origin.strip_prefix("http://")) != Some(host)
     {
@@ -35,14 +38,17 @@ pub(super) fn check(method: &Method, headers: &HeaderMap, page: bool, token: &st
         Some(_) if page && read => {}
         Some(_) => return Err(foreign),
     }
-    if !read && !one(headers, TOKEN).is_some_and(|given| same(given.as_bytes(), token.as_bytes())) {
-        return Err(Refusal(StatusCode::FORBIDDEN, "writes require the token in x-piko-inspect-token"));
+    if !read
+        && !single_header(headers, TOKEN)
+            .is_some_and(|given| constant_time_eq(given.as_bytes(), token.as_bytes()))
+    {
+        return Err(Rejection(StatusCode::FORBIDDEN, "writes require the token in x-piko-inspect-token"));
     }
     Ok(())
 }
 
 /// Returns a header's value if it occurs exactly once.
-fn one<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let mut values = headers.get_all(name).into_iter();
     let value = values.next()?.to_str().ok()?;
     values.next().is_none().then_some(value)
@@ -50,7 +56,7 @@ fn one<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 /// Whether the host is a loopback address or `localhost`. Other names are not resolved: anyone can point one at
 /// loopback.
-fn is_here(host: &str) -> bool {
+fn is_loopback_host(host: &str) -> bool {
     let Ok(authority) = host.parse::<http::uri::Authority>() else { return false };
     if authority.as_str().contains('@') {
         return false;
@@ -61,7 +67,7 @@ fn is_here(host: &str) -> bool {
 }
 
 /// Compares in constant time.
-fn same(a: &[u8], b: &[u8]) -> bool {
+fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.len() == b.len() && a.iter().zip(b).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
 }
 
@@ -79,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn only_this_machine_is_asked() {
+    fn only_loopback_hosts_are_accepted() {
         let get = |host: &str| checked(Method::GET, false, &[("host", host)]);
         for host in ["127.0.0.1:4040", "localhost", "LOCALHOST:9", "[::1]:4040", "127.0.0.2:1"] {
             assert_eq!(get(host), 200, "{host}");
@@ -100,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn other_pages_are_refused() {
+    fn cross_origin_requests_are_rejected() {
         let host = ("host", "localhost:4040");
         let get = |page, more| checked(Method::GET, page, &[host, more]);
         assert_eq!(get(false, ("origin", "http://localhost:4040")), 200);

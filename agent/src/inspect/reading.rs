@@ -23,32 +23,32 @@ use super::ring::Ring;
 use super::{curl, diff, har, shown};
 
 /// Default number of exchanges in a list.
-const USUAL: usize = 200;
+const DEFAULT_LIMIT: usize = 200;
 /// Long-poll timeout for a node, which itself gives up after 15 seconds.
-const NODE_WAIT: Duration = Duration::from_secs(10);
+const NODE_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for a node to read a response.
-const READ_TIME: Duration = Duration::from_secs(15);
+const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A response, or an error status with a message for the user.
-pub(super) type Answer = Result<Response<Full<Bytes>>, (StatusCode, String)>;
+pub(super) type ApiResult = Result<Response<Full<Bytes>>, (StatusCode, String)>;
 
 /// Handles a path under `/api/`. `wait` is the long-poll timeout of `news`.
-pub(super) async fn answer(ring: &Arc<Ring>, path: &str, query: &str, wait: Duration) -> Answer {
+pub(super) async fn handle(ring: &Arc<Ring>, path: &str, query: &str, wait: Duration) -> ApiResult {
     if path == "news" {
         return Ok(json(&news(ring, query, wait).await?));
     }
-    let turn = ring.turn.clone().lock_owned().await;
+    let guard = ring.query_lock.clone().lock_owned().await;
     let (ring, path, query) = (ring.clone(), path.to_owned(), query.to_owned());
     // A query may search all recorded bodies, so it must not run on a thread that serves traffic.
-    let looking = spawn_blocking(move || {
-        let answer = look(&ring, &path.split('/').collect::<Vec<_>>(), &query);
-        drop(turn);
-        answer
+    let task = spawn_blocking(move || {
+        let response = run_query(&ring, &path.split('/').collect::<Vec<_>>(), &query);
+        drop(guard);
+        response
     });
-    looking.await.unwrap_or_else(|e| Err((StatusCode::INTERNAL_SERVER_ERROR, e.to_string())))
+    task.await.unwrap_or_else(|e| Err((StatusCode::INTERNAL_SERVER_ERROR, e.to_string())))
 }
 
-fn look(ring: &Ring, path: &[&str], query: &str) -> Answer {
+fn run_query(ring: &Ring, path: &[&str], query: &str) -> ApiResult {
     let whole = |id| Ok(shown::whole(&*one(ring, id)?, &ring.secrets));
     match path {
         ["har"] => {
@@ -58,7 +58,7 @@ fn look(ring: &Ring, path: &[&str], query: &str) -> Answer {
             Ok(json(&har::archive(found.iter().map(|one| &**one), &ring.secrets)))
         }
         ["requests"] => {
-            let (found, more) = found(ring, &filter(query)?, USUAL);
+            let (found, more) = found(ring, &filter(query)?, DEFAULT_LIMIT);
             let lines: Vec<_> = found.iter().map(|one| shown::line(one, &ring.secrets)).collect();
             let mut list = state(ring);
             list["requests"] = lines.into();
@@ -68,12 +68,12 @@ fn look(ring: &Ring, path: &[&str], query: &str) -> Answer {
         ["requests", id] => Ok(json(&whole(id)?)),
         ["requests", id, "curl"] => {
             let command = curl::command(&*one(ring, id)?, &ring.secrets);
-            Ok(typed(format!("{command}\n"), "text/plain; charset=utf-8"))
+            Ok(typed_response(format!("{command}\n"), "text/plain; charset=utf-8"))
         }
         ["requests", id, "diff", other] => {
             Ok(json(&json!({ "differences": diff::between(&whole(id)?, &whole(other)?) })))
         }
-        _ => Err(nothing()),
+        _ => Err(not_found()),
     }
 }
 
@@ -89,8 +89,8 @@ pub(crate) fn question<B>(request: &Request<B>) -> Option<(String, String)> {
 
 /// Responds to a node's inspector query.
 pub(crate) async fn tell((path, query): (String, String), ring: Arc<Ring>, respond: SendResponse<Bytes>) {
-    let answer = answer(&ring, &path, &query, NODE_WAIT).await.unwrap_or_else(refusal);
-    match timeout(READ_TIME, send_response(respond, answer)).await {
+    let response = handle(&ring, &path, &query, NODE_POLL_TIMEOUT).await.unwrap_or_else(error_response);
+    match timeout(SEND_TIMEOUT, send_response(respond, response)).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => debug!(%error, "failed to respond to a node's inspector query"),
         Err(_) => debug!("timed out sending an inspector response to a node"),
@@ -103,22 +103,22 @@ pub(super) fn state(ring: &Ring) -> Value {
 }
 
 async fn news(ring: &Ring, query: &str, wait: Duration) -> Result<Value, (StatusCode, String)> {
-    let wrong = || (StatusCode::BAD_REQUEST, "expected a query like ?after=1".to_owned());
-    let seen = query.strip_prefix("after=").and_then(|seen| seen.parse().ok()).ok_or_else(wrong)?;
+    let bad_request = || (StatusCode::BAD_REQUEST, "expected a query like ?after=1".to_owned());
+    let seen = query.strip_prefix("after=").and_then(|seen| seen.parse().ok()).ok_or_else(bad_request)?;
     // After a timeout, the client polls again.
-    let _ = timeout(wait, ring.newer(seen)).await;
+    let _ = timeout(wait, ring.wait_for_change(seen)).await;
     Ok(state(ring))
 }
 
 fn filter(query: &str) -> Result<Filter, (StatusCode, String)> {
-    Filter::parse(query).map_err(|words| (StatusCode::BAD_REQUEST, words))
+    Filter::parse(query).map_err(|message| (StatusCode::BAD_REQUEST, message))
 }
 
 /// Returns the matching exchanges, newest first, and the number of further matches beyond the limit.
-fn found(ring: &Ring, filter: &Filter, usual: usize) -> (Vec<Arc<Exchange>>, usize) {
+fn found(ring: &Ring, filter: &Filter, default_limit: usize) -> (Vec<Arc<Exchange>>, usize) {
     let mut found = ring.all();
-    found.retain(|exchange| filter.takes(exchange, &ring.secrets));
-    let more = found.len().saturating_sub(filter.limit.unwrap_or(usual));
+    found.retain(|exchange| filter.matches(exchange, &ring.secrets));
+    let more = found.len().saturating_sub(filter.limit.unwrap_or(default_limit));
     found.truncate(found.len() - more);
     (found, more)
 }
@@ -128,21 +128,21 @@ pub(super) fn one(ring: &Ring, id: &str) -> Result<Arc<Exchange>, (StatusCode, S
     found.ok_or_else(|| (StatusCode::NOT_FOUND, format!("request {id} not found; it may have been evicted")))
 }
 
-pub(super) fn nothing() -> (StatusCode, String) {
+pub(super) fn not_found() -> (StatusCode, String) {
     (StatusCode::NOT_FOUND, "not found".to_owned())
 }
 
-pub(super) fn refusal((status, words): (StatusCode, String)) -> Response<Full<Bytes>> {
-    let mut response = json(&json!({ "error": words }));
+pub(super) fn error_response((status, message): (StatusCode, String)) -> Response<Full<Bytes>> {
+    let mut response = json(&json!({ "error": message }));
     *response.status_mut() = status;
     response
 }
 
 pub(super) fn json(value: &Value) -> Response<Full<Bytes>> {
-    typed(format!("{value}\n"), "application/json")
+    typed_response(format!("{value}\n"), "application/json")
 }
 
-pub(super) fn typed(body: impl Into<Bytes>, kind: &'static str) -> Response<Full<Bytes>> {
+pub(super) fn typed_response(body: impl Into<Bytes>, kind: &'static str) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response
@@ -163,9 +163,9 @@ mod tests {
 
     /// The default list limit must not silently truncate an export.
     #[tokio::test]
-    async fn an_archive_has_all_of_them_and_a_list_says_how_many_more_there_are() {
+    async fn archive_is_complete_and_list_counts_the_remainder() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
-        for _ in 0..USUAL + 30 {
+        for _ in 0..DEFAULT_LIMIT + 30 {
             let path = "/".parse().unwrap();
             let (host, fields) = (String::new(), HeaderMap::new());
             let asked = RequestHead { method: Method::GET, path, host, fields, upgrade: None };
@@ -174,21 +174,21 @@ mod tests {
                 .answered(StatusCode::OK, &HeaderMap::new());
         }
         let read = async |path, query| -> Value {
-            let body = look(&ring, &[path], query).unwrap().into_body();
+            let body = run_query(&ring, &[path], query).unwrap().into_body();
             serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap()
         };
         let archive = read("har", "").await;
-        assert_eq!(archive["log"]["entries"].as_array().unwrap().len(), USUAL + 30);
-        for (query, shown) in [("", USUAL), ("limit=5", 5), ("limit=1000", USUAL + 30)] {
+        assert_eq!(archive["log"]["entries"].as_array().unwrap().len(), DEFAULT_LIMIT + 30);
+        for (query, shown) in [("", DEFAULT_LIMIT), ("limit=5", 5), ("limit=1000", DEFAULT_LIMIT + 30)] {
             let list = read("requests", query).await;
             assert_eq!(list["requests"].as_array().unwrap().len(), shown, "{query}");
-            assert_eq!(list["more"], USUAL + 30 - shown, "{query}");
+            assert_eq!(list["more"], DEFAULT_LIMIT + 30 - shown, "{query}");
         }
     }
 
     /// A search through all bodies must not stall the requests on its tunnel.
     #[tokio::test]
-    async fn a_question_takes_none_of_the_traffics_time() {
+    async fn query_does_not_block_traffic() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let asked = RequestHead {
             method: Method::GET,
@@ -208,11 +208,11 @@ mod tests {
             ended.recv_timeout(Duration::from_secs(5)).is_ok()
         });
         begun.recv().unwrap();
-        let looking = tokio::spawn(async move { answer(&ring, "requests/1", "", NODE_WAIT).await });
+        let task = tokio::spawn(async move { handle(&ring, "requests/1", "", NODE_POLL_TIMEOUT).await });
         tokio::task::yield_now().await;
         // The receiver is gone if it has timed out.
         let _ = end.send(());
         assert!(slow.join().unwrap(), "the query blocked the runtime thread");
-        assert_eq!(looking.await.unwrap().unwrap().status(), StatusCode::OK);
+        assert_eq!(task.await.unwrap().unwrap().status(), StatusCode::OK);
     }
 }

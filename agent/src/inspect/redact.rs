@@ -9,11 +9,12 @@ use piko_units::Secret;
 
 /// Suffixes of secret header names, without dashes. Services use their own names, such as `X-Gitlab-Token`. Signatures
 /// are not redacted: webhook authors need to see them, and each is valid for only one body.
-const FIELDS: [&str; 7] = ["authorization", "cookie", "token", "secret", "password", "apikey", "assertion"];
+const SECRET_HEADER_SUFFIXES: [&str; 7] =
+    ["authorization", "cookie", "token", "secret", "password", "apikey", "assertion"];
 /// Headers that contain URLs, which are redacted like the path.
-const URLS: [&str; 5] = ["referer", "location", "content-location", "link", "refresh"];
+const URL_HEADERS: [&str; 5] = ["referer", "location", "content-location", "link", "refresh"];
 /// Secret query parameters, without dashes and underscores. The whole name must match, so `pageToken` does not.
-const PARAMETERS: [&str; 14] = [
+const SECRET_PARAMETERS: [&str; 14] = [
     "accesstoken",
     "refreshtoken",
     "idtoken",
@@ -36,19 +37,19 @@ const MAX_ENCODED: usize = 4;
 /// The redaction policy for headers and query parameters.
 pub(super) struct Secrets {
     /// Configured names, in addition to the built-in ones.
-    more: Vec<String>,
+    extra_names: Vec<String>,
     show: bool,
 }
 
 impl Secrets {
-    pub(super) fn new(more: &[String], show: bool) -> Secrets {
-        Secrets { more: more.iter().map(|name| name.to_ascii_lowercase()).collect(), show }
+    pub(super) fn new(extra_names: &[String], show: bool) -> Secrets {
+        Secrets { extra_names: extra_names.iter().map(|name| name.to_ascii_lowercase()).collect(), show }
     }
 
     /// Whether to redact `name`. `always` tests the name without dashes and underscores against the built-in list.
-    fn hides(&self, name: &str, always: impl Fn(&str) -> bool) -> bool {
+    fn is_secret(&self, name: &str, always: impl Fn(&str) -> bool) -> bool {
         let name = name.to_ascii_lowercase();
-        !self.show && (always(&name.replace(['-', '_'], "")) || self.more.contains(&name))
+        !self.show && (always(&name.replace(['-', '_'], "")) || self.extra_names.contains(&name))
     }
 
     /// Returns the redacted headers.
@@ -69,9 +70,9 @@ impl Secrets {
     }
 
     fn redact(&self, name: &str, value: &str) -> String {
-        match self.hides(name, |name| FIELDS.iter().any(|end| name.ends_with(end))) {
-            true => hidden(value),
-            false if URLS.contains(&name) => self.parameters(value),
+        match self.is_secret(name, |name| SECRET_HEADER_SUFFIXES.iter().any(|end| name.ends_with(end))) {
+            true => mask(value),
+            false if URL_HEADERS.contains(&name) => self.parameters(value),
             false => value.to_owned(),
         }
     }
@@ -87,7 +88,7 @@ impl Secrets {
             return text.to_owned();
         }
         let shown = text.split('&').map(|pair| {
-            let whole = || pair.split_once('=').filter(|(_, value)| self.hides_within(value));
+            let whole = || pair.split_once('=').filter(|(_, value)| self.contains_encoded_secret(value));
             let before = self.secret(pair).or_else(|| whole().map(|(name, _)| name));
             before.map_or_else(|| pair.to_owned(), |before| format!("{before}={}", Secret::SHOWN))
         });
@@ -99,12 +100,12 @@ impl Secrets {
         let ends = pair.match_indices('=').map(|(end, _)| &pair[..end]);
         ends.into_iter().find(|before| {
             let name = before.rsplit(['?', '#', ';', ' ', '=']).next().unwrap_or_default();
-            self.hides(name, |name| PARAMETERS.contains(&name))
+            self.is_secret(name, |name| SECRET_PARAMETERS.contains(&name))
         })
     }
 
     /// Whether a value contains an encoded URL with a secret, as in `next=%2Flab%3Ftoken%3D…`.
-    fn hides_within(&self, value: &str) -> bool {
+    fn contains_encoded_secret(&self, value: &str) -> bool {
         let mut text = value.to_owned();
         for _ in 0..MAX_ENCODED {
             let decoded = percent_decode_str(&text).decode_utf8_lossy().into_owned();
@@ -121,7 +122,7 @@ impl Secrets {
 }
 
 /// Masks a value but keeps its authentication scheme, which is not secret and helps with debugging.
-fn hidden(value: &str) -> String {
+fn mask(value: &str) -> String {
     match value.split_once(' ') {
         Some((scheme, _)) if ["basic", "bearer", "digest"].contains(&&*scheme.to_ascii_lowercase()) => {
             format!("{scheme} {}", Secret::SHOWN)
@@ -131,12 +132,12 @@ fn hidden(value: &str) -> String {
 }
 
 /// Returns the original value for a redacted header in an edit: the `nth` with that name.
-pub(super) fn real_field<'a>(fields: &'a HeaderMap, name: &str, nth: usize) -> Option<&'a HeaderValue> {
+pub(super) fn original_header<'a>(fields: &'a HeaderMap, name: &str, nth: usize) -> Option<&'a HeaderValue> {
     fields.get_all(name).into_iter().nth(nth)
 }
 
 /// Restores the original values of redacted parameters in an edited path, matched by name and occurrence.
-pub(super) fn real_path(edited: &str, real: &PathAndQuery) -> String {
+pub(super) fn restore_path(edited: &str, real: &PathAndQuery) -> String {
     let Some((path, query)) = edited.split_once('?') else { return edited.to_owned() };
     let of = |name: &str, nth: usize| {
         let pairs = real.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_hidden_by_name_and_shown_where_asked() {
+    fn headers_are_redacted_unless_disabled() {
         let secrets = Secrets::new(&["X-Mine".into()], false);
         let shown = secrets.fields(&fields());
         assert_eq!(shown.len(), 11);
@@ -194,13 +195,16 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_hidden_and_found_again() {
+    fn parameters_are_redacted_and_restored() {
         let secrets = Secrets::new(&["mine".into()], false);
         let path: PathAndQuery = "/a?b=1&access_token=abc&Mine=abc&token".parse().unwrap();
         let shown = secrets.path(&path);
         assert_eq!(shown, "/a?b=1&access_token=********&Mine=********&token");
-        assert_eq!(real_path(&shown, &path), path.to_string());
-        assert_eq!(real_path("/c?access_token=********&d=********", &path), "/c?access_token=abc&d=********");
+        assert_eq!(restore_path(&shown, &path), path.to_string());
+        assert_eq!(
+            restore_path("/c?access_token=********&d=********", &path),
+            "/c?access_token=abc&d=********"
+        );
         assert_eq!(secrets.path(&"/a".parse().unwrap()), "/a");
         let signed =
             "/a?pageToken=abc&accessToken=abc&sig=abc&X-Goog-Signature=abc&design=abc".parse().unwrap();
@@ -209,11 +213,15 @@ mod tests {
             "/a?pageToken=abc&accessToken=********&sig=********&X-Goog-Signature=********&design=abc"
         );
         let path: PathAndQuery = "/a?token=one&x=1&token=two".parse().unwrap();
-        assert_eq!(real_path(&secrets.path(&path), &path), path.to_string(), "each occurrence keeps its value");
+        assert_eq!(
+            restore_path(&secrets.path(&path), &path),
+            path.to_string(),
+            "each occurrence keeps its value"
+        );
         let path: PathAndQuery = "/login?next=/lab?token=abc&b".parse().unwrap();
         let shown = secrets.path(&path);
         assert_eq!(shown, "/login?next=/lab?token=********&b");
-        assert_eq!(real_path(&shown, &path), path.to_string());
+        assert_eq!(restore_path(&shown, &path), path.to_string());
     }
 
     /// A login redirect carries the original URL in encoded form.
@@ -223,7 +231,7 @@ mod tests {
         let shown = |path: &str| secrets.path(&path.parse().unwrap());
         let path: PathAndQuery = "/login?next=%2Flab%3Fa%3Db%26token%3Dabc&b=%3D".parse().unwrap();
         assert_eq!(secrets.path(&path), "/login?next=********&b=%3D");
-        assert_eq!(real_path(&secrets.path(&path), &path), path.to_string());
+        assert_eq!(restore_path(&secrets.path(&path), &path), path.to_string());
         assert_eq!(shown("/a?next=%252Flab%253Ftoken%253Dabc"), "/a?next=********");
         assert_eq!(shown("/a?next=%2Flab%3Fa%3Db"), "/a?next=%2Flab%3Fa%3Db");
         assert_eq!(shown("/a?b=%252525252525"), "/a?b=********");

@@ -32,9 +32,9 @@ use crate::service::{Service, Target};
 use crate::threads::ThreadSlot;
 
 /// Maximum concurrent replays. A user normally runs one at a time.
-const AT_ONCE: usize = 16;
+const MAX_CONCURRENT: usize = 16;
 /// Time limit for a replay, since an event stream never ends.
-const LASTS: Duration = Duration::from_secs(60);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Edits to a request. Omitted fields keep their recorded values.
 #[derive(Debug, Default, Deserialize)]
@@ -49,14 +49,14 @@ pub(super) struct Edit {
 }
 
 /// The status and message for a rejected replay.
-pub(super) type Refusal = (StatusCode, String);
+pub(super) type Rejection = (StatusCode, String);
 
 /// Limits the replays in flight.
 pub(super) struct Replays(Arc<Semaphore>);
 
 impl Replays {
     pub(super) fn new() -> Replays {
-        Replays(Arc::new(Semaphore::new(AT_ONCE)))
+        Replays(Arc::new(Semaphore::new(MAX_CONCURRENT)))
     }
 
     /// Starts a replay on the given worker thread, using its connections. Returns the ID of the new exchange.
@@ -66,17 +66,17 @@ impl Replays {
         service: Arc<Service>,
         (exchange, edit): (&Exchange, Edit),
         place: ThreadSlot,
-    ) -> Result<u64, Refusal> {
+    ) -> Result<u64, Rejection> {
         let busy = || (StatusCode::SERVICE_UNAVAILABLE, "too many replays in progress; try again".to_owned());
-        let turn = self.0.clone().try_acquire_owned().map_err(|_| busy())?;
-        let (ask, body) = write(exchange, edit)?;
+        let permit = self.0.clone().try_acquire_owned().map_err(|_| busy())?;
+        let (ask, body) = build_request(exchange, edit)?;
         let seen = RecordedRequest::again(ring, service.endpoint.as_str(), &ask, Some(exchange.id))
             .ok_or_else(busy)?;
         let id = seen.id();
         let on = place.handle().clone();
         on.spawn(async move {
             if let Target::Http(pool) = &service.target {
-                let failure = match timeout(LASTS, exchanged(&service, pool, &seen, (ask, body))).await {
+                let failure = match timeout(REPLAY_TIMEOUT, send_request(&service, pool, &seen, (ask, body))).await {
                     Ok(Err(NoResponse::Failed(failure))) => Some(failure),
                     Err(_) if !seen.is_answered() => Some(Failure::Timeout),
                     Ok(_) | Err(_) => None,
@@ -85,51 +85,51 @@ impl Replays {
                     seen.failed(failure.row().status, failure.row().code);
                 }
             }
-            drop((seen, turn, place));
+            drop((seen, permit, place));
         });
         Ok(id)
     }
 }
 
 /// Builds the request from the recording and the edits.
-fn write(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Bytes), Refusal> {
-    let wrong = |what: &str| (StatusCode::BAD_REQUEST, format!("invalid request: cannot use {what}"));
+fn build_request(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Bytes), Rejection> {
+    let invalid = |what: &str| (StatusCode::BAD_REQUEST, format!("invalid request: cannot use {what}"));
     let asked = &exchange.asked;
     if asked.upgrade.is_some() {
         return Err((StatusCode::CONFLICT, "an upgraded connection cannot be replayed".into()));
     }
     let method = edit.method.map(|method| Method::from_bytes(method.as_bytes())).transpose();
-    let method = method.map_err(|_| wrong("this method"))?.unwrap_or_else(|| asked.method.clone());
+    let method = method.map_err(|_| invalid("this method"))?.unwrap_or_else(|| asked.method.clone());
     if method == Method::CONNECT {
-        return Err(wrong("CONNECT"));
+        return Err(invalid("CONNECT"));
     }
     let path =
-        edit.path.map(|path| PathAndQuery::try_from(redact::real_path(&path, &asked.path))).transpose();
-    let path = path.map_err(|_| wrong("this path"))?.unwrap_or_else(|| asked.path.clone());
+        edit.path.map(|path| PathAndQuery::try_from(redact::restore_path(&path, &asked.path))).transpose();
+    let path = path.map_err(|_| invalid("this path"))?.unwrap_or_else(|| asked.path.clone());
     let fields = match edit.headers {
-        Some(lines) => fields(&lines, &asked.fields).ok_or_else(|| wrong("one of the headers"))?,
+        Some(lines) => fields(&lines, &asked.fields).ok_or_else(|| invalid("one of the headers"))?,
         None => asked.fields.clone(),
     };
     let body = match (edit.text, edit.base64) {
         (Some(text), None) => Bytes::from(text),
-        (None, Some(base64)) => STANDARD.decode(base64).map_err(|_| wrong("this base64 body"))?.into(),
-        (Some(_), Some(_)) => return Err(wrong("both `text` and `base64`")),
+        (None, Some(base64)) => STANDARD.decode(base64).map_err(|_| invalid("this base64 body"))?.into(),
+        (Some(_), Some(_)) => return Err(invalid("both `text` and `base64`")),
         (None, None) if exchange.up.cut.load(Relaxed) => {
             let kept = exchange.up.kept.lock().len();
-            let words =
+            let message =
                 format!("the body was truncated to {kept} bytes; raise inspect.max_body or provide a body");
-            return Err((StatusCode::CONFLICT, words));
+            return Err((StatusCode::CONFLICT, message));
         }
         (None, None) => Bytes::from(exchange.up.kept.lock().clone()),
     };
     // Methods that expect a body declare its length even if it is zero (RFC 9110, section 8.6).
-    let has_one = !body.is_empty() || [Method::POST, Method::PUT, Method::PATCH].contains(&method);
+    let has_body = !body.is_empty() || [Method::POST, Method::PUT, Method::PATCH].contains(&method);
     let ask = ServiceRequest::new(
         method,
         path,
         asked.host.parse().ok(),
         fields,
-        has_one.then_some(body.len() as u64),
+        has_body.then_some(body.len() as u64),
     );
     Ok((ask, body))
 }
@@ -140,7 +140,7 @@ fn fields(lines: &[(String, String)], real: &HeaderMap) -> Option<HeaderMap> {
     for (name, value) in lines {
         let known = HeaderName::try_from(name.as_str()).ok()?;
         let value = match value.contains(Secret::SHOWN) {
-            true => redact::real_field(real, name, fields.get_all(&known).iter().count())?.clone(),
+            true => redact::original_header(real, name, fields.get_all(&known).iter().count())?.clone(),
             false => HeaderValue::try_from(value).ok()?,
         };
         fields.append(known, value);
@@ -149,7 +149,7 @@ fn fields(lines: &[(String, String)], real: &HeaderMap) -> Option<HeaderMap> {
 }
 
 /// Sends the request to the service like a proxied one, and reads the whole response.
-async fn exchanged(
+async fn send_request(
     service: &Service,
     pool: &Pool,
     seen: &RecordedRequest,
@@ -209,18 +209,18 @@ mod tests {
     }
 
     #[test]
-    fn as_it_was_it_has_its_credentials() {
-        let (ask, body) = write(&exchange(b"hello"), Edit::default()).unwrap();
+    fn unedited_replay_keeps_credentials() {
+        let (ask, body) = build_request(&exchange(b"hello"), Edit::default()).unwrap();
         assert_eq!((ask.path.as_str(), &body[..]), ("/a?token=real", &b"hello"[..]));
         assert_eq!(ask.headers["authorization"], "Bearer real");
         assert_eq!(ask.host(), Some("h"));
     }
 
     #[test]
-    fn what_is_hidden_stays_and_what_is_edited_changes() {
+    fn edits_apply_and_redacted_values_are_restored() {
         let edit = r#"{"method": "PUT", "path": "/b?token=********", "text": "",
             "headers": [["authorization", "Bearer ********"], ["x-b", "2"], ["connection", "x-b"]]}"#;
-        let (ask, body) = write(&exchange(b"hello"), serde_json::from_str(edit).unwrap()).unwrap();
+        let (ask, body) = build_request(&exchange(b"hello"), serde_json::from_str(edit).unwrap()).unwrap();
         assert_eq!((ask.method.as_str(), ask.path.as_str()), ("PUT", "/b?token=real"));
         assert_eq!(ask.headers["authorization"], "Bearer real");
         assert!(!ask.headers.contains_key("x-a") && !ask.headers.contains_key("connection"));
@@ -229,7 +229,7 @@ mod tests {
 
     /// Without a status, `piko replay` would report success.
     #[tokio::test(start_paused = true)]
-    async fn a_replay_without_an_answer_has_failed() {
+    async fn replay_without_a_response_fails() {
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = AgentConfig {
             endpoints: vec![format!("a/{}", silent.local_addr().unwrap())],
@@ -244,15 +244,16 @@ mod tests {
         let id = Replays::new().begin(&ring, service, edit, place).unwrap();
         let replayed = ring.one(id).unwrap();
         while replayed.lasted().is_none() {
-            ring.newer(ring.version()).await;
+            ring.wait_for_change(ring.version()).await;
         }
         assert_eq!(replayed.status(), Some(StatusCode::GATEWAY_TIMEOUT));
         assert_eq!(replayed.failure.get(), Some(&"service_timeout"));
     }
 
     #[test]
-    fn what_makes_no_request_is_refused() {
-        let refused = |edit: &str| write(&exchange(b""), serde_json::from_str(edit).unwrap()).unwrap_err().0;
+    fn invalid_edits_are_rejected() {
+        let refused =
+            |edit: &str| build_request(&exchange(b""), serde_json::from_str(edit).unwrap()).unwrap_err().0;
         for edit in [
             r#"{"method": "A B"}"#,
             r#"{"method": "CONNECT"}"#,
@@ -265,7 +266,7 @@ mod tests {
         ] {
             assert_eq!(refused(edit), StatusCode::BAD_REQUEST, "{edit}");
         }
-        let cut = write(&exchange(b"more than eight"), Edit::default()).unwrap_err();
+        let cut = build_request(&exchange(b"more than eight"), Edit::default()).unwrap_err();
         assert!(cut.0 == StatusCode::CONFLICT && cut.1.contains("inspect.max_body"), "{cut:?}");
     }
 }

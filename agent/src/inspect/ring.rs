@@ -9,14 +9,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as Turn, Notify};
+use tokio::sync::{Mutex as AsyncMutex, Notify};
 
 use super::exchange::{Exchange, RequestHead, UsedBytes};
 use super::redact::Secrets;
 use crate::config::InspectConfig;
 
 /// Maximum number of exchanges. A longer list would be slow to read and of little use.
-const MOST: usize = 2000;
+const MAX_EXCHANGES: usize = 2000;
 
 /// The exchanges of an agent.
 pub(crate) struct Ring {
@@ -31,9 +31,9 @@ pub(crate) struct Ring {
     lost: AtomicU64,
     /// Incremented on every change, for long polling.
     version: AtomicU64,
-    news: Notify,
+    changed: Notify,
     /// Serializes queries, since each may copy all recorded data.
-    pub(super) turn: Arc<Turn<()>>,
+    pub(super) query_lock: Arc<AsyncMutex<()>>,
 }
 
 impl Ring {
@@ -48,8 +48,8 @@ impl Ring {
             ids: AtomicU64::new(1),
             lost: AtomicU64::new(0),
             version: AtomicU64::new(1),
-            news: Notify::new(),
-            turn: Arc::default(),
+            changed: Notify::new(),
+            query_lock: Arc::default(),
         }
     }
 
@@ -63,9 +63,9 @@ impl Ring {
         let id = self.ids.fetch_add(1, Relaxed);
         let exchange = Arc::new(Exchange::new(id, endpoint, asked, replay_of, self.used.clone()));
         let added = self.kept.try_lock().is_some_and(|mut kept| {
-            while kept.len() >= MOST || self.used.now() > self.limit {
+            while kept.len() >= MAX_EXCHANGES || self.used.now() > self.limit {
                 match kept.pop_front() {
-                    Some(oldest) => oldest.forget(),
+                    Some(oldest) => oldest.evict(),
                     // Exchanges in flight hold all of the memory.
                     None => return false,
                 }
@@ -77,7 +77,7 @@ impl Ring {
             self.lost.fetch_add(1, Relaxed);
             return None;
         }
-        self.touch();
+        self.notify_change();
         Some(exchange)
     }
 
@@ -88,19 +88,19 @@ impl Ring {
         }
         if let Some(mut kept) = self.kept.try_lock() {
             while let Some(oldest) = kept.pop_front() {
-                oldest.forget();
+                oldest.evict();
                 drop(oldest);
                 if self.used.now() <= self.limit {
                     return true;
                 }
             }
         }
-        self.used.give_back(bytes);
+        self.used.release(bytes);
         false
     }
 
-    pub(super) fn give_back(&self, bytes: usize) {
-        self.used.give_back(bytes);
+    pub(super) fn release(&self, bytes: usize) {
+        self.used.release(bytes);
     }
 
     /// Returns all exchanges, newest first.
@@ -115,8 +115,8 @@ impl Ring {
     pub(super) fn clear(&self) {
         // Free the exchanges after releasing the lock.
         let all = std::mem::take(&mut *self.kept.lock());
-        all.iter().for_each(|exchange| exchange.forget());
-        self.touch();
+        all.iter().for_each(|exchange| exchange.evict());
+        self.notify_change();
     }
 
     pub(super) fn lost(&self) -> u64 {
@@ -132,21 +132,21 @@ impl Ring {
     }
 
     /// Signals a change. Costs two atomic updates if there are no waiters.
-    pub(super) fn touch(&self) {
+    pub(super) fn notify_change(&self) {
         self.version.fetch_add(1, Relaxed);
-        self.news.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     /// Waits until the version differs from `seen`.
-    pub(super) async fn newer(&self, seen: u64) {
+    pub(super) async fn wait_for_change(&self, seen: u64) {
         loop {
             // Register before checking, or a change between the check and the wait would be missed.
-            let mut news = std::pin::pin!(self.news.notified());
-            news.as_mut().enable();
+            let mut changed = std::pin::pin!(self.changed.notified());
+            changed.as_mut().enable();
             if self.version() != seen {
                 return;
             }
-            news.await;
+            changed.await;
         }
     }
 }
@@ -184,7 +184,7 @@ mod tests {
 
     /// For any interleaving of requests, chunks, responses and ends, the limit holds and all memory is released.
     #[test]
-    fn whatever_comes_it_takes_no_more_than_its_limit() {
+    fn memory_stays_within_the_limit() {
         const LIMIT: u64 = 256 << 10;
         for seed in 0..200 {
             let mut rng = StdRng::seed_from_u64(seed);
@@ -226,10 +226,10 @@ mod tests {
     fn a_reader_never_delays_traffic_but_loses_captures() {
         let ring = ring(1 << 20, 1 << 10);
         let seen = RecordedRequest::begin(&ring, "a", asked(1), None).unwrap();
-        let looking = ring.kept.lock();
+        let ring_guard = ring.kept.lock();
         assert!(RecordedRequest::begin(&ring, "a", asked(1), None).is_none());
         seen.tap(Way::Up).take(b"goes on");
-        drop(looking);
+        drop(ring_guard);
         assert_eq!((ring.lost(), ring.all().len()), (1, 1));
         let exchange = ring.one(1).unwrap();
         assert_eq!(&*exchange.up.kept.lock(), b"goes on");
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_first() {
+    fn evicts_oldest_first() {
         let ring = ring(256 << 10, 64 << 10);
         for _ in 0..8 {
             let seen = RecordedRequest::begin(&ring, "a", asked(0), None).unwrap();

@@ -6,26 +6,26 @@ use http::HeaderMap;
 use http::header::CONTENT_ENCODING;
 
 /// Maximum decompressed size in bytes. A small input can expand to gigabytes.
-const MOST: u64 = 1 << 20;
+const MAX_DECOMPRESSED: u64 = 1 << 20;
 
 /// Decompresses the recorded part of a body. Returns `None` if it is not compressed, uses an unknown encoding or is too
 /// large.
 pub(super) fn open(fields: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
     let coding = fields.get(CONTENT_ENCODING)?.to_str().ok()?.trim().to_ascii_lowercase();
-    let mut opened = Vec::new();
-    match reader(&coding, kept)?.take(MOST + 1).read_to_end(&mut opened) {
+    let mut decompressed = Vec::new();
+    match reader(&coding, kept)?.take(MAX_DECOMPRESSED + 1).read_to_end(&mut decompressed) {
         // A truncated body ends in an error, but the output up to that point is valid.
-        Err(_) if opened.is_empty() => None,
-        _ => (opened.len() as u64 <= MOST).then_some(opened),
+        Err(_) if decompressed.is_empty() => None,
+        _ => (decompressed.len() as u64 <= MAX_DECOMPRESSED).then_some(decompressed),
     }
 }
 
 #[cfg(feature = "unpack")]
-fn reader<'a>(coding: &str, packed: &'a [u8]) -> Option<Box<dyn Read + 'a>> {
+fn reader<'a>(coding: &str, compressed: &'a [u8]) -> Option<Box<dyn Read + 'a>> {
     Some(match coding {
-        "gzip" | "x-gzip" => Box::new(flate2::read::MultiGzDecoder::new(packed)),
-        "deflate" => Box::new(flate2::read::ZlibDecoder::new(packed)),
-        "br" => Box::new(brotli_decompressor::Decompressor::new(packed, 4096)),
+        "gzip" | "x-gzip" => Box::new(flate2::read::MultiGzDecoder::new(compressed)),
+        "deflate" => Box::new(flate2::read::ZlibDecoder::new(compressed)),
+        "br" => Box::new(brotli_decompressor::Decompressor::new(compressed, 4096)),
         _ => return None,
     })
 }
@@ -36,13 +36,13 @@ fn reader<'a>(coding: &str, packed: &'a [u8]) -> Option<Box<dyn Read + 'a>> {
 pub(super) struct Messages {
     stream: flate2::Decompress,
     /// Total decompressed bytes so far.
-    opened: usize,
+    decompressed: usize,
 }
 
 #[cfg(feature = "unpack")]
 impl Default for Messages {
     fn default() -> Messages {
-        Messages { stream: flate2::Decompress::new(false), opened: 0 }
+        Messages { stream: flate2::Decompress::new(false), decompressed: 0 }
     }
 }
 
@@ -50,27 +50,28 @@ impl Default for Messages {
 impl Messages {
     /// Decompresses the next message, which may be truncated. Returns `None` if it is corrupt or the total exceeds the
     /// limit.
-    pub(super) fn open(&mut self, packed: &[u8], cut: bool) -> Option<Vec<u8>> {
+    pub(super) fn open(&mut self, compressed: &[u8], cut: bool) -> Option<Vec<u8>> {
         // The sender strips these trailing bytes (section 7.2.1).
         let end: &[u8] = if cut { &[] } else { &[0, 0, 0xff, 0xff] };
-        let packed = [packed, end].concat();
-        let (mut rest, mut opened) = (&packed[..], Vec::new());
+        let compressed = [compressed, end].concat();
+        let (mut rest, mut decompressed) = (&compressed[..], Vec::new());
         loop {
-            opened.reserve(1024 + rest.len());
-            let (read, had) = (self.stream.total_in(), opened.len());
-            let status = self.stream.decompress_vec(rest, &mut opened, flate2::FlushDecompress::Sync).ok()?;
+            decompressed.reserve(1024 + rest.len());
+            let (read, old_len) = (self.stream.total_in(), decompressed.len());
+            let status =
+                self.stream.decompress_vec(rest, &mut decompressed, flate2::FlushDecompress::Sync).ok()?;
             let read = usize::try_from(self.stream.total_in() - read).ok()?;
             rest = &rest[read..];
-            self.opened += opened.len() - had;
-            if self.opened as u64 > MOST {
+            self.decompressed += decompressed.len() - old_len;
+            if self.decompressed as u64 > MAX_DECOMPRESSED {
                 return None;
             }
             if status == flate2::Status::StreamEnd {
                 self.stream.reset(false);
-                return Some(opened);
+                return Some(decompressed);
             }
-            if opened.len() < opened.capacity() && (rest.is_empty() || read == 0) {
-                return Some(opened);
+            if decompressed.len() < decompressed.capacity() && (rest.is_empty() || read == 0) {
+                return Some(decompressed);
             }
         }
     }
@@ -113,36 +114,36 @@ mod tests {
     use super::*;
     use crate::config::InspectConfig;
 
-    fn opened(coding: &str, kept: &[u8]) -> Option<String> {
+    fn decompressed(coding: &str, kept: &[u8]) -> Option<String> {
         let mut fields = HeaderMap::new();
         fields.insert(CONTENT_ENCODING, coding.parse().unwrap());
-        open(&fields, kept).map(|opened| String::from_utf8(opened).unwrap())
+        open(&fields, kept).map(|decompressed| String::from_utf8(decompressed).unwrap())
     }
 
     fn gzip(text: &[u8]) -> Vec<u8> {
-        let mut packed = GzEncoder::new(Vec::new(), Compression::default());
-        packed.write_all(text).unwrap();
-        packed.finish().unwrap()
+        let mut compressed = GzEncoder::new(Vec::new(), Compression::default());
+        compressed.write_all(text).unwrap();
+        compressed.finish().unwrap()
     }
 
     #[test]
-    fn what_is_packed_is_opened_as_far_as_it_is_kept() {
-        let packed = gzip(b"hello");
-        assert_eq!(opened("gzip", &packed).as_deref(), Some("hello"));
-        assert_eq!(opened("GZIP ", &packed[..packed.len() - 4]).as_deref(), Some("hello"));
+    fn decompresses_complete_and_truncated_bodies() {
+        let compressed = gzip(b"hello");
+        assert_eq!(decompressed("gzip", &compressed).as_deref(), Some("hello"));
+        assert_eq!(decompressed("GZIP ", &compressed[..compressed.len() - 4]).as_deref(), Some("hello"));
         // `printf hello | brotli`.
         let brotli = b"\x0b\x02\x80hello\x03";
-        assert_eq!(opened("br", brotli).as_deref(), Some("hello"));
-        assert_eq!(opened("br", &brotli[..8]).as_deref(), Some("hello"));
+        assert_eq!(decompressed("br", brotli).as_deref(), Some("hello"));
+        assert_eq!(decompressed("br", &brotli[..8]).as_deref(), Some("hello"));
         for (coding, kept) in
-            [("gzip", &b"hello"[..]), ("br", b"hello"), ("zstd", &packed), ("identity", b"")]
+            [("gzip", &b"hello"[..]), ("br", b"hello"), ("zstd", &compressed), ("identity", b"")]
         {
-            assert_eq!(opened(coding, kept), None, "{coding}");
+            assert_eq!(decompressed(coding, kept), None, "{coding}");
         }
     }
 
     #[test]
-    fn a_packed_answer_is_found_and_shown_as_text() {
+    fn compressed_response_is_searchable_and_shown_as_text() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let path = "/".parse().unwrap();
         let (host, fields) = (String::new(), HeaderMap::new());
@@ -153,12 +154,12 @@ mod tests {
         seen.answered(StatusCode::OK, &fields);
         seen.tap(Way::Down).take(&gzip(b"hello"));
         let one = ring.one(1).unwrap();
-        assert!(Filter::parse("text=hello").unwrap().takes(&one, &ring.secrets));
+        assert!(Filter::parse("text=hello").unwrap().matches(&one, &ring.secrets));
         assert_eq!(shown::whole(&one, &ring.secrets)["response"]["text"], "hello");
     }
 
     #[test]
-    fn what_would_fill_the_memory_stays_packed() {
-        assert_eq!(opened("gzip", &gzip(&vec![0; 2 << 20])), None);
+    fn oversized_output_is_rejected() {
+        assert_eq!(decompressed("gzip", &gzip(&vec![0; 2 << 20])), None);
     }
 }
