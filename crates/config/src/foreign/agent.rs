@@ -173,7 +173,7 @@ impl Agent {
             root[GUARDED] = self.protections.iter().map(|(key, _)| shown(key)).collect();
         }
         let hint = format!("see `proxy.auth` and plugins at the nodes, then remove `{GUARDED}`");
-        self.notes.push("connect.url: write where the nodes' upstream port is".into());
+        self.notes.push("connect.url: set this to the URL of the nodes' upstream port".into());
         Translation {
             yaml: frp_template::to_references(serde_yaml::to_string(&root).unwrap_or_default()),
             omitted: self.notes.iter().map(shown).collect(),

@@ -144,7 +144,7 @@ fn translate_proxy(proxy: &Section, started: &HashSet<String>, agent: &mut Agent
                         tokens (`proxy.auth`) replace secretKey";
             return skip(agent, hint);
         }
-        other => return skip(agent, &format!("type {other:?} has no equivalent; there are http and tcp")),
+        other => return skip(agent, &format!("type {other:?} has no equivalent; use http or tcp")),
     }
     proxy.ignore(&["remotePort"]);
     transport.finish(agent, &PROXY);

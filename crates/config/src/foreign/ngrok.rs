@@ -58,7 +58,7 @@ fn translate_tunnel(name: &str, tunnel: &Section, agent: &mut Agent) {
                 .with("basic_auth", logins.next());
             if logins.next().is_some() {
                 agent.note(format!(
-                    "{}: a listener has one login; the first was taken",
+                    "{}: a listener has one login; only the first is used",
                     tunnel.key("basic_auth")
                 ));
             }
@@ -113,7 +113,7 @@ fn address(section: &Section, key: &'static str, agent: &mut Agent) -> Option<St
 
 fn unsupported(section: &Section, protocol: &str, agent: &mut Agent) {
     let name = section.name();
-    agent.note(format!("{name}: is not published: {protocol:?} has no equivalent; there are http and tcp"));
+    agent.note(format!("{name}: is not published: {protocol:?} has no equivalent; use http or tcp"));
 }
 
 /// An endpoint is private if its host ends in `.internal`, or if its bindings do not include `public`.
