@@ -76,11 +76,12 @@ impl Replays {
         let on = place.handle().clone();
         on.spawn(async move {
             if let Target::Http(pool) = &service.target {
-                let failure = match timeout(REPLAY_TIMEOUT, send_request(&service, pool, &seen, (ask, body))).await {
-                    Ok(Err(NoResponse::Failed(failure))) => Some(failure),
-                    Err(_) if !seen.is_answered() => Some(Failure::Timeout),
-                    Ok(_) | Err(_) => None,
-                };
+                let failure =
+                    match timeout(REPLAY_TIMEOUT, send_request(&service, pool, &seen, (ask, body))).await {
+                        Ok(Err(NoResponse::Failed(failure))) => Some(failure),
+                        Err(_) if !seen.is_answered() => Some(Failure::Timeout),
+                        Ok(_) | Err(_) => None,
+                    };
                 if let Some(failure) = failure {
                     seen.failed(failure.row().status, failure.row().code);
                 }
