@@ -1,6 +1,6 @@
 //! The `piko` binary. The subcommands are in `commands`.
 
-mod colours;
+mod color;
 mod commands;
 mod json;
 mod log;

@@ -8,9 +8,9 @@ use http::Method;
 use serde_json::Value;
 use url::Url;
 
+use super::support::table::{Look, table};
 use crate::commands::client::admin::{Admin, AdminArgs};
 use crate::commands::support::process;
-use crate::commands::table::{Look, table};
 
 /// Show how a request would be routed, and why.
 #[derive(clap::Args)]

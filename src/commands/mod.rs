@@ -23,7 +23,6 @@ mod service;
 mod shell;
 mod status;
 mod support;
-pub(crate) mod table;
 mod token;
 #[cfg(unix)]
 mod top;

@@ -8,9 +8,9 @@ use anyhow::Context as _;
 use clap::{Subcommand, ValueEnum, value_parser};
 use serde_json::Value;
 
+use super::support::table::{Look, table};
 use crate::commands::client::admin::{Admin, AdminArgs};
 use crate::commands::support::process;
-use crate::commands::table::{Look, table};
 
 /// Show the status of the cluster.
 #[derive(clap::Args)]

@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use hyper::Method;
 
+use super::support::table::{Look, table};
 use crate::commands::client::admin::{Admin, AdminArgs};
 use crate::commands::support::process;
-use crate::commands::table::{Look, table};
 
 /// List a node's tunnels, or make an agent reconnect.
 #[derive(clap::Args)]

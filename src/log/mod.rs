@@ -14,7 +14,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
-use crate::colours;
+use crate::color;
 pub(crate) use writer::Flush;
 
 /// Replaces the global log filter.
@@ -34,7 +34,7 @@ pub(crate) fn init(config: &LogConfig, terminal: bool) {
         LogFormat::Json | LogFormat::Logfmt => false,
     };
     let lines: Box<dyn Layer<Registry> + Send + Sync> = if is_text {
-        let colours = std::io::stderr().is_terminal() && colours::are_wanted();
+        let colours = std::io::stderr().is_terminal() && color::are_wanted();
         lines.fmt_fields(text::fields()).with_target(false).with_ansi(colours).boxed()
     } else if config.format == LogFormat::Logfmt {
         lines.event_format(logfmt::Logfmt).boxed()

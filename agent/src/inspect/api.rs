@@ -1,4 +1,4 @@
-//! The inspector's HTTP server: its routes and its web page. Read-only queries are in `reading.rs`.
+//! The inspector's HTTP server: its routes and its web page. Read-only queries are in `query.rs`.
 //!
 //! | Route | Purpose |
 //! |---|---|
@@ -27,10 +27,11 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::exchange::{Exchange, Recording};
-use super::reading::{self, ApiResult, json, typed_response};
+use super::query;
+use super::query::{ApiResult, json, typed_response};
 use super::replay::{Edit, Replays};
 use super::ring::Ring;
-use super::{guard, shown};
+use super::{guard, view};
 use crate::local_server;
 use crate::local_server::LocalServer;
 use crate::service::Services;
@@ -99,7 +100,7 @@ impl ApiState {
             Ok(()) => self.route(request).await,
             Err(guard::Rejection(status, message)) => Err((status, message.to_owned())),
         };
-        let mut response = answered.unwrap_or_else(reading::error_response);
+        let mut response = answered.unwrap_or_else(query::error_response);
         page::harden(response.headers_mut());
         response
     }
@@ -118,23 +119,23 @@ impl ApiState {
             (&Method::GET, ["api", "token"]) => Ok(json(&json!({ "token": self.token }))),
             (&Method::DELETE, ["api", "requests"]) => {
                 self.ring.clear();
-                Ok(json(&reading::state(&self.ring)))
+                Ok(json(&query::state(&self.ring)))
             }
             (&Method::GET, ["api", "requests", id, side @ ("request" | "response")]) => {
-                let one = reading::one(&self.ring, id)?;
+                let one = query::one(&self.ring, id)?;
                 let accepted = request.headers().get(header::ACCEPT_ENCODING);
                 let accepted = accepted.and_then(|value| value.to_str().ok()).unwrap_or_default();
                 Ok(body(&one, *side == "request", accepted))
             }
             (&Method::POST, ["api", "requests", id, "replay"]) => {
-                let one = reading::one(&self.ring, id)?;
+                let one = query::one(&self.ring, id)?;
                 let edit = edit(request.into_body()).await?;
                 Ok(json(&json!({ "id": self.replay(&one, edit)? })))
             }
             (&Method::GET, ["api", path @ ..]) => {
-                reading::handle(&self.ring, &path.join("/"), query, POLL_TIMEOUT).await
+                query::handle(&self.ring, &path.join("/"), query, POLL_TIMEOUT).await
             }
-            _ => Err(reading::not_found()),
+            _ => Err(query::not_found()),
         }
     }
 
@@ -167,7 +168,7 @@ fn body(exchange: &Exchange, request: bool, accepted: &str) -> Response<Full<Byt
     };
     let kept = recording.kept.lock().clone();
     let mut response = typed_response(kept, "application/octet-stream");
-    let coding = fields.and_then(|fields| shown::text(fields, &header::CONTENT_ENCODING));
+    let coding = fields.and_then(|fields| view::text(fields, &header::CONTENT_ENCODING));
     let known =
         coding.as_deref().and_then(|coding| ENCODINGS.into_iter().find(|known| known == &coding.trim()));
     if let Some(coding) = known

@@ -10,7 +10,7 @@ use piko_wire::headers;
 
 use super::exchange::Exchange;
 use super::redact::Secrets;
-use super::shown;
+use super::view;
 
 /// Headers added by proxies. They are omitted because the new request gets its own.
 const PROXY_HEADERS: [&str; 6] =
@@ -40,7 +40,7 @@ fn with_body(exchange: &Exchange, secrets: &Secrets, body: Vec<u8>) -> String {
         Method::HEAD if body.is_empty() => args.push("--head".into()),
         _ => args.push(format!("-X {}", quoted(asked.method.as_str()))),
     }
-    args.push(quoted(shown::url(exchange, secrets)));
+    args.push(quoted(view::url(exchange, secrets)));
     if !host_selects_endpoint(&asked.host, &exchange.endpoint) {
         // The client named the endpoint in a header, which nodes do not forward.
         args.push(format!("-H {}", quoted(format!("{}: {}", headers::ENDPOINT, exchange.endpoint))));

@@ -6,7 +6,7 @@ use http::HeaderMap;
 
 use super::exchange::{Exchange, Recording};
 use super::redact::Secrets;
-use super::shown;
+use super::view;
 
 /// Conditions that an exchange must all meet.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -101,7 +101,7 @@ fn mentions(exchange: &Exchange, secrets: &Secrets, text: &str) -> bool {
 fn in_body(exchange: &Exchange, fields: &HeaderMap, body: &Recording) -> String {
     // Copy the body, so that the lock is not held during the search.
     let kept = body.kept.lock().clone();
-    String::from_utf8_lossy(&shown::open(exchange, fields, &kept).unwrap_or(kept)).into_owned()
+    String::from_utf8_lossy(&view::open(exchange, fields, &kept).unwrap_or(kept)).into_owned()
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::exchange::{Exchange, Recording};
 use super::redact::Secrets;
-use super::shown::{self, Content};
+use super::view;
+use super::view::Content;
 
 /// Limit on decompressed bytes per archive. A thousand small bodies could expand to a gigabyte.
 const MAX_DECOMPRESSED: usize = 16 << 20;
@@ -33,7 +34,7 @@ fn entry(exchange: &Exchange, secrets: &Secrets, budget: &mut usize) -> Option<V
     let query = form_urlencoded::parse(query.as_bytes()).map(|(name, value)| pair(&name, &value));
     let mut request = json!({
         "method": asked.method.as_str(),
-        "url": shown::url(exchange, secrets),
+        "url": view::url(exchange, secrets),
         "httpVersion": "HTTP/1.1",
         "cookies": [],
         "headers": fields(&asked.fields, secrets),
@@ -43,12 +44,12 @@ fn entry(exchange: &Exchange, secrets: &Secrets, budget: &mut usize) -> Option<V
     });
     if exchange.up.size.load(Relaxed) > 0 {
         // No `params`: it excludes `text`, and readers that find both ignore the text.
-        request["postData"] = json!({"mimeType": shown::content_type(&asked.fields)});
+        request["postData"] = json!({"mimeType": view::content_type(&asked.fields)});
         add_body(&mut request["postData"], exchange, (&asked.fields, &exchange.up), budget);
     }
     let mut content = json!({
         "size": exchange.down.size.load(Relaxed),
-        "mimeType": shown::content_type(&answered.fields),
+        "mimeType": view::content_type(&answered.fields),
     });
     if let Some(decoded) = add_body(&mut content, exchange, (&answered.fields, &exchange.down), budget) {
         // `size` is that of the decoded content. For a truncated body, only a lower bound is known.
@@ -98,10 +99,10 @@ fn add_body(
     budget: &mut usize,
 ) -> Option<usize> {
     let kept = body.kept.lock().clone();
-    let opened = shown::open(exchange, fields, &kept).filter(|opened| opened.len() <= *budget);
+    let opened = view::open(exchange, fields, &kept).filter(|opened| opened.len() <= *budget);
     let decoded = opened.as_ref().map(Vec::len);
     *budget -= decoded.unwrap_or(0);
-    match opened.map_or_else(|| shown::content(fields, &kept), |opened| shown::plain(&opened)) {
+    match opened.map_or_else(|| view::content(fields, &kept), |opened| view::plain(&opened)) {
         Content::Text(text) => into["text"] = text.into(),
         Content::Bytes(base64) => {
             into["text"] = base64.into();

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::unpack::Messages;
+use super::decompress::Messages;
 
 /// Maximum number of bytes shown of a binary message.
 const MAX_BINARY_BYTES: usize = 4096;

@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-use crate::commands::table::{Look, wrap};
+use super::table::{Look, wrap};
 
 /// Maximum line width, matching clap's.
 const MAX_WIDTH: usize = 100;

@@ -7,3 +7,4 @@ pub(crate) mod preflight;
 pub(crate) mod process;
 pub(crate) mod secrets;
 pub(crate) mod suggest;
+pub(crate) mod table;

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 
 use serde_json::Value;
 
-use crate::colours;
+use crate::color;
 
 /// Columns are not shrunk below this many characters.
 const MIN_COLUMN_WIDTH: usize = 8;
@@ -13,25 +13,25 @@ const GAP: &str = "  ";
 
 /// Output settings for a table.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Look {
+pub(crate) struct Look {
     /// Maximum line width in characters; `None` for unlimited.
-    pub(super) width: Option<usize>,
-    pub(super) colours: bool,
+    pub(crate) width: Option<usize>,
+    pub(crate) colours: bool,
 }
 
 impl Look {
     /// The settings for standard output: the terminal's width, or unlimited if redirected. `COLUMNS` overrides both.
-    pub(super) fn of_stdout() -> Look {
+    pub(crate) fn of_stdout() -> Look {
         let configured = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
         let is_terminal = std::io::stdout().is_terminal();
         let detected =
             || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0)).filter(|_| is_terminal);
-        Look { width: configured.or_else(detected), colours: is_terminal && colours::are_wanted() }
+        Look { width: configured.or_else(detected), colours: is_terminal && color::are_wanted() }
     }
 }
 
 /// Renders a list of objects with one column per field, or a map as key-value rows.
-pub(super) fn table(value: &Value, look: Look) -> String {
+pub(crate) fn table(value: &Value, look: Look) -> String {
     let mut rows: Vec<Vec<String>> = Vec::new();
     let mut has_header = false;
     match value {
@@ -94,7 +94,7 @@ fn fit(mut widths: Vec<usize>, max_width: Option<usize>) -> Vec<usize> {
 }
 
 /// Wraps text to `width` characters, after a comma or a space if possible.
-pub(super) fn wrap(cell: &str, width: usize) -> Vec<String> {
+pub(crate) fn wrap(cell: &str, width: usize) -> Vec<String> {
     let mut rest: Vec<char> = cell.chars().collect();
     let mut lines = Vec::new();
     while rest.len() > width.max(1) {

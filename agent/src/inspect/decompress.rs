@@ -106,13 +106,13 @@ mod tests {
     use flate2::write::GzEncoder;
     use http::{Method, StatusCode};
 
-    use super::super::capture::{RecordedRequest, Way};
-    use super::super::exchange::RequestHead;
-    use super::super::filter::Filter;
-    use super::super::ring::Ring;
-    use super::super::shown;
     use super::*;
     use crate::config::InspectConfig;
+    use crate::inspect::capture::{RecordedRequest, Way};
+    use crate::inspect::exchange::RequestHead;
+    use crate::inspect::filter::Filter;
+    use crate::inspect::ring::Ring;
+    use crate::inspect::view;
 
     fn decompressed(coding: &str, kept: &[u8]) -> Option<String> {
         let mut fields = HeaderMap::new();
@@ -155,7 +155,7 @@ mod tests {
         seen.tap(Way::Down).take(&gzip(b"hello"));
         let one = ring.one(1).unwrap();
         assert!(Filter::parse("text=hello").unwrap().matches(&one, &ring.secrets));
-        assert_eq!(shown::whole(&one, &ring.secrets)["response"]["text"], "hello");
+        assert_eq!(view::whole(&one, &ring.secrets)["response"]["text"], "hello");
     }
 
     #[test]

@@ -20,7 +20,7 @@ use tracing::debug;
 use super::exchange::Exchange;
 use super::filter::Filter;
 use super::ring::Ring;
-use super::{curl, diff, har, shown};
+use super::{curl, diff, har, view};
 
 /// Default number of exchanges in a list.
 const DEFAULT_LIMIT: usize = 200;
@@ -30,10 +30,10 @@ const NODE_POLL_TIMEOUT: Duration = Duration::from_secs(10);
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A response, or an error status with a message for the user.
-pub(super) type ApiResult = Result<Response<Full<Bytes>>, (StatusCode, String)>;
+pub(crate) type ApiResult = Result<Response<Full<Bytes>>, (StatusCode, String)>;
 
 /// Handles a path under `/api/`. `wait` is the long-poll timeout of `news`.
-pub(super) async fn handle(ring: &Arc<Ring>, path: &str, query: &str, wait: Duration) -> ApiResult {
+pub(crate) async fn handle(ring: &Arc<Ring>, path: &str, query: &str, wait: Duration) -> ApiResult {
     if path == "news" {
         return Ok(json(&news(ring, query, wait).await?));
     }
@@ -49,7 +49,7 @@ pub(super) async fn handle(ring: &Arc<Ring>, path: &str, query: &str, wait: Dura
 }
 
 fn run_query(ring: &Ring, path: &[&str], query: &str) -> ApiResult {
-    let whole = |id| Ok(shown::whole(&*one(ring, id)?, &ring.secrets));
+    let whole = |id| Ok(view::whole(&*one(ring, id)?, &ring.secrets));
     match path {
         ["har"] => {
             // No default limit: a partial archive would look complete.
@@ -59,7 +59,7 @@ fn run_query(ring: &Ring, path: &[&str], query: &str) -> ApiResult {
         }
         ["requests"] => {
             let (found, more) = found(ring, &filter(query)?, DEFAULT_LIMIT);
-            let lines: Vec<_> = found.iter().map(|one| shown::line(one, &ring.secrets)).collect();
+            let lines: Vec<_> = found.iter().map(|one| view::line(one, &ring.secrets)).collect();
             let mut list = state(ring);
             list["requests"] = lines.into();
             list["more"] = more.into();
@@ -98,7 +98,7 @@ pub(crate) async fn tell((path, query): (String, String), ring: Arc<Ring>, respo
 }
 
 /// The state of the ring, included in every list.
-pub(super) fn state(ring: &Ring) -> Value {
+pub(crate) fn state(ring: &Ring) -> Value {
     json!({ "version": ring.version(), "lost": ring.lost(), "used_bytes": ring.used() })
 }
 
@@ -123,26 +123,26 @@ fn found(ring: &Ring, filter: &Filter, default_limit: usize) -> (Vec<Arc<Exchang
     (found, more)
 }
 
-pub(super) fn one(ring: &Ring, id: &str) -> Result<Arc<Exchange>, (StatusCode, String)> {
+pub(crate) fn one(ring: &Ring, id: &str) -> Result<Arc<Exchange>, (StatusCode, String)> {
     let found = id.parse().ok().and_then(|id| ring.one(id));
     found.ok_or_else(|| (StatusCode::NOT_FOUND, format!("request {id} not found; it may have been evicted")))
 }
 
-pub(super) fn not_found() -> (StatusCode, String) {
+pub(crate) fn not_found() -> (StatusCode, String) {
     (StatusCode::NOT_FOUND, "not found".to_owned())
 }
 
-pub(super) fn error_response((status, message): (StatusCode, String)) -> Response<Full<Bytes>> {
+pub(crate) fn error_response((status, message): (StatusCode, String)) -> Response<Full<Bytes>> {
     let mut response = json(&json!({ "error": message }));
     *response.status_mut() = status;
     response
 }
 
-pub(super) fn json(value: &Value) -> Response<Full<Bytes>> {
+pub(crate) fn json(value: &Value) -> Response<Full<Bytes>> {
     typed_response(format!("{value}\n"), "application/json")
 }
 
-pub(super) fn typed_response(body: impl Into<Bytes>, kind: &'static str) -> Response<Full<Bytes>> {
+pub(crate) fn typed_response(body: impl Into<Bytes>, kind: &'static str) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(body.into()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response
@@ -156,10 +156,10 @@ mod tests {
     use http::HeaderMap;
     use http_body_util::BodyExt as _;
 
-    use super::super::capture::RecordedRequest;
-    use super::super::exchange::RequestHead;
     use super::*;
     use crate::config::InspectConfig;
+    use crate::inspect::capture::RecordedRequest;
+    use crate::inspect::exchange::RequestHead;
 
     /// The default list limit must not silently truncate an export.
     #[tokio::test]

@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::exchange::{Exchange, Recording};
 use super::redact::Secrets;
-use super::{messages, unpack};
+use super::{decompress, messages};
 
 /// The summary of an exchange, for lists.
 pub(super) fn line(exchange: &Exchange, secrets: &Secrets) -> Value {
@@ -80,7 +80,7 @@ fn message(exchange: &Exchange, fields: &HeaderMap, body: &Recording, secrets: &
 pub(super) fn open(exchange: &Exchange, fields: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
     match exchange.kind() == "websocket" {
         true => Some(messages::lines(kept).into_bytes()),
-        false => unpack::open(fields, kept),
+        false => decompress::open(fields, kept),
     }
 }
 
