@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -27,7 +27,7 @@ test: export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(getconf _NPROCESSORS_O
 test:
 	tools/setup test programs-few
 	cargo test --workspace --test e2e
-	$(MAKE) --jobs=2 test-parts test-programs test-compat
+	$(MAKE) --jobs=2 test-parts test-programs test-compat test-docs
 
 # Everything except `e2e`, which needs the whole machine.
 test-parts:
@@ -43,6 +43,10 @@ test-plugins:
 
 test-programs:
 	PIKO=target/debug/piko tests/programs/run aria2 git redis-server registry rsync ssh
+
+# Runs the commands of the quickstart and the guides. See tests/docs/README.md.
+test-docs:
+	python3 tests/docs target/debug/piko
 
 # Fails if anything that a release offered was removed. See tests/compat/README.md.
 test-compat:

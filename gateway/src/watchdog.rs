@@ -56,22 +56,22 @@ impl Heartbeat {
 
 /// Monitors the heartbeats of a node's threads.
 pub(crate) struct Watchdog {
-    hearts: Vec<Arc<Heartbeat>>,
+    heartbeats: Vec<Arc<Heartbeat>>,
     /// For each heartbeat, when the stall was detected.
     stuck: Mutex<Vec<Option<Instant>>>,
 }
 
 impl Watchdog {
     /// Creates a watchdog. Spawn [`Watchdog::watch`] to start monitoring.
-    pub(crate) fn new(hearts: Vec<Arc<Heartbeat>>) -> Arc<Watchdog> {
-        let stuck = Mutex::new(vec![None; hearts.len()]);
-        Arc::new(Watchdog { hearts, stuck })
+    pub(crate) fn new(heartbeats: Vec<Arc<Heartbeat>>) -> Arc<Watchdog> {
+        let stuck = Mutex::new(vec![None; heartbeats.len()]);
+        Arc::new(Watchdog { heartbeats, stuck })
     }
 
     /// The names of the stalled threads.
     pub(crate) fn stuck(&self) -> Vec<&str> {
         let stuck = self.stuck.lock();
-        let named = self.hearts.iter().zip(stuck.iter()).filter(|(_, since)| since.is_some());
+        let named = self.heartbeats.iter().zip(stuck.iter()).filter(|(_, since)| since.is_some());
         named.map(|(heart, _)| heart.name()).collect()
     }
 
@@ -80,11 +80,11 @@ impl Watchdog {
     /// It counts polls without a new beat instead of elapsed time, so that a suspended machine or a stopped process
     /// does not look like a stall.
     pub(crate) async fn watch(self: Arc<Self>) {
-        let mut seen: Vec<_> = self.hearts.iter().map(|heart| (heart.last(), 0)).collect();
+        let mut seen: Vec<_> = self.heartbeats.iter().map(|heart| (heart.last(), 0)).collect();
         let max_missed = (STALL_THRESHOLD.as_millis() / INTERVAL.as_millis()) as u32;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            for (n, heart) in self.hearts.iter().enumerate() {
+            for (n, heart) in self.heartbeats.iter().enumerate() {
                 let (last, missed) = &mut seen[n];
                 let now = heart.last();
                 *missed = if now == *last { *missed + 1 } else { 0 };
@@ -101,7 +101,7 @@ impl Watchdog {
             stuck[n] = late.then(|| was.unwrap_or_else(Instant::now));
             was
         };
-        let name = self.hearts[n].name();
+        let name = self.heartbeats[n].name();
         match (was, late) {
             (None, true) => {
                 error!(thread = name, "thread stalled: a task is not yielding")

@@ -28,7 +28,7 @@ pub struct Workers {
     handles: Vec<Handle>,
     /// Dropping a sender stops its worker's runtime.
     _running: Vec<oneshot::Sender<()>>,
-    hearts: Vec<Arc<Heartbeat>>,
+    heartbeats: Vec<Arc<Heartbeat>>,
     next: AtomicUsize,
 }
 
@@ -50,8 +50,8 @@ impl Workers {
             handle.spawn(heart.clone().beat());
             heart
         };
-        let hearts = handles.iter().enumerate().map(heart).collect();
-        Ok(Arc::new(Workers { handles, _running: running, hearts, next: AtomicUsize::new(0) }))
+        let heartbeats = handles.iter().enumerate().map(heart).collect();
+        Ok(Arc::new(Workers { handles, _running: running, heartbeats, next: AtomicUsize::new(0) }))
     }
 
     /// All workers, in index order.
@@ -65,15 +65,21 @@ impl Workers {
     }
 
     /// The heartbeat of each worker.
+    pub fn heartbeats(&self) -> &[Arc<Heartbeat>] {
+        &self.heartbeats
+    }
+
+    /// Former name of [`Workers::heartbeats`].
+    #[deprecated = "renamed to `heartbeats`"]
     pub fn hearts(&self) -> &[Arc<Heartbeat>] {
-        &self.hearts
+        self.heartbeats()
     }
 
     /// The next worker in round-robin order. Stalled workers are skipped unless all are stalled.
     pub(crate) fn next(&self) -> &Handle {
         let advance = || self.next.fetch_add(1, Relaxed) % self.handles.len();
         let healthy =
-            (0..self.handles.len()).map(|_| advance()).find(|n| !self.hearts[*n].late(STALL_THRESHOLD));
+            (0..self.handles.len()).map(|_| advance()).find(|n| !self.heartbeats[*n].late(STALL_THRESHOLD));
         &self.handles[healthy.unwrap_or_else(advance)]
     }
 }
@@ -103,7 +109,7 @@ mod tests {
     #[tokio::test]
     async fn stalled_worker_is_reported_skipped_and_not_joined() {
         let workers = Workers::start(NonZero::new(2).unwrap()).unwrap();
-        let watchdog = Watchdog::new(workers.hearts().to_vec());
+        let watchdog = Watchdog::new(workers.heartbeats().to_vec());
         let watching = tokio::spawn(watchdog.clone().watch());
         assert_eq!(watchdog.stuck(), [""; 0]);
         let (release, started) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));

@@ -34,7 +34,7 @@ pub(crate) fn init(config: &LogConfig, terminal: bool) {
         LogFormat::Json | LogFormat::Logfmt => false,
     };
     let lines: Box<dyn Layer<Registry> + Send + Sync> = if is_text {
-        let colours = std::io::stderr().is_terminal() && color::are_wanted();
+        let colours = std::io::stderr().is_terminal() && color::is_enabled();
         lines.fmt_fields(text::fields()).with_target(false).with_ansi(colours).boxed()
     } else if config.format == LogFormat::Logfmt {
         lines.event_format(logfmt::Logfmt).boxed()

@@ -353,5 +353,5 @@ fn unusable_certificates_are_reported_before_a_port_opens() {
     let other = KeyPair::generate().unwrap().serialize_pem();
     std::fs::write(files.path("other"), other).unwrap();
     let pair = stderr_for(&[cert, files.flag("upstream.tls.key", "other")]);
-    assert!(pair.contains("upstream.tls: certificate and key"), "{pair}");
+    assert!(pair.contains("upstream.tls: ") && pair.contains("certificate and key do not match"), "{pair}");
 }

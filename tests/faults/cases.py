@@ -93,7 +93,7 @@ async def service_500():
 async def token_skew():
     key = "0123456789abcdef0123456789abcdef"
     lab.service()
-    node(1, 1, f"--proxy.auth.hmac-secret-key={key}", f"--upstream.auth.hmac-secret-key={key}")
+    node(1, 1, f"--proxy.auth.hmac-secret-key={key}", f"--upstream.auth.hmac-secret-key={key}", "--proxy.auth.leeway=0s")
     await until("the node is ready", lambda: ready(1))
     token = lambda **claims: lab.token(key, {"piko": {"endpoints": ["e"]}, **claims})
     good = token(exp=int(time.time()) + 600)

@@ -83,7 +83,7 @@ impl ServiceRequest {
         let client = ClientId::of(&headers);
         headers::strip(&mut headers);
         headers::join_cookies(&mut headers);
-        let connection_auth = ntlm::logs_in_connection(&headers);
+        let connection_auth = ntlm::has_connection_auth(&headers);
         let uri = uri.into_parts();
         // A target with only a fragment has an empty path, which reads as `/` but would be written as nothing.
         let path = uri.path_and_query.filter(|path| path.as_str() != "/");
@@ -112,7 +112,7 @@ impl ServiceRequest {
     ) -> ServiceRequest {
         headers.remove(header::HOST);
         headers::strip(&mut headers);
-        let connection_auth = ntlm::logs_in_connection(&headers);
+        let connection_auth = ntlm::has_connection_auth(&headers);
         ServiceRequest {
             method,
             path,

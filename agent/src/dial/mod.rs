@@ -169,7 +169,7 @@ async fn handshake(
         (false, _) => io,
         // A tunnel has HTTP/2 PINGs.
         (true, false) => Box::new(websocket::client(io).await),
-        (true, true) => Box::new(websocket::client(io).await.agreed(&headers).keep_alive()),
+        (true, true) => Box::new(websocket::client(io).await.negotiated(&headers).keep_alive()),
     };
     let header_str = |name| headers.get(name).and_then(|value| value.to_str().ok());
     Ok(NodeConnection {

@@ -96,11 +96,11 @@ pub(crate) fn serve(
 impl ApiState {
     async fn handle(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let is_page = matches!(request.uri().path(), "/");
-        let answered = match guard::check(request.method(), request.headers(), is_page, &self.token) {
+        let response_head = match guard::check(request.method(), request.headers(), is_page, &self.token) {
             Ok(()) => self.route(request).await,
             Err(guard::Rejection(status, message)) => Err((status, message.to_owned())),
         };
-        let mut response = answered.unwrap_or_else(query::error_response);
+        let mut response = response_head.unwrap_or_else(query::error_response);
         page::harden(response.headers_mut());
         response
     }
@@ -161,14 +161,14 @@ async fn edit(body: Incoming) -> Result<Edit, (StatusCode, String)> {
 /// Responds with a raw body, which the browser decompresses. It is served as a download, so it is never rendered or
 /// executed.
 fn body(exchange: &Exchange, request: bool, accepted: &str) -> Response<Full<Bytes>> {
-    let answered = exchange.answered.get().map(|answered| &answered.fields);
-    let (fields, recording): (_, &Recording) = match request {
-        true => (Some(&exchange.asked.fields), &exchange.up),
-        false => (answered, &exchange.down),
+    let response_head = exchange.response_head.get().map(|response_head| &response_head.headers);
+    let (headers, recording): (_, &Recording) = match request {
+        true => (Some(&exchange.request_head.headers), &exchange.up),
+        false => (response_head, &exchange.down),
     };
     let kept = recording.kept.lock().clone();
     let mut response = typed_response(kept, "application/octet-stream");
-    let coding = fields.and_then(|fields| view::text(fields, &header::CONTENT_ENCODING));
+    let coding = headers.and_then(|headers| view::text(headers, &header::CONTENT_ENCODING));
     let known =
         coding.as_deref().and_then(|coding| ENCODINGS.into_iter().find(|known| known == &coding.trim()));
     if let Some(coding) = known

@@ -25,7 +25,7 @@ pub(crate) struct RecordedRequest {
 
 /// The direction of a body.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Way {
+pub(crate) enum Direction {
     /// To the service.
     Up,
     /// To the client.
@@ -34,33 +34,37 @@ pub(crate) enum Way {
 
 impl RecordedRequest {
     /// Starts recording a request as the client sent it, before it is rewritten for the service.
-    pub(crate) fn of(ring: &Arc<Ring>, endpoint: &str, ask: &ServiceRequest) -> Option<RecordedRequest> {
-        RecordedRequest::again(ring, endpoint, ask, None)
+    pub(crate) fn of(
+        ring: &Arc<Ring>,
+        endpoint: &str,
+        service_request: &ServiceRequest,
+    ) -> Option<RecordedRequest> {
+        RecordedRequest::again(ring, endpoint, service_request, None)
     }
 
     pub(super) fn again(
         ring: &Arc<Ring>,
         endpoint: &str,
-        ask: &ServiceRequest,
+        service_request: &ServiceRequest,
         replay_of: Option<u64>,
     ) -> Option<RecordedRequest> {
-        let asked = RequestHead {
-            method: ask.method.clone(),
-            path: ask.path.clone(),
-            host: ask.host().unwrap_or_default().to_owned(),
-            fields: ask.headers.clone(),
-            upgrade: ask.upgrade.clone(),
+        let request_head = RequestHead {
+            method: service_request.method.clone(),
+            path: service_request.path.clone(),
+            host: service_request.host().unwrap_or_default().to_owned(),
+            headers: service_request.headers.clone(),
+            upgrade: service_request.upgrade.clone(),
         };
-        RecordedRequest::begin(ring, endpoint, asked, replay_of)
+        RecordedRequest::begin(ring, endpoint, request_head, replay_of)
     }
 
     pub(super) fn begin(
         ring: &Arc<Ring>,
         endpoint: &str,
-        asked: RequestHead,
+        request_head: RequestHead,
         replay_of: Option<u64>,
     ) -> Option<RecordedRequest> {
-        let exchange = ring.add(endpoint, asked, replay_of)?;
+        let exchange = ring.add(endpoint, request_head, replay_of)?;
         Some(RecordedRequest { ring: ring.clone(), exchange })
     }
 
@@ -69,11 +73,11 @@ impl RecordedRequest {
     }
 
     /// Records the response head. Headers are recorded only if memory is available.
-    pub(crate) fn answered(&self, status: StatusCode, fields: &HeaderMap) {
-        let bytes = header_size(fields);
+    pub(crate) fn response_head(&self, status: StatusCode, headers: &HeaderMap) {
+        let bytes = header_size(headers);
         let reserved = self.ring.reserve(bytes);
-        let kept = if reserved { fields.clone() } else { HeaderMap::new() };
-        let first = self.exchange.answered.set(ResponseHead { status, fields: kept }).is_ok();
+        let kept = if reserved { headers.clone() } else { HeaderMap::new() };
+        let first = self.exchange.response_head.set(ResponseHead { status, headers: kept }).is_ok();
         match (reserved, first) {
             (true, true) => self.exchange.add_header_bytes(bytes),
             (true, false) => self.ring.release(bytes),
@@ -83,19 +87,19 @@ impl RecordedRequest {
     }
 
     /// Whether a response head has been recorded.
-    pub(super) fn is_answered(&self) -> bool {
-        self.exchange.answered.get().is_some()
+    pub(super) fn has_response(&self) -> bool {
+        self.exchange.response_head.get().is_some()
     }
 
     /// Records a failure: the agent generated the response, or the client went away.
     pub(crate) fn failed(&self, status: StatusCode, code: &'static str) {
         // A truncated response keeps its original status.
         let _ = self.exchange.failure.set(code);
-        self.answered(status, &HeaderMap::new());
+        self.response_head(status, &HeaderMap::new());
     }
 
     /// Boxed, because bodies are moved often and should grow by only a pointer when the inspector is disabled.
-    pub(crate) fn tap(&self, way: Way) -> Box<Tap> {
+    pub(crate) fn tap(&self, way: Direction) -> Box<Tap> {
         Box::new(Tap { ring: self.ring.clone(), exchange: self.exchange.clone(), way })
     }
 }
@@ -111,14 +115,14 @@ impl Drop for RecordedRequest {
 pub(crate) struct Tap {
     ring: Arc<Ring>,
     exchange: Arc<Exchange>,
-    way: Way,
+    way: Direction,
 }
 
 impl Tap {
     pub(crate) fn take(&self, data: &[u8]) {
         let recording = match self.way {
-            Way::Up => &self.exchange.up,
-            Way::Down => &self.exchange.down,
+            Direction::Up => &self.exchange.up,
+            Direction::Down => &self.exchange.down,
         };
         recording.size.fetch_add(data.len() as u64, Relaxed);
         // Only a contiguous prefix is recorded, so stop after a gap.
@@ -174,7 +178,7 @@ impl Tap {
         if let Some(data) = frame.data_ref() {
             self.take(data);
         }
-        if let (Some(trailers), Way::Down) = (frame.trailers_ref(), self.way) {
+        if let (Some(trailers), Direction::Down) = (frame.trailers_ref(), self.way) {
             self.trailers(trailers);
         }
     }

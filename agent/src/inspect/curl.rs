@@ -30,27 +30,27 @@ pub(super) fn command(exchange: &Exchange, secrets: &Secrets) -> String {
 }
 
 fn with_body(exchange: &Exchange, secrets: &Secrets, body: Vec<u8>) -> String {
-    let asked = &exchange.asked;
+    let request_head = &exchange.request_head;
     // Send the URL verbatim: no `[a-z]` globbing and no removal of `/../`.
     let mut args = vec!["curl --globoff --path-as-is".to_owned()];
-    match asked.method {
+    match request_head.method {
         // With a body, curl would make it a POST.
         Method::GET if body.is_empty() => {}
         // curl rejects `--head` with a body.
         Method::HEAD if body.is_empty() => args.push("--head".into()),
-        _ => args.push(format!("-X {}", quoted(asked.method.as_str()))),
+        _ => args.push(format!("-X {}", quoted(request_head.method.as_str()))),
     }
     args.push(quoted(view::url(exchange, secrets)));
-    if !host_selects_endpoint(&asked.host, &exchange.endpoint) {
+    if !host_selects_endpoint(&request_head.host, &exchange.endpoint) {
         // The client named the endpoint in a header, which nodes do not forward.
         args.push(format!("-H {}", quoted(format!("{}: {}", headers::ENDPOINT, exchange.endpoint))));
     }
-    if let Some(protocol) = &asked.upgrade {
+    if let Some(protocol) = &request_head.upgrade {
         // `Connection` and `Upgrade` are hop-by-hop, so they are not among the recorded headers.
         let protocol = quoted([b"upgrade: ", protocol.as_bytes()].concat());
         args.push(format!("--http1.1 --no-buffer -H 'connection: upgrade' -H {protocol}"));
     }
-    for (name, value) in &asked.fields {
+    for (name, value) in &request_head.headers {
         let name = name.as_str();
         if name == header::ACCEPT_ENCODING.as_str() {
             // curl may not support the client's encodings. `--compressed` requests only those it can decode.
@@ -65,7 +65,7 @@ fn with_body(exchange: &Exchange, secrets: &Secrets, body: Vec<u8>) -> String {
     if body.is_empty() {
         return args.join(" ");
     }
-    if !asked.fields.contains_key(header::CONTENT_TYPE) {
+    if !request_head.headers.contains_key(header::CONTENT_TYPE) {
         // Otherwise curl would add a form content type.
         args.push("-H 'content-type:'".into());
     }
@@ -119,27 +119,27 @@ mod tests {
     use http::HeaderMap;
     use piko_units::ByteSize;
 
-    use super::super::capture::{RecordedRequest, Way};
+    use super::super::capture::{Direction, RecordedRequest};
     use super::super::exchange::RequestHead;
     use super::super::ring::Ring;
     use super::*;
     use crate::config::InspectConfig;
 
-    fn command_of(method: Method, path: &str, fields: &[(&str, &str)], body: &[u8]) -> String {
-        command_for("a.example", method, path, fields, body)
+    fn command_of(method: Method, path: &str, pairs: &[(&str, &str)], body: &[u8]) -> String {
+        command_for("a.example", method, path, pairs, body)
     }
 
-    fn command_for(host: &str, method: Method, path: &str, fields: &[(&str, &str)], body: &[u8]) -> String {
+    fn command_for(host: &str, method: Method, path: &str, pairs: &[(&str, &str)], body: &[u8]) -> String {
         let config = InspectConfig { max_body: ByteSize(40), ..InspectConfig::default() };
         let ring = Arc::new(Ring::new(&config));
         let mut headers = HeaderMap::new();
-        for (name, value) in fields {
+        for (name, value) in pairs {
             headers.append(http::HeaderName::try_from(*name).unwrap(), value.parse().unwrap());
         }
         let path = path.parse().unwrap();
-        let asked = RequestHead { method, path, host: host.into(), fields: headers, upgrade: None };
-        let seen = RecordedRequest::begin(&ring, "a", asked, None).unwrap();
-        seen.tap(Way::Up).take(body);
+        let request_head = RequestHead { method, path, host: host.into(), headers, upgrade: None };
+        let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
+        recorded.tap(Direction::Up).take(body);
         command(&ring.one(1).unwrap(), &ring.secrets)
     }
 
@@ -211,10 +211,11 @@ mod tests {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let (path, host) = ("/".parse().unwrap(), "a.example".into());
         let upgrade = Some("websocket".parse().unwrap());
-        let asked = RequestHead { method: Method::GET, path, host, fields: HeaderMap::new(), upgrade };
-        let seen = RecordedRequest::begin(&ring, "a", asked, None).unwrap();
-        seen.tap(Way::Up).take(b"\x81\x80\0\0\0\0");
-        seen.answered(StatusCode::SWITCHING_PROTOCOLS, &HeaderMap::new());
+        let request_head =
+            RequestHead { method: Method::GET, path, host, headers: HeaderMap::new(), upgrade };
+        let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
+        recorded.tap(Direction::Up).take(b"\x81\x80\0\0\0\0");
+        recorded.response_head(StatusCode::SWITCHING_PROTOCOLS, &HeaderMap::new());
         let command = command(&ring.one(1).unwrap(), &ring.secrets);
         assert!(command.starts_with("curl ") && command.ends_with("-H 'upgrade: websocket'"), "{command}");
         assert!(!command.contains("content-type") && !command.contains("-X"), "{command}");
@@ -253,13 +254,13 @@ mod tests {
             );
         }
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
-        let fields = [("-x", &b"caf\xe9\t'%s\\n$(id)!"[..]), ("referer", b"/\xe9?token=\xe9")];
-        let fields = fields.map(|(name, value)| (name.parse().unwrap(), value.try_into().unwrap()));
+        let headers = [("-x", &b"caf\xe9\t'%s\\n$(id)!"[..]), ("referer", b"/\xe9?token=\xe9")];
+        let headers = headers.map(|(name, value)| (name.parse().unwrap(), value.try_into().unwrap()));
         let (path, host) = ("/\u{9b}1".parse().unwrap(), "a.example".into());
         let upgrade = Some("a\tb".parse().unwrap());
-        let asked =
-            RequestHead { method: Method::GET, path, host, fields: HeaderMap::from_iter(fields), upgrade };
-        let _seen = RecordedRequest::begin(&ring, "a", asked, None).unwrap();
+        let request_head =
+            RequestHead { method: Method::GET, path, host, headers: HeaderMap::from_iter(headers), upgrade };
+        let _seen = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
         let output = run(&command(&ring.one(1).unwrap(), &ring.secrets));
         let args: Vec<_> = output.split(|byte| *byte == b'\n').collect();
         for expected in [

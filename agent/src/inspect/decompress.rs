@@ -10,8 +10,8 @@ const MAX_DECOMPRESSED: u64 = 1 << 20;
 
 /// Decompresses the recorded part of a body. Returns `None` if it is not compressed, uses an unknown encoding or is too
 /// large.
-pub(super) fn open(fields: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
-    let coding = fields.get(CONTENT_ENCODING)?.to_str().ok()?.trim().to_ascii_lowercase();
+pub(super) fn open(headers: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
+    let coding = headers.get(CONTENT_ENCODING)?.to_str().ok()?.trim().to_ascii_lowercase();
     let mut decompressed = Vec::new();
     match reader(&coding, kept)?.take(MAX_DECOMPRESSED + 1).read_to_end(&mut decompressed) {
         // A truncated body ends in an error, but the output up to that point is valid.
@@ -96,7 +96,8 @@ impl Messages {
     }
 }
 
-#[cfg(all(test, feature = "unpack"))]
+#[cfg(test)]
+#[cfg(feature = "unpack")]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use std::io::Write as _;
@@ -108,16 +109,16 @@ mod tests {
 
     use super::*;
     use crate::config::InspectConfig;
-    use crate::inspect::capture::{RecordedRequest, Way};
+    use crate::inspect::capture::{Direction, RecordedRequest};
     use crate::inspect::exchange::RequestHead;
     use crate::inspect::filter::Filter;
     use crate::inspect::ring::Ring;
     use crate::inspect::view;
 
     fn decompressed(coding: &str, kept: &[u8]) -> Option<String> {
-        let mut fields = HeaderMap::new();
-        fields.insert(CONTENT_ENCODING, coding.parse().unwrap());
-        open(&fields, kept).map(|decompressed| String::from_utf8(decompressed).unwrap())
+        let mut headers = HeaderMap::new();
+        headers.insert(CONTENT_ENCODING, coding.parse().unwrap());
+        open(&headers, kept).map(|decompressed| String::from_utf8(decompressed).unwrap())
     }
 
     fn gzip(text: &[u8]) -> Vec<u8> {
@@ -146,13 +147,13 @@ mod tests {
     fn compressed_response_is_searchable_and_shown_as_text() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let path = "/".parse().unwrap();
-        let (host, fields) = (String::new(), HeaderMap::new());
-        let asked = RequestHead { method: Method::GET, path, host, fields, upgrade: None };
-        let seen = RecordedRequest::begin(&ring, "a", asked, None).unwrap();
-        let mut fields = HeaderMap::new();
-        fields.insert(CONTENT_ENCODING, "gzip".parse().unwrap());
-        seen.answered(StatusCode::OK, &fields);
-        seen.tap(Way::Down).take(&gzip(b"hello"));
+        let (host, headers) = (String::new(), HeaderMap::new());
+        let request_head = RequestHead { method: Method::GET, path, host, headers, upgrade: None };
+        let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
+        let mut headers = HeaderMap::new();
+        headers.insert(CONTENT_ENCODING, "gzip".parse().unwrap());
+        recorded.response_head(StatusCode::OK, &headers);
+        recorded.tap(Direction::Down).take(&gzip(b"hello"));
         let one = ring.one(1).unwrap();
         assert!(Filter::parse("text=hello").unwrap().matches(&one, &ring.secrets));
         assert_eq!(view::whole(&one, &ring.secrets)["response"]["text"], "hello");

@@ -39,14 +39,14 @@ pub(super) struct RequestHead {
     pub(super) method: Method,
     pub(super) path: PathAndQuery,
     pub(super) host: String,
-    pub(super) fields: HeaderMap,
+    pub(super) headers: HeaderMap,
     pub(super) upgrade: Option<HeaderValue>,
 }
 
 /// A response head.
 pub(super) struct ResponseHead {
     pub(super) status: StatusCode,
-    pub(super) fields: HeaderMap,
+    pub(super) headers: HeaderMap,
 }
 
 /// One request and its response.
@@ -55,8 +55,8 @@ pub(super) struct Exchange {
     pub(super) endpoint: String,
     pub(super) started: SystemTime,
     since: Instant,
-    pub(super) asked: RequestHead,
-    pub(super) answered: OnceLock<ResponseHead>,
+    pub(super) request_head: RequestHead,
+    pub(super) response_head: OnceLock<ResponseHead>,
     /// The error code, if the agent generated the response or the client went away.
     pub(super) failure: OnceLock<&'static str>,
     pub(super) trailers: OnceLock<HeaderMap>,
@@ -65,7 +65,7 @@ pub(super) struct Exchange {
     /// The exchange that this one replays.
     pub(super) replay_of: Option<u64>,
     /// Duration in microseconds; 0 while in flight.
-    lasted: AtomicU64,
+    duration: AtomicU64,
     /// Set once evicted from the ring. Nothing more is recorded then.
     evicted: AtomicBool,
     used: Arc<UsedBytes>,
@@ -86,26 +86,28 @@ impl Exchange {
     pub(super) fn new(
         id: u64,
         endpoint: &str,
-        asked: RequestHead,
+        request_head: RequestHead,
         replay_of: Option<u64>,
         used: Arc<UsedBytes>,
     ) -> Exchange {
-        let head_bytes =
-            EXCHANGE_OVERHEAD + asked.path.as_str().len() + asked.host.len() + header_size(&asked.fields);
+        let head_bytes = EXCHANGE_OVERHEAD
+            + request_head.path.as_str().len()
+            + request_head.host.len()
+            + header_size(&request_head.headers);
         used.add(head_bytes);
         Exchange {
             id,
             endpoint: endpoint.to_owned(),
             started: SystemTime::now(),
             since: Instant::now(),
-            asked,
-            answered: OnceLock::new(),
+            request_head,
+            response_head: OnceLock::new(),
             failure: OnceLock::new(),
             trailers: OnceLock::new(),
             up: Recording::default(),
             down: Recording::default(),
             replay_of,
-            lasted: AtomicU64::new(0),
+            duration: AtomicU64::new(0),
             evicted: AtomicBool::new(false),
             used,
             head_bytes: AtomicUsize::new(head_bytes),
@@ -120,19 +122,19 @@ impl Exchange {
     pub(super) fn end(&self) {
         let micros = u64::try_from(self.since.elapsed().as_micros()).unwrap_or(u64::MAX);
         // Only the first call has an effect.
-        let _ = self.lasted.compare_exchange(0, micros.max(1), Relaxed, Relaxed);
+        let _ = self.duration.compare_exchange(0, micros.max(1), Relaxed, Relaxed);
     }
 
     /// The duration, once the exchange has ended.
-    pub(super) fn lasted(&self) -> Option<Duration> {
-        match self.lasted.load(Relaxed) {
+    pub(super) fn duration(&self) -> Option<Duration> {
+        match self.duration.load(Relaxed) {
             0 => None,
             micros => Some(Duration::from_micros(micros)),
         }
     }
 
     pub(super) fn status(&self) -> Option<StatusCode> {
-        self.answered.get().map(|answered| answered.status)
+        self.response_head.get().map(|response_head| response_head.status)
     }
 
     /// Frees the recorded bodies on eviction. A body that is locked at that moment is freed when the exchange is
@@ -153,8 +155,9 @@ impl Exchange {
 
     /// The gRPC status, from the trailers or from the headers of a trailers-only response.
     pub(super) fn grpc_status(&self) -> Option<&str> {
-        let answered = self.answered.get().map(|answered| &answered.fields);
-        let status = [self.trailers.get(), answered].into_iter().flatten().find_map(|f| f.get("grpc-status"));
+        let response_head = self.response_head.get().map(|response_head| &response_head.headers);
+        let status =
+            [self.trailers.get(), response_head].into_iter().flatten().find_map(|f| f.get("grpc-status"));
         status.and_then(|status| status.to_str().ok())
     }
 
@@ -166,10 +169,10 @@ impl Exchange {
     /// The protocol: `http`, `grpc`, `sse`, `websocket`, or the name of another upgrade protocol.
     pub(super) fn kind(&self) -> String {
         let switched = self.status() == Some(StatusCode::SWITCHING_PROTOCOLS);
-        match (&self.asked.upgrade, self.answered.get()) {
+        match (&self.request_head.upgrade, self.response_head.get()) {
             (Some(protocol), _) if switched => String::from_utf8_lossy(protocol.as_bytes()).to_lowercase(),
-            _ if grpc::content_type(&self.asked.fields).is_some() => "grpc".to_owned(),
-            (_, Some(answered)) if headers::is_event_stream(&answered.fields) => "sse".to_owned(),
+            _ if grpc::content_type(&self.request_head.headers).is_some() => "grpc".to_owned(),
+            (_, Some(response_head)) if headers::is_event_stream(&response_head.headers) => "sse".to_owned(),
             _ => "http".to_owned(),
         }
     }
@@ -183,6 +186,6 @@ impl Drop for Exchange {
 }
 
 /// Estimates the memory that the headers use.
-pub(super) fn header_size(fields: &HeaderMap) -> usize {
-    fields.iter().map(|(name, value)| HEADER_OVERHEAD + name.as_str().len() + value.len()).sum()
+pub(super) fn header_size(headers: &HeaderMap) -> usize {
+    headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.as_str().len() + value.len()).sum()
 }

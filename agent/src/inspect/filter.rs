@@ -59,10 +59,10 @@ impl Filter {
     }
 
     pub(super) fn matches(&self, exchange: &Exchange, secrets: &Secrets) -> bool {
-        let path = || secrets.path(&exchange.asked.path);
+        let path = || secrets.path(&exchange.request_head.path);
         let is = |wanted: &Option<String>, found: &str| wanted.as_ref().is_none_or(|wanted| wanted == found);
         let status = exchange.status().map(|status| status.as_u16());
-        is(&self.method, exchange.asked.method.as_str())
+        is(&self.method, exchange.request_head.method.as_str())
             && is(&self.endpoint, &exchange.endpoint)
             && self.path.as_ref().is_none_or(|part| path().contains(part.as_str()))
             && self.status.as_ref().is_none_or(|statuses| match statuses {
@@ -70,7 +70,7 @@ impl Filter {
                 Statuses::Class(class) => status.is_some_and(|status| status / 100 == *class),
                 Statuses::Error => exchange.has_failed(),
             })
-            && self.slower_than.is_none_or(|min| exchange.lasted().is_some_and(|lasted| lasted >= min))
+            && self.slower_than.is_none_or(|min| exchange.duration().is_some_and(|duration| duration >= min))
             && self.text.as_ref().is_none_or(|text| mentions(exchange, secrets, text))
     }
 }
@@ -87,21 +87,22 @@ fn statuses(text: &str) -> Result<Statuses, String> {
 /// Whether the exchange contains `text`. Only redacted values are searched, so that a search cannot reveal a secret.
 fn mentions(exchange: &Exchange, secrets: &Secrets, text: &str) -> bool {
     let found = |haystack: &str| haystack.to_lowercase().contains(text);
-    let answered = exchange.answered.get().map(|answered| (&answered.fields, &exchange.down));
-    let messages = [Some((&exchange.asked.fields, &exchange.up)), answered];
-    found(&secrets.path(&exchange.asked.path))
-        || found(&exchange.asked.host)
+    let response_head =
+        exchange.response_head.get().map(|response_head| (&response_head.headers, &exchange.down));
+    let messages = [Some((&exchange.request_head.headers, &exchange.up)), response_head];
+    found(&secrets.path(&exchange.request_head.path))
+        || found(&exchange.request_head.host)
         || found(&exchange.endpoint)
-        || messages.into_iter().flatten().any(|(fields, body)| {
-            secrets.fields(fields).iter().any(|(name, value)| found(name) || found(value))
-                || found(&in_body(exchange, fields, body))
+        || messages.into_iter().flatten().any(|(headers, body)| {
+            secrets.headers(headers).iter().any(|(name, value)| found(name) || found(value))
+                || found(&in_body(exchange, headers, body))
         })
 }
 
-fn in_body(exchange: &Exchange, fields: &HeaderMap, body: &Recording) -> String {
+fn in_body(exchange: &Exchange, headers: &HeaderMap, body: &Recording) -> String {
     // Copy the body, so that the lock is not held during the search.
     let kept = body.kept.lock().clone();
-    String::from_utf8_lossy(&view::open(exchange, fields, &kept).unwrap_or(kept)).into_owned()
+    String::from_utf8_lossy(&view::open(exchange, headers, &kept).unwrap_or(kept)).into_owned()
 }
 
 #[cfg(test)]
@@ -111,7 +112,7 @@ mod tests {
 
     use http::{HeaderMap, Method, StatusCode};
 
-    use super::super::capture::{RecordedRequest, Way};
+    use super::super::capture::{Direction, RecordedRequest};
     use super::super::exchange::RequestHead;
     use super::super::ring::Ring;
     use super::*;
@@ -120,18 +121,19 @@ mod tests {
     #[test]
     fn every_condition_is_applied() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
-        let mut fields = HeaderMap::new();
-        fields.insert("authorization", "Bearer hidden".parse().unwrap());
-        fields.insert("user-agent", "Curl/8".parse().unwrap());
+        let mut headers = HeaderMap::new();
+        headers.insert("authorization", "Bearer hidden".parse().unwrap());
+        headers.insert("user-agent", "Curl/8".parse().unwrap());
         let path = "/orders?id=7&token=hidden".parse().unwrap();
-        let asked = RequestHead { method: Method::POST, path, host: "shop".into(), fields, upgrade: None };
-        let seen = RecordedRequest::begin(&ring, "web", asked, None).unwrap();
-        seen.tap(Way::Up).take(b"{\"Name\": 1}");
-        seen.answered(StatusCode::NOT_FOUND, &HeaderMap::new());
+        let request_head =
+            RequestHead { method: Method::POST, path, host: "shop".into(), headers, upgrade: None };
+        let recorded = RecordedRequest::begin(&ring, "web", request_head, None).unwrap();
+        recorded.tap(Direction::Up).take(b"{\"Name\": 1}");
+        recorded.response_head(StatusCode::NOT_FOUND, &HeaderMap::new());
         let matches =
             |query: &str| Filter::parse(query).unwrap().matches(&ring.one(1).unwrap(), &ring.secrets);
         assert!(!matches("min_ms=0"), "the exchange is still in flight");
-        drop(seen);
+        drop(recorded);
         for good in [
             "",
             "method=post&status=4xx&status=404&endpoint=web&path=orders%3Fid",
@@ -161,10 +163,12 @@ mod tests {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         for status in ["0", "5"] {
             let (path, host) = ("/pkg.Service/Get".parse().unwrap(), "shop".into());
-            let fields = HeaderMap::new();
-            let asked = RequestHead { method: Method::POST, path, host, fields, upgrade: None };
+            let headers = HeaderMap::new();
+            let request_head = RequestHead { method: Method::POST, path, host, headers, upgrade: None };
             let answer = HeaderMap::from_iter([("grpc-status".parse().unwrap(), status.parse().unwrap())]);
-            RecordedRequest::begin(&ring, "web", asked, None).unwrap().answered(StatusCode::OK, &answer);
+            RecordedRequest::begin(&ring, "web", request_head, None)
+                .unwrap()
+                .response_head(StatusCode::OK, &answer);
         }
         let errors = Filter::parse("status=error").unwrap();
         let found = [1, 2].map(|id| errors.matches(&ring.one(id).unwrap(), &ring.secrets));

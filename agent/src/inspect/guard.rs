@@ -76,9 +76,9 @@ fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn checked(method: Method, page: bool, fields: &[(&str, &str)]) -> u16 {
+    fn checked(method: Method, page: bool, pairs: &[(&str, &str)]) -> u16 {
         let mut headers = HeaderMap::new();
-        for (name, value) in fields {
+        for (name, value) in pairs {
             headers.append(http::HeaderName::try_from(*name).unwrap(), value.parse().unwrap());
         }
         check(&method, &headers, page, "secret").map_or_else(|refused| refused.0.as_u16(), |()| 200)

@@ -26,51 +26,52 @@ pub(super) fn archive<'a>(exchanges: impl Iterator<Item = &'a Exchange>, secrets
 }
 
 fn entry(exchange: &Exchange, secrets: &Secrets, budget: &mut usize) -> Option<Value> {
-    let asked = &exchange.asked;
-    let millis = exchange.lasted()?.as_secs_f64() * 1e3;
-    let answered = exchange.answered.get()?;
-    let shown = secrets.path(&asked.path);
+    let request_head = &exchange.request_head;
+    let millis = exchange.duration()?.as_secs_f64() * 1e3;
+    let response_head = exchange.response_head.get()?;
+    let shown = secrets.path(&request_head.path);
     let query = shown.split_once('?').map_or("", |(_, query)| query);
     let query = form_urlencoded::parse(query.as_bytes()).map(|(name, value)| pair(&name, &value));
     let mut request = json!({
-        "method": asked.method.as_str(),
+        "method": request_head.method.as_str(),
         "url": view::url(exchange, secrets),
         "httpVersion": "HTTP/1.1",
         "cookies": [],
-        "headers": fields(&asked.fields, secrets),
+        "headers": headers(&request_head.headers, secrets),
         "queryString": query.collect::<Vec<_>>(),
         "headersSize": -1,
         "bodySize": exchange.up.size.load(Relaxed),
     });
     if exchange.up.size.load(Relaxed) > 0 {
         // No `params`: it excludes `text`, and readers that find both ignore the text.
-        request["postData"] = json!({"mimeType": view::content_type(&asked.fields)});
-        add_body(&mut request["postData"], exchange, (&asked.fields, &exchange.up), budget);
+        request["postData"] = json!({"mimeType": view::content_type(&request_head.headers)});
+        add_body(&mut request["postData"], exchange, (&request_head.headers, &exchange.up), budget);
     }
     let mut content = json!({
         "size": exchange.down.size.load(Relaxed),
-        "mimeType": view::content_type(&answered.fields),
+        "mimeType": view::content_type(&response_head.headers),
     });
-    if let Some(decoded) = add_body(&mut content, exchange, (&answered.fields, &exchange.down), budget) {
+    if let Some(decoded) = add_body(&mut content, exchange, (&response_head.headers, &exchange.down), budget)
+    {
         // `size` is that of the decoded content. For a truncated body, only a lower bound is known.
         let (decoded, received) = (decoded as u64, exchange.down.size.load(Relaxed));
         let truncated = exchange.down.cut.load(Relaxed);
         content["size"] = if truncated { decoded.max(received) } else { decoded }.into();
-        if !truncated && answered.fields.contains_key(header::CONTENT_ENCODING) {
+        if !truncated && response_head.headers.contains_key(header::CONTENT_ENCODING) {
             content["compression"] = decoded.saturating_sub(received).into();
         }
     }
-    let location = answered.fields.get(header::LOCATION);
+    let location = response_head.headers.get(header::LOCATION);
     Some(json!({
         "startedDateTime": iso8601(exchange.started),
         "time": millis,
         "request": request,
         "response": {
-            "status": answered.status.as_u16(),
-            "statusText": answered.status.canonical_reason().unwrap_or_default(),
+            "status": response_head.status.as_u16(),
+            "statusText": response_head.status.canonical_reason().unwrap_or_default(),
             "httpVersion": "HTTP/1.1",
             "cookies": [],
-            "headers": fields(&answered.fields, secrets),
+            "headers": headers(&response_head.headers, secrets),
             "content": content,
             "redirectURL": location.map(|url| secrets.field("location", url)).unwrap_or_default(),
             "headersSize": -1,
@@ -82,8 +83,8 @@ fn entry(exchange: &Exchange, secrets: &Secrets, budget: &mut usize) -> Option<V
     }))
 }
 
-fn fields(fields: &HeaderMap, secrets: &Secrets) -> Vec<Value> {
-    secrets.fields(fields).iter().map(|(name, value)| pair(name, value)).collect()
+fn headers(headers: &HeaderMap, secrets: &Secrets) -> Vec<Value> {
+    secrets.headers(headers).iter().map(|(name, value)| pair(name, value)).collect()
 }
 
 fn pair(name: &str, value: &str) -> Value {
@@ -95,14 +96,14 @@ fn pair(name: &str, value: &str) -> Value {
 fn add_body(
     into: &mut Value,
     exchange: &Exchange,
-    (fields, body): (&HeaderMap, &Recording),
+    (headers, body): (&HeaderMap, &Recording),
     budget: &mut usize,
 ) -> Option<usize> {
     let kept = body.kept.lock().clone();
-    let opened = view::open(exchange, fields, &kept).filter(|opened| opened.len() <= *budget);
+    let opened = view::open(exchange, headers, &kept).filter(|opened| opened.len() <= *budget);
     let decoded = opened.as_ref().map(Vec::len);
     *budget -= decoded.unwrap_or(0);
-    match opened.map_or_else(|| view::content(fields, &kept), |opened| view::plain(&opened)) {
+    match opened.map_or_else(|| view::content(headers, &kept), |opened| view::plain(&opened)) {
         Content::Text(text) => into["text"] = text.into(),
         Content::Bytes(base64) => {
             into["text"] = base64.into();
@@ -140,7 +141,7 @@ mod tests {
 
     use http::{Method, StatusCode};
 
-    use super::super::capture::{RecordedRequest, Way};
+    use super::super::capture::{Direction, RecordedRequest};
     use super::super::exchange::RequestHead;
     use super::super::ring::Ring;
     use super::*;
@@ -162,17 +163,17 @@ mod tests {
         headers.insert("cookie", "a=hidden".parse().unwrap());
         headers.insert("content-type", "text/plain".parse().unwrap());
         let path = "/a?b=c%20d&token=hidden".parse().unwrap();
-        let asked =
-            RequestHead { method: Method::POST, path, host: "h".into(), fields: headers, upgrade: None };
-        let seen = RecordedRequest::begin(&ring, "a", asked, None).unwrap();
-        seen.tap(Way::Up).take(b"text");
-        seen.tap(Way::Down).take(b"\xff");
+        let request_head =
+            RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
+        let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
+        recorded.tap(Direction::Up).take(b"text");
+        recorded.tap(Direction::Down).take(b"\xff");
         let all = ring.all();
         assert_eq!(archive(all.iter().map(|e| &**e), &ring.secrets)["log"]["entries"], json!([]));
         let mut headers = HeaderMap::new();
         headers.insert("location", "/b?token=hidden".parse().unwrap());
-        seen.answered(StatusCode::CREATED, &headers);
-        drop(seen);
+        recorded.response_head(StatusCode::CREATED, &headers);
+        drop(recorded);
         let archive = archive(all.iter().map(|e| &**e), &ring.secrets);
         assert!(!archive.to_string().contains("hidden"), "{archive}");
         let entry = &archive["log"]["entries"][0];
@@ -199,16 +200,16 @@ mod tests {
     #[test]
     fn compressed_bodies_are_decoded() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
-        let (path, host, fields) = ("/".parse().unwrap(), String::new(), HeaderMap::new());
-        let asked = RequestHead { method: Method::GET, path, host, fields, upgrade: None };
-        let seen = RecordedRequest::begin(&ring, "a", asked, None).unwrap();
-        seen.answered(
+        let (path, host, headers) = ("/".parse().unwrap(), String::new(), HeaderMap::new());
+        let request_head = RequestHead { method: Method::GET, path, host, headers, upgrade: None };
+        let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
+        recorded.response_head(
             StatusCode::OK,
             &HeaderMap::from_iter([(header::CONTENT_ENCODING, "br".parse().unwrap())]),
         );
         // `printf hello | brotli`.
-        seen.tap(Way::Down).take(b"\x0b\x02\x80hello\x03");
-        drop(seen);
+        recorded.tap(Direction::Down).take(b"\x0b\x02\x80hello\x03");
+        drop(recorded);
         let one = ring.one(1).unwrap();
         let content =
             |budget: &mut usize| entry(&one, &ring.secrets, budget).unwrap()["response"]["content"].clone();

@@ -79,7 +79,7 @@ fn run_query(ring: &Ring, path: &[&str], query: &str) -> ApiResult {
 
 /// Returns the path and query string if a tunnel request is an inspector query, such as `requests?status=5xx`. Proxied
 /// traffic is told apart by its listener header.
-pub(crate) fn question<B>(request: &Request<B>) -> Option<(String, String)> {
+pub(crate) fn parse_query<B>(request: &Request<B>) -> Option<(String, String)> {
     if request.method() != Method::GET || request.headers().contains_key(headers::LISTENER) {
         return None;
     }
@@ -88,7 +88,7 @@ pub(crate) fn question<B>(request: &Request<B>) -> Option<(String, String)> {
 }
 
 /// Responds to a node's inspector query.
-pub(crate) async fn tell((path, query): (String, String), ring: Arc<Ring>, respond: SendResponse<Bytes>) {
+pub(crate) async fn respond((path, query): (String, String), ring: Arc<Ring>, respond: SendResponse<Bytes>) {
     let response = handle(&ring, &path, &query, NODE_POLL_TIMEOUT).await.unwrap_or_else(error_response);
     match timeout(SEND_TIMEOUT, send_response(respond, response)).await {
         Ok(Ok(())) => {}
@@ -104,9 +104,10 @@ pub(crate) fn state(ring: &Ring) -> Value {
 
 async fn news(ring: &Ring, query: &str, wait: Duration) -> Result<Value, (StatusCode, String)> {
     let bad_request = || (StatusCode::BAD_REQUEST, "expected a query like ?after=1".to_owned());
-    let seen = query.strip_prefix("after=").and_then(|seen| seen.parse().ok()).ok_or_else(bad_request)?;
+    let recorded =
+        query.strip_prefix("after=").and_then(|recorded| recorded.parse().ok()).ok_or_else(bad_request)?;
     // After a timeout, the client polls again.
-    let _ = timeout(wait, ring.wait_for_change(seen)).await;
+    let _ = timeout(wait, ring.wait_for_change(recorded)).await;
     Ok(state(ring))
 }
 
@@ -123,7 +124,7 @@ fn found(ring: &Ring, filter: &Filter, default_limit: usize) -> (Vec<Arc<Exchang
     (found, more)
 }
 
-pub(crate) fn one(ring: &Ring, id: &str) -> Result<Arc<Exchange>, (StatusCode, String)> {
+pub(super) fn one(ring: &Ring, id: &str) -> Result<Arc<Exchange>, (StatusCode, String)> {
     let found = id.parse().ok().and_then(|id| ring.one(id));
     found.ok_or_else(|| (StatusCode::NOT_FOUND, format!("request {id} not found; it may have been evicted")))
 }
@@ -167,11 +168,11 @@ mod tests {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         for _ in 0..DEFAULT_LIMIT + 30 {
             let path = "/".parse().unwrap();
-            let (host, fields) = (String::new(), HeaderMap::new());
-            let asked = RequestHead { method: Method::GET, path, host, fields, upgrade: None };
-            RecordedRequest::begin(&ring, "a", asked, None)
+            let (host, headers) = (String::new(), HeaderMap::new());
+            let request_head = RequestHead { method: Method::GET, path, host, headers, upgrade: None };
+            RecordedRequest::begin(&ring, "a", request_head, None)
                 .unwrap()
-                .answered(StatusCode::OK, &HeaderMap::new());
+                .response_head(StatusCode::OK, &HeaderMap::new());
         }
         let read = async |path, query| -> Value {
             let body = run_query(&ring, &[path], query).unwrap().into_body();
@@ -190,14 +191,14 @@ mod tests {
     #[tokio::test]
     async fn query_does_not_block_traffic() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
-        let asked = RequestHead {
+        let request_head = RequestHead {
             method: Method::GET,
             path: "/".parse().unwrap(),
             host: String::new(),
-            fields: HeaderMap::new(),
+            headers: HeaderMap::new(),
             upgrade: None,
         };
-        drop(RecordedRequest::begin(&ring, "a", asked, None).unwrap());
+        drop(RecordedRequest::begin(&ring, "a", request_head, None).unwrap());
         let one = ring.one(1).unwrap();
         let (begin, begun) = mpsc::channel();
         let (end, ended) = mpsc::channel::<()>();

@@ -53,8 +53,8 @@ impl Secrets {
     }
 
     /// Returns the redacted headers.
-    pub(super) fn fields(&self, fields: &HeaderMap) -> Vec<(String, String)> {
-        fields.iter().map(|(name, value)| (name.to_string(), self.field(name.as_str(), value))).collect()
+    pub(super) fn headers(&self, headers: &HeaderMap) -> Vec<(String, String)> {
+        headers.iter().map(|(name, value)| (name.to_string(), self.field(name.as_str(), value))).collect()
     }
 
     /// Returns the redacted value of a header.
@@ -132,8 +132,8 @@ fn mask(value: &str) -> String {
 }
 
 /// Returns the original value for a redacted header in an edit: the `nth` with that name.
-pub(super) fn original_header<'a>(fields: &'a HeaderMap, name: &str, nth: usize) -> Option<&'a HeaderValue> {
-    fields.get_all(name).into_iter().nth(nth)
+pub(super) fn original_header<'a>(headers: &'a HeaderMap, name: &str, nth: usize) -> Option<&'a HeaderValue> {
+    headers.get_all(name).into_iter().nth(nth)
 }
 
 /// Restores the original values of redacted parameters in an edited path, matched by name and occurrence.
@@ -161,8 +161,8 @@ pub(super) fn restore_path(edited: &str, real: &PathAndQuery) -> String {
 mod tests {
     use super::*;
 
-    fn fields() -> HeaderMap {
-        let mut fields = HeaderMap::new();
+    fn headers() -> HeaderMap {
+        let mut headers = HeaderMap::new();
         let all = [
             ("authorization", "Bearer abc"),
             ("proxy-authorization", "abc"),
@@ -177,20 +177,20 @@ mod tests {
             ("accept", "text/plain"),
         ];
         for (name, value) in all {
-            fields.append(name, value.parse().unwrap());
+            headers.append(name, value.parse().unwrap());
         }
-        fields
+        headers
     }
 
     #[test]
     fn headers_are_redacted_unless_disabled() {
         let secrets = Secrets::new(&["X-Mine".into()], false);
-        let shown = secrets.fields(&fields());
+        let shown = secrets.headers(&headers());
         assert_eq!(shown.len(), 11);
         assert!(shown.iter().all(|(_, value)| !value.contains("abc")), "{shown:?}");
         assert_eq!(shown[0], ("authorization".into(), "Bearer ********".into()));
         assert_eq!(shown[10].1, "text/plain");
-        let open = Secrets::new(&["X-Mine".into()], true).fields(&fields());
+        let open = Secrets::new(&["X-Mine".into()], true).headers(&headers());
         assert_eq!(open.iter().filter(|(_, value)| value.contains("abc")).count(), 10);
     }
 

@@ -18,7 +18,7 @@ use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::capture::{RecordedRequest, Way};
+use super::capture::{Direction, RecordedRequest};
 use super::exchange::Exchange;
 use super::redact;
 use super::ring::Ring;
@@ -69,24 +69,29 @@ impl Replays {
     ) -> Result<u64, Rejection> {
         let busy = || (StatusCode::SERVICE_UNAVAILABLE, "too many replays in progress; try again".to_owned());
         let permit = self.0.clone().try_acquire_owned().map_err(|_| busy())?;
-        let (ask, body) = build_request(exchange, edit)?;
-        let seen = RecordedRequest::again(ring, service.endpoint.as_str(), &ask, Some(exchange.id))
-            .ok_or_else(busy)?;
-        let id = seen.id();
+        let (service_request, body) = build_request(exchange, edit)?;
+        let recorded =
+            RecordedRequest::again(ring, service.endpoint.as_str(), &service_request, Some(exchange.id))
+                .ok_or_else(busy)?;
+        let id = recorded.id();
         let on = place.handle().clone();
         on.spawn(async move {
             if let Target::Http(pool) = &service.target {
-                let failure =
-                    match timeout(REPLAY_TIMEOUT, send_request(&service, pool, &seen, (ask, body))).await {
-                        Ok(Err(NoResponse::Failed(failure))) => Some(failure),
-                        Err(_) if !seen.is_answered() => Some(Failure::Timeout),
-                        Ok(_) | Err(_) => None,
-                    };
+                let failure = match timeout(
+                    REPLAY_TIMEOUT,
+                    send_request(&service, pool, &recorded, (service_request, body)),
+                )
+                .await
+                {
+                    Ok(Err(NoResponse::Failed(failure))) => Some(failure),
+                    Err(_) if !recorded.has_response() => Some(Failure::Timeout),
+                    Ok(_) | Err(_) => None,
+                };
                 if let Some(failure) = failure {
-                    seen.failed(failure.row().status, failure.row().code);
+                    recorded.failed(failure.row().status, failure.row().code);
                 }
             }
-            drop((seen, permit, place));
+            drop((recorded, permit, place));
         });
         Ok(id)
     }
@@ -95,21 +100,23 @@ impl Replays {
 /// Builds the request from the recording and the edits.
 fn build_request(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Bytes), Rejection> {
     let invalid = |what: &str| (StatusCode::BAD_REQUEST, format!("invalid request: cannot use {what}"));
-    let asked = &exchange.asked;
-    if asked.upgrade.is_some() {
+    let request_head = &exchange.request_head;
+    if request_head.upgrade.is_some() {
         return Err((StatusCode::CONFLICT, "an upgraded connection cannot be replayed".into()));
     }
     let method = edit.method.map(|method| Method::from_bytes(method.as_bytes())).transpose();
-    let method = method.map_err(|_| invalid("this method"))?.unwrap_or_else(|| asked.method.clone());
+    let method = method.map_err(|_| invalid("this method"))?.unwrap_or_else(|| request_head.method.clone());
     if method == Method::CONNECT {
         return Err(invalid("CONNECT"));
     }
-    let path =
-        edit.path.map(|path| PathAndQuery::try_from(redact::restore_path(&path, &asked.path))).transpose();
-    let path = path.map_err(|_| invalid("this path"))?.unwrap_or_else(|| asked.path.clone());
-    let fields = match edit.headers {
-        Some(lines) => fields(&lines, &asked.fields).ok_or_else(|| invalid("one of the headers"))?,
-        None => asked.fields.clone(),
+    let path = edit
+        .path
+        .map(|path| PathAndQuery::try_from(redact::restore_path(&path, &request_head.path)))
+        .transpose();
+    let path = path.map_err(|_| invalid("this path"))?.unwrap_or_else(|| request_head.path.clone());
+    let headers = match edit.headers {
+        Some(lines) => headers(&lines, &request_head.headers).ok_or_else(|| invalid("one of the headers"))?,
+        None => request_head.headers.clone(),
     };
     let body = match (edit.text, edit.base64) {
         (Some(text), None) => Bytes::from(text),
@@ -125,41 +132,42 @@ fn build_request(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Byt
     };
     // Methods that expect a body declare its length even if it is zero (RFC 9110, section 8.6).
     let has_body = !body.is_empty() || [Method::POST, Method::PUT, Method::PATCH].contains(&method);
-    let ask = ServiceRequest::new(
+    let service_request = ServiceRequest::new(
         method,
         path,
-        asked.host.parse().ok(),
-        fields,
+        request_head.host.parse().ok(),
+        headers,
         has_body.then_some(body.len() as u64),
     );
-    Ok((ask, body))
+    Ok((service_request, body))
 }
 
 /// Builds the edited headers. Redacted values are restored from the original, matched by name and occurrence.
-fn fields(lines: &[(String, String)], real: &HeaderMap) -> Option<HeaderMap> {
-    let mut fields = HeaderMap::new();
+fn headers(lines: &[(String, String)], real: &HeaderMap) -> Option<HeaderMap> {
+    let mut headers = HeaderMap::new();
     for (name, value) in lines {
         let known = HeaderName::try_from(name.as_str()).ok()?;
         let value = match value.contains(Secret::SHOWN) {
-            true => redact::original_header(real, name, fields.get_all(&known).iter().count())?.clone(),
+            true => redact::original_header(real, name, headers.get_all(&known).iter().count())?.clone(),
             false => HeaderValue::try_from(value).ok()?,
         };
-        fields.append(known, value);
+        headers.append(known, value);
     }
-    Some(fields)
+    Some(headers)
 }
 
 /// Sends the request to the service like a proxied one, and reads the whole response.
 async fn send_request(
     service: &Service,
     pool: &Pool,
-    seen: &RecordedRequest,
-    (mut ask, body): (ServiceRequest, Bytes),
+    recorded: &RecordedRequest,
+    (mut service_request, body): (ServiceRequest, Bytes),
 ) -> Result<(), NoResponse> {
-    seen.tap(Way::Up).take(&body);
-    let way_back = service.rewriter.apply(&mut ask)?;
-    let (method, patience) = (ask.method.clone(), ask.response_timeout(service.timeout));
-    let asking = Box::pin(pool.send(Box::new(ask), body.into()));
+    recorded.tap(Direction::Up).take(&body);
+    let way_back = service.rewriter.apply(&mut service_request)?;
+    let (method, patience) =
+        (service_request.method.clone(), service_request.response_timeout(service.timeout));
+    let asking = Box::pin(pool.send(Box::new(service_request), body.into()));
     let responded = async { Progress::default().with(patience, asking).await.ok_or_else(connect::timed_out) };
     let (response, mut carrier) = connect::timed(responded).await??;
     let (mut parts, body) = response.into_parts();
@@ -173,13 +181,13 @@ async fn send_request(
     if let Some(way_back) = way_back {
         way_back.apply(&mut parts.headers);
     }
-    seen.answered(parts.status, &parts.headers);
+    recorded.response_head(parts.status, &parts.headers);
     if method == Method::HEAD || said.ends_at == Some(0) || body.is_end_stream() {
         response::finish(carrier, pool).await;
         return Ok(());
     }
     let passed = AtomicU64::new(0);
-    let body = LimitedBody::new(body, said.ends_at, Some(seen.tap(Way::Down)), &passed);
+    let body = LimitedBody::new(body, said.ends_at, Some(recorded.tap(Direction::Down)), &passed);
     response::drain(body, carrier, pool).await.map_err(|_| Failure::Closed.into())
 }
 
@@ -199,32 +207,40 @@ mod tests {
     fn exchange(body: &[u8]) -> Arc<Exchange> {
         let config = InspectConfig { max_body: piko_units::ByteSize(8), ..InspectConfig::default() };
         let ring = Arc::new(Ring::new(&config));
-        let mut fields = HeaderMap::new();
-        fields.insert("authorization", "Bearer real".parse().unwrap());
-        fields.insert("x-a", "1".parse().unwrap());
+        let mut headers = HeaderMap::new();
+        headers.insert("authorization", "Bearer real".parse().unwrap());
+        headers.insert("x-a", "1".parse().unwrap());
         let path = "/a?token=real".parse().unwrap();
-        let asked = RequestHead { method: Method::POST, path, host: "h".into(), fields, upgrade: None };
-        let seen = RecordedRequest::begin(&ring, "a", asked, None).unwrap();
-        seen.tap(Way::Up).take(body);
+        let request_head =
+            RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
+        let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
+        recorded.tap(Direction::Up).take(body);
         ring.one(1).unwrap()
     }
 
     #[test]
     fn unedited_replay_keeps_credentials() {
-        let (ask, body) = build_request(&exchange(b"hello"), Edit::default()).unwrap();
-        assert_eq!((ask.path.as_str(), &body[..]), ("/a?token=real", &b"hello"[..]));
-        assert_eq!(ask.headers["authorization"], "Bearer real");
-        assert_eq!(ask.host(), Some("h"));
+        let (service_request, body) = build_request(&exchange(b"hello"), Edit::default()).unwrap();
+        assert_eq!((service_request.path.as_str(), &body[..]), ("/a?token=real", &b"hello"[..]));
+        assert_eq!(service_request.headers["authorization"], "Bearer real");
+        assert_eq!(service_request.host(), Some("h"));
     }
 
     #[test]
     fn edits_apply_and_redacted_values_are_restored() {
         let edit = r#"{"method": "PUT", "path": "/b?token=********", "text": "",
             "headers": [["authorization", "Bearer ********"], ["x-b", "2"], ["connection", "x-b"]]}"#;
-        let (ask, body) = build_request(&exchange(b"hello"), serde_json::from_str(edit).unwrap()).unwrap();
-        assert_eq!((ask.method.as_str(), ask.path.as_str()), ("PUT", "/b?token=real"));
-        assert_eq!(ask.headers["authorization"], "Bearer real");
-        assert!(!ask.headers.contains_key("x-a") && !ask.headers.contains_key("connection"));
+        let (service_request, body) =
+            build_request(&exchange(b"hello"), serde_json::from_str(edit).unwrap()).unwrap();
+        assert_eq!(
+            (service_request.method.as_str(), service_request.path.as_str()),
+            ("PUT", "/b?token=real")
+        );
+        assert_eq!(service_request.headers["authorization"], "Bearer real");
+        assert!(
+            !service_request.headers.contains_key("x-a")
+                && !service_request.headers.contains_key("connection")
+        );
         assert!(body.is_empty());
     }
 
@@ -244,7 +260,7 @@ mod tests {
         let edit = (&*exchange(b""), Edit::default());
         let id = Replays::new().begin(&ring, service, edit, place).unwrap();
         let replayed = ring.one(id).unwrap();
-        while replayed.lasted().is_none() {
+        while replayed.duration().is_none() {
             ring.wait_for_change(ring.version()).await;
         }
         assert_eq!(replayed.status(), Some(StatusCode::GATEWAY_TIMEOUT));

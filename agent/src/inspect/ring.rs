@@ -57,11 +57,11 @@ impl Ring {
     pub(super) fn add(
         &self,
         endpoint: &str,
-        asked: RequestHead,
+        request_head: RequestHead,
         replay_of: Option<u64>,
     ) -> Option<Arc<Exchange>> {
         let id = self.ids.fetch_add(1, Relaxed);
-        let exchange = Arc::new(Exchange::new(id, endpoint, asked, replay_of, self.used.clone()));
+        let exchange = Arc::new(Exchange::new(id, endpoint, request_head, replay_of, self.used.clone()));
         let added = self.kept.try_lock().is_some_and(|mut kept| {
             while kept.len() >= MAX_EXCHANGES || self.used.now() > self.limit {
                 match kept.pop_front() {
@@ -138,12 +138,12 @@ impl Ring {
     }
 
     /// Waits until the version differs from `seen`.
-    pub(super) async fn wait_for_change(&self, seen: u64) {
+    pub(super) async fn wait_for_change(&self, recorded: u64) {
         loop {
             // Register before checking, or a change between the check and the wait would be missed.
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
-            if self.version() != seen {
+            if self.version() != recorded {
                 return;
             }
             changed.await;
@@ -161,7 +161,7 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
 
-    use super::super::capture::{RecordedRequest, Way};
+    use super::super::capture::{Direction, RecordedRequest};
     use super::*;
 
     fn ring(memory: u64, max_body: u64) -> Arc<Ring> {
@@ -173,13 +173,13 @@ mod tests {
         Arc::new(Ring::new(&config))
     }
 
-    fn asked(fields: usize) -> RequestHead {
+    fn request_head(count: usize) -> RequestHead {
         let mut headers = HeaderMap::new();
-        for n in 0..fields {
+        for n in 0..count {
             headers.append("x-some", format!("value {n}").parse().unwrap());
         }
         let path = PathAndQuery::from_static("/");
-        RequestHead { method: Method::GET, path, host: "a".into(), fields: headers, upgrade: None }
+        RequestHead { method: Method::GET, path, host: "a".into(), headers, upgrade: None }
     }
 
     /// For any interleaving of requests, chunks, responses and ends, the limit holds and all memory is released.
@@ -192,17 +192,23 @@ mod tests {
             let mut open: Vec<RecordedRequest> = Vec::new();
             for _ in 0..600 {
                 match rng.random_range(0..10) {
-                    0..3 => {
-                        open.extend(RecordedRequest::begin(&ring, "a", asked(rng.random_range(0..20)), None))
-                    }
+                    0..3 => open.extend(RecordedRequest::begin(
+                        &ring,
+                        "a",
+                        request_head(rng.random_range(0..20)),
+                        None,
+                    )),
                     3..8 if !open.is_empty() => {
                         let one = &open[rng.random_range(0..open.len())];
-                        let way = if rng.random_bool(0.5) { Way::Up } else { Way::Down };
+                        let way = if rng.random_bool(0.5) { Direction::Up } else { Direction::Down };
                         one.tap(way).take(&vec![7; rng.random_range(0..20_000)]);
                     }
                     8 if !open.is_empty() => {
                         let one = &open[rng.random_range(0..open.len())];
-                        one.answered(http::StatusCode::OK, &asked(rng.random_range(0..30)).fields);
+                        one.response_head(
+                            http::StatusCode::OK,
+                            &request_head(rng.random_range(0..30)).headers,
+                        );
                     }
                     9 if !open.is_empty() => drop(open.swap_remove(rng.random_range(0..open.len()))),
                     _ => {}
@@ -225,18 +231,18 @@ mod tests {
     #[test]
     fn a_reader_never_delays_traffic_but_loses_captures() {
         let ring = ring(1 << 20, 1 << 10);
-        let seen = RecordedRequest::begin(&ring, "a", asked(1), None).unwrap();
+        let recorded = RecordedRequest::begin(&ring, "a", request_head(1), None).unwrap();
         let ring_guard = ring.kept.lock();
-        assert!(RecordedRequest::begin(&ring, "a", asked(1), None).is_none());
-        seen.tap(Way::Up).take(b"goes on");
+        assert!(RecordedRequest::begin(&ring, "a", request_head(1), None).is_none());
+        recorded.tap(Direction::Up).take(b"goes on");
         drop(ring_guard);
         assert_eq!((ring.lost(), ring.all().len()), (1, 1));
         let exchange = ring.one(1).unwrap();
         assert_eq!(&*exchange.up.kept.lock(), b"goes on");
         let reading = exchange.up.kept.lock();
-        seen.tap(Way::Up).take(b" and on");
+        recorded.tap(Direction::Up).take(b" and on");
         drop(reading);
-        seen.tap(Way::Up).take(b" and on");
+        recorded.tap(Direction::Up).take(b" and on");
         assert_eq!(&*exchange.up.kept.lock(), b"goes on", "recording must stop at a gap");
         assert!(exchange.up.cut.load(Relaxed));
         assert_eq!(exchange.up.size.load(Relaxed), 21);
@@ -246,8 +252,8 @@ mod tests {
     fn evicts_oldest_first() {
         let ring = ring(256 << 10, 64 << 10);
         for _ in 0..8 {
-            let seen = RecordedRequest::begin(&ring, "a", asked(0), None).unwrap();
-            seen.tap(Way::Down).take(&[1; 60 << 10]);
+            let recorded = RecordedRequest::begin(&ring, "a", request_head(0), None).unwrap();
+            recorded.tap(Direction::Down).take(&[1; 60 << 10]);
         }
         let ids: Vec<_> = ring.all().iter().map(|exchange| exchange.id).collect();
         assert_eq!(ids, [8, 7, 6, 5]);

@@ -16,27 +16,27 @@ use super::{decompress, messages};
 
 /// The summary of an exchange, for lists.
 pub(super) fn line(exchange: &Exchange, secrets: &Secrets) -> Value {
-    let asked = &exchange.asked;
+    let request_head = &exchange.request_head;
     let kind = exchange.kind();
     let started = exchange.started.duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut line = json!({
         "id": exchange.id,
         "endpoint": exchange.endpoint,
         "kind": kind,
-        "method": asked.method.as_str(),
-        "host": asked.host,
-        "path": secrets.path(&asked.path),
+        "method": request_head.method.as_str(),
+        "host": request_head.host,
+        "path": secrets.path(&request_head.path),
         "status": exchange.status().map(|status| status.as_u16()),
         "error": exchange.failure.get(),
         "started_ms": started.as_millis() as u64,
-        "duration_ms": exchange.lasted().map(|lasted| (lasted.as_secs_f64() * 1e5).round() / 100.0),
+        "duration_ms": exchange.duration().map(|duration| (duration.as_secs_f64() * 1e5).round() / 100.0),
         "request_bytes": exchange.up.size.load(Relaxed),
         "response_bytes": exchange.down.size.load(Relaxed),
         "replay_of": exchange.replay_of,
     });
     if kind == "grpc" {
         // gRPC over HTTP/2: the path is `/package.Service/Method`.
-        line["grpc_method"] = asked.path.path().trim_start_matches('/').into();
+        line["grpc_method"] = request_head.path.path().trim_start_matches('/').into();
         line["grpc_status"] = exchange.grpc_status().into();
     }
     line
@@ -49,26 +49,26 @@ pub(super) fn whole(exchange: &Exchange, secrets: &Secrets) -> Value {
         whole["means"] = failure.row().message.into();
         whole["helps"] = failure.row().hint.into();
     }
-    whole["request"] = message(exchange, &exchange.asked.fields, &exchange.up, secrets);
-    if let Some(answered) = exchange.answered.get() {
-        whole["response"] = message(exchange, &answered.fields, &exchange.down, secrets);
+    whole["request"] = message(exchange, &exchange.request_head.headers, &exchange.up, secrets);
+    if let Some(response_head) = exchange.response_head.get() {
+        whole["response"] = message(exchange, &response_head.headers, &exchange.down, secrets);
     }
     if let Some(trailers) = exchange.trailers.get() {
-        whole["response"]["trailers"] = json!(secrets.fields(trailers));
+        whole["response"]["trailers"] = json!(secrets.headers(trailers));
     }
     whole
 }
 
-fn message(exchange: &Exchange, fields: &HeaderMap, body: &Recording, secrets: &Secrets) -> Value {
+fn message(exchange: &Exchange, headers: &HeaderMap, body: &Recording, secrets: &Secrets) -> Value {
     let mut shown = Map::new();
-    shown.insert("headers".into(), json!(secrets.fields(fields)));
+    shown.insert("headers".into(), json!(secrets.headers(headers)));
     let kept = body.kept.lock().clone();
     shown.insert("size".into(), body.size.load(Relaxed).into());
     shown.insert("kept".into(), kept.len().into());
     shown.insert("cut".into(), body.cut.load(Relaxed).into());
-    let opened = open(exchange, fields, &kept);
+    let opened = open(exchange, headers, &kept);
     shown.insert("unpacked".into(), opened.is_some().into());
-    match opened.map_or_else(|| content(fields, &kept), |opened| plain(&opened)) {
+    match opened.map_or_else(|| content(headers, &kept), |opened| plain(&opened)) {
         Content::Text(text) => shown.insert("text".into(), text.into()),
         Content::Bytes(base64) => shown.insert("base64".into(), base64.into()),
     };
@@ -77,10 +77,10 @@ fn message(exchange: &Exchange, fields: &HeaderMap, body: &Recording, secrets: &
 
 /// Decodes a body for display: decompresses it, or splits WebSocket data into messages. Returns `None` if it should be
 /// shown as is.
-pub(super) fn open(exchange: &Exchange, fields: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn open(exchange: &Exchange, headers: &HeaderMap, kept: &[u8]) -> Option<Vec<u8>> {
     match exchange.kind() == "websocket" {
         true => Some(messages::lines(kept).into_bytes()),
-        false => decompress::open(fields, kept),
+        false => decompress::open(headers, kept),
     }
 }
 
@@ -91,8 +91,8 @@ pub(super) enum Content {
 }
 
 /// Returns the body as text if it is UTF-8 and has no content encoding, else as base64.
-pub(super) fn content(fields: &HeaderMap, kept: &[u8]) -> Content {
-    if fields.contains_key(CONTENT_ENCODING) { Content::Bytes(STANDARD.encode(kept)) } else { plain(kept) }
+pub(super) fn content(headers: &HeaderMap, kept: &[u8]) -> Content {
+    if headers.contains_key(CONTENT_ENCODING) { Content::Bytes(STANDARD.encode(kept)) } else { plain(kept) }
 }
 
 pub(super) fn plain(kept: &[u8]) -> Content {
@@ -107,18 +107,18 @@ pub(super) fn plain(kept: &[u8]) -> Content {
 }
 
 /// The value of a header as text.
-pub(super) fn text(fields: &HeaderMap, name: &HeaderName) -> Option<String> {
-    fields.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+pub(super) fn text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
+    headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
 
-pub(super) fn content_type(fields: &HeaderMap) -> String {
-    text(fields, &CONTENT_TYPE).unwrap_or_default()
+pub(super) fn content_type(headers: &HeaderMap) -> String {
+    text(headers, &CONTENT_TYPE).unwrap_or_default()
 }
 
 /// The URL that the client used. The scheme comes from the node's `x-forwarded-proto`.
 pub(super) fn url(exchange: &Exchange, secrets: &Secrets) -> String {
-    let asked = &exchange.asked;
-    let proto = text(&asked.fields, &HeaderName::from_static("x-forwarded-proto"));
+    let request_head = &exchange.request_head;
+    let proto = text(&request_head.headers, &HeaderName::from_static("x-forwarded-proto"));
     let scheme = if proto.as_deref() == Some("https") { "https" } else { "http" };
-    format!("{scheme}://{}{}", asked.host, secrets.path(&asked.path))
+    format!("{scheme}://{}{}", request_head.host, secrets.path(&request_head.path))
 }

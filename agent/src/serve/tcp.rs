@@ -78,7 +78,7 @@ pub(crate) async fn serve(
         let gone = client_io.reset();
         let client_io: BoxIo = match is_websocket {
             // The client connected over WebSocket, so its bytes are framed as messages.
-            true => Box::new(websocket::server(client_io).await.agreed(&head.headers)),
+            true => Box::new(websocket::server(client_io).await.negotiated(&head.headers)),
             false => Box::new(client_io),
         };
         // Logged only at debug level: both peers have seen how the connection ended.

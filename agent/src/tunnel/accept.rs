@@ -68,8 +68,8 @@ pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) 
     let Incoming { request, mut respond } = incoming;
     let endpoint = request.headers().get(headers::LISTENER).and_then(|value| value.to_str().ok());
     let Some(service) = endpoint.and_then(|endpoint| services.get(endpoint)).cloned() else {
-        if let (Some(ring), Some(query)) = (&streams.recordings, query::question(&request)) {
-            return streams.spawn(query::tell(query, ring.clone(), respond));
+        if let (Some(ring), Some(query)) = (&streams.recordings, query::parse_query(&request)) {
+            return streams.spawn(query::respond(query, ring.clone(), respond));
         }
         // The stream was not processed, so the node may retry it elsewhere.
         respond.send_reset(Reason::REFUSED_STREAM);

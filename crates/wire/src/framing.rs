@@ -11,7 +11,7 @@ use crate::headers::{TCP_UPGRADE_TOKEN, UPGRADE_BODY, has_token};
 /// `docker exec` sends a few hundred bytes of options; this leaves room for an environment or a long command line.
 pub const MAX_UPGRADE_BODY: usize = 64 << 10;
 /// Timeout for receiving that body, since the request holds a permit while it waits.
-pub const UPGRADE_BODY_TIME: Duration = Duration::from_secs(10);
+pub const UPGRADE_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The framing of a request body. Each hop regenerates the framing headers from this instead of forwarding them. A
 /// service that interpreted them differently would be open to request smuggling.

@@ -24,7 +24,7 @@ fn schemes(value: &HeaderValue) -> impl Iterator<Item = (&[u8], &[u8])> {
 
 /// Whether a response offers only NTLM, which needs several requests on one connection. `Negotiate` does not count as
 /// an alternative, since clients without a Kerberos ticket use it to carry NTLM.
-pub fn wants_ntlm_alone(response: &HeaderMap) -> bool {
+pub fn offers_only_ntlm(response: &HeaderMap) -> bool {
     let offers =
         || response.get_all(header::WWW_AUTHENTICATE).iter().flat_map(schemes).map(|(scheme, _)| scheme);
     let is_ntlm = |scheme: &[u8]| scheme.eq_ignore_ascii_case(b"ntlm");
@@ -33,7 +33,7 @@ pub fn wants_ntlm_alone(response: &HeaderMap) -> bool {
 }
 
 /// Whether a request carries credentials that authenticate its connection.
-pub fn logs_in_connection(request: &HeaderMap) -> bool {
+pub fn has_connection_auth(request: &HeaderMap) -> bool {
     let credentials = [header::AUTHORIZATION, header::PROXY_AUTHORIZATION];
     let all = credentials.iter().flat_map(|name| request.get_all(name));
     all.filter_map(token).next().is_some()
@@ -59,14 +59,14 @@ mod tests {
         assert!(scheme(b"NTLM \xff").is_some());
         assert_eq!(scheme(b"Basic TlRMTQ=="), None);
         assert_eq!(scheme(b"Bearer ntlm"), None);
-        assert!(logs_in_connection(&map(&[("proxy-authorization", "ntlm TlRM")])));
-        assert!(!logs_in_connection(&map(&[("authorization", "Basic TlRM"), ("x", "ntlm")])));
+        assert!(has_connection_auth(&map(&[("proxy-authorization", "ntlm TlRM")])));
+        assert!(!has_connection_auth(&map(&[("authorization", "Basic TlRM"), ("x", "ntlm")])));
     }
 
     #[test]
     fn ntlm_only_challenges_are_detected() {
         let wants = |offers: &[&'static str]| {
-            wants_ntlm_alone(&map(&offers
+            offers_only_ntlm(&map(&offers
                 .iter()
                 .map(|offer| ("www-authenticate", *offer))
                 .collect::<Vec<_>>()))

@@ -10,7 +10,7 @@ use super::query::value;
 use super::response::{AdminResponse, error, json, status, with_type};
 use super::state::State;
 use super::{commands, forward, overview, page, requests, scrape, stats, view};
-use crate::proxy::Question;
+use crate::proxy::ExplainRequest;
 
 /// Paths that are served even at the connection limit.
 const PROBES: [&str; 3] = ["/health", "/ready", "/metrics"];
@@ -163,7 +163,7 @@ fn explain(query: Option<&str>, state: &State) -> AdminResponse {
         let message = "specify ?endpoint=NAME, ?host=HOST, or both";
         return error(StatusCode::BAD_REQUEST, "bad_query", message);
     }
-    json(&state.explainer.explain(Question {
+    json(&state.explainer.explain(ExplainRequest {
         endpoint: endpoint.as_deref(),
         host: host.as_deref(),
         protocol,

@@ -34,7 +34,7 @@ impl WorkerLoads {
             heartbeat: heartbeat.clone(),
             count: AtomicUsize::new(0),
         };
-        Arc::new(WorkerLoads { workers: workers.all().zip(workers.hearts()).map(load).collect() })
+        Arc::new(WorkerLoads { workers: workers.all().zip(workers.heartbeats()).map(load).collect() })
     }
 
     /// Picks the worker for a connection that worker `acceptor` accepted.

@@ -89,7 +89,7 @@ impl Shared {
 
     /// Starts the watchdog for the worker and gossip threads.
     pub(super) fn watchdog(&self, background: &Tasks, gossip: Arc<Heartbeat>) -> Arc<Watchdog> {
-        let watchdog = Watchdog::new(self.workers.hearts().iter().cloned().chain([gossip]).collect());
+        let watchdog = Watchdog::new(self.workers.heartbeats().iter().cloned().chain([gossip]).collect());
         let (watching, stop) = (watchdog.clone().watch(), background.stop.clone());
         background.spawn(async move {
             stop.run_until_cancelled(watching).await;

@@ -30,7 +30,7 @@ impl WorkerBalancer {
         let mut links = self.links.lock();
         let load = |worker: usize| {
             let same = links[worker].iter().filter(|other| **other == from).count();
-            (self.workers.hearts()[worker].late(STALL_THRESHOLD), same, links[worker].len())
+            (self.workers.heartbeats()[worker].late(STALL_THRESHOLD), same, links[worker].len())
         };
         let least_loaded = self.workers.all().enumerate().min_by_key(|(worker, _)| load(*worker));
         let (worker, runtime) = least_loaded.expect("there is at least one worker");

@@ -26,7 +26,7 @@ impl Look {
         let is_terminal = std::io::stdout().is_terminal();
         let detected =
             || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0)).filter(|_| is_terminal);
-        Look { width: configured.or_else(detected), colours: is_terminal && color::are_wanted() }
+        Look { width: configured.or_else(detected), colours: is_terminal && color::is_enabled() }
     }
 }
 

@@ -55,7 +55,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn watch(admin: &Admin, every: Duration, first: Value) -> anyhow::Result<()> {
     let (ended, mut hangup) = (signal::shutdown().first, signal::hangup()?);
     let mut resized = unix::signal(SignalKind::window_change())?;
-    let mut screen = Screen::new(&admin.url, first, color::are_wanted());
+    let mut screen = Screen::new(&admin.url, first, color::is_enabled());
     let mut terminal = terminal::open()?;
     let mut keys = Keys::read();
     let mut next = Instant::now() + every;

@@ -25,7 +25,7 @@ use crate::client::informational;
 use crate::client::pool::{Pool, PooledConnection, ResponseBody, ServiceResponse};
 use crate::client::request::ServiceRequest;
 use crate::client::response::{self, BodyFraming, LimitedBody};
-use crate::inspect::capture::{RecordedRequest, Tap, Way};
+use crate::inspect::capture::{Direction, RecordedRequest, Tap};
 use crate::serve::rewrite::ResponseRewriter;
 use crate::service::Service;
 
@@ -46,7 +46,7 @@ pub(super) struct RequestContext<'a> {
 }
 
 impl RequestContext<'_> {
-    pub(super) fn tap(&self, way: Way) -> Option<Box<Tap>> {
+    pub(super) fn tap(&self, way: Direction) -> Option<Box<Tap>> {
         self.recording.map(|recording| recording.tap(way))
     }
 }
@@ -124,7 +124,7 @@ pub(super) async fn forward_response(
     let response_headers = ctx.service.access_log.config.response_headers.show(&parts.headers);
     let (status, passed) = (parts.status, AtomicU64::new(0));
     if let Some(recording) = ctx.recording {
-        recording.answered(parts.status, &parts.headers);
+        recording.response_head(parts.status, &parts.headers);
     }
     let end = *method == Method::HEAD || body_framing.ends_at == Some(0) || body.is_end_stream();
     headers::keep_unindexed(&mut parts.headers);
@@ -132,8 +132,12 @@ pub(super) async fn forward_response(
     let stream = sent.map_err(|_| NoResponse::ClientGone)?;
     let mut truncated = None;
     if !end {
-        let body =
-            LimitedBody::new(body, body_framing.ends_at, ctx.tap(Way::Down).map(|tap| tap as _), &passed);
+        let body = LimitedBody::new(
+            body,
+            body_framing.ends_at,
+            ctx.tap(Direction::Down).map(|tap| tap as _),
+            &passed,
+        );
         let stream = Sender::new(stream, ctx.frame_size.clone());
         if let Err(e) = response::forward(body, stream, pooled, pool).await {
             debug!(endpoint = %ctx.service.endpoint, error = ?e, "response truncated");

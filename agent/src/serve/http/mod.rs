@@ -85,7 +85,7 @@ pub(crate) async fn serve(
             Some(failure) => recording.failed(status, failure.row().code),
             None if status == CLIENT_GONE => recording.failed(status, "client_gone"),
             // Records a local reply. A service's response is already recorded.
-            None => recording.answered(status, &HeaderMap::new()),
+            None => recording.response_head(status, &HeaderMap::new()),
         }
     }
     counted.done(status);

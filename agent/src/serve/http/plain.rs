@@ -17,7 +17,7 @@ use crate::client::error::{Failure, NoResponse};
 use crate::client::pool::Pool;
 use crate::client::request::{ClientId, ServiceRequest};
 use crate::client::response::{self, AuthChallenge};
-use crate::inspect::capture::{Tap, TappedBody, Way};
+use crate::inspect::capture::{Direction, Tap, TappedBody};
 
 /// Sends the request to the service and forwards its response.
 pub(super) async fn serve(
@@ -31,7 +31,7 @@ pub(super) async fn serve(
     let via_load_balancer = head.client.as_ref().is_some_and(ClientId::via_load_balancer);
     let response_timeout = head.response_timeout(ctx.service.timeout);
     let stalled = stream.stalled();
-    let (body, progress) = upload(stream, head.framing, ctx.tap(Way::Up));
+    let (body, progress) = upload(stream, head.framing, ctx.tap(Direction::Up));
     let progress = progress.unwrap_or_default();
     let (response, mut pooled) =
         await_response(pool, (head, body), respond, response_timeout, &progress).await?;

@@ -9,7 +9,7 @@ use http::{Response, StatusCode, Version, header};
 use piko_tunnel::stream::byte_stream::TunnelStream;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
-use piko_wire::framing::{BadFraming, Framing, UPGRADE_BODY_TIME};
+use piko_wire::framing::{BadFraming, Framing, UPGRADE_BODY_TIMEOUT};
 use piko_wire::headers;
 use tokio::time::timeout;
 use tokio_util::io::InspectReader;
@@ -19,7 +19,7 @@ use crate::client::error::{Failure, NoResponse};
 use crate::client::pool::{Pool, PooledConnection};
 use crate::client::request::ServiceRequest;
 use crate::client::response;
-use crate::inspect::capture::{Tap, Way};
+use crate::inspect::capture::{Direction, Tap};
 use crate::io::copy::copy_bidirectional;
 use crate::limits::LINGER;
 
@@ -37,7 +37,7 @@ async fn body_before_upgrade(stream: &mut Receiver, framing: Framing) -> Result<
         let body = read.split_to(length).freeze();
         Ok((body, read.freeze()))
     };
-    timeout(UPGRADE_BODY_TIME, reading).await.unwrap_or(Err(BadFraming::Length.into()))
+    timeout(UPGRADE_BODY_TIMEOUT, reading).await.unwrap_or(Err(BadFraming::Length.into()))
 }
 
 /// Serves an upgrade request. After a 101 the stream carries raw bytes in both directions; any other response is
@@ -53,7 +53,7 @@ pub(super) async fn serve(
     let (body, unread) = body_before_upgrade(&mut stream, head.framing).await?;
     let before = body.len() as u64;
     head.permit_upgrades(&ctx.service.upgrades);
-    if let Some(tap) = ctx.tap(Way::Up) {
+    if let Some(tap) = ctx.tap(Direction::Up) {
         tap.take(&body);
     }
     let (method, requested) = (head.method.clone(), head.upgrade.clone());
@@ -84,7 +84,7 @@ pub(super) async fn serve(
     let service_io = timeout(LINGER, conn.upgraded()).await.map_err(|_| Failure::BadResponse)?;
     headers::strip(&mut parts.headers);
     if let Some(recording) = ctx.recording {
-        recording.answered(parts.status, &parts.headers);
+        recording.response_head(parts.status, &parts.headers);
     }
     parts.status = StatusCode::OK;
     parts.version = Version::HTTP_2;
@@ -95,8 +95,8 @@ pub(super) async fn serve(
     let client_io = TunnelStream::new(send, stream, unread);
     let gone = client_io.reset();
     let (up, down) = (AtomicU64::new(0), AtomicU64::new(0));
-    let client_io = InspectReader::new(client_io, observer(&up, ctx.tap(Way::Up)));
-    let service_io = InspectReader::new(service_io, observer(&down, ctx.tap(Way::Down)));
+    let client_io = InspectReader::new(client_io, observer(&up, ctx.tap(Direction::Up)));
+    let service_io = InspectReader::new(service_io, observer(&down, ctx.tap(Direction::Down)));
     // Not a request failure: both peers have seen how the connection ended.
     let _ = copy_bidirectional(client_io, service_io, gone, websocket).await;
     let bytes = Some(ByteCounts { up: before + up.into_inner(), down: down.into_inner() });

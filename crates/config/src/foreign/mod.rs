@@ -88,7 +88,7 @@ pub fn translated<T: ConfigSpec>(path: &Path) -> Result<Option<(Tool, Translatio
     if ["bindPort", "bind_port"].iter().any(|key| root.get(key).is_some()) {
         return Err(file_error(
             "this is the configuration of frps. `piko server` takes its place and needs no file to begin with; \
-             docs/migrate-from-others.md has the keys",
+             docs/guides/migrate-from-others.md has the keys",
         ));
     }
     let mut agent = Agent::default();

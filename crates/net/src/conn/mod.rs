@@ -66,7 +66,7 @@ pub struct Conn {
     write_error: Option<io::ErrorKind>,
     /// Writes are discarded, after a 408, a GOAWAY or an abort.
     discard_writes: bool,
-    /// See [`Conn::leave_unframed`].
+    /// See [`Conn::set_unframed`].
     unframed: bool,
     linger: Linger,
     received: u64,
@@ -200,7 +200,7 @@ impl Conn {
     }
 
     /// Marks the remaining output as delimited only by the close. See [`set_reset_on_close`].
-    pub fn leave_unframed(&mut self) {
+    pub fn set_unframed(&mut self) {
         self.unframed = true;
         set_reset_on_close(self.io.tcp(), true);
     }

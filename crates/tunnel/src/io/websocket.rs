@@ -80,7 +80,7 @@ async fn wrap<S: Io>(io: S, role: Role) -> WebSocketIo<S> {
 impl<S: Io> WebSocketIo<S> {
     /// Enables half-close if the peer's handshake `headers` list [`WS_TCP_PROTOCOL`].
     #[must_use]
-    pub fn agreed(self, headers: &HeaderMap) -> WebSocketIo<S> {
+    pub fn negotiated(self, headers: &HeaderMap) -> WebSocketIo<S> {
         WebSocketIo { half_close: lists(headers, SEC_WEBSOCKET_PROTOCOL, WS_TCP_PROTOCOL), ..self }
     }
 
@@ -217,7 +217,8 @@ mod tests {
         let agreed =
             HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WS_TCP_PROTOCOL))]);
         let (near, far) = tokio::io::duplex(1000);
-        let (mut near, mut far) = (client(near).await.agreed(&agreed), server(far).await.agreed(&agreed));
+        let (mut near, mut far) =
+            (client(near).await.negotiated(&agreed), server(far).await.negotiated(&agreed));
         let request = async {
             near.write_all(b"request").await.unwrap();
             near.shutdown().await.unwrap();
@@ -271,7 +272,7 @@ mod tests {
         let agreed =
             HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WS_TCP_PROTOCOL))]);
         let (near, mut far) = tokio::io::duplex(1000);
-        let mut near = client(near).await.agreed(&agreed).keep_alive();
+        let mut near = client(near).await.negotiated(&agreed).keep_alive();
         let idle = PING_INTERVAL * 7 / 2;
         tokio::time::timeout(idle, near.read_u8()).await.unwrap_err();
         near.shutdown().await.unwrap();

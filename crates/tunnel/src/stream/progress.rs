@@ -66,7 +66,7 @@ impl Progress {
     }
 
     /// Returns the earliest time at which either timeout could expire, capped at `latest` after the start.
-    pub fn first_end(&self, limits: [ResponseTimeout; 2], latest: Duration) -> Instant {
+    pub fn earliest_deadline(&self, limits: [ResponseTimeout; 2], latest: Duration) -> Instant {
         let ends = limits.into_iter().filter_map(|timeout| match timeout {
             ResponseTimeout::Unlimited => None,
             ResponseTimeout::Idle(limit) => Some(self.deadline(limit)),
@@ -121,7 +121,8 @@ mod tests {
         let (second, progress) = (Duration::from_secs(1), Progress::default());
         sleep(second).await;
         progress.touch();
-        let first = |one, other| progress.first_end([one, other], second * 9).duration_since(progress.start);
+        let first =
+            |one, other| progress.earliest_deadline([one, other], second * 9).duration_since(progress.start);
         assert_eq!(first(ResponseTimeout::Unlimited, ResponseTimeout::Unlimited), second * 9);
         assert_eq!(
             first(ResponseTimeout::Idle(second * 4), ResponseTimeout::Deadline(second * 6)),

@@ -206,7 +206,7 @@ impl Exchange for Http1 {
             state.body = Body::Raw;
             state.keep_alive = false;
             state.io.conn.extend_timeout(BYTE_STREAM_TIMEOUT_FACTOR);
-            state.io.conn.leave_unframed();
+            state.io.conn.set_unframed();
         } else if head.status.is_informational() {
             state.response.queue_interim(&head);
             return Ok(());

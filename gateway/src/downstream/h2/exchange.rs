@@ -67,7 +67,7 @@ impl Http2 {
 fn needs_http1(head: &ResponseHeader) -> bool {
     let refused = Failure::ConnectionAuth.row().code;
     head.headers.get(headers::ERROR).is_some_and(|code| code == refused)
-        || head.status == StatusCode::UNAUTHORIZED && ntlm::wants_ntlm_alone(&head.headers)
+        || head.status == StatusCode::UNAUTHORIZED && ntlm::offers_only_ntlm(&head.headers)
 }
 
 /// Attributes a send error to the client: h2 refuses to send on a stream that the client has just reset.

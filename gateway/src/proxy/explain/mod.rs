@@ -23,7 +23,7 @@ use crate::route::{Destination, RequestedName, Router};
 
 /// The request to explain.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Question<'q> {
+pub(crate) struct ExplainRequest<'q> {
     /// The name in `x-piko-endpoint`, or `tenant/name`.
     pub(crate) endpoint: Option<&'q str>,
     /// The requested host, with or without a port.
@@ -41,7 +41,7 @@ pub(crate) struct Explainer {
 
 impl Explainer {
     /// Explains how the request would be handled right now.
-    pub(crate) fn explain(&self, query: Question<'_>) -> Explanation {
+    pub(crate) fn explain(&self, query: ExplainRequest<'_>) -> Explanation {
         let (rule, tenant, found) = self.find(query);
         let mut explanation = Explanation {
             node: self.table.local_id(),
@@ -81,8 +81,8 @@ impl Explainer {
     }
 
     /// Resolves the endpoint as the proxy port would. Also returns a description of the rule, and the tenant.
-    fn find(&self, query: Question<'_>) -> (String, Option<TenantId>, Result<Destination, Failure>) {
-        let Question { endpoint, host, .. } = query;
+    fn find(&self, query: ExplainRequest<'_>) -> (String, Option<TenantId>, Result<Destination, Failure>) {
+        let ExplainRequest { endpoint, host, .. } = query;
         let rules = self.rules.load();
         let domain = host.and_then(|host| rules.domains.tenant(host)).cloned();
         let mut head = HeaderMap::new();

@@ -84,7 +84,7 @@ impl Attempt<'_> {
         // Most responses arrive before any timeout is near, and need only this one timer.
         let timeouts =
             [self.timeout, self.probe_timeout.map_or(ResponseTimeout::Unlimited, ResponseTimeout::Idle)];
-        if let Ok(head) = timeout_at(progress.first_end(timeouts, PING_AFTER), &mut head).await {
+        if let Ok(head) = timeout_at(progress.earliest_deadline(timeouts, PING_AFTER), &mut head).await {
             return Ok(head);
         }
         boxed(|| self.with_timeouts_slow(head, progress)).await

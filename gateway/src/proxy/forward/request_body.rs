@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use http::HeaderMap;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
-use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIME};
+use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
 use piko_wire::headers;
 use tokio::task::yield_now;
 
@@ -59,7 +59,7 @@ impl RequestBody {
         idle_timeout: Option<Duration>,
     ) -> Result<Vec<Bytes>, AttemptError> {
         const { assert!(MAX_UPGRADE_BODY <= MAX_RETRY_BUFFER) };
-        let deadline = Instant::now() + UPGRADE_BODY_TIME;
+        let deadline = Instant::now() + UPGRADE_BODY_TIMEOUT;
         while self.ended.is_none() {
             let left = deadline.saturating_duration_since(Instant::now());
             match client

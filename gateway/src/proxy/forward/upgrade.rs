@@ -142,14 +142,14 @@ async fn splice(
             let next = tokio::select! {
                 biased;
                 // A close frame can only be sent between frames. Other protocols are aborted at the shutdown deadline.
-                () = attempt.gateway.close_websockets.cancelled(), if is_websocket && frames.is_border() => None,
+                () = attempt.gateway.close_websockets.cancelled(), if is_websocket && frames.at_boundary() => None,
                 next = body.next() => Some(next),
             };
             let (data, end) = match next {
                 Some(Ok(Next::Data(data, end))) => (data, end),
                 Some(Ok(Next::End(_))) => break,
                 interrupted => {
-                    if is_websocket && frames.is_border() {
+                    if is_websocket && frames.at_boundary() {
                         write_to_client(client, GOING_AWAY).await?;
                         // A TCP reset could discard the frame.
                         client.close_write().await;

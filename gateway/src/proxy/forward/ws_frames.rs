@@ -64,7 +64,7 @@ impl Frames {
     }
 
     /// Whether a frame can be inserted here.
-    pub(crate) fn is_border(self) -> bool {
+    pub(crate) fn at_boundary(self) -> bool {
         self == Frames::Boundary
     }
 
@@ -117,11 +117,11 @@ mod tests {
         for step in [1, 2, 3, 7, 64, 4096, all.len()] {
             let (mut frames, mut at) = (Frames::default(), 0);
             for chunk in all.chunks(step) {
-                assert_eq!(frames.is_border(), boundaries.contains(&at), "at {at} by {step}");
+                assert_eq!(frames.at_boundary(), boundaries.contains(&at), "at {at} by {step}");
                 frames.pass(chunk);
                 at += chunk.len();
             }
-            assert!(frames.is_border(), "at the end, by {step}");
+            assert!(frames.at_boundary(), "at the end, by {step}");
         }
     }
 
@@ -129,15 +129,15 @@ mod tests {
     fn going_away_is_a_close_frame_and_ends_the_stream() {
         let mut frames = Frames::default();
         frames.pass(&GOING_AWAY);
-        assert!(!frames.is_border() && frames.is_closed());
+        assert!(!frames.at_boundary() && frames.is_closed());
         frames.pass(&frame(0x81, 1, false));
-        assert!(!frames.is_border());
+        assert!(!frames.at_boundary());
     }
 
     #[test]
     fn an_oversized_length_does_not_panic() {
         let mut frames = Frames::default();
         frames.pass(&[0x82, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1, 2, 3, 4, 5]);
-        assert!(!frames.is_border());
+        assert!(!frames.at_boundary());
     }
 }

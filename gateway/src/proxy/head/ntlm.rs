@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use http::{HeaderMap, HeaderValue};
-use piko_wire::ntlm::logs_in_connection;
+use piko_wire::ntlm::has_connection_auth;
 use pingora_http::RequestHeader;
 
 /// State shared by all requests on an HTTP/1 client connection.
@@ -23,7 +23,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// Names the connection if this request starts a login.
     fn observe(&self, request: &HeaderMap) {
-        if self.name.get().is_none() && logs_in_connection(request) {
+        if self.name.get().is_none() && has_connection_auth(request) {
             self.name.get_or_init(|| {
                 let name = format!("{:032x}", rand::random::<u128>());
                 let mut name = HeaderValue::try_from(name).unwrap_or(HeaderValue::from_static(""));
