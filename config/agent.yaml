@@ -1,29 +1,29 @@
-# What to listen on, and the services behind it.
+# The endpoints to register, and the services behind them.
 listeners: []
-# The same in short, for HTTP: `my-endpoint/localhost:4000`.
+# Shorthand for HTTP listeners: `my-endpoint/localhost:4000`.
 endpoints: []
 
 connect:
-  # The upstream port of the cluster, usually a load balancer's. A path is kept as prefix.
+  # URL of the cluster's upstream port, usually behind a load balancer. A path is used as a prefix.
   url: "http://localhost:8001"
   # Bearer token.
   token: ""
-  # A file that holds the token. Read again for each connection.
+  # File that contains the token. Reread for each connection.
   token_file: null
   # The tenant whose keys verify the token.
   tenant_id: ""
-  # How long the first connect may take. Afterwards the agent tries for ever.
+  # Time limit for the first connection. After that, the agent reconnects indefinitely.
   timeout: 30s
-  # Tunnels at once, each to another node, from 1 to 8: when one is lost, clients notice nothing. Where there are
-  # fewer nodes, fewer.
+  # Number of tunnels, from 1 to 8, each to a different node, so that clients do not notice the loss of one. A
+  # smaller cluster gets one per node.
   tunnels: 2
-  # More headers of the requests for connections, for who stands before the nodes: `NAME: VALUE`.
+  # Extra headers for the handshake request, as `NAME: VALUE`, for example for a gateway in front of the nodes.
   headers: []
   # `auto`, `upgrade` or `websocket`.
   transport: auto
-  # A proxy on the way: `http://user:password@host:3128`, `https://…`, or SOCKS 5: `socks5://…`, and `socks5h://…` for
-  # one that looks up names. An `https` one has to be known to the system or to `tls.root_cas`. Empty: the one that
-  # `HTTPS_PROXY` (for https), `HTTP_PROXY` (for http) or `ALL_PROXY` name, but for what `NO_PROXY` excepts.
+  # Forward proxy: `http://user:password@host:3128`, `https://…`, `socks5://…`, or `socks5h://…` to let the proxy
+  # resolve names. An `https` proxy must be trusted by the system or by `tls.root_cas`. If empty, `HTTPS_PROXY` (for
+  # https), `HTTP_PROXY` (for http) or `ALL_PROXY` applies, except for hosts in `NO_PROXY`.
   proxy_url: ""
   tls:
     # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
@@ -36,45 +36,45 @@ connect:
     server_name: ""
     # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
     insecure_skip_verify: false
-# For listeners without a `timeout` of their own: time to a service's response headers. None for requests that
-# accept `text/event-stream`; a gRPC call has its own deadline, or none.
+# Default time limit for a service's response headers. Does not apply to requests that accept `text/event-stream`,
+# or to gRPC calls, which use their own deadline if they have one.
 timeout: 1m
 
 http_client:
-  # How often a silent connection is probed by TCP.
+  # Interval of TCP keepalive probes on a silent connection.
   keep_alive_timeout: 30s
-  # How long an idle connection is kept. Shorter than the services' own limit, so that no request meets the
-  # close: gunicorn has 2 s, uvicorn, Node and Apache 5 s. A shorter time that the service announces in
-  # `Keep-Alive` is kept to, too.
+  # Time an idle connection is kept. Keep it below the service's own timeout, so that requests do not race with its
+  # close: gunicorn uses 2 s; uvicorn, Node and Apache use 5 s. A shorter timeout in the service's `Keep-Alive`
+  # header takes precedence.
   idle_conn_timeout: 1.5s
-  # Idle connections kept to one service. -1: no limit.
+  # Maximum idle connections per service, or -1 for no limit.
   max_idle_conns: 512
-  # For configurations of Piko. Nothing is compressed here, nor asked for compressed.
+  # Accepted for compatibility with Piko in Go, and ignored. The agent never compresses or requests compression.
   disable_compression: false
 
 server:
-  # Open it: `/metrics`, `/health`, and `/ready`, which is 503 while there is no tunnel.
+  # Serve `/metrics`, `/health` and `/ready`. `/ready` returns 503 while no tunnel is open.
   enabled: false
-  # Where to listen.
+  # Listen address.
   bind_addr: ":5000"
 
 inspect:
-  # Where to listen, on this machine only; where it is taken, on the next port that is free. Left out: there is no
-  # inspector, but for `piko agent http`, which has one on `127.0.0.1:4040`.
+  # Loopback address to listen on. If the port is taken, the next free one is used. If unset, there is no inspector,
+  # except that `piko agent http` uses `127.0.0.1:4040`.
   bind_addr: null
-  # Nodes may ask for recent requests, without their secrets: whoever has a token for an admin port of the cluster
-  # sees them. This needs no `bind_addr`.
+  # Let nodes query recent requests, with secrets redacted. Anyone with a token for an admin port of the cluster can
+  # then see them. Does not require `bind_addr`.
   nodes: false
-  # No inspector, whatever else is said.
+  # Disable the inspector, overriding the other keys.
   disable: false
-  # How much of each body is kept: what is longer is cut, and cannot be sent again.
+  # Maximum recorded size of each body. A longer body is truncated and cannot be replayed.
   max_body: 64KiB
-  # What all requests that are kept take of memory: the oldest go first.
+  # Memory limit for all recorded requests. The oldest are evicted first.
   memory: 32MiB
-  # Names of headers and query parameters that are secrets, beside those that always are: `authorization`,
-  # `proxy-authorization`, `cookie`, `set-cookie`, `x-api-key`, `access_token` and the like.
+  # Additional header and query parameter names to redact. `authorization`, `proxy-authorization`, `cookie`,
+  # `set-cookie`, `x-api-key`, `access_token` and similar names are always redacted.
   redact: []
-  # Show secrets.
+  # Show secrets instead of redacting them.
   show_secrets: false
 
 tunnel:
@@ -149,5 +149,5 @@ log:
   format: auto
   # Modules to log at `debug` level, regardless of `level`.
   subsystems: []
-# How long a stopping agent waits for requests to finish.
+# Time to wait for requests in flight at shutdown.
 grace_period: 1m

@@ -1,23 +1,23 @@
-# Local ports: `{addr, endpoint_id}`. In the file only.
+# Local ports, as `{addr, endpoint_id}`. Can only be set in the file.
 ports: []
 
 connect:
-  # The proxy port of the cluster, usually a load balancer's. A path is kept as prefix.
+  # URL of the cluster's proxy port, usually behind a load balancer. A path is used as a prefix.
   url: "http://localhost:8000"
   # Bearer token.
   token: ""
-  # A file that holds the token. Read again for each connection.
+  # File that contains the token. Reread for each connection.
   token_file: null
-  # How long connecting to an endpoint may take.
+  # Time limit for connecting to an endpoint.
   timeout: 30s
-  # More headers of the requests for connections, such as an API key that a plugin asks for: `x-api-key: KEY`.
+  # Extra headers for the handshake request, such as an API key that a plugin requires: `x-api-key: KEY`.
   headers: []
   # `auto` (WebSocket, else `upgrade`), `websocket` or `upgrade`. WebSocket pings keep idle connections open through
   # load balancers; `upgrade` has no pings and less overhead.
   transport: auto
-  # A proxy on the way: `http://user:password@host:3128`, `https://…`, or SOCKS 5: `socks5://…`, and `socks5h://…` for
-  # one that looks up names. An `https` one has to be known to the system or to `tls.root_cas`. Empty: the one that
-  # `HTTPS_PROXY` (for https), `HTTP_PROXY` (for http) or `ALL_PROXY` name, but for what `NO_PROXY` excepts.
+  # Forward proxy: `http://user:password@host:3128`, `https://…`, `socks5://…`, or `socks5h://…` to let the proxy
+  # resolve names. An `https` proxy must be trusted by the system or by `tls.root_cas`. If empty, `HTTPS_PROXY` (for
+  # https), `HTTP_PROXY` (for http) or `ALL_PROXY` applies, except for hosts in `NO_PROXY`.
   proxy_url: ""
   tls:
     # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
