@@ -1,5 +1,7 @@
 //! Items at the crate root.
 
+#![allow(deprecated, reason = "released names stay guarded after a rename")]
+
 use std::error::Error;
 use std::fmt::Debug;
 use std::io;
