@@ -343,7 +343,7 @@ async fn jwks_survives_an_outage_an_empty_set_and_a_rotation() {
     assert_eq!(request("one").await.0, 200, "an empty set keeps the cached keys");
     keys.hang();
     eventually("the fetch times out", || async {
-        node.program.log().contains("no answer within").then_some(())
+        node.program.log().contains("no complete response within").then_some(())
     })
     .await;
     assert_eq!(request("one").await.0, 200);

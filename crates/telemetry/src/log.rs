@@ -10,7 +10,10 @@ use piko_units::Invalid;
 /// Subsystem names of Piko in Go, and the equivalent log targets.
 const GO_SUBSYSTEMS: [(&[&str], &[&str]); 7] = [
     (&["proxy.access", "proxy.http.access", "proxy.tcp.access"], &["piko::access"]),
-    (&["proxy", "proxy.http", "proxy.tcp"], &["piko_gateway::proxy", "piko_agent"]),
+    (
+        &["proxy", "proxy.http", "proxy.tcp"],
+        &["piko_gateway::ingress", "piko_gateway::downstream", "piko_gateway::proxy", "piko_agent"],
+    ),
     (&["upstream"], &["piko_gateway::upstream"]),
     (&["admin"], &["piko_gateway::admin"]),
     (&["cluster", "gossip"], &["piko_gateway::cluster", "piko_cluster"]),

@@ -1,4 +1,4 @@
-# line 6: "b.example.com" is in proxy.domains, too
+# line 6: "b.example.com" is also listed in proxy.domains
 proxy:
   domains: [b.example.com]
   tenants:
