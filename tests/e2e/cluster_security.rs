@@ -55,8 +55,11 @@ fn an_empty_or_short_secret_is_refused() {
         let stderr = refused(&[&flag]);
         let named = format!("cluster.secret_file: {}: {message}", file.display());
         assert!(stderr.contains(&named), "{stderr}");
-        let stderr = refused(&[&format!("--cluster.secret={}", text.trim())]);
-        assert!(stderr.contains(&format!("cluster.secret: {message}")), "{stderr}");
+        // An empty `cluster.secret` is accepted for compatibility, and keeps the cluster ports on loopback.
+        if !text.trim().is_empty() {
+            let stderr = refused(&[&format!("--cluster.secret={}", text.trim())]);
+            assert!(stderr.contains(&format!("cluster.secret: {message}")), "{stderr}");
+        }
     }
 }
 
