@@ -115,7 +115,6 @@ async fn a_thousand_requests_share_eight_instances() {
 
 #[tokio::test]
 async fn endless_loops_do_not_block_other_requests() {
-    // On a busy machine, a plugin may take up to ten times as long.
     let s = setup(json!([{ "name": "x", "path": component("chaos"), "endpoints": ["a"], "timeout": "1s" }]))
         .await;
     let looping = futures_util::future::join_all(
@@ -250,7 +249,7 @@ fn invalid_plugins_are_reported_at_startup() {
         path
     };
     let wat = |name: &str, text: &str| file(name, &wat::parse_str(text).unwrap());
-    let wasi = r#"(component (import "wasi:cli/environment@0.2.0" (instance)))"#;
+    let wasi = r#"(component (import "wasi:http/types@0.2.0" (instance)))"#;
     let newer = r#"(component (import "piko:plugin/kv@0.2.0" (instance)))"#;
     let other = r#"(component (import "acme:host/api" (instance)))"#;
     let mismatched = r#"(component (import "piko:plugin/kv@0.1.0" (instance (export "get" (func)))))"#;
@@ -267,7 +266,7 @@ fn invalid_plugins_are_reported_at_startup() {
         (at(wat("empty", "(component)")), "exports no piko:plugin/lifecycle@0.1.0; it exports nothing"),
         (
             at(wat("wasi", wasi)),
-            "imports wasi:cli/environment@0.2.0, which is not available to plugins; plugins have no WASI",
+            "imports wasi:http/types@0.2.0, which is not available to plugins; plugins may import wasi:{cli,",
         ),
         (at(wat("newer", newer)), "this node supports piko:plugin/…@0.1.0"),
         (

@@ -1,18 +1,37 @@
 //! Per-call time accounting: when a call yields its thread and when it times out.
+//!
+//! A call is charged the CPU time of the thread that runs it, so neither preemption nor waiting behind other slow calls
+//! counts against its timeout. Reading that clock is a system call, so accounting starts at the call's first tick.
 
+use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-use crate::limits::{SLICE, TICK};
+use crate::limits::{TICK, wall_timeout};
 use crate::threads;
+
+thread_local! {
+    /// The CPU time of this thread when it last resumed a call.
+    static RESUMED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
 
 /// The running time of one call.
 pub(crate) struct CallClock {
     timeout: Duration,
     started: Instant,
-    /// When it started, last resumed or was last checked.
-    resumed: Instant,
-    /// Observed running time.
+    slice: SliceStart,
+    /// CPU time since the first tick.
     ran: Duration,
+}
+
+/// The start of the interval that the next tick charges.
+#[derive(Clone, Copy)]
+enum SliceStart {
+    /// The call has not seen a tick yet.
+    Unmeasured,
+    /// The previous tick, at this CPU time of the same thread.
+    Tick(Duration),
+    /// The end of a yield, possibly on another thread. See [`RESUMED`].
+    Resumed,
 }
 
 /// The decision for a call that is still running at an epoch tick.
@@ -20,68 +39,97 @@ pub(crate) struct CallClock {
 pub(crate) enum TickAction {
     /// Keep running: the call is still short.
     Continue,
-    /// Yield the thread to other tasks.
+    /// Yield the thread to other tasks, with [`yield_now`].
     Yield,
     /// Abort the call.
     TimedOut,
 }
 
+/// Yields to other tasks, then starts the call's next time slice.
+pub(crate) async fn yield_now() {
+    tokio::task::yield_now().await;
+    RESUMED.set(threads::cpu_time());
+}
+
 impl CallClock {
     pub(crate) fn start(timeout: Duration) -> Self {
-        let now = Instant::now();
-        CallClock { timeout, started: now, resumed: now, ran: Duration::ZERO }
+        CallClock { timeout, started: Instant::now(), slice: SliceStart::Unmeasured, ran: Duration::ZERO }
     }
 
     /// Called at each epoch tick while the call runs.
     pub(crate) fn on_tick(&mut self) -> TickAction {
         let slow = threads::is_slow();
-        let action = self.decide(Instant::now(), slow);
+        let action = self.decide(self.started.elapsed(), threads::cpu_time(), slow);
         if slow && action == TickAction::Yield {
             threads::sleep_slice();
-            self.resumed = Instant::now();
         }
         action
     }
 
-    /// Time during which the OS ran other programs is not charged to the plugin. A call is slow only after more than
-    /// one tick of observed running time, which takes two checks. It times out only if it was also seen running for a
-    /// third of its timeout, or unconditionally after ten times the timeout.
-    fn decide(&mut self, now: Instant, slow: bool) -> TickAction {
-        let max = if slow { 2 * SLICE } else { TICK };
-        self.ran += now.duration_since(self.resumed).min(max);
-        self.resumed = now;
-        let elapsed = now.duration_since(self.started);
-        if elapsed >= self.timeout && self.ran * 3 >= self.timeout || elapsed >= self.timeout * 10 {
+    fn decide(&mut self, elapsed: Duration, cpu: Duration, slow: bool) -> TickAction {
+        self.ran += match self.slice {
+            SliceStart::Unmeasured => Duration::ZERO,
+            SliceStart::Tick(start) => cpu.saturating_sub(start),
+            SliceStart::Resumed => cpu.saturating_sub(RESUMED.get()),
+        };
+        // Half a tick, because a call that runs from one tick to the next is charged slightly less than a whole one.
+        let is_long = self.ran > TICK / 2;
+        if self.ran >= self.timeout || is_long && elapsed >= wall_timeout(self.timeout) {
             return TickAction::TimedOut;
         }
-        if slow || self.ran > TICK { TickAction::Yield } else { TickAction::Continue }
+        if slow || is_long {
+            self.slice = SliceStart::Resumed;
+            return TickAction::Yield;
+        }
+        self.slice = SliceStart::Tick(cpu);
+        TickAction::Continue
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::TickAction::{Continue, TimedOut, Yield};
     use super::*;
 
-    /// The decision at each check on a worker thread. Times are milliseconds since the call started.
-    fn actions(timeout: u64, checks: &[u64]) -> Vec<TickAction> {
-        let mut clock = CallClock::start(Duration::from_millis(timeout));
-        let start = clock.started;
-        checks.iter().map(|at| clock.decide(start + Duration::from_millis(*at), false)).collect()
+    /// The decision at each tick of a call with a 10 ms timeout. A tick is the wall time since the start in
+    /// milliseconds, and the CPU time since the previous tick in microseconds. Other calls run during each yield.
+    fn actions(ticks: impl IntoIterator<Item = (u64, u64)>) -> Vec<TickAction> {
+        let mut clock = CallClock::start(Duration::from_millis(10));
+        let (mut cpu, mut slow) = (Duration::from_secs(1), false);
+        let tick = |(elapsed, ran)| {
+            cpu += Duration::from_micros(ran);
+            let action = clock.decide(Duration::from_millis(elapsed), cpu, slow);
+            if action == Yield {
+                (cpu, slow) = (cpu + Duration::from_millis(5), true);
+                RESUMED.set(cpu);
+            }
+            action
+        };
+        ticks.into_iter().map(tick).collect()
     }
 
     #[test]
-    fn preempted_fast_call_is_not_slow() {
-        assert_eq!(actions(50, &[4]), [TickAction::Continue]);
-        assert_eq!(actions(50, &[4, 5]), [TickAction::Continue, TickAction::Yield], "still running");
+    fn preemption_is_not_charged() {
+        assert_eq!(actions([(4, 20), (150, 20), (60_000, 20)]), [Continue; 3]);
     }
 
     #[test]
-    fn timeout_requires_a_third_of_it_spent_running() {
-        assert_eq!(actions(3, &[3]), [TickAction::TimedOut]);
+    fn waiting_behind_other_slow_calls_is_not_charged() {
+        let ticks = [(1, 1000), (2, 1000)].into_iter().chain((1..=50).map(|n| (10 * n, 100)));
+        assert_eq!(actions(ticks)[1..], [Yield; 51]);
+    }
+
+    #[test]
+    fn call_times_out_after_its_cpu_time() {
+        let actions = actions((1..=11).map(|n| (n, 1000)));
+        assert_eq!((actions[0], actions[1], actions[9], actions[10]), (Continue, Yield, Yield, TimedOut));
+    }
+
+    #[test]
+    fn wall_time_of_a_slow_call_is_bounded() {
         assert_eq!(
-            actions(10, &[10, 11, 12, 13]),
-            [TickAction::Continue, TickAction::Yield, TickAction::Yield, TickAction::TimedOut]
+            actions([(1, 1000), (2, 1000), (2099, 100), (2100, 100)]),
+            [Continue, Yield, Yield, TimedOut]
         );
-        assert_eq!(actions(10, &[100]), [TickAction::TimedOut], "regardless of preemption");
     }
 }

@@ -1,13 +1,16 @@
 //! Loading, validation and compilation of a plugin component.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 use wasmtime::component::{Component, ComponentExportIndex, InstancePre};
 
+use crate::builtin::{self, Builtin};
 use crate::cache::Cache;
 use crate::engine::Runtime;
 use crate::store::State;
+use crate::wasi;
 
 /// The WIT package prefix of interface names.
 const PACKAGE: &str = "piko:plugin/";
@@ -24,6 +27,9 @@ pub enum LoadError {
     /// The file cannot be read.
     #[error("cannot be read: {0}")]
     Read(#[from] std::io::Error),
+    /// The path starts with `builtin:`, but no such plugin exists.
+    #[error("is not a built-in plugin; expected one of: {}", builtin::names())]
+    UnknownBuiltin,
     /// The file exceeds the size limit. Holds its size in bytes.
     #[error("has {0} bytes, more than {MAX_FILE}")]
     TooLarge(u64),
@@ -114,12 +120,7 @@ pub(crate) fn load(
     path: &Path,
     sha256: &str,
 ) -> Result<CompiledPlugin, LoadError> {
-    let size = std::fs::metadata(path)?.len();
-    // Check before reading, so a path to a disk image cannot exhaust memory.
-    if size > MAX_FILE {
-        return Err(LoadError::TooLarge(size));
-    }
-    let bytes = std::fs::read(path)?;
+    let bytes = read(path)?;
     let digest = hex::encode(Sha256::digest(&bytes));
     if !sha256.is_empty() && !digest.eq_ignore_ascii_case(sha256) {
         return Err(LoadError::Digest { want: sha256.to_owned(), got: digest });
@@ -149,8 +150,22 @@ pub(crate) fn load(
     if on_request.is_none() && on_response.is_none() {
         return Err(missing("request-hook or response-hook"));
     }
-    let pre = runtime.linker.instantiate_pre(&component).map_err(|e| LoadError::Link(format!("{e:#}")))?;
+    let mut linker = runtime.linker.clone();
+    let pre = wasi::link(&mut linker, &component).and_then(|()| linker.instantiate_pre(&component));
+    let pre = pre.map_err(|e| LoadError::Link(format!("{e:#}")))?;
     Ok(CompiledPlugin { digest, size: bytes.len(), imports, pre, init, on_request, on_response })
+}
+
+fn read(path: &Path) -> Result<Cow<'static, [u8]>, LoadError> {
+    if let Some(builtin) = Builtin::find(path)? {
+        return Ok(builtin.component.into());
+    }
+    let size = std::fs::metadata(path)?.len();
+    // Check before reading, so a path to a disk image cannot exhaust memory.
+    if size > MAX_FILE {
+        return Err(LoadError::TooLarge(size));
+    }
+    Ok(std::fs::read(path)?.into())
 }
 
 /// Distinguishes components from core modules by the first eight bytes.
@@ -183,15 +198,15 @@ fn hint(name: &str) -> Option<String> {
             "this node supports {PACKAGE}…@{VERSION}: rebuild the plugin with its wit/plugin.wit, or update the node"
         ));
     }
-    if piko_interface.is_some_and(|interface| IMPORTS.contains(&interface)) {
+    if piko_interface.is_some_and(|interface| IMPORTS.contains(&interface)) || wasi::interface(name).is_some()
+    {
         return None;
     }
     if interface.starts_with("wasi:") {
-        return Some(
-            "plugins have no WASI: build for wasm32-unknown-unknown instead of wasm32-wasip2, or let your \
-             language's toolchain omit WASI"
-                .into(),
-        );
+        let packages = wasi::PACKAGES.join(", ");
+        return Some(format!(
+            "plugins may import wasi:{{{packages}}}@0.2; disable other WASI features in the toolchain"
+        ));
     }
     Some(format!("plugins may import {PACKAGE}{{{}}}", IMPORTS.join(", ")))
 }

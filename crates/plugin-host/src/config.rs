@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_yaml::Value;
 
+use crate::builtin::Builtin;
 use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS};
 
 /// A plugin.
@@ -15,7 +16,7 @@ use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS};
 pub struct PluginConfig {
     /// Name in logs, metrics and status output. Must be unique on the node.
     pub name: String,
-    /// The component: a `.wasm` file.
+    /// The component: a `.wasm` file, or `builtin:NAME` for one that `piko plugin list` shows.
     pub path: PathBuf,
     /// Required SHA-256 of the file, in hexadecimal. Empty: not checked.
     #[serde(default)]
@@ -30,7 +31,7 @@ pub struct PluginConfig {
     /// Action if the plugin fails: `deny` (respond with 503) or `allow` (skip the plugin).
     #[serde(default)]
     pub on_error: OnError,
-    /// Timeout for one call.
+    /// CPU time limit for one call.
     #[serde(default = "default_timeout")]
     pub timeout: HumanDuration,
     /// Memory limit per instance.
@@ -39,7 +40,7 @@ pub struct PluginConfig {
     /// `pooled` reuses instances. `per_request` creates one for each request, at 15 times the cost.
     #[serde(default)]
     pub isolation: Isolation,
-    /// Maximum instances, and so maximum concurrent calls. Further requests wait for up to `timeout`.
+    /// Maximum instances, and so maximum concurrent calls. Further requests wait for a free instance.
     #[serde(default = "default_max_instances")]
     pub max_instances: u32,
     /// Delay node startup until the plugin is compiled, which takes up to half a minute the first time for JavaScript
@@ -146,6 +147,7 @@ impl PluginConfig {
         if self.path.as_os_str().is_empty() {
             return Err(("path", "must not be empty".into()));
         }
+        Builtin::find(&self.path).map_err(|e| ("path", format!("{} {e}", self.path.display())))?;
         let digest = self.sha256.as_str();
         if !digest.is_empty() && (digest.len() != 64 || !digest.chars().all(|c| c.is_ascii_hexdigit())) {
             return Err(("sha256", "must have 64 hexadecimal digits (sha256sum FILE)".into()));

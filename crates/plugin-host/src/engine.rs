@@ -32,19 +32,7 @@ pub(crate) struct Runtime {
 
 impl Runtime {
     pub(crate) fn new() -> Result<Runtime, wasmtime::Error> {
-        let mut pool = PoolingAllocationConfig::default();
-        pool.total_component_instances(MAX_ALIVE)
-            .total_core_instances(8 * MAX_ALIVE)
-            .total_memories(2 * MAX_ALIVE)
-            .total_tables(8 * MAX_ALIVE)
-            .total_stacks(MAX_ALIVE)
-            .max_memory_size(MAX_MEMORY as usize)
-            .linear_memory_keep_resident(KEEP_RESIDENT)
-            .table_keep_resident(KEEP_RESIDENT);
-        let mut config = Config::new();
-        config.wasm_component_model(true).epoch_interruption(true).memory_init_cow(true);
-        config.allocation_strategy(pool);
-        let engine = Engine::new(&config)?;
+        let engine = new_engine()?;
         let mut linker = Linker::new(&engine);
         Imports::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         let ticker = Arc::new(Ticker::default());
@@ -82,6 +70,30 @@ impl Runtime {
         }
         ticking
     }
+}
+
+/// Creates the engine with the pooling allocator, which reserves about 9 TB of address space. Where that fails, under
+/// `ulimit -v` or with 39-bit addresses, instances are allocated on demand and use explicit bounds checks.
+fn new_engine() -> Result<Engine, wasmtime::Error> {
+    let mut config = Config::new();
+    config.wasm_component_model(true).epoch_interruption(true).memory_init_cow(true);
+    let mut pool = PoolingAllocationConfig::default();
+    pool.total_component_instances(MAX_ALIVE)
+        .total_core_instances(8 * MAX_ALIVE)
+        .total_memories(2 * MAX_ALIVE)
+        .total_tables(8 * MAX_ALIVE)
+        .total_stacks(MAX_ALIVE)
+        .max_memory_size(MAX_MEMORY as usize)
+        .linear_memory_keep_resident(KEEP_RESIDENT)
+        .table_keep_resident(KEEP_RESIDENT);
+    Engine::new(config.clone().allocation_strategy(pool)).or_else(|e| {
+        tracing::warn!(
+            error = %e.root_cause(),
+            "cannot reserve address space for the plugin instance pool; using the slower on-demand allocator"
+        );
+        config.memory_reservation(0).memory_guard_size(64 << 10).memory_reservation_for_growth(16 << 20);
+        Engine::new(&config)
+    })
 }
 
 impl Drop for Runtime {

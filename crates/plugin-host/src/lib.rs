@@ -11,6 +11,7 @@
 
 mod bindings;
 mod breaker;
+mod builtin;
 #[cfg_attr(not(unix), path = "no_cache.rs")]
 mod cache;
 mod chain;
@@ -38,7 +39,9 @@ mod store;
 mod threads;
 mod tick_rate;
 mod version;
+mod wasi;
 
+pub use builtin::{BUILTINS, Builtin};
 pub use chain::{Chain, Outcome, ResponseChain};
 pub use component::{Hooks, LoadError};
 pub use config::{Isolation, OnError, PluginConfig};

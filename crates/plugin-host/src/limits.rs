@@ -22,3 +22,9 @@ pub(crate) const IDLE_TICK: Duration = Duration::from_millis(4);
 pub(crate) const SLICE: Duration = Duration::from_micros(100);
 /// Maximum elements per table.
 pub(crate) const MAX_TABLE: usize = 100_000;
+
+/// The wall-clock limit for a call with this CPU `timeout`, and for its wait for an instance. Generous, so that only an
+/// overloaded plugin reaches it, not a healthy one on a busy machine.
+pub(crate) fn wall_timeout(timeout: Duration) -> Duration {
+    10 * timeout + Duration::from_secs(2)
+}

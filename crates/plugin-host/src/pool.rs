@@ -11,16 +11,18 @@ use wasmtime::component::{ComponentNamedList, Lift, Resource, TypedFunc};
 use wasmtime::{Store, UpdateDeadline};
 
 use crate::bindings::piko::plugin::types::Verdict;
-use crate::clock::{CallClock, TickAction};
+use crate::clock::{self, CallClock, TickAction};
 use crate::component::{CompiledPlugin, LoadError};
 use crate::config::{Isolation, PluginConfig};
 use crate::engine::Runtime;
 use crate::handles::{RequestRes, ResponseRes};
 use crate::idle::Idle;
+use crate::limits::wall_timeout;
 use crate::log_limit;
 use crate::overlay::MAX_HOSTCALL_BYTES;
 use crate::shared::{Cause, Shared};
 use crate::store::{Limiter, State, Subject};
+use crate::wasi::{self, WasiState};
 
 /// Calls after which an instance is replaced, which bounds memory leaks.
 const MAX_CALLS: u32 = 10_000;
@@ -136,7 +138,7 @@ impl Pool {
         let mut call = Box::pin(async move {
             match call.call_async(&mut instance.store, (Resource::new_borrow(0),)).await {
                 Ok(returned) => Ok((returned, instance)),
-                Err(e) => Err(classify(&e, &instance.store)),
+                Err(e) => Err(classify(&e, instance.store.data_mut())),
             }
         });
         // `checked_sub` stops at 0, so a race for the last one is harmless.
@@ -161,10 +163,11 @@ impl Pool {
         // Fast path without a timer: an instance is usually free.
         let permit = match self.permits.try_acquire() {
             Ok(permit) => permit,
-            Err(_) => match tokio::time::timeout(self.timeout, self.permits.acquire()).await {
+            Err(_) => match tokio::time::timeout(wall_timeout(self.timeout), self.permits.acquire()).await {
                 Ok(Ok(permit)) => permit,
                 _ => {
-                    let detail = format!("no instance became available within {:?}", self.timeout);
+                    let detail =
+                        format!("no instance became available within {:?}", wall_timeout(self.timeout));
                     return Err(Failed { cause: Cause::Busy, detail });
                 }
             },
@@ -187,7 +190,9 @@ impl Pool {
     }
 
     fn put_back(&self, mut instance: Box<Instance>) -> Subject {
-        let subject = std::mem::take(&mut instance.store.data_mut().subject);
+        let state = instance.store.data_mut();
+        wasi::flush(state);
+        let subject = std::mem::take(&mut state.subject);
         instance.calls += 1;
         if instance.calls < MAX_CALLS {
             self.keep(instance);
@@ -201,6 +206,7 @@ impl Pool {
             limiter: Limiter::new(self.memory, &self.shared),
             clock: CallClock::start(INIT_TIMEOUT),
             subject: Subject::default(),
+            wasi: WasiState::default(),
         };
         let mut store = Store::new(&self.runtime.engine, state);
         store.limiter(|state| &mut state.limiter);
@@ -208,15 +214,17 @@ impl Pool {
         store.set_hostcall_fuel(self.memory.min(MAX_HOSTCALL_BYTES));
         store.epoch_deadline_callback(|mut store| match store.data_mut().clock.on_tick() {
             TickAction::Continue => Ok(UpdateDeadline::Continue(1)),
-            TickAction::Yield => Ok(UpdateDeadline::YieldCustom(1, Box::pin(tokio::task::yield_now()))),
+            TickAction::Yield => Ok(UpdateDeadline::YieldCustom(1, Box::pin(clock::yield_now()))),
             TickAction::TimedOut => Err(DeadlineExceeded.into()),
         });
         store.set_epoch_deadline(1);
-        let failed = |e: &wasmtime::Error, store: &Store<State>| LoadError::Init(classify(e, store).detail);
+        let failed = |e: &wasmtime::Error, store: &mut Store<State>| {
+            LoadError::Init(classify(e, store.data_mut()).detail)
+        };
         let pre = &self.compiled.pre;
         let instance = match pre.instantiate_async(&mut store).await {
             Ok(instance) => instance,
-            Err(e) => return Err(failed(&e, &store)),
+            Err(e) => return Err(failed(&e, &mut store)),
         };
         let link = |e: wasmtime::Error| LoadError::Link(format!("{e:#}"));
         let compiled = &self.compiled;
@@ -227,10 +235,14 @@ impl Pool {
         let on_response = compiled.on_response.map(|at| instance.get_typed_func(&mut store, at));
         let (on_request, on_response) =
             (on_request.transpose().map_err(link)?, on_response.transpose().map_err(link)?);
-        match init.call_async(&mut store, (&self.init,)).await {
+        let result = init.call_async(&mut store, (&self.init,)).await;
+        if result.is_ok() {
+            wasi::flush(store.data_mut());
+        }
+        match result {
             Ok((Ok(()),)) => Ok(Box::new(Instance { store, on_request, on_response, calls: 0 })),
             Ok((Err(reason),)) => Err(LoadError::Refused(log_limit::truncate(&reason).to_owned())),
-            Err(e) => Err(failed(&e, &store)),
+            Err(e) => Err(failed(&e, &mut store)),
         }
     }
 }
@@ -239,9 +251,16 @@ fn no_hook() -> Failed {
     Failed { cause: Cause::Init, detail: "has no such hook".into() }
 }
 
-/// Classifies a wasmtime error into a metric cause and a log message.
-fn classify(e: &wasmtime::Error, store: &Store<State>) -> Failed {
-    let limiter = &store.data().limiter;
+/// Classifies a wasmtime error into a metric cause and a log message, which includes the call's stderr.
+fn classify(e: &wasmtime::Error, state: &mut State) -> Failed {
+    let mut failed = cause_of(e, &state.limiter);
+    if let Some(stderr) = wasi::take_stderr(state) {
+        failed.detail = log_limit::truncate(&format!("{}: {stderr}", failed.detail)).to_owned();
+    }
+    failed
+}
+
+fn cause_of(e: &wasmtime::Error, limiter: &Limiter) -> Failed {
     if e.downcast_ref::<DeadlineExceeded>().is_some() {
         return Failed { cause: Cause::Deadline, detail: "took longer than its timeout".into() };
     }

@@ -23,7 +23,7 @@ const MAX_COUNTER_NAME: usize = 64;
 pub(crate) enum Cause {
     /// The guest trapped: a panic, `unreachable` or a stack overflow.
     Trap,
-    /// The call exceeded `timeout`.
+    /// The call used more CPU time than `timeout`.
     Deadline,
     /// The instance exceeded `memory`.
     Memory,

@@ -12,6 +12,7 @@ use crate::head::{RequestHead, ResponseHead};
 use crate::limits::{MAX_CORE_INSTANCES, MAX_TABLE};
 use crate::overlay::HeaderOverlay;
 use crate::shared::Shared;
+use crate::wasi::WasiState;
 
 /// The data in the store of one instance.
 pub(crate) struct State {
@@ -19,6 +20,7 @@ pub(crate) struct State {
     pub(crate) limiter: Limiter,
     pub(crate) clock: CallClock,
     pub(crate) subject: Subject,
+    pub(crate) wasi: WasiState,
 }
 
 /// The request or response of the current call. Empty during `init`, which has no handle to read it.

@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 use std::thread;
+use std::time::Duration;
 
 #[cfg(target_os = "linux")]
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -20,6 +21,20 @@ thread_local! {
 /// Whether this thread runs slow calls.
 pub(crate) fn is_slow() -> bool {
     SLOW.get()
+}
+
+/// The CPU time that this thread has used.
+#[cfg(unix)]
+pub(crate) fn cpu_time() -> Duration {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    Duration::try_from(time).unwrap_or_default()
+}
+
+/// Wall time, on platforms without a precise per-thread CPU clock.
+#[cfg(not(unix))]
+pub(crate) fn cpu_time() -> Duration {
+    static START: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
+    START.elapsed()
 }
 
 /// Sleeps after a time slice. Blocks the whole thread, so its calls together use at most half a core.

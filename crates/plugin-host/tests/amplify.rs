@@ -2,25 +2,12 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod support;
+
 use std::sync::Arc;
 
-use piko_plugin_host::{Directory, Host, HostOptions, Outcome, PluginConfig, RequestHead};
-
-struct EmptyDirectory;
-
-impl Directory for EmptyDirectory {
-    fn endpoints(&self, _: &str, _: usize) -> Vec<String> {
-        Vec::new()
-    }
-
-    fn upstreams(&self, _: &str) -> u32 {
-        0
-    }
-
-    fn endpoint(&self, _: Option<&str>, name: &str) -> Option<String> {
-        Some(name.to_owned())
-    }
-}
+use piko_plugin_host::{Host, HostOptions, Outcome, PluginConfig, RequestHead};
+use support::EmptyDirectory;
 
 /// Peak resident memory since [`reset_peak`], in bytes.
 fn peak() -> usize {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use piko_units::file::Fingerprint;
 
+use crate::builtin::Builtin;
 use crate::version::Version;
 
 #[derive(Clone)]
@@ -27,6 +28,10 @@ impl Slot {
 
 /// The file's current fingerprint, or `None` if it does not exist. `known` saves reading an untouched file.
 pub(super) fn fingerprint(path: &Path, known: Option<&Fingerprint>) -> Option<Fingerprint> {
+    // A built-in plugin always exists and never changes.
+    if matches!(Builtin::find(path), Ok(Some(_))) {
+        return Some(Fingerprint::default());
+    }
     path.exists().then(|| known.cloned().unwrap_or_default().refresh(path))
 }
 

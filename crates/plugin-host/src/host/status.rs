@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use wildmatch::WildMatch;
 
 use super::Host;
 use super::slot::Slot;
 use crate::config::OnError;
+use crate::directory::Directory;
 
 /// A plugin as `/status/plugins` shows it.
 #[derive(Debug, Serialize)]
@@ -22,6 +24,9 @@ pub struct PluginStatus {
     size: usize,
     hooks: Vec<&'static str>,
     endpoints: Vec<String>,
+    /// The patterns in `endpoints` that match no endpoint with an upstream. A typo there leaves an endpoint unguarded.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unmatched_endpoints: Vec<String>,
     on_error: OnError,
     instances: i64,
     memory_bytes: i64,
@@ -59,6 +64,7 @@ impl Host {
                 size: compiled.map_or(0, |compiled| compiled.size),
                 hooks: names.into_iter().filter(|(has, _)| *has).map(|(_, name)| name).collect(),
                 endpoints: version.config.endpoints.clone(),
+                unmatched_endpoints: unmatched(&version.config.endpoints, &*self.directory),
                 on_error: version.config.on_error,
                 instances: shared.instances.get(),
                 memory_bytes: shared.memory.get(),
@@ -70,6 +76,20 @@ impl Host {
                 imports: compiled.map(|compiled| compiled.imports.clone()).unwrap_or_default(),
             }
         };
-        self.slots.lock().iter().map(show).collect()
+        let slots = self.slots.lock().clone();
+        slots.iter().map(show).collect()
     }
+}
+
+fn unmatched(patterns: &[String], directory: &dyn Directory) -> Vec<String> {
+    let is_matched = |pattern: &str| {
+        // `upstreams` also covers names that a wildcard listener serves.
+        if pattern == "*" || directory.upstreams(pattern) > 0 {
+            return true;
+        }
+        let Some((prefix, _)) = pattern.split_once(['*', '?']) else { return false };
+        let glob = WildMatch::new(pattern);
+        directory.endpoints(prefix, usize::MAX).iter().any(|endpoint| glob.matches(endpoint))
+    };
+    patterns.iter().filter(|pattern| !is_matched(pattern)).cloned().collect()
 }

@@ -105,6 +105,7 @@ const PARTS = {
       { title: "Plugin", text: (plugin) => plugin.name },
       { title: "Node", text: (plugin) => plugin.node },
       { title: "State", text: (plugin) => plugin.state, look: (plugin) => plugin.state === "active" ? "good" : "worst" },
+      { title: "Unmatched patterns", text: (plugin) => (plugin.unmatched_endpoints ?? []).join(", ") },
       number("Calls", (plugin) => plugin.calls),
       number("Denials", (plugin) => plugin.denials),
       number("Errors", (plugin) => Object.values(plugin.errors).reduce((sum, n) => sum + n, 0)),
