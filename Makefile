@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -51,6 +51,10 @@ test-docs:
 # Fails if anything that a release offered was removed. See tests/compat/README.md.
 test-compat:
 	python3 tests/compat target/debug/piko
+
+# Builds and runs the JavaScript and Python plugin templates. Needs npm and PyPI.
+test-templates: piko
+	tests/plugins/interpreters
 
 # Runs earlier releases, built from Git history, in one cluster with the current build. Takes minutes the first time.
 versions:

@@ -18,6 +18,7 @@ type Template = &'static [(&'static str, &'static str)];
 /// Vendors this build's SDK, so that the project needs no registry or checkout for it.
 const RUST: Template = &[
     ("Cargo.toml", include_str!("templates/rust/Cargo.toml.in")),
+    ("Cargo.lock", include_str!("templates/rust/Cargo.lock.in")),
     (".cargo/config.toml", include_str!("templates/rust/config.toml")),
     (".gitignore", include_str!("templates/rust/gitignore")),
     ("src/lib.rs", include_str!("templates/rust/lib.rs")),
@@ -39,12 +40,14 @@ const JS: Template = &[
     ("plugin.js", include_str!("templates/js/plugin.js")),
     ("build.mjs", include_str!("templates/js/build.mjs")),
     ("package.json", include_str!("templates/js/package.json.in")),
+    ("package-lock.json", include_str!("templates/js/package-lock.json.in")),
     ("README.md", include_str!("templates/js/README.md")),
     ("wit/plugin.wit", WIT),
 ];
 const PYTHON: Template = &[
     ("plugin.py", include_str!("templates/python/plugin.py")),
     ("Makefile", include_str!("templates/python/Makefile")),
+    ("requirements.txt", include_str!("templates/python/requirements.txt")),
     ("README.md", include_str!("templates/python/README.md")),
     ("wit/plugin.wit", WIT),
 ];

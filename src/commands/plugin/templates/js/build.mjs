@@ -1,10 +1,13 @@
-// Builds {{ident}}.wasm. The features disabled below require WASI, which is not available to plugins.
-import { readFile, writeFile } from 'node:fs/promises';
+// Builds {{ident}}.wasm.
+import { writeFile } from 'node:fs/promises';
 import { componentize } from '@bytecodealliance/componentize-js';
 
-const { component } = await componentize(await readFile('plugin.js', 'utf8'), {
+const { component } = await componentize({
+  sourcePath: 'plugin.js',
   witPath: 'wit',
   worldName: 'request-plugin',
-  disableFeatures: ['random', 'stdio', 'clocks', 'http', 'fetch-event'],
+  // Plugins have no network access. Keep `clocks`, `random` and `stdio` enabled: without them, time stands still,
+  // random values repeat and errors have no message.
+  disableFeatures: ['http', 'fetch-event'],
 });
 await writeFile('{{ident}}.wasm', component);
