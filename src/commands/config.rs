@@ -20,7 +20,7 @@ use crate::commands::support::process;
 pub(crate) enum Command {
     /// Validate a configuration file and report every error with its location.
     #[command(
-        after_help = "Example: piko config check --live /etc/piko/server.yaml && systemctl restart piko-server"
+        after_help = "Example: piko config check --live /etc/piko/server.yaml && systemctl start piko-server"
     )]
     Check {
         file: String,
@@ -30,7 +30,7 @@ pub(crate) enum Command {
         /// Expand ${VAR} and ${VAR:default} in the file.
         #[arg(long)]
         expand_env: bool,
-        /// Also check against this machine: files must exist, ports must be free and host names should resolve.
+        /// Also check against this machine: files must exist, plugins must load, ports must be free and host names should resolve.
         #[arg(long)]
         live: bool,
     },

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use http::HeaderMap;
-use piko_plugin_host::{Chain, Isolation, Outcome, RequestHead};
+use piko_plugin_host::{Builtin, Chain, Isolation, Outcome, RequestHead};
 use piko_telemetry::log::LogConfig;
 use serde::Deserialize;
 use serde_yaml::Value;
@@ -20,7 +20,7 @@ use crate::commands::support::process::Printer;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Cases {
-    /// Path of the component, relative to the cases file.
+    /// Path of the component, relative to the cases file, or `builtin:NAME`.
     plugin: PathBuf,
     #[serde(default)]
     config: Value,
@@ -80,7 +80,10 @@ pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
         let checked = case.head().and_then(|head| case.expect.check().map(|()| head));
         requests.push(checked.map_err(|e| invalid(&format!("cases[{at}]: {e:#}")))?);
     }
-    let plugin = path.parent().unwrap_or(Path::new("")).join(&file.plugin);
+    let plugin = match Builtin::find(&file.plugin) {
+        Ok(None) => path.parent().unwrap_or(Path::new("")).join(&file.plugin),
+        _ => file.plugin,
+    };
     let harness = Harness { file: plugin, config: file.config, live: file.live };
     // All cases share one host, so `kv` state carries over between them, as it does on a node.
     let host = harness.host(Isolation::Pooled, 1).await.map_err(|e| invalid(&e))?;

@@ -4,38 +4,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
-use piko_plugin_host::{
-    Directory, Host, HostError, HostOptions, Isolation, PluginConfig, RequestHead, default_cache,
-};
+use piko_plugin_host::{Host, HostError, HostOptions, Isolation, PluginConfig, RequestHead, default_cache};
 use piko_units::HumanDuration;
-use piko_wire::EndpointKey;
 use serde_yaml::Value;
 
-/// A fake cluster with one upstream for each of these endpoints.
-struct FakeDirectory(Vec<String>);
-
-impl Directory for FakeDirectory {
-    fn endpoints(&self, prefix: &str, limit: usize) -> Vec<String> {
-        let mut found: Vec<_> = self.0.iter().filter(|name| name.starts_with(prefix)).cloned().collect();
-        found.sort();
-        found.truncate(limit);
-        found
-    }
-
-    fn upstreams(&self, endpoint: &str) -> u32 {
-        u32::from(self.0.iter().any(|name| name == endpoint))
-    }
-
-    fn endpoint(&self, _: Option<&str>, name: &str) -> Option<String> {
-        name.parse::<EndpointKey>().ok().map(|key| key.to_string())
-    }
-}
+use crate::commands::support::static_directory::StaticDirectory;
 
 /// Arguments of `piko plugin run` and `bench`.
 #[derive(clap::Args)]
 #[group(id = "harness")]
 pub(crate) struct Args {
-    /// WebAssembly component.
+    /// WebAssembly component, or builtin:NAME.
     file: PathBuf,
     /// Configuration passed to init: YAML text, or @FILE to read it from a file.
     #[arg(long, value_name = "TEXT|@FILE")]
@@ -102,7 +81,7 @@ impl Harness {
         // Generous, so that a busy machine does not fail the plugin.
         plugin.timeout = HumanDuration::secs(1);
         let options = HostOptions {
-            directory: Arc::new(FakeDirectory(self.live.clone())),
+            directory: Arc::new(StaticDirectory(self.live.clone())),
             registry: Default::default(),
             cache: default_cache(),
         };

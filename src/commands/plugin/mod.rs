@@ -3,6 +3,7 @@
 mod bench;
 mod cases;
 mod harness;
+mod list;
 mod new;
 mod run;
 
@@ -15,14 +16,17 @@ use piko_plugin_host::{LoadError, inspect};
 
 use crate::commands::support::process::{self, Printer};
 
-/// Create, check, test and benchmark plugins.
+/// List, create, check, test and benchmark plugins.
 #[derive(Subcommand)]
 pub(crate) enum Command {
+    /// List the built-in plugins.
+    #[command(after_help = "Example: piko plugin list")]
+    List,
     New(new::Args),
     /// Check that a file implements the plugin interface, and list its imports.
     #[command(after_help = "Example: piko plugin check plugin.wasm")]
     Check {
-        /// WebAssembly component.
+        /// WebAssembly component, or builtin:NAME.
         file: PathBuf,
     },
     Test(cases::Args),
@@ -36,6 +40,7 @@ pub(crate) enum Command {
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
+        Command::List => list::run(),
         Command::New(args) => new::run(&args),
         Command::Check { file } => check(&file),
         Command::Test(args) => process::block_on(cases::run(&args.file))?,

@@ -6,5 +6,6 @@ pub(crate) mod help;
 pub(crate) mod preflight;
 pub(crate) mod process;
 pub(crate) mod secrets;
+pub(crate) mod static_directory;
 pub(crate) mod suggest;
 pub(crate) mod table;

@@ -1,4 +1,5 @@
-//! Preflight checks of a configuration against its environment: files, certificates and, optionally, ports and names.
+//! Preflight checks of a configuration against its environment: files, certificates and, optionally, ports, names
+//! and plugins.
 //!
 //! A configuration may be checked on a different machine than it is meant for, so a missing resource is only a warning
 //! unless `--live` is set.
@@ -6,12 +7,14 @@
 mod files;
 mod finding;
 mod net;
+mod plugins;
 
 use std::path::PathBuf;
 
 use piko_agent::config::{AgentConfig, ForwardConfig};
 use piko_gateway::config::Config;
 use piko_net::tls::{ClientTlsConfig, ServerTlsConfig};
+use piko_plugin_host::{Builtin, PluginConfig};
 use piko_units::BindAddr;
 
 use finding::Finding;
@@ -27,6 +30,7 @@ pub(crate) struct Preflight {
     client_tls: Vec<(String, ClientTlsConfig)>,
     /// Host names, with or without a port.
     hosts: Vec<(String, String)>,
+    plugins: Vec<(String, PluginConfig)>,
 }
 
 impl Preflight {
@@ -39,6 +43,10 @@ impl Preflight {
         if live {
             all.extend(self.ports.iter().filter_map(|(key, addr, udp)| net::free(key, addr, *udp)));
             all.extend(self.hosts.iter().filter_map(|(key, host)| net::resolves(key, host)));
+            // Skip plugins that are already reported as unreadable.
+            let is_readable = |(key, _): &&(String, _)| all.iter().all(|finding| finding.key != *key);
+            let readable: Vec<_> = self.plugins.iter().filter(is_readable).collect();
+            all.extend(plugins::load(&readable));
         }
         all
     }
@@ -72,7 +80,11 @@ impl Preflight {
         preflight.file("cluster.secret_file", cluster.secret_file.clone());
         preflight.file("proxy.error_pages.dir", config.proxy.error_pages.dir.clone());
         for (i, plugin) in config.plugins.iter().enumerate() {
-            preflight.file(format!("plugins[{i}].path"), Some(plugin.path.clone()));
+            let key = format!("plugins[{i}].path");
+            if matches!(Builtin::find(&plugin.path), Ok(None)) {
+                preflight.file(&key, Some(plugin.path.clone()));
+            }
+            preflight.plugins.push((key, plugin.clone()));
         }
         let ports = [
             ("proxy", &config.proxy.auth),
