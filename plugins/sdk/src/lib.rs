@@ -44,12 +44,25 @@ wit_bindgen::generate!({
 pub mod mock;
 
 #[cfg(not(target_arch = "wasm32"))]
-pub use mock::{Request, ResponseHead, clock, kv, log, metrics, router};
+pub use mock::{Request, clock, kv, log, metrics, router};
 #[cfg(target_arch = "wasm32")]
-pub use piko::plugin::http::{Request, ResponseHead};
+pub use piko::plugin::http::Request;
 pub use piko::plugin::types::{EditError, Response, Verdict};
 #[cfg(target_arch = "wasm32")]
 pub use piko::plugin::{clock, kv, log, metrics, router};
+
+#[cfg(not(target_arch = "wasm32"))]
+use mock as heads;
+#[cfg(target_arch = "wasm32")]
+use piko::plugin::http as heads;
+
+/// The status and headers of a service's response.
+// Implementing `on_response` requires naming this type, so the deprecation warns about a hook that is not exported.
+#[cfg_attr(
+    not(feature = "response"),
+    deprecated = "`on_response` is never called: add `features = [\"response\"]` to piko-plugin in Cargo.toml"
+)]
+pub type ResponseHead = heads::ResponseHead;
 
 /// A plugin. Each instance holds one value.
 pub trait Plugin: Sized + 'static {
@@ -62,7 +75,7 @@ pub trait Plugin: Sized + 'static {
     }
 
     /// Handles a response head. Called if the `response` feature is enabled.
-    fn on_response(&self, _response: &ResponseHead) {}
+    fn on_response(&self, _response: &heads::ResponseHead) {}
 }
 
 /// Parses `config` as JSON, the form in which YAML mappings arrive. The error names the key but not the value,
