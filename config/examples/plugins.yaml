@@ -1,7 +1,7 @@
 # Path routing and API keys on one node. Run it from the repository root, where the plugin paths resolve.
 plugins:
   - name: routes
-    path: plugins/dist/path-router.wasm
+    path: builtin:path-router
     config:
       routes:
         - path: /api
@@ -10,7 +10,7 @@ plugins:
           endpoint: my-endpoint
   # Runs after routing, because a key may be restricted to some endpoints.
   - name: keys
-    path: plugins/dist/api-key.wasm
+    path: builtin:api-key
     config:
       keys:
         - key: change-me
