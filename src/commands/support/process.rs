@@ -58,7 +58,7 @@ pub(crate) fn print(text: &[u8]) -> std::io::Result<()> {
     try_print(text).map(drop)
 }
 
-/// Like [`print`], but returns false on a broken pipe so that a long-running command can exit.
+/// Like [`print()`], but returns false on a broken pipe so that a long-running command can exit.
 pub(crate) fn try_print(text: &[u8]) -> std::io::Result<bool> {
     match std::io::stdout().write_all(text) {
         Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
@@ -66,7 +66,7 @@ pub(crate) fn try_print(text: &[u8]) -> std::io::Result<bool> {
     }
 }
 
-/// A writer that goes through [`print`].
+/// A writer that goes through [`print()`].
 pub(crate) struct Printer;
 
 impl std::io::Write for Printer {
