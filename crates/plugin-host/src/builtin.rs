@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use crate::component::LoadError;
+/// A path that starts with `builtin:` but names no built-in plugin.
+#[derive(Debug, thiserror::Error)]
+#[error("is not a built-in plugin; expected one of: {}", names())]
+pub struct UnknownBuiltin;
 
 /// A plugin embedded in the binary.
 pub struct Builtin {
@@ -57,15 +60,14 @@ impl Builtin {
     ///
     /// # Errors
     /// If the path starts with `builtin:` but no such plugin exists.
-    pub fn find(path: &Path) -> Result<Option<&'static Builtin>, LoadError> {
+    pub fn find(path: &Path) -> Result<Option<&'static Builtin>, UnknownBuiltin> {
         let Some(name) = path.to_str().and_then(|path| path.strip_prefix("builtin:")) else {
             return Ok(None);
         };
-        BUILTINS.iter().find(|builtin| builtin.name == name).map(Some).ok_or(LoadError::UnknownBuiltin)
+        BUILTINS.iter().find(|builtin| builtin.name == name).map(Some).ok_or(UnknownBuiltin)
     }
 }
 
-/// The names of all built-in plugins, for error messages.
-pub(crate) fn names() -> String {
+fn names() -> String {
     BUILTINS.iter().map(|builtin| builtin.name).collect::<Vec<_>>().join(", ")
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use sha2::{Digest as _, Sha256};
 use wasmtime::component::{Component, ComponentExportIndex, InstancePre};
 
-use crate::builtin::{self, Builtin};
+use crate::builtin::{Builtin, UnknownBuiltin};
 use crate::cache::Cache;
 use crate::engine::Runtime;
 use crate::store::State;
@@ -28,8 +28,8 @@ pub enum LoadError {
     #[error("cannot be read: {0}")]
     Read(#[from] std::io::Error),
     /// The path starts with `builtin:`, but no such plugin exists.
-    #[error("is not a built-in plugin; expected one of: {}", builtin::names())]
-    UnknownBuiltin,
+    #[error(transparent)]
+    UnknownBuiltin(#[from] UnknownBuiltin),
     /// The file exceeds the size limit. Holds its size in bytes.
     #[error("has {0} bytes, more than {MAX_FILE}")]
     TooLarge(u64),

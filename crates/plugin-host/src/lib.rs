@@ -41,7 +41,7 @@ mod tick_rate;
 mod version;
 mod wasi;
 
-pub use builtin::{BUILTINS, Builtin};
+pub use builtin::{BUILTINS, Builtin, UnknownBuiltin};
 pub use chain::{Chain, Outcome, ResponseChain};
 pub use component::{Hooks, LoadError};
 pub use config::{Isolation, OnError, PluginConfig};

@@ -22,7 +22,8 @@ use crate::log_limit;
 use crate::overlay::MAX_HOSTCALL_BYTES;
 use crate::shared::{Cause, Shared};
 use crate::store::{Limiter, State, Subject};
-use crate::wasi::{self, WasiState};
+use crate::wasi;
+use crate::wasi::state::WasiState;
 
 /// Calls after which an instance is replaced, which bounds memory leaks.
 const MAX_CALLS: u32 = 10_000;

@@ -12,7 +12,7 @@ use crate::head::{RequestHead, ResponseHead};
 use crate::limits::{MAX_CORE_INSTANCES, MAX_TABLE};
 use crate::overlay::HeaderOverlay;
 use crate::shared::Shared;
-use crate::wasi::WasiState;
+use crate::wasi::state::WasiState;
 
 /// The data in the store of one instance.
 pub(crate) struct State {

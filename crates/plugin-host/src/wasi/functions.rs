@@ -6,7 +6,8 @@ use rand::RngCore as _;
 use wasmtime::component::{ComponentType, LinkerInstance, Lower, Resource};
 use wasmtime::{StoreContextMut, format_err};
 
-use super::{Handle, Kind, output};
+use super::output;
+use super::state::{Handle, Kind};
 use crate::bindings::piko::plugin::clock::Host as _;
 use crate::store::State;
 

@@ -6,48 +6,17 @@
 
 mod functions;
 mod output;
+pub(crate) mod state;
 
 use wasmtime::component::types::ComponentItem;
-use wasmtime::component::{Component, Linker, Resource, ResourceType};
-use wasmtime::format_err;
+use wasmtime::component::{Component, Linker, ResourceType};
 
 use crate::store::State;
 pub(crate) use output::{flush, take_stderr};
+use state::Handle;
 
 /// WASI packages that a plugin may import.
 pub(crate) const PACKAGES: [&str; 6] = ["cli", "clocks", "filesystem", "io", "random", "sockets"];
-/// Maximum open handles per instance. Each takes host memory that the `memory` limit does not cover.
-const MAX_HANDLES: u32 = 1024;
-
-/// The host type of every WASI resource. Handles have no state beyond their [`Kind`].
-struct Handle;
-
-/// The representation of a handle.
-#[derive(Clone, Copy)]
-enum Kind {
-    Stdin,
-    Stdout,
-    Stderr,
-    Pollable,
-}
-
-/// The WASI state of one instance.
-#[derive(Default)]
-pub(crate) struct WasiState {
-    handles: u32,
-    stdout: Vec<u8>,
-    stderr: Vec<u8>,
-}
-
-impl WasiState {
-    fn open(&mut self, kind: Kind) -> wasmtime::Result<(Resource<Handle>,)> {
-        if self.handles == MAX_HANDLES {
-            return Err(format_err!("opened more than {MAX_HANDLES} WASI handles"));
-        }
-        self.handles += 1;
-        Ok((Resource::new_own(kind as u32),))
-    }
-}
 
 /// The `package/interface` part of an import name, if it belongs to the supported subset.
 pub(crate) fn interface(import: &str) -> Option<&str> {
@@ -69,8 +38,7 @@ pub(crate) fn link(linker: &mut Linker<State>, component: &Component) -> wasmtim
                 ComponentItem::ComponentFunc(_) => functions::define(&mut instance, interface, name)?,
                 ComponentItem::Resource(_) => {
                     instance.resource(name, ResourceType::host::<Handle>(), |mut store, _| {
-                        let wasi = &mut store.data_mut().wasi;
-                        wasi.handles = wasi.handles.saturating_sub(1);
+                        store.data_mut().wasi.close();
                         Ok(())
                     })?;
                 }
