@@ -10,6 +10,9 @@ use super::slot::Slot;
 use crate::config::OnError;
 use crate::directory::Directory;
 
+/// Maximum endpoints compared with one pattern.
+const MAX_SCANNED: usize = 100_000;
+
 /// A plugin as `/status/plugins` shows it.
 #[derive(Debug, Serialize)]
 pub struct PluginStatus {
@@ -89,7 +92,7 @@ fn unmatched(patterns: &[String], directory: &dyn Directory) -> Vec<String> {
         }
         let Some((prefix, _)) = pattern.split_once(['*', '?']) else { return false };
         let glob = WildMatch::new(pattern);
-        directory.endpoints(prefix, usize::MAX).iter().any(|endpoint| glob.matches(endpoint))
+        directory.endpoints(prefix, MAX_SCANNED).iter().any(|endpoint| glob.matches(endpoint))
     };
     patterns.iter().filter(|pattern| !is_matched(pattern)).cloned().collect()
 }
