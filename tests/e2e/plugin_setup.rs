@@ -95,3 +95,32 @@ async fn plugins_run_with_limited_address_space() {
     assert!(response.text().contains("Back soon."), "{}", response.text());
     assert!(node.program.log().contains("on-demand allocator"), "{}", node.program.log());
 }
+
+#[test]
+fn plugin_test_covers_claims_and_the_response_hook() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("cases.yaml");
+    let test = |cases: Value| {
+        std::fs::write(
+            &file,
+            json!({ "plugin": component("chaos"), "config": "x", "cases": cases }).to_string(),
+        )
+        .unwrap();
+        cli(&["plugin", "test", file.to_str().unwrap()])
+    };
+    let claims = json!({
+        "request": "GET /",
+        "headers": { "x-chaos": "claims" },
+        "claims": { "sub": "alice" },
+        "expect": { "status": 200, "body": r#"{"sub":"alice"}"# },
+    });
+    let response = |seen: &str| {
+        let expect = json!({ "status": 404, "headers": { "x-seen": seen, "server": null } });
+        json!({ "request": "GET /", "response": { "status": 404, "headers": { "server": "a" }, "expect": expect } })
+    };
+    let (code, output) = test(json!([claims, response("404")]));
+    assert_eq!(code, Some(0), "{output}");
+    let (code, output) = test(json!([response("200")]));
+    assert_eq!(code, Some(1), "{output}");
+    assert!(output.contains(r#"response header x-seen: expected "200", got "404""#), "{output}");
+}

@@ -101,12 +101,7 @@ pub(super) fn head<'a>(
     if !target.starts_with('/') {
         bail!("request {line:?}: expected a method and a path, such as 'GET /a'");
     }
-    let mut headers = http::HeaderMap::new();
-    for (name, value) in fields {
-        let invalid = || format!("header {name:?}: {value:?}");
-        let name = http::HeaderName::try_from(name.trim()).with_context(invalid)?;
-        headers.append(name, http::HeaderValue::try_from(value.trim()).with_context(invalid)?);
-    }
+    let headers = header_map(fields)?;
     let authority =
         headers.get(http::header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
     // Derive the client address as a node behind a load balancer would.
@@ -124,4 +119,16 @@ pub(super) fn head<'a>(
         endpoint: endpoint.map(Into::into),
         headers: Arc::new(headers),
     })
+}
+
+pub(super) fn header_map<'a>(
+    fields: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> anyhow::Result<http::HeaderMap> {
+    let mut headers = http::HeaderMap::new();
+    for (name, value) in fields {
+        let invalid = || format!("header {name:?}: {value:?}");
+        let name = http::HeaderName::try_from(name.trim()).with_context(invalid)?;
+        headers.append(name, http::HeaderValue::try_from(value.trim()).with_context(invalid)?);
+    }
+    Ok(headers)
 }

@@ -1,6 +1,7 @@
 //! The `piko plugin` command: tools for plugin authors that work without a node.
 
 mod bench;
+mod case;
 mod cases;
 mod harness;
 mod list;
