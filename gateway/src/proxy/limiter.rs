@@ -110,6 +110,17 @@ impl Limiter {
         Ok(permit)
     }
 
+    /// Acquires both permits if that needs no waiting.
+    pub(crate) fn try_acquire(&self, listener: &EndpointKey) -> Option<Permit> {
+        let mut permit = Permit { at: [None, None], held: AtomicBool::new(true) };
+        for (slot, limit) in [self.limit_for(listener), self.node.clone()].into_iter().enumerate() {
+            let Some(limit) = limit else { continue };
+            limit.permits.try_acquire().ok()?.forget();
+            permit.at[slot] = Some(limit);
+        }
+        Some(permit)
+    }
+
     /// The utilization of the limits that apply to a listener. Creates no state for an unknown name.
     pub(crate) fn usage(&self, listener: &EndpointKey) -> Vec<Usage> {
         let max = self.max_in_flight(listener) as usize;
@@ -269,6 +280,15 @@ mod tests {
         drop(fourth);
         drop(third);
         limits.acquire(&a).now_or_never().unwrap().unwrap();
+    }
+
+    #[test]
+    fn try_acquire_takes_both_permits_or_neither() {
+        let limits = limits(config(1, 0, 8));
+        let node = limits.try_acquire(&key("a")).unwrap();
+        assert!(limits.try_acquire(&key("one")).is_none(), "the node is full");
+        drop(node);
+        assert!(limits.try_acquire(&key("one")).is_some(), "the endpoint permit was returned");
     }
 
     #[tokio::test]

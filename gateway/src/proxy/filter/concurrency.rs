@@ -38,7 +38,12 @@ impl Filter for ConcurrencyFilter {
         _: &'a mut Session,
         ctx: &'a mut RequestContext,
     ) -> Step<'a, Flow> {
-        Step::Pending(boxed(|| self.acquire(ctx)))
+        // Fast path without a future or clock reads: a permit is usually free.
+        ctx.permit = ctx.route.as_ref().and_then(|route| self.limiter.try_acquire(&route.endpoint));
+        match ctx.permit {
+            Some(_) => Step::Ready(Ok(Flow::Continue)),
+            None => Step::Pending(boxed(|| self.acquire(ctx))),
+        }
     }
 
     fn explain(&self, report: &mut Report<'_>) {
