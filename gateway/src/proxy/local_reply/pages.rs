@@ -287,7 +287,7 @@ mod tests {
         std::fs::remove_file(typo).unwrap();
         std::fs::write(dir.path().join("error.html"), vec![b'x'; (MAX_PAGE + 1) as usize]).unwrap();
         assert!(refused(dir.path()).contains("262145 bytes"));
-        std::fs::write(dir.path().join("error.html"), [0xff, 0xfe]).unwrap();
+        std::fs::write(dir.path().join("error.html"), [0xc3, 0x28]).unwrap();
         assert!(refused(dir.path()).contains("cannot read"), "not UTF-8");
     }
 }
