@@ -165,10 +165,11 @@ async fn send_request(
 ) -> Result<(), NoResponse> {
     recorded.tap(Direction::Up).take(&body);
     let way_back = service.rewriter.apply(&mut service_request)?;
-    let (method, patience) =
+    let (method, timeout) =
         (service_request.method.clone(), service_request.response_timeout(service.timeout));
-    let asking = Box::pin(pool.send(Box::new(service_request), body.into()));
-    let responded = async { Progress::default().with(patience, asking).await.ok_or_else(connect::timed_out) };
+    let exchange = Box::pin(pool.send(Box::new(service_request), body.into()));
+    let responded =
+        async { Progress::default().with(timeout, exchange).await.ok_or_else(connect::timed_out) };
     let (response, mut carrier) = connect::timed(responded).await??;
     let (mut parts, body) = response.into_parts();
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {

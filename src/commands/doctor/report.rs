@@ -24,7 +24,8 @@ struct Check {
     state: State,
     message: String,
     #[serde(skip_serializing_if = "Option::is_none")]
-    cure: Option<String>,
+    #[serde(rename = "cure")]
+    hint: Option<String>,
 }
 
 /// All check results, in order.
@@ -38,21 +39,21 @@ impl Report {
         self.add(name, State::Good, message, None);
     }
 
-    pub(super) fn warn(&mut self, name: &str, message: String, cure: &str) {
-        self.add(name, State::Warning, message, Some(cure));
+    pub(super) fn warn(&mut self, name: &str, message: String, hint: &str) {
+        self.add(name, State::Warning, message, Some(hint));
     }
 
-    pub(super) fn problem(&mut self, name: &str, message: String, cure: &str) {
-        self.add(name, State::Problem, message, Some(cure));
+    pub(super) fn problem(&mut self, name: &str, message: String, hint: &str) {
+        self.add(name, State::Problem, message, Some(hint));
     }
 
     pub(super) fn skip(&mut self, name: &str, message: String) {
         self.add(name, State::Skipped, message, None);
     }
 
-    fn add(&mut self, name: &str, state: State, message: String, cure: Option<&str>) {
-        let cure = cure.filter(|cure| !cure.is_empty()).map(str::to_owned);
-        self.checks.push(Check { name: name.to_owned(), state, message, cure });
+    fn add(&mut self, name: &str, state: State, message: String, hint: Option<&str>) {
+        let hint = hint.filter(|hint| !hint.is_empty()).map(str::to_owned);
+        self.checks.push(Check { name: name.to_owned(), state, message, hint });
     }
 
     /// Whether no check found a problem.
@@ -63,7 +64,7 @@ impl Report {
     /// Renders one line per check, with its hint below.
     pub(super) fn render(&self) -> String {
         let mut text = String::new();
-        for Check { name, state, message, cure } in &self.checks {
+        for Check { name, state, message, hint } in &self.checks {
             let state = match state {
                 State::Good => "ok",
                 State::Warning => "WARNING",
@@ -72,8 +73,8 @@ impl Report {
             };
             // Writing to a string does not fail.
             let _ = writeln!(text, "{state:<8} {}: {}", sanitize(name), sanitize(message));
-            if let Some(cure) = cure {
-                let _ = writeln!(text, "{:<8} hint: {}", "", sanitize(cure));
+            if let Some(hint) = hint {
+                let _ = writeln!(text, "{:<8} hint: {}", "", sanitize(hint));
             }
         }
         let count = |state| self.checks.iter().filter(|check| check.state == state).count();
