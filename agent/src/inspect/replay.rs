@@ -164,32 +164,32 @@ async fn send_request(
     (mut service_request, body): (ServiceRequest, Bytes),
 ) -> Result<(), NoResponse> {
     recorded.tap(Direction::Up).take(&body);
-    let way_back = service.rewriter.apply(&mut service_request)?;
+    let response_rewrite = service.rewriter.apply(&mut service_request)?;
     let (method, timeout) =
         (service_request.method.clone(), service_request.response_timeout(service.timeout));
     let exchange = Box::pin(pool.send(Box::new(service_request), body.into()));
     let responded =
         async { Progress::default().with(timeout, exchange).await.ok_or_else(connect::timed_out) };
-    let (response, mut carrier) = connect::timed(responded).await??;
+    let (response, mut conn) = connect::timed(responded).await??;
     let (mut parts, body) = response.into_parts();
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         return Err(Failure::UnexpectedUpgrade.into());
     }
     let said = response::normalize(&method, &mut parts)?;
     if !said.reusable || response::auth_challenge(&parts).is_some() {
-        carrier.close_after();
+        conn.close_after();
     }
-    if let Some(way_back) = way_back {
-        way_back.apply(&mut parts.headers);
+    if let Some(response_rewrite) = response_rewrite {
+        response_rewrite.apply(&mut parts.headers);
     }
     recorded.response_head(parts.status, &parts.headers);
     if method == Method::HEAD || said.ends_at == Some(0) || body.is_end_stream() {
-        response::finish(carrier, pool).await;
+        response::finish(conn, pool).await;
         return Ok(());
     }
     let passed = AtomicU64::new(0);
     let body = LimitedBody::new(body, said.ends_at, Some(recorded.tap(Direction::Down)), &passed);
-    response::drain(body, carrier, pool).await.map_err(|_| Failure::Closed.into())
+    response::drain(body, conn, pool).await.map_err(|_| Failure::Closed.into())
 }
 
 #[cfg(test)]
