@@ -70,7 +70,7 @@ fn live_check_reports_every_plugin_that_a_node_would_reject() {
     let (code, output) = check(json!([{ "name": "keys", "path": "builtin:apikey" }]));
     assert_eq!(code, Some(78), "{output}");
     assert!(
-        output.contains("builtin:apikey is not a built-in plugin; expected one of: api-key,"),
+        output.contains("builtin:apikey is not a built-in plugin; expected one of: admission, api-key,"),
         "{output}"
     );
 }

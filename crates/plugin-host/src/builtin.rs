@@ -30,21 +30,33 @@ macro_rules! builtin {
 }
 
 /// All built-in plugins, sorted by name.
-pub static BUILTINS: [Builtin; 6] = [
+pub static BUILTINS: [Builtin; 11] = [
+    builtin!("admission", "Asks the backend `policy` whether an agent may listen", "{opa: true}"),
     builtin!(
         "api-key",
         "Authenticates requests by API key and sets a tenant header",
         "{keys: [{key: change-me, tenant: acme}]}"
     ),
     builtin!(
+        "body-router",
+        "Routes by a field of a JSON body",
+        "{field: model, routes: {llama: gpu, gpt-*: openai}}"
+    ),
+    builtin!(
         "canary",
         "Splits an endpoint's traffic by weight",
         "{endpoint: app, to: [{endpoint: app-v1, weight: 90}, {endpoint: app-v2, weight: 10}]}"
     ),
+    builtin!("introspect", "Verifies OAuth tokens with the backend `idp`", "{scopes: [read], cache_ttl: 1m}"),
+    builtin!(
+        "lookup",
+        "Routes to the endpoint that the backend `api` names",
+        "{key: subdomain, path: \"/customers/{key}\"}"
+    ),
     builtin!("maintenance", "Responds to every request with 503 and a page", "Back at noon."),
     builtin!(
         "path-router",
-        "Routes by host and path",
+        "Routes by host and path, and strips path prefixes",
         "{routes: [{path: /api, endpoint: api}], default: web}"
     ),
     builtin!("rate-limit", "Limits each client with a per-node token bucket", "{rate: 10, burst: 20}"),
@@ -52,6 +64,11 @@ pub static BUILTINS: [Builtin; 6] = [
         "signed-url",
         "Accepts only unexpired URLs signed with HMAC-SHA256",
         "{secrets: [at-least-sixteen-bytes]}"
+    ),
+    builtin!(
+        "webhook-signature",
+        "Verifies GitHub, Stripe, Slack or standard webhooks with the secret `signing_key`",
+        "{provider: github}"
     ),
 ];
 

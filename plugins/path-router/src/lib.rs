@@ -1,12 +1,12 @@
 //! Routing by host and path. The first matching route selects the endpoint.
 
-use piko_plugin::{Plugin, Request, Verdict, config, plugin, respond, router};
+use piko_plugin_sdk::{Config, Plugin, Protocol, Request, Response, Result, Verdict, plugin, router};
 use serde::Deserialize;
 use wildmatch::WildMatch;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Config {
+struct Settings {
     routes: Vec<RouteConfig>,
     /// The endpoint for unmatched requests. If unset, they keep their original endpoint.
     default: Option<String>,
@@ -28,6 +28,9 @@ struct RouteConfig {
     /// Skip the route while its endpoint has no upstream.
     #[serde(default)]
     only_if_live: bool,
+    /// Remove `path` from the request.
+    #[serde(default)]
+    strip_prefix: bool,
 }
 
 fn everything() -> String {
@@ -49,10 +52,13 @@ struct Route {
     path: String,
     endpoint: String,
     only_if_live: bool,
+    strip_prefix: bool,
 }
 
-impl PathRouter {
-    fn from_config(config: Config) -> Result<Self, String> {
+#[plugin]
+impl Plugin for PathRouter {
+    fn new(config: &Config) -> Result<Self> {
+        let settings: Settings = config.parse()?;
         let route = |(at, route): (usize, RouteConfig)| {
             if !route.path.starts_with('/') {
                 return Err(format!("routes[{at}].path: {:?} does not begin with /", route.path));
@@ -62,63 +68,67 @@ impl PathRouter {
                 path: route.path.trim_end_matches('/').to_owned(),
                 endpoint: route.endpoint,
                 only_if_live: route.only_if_live,
+                strip_prefix: route.strip_prefix,
             })
         };
-        let routes = config.routes.into_iter().enumerate().map(route).collect::<Result<_, _>>()?;
-        Ok(PathRouter { routes, default: config.default, strict: config.strict })
+        let routes = settings.routes.into_iter().enumerate().map(route).collect::<Result<_, _>>()?;
+        Ok(PathRouter { routes, default: settings.default, strict: settings.strict })
     }
 
-    fn find(&self, authority: &str, target: &str, live: impl Fn(&str) -> bool) -> Option<&str> {
-        let host = host(authority).to_ascii_lowercase();
+    fn on_request(&self, request: &Request) -> Result<Verdict> {
+        // Connections keep the endpoint that they name.
+        if request.protocol() != Protocol::Http {
+            return Ok(Verdict::Next);
+        }
+        let target = request.path_with_query();
+        let route = self.find(&request.host(), &target);
+        let Some(endpoint) = route.map(|route| &route.endpoint).or(self.default.as_ref()) else {
+            return Ok(if self.strict {
+                Response::text(404, "no route fits\n").into()
+            } else {
+                Verdict::Next
+            });
+        };
+        if request.set_endpoint(endpoint).is_err() {
+            return Ok(Response::text(500, format!("path-router: {endpoint:?} is no endpoint\n")).into());
+        }
+        match route {
+            Some(route) if route.strip_prefix && !route.path.is_empty() => {
+                strip(request, &target, &route.path)
+            }
+            _ => Ok(Verdict::Next),
+        }
+    }
+}
+
+impl PathRouter {
+    fn find(&self, host: &str, target: &str) -> Option<&Route> {
         let path = target.split('?').next().unwrap_or_default();
-        let fits = |route: &&Route| {
+        self.routes.iter().find(|route| {
             let rest = path.strip_prefix(&route.path);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-                && route.host.matches(&host)
-                && (!route.only_if_live || live(&route.endpoint))
-        };
-        let found = self.routes.iter().find(fits).map(|route| route.endpoint.as_str());
-        found.or(self.default.as_deref())
+                && route.host.matches(host)
+                && (!route.only_if_live || router::upstreams(&route.endpoint) > 0)
+        })
     }
 }
 
-/// Strips the port and any trailing dot. IPv6 literals stay intact.
-fn host(authority: &str) -> &str {
-    let host = match authority.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|b| b.is_ascii_digit()) => host,
-        _ => authority,
-    };
-    host.strip_suffix('.').unwrap_or(host)
-}
-
-impl Plugin for PathRouter {
-    fn new(text: &str) -> Result<Self, String> {
-        PathRouter::from_config(config(text)?)
+/// Removes `prefix`, which `target` starts with, and passes it on so that the service can build its links.
+fn strip(request: &Request, target: &str, prefix: &str) -> Result<Verdict> {
+    let rest = &target[prefix.len()..];
+    let slash = if rest.starts_with('/') { "" } else { "/" };
+    // The client chose the target, so this is its error and must not count as a plugin failure.
+    if request.set_path_with_query(&format!("{slash}{rest}")).is_err() {
+        return Ok(Response::text(400, "the request target is too long or malformed\n").into());
     }
-
-    fn on_request(&self, request: &Request) -> Verdict {
-        let target = request.path_with_query();
-        // `piko forward` names its endpoint in this reserved path. No other request may skip routing, or
-        // clients could choose their own endpoint.
-        if request.method() == "GET" && target.starts_with("/_piko/v1/tcp/") {
-            return Verdict::Next;
-        }
-        let live = |endpoint: &str| router::upstreams(endpoint) > 0;
-        match self.find(&request.authority(), &target, live) {
-            Some(endpoint) => match request.set_endpoint(endpoint) {
-                Ok(()) => Verdict::Next,
-                Err(_) => respond(500, format!("path-router: {endpoint:?} is no endpoint\n")),
-            },
-            None if self.strict => respond(404, "no route fits\n"),
-            None => Verdict::Next,
-        }
-    }
+    request.set_header("x-forwarded-prefix", prefix)?;
+    Ok(Verdict::Next)
 }
-
-plugin!(PathRouter);
 
 #[cfg(test)]
 mod tests {
+    use piko_plugin_sdk::{json, mock};
+
     use super::*;
 
     #[test]
@@ -127,7 +137,15 @@ mod tests {
             {"host":"*.Example.com","path":"/api","endpoint":"api"},
             {"path":"/new/","endpoint":"new","only_if_live":true},
             {"host":"admin.test","endpoint":"admin"}]}"#;
-        let plugin = PathRouter::from_config(config(text).expect("parses")).expect("fits");
+        let plugin: PathRouter = mock::load(text).unwrap();
+        let route = |authority, target| {
+            let request = Request::get(target).with_authority(authority);
+            plugin.on_request(&request).unwrap();
+            assert_eq!(request.path_with_query(), target);
+            request.endpoint().unwrap()
+        };
+        assert_eq!(route("other", "/new/x"), "web", "not live");
+        mock::upstreams("new", 1);
         for (authority, target, want) in [
             ("a.example.com", "/api", "api"),
             ("A.EXAMPLE.com:8000", "/api/x?y=/z", "api"),
@@ -139,28 +157,38 @@ mod tests {
             ("admin.test.:80", "/", "admin"),
             ("[::1]:80", "/", "web"),
         ] {
-            assert_eq!(plugin.find(authority, target, |_| true), Some(want), "{authority}{target}");
+            assert_eq!(route(authority, target), want, "{authority}{target}");
         }
-        assert_eq!(plugin.find("other", "/new/x", |_| false), Some("web"), "not live");
+    }
+
+    #[test]
+    fn strips_the_prefix_and_keeps_the_query() {
+        let config = json!({"routes": [{"path": "/api/", "endpoint": "api", "strip_prefix": true}]});
+        let plugin: PathRouter = mock::load(config).unwrap();
+        for (target, want) in
+            [("/api", "/"), ("/api/", "/"), ("/api?a", "/?a"), ("/api/api/%2F?a", "/api/%2F?a")]
+        {
+            let request = Request::get(target).with_header("x-forwarded-prefix", "/forged");
+            assert_eq!(plugin.on_request(&request).unwrap(), Verdict::Next);
+            assert_eq!(request.path_with_query(), want);
+            assert_eq!(request.header_all("x-forwarded-prefix"), ["/api"]);
+        }
+        let long = Request::get(&format!("/api/{}", "x".repeat(9000)));
+        assert_eq!(plugin.on_request(&long).unwrap().status(), Some(400));
     }
 
     #[test]
     fn only_tcp_connections_keep_the_endpoint_they_name() {
-        let plugin = PathRouter::new(r#"{"routes":[],"strict":true}"#).expect("fine");
-        let passes = |method, target| {
-            let request = Request::new(method, target).with_endpoint("internal");
-            matches!(plugin.on_request(&request), Verdict::Next)
-        };
-        assert!(passes("GET", "/_piko/v1/tcp/db"));
-        assert!(!passes("POST", "/_piko/v1/tcp/db") && !passes("GET", "/_piko/../secret"));
+        let plugin: PathRouter = mock::load(json!({"routes": [], "strict": true})).unwrap();
+        let status = |request: Request| plugin.on_request(&request).unwrap().status();
+        assert_eq!(status(Request::tcp("db")), None);
+        assert_eq!(status(Request::post("/_piko/v1/tcp/db")), Some(404));
+        assert_eq!(status(Request::get("/_piko/../secret")), Some(404));
     }
 
     #[test]
     fn a_path_without_slash_is_refused() {
-        let parsed = config(r#"{"routes":[{"path":"api","endpoint":"a"}]}"#).expect("parses");
-        assert_eq!(
-            PathRouter::from_config(parsed).err().as_deref(),
-            Some("routes[0].path: \"api\" does not begin with /")
-        );
+        let error = mock::load::<PathRouter>(json!({"routes": [{"path": "api", "endpoint": "a"}]})).err();
+        assert_eq!(error.unwrap().to_string(), "routes[0].path: \"api\" does not begin with /");
     }
 }

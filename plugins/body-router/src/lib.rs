@@ -1,0 +1,129 @@
+//! Routing by a field of a JSON request body.
+
+use std::collections::BTreeMap;
+
+use piko_plugin_sdk::{Config, Plugin, Protocol, Request, Response, Result, Verdict, plugin};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+/// Media types that are never JSON and often large or streamed, so they are not buffered.
+const UNBUFFERED: [&str; 3] = ["multipart/", "application/grpc", "application/octet-stream"];
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BodyRouter {
+    /// Member names, separated by dots.
+    field: String,
+    /// Endpoints by value. A key that ends in `*` is a prefix.
+    routes: BTreeMap<String, String>,
+    default: Option<String>,
+    #[serde(default)]
+    strict: bool,
+}
+
+#[plugin]
+impl Plugin for BodyRouter {
+    fn new(config: &Config) -> Result<Self> {
+        let router: BodyRouter = config.parse()?;
+        if router.field.split('.').any(str::is_empty) {
+            return Err("field: expected member names separated by dots, such as model or user.plan".into());
+        }
+        Ok(router)
+    }
+
+    fn on_request(&self, request: &Request) -> Result<Verdict> {
+        if request.protocol() != Protocol::Http {
+            return Ok(Verdict::Next);
+        }
+        let media_type = request.header("content-type").unwrap_or_default().to_ascii_lowercase();
+        if matches!(request.method().as_str(), "GET" | "HEAD")
+            || UNBUFFERED.iter().any(|prefix| media_type.starts_with(prefix))
+        {
+            return self.route(request, None);
+        }
+        Ok(Verdict::ReadBody)
+    }
+
+    fn on_request_body(&self, request: &Request, body: &[u8]) -> Result<Verdict> {
+        self.route(request, self.value(body).as_deref())
+    }
+}
+
+impl BodyRouter {
+    /// Extracts the field. Other members are skipped without being decoded.
+    fn value(&self, body: &[u8]) -> Option<String> {
+        let mut json = std::str::from_utf8(body).ok()?;
+        for name in self.field.split('.') {
+            json = serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok()?.get(name)?.get();
+        }
+        match json.bytes().next()? {
+            b'"' => serde_json::from_str(json).ok(),
+            b'{' | b'[' | b'n' => None,
+            _ => Some(json.to_owned()),
+        }
+    }
+
+    /// The exact match, or else the longest prefix.
+    fn find(&self, value: &str) -> Option<&String> {
+        let matches = |key: &str| key.strip_suffix('*').is_some_and(|prefix| value.starts_with(prefix));
+        self.routes.get(value).or_else(|| {
+            let longest = self.routes.iter().filter(|(key, _)| matches(key)).max_by_key(|(key, _)| key.len());
+            longest.map(|(_, endpoint)| endpoint)
+        })
+    }
+
+    fn route(&self, request: &Request, value: Option<&str>) -> Result<Verdict> {
+        match value.and_then(|value| self.find(value)).or(self.default.as_ref()) {
+            Some(endpoint) => request.set_endpoint(endpoint)?,
+            None if self.strict => {
+                return Ok(
+                    Response::text(404, format!("no route matches the body's {}\n", self.field)).into()
+                );
+            }
+            None => {}
+        }
+        Ok(Verdict::Next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use piko_plugin_sdk::{json, mock};
+
+    use super::*;
+
+    #[test]
+    fn routes_by_exact_value_then_longest_prefix() {
+        let routes = json!({"gpt-4": "exact", "gpt-*": "long", "g*": "short", "7": "number"});
+        let config = json!({"field": "a.model", "routes": routes, "default": "other"});
+        let plugin: BodyRouter = mock::load(config).unwrap();
+        for (body, expected) in [
+            (r#"{"x": [{"model": "g"}], "a": {"model": "gpt-\u0034"}}"#, "exact"),
+            (r#"{"a": {"model": "gpt-5"}}"#, "long"),
+            (r#"{"a": {"model": "gemma"}}"#, "short"),
+            (r#"{"a": {"model": 7 }}"#, "number"),
+            (r#"{"a": {"model": ["gpt-4"]}}"#, "other"),
+            (r#"{"a": {"model": "gpt-4"}"#, "other"),
+            ("", "other"),
+        ] {
+            let request = Request::post("/").with_endpoint("named");
+            assert_eq!(plugin.on_request(&request).unwrap(), Verdict::ReadBody);
+            assert_eq!(plugin.on_request_body(&request, body.as_bytes()).unwrap(), Verdict::Next);
+            assert_eq!(request.endpoint().unwrap(), expected, "{body}");
+        }
+    }
+
+    #[test]
+    fn uploads_and_connections_are_not_buffered() {
+        let plugin: BodyRouter = mock::load(json!({"field": "a", "routes": {}, "strict": true})).unwrap();
+        let upload = Request::post("/").with_header("content-type", "Multipart/form-data; boundary=x");
+        assert_eq!(plugin.on_request(&upload).unwrap().status(), Some(404));
+        assert_eq!(plugin.on_request(&Request::get("/")).unwrap().status(), Some(404));
+        assert_eq!(plugin.on_request(&Request::tcp("db")).unwrap(), Verdict::Next);
+    }
+
+    #[test]
+    fn rejects_an_empty_field() {
+        assert!(mock::load::<BodyRouter>(json!({"field": "a.", "routes": {}})).is_err());
+    }
+}

@@ -1,0 +1,86 @@
+use piko_plugin_sdk::{Value, json, mock};
+
+use super::*;
+
+fn load(config: Value, response: Value) -> Introspect {
+    mock::reset();
+    mock::set_time(1000);
+    mock::secret("client_secret", "s:s");
+    mock::backend("idp", move |_| Ok(Response::json(200, &response)));
+    mock::load(config).unwrap()
+}
+
+fn request() -> Request<'static> {
+    Request::get("/").with_header("authorization", "Bearer a+b")
+}
+
+fn status(plugin: &Introspect) -> Option<u16> {
+    plugin.on_request(&request()).unwrap().status()
+}
+
+#[test]
+fn replaces_identity_headers_that_the_client_sent() {
+    let plugin =
+        load(json!({"client_id": "id", "forward_token": false}), json!({"active": true, "sub": "ada"}));
+    let request = request().with_header("x-auth-subject", "root").with_header("x-auth-scope", "admin");
+    assert_eq!(plugin.on_request(&request).unwrap(), Verdict::Next);
+    assert_eq!(request.headers(), [("x-auth-subject".into(), "ada".into())]);
+    let sent = &mock::fetches("idp")[0];
+    assert_eq!(sent.body, b"token=a%2Bb&token_type_hint=access_token");
+    assert_eq!(
+        sent.header("authorization").unwrap(),
+        format!("Basic {}", BASE64_STANDARD.encode("id:s%3As"))
+    );
+    assert!(sent.coalesce);
+}
+
+#[test]
+fn caches_until_the_ttl_but_never_past_exp() {
+    let plugin = load(json!({}), json!({"active": true, "exp": 1070}));
+    for (seconds, expected, fetches) in [(0, None, 1), (59, None, 1), (1, None, 2), (10, Some(401), 3)] {
+        mock::advance(Duration::from_secs(seconds));
+        assert_eq!((status(&plugin), mock::fetches("idp").len()), (expected, fetches));
+    }
+}
+
+#[test]
+fn rejects_invalid_tokens_and_caches_that() {
+    for response in [
+        json!({"active": false}),
+        json!({"active": true, "aud": "api", "exp": 1000}),
+        json!({"active": true, "aud": "api", "exp": "never"}),
+        json!({"active": true, "aud": "api", "nbf": 1001}),
+        json!({"active": true, "aud": "api", "token_use": "refresh_token"}),
+        json!({"active": true, "aud": ["other"]}),
+        json!({"active": true}),
+    ] {
+        let plugin = load(json!({"audience": "api"}), response.clone());
+        assert_eq!([status(&plugin), status(&plugin)], [Some(401); 2], "{response}");
+        assert_eq!(mock::fetches("idp").len(), 1);
+    }
+}
+
+#[test]
+fn requires_a_token_with_every_scope() {
+    let token = json!({"active": true, "scope": "read writer", "aud": ["x", "api"]});
+    let plugin = load(json!({"scopes": ["read"], "audience": "api"}), token.clone());
+    assert_eq!(status(&plugin), None);
+    assert_eq!(plugin.on_request(&Request::get("/")).unwrap().status(), Some(401));
+    assert_eq!(status(&load(json!({"scopes": ["read", "write"]}), token)), Some(403));
+}
+
+#[test]
+fn provider_errors_fail_the_call_and_are_not_cached() {
+    let plugin = load(json!({}), json!({"active": "true"}));
+    assert!(plugin.on_request(&request()).is_err());
+    mock::backend("idp", |_| Ok(Response::json(500, &json!({"active": true}))));
+    assert!(plugin.on_request(&request()).is_err());
+    mock::backend("idp", |_| Ok(Response::json(200, &json!({"active": true}))));
+    assert_eq!(status(&plugin), None);
+}
+
+#[test]
+fn a_client_id_needs_a_secret() {
+    let error = mock::load::<Introspect>(json!({"client_id": "id"})).err().unwrap();
+    assert_eq!(error.to_string(), "secrets.client_secret: is required");
+}

@@ -1,0 +1,202 @@
+//! Routing to the endpoint that an API names for a request.
+
+use std::time::Duration;
+
+use piko_plugin_sdk::{
+    Config, Plugin, Protocol, Request, Response, Result, Value, Verdict, cache, config, fetch, metrics,
+    plugin, secrets,
+};
+use serde::Deserialize;
+
+/// Longer keys are unknown without asking the API. Host names have at most 253 bytes.
+const MAX_KEY: usize = 256;
+
+/// The part of a request to look up.
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Key {
+    Host,
+    Subdomain,
+    PathSegment,
+    Header(String),
+    Query(String),
+    Claim(String),
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct Settings {
+    key: Key,
+    path: String,
+    field: String,
+    default: Option<String>,
+    #[serde(deserialize_with = "config::duration")]
+    cache_ttl: Duration,
+    #[serde(deserialize_with = "config::duration")]
+    negative_ttl: Duration,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            key: Key::Host,
+            path: "?key={key}".into(),
+            field: "endpoint".into(),
+            default: None,
+            cache_ttl: Duration::from_secs(60),
+            negative_ttl: Duration::from_secs(10),
+        }
+    }
+}
+
+struct Lookup {
+    settings: Settings,
+    token: Option<String>,
+}
+
+#[plugin]
+impl Plugin for Lookup {
+    fn new(config: &Config) -> Result<Self> {
+        let settings: Settings = config.parse()?;
+        if !settings.path.starts_with(['/', '?']) || !settings.path.contains("{key}") {
+            return Err("path: must start with / or ? and contain {key}, such as /customers/{key}".into());
+        }
+        Ok(Lookup { settings, token: secrets::optional("token")? })
+    }
+
+    fn on_request(&self, request: &Request) -> Result<Verdict> {
+        if request.protocol() != Protocol::Http {
+            return Ok(Verdict::Next);
+        }
+        // Percent-encoding leaves dots as they are, and these would be dot segments in the API's path.
+        let is_usable = |key: &String| key.len() <= MAX_KEY && !matches!(key.as_str(), "" | "." | "..");
+        let found = match self.key(request).filter(is_usable) {
+            Some(key) => self.resolve(&key)?,
+            None => None,
+        };
+        let Some(endpoint) = found.as_ref().or(self.settings.default.as_ref()) else {
+            return Ok(Response::text(404, "no endpoint is registered for this request\n").into());
+        };
+        request.set_endpoint(endpoint)?;
+        Ok(Verdict::Next)
+    }
+}
+
+impl Lookup {
+    fn key(&self, request: &Request) -> Option<String> {
+        match &self.settings.key {
+            Key::Host => Some(request.host()),
+            Key::Subdomain => Some(request.host().split_once('.')?.0.to_owned()),
+            Key::PathSegment => Some(request.path().split('/').nth(1)?.to_owned()),
+            Key::Header(name) => request.header(name),
+            Key::Query(name) => request.query(name),
+            Key::Claim(name) => match member(&request.claims().ok()??, name) {
+                Value::String(text) => Some(text.clone()),
+                Value::Number(number) => Some(number.to_string()),
+                _ => None,
+            },
+        }
+    }
+
+    /// Returns None if the API does not know the key. That is cached as an empty value.
+    fn resolve(&self, key: &str) -> Result<Option<String>> {
+        if let Some(cached) = cache::get_text(key) {
+            metrics::add("cache_hits", 1);
+            return Ok((!cached.is_empty()).then_some(cached));
+        }
+        metrics::add("cache_misses", 1);
+        let settings = &self.settings;
+        let path = settings.path.replace("{key}", &fetch::encode(key));
+        let mut request = fetch::get("api", &path).header("accept", "application/json");
+        if let Some(token) = &self.token {
+            request = request.bearer(token);
+        }
+        let response = request.coalesce().send()?;
+        if response.status == 404 {
+            cache::set(key, "", settings.negative_ttl);
+            return Ok(None);
+        }
+        let body = response.error_for_status()?.body_json()?;
+        let endpoint = member(&body, &settings.field).as_str().filter(|endpoint| !endpoint.is_empty());
+        let endpoint =
+            endpoint.ok_or_else(|| format!("backend api: the response has no `{}`", settings.field))?;
+        cache::set(key, endpoint, settings.cache_ttl);
+        Ok(Some(endpoint.to_owned()))
+    }
+}
+
+/// The member with this name, or else at this dotted path. Claim names are often URLs, which contain dots.
+fn member<'a>(object: &'a Value, name: &str) -> &'a Value {
+    object.get(name).unwrap_or_else(|| name.split('.').fold(object, |value, name| &value[name]))
+}
+
+#[cfg(test)]
+mod tests {
+    use piko_plugin_sdk::{json, mock};
+
+    use super::*;
+
+    fn load(config: Value) -> Lookup {
+        mock::reset();
+        mock::backend("api", |request| {
+            let known = request.path.contains("acme");
+            Ok(if known { Response::json(200, &json!({"endpoint": "shop"})) } else { Response::new(404) })
+        });
+        mock::load(config).unwrap()
+    }
+
+    #[test]
+    fn looks_up_each_kind_of_key() {
+        for (key, path) in [
+            (json!("host"), "/acme.example.com"),
+            (json!("subdomain"), "/acme"),
+            (json!("path_segment"), "/acme1"),
+            (json!({"header": "x-customer"}), "/..%2Facme%3F"),
+            (json!({"query": "c"}), "/acme2"),
+            (json!({"claim": "org.id"}), "/acme3"),
+        ] {
+            let request = Request::get("/acme1/x?c=acme2")
+                .with_authority("ACME.example.com:80")
+                .with_header("x-customer", "../acme?")
+                .with_claims(&json!({"org": {"id": "acme3"}}));
+            assert_eq!(
+                load(json!({"key": key, "path": "/{key}"})).on_request(&request).unwrap(),
+                Verdict::Next
+            );
+            assert_eq!(request.endpoint().unwrap(), "shop");
+            let sent = &mock::fetches("api")[0];
+            assert_eq!((sent.path.as_str(), sent.coalesce), (path, true));
+        }
+    }
+
+    #[test]
+    fn caches_known_and_unknown_keys() {
+        let plugin = load(json!({}));
+        for (seconds, fetches) in [(0, 2), (9, 2), (1, 3), (50, 5)] {
+            mock::advance(Duration::from_secs(seconds));
+            let status = |host| plugin.on_request(&Request::get("/").with_authority(host)).unwrap().status();
+            assert_eq!([status("acme"), status("other")], [None, Some(404)]);
+            assert_eq!(mock::fetches("api").len(), fetches);
+        }
+    }
+
+    #[test]
+    fn unusable_keys_get_the_default_without_a_fetch() {
+        let plugin = load(json!({"key": {"header": "k"}, "default": "signup"}));
+        for key in ["", "..", &"acme".repeat(65)] {
+            let request = Request::get("/").with_header("k", key).with_endpoint("internal");
+            plugin.on_request(&request).unwrap();
+            assert_eq!(request.endpoint().unwrap(), "signup");
+        }
+        assert!(mock::fetches("api").is_empty());
+    }
+
+    #[test]
+    fn api_errors_fail_the_call_and_are_not_cached() {
+        let plugin = load(json!({"default": "signup"}));
+        for status in [500, 200, 200] {
+            mock::backend("api", move |_| Ok(Response::json(status, &json!({}))));
+            assert!(plugin.on_request(&Request::get("/")).is_err());
+        }
+    }
+}

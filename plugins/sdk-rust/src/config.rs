@@ -1,0 +1,63 @@
+//! The plugin's `config`.
+
+use std::time::Duration;
+
+use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error as _};
+use serde_json::Value;
+
+use crate::Result;
+
+/// The plugin's `config` key. Tests create one with `Config::from(json!({...}))` or `Config::default()`.
+#[derive(Default)]
+pub struct Config(String);
+
+impl Config {
+    /// The text as written, a YAML mapping as JSON, or an empty string if unset.
+    pub fn text(&self) -> &str {
+        &self.0
+    }
+
+    /// Parses a YAML mapping; an unset `config` is an empty one. The error names the key but not the value, which
+    /// may be a secret.
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<T> {
+        let json: Value = serde_json::from_str(if self.0.is_empty() { "{}" } else { &self.0 })?;
+        serde_path_to_error::deserialize(json).map_err(|error| {
+            let (key, reason) = (error.path().to_string(), error.inner().to_string());
+            let reason = match reason.rsplit_once(", expected ") {
+                Some((given, wanted)) if !given.starts_with("unknown field") => format!("expected {wanted}"),
+                _ => reason,
+            };
+            if key == "." { reason } else { format!("{key}: {reason}") }.into()
+        })
+    }
+}
+
+impl From<String> for Config {
+    fn from(text: String) -> Self {
+        Config(text)
+    }
+}
+
+impl From<&str> for Config {
+    fn from(text: &str) -> Self {
+        Config(text.to_owned())
+    }
+}
+
+impl From<Value> for Config {
+    fn from(mapping: Value) -> Self {
+        Config(mapping.to_string())
+    }
+}
+
+/// Deserializes a duration such as `500ms`, `30s`, `5m`, `1h` or `7d`. Use it as
+/// `#[serde(deserialize_with = "config::duration")]`.
+pub fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    const UNITS: [(&str, u64); 5] =
+        [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+    let text = String::deserialize(deserializer).unwrap_or_default();
+    let millis =
+        |&(unit, scale): &(&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(scale);
+    let millis = UNITS.iter().find_map(millis);
+    millis.map(Duration::from_millis).ok_or_else(|| D::Error::custom("expected a duration such as 30s or 5m"))
+}

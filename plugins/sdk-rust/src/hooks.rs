@@ -1,0 +1,86 @@
+//! The trait that a plugin implements.
+
+use crate::{
+    Admission, Completion, Config, Hooks, Listener, Request, ResponseHead, ResponseVerdict, Result, Verdict,
+};
+
+/// A plugin. The node calls only the hooks that the [`#[plugin]`](crate::plugin) block defines.
+///
+/// Each instance holds one value, and the hooks of one request may run in different instances. Pass values between
+/// hooks with [`Request::set_state`]. If a hook returns an error or panics, its edits are discarded and the
+/// plugin's `on_error` applies.
+#[allow(unused_variables)]
+pub trait Plugin: Sized + 'static {
+    /// The implemented hooks. If the compiler reports this as missing, add `#[plugin]` to the impl block.
+    const HOOKS: Hooks;
+
+    /// Creates the plugin in a new instance. It may read secrets and files, but not use `fetch` or `kv`. An error
+    /// rejects the plugin and is shown to the operator.
+    fn new(config: &Config) -> Result<Self>;
+
+    /// Handles each request before an upstream is chosen, and each TCP connection unless the plugin has
+    /// [`on_connect`](Self::on_connect).
+    fn on_request(&self, request: &Request) -> Result<Verdict> {
+        Ok(Verdict::Next)
+    }
+
+    /// Handles the whole request body after [`Verdict::ReadBody`], or always if there is no `on_request`.
+    fn on_request_body(&self, request: &Request, body: &[u8]) -> Result<Verdict> {
+        Ok(Verdict::Next)
+    }
+
+    /// Handles the head of a service's response. Not called for responses that the node or a plugin generated.
+    fn on_response(&self, request: &Request, response: &ResponseHead) -> Result<ResponseVerdict> {
+        Ok(ResponseVerdict::Next)
+    }
+
+    /// Handles the whole response body after [`ResponseVerdict::ReadBody`], or always if there is no `on_response`.
+    fn on_response_body(
+        &self,
+        request: &Request,
+        response: &ResponseHead,
+        body: &[u8],
+    ) -> Result<ResponseVerdict> {
+        Ok(ResponseVerdict::Next)
+    }
+
+    /// Observes the response body after [`ResponseVerdict::ObserveBody`], or always if there is no `on_response`.
+    /// It never delays the stream.
+    fn on_response_chunk(&self, request: &Request, chunk: &[u8], end: bool) -> Result<()> {
+        Ok(())
+    }
+
+    /// Runs once for every request or connection that the plugin saw, however it ended.
+    fn on_complete(&self, request: &Request, completion: &Completion) -> Result<()> {
+        Ok(())
+    }
+
+    /// Decides whether an agent may register a listener.
+    fn on_listen(&self, listener: &Listener) -> Result<Admission> {
+        Ok(Admission::Allow)
+    }
+
+    /// Admits, and may reroute, a TCP connection.
+    fn on_connect(&self, connection: &Request) -> Result<Admission> {
+        Ok(Admission::Allow)
+    }
+
+    /// Runs after the plugin loads and then every `tick`, once per node.
+    fn on_tick(&self) -> Result<()> {
+        Ok(())
+    }
+}
+
+impl Listener {
+    /// Parses the verified claims of the agent's token. None without a token.
+    pub fn parse_claims<T: serde::de::DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
+        self.claims.as_deref().map(serde_json::from_str).transpose()
+    }
+}
+
+impl Admission {
+    /// Refuses, with a reason that the agent or client is shown.
+    pub fn deny(reason: impl Into<String>) -> Self {
+        Admission::Deny(reason.into())
+    }
+}

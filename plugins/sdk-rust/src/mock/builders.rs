@@ -1,0 +1,159 @@
+//! Constructors and inspectors that exist only in tests.
+
+use serde_json::Value;
+
+use super::http::RequestData;
+use crate::response::find_header;
+use crate::{Certificate, Listener, Protocol, Request, ResponseHead};
+
+impl Request<'static> {
+    /// A mock request from 127.0.0.1 to `http://localhost`.
+    pub fn new(method: &str, target: &str) -> Self {
+        // Leaked, because in a node the request is borrowed from the host.
+        Request(Box::leak(Box::default())).with(|request| {
+            request.method = method.into();
+            request.path_with_query = target.into();
+            request.authority = "localhost".into();
+            request.scheme = "http".into();
+            request.client_ip = "127.0.0.1".into();
+        })
+    }
+
+    /// A mock GET request.
+    pub fn get(target: &str) -> Self {
+        Request::new("GET", target)
+    }
+
+    /// A mock POST request. Pass its body to `on_request_body`.
+    pub fn post(target: &str) -> Self {
+        Request::new("POST", target)
+    }
+
+    /// A mock TCP connection.
+    pub fn tcp(endpoint: &str) -> Self {
+        let request = Request::get(&format!("/_piko/v1/tcp/{endpoint}"));
+        request.with_endpoint(endpoint).with(|request| request.is_tcp = true)
+    }
+
+    fn with(self, edit: impl FnOnce(&mut RequestData)) -> Self {
+        edit(&mut self.0.0.borrow_mut());
+        self
+    }
+
+    /// Appends a header.
+    pub fn with_header(self, name: &str, value: impl AsRef<[u8]>) -> Self {
+        self.with(|request| request.headers.push((name.to_ascii_lowercase(), value.as_ref().to_vec())))
+    }
+
+    /// Sets the authority.
+    pub fn with_authority(self, authority: &str) -> Self {
+        self.with(|request| request.authority = authority.into())
+    }
+
+    /// Sets the client's address.
+    pub fn with_client_ip(self, ip: &str) -> Self {
+        self.with(|request| request.client_ip = ip.into())
+    }
+
+    /// Sets the endpoint that the client named.
+    pub fn with_endpoint(self, endpoint: &str) -> Self {
+        self.with(|request| request.endpoint = Some(endpoint.into()))
+    }
+
+    /// Sets the tenant.
+    pub fn with_tenant(self, tenant: &str) -> Self {
+        self.with(|request| request.tenant = Some(tenant.into()))
+    }
+
+    /// Sets the claims of a verified token.
+    pub fn with_claims(self, claims: &Value) -> Self {
+        self.with(|request| request.claims = Some(claims.to_string()))
+    }
+
+    /// Makes this an HTTPS request with a server name.
+    pub fn with_tls(self, sni: &str) -> Self {
+        self.with(|request| (request.scheme, request.sni) = ("https".into(), Some(sni.into())))
+    }
+
+    /// Sets a verified client certificate.
+    pub fn with_client_certificate(self, certificate: Certificate) -> Self {
+        self.with(|request| request.client_certificate = Some(certificate))
+    }
+
+    /// The first value that the plugin set for a header of the response.
+    pub fn response_header(&self, name: &str) -> Option<String> {
+        find_header(&self.0.0.borrow().response_headers, name)
+    }
+
+    /// The fallbacks that the plugin set.
+    pub fn fallbacks(&self) -> Vec<String> {
+        self.0.0.borrow().fallbacks.clone()
+    }
+
+    /// An access log field that the plugin set.
+    pub fn log_field(&self, key: &str) -> Option<String> {
+        self.0.0.borrow().log_fields.get(key).cloned()
+    }
+
+    /// The body that the plugin set.
+    pub fn replaced_body(&self) -> Option<Vec<u8>> {
+        self.0.0.borrow().body.clone()
+    }
+}
+
+impl ResponseHead<'static> {
+    /// A mock response.
+    pub fn new(status: u16) -> Self {
+        let head = ResponseHead(Box::leak(Box::default()));
+        head.0.0.borrow_mut().status = status;
+        head
+    }
+
+    /// Appends a header.
+    pub fn with_header(self, name: &str, value: impl AsRef<[u8]>) -> Self {
+        self.0.0.borrow_mut().headers.push((name.to_ascii_lowercase(), value.as_ref().to_vec()));
+        self
+    }
+
+    /// Sets the endpoint that responded.
+    pub fn with_endpoint(self, endpoint: &str) -> Self {
+        self.0.0.borrow_mut().endpoint = endpoint.into();
+        self
+    }
+
+    /// The body that the plugin set.
+    pub fn replaced_body(&self) -> Option<Vec<u8>> {
+        self.0.0.borrow().body.clone()
+    }
+}
+
+impl Listener {
+    /// A mock HTTP listener of an agent at 127.0.0.1 without a token.
+    pub fn new(endpoint: &str) -> Self {
+        Listener {
+            endpoint: endpoint.into(),
+            protocol: Protocol::Http,
+            tenant: None,
+            agent_id: "agent".into(),
+            agent_ip: "127.0.0.1".into(),
+            claims: None,
+            hosts: Vec::new(),
+            port: None,
+        }
+    }
+}
+
+impl Certificate {
+    /// A mock certificate with only a subject.
+    pub fn new(subject: &str) -> Self {
+        Certificate {
+            subject: subject.into(),
+            issuer: String::new(),
+            dns_names: Vec::new(),
+            emails: Vec::new(),
+            uris: Vec::new(),
+            fingerprint: String::new(),
+            der: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! The request or TCP connection that hooks read and edit.
+
+use serde::de::DeserializeOwned;
+
+use crate::error::edit;
+use crate::response::text;
+use crate::{Certificate, EditError, Protocol, sys};
+
+/// A request or TCP connection, including edits by earlier plugins and by this call. After it has been forwarded,
+/// only [`set_state`](Self::set_state) and [`set_log_field`](Self::set_log_field) succeed.
+///
+/// Header names are case-insensitive. Methods that return header values as strings replace invalid UTF-8.
+pub struct Request<'a>(pub(crate) &'a sys::http::Request);
+
+impl Request<'_> {
+    /// The method, such as `GET`.
+    pub fn method(&self) -> String {
+        self.0.method()
+    }
+
+    /// Changes the method. HEAD and CONNECT cannot be set or replaced.
+    pub fn set_method(&self, method: &str) -> Result<(), EditError> {
+        edit("set_method", method, self.0.set_method(method))
+    }
+
+    /// The target, such as `/a/b?c=d`, neither decoded nor normalized.
+    pub fn path_with_query(&self) -> String {
+        self.0.path_with_query()
+    }
+
+    /// The target without its query, neither decoded nor normalized.
+    pub fn path(&self) -> String {
+        let mut target = self.path_with_query();
+        target.truncate(target.find('?').unwrap_or(target.len()));
+        target
+    }
+
+    /// The first value of a query parameter, decoded.
+    pub fn query(&self, name: &str) -> Option<String> {
+        let target = self.path_with_query();
+        let mut pairs = form_urlencoded::parse(target.split_once('?')?.1.as_bytes());
+        pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+    }
+
+    /// Replaces the target. It must start with `/` and be percent-encoded.
+    pub fn set_path_with_query(&self, target: &str) -> Result<(), EditError> {
+        edit("set_path_with_query", "", self.0.set_path_with_query(target))
+    }
+
+    /// The Host header or `:authority`, including the port. Empty if the client sent none.
+    pub fn authority(&self) -> String {
+        self.0.authority()
+    }
+
+    /// The authority in lowercase, without the port or a trailing dot.
+    pub fn host(&self) -> String {
+        let mut host = self.authority();
+        let name = match host.rsplit_once(':') {
+            Some((name, port)) if port.bytes().all(|b| b.is_ascii_digit()) => name,
+            _ => &host,
+        };
+        host.truncate(name.strip_suffix('.').unwrap_or(name).len());
+        host.make_ascii_lowercase();
+        host
+    }
+
+    /// `http` or `https`.
+    pub fn scheme(&self) -> String {
+        self.0.scheme()
+    }
+
+    /// The client's IP address. Behind trusted load balancers, this is the nearest untrusted address.
+    pub fn client_ip(&self) -> String {
+        self.0.client_ip()
+    }
+
+    /// Whether this is an HTTP request or a connection.
+    pub fn protocol(&self) -> Protocol {
+        self.0.protocol()
+    }
+
+    /// None for the default tenant.
+    pub fn tenant(&self) -> Option<String> {
+        self.0.tenant()
+    }
+
+    /// The server name in the client's TLS handshake with this node.
+    pub fn sni(&self) -> Option<String> {
+        self.0.sni()
+    }
+
+    /// The client certificate, if the node verified one.
+    pub fn client_certificate(&self) -> Option<Certificate> {
+        self.0.client_certificate()
+    }
+
+    /// Parses the claims of the token that the node verified. None without a token.
+    pub fn claims<T: DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
+        self.0.claims().as_deref().map(serde_json::from_str).transpose()
+    }
+
+    /// The target endpoint. None if neither the client nor an earlier plugin named one.
+    pub fn endpoint(&self) -> Option<String> {
+        self.0.endpoint()
+    }
+
+    /// Routes the request to another endpoint.
+    pub fn set_endpoint(&self, endpoint: &str) -> Result<(), EditError> {
+        edit("set_endpoint", endpoint, self.0.set_endpoint(endpoint))
+    }
+
+    /// Names up to 4 endpoints to try if the previous one has no upstream, fails or responds with 5xx. A request that
+    /// a service may have processed is sent again only if it is idempotent or `any_method` is set.
+    pub fn set_fallbacks(&self, endpoints: &[impl AsRef<str>], any_method: bool) -> Result<(), EditError> {
+        let endpoints: Vec<_> = endpoints.iter().map(|endpoint| endpoint.as_ref().to_owned()).collect();
+        edit("set_fallbacks", "", self.0.set_fallbacks(&endpoints, any_method))
+    }
+
+    /// The header's first value.
+    pub fn header(&self, name: &str) -> Option<String> {
+        self.0.header(name).map(text)
+    }
+
+    /// The header's first value, byte for byte.
+    pub fn header_bytes(&self, name: &str) -> Option<Vec<u8>> {
+        self.0.header(name)
+    }
+
+    /// All values of the header.
+    pub fn header_all(&self, name: &str) -> Vec<String> {
+        self.0.header_all(name).into_iter().map(text).collect()
+    }
+
+    /// All headers, with lowercase names.
+    pub fn headers(&self) -> Vec<(String, String)> {
+        self.0.headers().into_iter().map(|(name, value)| (name, text(value))).collect()
+    }
+
+    /// All headers, byte for byte.
+    pub fn headers_bytes(&self) -> Vec<(String, Vec<u8>)> {
+        self.0.headers()
+    }
+
+    /// The first cookie of this name, undecoded.
+    pub fn cookie(&self, name: &str) -> Option<String> {
+        let headers = self.header_all("cookie");
+        let mut pairs = headers.iter().flat_map(|header| header.split(';'));
+        pairs.find_map(|pair| Some(pair.trim().strip_prefix(name)?.strip_prefix('=')?.to_owned()))
+    }
+
+    /// The credentials in `Authorization`, if there is exactly one such header and it has this scheme, such as
+    /// `Bearer`. With several, the plugin and the service might read different ones.
+    pub fn authorization(&self, scheme: &str) -> Option<String> {
+        let [header] = <[String; 1]>::try_from(self.header_all("authorization")).ok()?;
+        let (given, credentials) = header.trim().split_once(' ')?;
+        given.eq_ignore_ascii_case(scheme).then(|| credentials.trim_start().to_owned())
+    }
+
+    /// Replaces all values of the header.
+    pub fn set_header(&self, name: &str, value: impl AsRef<[u8]>) -> Result<(), EditError> {
+        edit("set_header", name, self.0.set_header(name, value.as_ref()))
+    }
+
+    /// Appends a value to the header.
+    pub fn append_header(&self, name: &str, value: impl AsRef<[u8]>) -> Result<(), EditError> {
+        edit("append_header", name, self.0.append_header(name, value.as_ref()))
+    }
+
+    /// Removes all values of the header.
+    pub fn remove_header(&self, name: &str) -> Result<(), EditError> {
+        edit("remove_header", name, self.0.remove_header(name))
+    }
+
+    /// Replaces the body. Only in `on_request_body`.
+    pub fn set_body(&self, body: impl AsRef<[u8]>) -> Result<(), EditError> {
+        edit("set_body", "", self.0.set_body(body.as_ref()))
+    }
+
+    /// Sets a header of the eventual response, whether a service, a plugin or the node generates it.
+    pub fn set_response_header(&self, name: &str, value: impl AsRef<[u8]>) -> Result<(), EditError> {
+        edit("set_response_header", name, self.0.set_response_header(name, value.as_ref()))
+    }
+
+    /// Like [`set_response_header`](Self::set_response_header), but keeps existing values, as `set-cookie` requires.
+    pub fn append_response_header(&self, name: &str, value: impl AsRef<[u8]>) -> Result<(), EditError> {
+        edit("append_response_header", name, self.0.append_response_header(name, value.as_ref()))
+    }
+
+    /// A value that any plugin stored earlier in this request, as text.
+    pub fn state(&self, key: &str) -> Option<String> {
+        self.0.state(key).map(text)
+    }
+
+    /// A value that any plugin stored earlier in this request, byte for byte.
+    pub fn state_bytes(&self, key: &str) -> Option<Vec<u8>> {
+        self.0.state(key)
+    }
+
+    /// Stores a value for all later hooks of this request.
+    pub fn set_state(&self, key: &str, value: impl AsRef<[u8]>) -> Result<(), EditError> {
+        edit("set_state", key, self.0.set_state(key, value.as_ref()))
+    }
+
+    /// Adds a field of at most 256 bytes to the request's access log line.
+    pub fn set_log_field(&self, key: &str, value: &str) -> Result<(), EditError> {
+        edit("set_log_field", key, self.0.set_log_field(key, value))
+    }
+}

@@ -1,0 +1,175 @@
+//! Complete responses, and the head of a service's response.
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::error::edit;
+use crate::{EditError, Response, ResponseVerdict, Verdict, sys};
+
+/// Converts without copying if the bytes are UTF-8.
+pub(crate) fn text(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+}
+
+pub(crate) fn find_header(headers: &[(String, Vec<u8>)], name: &str) -> Option<String> {
+    headers.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| text(value.clone()))
+}
+
+impl Response {
+    /// A response without headers or a body.
+    pub fn new(status: u16) -> Self {
+        Response { status, headers: Vec::new(), body: Vec::new() }
+    }
+
+    /// A plain text response.
+    pub fn text(status: u16, body: impl Into<String>) -> Self {
+        Response::new(status).with_header("content-type", "text/plain; charset=utf-8").with_body(body.into())
+    }
+
+    /// A JSON response. Build the body with [`json!`](crate::json).
+    pub fn json(status: u16, body: &Value) -> Self {
+        Response::new(status).with_header("content-type", "application/json").with_body(body.to_string())
+    }
+
+    /// A 302 redirect.
+    pub fn redirect(location: &str) -> Self {
+        Response::new(302).with_header("location", location)
+    }
+
+    /// Appends a header.
+    #[must_use]
+    pub fn with_header(mut self, name: &str, value: impl AsRef<[u8]>) -> Self {
+        self.headers.push((name.to_owned(), value.as_ref().to_vec()));
+        self
+    }
+
+    /// Replaces the body.
+    #[must_use]
+    pub fn with_body(self, body: impl Into<Vec<u8>>) -> Self {
+        Response { body: body.into(), ..self }
+    }
+
+    /// Whether the status is 2xx.
+    pub fn is_success(&self) -> bool {
+        (200..300).contains(&self.status)
+    }
+
+    /// Returns an error unless the status is 2xx.
+    pub fn error_for_status(self) -> crate::Result<Self> {
+        if self.is_success() {
+            Ok(self)
+        } else {
+            Err(format!("the backend responded with {}", self.status).into())
+        }
+    }
+
+    /// The header's first value.
+    pub fn header(&self, name: &str) -> Option<String> {
+        find_header(&self.headers, name)
+    }
+
+    /// The body, with invalid UTF-8 replaced.
+    pub fn body_text(&self) -> String {
+        text(self.body.clone())
+    }
+
+    /// Parses the body as JSON. The error omits the body, which may hold credentials.
+    pub fn body_json<T: DeserializeOwned>(&self) -> crate::Result<T> {
+        serde_json::from_slice(&self.body).map_err(|error| {
+            let problem = if error.is_data() { "has an unexpected or missing field" } else { "is not JSON" };
+            format!("the response body {problem} at line {}, column {}", error.line(), error.column()).into()
+        })
+    }
+}
+
+impl From<Response> for Verdict {
+    fn from(response: Response) -> Self {
+        Verdict::Respond(response)
+    }
+}
+
+impl From<Response> for ResponseVerdict {
+    fn from(response: Response) -> Self {
+        ResponseVerdict::Respond(response)
+    }
+}
+
+impl Verdict {
+    /// The plugin's response, if it responds.
+    pub fn response(&self) -> Option<&Response> {
+        match self {
+            Verdict::Respond(response) => Some(response),
+            Verdict::Next | Verdict::ReadBody => None,
+        }
+    }
+
+    /// The status of the plugin's response, if it responds.
+    pub fn status(&self) -> Option<u16> {
+        self.response().map(|response| response.status)
+    }
+}
+
+/// The status and headers of a service's response.
+pub struct ResponseHead<'a>(pub(crate) &'a sys::http::ResponseHead);
+
+impl ResponseHead<'_> {
+    /// The status code.
+    pub fn status(&self) -> u16 {
+        self.0.status()
+    }
+
+    /// Sets a status from 200 to 599. 204, 205 and 304 cannot be set or replaced.
+    pub fn set_status(&self, status: u16) -> Result<(), EditError> {
+        edit("set_status", "", self.0.set_status(status))
+    }
+
+    /// The endpoint that responded, which may be a fallback.
+    pub fn endpoint(&self) -> String {
+        self.0.endpoint()
+    }
+
+    /// The header's first value.
+    pub fn header(&self, name: &str) -> Option<String> {
+        self.0.header(name).map(text)
+    }
+
+    /// The header's first value, byte for byte.
+    pub fn header_bytes(&self, name: &str) -> Option<Vec<u8>> {
+        self.0.header(name)
+    }
+
+    /// All values of the header.
+    pub fn header_all(&self, name: &str) -> Vec<String> {
+        self.0.header_all(name).into_iter().map(text).collect()
+    }
+
+    /// All headers, with lowercase names.
+    pub fn headers(&self) -> Vec<(String, String)> {
+        self.0.headers().into_iter().map(|(name, value)| (name, text(value))).collect()
+    }
+
+    /// All headers, byte for byte.
+    pub fn headers_bytes(&self) -> Vec<(String, Vec<u8>)> {
+        self.0.headers()
+    }
+
+    /// Replaces all values of the header.
+    pub fn set_header(&self, name: &str, value: impl AsRef<[u8]>) -> Result<(), EditError> {
+        edit("set_header", name, self.0.set_header(name, value.as_ref()))
+    }
+
+    /// Appends a value to the header.
+    pub fn append_header(&self, name: &str, value: impl AsRef<[u8]>) -> Result<(), EditError> {
+        edit("append_header", name, self.0.append_header(name, value.as_ref()))
+    }
+
+    /// Removes all values of the header.
+    pub fn remove_header(&self, name: &str) -> Result<(), EditError> {
+        edit("remove_header", name, self.0.remove_header(name))
+    }
+
+    /// Replaces the body. Only in `on_response_body`.
+    pub fn set_body(&self, body: impl AsRef<[u8]>) -> Result<(), EditError> {
+        edit("set_body", "", self.0.set_body(body.as_ref()))
+    }
+}
