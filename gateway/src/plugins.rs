@@ -1,26 +1,33 @@
 //! Plugin loading and reloading, and the cluster directory that plugins query.
 
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
 use piko_plugin_host::{
-    Chain, Directory, Host, HostError, HostOptions, PluginConfig, PluginStatus, ReloadCounts, When,
+    Chain, Directory, Host, HostError, HostOptions, PluginConfig, PluginStatus, ReloadCounts, SendError, When,
 };
+use piko_store::StoreHandle;
 use piko_wire::{EndpointKey, TenantId};
 use prometheus::Registry;
 use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Table;
+use crate::route::{Router, subrequest};
 
 /// The plugins' view of the cluster. Initially empty, because plugins load before the cluster starts.
 #[derive(Default)]
 pub(crate) struct ClusterDirectory {
     table: OnceLock<Arc<Table>>,
+    router: OnceLock<Weak<Router>>,
 }
 
 impl ClusterDirectory {
-    pub(crate) fn set(&self, table: Arc<Table>) {
+    pub(crate) fn set(&self, table: Arc<Table>, router: &Arc<Router>) {
+        let _ = self.router.set(Arc::downgrade(router));
         let _ = self.table.set(table);
     }
 }
@@ -46,6 +53,21 @@ impl Directory for ClusterDirectory {
         let tenant = tenant.map(str::parse::<TenantId>).transpose().ok()?;
         EndpointKey::within(tenant.as_ref(), name).ok().map(|key| key.to_string())
     }
+
+    fn send<'a>(
+        &'a self,
+        endpoint: &'a str,
+        request: Request<Bytes>,
+        max_body: usize,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, SendError>> {
+        Box::pin(async move {
+            let (Some(router), Ok(endpoint)) = (self.router.get().and_then(Weak::upgrade), endpoint.parse())
+            else {
+                return Err(SendError::Unreachable("the node is not running".into()));
+            };
+            subrequest::send(&router, &endpoint, request, max_body).await
+        })
+    }
 }
 
 /// The node's plugins. The WebAssembly engine starts only when the first plugin is loaded.
@@ -54,6 +76,7 @@ pub(crate) struct Plugins {
     registry: Registry,
     /// `plugin_cache_dir`, or `None` for the default.
     cache: Option<PathBuf>,
+    store: Arc<StoreHandle>,
     host: OnceLock<Arc<Host>>,
     /// Serializes loads.
     starting: Mutex<()>,
@@ -62,9 +85,14 @@ pub(crate) struct Plugins {
 
 impl Plugins {
     /// Creates an empty set. Call [`Plugins::load`] to fill it.
-    pub(crate) fn new(directory: Arc<ClusterDirectory>, registry: Registry, cache: Option<PathBuf>) -> Self {
+    pub(crate) fn new(
+        directory: Arc<ClusterDirectory>,
+        registry: Registry,
+        cache: Option<PathBuf>,
+        store: Arc<StoreHandle>,
+    ) -> Self {
         let (host, starting, started) = (OnceLock::new(), Mutex::default(), Notify::new());
-        Plugins { directory, registry, cache, host, starting, started }
+        Plugins { directory, registry, cache, store, host, starting, started }
     }
 
     /// The current chain, or `None` if there are no plugins.
@@ -92,6 +120,8 @@ impl Plugins {
                 registry: self.registry.clone(),
                 // A configured directory is always used. The default is used only if it passes its checks.
                 cache: self.cache.clone().or_else(piko_plugin_host::default_cache),
+                store: Some(self.store.clone()),
+                clock: Arc::default(),
             };
             // Start with no plugins: the host can register its metrics only once, so this step must not fail after
             // that.
@@ -105,7 +135,14 @@ impl Plugins {
         }
     }
 
-    /// Reloads plugins whose files change, until stopped.
+    /// Waits for `on-complete` calls and detached backend requests.
+    pub(crate) async fn flush(&self) {
+        if let Some(host) = self.host.get() {
+            host.flush().await;
+        }
+    }
+
+    /// Reloads plugins whose files change and runs their timers, until stopped.
     pub(crate) async fn watch(self: Arc<Self>, stop: CancellationToken) {
         while self.host.get().is_none() {
             if stop.run_until_cancelled(self.started.notified()).await.is_none() {

@@ -17,7 +17,7 @@ use crate::upstream::Admission;
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reloadable keys, including everything nested under them. The binary applies the last three.
-pub(crate) const RELOADABLE: [&str; 26] = [
+pub(crate) const RELOADABLE: [&str; 27] = [
     "admin.auth",
     "health",
     "plugins",
@@ -38,6 +38,7 @@ pub(crate) const RELOADABLE: [&str; 26] = [
     "proxy.tenants",
     "proxy.timeout",
     "proxy.trusted_proxies",
+    "store",
     "upstream.auth",
     "upstream.proxy_protocol",
     "upstream.tenants",

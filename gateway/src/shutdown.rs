@@ -22,6 +22,7 @@ use crate::cluster::Cluster;
 use crate::ingress::Proxy;
 use crate::peer::PeerPort;
 use crate::phase::Lifecycle;
+use crate::plugins::Plugins;
 use crate::tasks::Tasks;
 use crate::upstream::UpstreamPort;
 
@@ -31,6 +32,9 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long agents have to connect elsewhere before this node stops accepting requests. It is short because agents dial
 /// immediately, and requests accepted later have less of the grace period left.
 const AGENT_MOVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long plugins have to finish the work that requests left behind.
+const PLUGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Extra time after the delay and grace period to leave the cluster, finish admin responses and abort tasks.
 const AFTER_GRACE: Duration = Duration::from_secs(8);
@@ -44,6 +48,7 @@ pub(crate) struct Parts {
     pub(crate) admin: Admin,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) background: Tasks,
+    pub(crate) plugins: Arc<Plugins>,
 }
 
 /// Shuts the node down under an overall deadline. A task on a stalled worker cannot be aborted, and must not keep the
@@ -57,7 +62,7 @@ pub(crate) async fn within(parts: Parts, delay: Duration, grace: Duration) {
 
 /// Runs the sequence. `delay` is `shutdown_delay` and `grace` is `grace_period`.
 async fn run(parts: Parts, delay: Duration, grace: Duration) {
-    let Parts { proxy, upstream, peer, cluster, admin, lifecycle, background, .. } = parts;
+    let Parts { proxy, upstream, peer, cluster, admin, lifecycle, background, plugins } = parts;
     info!("shutting down: no longer ready");
     lifecycle.leave();
     sleep(delay).await;
@@ -73,6 +78,9 @@ async fn run(parts: Parts, delay: Duration, grace: Duration) {
     let (aborted, ()) = tokio::join!(proxy.stop(remaining()), peer.stop(remaining()));
     if aborted > 0 {
         warn!(connections = aborted, "requests did not finish within the grace period");
+    }
+    if tokio::time::timeout(PLUGIN_TIMEOUT, plugins.flush()).await.is_err() {
+        warn!("plugins did not finish their on-complete calls and detached requests");
     }
     // Only now, because in-flight requests need the tunnels.
     upstream.stop().await;

@@ -47,6 +47,7 @@ mod outbound;
 mod overload;
 mod partition;
 mod plugin_faults;
+mod plugin_registry;
 mod plugin_setup;
 mod plugins;
 mod proxy;

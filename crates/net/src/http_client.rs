@@ -48,6 +48,7 @@ pub enum HttpError {
 pub struct HttpClient {
     tls: LiveClientTls,
     limits: Limits,
+    follows_redirects: bool,
     pools: Mutex<Option<Pools>>,
 }
 
@@ -63,7 +64,12 @@ struct Pools {
 impl HttpClient {
     /// Connects to nothing until the first request.
     pub fn new(tls: LiveClientTls, limits: Limits) -> HttpClient {
-        HttpClient { tls, limits, pools: Mutex::new(None) }
+        HttpClient { tls, limits, follows_redirects: true, pools: Mutex::new(None) }
+    }
+
+    /// Returns redirects like any other response, for callers that must reach only one server.
+    pub fn without_redirects(self) -> HttpClient {
+        HttpClient { follows_redirects: false, ..self }
     }
 
     /// Sends a request and buffers the response, whatever its status.
@@ -106,7 +112,8 @@ impl HttpClient {
         }
         let builder = || {
             let builder = Client::builder().tls_backend_preconfigured(ClientConfig::clone(&tls));
-            builder.user_agent(USER_AGENT).referer(false).redirect(Policy::custom(redirect))
+            let policy = if self.follows_redirects { Policy::custom(redirect) } else { Policy::none() };
+            builder.user_agent(USER_AGENT).referer(false).redirect(policy)
         };
         let (proxied, direct) = (builder().build()?, builder().no_proxy().build()?);
         Ok(pools.insert(Pools { tls, proxied, direct }).clone())

@@ -26,6 +26,11 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
+    /// The directory, which also holds downloaded components.
+    pub(crate) fn dir(&self) -> Option<&Path> {
+        Some(&self.dir)
+    }
+
     /// Opens or creates the directory. Rejects one that other users own or can access, since write access to it allows
     /// running native code in this process.
     pub(crate) fn open(dir: &Path) -> io::Result<Cache> {

@@ -1,13 +1,14 @@
-//! The ordered plugin chain that requests and responses pass through.
+//! The ordered plugin chain, and its hooks that belong to no request.
 
 use std::sync::Arc;
 
-use http::StatusCode;
-use smol_str::SmolStr;
-
-use crate::head::{RequestHead, ResponseHead};
-use crate::overlay::{Answer, Edit};
-use crate::version::{Step, Version};
+use crate::bindings::api::types::Admission;
+use crate::failure::PluginError;
+use crate::head::Listener;
+use crate::hooks::Hook;
+use crate::log_limit::truncate;
+use crate::subject::Subject;
+use crate::version::Version;
 
 /// The loaded plugins, in order. Immutable: a reload builds a new chain.
 #[derive(Default)]
@@ -15,25 +16,17 @@ pub struct Chain {
     pub(crate) plugins: Vec<Arc<Version>>,
 }
 
-/// The chain's decision on a request.
-pub enum Outcome {
-    /// The request continues with these changes.
-    Next {
-        /// Header edits, in order.
-        edits: Vec<Edit>,
-        /// The target endpoint. `None` if neither the client nor a plugin named one.
-        endpoint: Option<SmolStr>,
-    },
-    /// A plugin responded. The request reaches neither later plugins nor an upstream.
-    Answer(Answer),
+/// The chain's decision on an agent's listener.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ListenOutcome {
+    /// No plugin decided: none has `on-listen`, or they failed with `on_error: allow`.
+    Unchecked,
+    /// Every plugin that was asked allows it.
+    Allowed,
+    /// A plugin refused it, for this reason.
+    Denied(String),
     /// A plugin with `on_error: deny` failed.
     Failed,
-}
-
-/// The plugins that saw a request, retained for its response.
-pub struct ResponseChain {
-    chain: Arc<Chain>,
-    visited: u64,
 }
 
 impl Chain {
@@ -42,82 +35,64 @@ impl Chain {
         self.plugins.is_empty()
     }
 
+    /// Whether any plugin has this hook.
+    pub fn has(&self, hook: Hook) -> bool {
+        self.plugins.iter().any(|plugin| plugin.hooks.has(hook))
+    }
+
     /// The names of the plugins that match this endpoint, in order. Ignores rerouting by earlier plugins.
     pub fn seeing(&self, endpoint: Option<&str>) -> Vec<String> {
         let seeing = self.plugins.iter().filter(|plugin| plugin.matches(endpoint));
         seeing.map(|plugin| plugin.config.name.clone()).collect()
     }
 
-    /// Runs the request hooks in order. Each sees the changes of those before it.
-    pub async fn on_request(self: Arc<Self>, head: RequestHead) -> (Outcome, ResponseChain) {
-        let mut response_chain = ResponseChain { chain: self, visited: 0 };
-        let plugins = &response_chain.chain.plugins;
-        let mut head = Arc::new(head);
-        let mut all = Vec::new();
-        for (i, plugin) in plugins.iter().enumerate() {
-            if !plugin.matches(head.endpoint.as_deref()) {
-                continue;
-            }
-            // Mark plugins without a request hook too, so their response hook runs.
-            response_chain.visited |= 1 << i;
-            if !plugin.hooks().request {
-                continue;
-            }
-            match plugin.on_request(&head).await {
-                Step::Next { edits, endpoint } => {
-                    let last = !plugins[i + 1..].iter().any(|later| later.matches(endpoint.as_deref()));
-                    let head = Arc::make_mut(&mut head);
-                    // Copy and edit the headers only if a later plugin will read them.
-                    if !edits.is_empty() && !last {
-                        let headers = Arc::make_mut(&mut head.headers);
-                        edits.iter().for_each(|edit| edit.clone().apply(headers));
-                    }
-                    head.endpoint = endpoint;
-                    // Usually only one plugin makes edits, so its list can be moved.
-                    if all.is_empty() {
-                        all = edits;
-                    } else {
-                        all.extend(edits);
-                    }
+    /// Runs the `on-listen` hooks in order, until one refuses.
+    pub async fn on_listen(&self, listener: &Listener) -> ListenOutcome {
+        let mut outcome = ListenOutcome::Unchecked;
+        for plugin in self.plugins.iter().filter(|plugin| plugin.admits(&listener.endpoint)) {
+            let call = plugin.call(Subject::of(Hook::Listen), |exports| exports.listen, (listener.clone(),));
+            match plugin.settle(call.await) {
+                Ok(Some((Admission::Allow, _))) => outcome = ListenOutcome::Allowed,
+                Ok(Some((Admission::Deny(reason), _))) => {
+                    plugin.shared.denials.inc();
+                    return ListenOutcome::Denied(truncate(&plugin.redact(&reason)).to_owned());
                 }
-                Step::Skip => {}
-                Step::Answer(answer) => return (Outcome::Answer(answer), response_chain),
-                Step::Deny => return (Outcome::Failed, response_chain),
+                Ok(None) => {}
+                Err(_) => return ListenOutcome::Failed,
             }
         }
-        (Outcome::Next { edits: all, endpoint: head.endpoint.clone() }, response_chain)
+        outcome
+    }
+
+    /// Runs each plugin's `on-tick` once. For tools; a node ticks through [`crate::Host::watch`].
+    pub async fn on_tick(&self) -> Result<(), PluginError> {
+        for plugin in self.plugins.iter().filter(|plugin| plugin.hooks.has(Hook::Tick)) {
+            plugin.tick().await?;
+        }
+        Ok(())
     }
 }
 
-impl ResponseChain {
-    /// The last plugin that saw the request. If the chain stopped early, this is the one that responded or failed.
-    pub fn last(&self) -> Option<&str> {
-        let last = self.visited.checked_ilog2()?;
-        Some(&self.chain.plugins[last as usize].config.name)
+impl Version {
+    /// Whether the plugin decides on listeners of this endpoint.
+    fn admits(&self, endpoint: &str) -> bool {
+        self.hooks.has(Hook::Listen) && (self.matches(Some(endpoint)) || self.overlaps(endpoint))
     }
 
-    /// Whether any plugin that saw the request has a response hook.
-    pub fn wants_response(&self) -> bool {
-        self.chain.plugins.iter().enumerate().any(|(i, plugin)| self.sees_response(i, plugin))
+    /// Whether a wildcard listener such as `*.s3` may serve a name that the plugin's patterns match.
+    fn overlaps(&self, listener: &str) -> bool {
+        let Some((tenant, suffix)) = listener.split_once('*') else { return false };
+        self.config.endpoints.iter().any(|pattern| {
+            let head = pattern.split(['*', '?']).next().unwrap_or_default();
+            let tail = pattern.rsplit(['*', '?']).next().unwrap_or_default();
+            (head.starts_with(tenant) || tenant.starts_with(head))
+                && (tail.ends_with(suffix) || suffix.ends_with(tail))
+        })
     }
 
-    fn sees_response(&self, i: usize, plugin: &Version) -> bool {
-        self.visited & (1 << i) != 0 && plugin.hooks().response
-    }
-
-    /// Runs the response hooks in reverse order. Returns `None` if a plugin with `on_error: deny` failed.
-    pub async fn on_response(&self, mut head: ResponseHead) -> Option<(StatusCode, Vec<Edit>)> {
-        let mut all = Vec::new();
-        for (i, plugin) in self.chain.plugins.iter().enumerate().rev() {
-            if !self.sees_response(i, plugin) {
-                continue;
-            }
-            let Some(subject) = plugin.on_response(&head).await.ok()? else { continue };
-            head.status = subject.status;
-            let headers = Arc::make_mut(&mut head.headers);
-            subject.overlay.edits.iter().for_each(|edit| edit.clone().apply(headers));
-            all.extend(subject.overlay.edits);
-        }
-        Some((head.status, all))
+    pub(crate) async fn tick(&self) -> Result<(), PluginError> {
+        // Also excludes the call of an earlier version.
+        let _exclusive = self.shared.tick_lock.lock().await;
+        self.settle(self.call(Subject::of(Hook::Tick), |exports| exports.tick, ()).await).map(drop)
     }
 }

@@ -12,6 +12,8 @@ use crate::threads;
 thread_local! {
     /// The CPU time of this thread when it last resumed a call.
     static RESUMED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// Set when a call on this thread yields, as opposed to waiting for I/O.
+    static YIELDED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The running time of one call.
@@ -47,8 +49,15 @@ pub(crate) enum TickAction {
 
 /// Yields to other tasks, then starts the call's next time slice.
 pub(crate) async fn yield_now() {
+    YIELDED.set(true);
     tokio::task::yield_now().await;
     RESUMED.set(threads::cpu_time());
+}
+
+/// Polls a call, and reports whether it yielded because it ran for too long.
+pub(crate) fn detect_yield<T>(poll: impl FnOnce() -> T) -> (T, bool) {
+    YIELDED.set(false);
+    (poll(), YIELDED.get())
 }
 
 impl CallClock {
@@ -66,12 +75,29 @@ impl CallClock {
         action
     }
 
-    fn decide(&mut self, elapsed: Duration, cpu: Duration, slow: bool) -> TickAction {
+    /// Stops charging the call while it waits. Pass the result to [`CallClock::resume`].
+    pub(crate) fn pause(&mut self) -> Instant {
+        if !matches!(self.slice, SliceStart::Unmeasured) {
+            self.charge(threads::cpu_time());
+            self.slice = SliceStart::Unmeasured;
+        }
+        Instant::now()
+    }
+
+    pub(crate) fn resume(&mut self, paused: Instant) {
+        self.started += paused.elapsed();
+    }
+
+    fn charge(&mut self, cpu: Duration) {
         self.ran += match self.slice {
             SliceStart::Unmeasured => Duration::ZERO,
             SliceStart::Tick(start) => cpu.saturating_sub(start),
             SliceStart::Resumed => cpu.saturating_sub(RESUMED.get()),
         };
+    }
+
+    fn decide(&mut self, elapsed: Duration, cpu: Duration, slow: bool) -> TickAction {
+        self.charge(cpu);
         // Half a tick, because a call that runs from one tick to the next is charged slightly less than a whole one.
         let is_long = self.ran > TICK / 2;
         if self.ran >= self.timeout || is_long && elapsed >= wall_timeout(self.timeout) {

@@ -1,25 +1,43 @@
 //! Loading, validation and compilation of a plugin component.
 
-use std::borrow::Cow;
-use std::path::Path;
-
 use sha2::{Digest as _, Sha256};
 use wasmtime::component::{Component, ComponentExportIndex, InstancePre};
 
-use crate::builtin::{Builtin, UnknownBuiltin};
+use crate::builtin::UnknownBuiltin;
 use crate::cache::Cache;
 use crate::engine::Runtime;
+use crate::hooks::Hook;
+use crate::remote::RemoteError;
 use crate::store::State;
 use crate::wasi;
 
 /// The WIT package prefix of interface names.
 const PACKAGE: &str = "piko:plugin/";
-/// The supported contract version, as in `wit/plugin.wit`.
-const VERSION: &str = "0.1.0";
-/// Interfaces a plugin may import.
-const IMPORTS: [&str; 7] = ["types", "http", "log", "clock", "metrics", "kv", "router"];
+/// Interfaces a plugin may import. Contract 0.1 has the first seven.
+const IMPORTS: [&str; 13] = [
+    "types", "http", "log", "clock", "metrics", "kv", "router", "fetch", "secrets", "files", "random",
+    "cache", "counters",
+];
 /// Maximum file size in bytes. Python plugins are about 20 MB.
-const MAX_FILE: u64 = 128 << 20;
+pub(crate) const MAX_FILE: u64 = 128 << 20;
+
+/// A version of the contract in `wit/`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Contract {
+    V1,
+    V2,
+}
+
+impl Contract {
+    const ALL: [Contract; 2] = [Contract::V2, Contract::V1];
+
+    pub(crate) fn version(self) -> &'static str {
+        match self {
+            Contract::V1 => "0.1.0",
+            Contract::V2 => "0.2.0",
+        }
+    }
+}
 
 /// The reason a plugin file cannot be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -30,6 +48,15 @@ pub enum LoadError {
     /// The path starts with `builtin:`, but no such plugin exists.
     #[error(transparent)]
     UnknownBuiltin(#[from] UnknownBuiltin),
+    /// The download failed, or the source is malformed.
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    /// A backend, secret or file is unusable. The message starts with its key.
+    #[error("cannot use {0}")]
+    Grant(String),
+    /// `lifecycle.hooks` returned an empty set.
+    #[error("implements no hook")]
+    NoHooks,
     /// The file exceeds the size limit. Holds its size in bytes.
     #[error("has {0} bytes, more than {MAX_FILE}")]
     TooLarge(u64),
@@ -62,7 +89,7 @@ pub enum LoadError {
         hint: String,
     },
     /// A required export is missing.
-    #[error("exports no {PACKAGE}{missing}@{VERSION}{}", found(.exports))]
+    #[error("exports no {PACKAGE}{missing}@0.2.0 or @0.1.0{}", found(.exports))]
     World {
         /// The interface that it should export.
         missing: &'static str,
@@ -70,7 +97,7 @@ pub enum LoadError {
         exports: Vec<String>,
     },
     /// The interface names match, but the function types do not.
-    #[error("does not match piko:plugin@{VERSION}: {0}; rebuild it with wit/plugin.wit of this version")]
+    #[error("does not match piko:plugin: {0}; rebuild it with the WIT file of this version")]
     Link(String),
     /// `init` returned an error. The plugin's reason is truncated like a log message.
     #[error("refuses its config: {0}")]
@@ -87,15 +114,6 @@ fn found(exports: &[String]) -> String {
     }
 }
 
-/// The hooks that a plugin exports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hooks {
-    /// Whether it exports `on-request`.
-    pub request: bool,
-    /// Whether it exports `on-response`.
-    pub response: bool,
-}
-
 /// A validated, linked component that can be instantiated without further checks.
 pub(crate) struct CompiledPlugin {
     pub(crate) digest: String,
@@ -103,33 +121,29 @@ pub(crate) struct CompiledPlugin {
     pub(crate) imports: Vec<String>,
     pub(crate) pre: InstancePre<State>,
     pub(crate) init: ComponentExportIndex,
-    pub(crate) on_request: Option<ComponentExportIndex>,
-    pub(crate) on_response: Option<ComponentExportIndex>,
+    pub(crate) contract: Contract,
+    /// `lifecycle.hooks`, which contract 0.1 lacks.
+    pub(crate) hooks: Option<ComponentExportIndex>,
+    /// Indexed by [`Hook`].
+    pub(crate) exports: Vec<Option<ComponentExportIndex>>,
 }
 
-impl CompiledPlugin {
-    pub(crate) fn hooks(&self) -> Hooks {
-        Hooks { request: self.on_request.is_some(), response: self.on_response.is_some() }
-    }
-}
-
-/// Reads, validates, compiles and links a plugin. Blocks for up to half a minute, so keep it off the request path.
+/// Validates, compiles and links a plugin. Blocks for up to half a minute, so keep it off the request path.
 pub(crate) fn load(
     runtime: &Runtime,
     cache: Option<&Cache>,
-    path: &Path,
+    bytes: &[u8],
     sha256: &str,
 ) -> Result<CompiledPlugin, LoadError> {
-    let bytes = read(path)?;
-    let digest = hex::encode(Sha256::digest(&bytes));
+    let digest = hex::encode(Sha256::digest(bytes));
     if !sha256.is_empty() && !digest.eq_ignore_ascii_case(sha256) {
         return Err(LoadError::Digest { want: sha256.to_owned(), got: digest });
     }
-    check_preamble(&bytes)?;
+    check_preamble(bytes)?;
     let component = match cache.and_then(|cache| cache.get(&runtime.engine, &digest)) {
         Some(component) => component,
         None => {
-            let compiled = Component::new(&runtime.engine, &bytes);
+            let compiled = Component::new(&runtime.engine, bytes);
             let component = compiled.map_err(|e| LoadError::Compile(format!("{e:#}")))?;
             if let Some(Err(e)) = cache.map(|cache| cache.put(&runtime.engine, &digest, &component)) {
                 tracing::warn!(error = %e, "failed to cache compiled plugin; the next start will recompile it");
@@ -138,34 +152,26 @@ pub(crate) fn load(
         }
     };
     let imports = check_imports(runtime, &component)?;
-    let export = |interface: &'static str, function: &str| {
-        let name = format!("{PACKAGE}{interface}@{VERSION}");
-        let instance = component.get_export_index(None, &name)?;
+    let export = |contract: Contract, interface: &str, function: &str| {
+        let instance =
+            component.get_export_index(None, format!("{PACKAGE}{interface}@{}", contract.version()))?;
         component.get_export_index(Some(&instance), function)
     };
     let missing = |missing| LoadError::World { missing, exports: export_names(runtime, &component) };
-    let init = export("lifecycle", "init").ok_or_else(|| missing("lifecycle"))?;
-    let on_request = export("request-hook", "on-request");
-    let on_response = export("response-hook", "on-response");
-    if on_request.is_none() && on_response.is_none() {
+    let init = Contract::ALL
+        .into_iter()
+        .find_map(|contract| Some((contract, export(contract, "lifecycle", "init")?)));
+    let (contract, init) = init.ok_or_else(|| missing("lifecycle"))?;
+    let hooks = export(contract, "lifecycle", "hooks");
+    let exports: Vec<_> =
+        Hook::all().map(|hook| export(contract, &format!("{}-hook", hook.label()), hook.name())).collect();
+    if exports.iter().all(Option::is_none) {
         return Err(missing("request-hook or response-hook"));
     }
     let mut linker = runtime.linker.clone();
     let pre = wasi::link(&mut linker, &component).and_then(|()| linker.instantiate_pre(&component));
     let pre = pre.map_err(|e| LoadError::Link(format!("{e:#}")))?;
-    Ok(CompiledPlugin { digest, size: bytes.len(), imports, pre, init, on_request, on_response })
-}
-
-fn read(path: &Path) -> Result<Cow<'static, [u8]>, LoadError> {
-    if let Some(builtin) = Builtin::find(path)? {
-        return Ok(builtin.component.into());
-    }
-    let size = std::fs::metadata(path)?.len();
-    // Check before reading, so a path to a disk image cannot exhaust memory.
-    if size > MAX_FILE {
-        return Err(LoadError::TooLarge(size));
-    }
-    Ok(std::fs::read(path)?.into())
+    Ok(CompiledPlugin { digest, size: bytes.len(), imports, pre, init, contract, hooks, exports })
 }
 
 /// Distinguishes components from core modules by the first eight bytes.
@@ -193,9 +199,9 @@ fn check_imports(runtime: &Runtime, component: &Component) -> Result<Vec<String>
 fn hint(name: &str) -> Option<String> {
     let (interface, version) = name.split_once('@').unwrap_or((name, ""));
     let piko_interface = interface.strip_prefix(PACKAGE);
-    if piko_interface.is_some() && version != VERSION {
+    if piko_interface.is_some() && !Contract::ALL.iter().any(|contract| contract.version() == version) {
         return Some(format!(
-            "this node supports {PACKAGE}…@{VERSION}: rebuild the plugin with its wit/plugin.wit, or update the node"
+            "this node supports {PACKAGE}…@0.1.0 and @0.2.0: rebuild the plugin with its WIT file, or update the node"
         ));
     }
     if piko_interface.is_some_and(|interface| IMPORTS.contains(&interface)) || wasi::interface(name).is_some()

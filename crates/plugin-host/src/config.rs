@@ -1,5 +1,6 @@
 //! One entry of `plugins:` in a node's configuration.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use piko_units::{ByteSize, HumanDuration, Invalid};
@@ -8,7 +9,9 @@ use serde::{Deserialize, Serialize};
 use serde_yaml::Value;
 
 use crate::builtin::Builtin;
-use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS};
+use crate::grants::config::{BackendConfig, SecretConfig};
+use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS, MAX_WAITING};
+use crate::remote::Remote;
 
 /// A plugin.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -16,9 +19,9 @@ use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS};
 pub struct PluginConfig {
     /// Name in logs, metrics and status output. Must be unique on the node.
     pub name: String,
-    /// The component: a `.wasm` file, or `builtin:NAME` for one that `piko plugin list` shows.
+    /// The component: a `.wasm` file, `builtin:NAME` (see `piko plugin list`), or an `https://` or `oci://` URL.
     pub path: PathBuf,
-    /// Required SHA-256 of the file, in hexadecimal. Empty: not checked.
+    /// SHA-256 of the component, in hexadecimal. Required for a URL; otherwise empty skips the check.
     #[serde(default)]
     pub sha256: String,
     /// Endpoint patterns that the plugin applies to, matched after earlier plugins have run. `*` matches any text.
@@ -28,10 +31,25 @@ pub struct PluginConfig {
     #[serde(default)]
     #[schemars(with = "serde_json::Value")]
     pub config: Value,
+    /// Servers that the plugin may call with `fetch`, by name.
+    #[serde(default)]
+    pub backends: BTreeMap<String, BackendConfig>,
+    /// Secrets that the plugin may read, by name.
+    #[serde(default)]
+    pub secrets: BTreeMap<String, SecretConfig>,
+    /// Files that the plugin may read, by name. It is reloaded when one changes.
+    #[serde(default)]
+    pub files: BTreeMap<String, PathBuf>,
+    /// Maximum size of a body that is buffered for the plugin. A larger request gets 413.
+    #[serde(default = "default_max_body")]
+    pub max_body: ByteSize,
+    /// Interval between calls of `on-tick`.
+    #[serde(default = "default_tick")]
+    pub tick: HumanDuration,
     /// Action if the plugin fails: `deny` (respond with 503) or `allow` (skip the plugin).
     #[serde(default)]
     pub on_error: OnError,
-    /// CPU time limit for one call.
+    /// CPU time limit for one call. Waiting for a backend or the store does not count.
     #[serde(default = "default_timeout")]
     pub timeout: HumanDuration,
     /// Memory limit per instance.
@@ -40,9 +58,16 @@ pub struct PluginConfig {
     /// `pooled` reuses instances. `per_request` creates one for each request, at 15 times the cost.
     #[serde(default)]
     pub isolation: Isolation,
-    /// Maximum instances, and so maximum concurrent calls. Further requests wait for a free instance.
+    /// Maximum calls that run concurrently, each in its own instance. Further requests queue.
     #[serde(default = "default_max_instances")]
     pub max_instances: u32,
+    /// Maximum calls that wait for a backend or the store, each in an additional instance. Separately, it also limits
+    /// detached requests and bodies being buffered.
+    #[serde(default = "default_max_waiting")]
+    pub max_waiting: u32,
+    /// Maximum backend requests in one call.
+    #[serde(default = "default_max_fetches")]
+    pub max_fetches: u32,
     /// Delay node startup until the plugin is compiled, which takes up to half a minute the first time for JavaScript
     /// and Python. If `false`, the node becomes ready at once and `on_error` applies until the plugin is loaded.
     #[serde(default = "default_true")]
@@ -88,6 +113,22 @@ fn default_max_instances() -> u32 {
     16
 }
 
+fn default_max_body() -> ByteSize {
+    ByteSize(64 << 10)
+}
+
+fn default_tick() -> HumanDuration {
+    HumanDuration::secs(30)
+}
+
+fn default_max_waiting() -> u32 {
+    1024
+}
+
+fn default_max_fetches() -> u32 {
+    8
+}
+
 fn default_true() -> bool {
     true
 }
@@ -101,6 +142,13 @@ impl PluginConfig {
             sha256: String::new(),
             endpoints: default_endpoints(),
             config: Value::Null,
+            backends: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            files: BTreeMap::new(),
+            max_body: default_max_body(),
+            tick: default_tick(),
+            max_waiting: default_max_waiting(),
+            max_fetches: default_max_fetches(),
             on_error: OnError::Deny,
             timeout: default_timeout(),
             memory: default_memory(),
@@ -108,6 +156,19 @@ impl PluginConfig {
             max_instances: default_max_instances(),
             wait_until_loaded: true,
         }
+    }
+
+    /// Whether `path` names a file, as opposed to a built-in plugin or a URL.
+    pub fn is_file(&self) -> bool {
+        matches!((Builtin::find(&self.path), Remote::parse(&self.path)), (Ok(None), Ok(None)))
+    }
+
+    /// `path` without credentials or a query, for messages.
+    pub(crate) fn shown_path(&self) -> PathBuf {
+        Remote::parse(&self.path)
+            .ok()
+            .flatten()
+            .map_or_else(|| self.path.clone(), |remote| remote.to_string().into())
     }
 
     /// The argument for `init`.
@@ -132,6 +193,13 @@ impl PluginConfig {
         for (i, plugin) in plugins.iter().enumerate() {
             let key = |name: &str| format!("plugins[{i}].{name}");
             plugin.check().map_err(|(name, message)| Invalid::new(key(name), message))?;
+            for (name, backend) in &plugin.backends {
+                backend.check().map_err(|message| Invalid::new(key(&format!("backends.{name}")), message))?;
+                backend.tls.validate(&key(&format!("backends.{name}.tls")))?;
+            }
+            for (name, secret) in &plugin.secrets {
+                secret.check().map_err(|message| Invalid::new(key(&format!("secrets.{name}")), message))?;
+            }
             if plugins[..i].iter().any(|other| other.name == plugin.name) {
                 return Err(Invalid::new(key("name"), format!("{:?} is used twice", plugin.name)));
             }
@@ -149,6 +217,10 @@ impl PluginConfig {
         }
         Builtin::find(&self.path).map_err(|e| ("path", format!("{} {e}", self.path.display())))?;
         let digest = self.sha256.as_str();
+        if Remote::parse(&self.path).map_err(|e| ("path", e.to_string()))?.is_some() && digest.is_empty() {
+            let message = "is required for https:// and oci:// sources; `piko plugin pull` prints it";
+            return Err(("sha256", message.into()));
+        }
         if !digest.is_empty() && (digest.len() != 64 || !digest.chars().all(|c| c.is_ascii_hexdigit())) {
             return Err(("sha256", "must have 64 hexadecimal digits (sha256sum FILE)".into()));
         }
@@ -163,6 +235,18 @@ impl PluginConfig {
         }
         if !(1..=MAX_INSTANCES).contains(&self.max_instances) {
             return Err(("max_instances", format!("must be from 1 to {MAX_INSTANCES}")));
+        }
+        if !(1..=MAX_WAITING).contains(&self.max_waiting) {
+            return Err(("max_waiting", format!("must be from 1 to {MAX_WAITING}")));
+        }
+        if self.max_fetches > 100 {
+            return Err(("max_fetches", "must be at most 100".into()));
+        }
+        if self.max_body.0 > (16 << 20).min(self.memory.0) {
+            return Err(("max_body", "must be at most 16MiB, and not exceed memory".into()));
+        }
+        if self.tick < HumanDuration::millis(100) {
+            return Err(("tick", "must be at least 100ms".into()));
         }
         self.init_text().map(drop).map_err(|message| ("config", message))
     }

@@ -1,11 +1,40 @@
-//! The host's interface to the cluster.
+//! A plugin's view of the cluster.
 
-/// Cluster queries available to plugins.
-pub trait Directory: Send + Sync + 'static {
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
+
+/// The cluster's endpoints, as known to this node.
+pub trait Directory: Send + Sync {
     /// Up to `limit` sorted endpoints that start with `prefix` and have an upstream.
     fn endpoints(&self, prefix: &str, limit: usize) -> Vec<String>;
-    /// The number of upstreams of an endpoint across all nodes.
+    /// The number of upstreams of an endpoint.
     fn upstreams(&self, endpoint: &str) -> u32;
-    /// Resolves `name` to a fully qualified endpoint for a request of `tenant`. Returns `None` if the name is invalid.
+    /// Qualifies `name` with `tenant`, unless it names a tenant itself. Returns `None` for an invalid name.
     fn endpoint(&self, tenant: Option<&str>, name: &str) -> Option<String>;
+
+    /// Sends a request to an endpoint's service and buffers up to `max_body` bytes of its response. The caller applies
+    /// the timeout.
+    fn send<'a>(
+        &'a self,
+        endpoint: &'a str,
+        _request: Request<Bytes>,
+        _max_body: usize,
+    ) -> BoxFuture<'a, Result<Response<Bytes>, SendError>> {
+        Box::pin(async move { Err(SendError::Unreachable(format!("endpoint {endpoint} has no upstream"))) })
+    }
+}
+
+/// A failed request to a backend.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SendError {
+    /// The backend's timeout expired.
+    #[error("timed out")]
+    Timeout,
+    /// The response body exceeds the limit.
+    #[error("response body is too large")]
+    TooLarge,
+    /// No complete response arrived, for this reason.
+    #[error("{0}")]
+    Unreachable(String),
 }

@@ -9,14 +9,14 @@ use tokio_util::task::AbortOnDropHandle;
 use wasmtime::component::{HasSelf, Linker};
 use wasmtime::{Config, Engine, PoolingAllocationConfig};
 
-use crate::bindings::Imports;
-use crate::limits::{MAX_CONFIGURED, MAX_MEMORY};
+use crate::bindings::{v1, v2};
+use crate::limits::{MAX_CONFIGURED, MAX_MEMORY, MAX_WAITING};
 use crate::store::State;
 use crate::threads::{Half, pin_to, slow_threads};
 use crate::tick_rate::TickRate;
 
 /// Maximum live instances. During a reload, in-flight requests still hold the old ones.
-const MAX_ALIVE: u32 = 2 * MAX_CONFIGURED;
+const MAX_ALIVE: u32 = 2 * MAX_CONFIGURED + MAX_WAITING;
 /// Bytes kept resident in a free slot. 1 MiB takes three times as long as 64 KiB.
 const KEEP_RESIDENT: usize = 64 << 10;
 
@@ -34,7 +34,8 @@ impl Runtime {
     pub(crate) fn new() -> Result<Runtime, wasmtime::Error> {
         let engine = new_engine()?;
         let mut linker = Linker::new(&engine);
-        Imports::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+        v1::Imports::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+        v2::Plugin::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         let ticker = Arc::new(Ticker::default());
         let thread = thread::Builder::new().name("plugin-clock".into()).spawn({
             let (ticker, engine) = (ticker.clone(), engine.clone());
@@ -72,7 +73,7 @@ impl Runtime {
     }
 }
 
-/// Creates the engine with the pooling allocator, which reserves about 9 TB of address space. Where that fails, under
+/// Creates the engine with the pooling allocator, which reserves about 21 TB of address space. Where that fails, under
 /// `ulimit -v` or with 39-bit addresses, instances are allocated on demand and use explicit bounds checks.
 fn new_engine() -> Result<Engine, wasmtime::Error> {
     let mut config = Config::new();
@@ -80,7 +81,7 @@ fn new_engine() -> Result<Engine, wasmtime::Error> {
     let mut pool = PoolingAllocationConfig::default();
     pool.total_component_instances(MAX_ALIVE)
         .total_core_instances(8 * MAX_ALIVE)
-        .total_memories(2 * MAX_ALIVE)
+        .total_memories(MAX_ALIVE + 2 * MAX_CONFIGURED)
         .total_tables(8 * MAX_ALIVE)
         .total_stacks(MAX_ALIVE)
         .max_memory_size(MAX_MEMORY as usize)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::bindings::piko::plugin::types::Response;
+use crate::bindings::api::types::Response;
 use crate::overlay::{Answer, HeaderOverlay};
 
 /// Checks that reads reflect the edits made so far, and that neither edits nor responses contain reserved headers.

@@ -1,4 +1,4 @@
-//! Request and response heads passed to hooks.
+//! Requests, responses and listeners as hooks see them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -7,12 +7,17 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use smol_str::SmolStr;
 
+pub use crate::bindings::api::types::{Certificate, Protocol};
+pub use crate::bindings::exports::complete_hook::Completion;
+pub use crate::bindings::exports::listen_hook::Listener;
+use crate::request_state::RequestState;
+
 /// The request as hooks see it.
 #[derive(Debug, Clone, Default)]
 pub struct RequestHead {
-    /// The method as the client sent it. Plugins cannot change it.
+    /// The method.
     pub method: Method,
-    /// Path and query as the client sent them.
+    /// Path and query, neither decoded nor normalized.
     pub target: SmolStr,
     /// The client's `Host`, or `:authority` in HTTP/2.
     pub authority: SmolStr,
@@ -20,6 +25,10 @@ pub struct RequestHead {
     pub scheme: SmolStr,
     /// The client's address. `None` if it is not known.
     pub client: Option<IpAddr>,
+    /// The protocol of a connection. `None` for an HTTP request.
+    pub connection: Option<Protocol>,
+    /// The client's TLS handshake with this node.
+    pub tls: Option<Arc<TlsInfo>>,
     /// The verified token's claims as a JSON object. `None` without a token.
     pub claims: Option<Bytes>,
     /// The request's tenant, which qualifies endpoint names from plugins. `None` is the default tenant.
@@ -28,6 +37,17 @@ pub struct RequestHead {
     pub endpoint: Option<SmolStr>,
     /// The request headers, including edits by earlier plugins.
     pub headers: Arc<HeaderMap>,
+    /// Values that hooks have stored. `None` until the first.
+    pub state: Option<Arc<RequestState>>,
+}
+
+/// Facts about a client's TLS connection.
+#[derive(Debug, Clone, Default)]
+pub struct TlsInfo {
+    /// The server name that the client sent.
+    pub sni: Option<String>,
+    /// The client's verified certificate.
+    pub certificate: Option<Certificate>,
 }
 
 /// The response as hooks see it.

@@ -32,6 +32,16 @@ impl<T> Idle<T> {
         }
     }
 
+    /// Drops the oldest tenth of the instances beyond `keep`.
+    pub(crate) fn shrink(&self, keep: usize) {
+        let mut idle = self.0.lock();
+        let Some(list) = idle.as_mut() else { return };
+        let dropped: Vec<_> = list.drain(..list.len().saturating_sub(keep).div_ceil(10)).collect();
+        // Freeing an instance takes system calls, so unlock first.
+        drop(idle);
+        drop(dropped);
+    }
+
     /// Drops all instances and rejects future ones.
     pub(crate) fn close(&self) {
         *self.0.lock() = None;

@@ -1,10 +1,17 @@
 //! Offline plugin inspection and the default cache directory.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::cache::Cache;
-use crate::component::{self, Hooks, LoadError};
+use crate::component::{self, LoadError};
+use crate::config::PluginConfig;
 use crate::engine::Runtime;
+use crate::hooks::Hooks;
+use crate::host::HostOptions;
+use crate::instance::Factory;
+use crate::shared::Shared;
+use crate::source;
 
 /// The default cache directory: `$XDG_CACHE_HOME/piko/plugins` or `~/.cache/piko/plugins`. Returns `None` and logs a
 /// warning if it is unusable.
@@ -22,22 +29,34 @@ pub fn default_cache() -> Option<PathBuf> {
     }
 }
 
-/// Checks a file against the contract by compiling it, without running it. The result is cached for the next start.
+/// Checks a file against the contract by compiling it, without calling `init`. The result is cached for the next start.
 ///
 /// # Errors
 /// If the file is not a valid plugin.
-pub fn inspect(path: &Path) -> Result<ComponentInfo, LoadError> {
+pub async fn inspect(options: HostOptions, path: &Path) -> Result<ComponentInfo, LoadError> {
     let runtime = Runtime::new().map_err(|e| LoadError::Compile(format!("{e:#}")))?;
-    let cache = default_cache().and_then(|dir| Cache::open(&dir).ok());
-    let compiled = component::load(&runtime, cache.as_ref(), path, "")?;
-    let hooks = compiled.hooks();
-    Ok(ComponentInfo { hooks, imports: compiled.imports, size: compiled.size, digest: compiled.digest })
+    let cache = options.cache.as_ref().and_then(|dir| Cache::open(dir).ok());
+    let compiled = component::load(&runtime, cache.as_ref(), &source::read(path)?, "")?;
+    let shared = Arc::new(Shared::new("plugin", options.environment()));
+    let factory = Factory::new(compiled, shared, &PluginConfig::new("plugin", path))?;
+    let _ticking = runtime.ticking();
+    let (hooks, compiled) = (factory.hooks().await?, factory.compiled);
+    let contract = compiled.contract.version();
+    Ok(ComponentInfo {
+        contract,
+        hooks,
+        imports: compiled.imports,
+        size: compiled.size,
+        digest: compiled.digest,
+    })
 }
 
 /// A description of a valid plugin file.
 #[derive(Debug)]
 pub struct ComponentInfo {
-    /// The hooks it exports, at least one.
+    /// The version of `piko:plugin` that it implements.
+    pub contract: &'static str,
+    /// The hooks it implements, at least one.
     pub hooks: Hooks,
     /// The interfaces it imports, with their versions.
     pub imports: Vec<String>,

@@ -1,21 +1,22 @@
 //! Bounded key-value store with expiry, shared by a plugin's instances.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
-use crate::bindings::piko::plugin::kv::KvError;
+use crate::bindings::api::kv::KvError;
+use crate::time::Clock;
 
 /// Maximum keys per plugin.
 const MAX_KEYS: usize = 65_536;
 /// Maximum total size of keys and values in bytes.
 const MAX_BYTES: usize = 16 << 20;
 /// Maximum key length in bytes.
-const MAX_KEY: usize = 1 << 10;
+pub(crate) const MAX_KEY: usize = 1 << 10;
 /// Maximum value size in bytes.
-const MAX_VALUE: usize = 64 << 10;
+pub(crate) const MAX_VALUE: usize = 64 << 10;
 /// Minimum interval between sweeps of a full store. A sweep takes one to two milliseconds.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Approximate per-entry overhead in bytes.
@@ -24,6 +25,7 @@ const OVERHEAD: usize = 64;
 /// One plugin's store. It belongs to the plugin's name, so it survives reloads.
 #[derive(Default)]
 pub(crate) struct Kv {
+    clock: Arc<Clock>,
     inner: Mutex<Inner>,
 }
 
@@ -34,12 +36,12 @@ struct Inner {
     /// Insertions until the next sweep for expired entries.
     until_sweep: usize,
     /// The time of the last sweep.
-    swept: Option<Instant>,
+    swept: Option<Duration>,
 }
 
 struct Entry {
     value: Value,
-    expires: Option<Instant>,
+    expires: Option<Duration>,
 }
 
 enum Value {
@@ -48,20 +50,37 @@ enum Value {
 }
 
 impl Kv {
+    pub(crate) fn new(clock: Arc<Clock>) -> Kv {
+        Kv { clock, inner: Mutex::default() }
+    }
+
     pub(crate) fn get(&self, key: &str) -> Option<Vec<u8>> {
         let inner = self.inner.lock();
-        let entry = inner.entries.get(key).filter(|entry| entry.is_live())?;
+        let entry = inner.entries.get(key).filter(|entry| entry.is_live(self.clock.monotonic()))?;
         Some(match &entry.value {
             Value::Bytes(bytes) => bytes.clone(),
             Value::Counter(n) => n.to_string().into_bytes(),
         })
     }
 
-    pub(crate) fn set(&self, key: String, value: Vec<u8>, ttl_ms: Option<u64>) -> Result<(), KvError> {
+    /// Stores a value, unless `if_absent` is set and the key exists. Returns whether it did.
+    pub(crate) fn set(
+        &self,
+        key: String,
+        value: Vec<u8>,
+        ttl_ms: Option<u64>,
+        if_absent: bool,
+    ) -> Result<bool, KvError> {
         if key.len() > MAX_KEY || value.len() > MAX_VALUE {
             return Err(KvError::TooLarge);
         }
-        self.inner.lock().insert(key, Entry { value: Value::Bytes(value), expires: expiry(ttl_ms) })
+        let (now, mut inner) = (self.clock.monotonic(), self.inner.lock());
+        if if_absent && inner.entries.get(&key).is_some_and(|entry| entry.is_live(now)) {
+            return Ok(false);
+        }
+        inner
+            .insert(key, Entry { value: Value::Bytes(value), expires: expiry(now, ttl_ms) }, now)
+            .map(|()| true)
     }
 
     pub(crate) fn delete(&self, key: &str) {
@@ -72,8 +91,8 @@ impl Kv {
         if key.len() > MAX_KEY {
             return Err(KvError::TooLarge);
         }
-        let mut inner = self.inner.lock();
-        match inner.entries.get_mut(&key).filter(|entry| entry.is_live()) {
+        let (now, mut inner) = (self.clock.monotonic(), self.inner.lock());
+        match inner.entries.get_mut(&key).filter(|entry| entry.is_live(now)) {
             Some(Entry { value: Value::Counter(n), .. }) => {
                 // Keep the original expiry, so a per-minute counter ends with its minute.
                 *n = n.saturating_add(delta);
@@ -81,8 +100,8 @@ impl Kv {
             }
             Some(_) => Err(KvError::NotACounter),
             None => {
-                let entry = Entry { value: Value::Counter(delta), expires: expiry(ttl_ms) };
-                inner.insert(key, entry).map(|()| delta)
+                let entry = Entry { value: Value::Counter(delta), expires: expiry(now, ttl_ms) };
+                inner.insert(key, entry, now).map(|()| delta)
             }
         }
     }
@@ -90,12 +109,12 @@ impl Kv {
 
 impl Inner {
     /// Inserts an entry. If it does not fit, the old value is kept.
-    fn insert(&mut self, key: String, entry: Entry) -> Result<(), KvError> {
+    fn insert(&mut self, key: String, entry: Entry, now: Duration) -> Result<(), KvError> {
         self.until_sweep = self.until_sweep.saturating_sub(1);
         let size = size(&key, &entry);
-        let may_sweep = self.swept.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL);
+        let may_sweep = self.swept.is_none_or(|at| now.saturating_sub(at) >= SWEEP_INTERVAL);
         if self.until_sweep == 0 || may_sweep && self.total_with(&key, size).is_none() {
-            self.sweep();
+            self.sweep(now);
         }
         self.bytes = self.total_with(&key, size).ok_or(KvError::Full)?;
         self.entries.insert(key, entry);
@@ -116,23 +135,23 @@ impl Inner {
     }
 
     /// Removes expired entries. Scans the whole map, so callers amortize it.
-    fn sweep(&mut self) {
-        self.entries.retain(|_, entry| entry.is_live());
+    fn sweep(&mut self, now: Duration) {
+        self.entries.retain(|_, entry| entry.is_live(now));
         self.bytes = self.entries.iter().map(|(key, entry)| size(key, entry)).sum();
         self.until_sweep = 1024 + self.entries.len() / 8;
-        self.swept = Some(Instant::now());
+        self.swept = Some(now);
     }
 }
 
 impl Entry {
-    fn is_live(&self) -> bool {
-        self.expires.is_none_or(|at| Instant::now() < at)
+    fn is_live(&self, now: Duration) -> bool {
+        self.expires.is_none_or(|at| now < at)
     }
 }
 
-fn expiry(ttl_ms: Option<u64>) -> Option<Instant> {
+fn expiry(now: Duration, ttl_ms: Option<u64>) -> Option<Duration> {
     // An expiry that overflows means never.
-    ttl_ms.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)))
+    ttl_ms.and_then(|ms| now.checked_add(Duration::from_millis(ms)))
 }
 
 fn size(key: &str, entry: &Entry) -> usize {
@@ -174,9 +193,9 @@ mod tests {
     #[test]
     fn sizes_are_bounded_and_accounted() {
         let kv = Kv::default();
-        assert_eq!(kv.set("k".into(), vec![0; MAX_VALUE + 1], None), Err(KvError::TooLarge));
+        assert_eq!(kv.set("k".into(), vec![0; MAX_VALUE + 1], None, false), Err(KvError::TooLarge));
         for _ in 0..1000 {
-            kv.set("k".into(), vec![0; MAX_VALUE], None).expect("replaces");
+            kv.set("k".into(), vec![0; MAX_VALUE], None, false).expect("replaces");
         }
         assert_eq!(kv.increment("k".into(), 1, None), Err(KvError::NotACounter));
         kv.delete("k");

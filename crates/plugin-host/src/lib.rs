@@ -1,10 +1,10 @@
 //! Host for WebAssembly plugins that authorize, modify and route requests.
 //!
-//! The contract is `wit/plugin.wit`. [`Host`] loads the configured plugins (`component` validates and compiles, `cache`
-//! stores the result) and holds the current [`Chain`]. A request keeps one chain, so the request and its response see
-//! the same versions. A chain calls its plugins in order. Each call takes an instance from a `pool` and has a deadline,
-//! a memory limit and an overlay of edits that is discarded if it fails. A circuit `breaker` suspends a plugin that
-//! keeps failing.
+//! The contracts are in `wit/`. [`Host`] loads the configured plugins (`source` reads, `component` validates and compiles,
+//! `cache` stores the result) and holds the current [`Chain`]. A request keeps one chain in its [`Exchange`], so all its
+//! hooks see the same versions. Each call takes an `instance` from a `pool` and has a deadline, a memory limit and a
+//! `subject` whose edits are discarded if it fails. It reaches the outside only through its `grants`, and may `wait` for
+//! them. A circuit `breaker` suspends a plugin that keeps failing.
 //!
 //! The crate is independent of Pingora and the cluster: the node supplies heads and a [`Directory`], and applies the
 //! edits. No other crate depends on wasmtime.
@@ -20,34 +20,56 @@ mod component;
 mod config;
 mod directory;
 mod engine;
+mod environment;
+mod exchange;
+mod exports;
+mod failure;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod grants;
 mod handles;
 mod head;
+mod hooks;
 mod host;
 mod idle;
 mod imports;
 mod inspect;
+mod instance;
 mod kv;
 mod limits;
 mod log_limit;
+mod memo;
 mod metrics;
 mod overlay;
 mod pool;
+mod remote;
+mod request_state;
 mod shared;
+mod source;
 mod store;
+mod subject;
 mod threads;
 mod tick_rate;
+mod time;
 mod version;
+mod wait;
 mod wasi;
 
 pub use builtin::{BUILTINS, Builtin, UnknownBuiltin};
-pub use chain::{Chain, Outcome, ResponseChain};
-pub use component::{Hooks, LoadError};
+pub use chain::{Chain, ListenOutcome};
+pub use component::LoadError;
 pub use config::{Isolation, OnError, PluginConfig};
-pub use directory::Directory;
-pub use head::{RequestHead, ResponseHead};
+pub use directory::{Directory, SendError};
+pub use exchange::{BodyError, Exchange, Outcome, ReadBody, Response, Rewrite};
+pub use failure::PluginError;
+pub use grants::config::{BackendConfig, SecretConfig};
+pub use head::{Certificate, Completion, Listener, Protocol, RequestHead, ResponseHead, TlsInfo};
+pub use hooks::{Hook, Hooks};
 pub use host::status::PluginStatus;
 pub use host::{Host, HostError, HostOptions, ReloadCounts, When};
 pub use inspect::{ComponentInfo, default_cache, inspect};
 pub use overlay::{Answer, Edit};
+pub use remote::{Remote, RemoteError};
+pub use request_state::RequestState;
+pub use subject::Fallbacks;
+pub use time::Clock;

@@ -1,6 +1,6 @@
 //! Plugin metrics.
 
-use piko_telemetry::metrics::{add, counters, gauges};
+use piko_telemetry::metrics::{add, counters, gauges, latencies};
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::MetricFamily;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Registry};
@@ -15,6 +15,9 @@ pub(crate) struct Metrics {
     pub(crate) failures: IntCounterVec,
     pub(crate) denials: IntCounterVec,
     pub(crate) instances: IntGaugeVec,
+    pub(crate) waiting: IntGaugeVec,
+    pub(crate) fetches: IntCounterVec,
+    pub(crate) fetch_latency: HistogramVec,
     pub(crate) memory: IntGaugeVec,
     pub(crate) reloads: IntCounterVec,
     pub(crate) dropped_lines: IntCounterVec,
@@ -25,7 +28,7 @@ impl Metrics {
     pub(crate) fn new(r: &Registry) -> Self {
         let latency = HistogramOpts::new(
             "piko_plugin_call_duration_seconds",
-            "Duration of a call, including the wait for an instance",
+            "Duration of a call, including waits for an instance, a backend and the store",
         );
         let counted =
             counters(r, "piko_plugin_counted_total", "Counters defined by plugins", &["plugin", "name"]);
@@ -36,7 +39,7 @@ impl Metrics {
             failures: counters(
                 r,
                 "piko_plugin_failures_total",
-                "Failed calls by cause: trap, deadline, memory, busy, init, invalid, open (circuit breaker), loading (not compiled yet)",
+                "Failed calls by cause: trap, deadline, memory, busy, init, invalid, error (returned by the hook), backend (the same, after a backend or store failure), limit (too many waits), open (circuit breaker), loading (not compiled yet)",
                 &["plugin", "cause"],
             ),
             denials: counters(
@@ -46,6 +49,24 @@ impl Metrics {
                 &["plugin"],
             ),
             instances: gauges(r, "piko_plugin_instances", "Live instances", &["plugin"]),
+            waiting: gauges(
+                r,
+                "piko_plugin_waiting_calls",
+                "Calls that wait for a backend or the store",
+                &["plugin"],
+            ),
+            fetches: counters(
+                r,
+                "piko_plugin_fetches_total",
+                "Backend requests by result: ok, timeout, unreachable, too_large, overloaded",
+                &["plugin", "backend", "result"],
+            ),
+            fetch_latency: latencies(
+                r,
+                "piko_plugin_fetch_duration_seconds",
+                "Latency of backend requests",
+                &["plugin", "backend"],
+            ),
             memory: gauges(r, "piko_plugin_memory_bytes", "Linear memory of all instances", &["plugin"]),
             reloads: counters(
                 r,

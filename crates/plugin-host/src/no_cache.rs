@@ -10,6 +10,10 @@ use wasmtime::component::Component;
 pub(crate) struct Cache;
 
 impl Cache {
+    pub(crate) fn dir(&self) -> Option<&Path> {
+        None
+    }
+
     pub(crate) fn open(_: &Path) -> io::Result<Cache> {
         Ok(Cache)
     }

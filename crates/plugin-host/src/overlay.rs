@@ -7,14 +7,14 @@ use bytes::Bytes;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, StatusCode};
 
-use crate::bindings::piko::plugin::types::{EditError, Response};
+use crate::bindings::api::types::{EditError, Header, Response};
 
 /// Maximum head size in bytes, counted as in HTTP/2: name, value and 32 per header (RFC 9113, section 6.5.2).
 const MAX_HEAD: usize = 128 << 10;
 /// Maximum edits per call.
 const MAX_EDITS: usize = 256;
-/// Maximum body size of a plugin's response, in bytes.
-const MAX_BODY: usize = 1 << 20;
+/// Maximum size of a body from or for a plugin, in bytes.
+pub(crate) const MAX_BODY: usize = 1 << 20;
 /// Maximum bytes that a plugin may pass to the host at once: the largest response, plus one more head's worth for list
 /// overhead. Checked before anything is copied.
 pub(crate) const MAX_HOSTCALL_BYTES: usize = MAX_BODY + 2 * MAX_HEAD;
@@ -69,15 +69,25 @@ impl Answer {
         if response.body.len() > MAX_BODY {
             return Err(format!("a body of {} bytes, more than {MAX_BODY}", response.body.len()));
         }
-        let mut overlay = HeaderOverlay::default();
-        for (name, value) in response.headers {
-            let append = overlay.append(&name, value);
-            append.map_err(|e| format!("header {:?}: {}", excerpt(&name), error_name(e)))?;
-        }
-        let mut headers = HeaderMap::new();
-        overlay.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
-        Ok(Answer { status, headers, body: response.body.into() })
+        Ok(Answer { status, headers: checked_headers(response.headers)?, body: response.body.into() })
     }
+}
+
+/// Validates a list of headers. The error describes the invalid one.
+pub(crate) fn checked_headers(list: Vec<Header>) -> Result<HeaderMap, String> {
+    let mut overlay = HeaderOverlay::default();
+    for (name, value) in list {
+        let append = overlay.append(&name, value);
+        append.map_err(|e| format!("header {:?}: {}", excerpt(&name), error_name(e)))?;
+    }
+    let mut headers = HeaderMap::new();
+    overlay.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
+    Ok(headers)
+}
+
+/// Whether a final status forbids a body (RFC 9110, section 15).
+pub(crate) fn is_bodiless(status: StatusCode) -> bool {
+    matches!(status, StatusCode::NO_CONTENT | StatusCode::RESET_CONTENT | StatusCode::NOT_MODIFIED)
 }
 
 /// Shortens plugin input for an error message.
@@ -103,6 +113,11 @@ impl HeaderOverlay {
     pub(crate) fn new(base: Arc<HeaderMap>) -> Self {
         let cost = |(name, value): (&HeaderName, &HeaderValue)| header_size(name, value);
         HeaderOverlay { size: base.iter().map(cost).sum(), base: Some(base), edits: Vec::new() }
+    }
+
+    /// Releases the base, so that its owner can edit it without a copy.
+    pub(crate) fn into_edits(self) -> Vec<Edit> {
+        self.edits
     }
 
     fn base(&self) -> &HeaderMap {
@@ -198,7 +213,12 @@ fn checked_value(value: Vec<u8>) -> Result<HeaderValue, EditError> {
 }
 
 fn checked_name(name: &str) -> Result<HeaderName, EditError> {
-    /// Framing, connection and identity headers, which only the node may set.
+    let name = HeaderName::try_from(name).map_err(|_| EditError::InvalidName)?;
+    if is_reserved(&name) { Err(EditError::Forbidden) } else { Ok(name) }
+}
+
+/// Whether this is a framing, connection or identity header, which only the node may set.
+pub(crate) fn is_reserved(name: &HeaderName) -> bool {
     static FORBIDDEN: [HeaderName; 10] = [
         header::HOST,
         header::CONNECTION,
@@ -211,11 +231,7 @@ fn checked_name(name: &str) -> Result<HeaderName, EditError> {
         HeaderName::from_static("keep-alive"),
         HeaderName::from_static("proxy-connection"),
     ];
-    let name = HeaderName::try_from(name).map_err(|_| EditError::InvalidName)?;
-    if FORBIDDEN.contains(&name) || name.as_str().starts_with("x-piko-") {
-        return Err(EditError::Forbidden);
-    }
-    Ok(name)
+    FORBIDDEN.contains(name) || name.as_str().starts_with("x-piko-")
 }
 
 #[cfg(test)]

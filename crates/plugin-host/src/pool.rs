@@ -7,94 +7,70 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
-use wasmtime::component::{ComponentNamedList, Lift, Resource, TypedFunc};
-use wasmtime::{Store, UpdateDeadline};
+use wasmtime::component::{ComponentNamedList, Lift, Lower, TypedFunc};
 
-use crate::bindings::piko::plugin::types::Verdict;
-use crate::clock::{self, CallClock, TickAction};
-use crate::component::{CompiledPlugin, LoadError};
+use crate::clock::{self, CallClock};
+use crate::component::LoadError;
 use crate::config::{Isolation, PluginConfig};
 use crate::engine::Runtime;
-use crate::handles::{RequestRes, ResponseRes};
+use crate::exports::Exports;
+use crate::failure::Failed;
+use crate::hooks::{Hook, Hooks};
 use crate::idle::Idle;
+use crate::instance::{Factory, Instance};
 use crate::limits::wall_timeout;
-use crate::log_limit;
-use crate::overlay::MAX_HOSTCALL_BYTES;
-use crate::shared::{Cause, Shared};
-use crate::store::{Limiter, State, Subject};
+use crate::shared::Cause;
+use crate::subject::Subject;
+use crate::wait::Waits;
 use crate::wasi;
-use crate::wasi::state::WasiState;
 
 /// Calls after which an instance is replaced, which bounds memory leaks.
 const MAX_CALLS: u32 = 10_000;
-/// Timeout for instantiation, including `init`. Python plugins take milliseconds.
-const INIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Calls that start on the slow threads after a timeout.
 const PENALTY_CALLS: u32 = 64;
+/// Minimum CPU timeout of `on-tick`, which may parse large responses and delays no request.
+const TICK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A failed call.
-#[derive(Debug)]
-pub(crate) struct Failed {
-    pub(crate) cause: Cause,
-    pub(crate) detail: String,
-}
-
-/// The instances of one version, and everything needed to create and call them.
+/// The instances of one version.
 pub(crate) struct Pool {
     runtime: Arc<Runtime>,
-    pub(crate) compiled: CompiledPlugin,
-    shared: Arc<Shared>,
-    init: String,
-    memory: usize,
+    pub(crate) factory: Factory,
+    pub(crate) hooks: Hooks,
     timeout: Duration,
     isolation: Isolation,
+    max_instances: usize,
     permits: Semaphore,
-    /// Closed when a newer version takes over. Each remaining request needs an instance for at most one more call.
+    /// Closed when a newer version takes over. Remaining requests then create an instance for each call.
     idle: Idle<Box<Instance>>,
     /// Remaining calls that start on the slow threads because one recently timed out.
     penalty_calls: AtomicU32,
 }
 
-/// An instance and its store. Boxed because each call moves it several times.
-struct Instance {
-    store: Store<State>,
-    on_request: Option<TypedFunc<(Resource<RequestRes>,), (Verdict,)>>,
-    on_response: Option<TypedFunc<(Resource<ResponseRes>,), ()>>,
-    calls: u32,
-}
-
-/// The error that aborts a call at its deadline.
-#[derive(Debug, thiserror::Error)]
-#[error("took too long")]
-struct DeadlineExceeded;
-
 impl Pool {
-    pub(crate) fn new(
+    /// Creates the first instance, which verifies that the plugin accepts its configuration.
+    pub(crate) async fn new(
         runtime: Arc<Runtime>,
-        compiled: CompiledPlugin,
-        shared: Arc<Shared>,
+        factory: Factory,
         config: &PluginConfig,
     ) -> Result<Pool, LoadError> {
-        Ok(Pool {
+        let (hooks, first) = {
+            let _ticking = runtime.ticking();
+            (factory.hooks().await?, factory.create().await?)
+        };
+        let max_instances = config.max_instances as usize;
+        let pool = Pool {
             runtime,
-            compiled,
-            shared,
-            init: config.init_text().map_err(LoadError::Refused)?,
-            memory: config.memory.0 as usize,
+            factory,
+            hooks,
             timeout: config.timeout.into(),
             isolation: config.isolation,
-            permits: Semaphore::new(config.max_instances as usize),
+            max_instances,
+            permits: Semaphore::new(max_instances),
             idle: Idle::new(),
             penalty_calls: AtomicU32::new(0),
-        })
-    }
-
-    /// Creates the first instance, which verifies that the plugin accepts its configuration.
-    pub(crate) async fn check(&self) -> Result<(), LoadError> {
-        let _ticking = self.runtime.ticking();
-        let instance = self.instantiate().await?;
-        self.keep(instance);
-        Ok(())
+        };
+        pool.keep(first);
+        Ok(pool)
     }
 
     /// Stops pooling instances once a newer version has taken over. An open WebSocket may hold this version for days.
@@ -102,57 +78,67 @@ impl Pool {
         self.idle.close();
     }
 
-    fn keep(&self, instance: Box<Instance>) {
-        if self.isolation == Isolation::Pooled {
-            self.idle.put(instance);
-        }
+    /// Drops some of the instances that a burst of waiting calls left behind.
+    pub(crate) fn shrink(&self) {
+        self.idle.shrink(self.max_instances);
     }
 
-    /// Calls `on-request` and returns its verdict and edits.
-    pub(crate) async fn on_request(&self, subject: Subject) -> Result<(Verdict, Subject), Failed> {
-        let (_permit, instance) = self.take(subject).await?;
-        let Some(call) = instance.on_request else { return Err(no_hook()) };
-        let ((verdict,), instance) = self.run(instance, call).await?;
-        Ok((verdict, self.put_back(instance)))
-    }
-
-    /// Calls `on-response` and returns its edits.
-    pub(crate) async fn on_response(&self, subject: Subject) -> Result<Subject, Failed> {
-        let (_permit, instance) = self.take(subject).await?;
-        let Some(call) = instance.on_response else { return Err(no_hook()) };
-        let ((), instance) = self.run(instance, call).await?;
-        Ok(self.put_back(instance))
-    }
-
-    /// Runs one call inline, since it usually takes microseconds. A call that outlasts a tick moves to the slow threads
-    /// so it delays only its own request. After a timeout, the next calls start there.
-    async fn run<P, R>(
+    /// Calls a hook. `result` extracts its verdict, or the error that it returned.
+    pub(crate) async fn call<P, R, T>(
         &self,
-        mut instance: Box<Instance>,
-        call: TypedFunc<(Resource<P>,), R>,
-    ) -> Result<(R, Box<Instance>), Failed>
+        subject: Subject,
+        export: impl FnOnce(&Exports) -> Option<TypedFunc<P, R>>,
+        params: P,
+        result: impl FnOnce(R) -> Result<T, String>,
+    ) -> Result<(T, Subject), Failed>
     where
-        P: 'static,
+        P: ComponentNamedList + Lower + Send + Sync + 'static,
         R: ComponentNamedList + Lift + Send + Sync + 'static,
     {
-        let _ticking = self.runtime.ticking();
-        let mut call = Box::pin(async move {
-            match call.call_async(&mut instance.store, (Resource::new_borrow(0),)).await {
+        let (permit, mut instance) = self.take(subject).await?;
+        let export = export(&instance.exports).ok_or_else(|| Failed::new(Cause::Init, "has no such hook"))?;
+        let call = async move {
+            match export.call_async(&mut instance.store, params).await {
                 Ok(returned) => Ok((returned, instance)),
-                Err(e) => Err(classify(&e, instance.store.data_mut())),
+                Err(e) => Err(Failed::of_trap(&e, instance.store.data_mut())),
             }
-        });
+        };
+        let mut permit = Some(permit);
+        let (returned, instance) = self.run(Box::pin(call), &mut permit).await?;
+        let result = result(returned).map_err(|message| Failed::of_error(&message, instance.store.data()));
+        let subject = self.put_back(instance);
+        Ok((result?, subject))
+    }
+
+    /// Runs a call inline, since it usually takes microseconds. A call that outlasts a tick moves to the slow threads so
+    /// it delays only its own request. After a timeout, the next calls start there.
+    async fn run<T: Send + 'static>(
+        &self,
+        mut call: impl Future<Output = Result<T, Failed>> + Unpin + Send + 'static,
+        permit: &mut Option<SemaphorePermit<'_>>,
+    ) -> Result<T, Failed> {
         // `checked_sub` stops at 0, so a race for the last one is harmless.
-        let start_slow =
-            self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
-        // Poll once. A pending call has run for a full tick and is blocking this thread's other requests.
-        if !start_slow && let Poll::Ready(done) = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await {
-            return done;
+        if self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
+            let inline = poll_fn(|cx| {
+                let _ticking = self.runtime.ticking();
+                match clock::detect_yield(|| std::pin::Pin::new(&mut call).poll(cx)) {
+                    (Poll::Ready(done), _) => Poll::Ready(Some(done)),
+                    (Poll::Pending, true) => Poll::Ready(None),
+                    // The call is waiting, under a `max_waiting` permit.
+                    (Poll::Pending, false) => {
+                        *permit = None;
+                        Poll::Pending
+                    }
+                }
+            });
+            if let Some(done) = inline.await {
+                return done;
+            }
         }
+        let _ticking = self.runtime.ticking();
         let done = self.runtime.run_slow(call).await;
-        let done = done.unwrap_or_else(|e| {
-            Err(Failed { cause: Cause::Trap, detail: format!("the call was aborted: {e}") })
-        });
+        let done =
+            done.unwrap_or_else(|e| Err(Failed::new(Cause::Trap, format!("the call was aborted: {e}"))));
         if done.as_ref().is_err_and(|failed| failed.cause == Cause::Deadline) {
             self.penalty_calls.store(PENALTY_CALLS, Relaxed);
         }
@@ -164,27 +150,27 @@ impl Pool {
         // Fast path without a timer: an instance is usually free.
         let permit = match self.permits.try_acquire() {
             Ok(permit) => permit,
-            Err(_) => match tokio::time::timeout(wall_timeout(self.timeout), self.permits.acquire()).await {
-                Ok(Ok(permit)) => permit,
-                _ => {
-                    let detail =
-                        format!("no instance became available within {:?}", wall_timeout(self.timeout));
-                    return Err(Failed { cause: Cause::Busy, detail });
-                }
-            },
+            Err(_) => {
+                let timeout = wall_timeout(self.timeout);
+                let permit = Box::pin(tokio::time::timeout(timeout, self.permits.acquire())).await;
+                let busy =
+                    || Failed::new(Cause::Busy, format!("no instance became available within {timeout:?}"));
+                permit.ok().and_then(Result::ok).ok_or_else(busy)?
+            }
         };
         let mut instance = match self.idle.take() {
             Some(instance) => instance,
             None => {
                 let _ticking = self.runtime.ticking();
                 // Boxed because this is rare and would otherwise inflate every call's future.
-                let made = Box::pin(self.instantiate()).await;
-                made.map_err(|e| Failed { cause: Cause::Init, detail: format!("a new instance {e}") })?
+                let made = Box::pin(self.factory.create()).await;
+                made.map_err(|e| Failed::new(Cause::Init, format!("a new instance {e}")))?
             }
         };
         let state = instance.store.data_mut();
+        let is_tick = subject.hook == Some(Hook::Tick);
+        state.clock = CallClock::start(if is_tick { self.timeout.max(TICK_TIMEOUT) } else { self.timeout });
         state.subject = subject;
-        state.clock = CallClock::start(self.timeout);
         // Reset the deadline, which has long passed for a pooled instance.
         instance.store.set_epoch_deadline(1);
         Ok((permit, instance))
@@ -193,6 +179,7 @@ impl Pool {
     fn put_back(&self, mut instance: Box<Instance>) -> Subject {
         let state = instance.store.data_mut();
         wasi::flush(state);
+        state.waits = Waits::default();
         let subject = std::mem::take(&mut state.subject);
         instance.calls += 1;
         if instance.calls < MAX_CALLS {
@@ -201,84 +188,9 @@ impl Pool {
         subject
     }
 
-    async fn instantiate(&self) -> Result<Box<Instance>, LoadError> {
-        let state = State {
-            shared: self.shared.clone(),
-            limiter: Limiter::new(self.memory, &self.shared),
-            clock: CallClock::start(INIT_TIMEOUT),
-            subject: Subject::default(),
-            wasi: WasiState::default(),
-        };
-        let mut store = Store::new(&self.runtime.engine, state);
-        store.limiter(|state| &mut state.limiter);
-        // A list can reference the same memory many times, and the host would copy it each time.
-        store.set_hostcall_fuel(self.memory.min(MAX_HOSTCALL_BYTES));
-        store.epoch_deadline_callback(|mut store| match store.data_mut().clock.on_tick() {
-            TickAction::Continue => Ok(UpdateDeadline::Continue(1)),
-            TickAction::Yield => Ok(UpdateDeadline::YieldCustom(1, Box::pin(clock::yield_now()))),
-            TickAction::TimedOut => Err(DeadlineExceeded.into()),
-        });
-        store.set_epoch_deadline(1);
-        let failed = |e: &wasmtime::Error, store: &mut Store<State>| {
-            LoadError::Init(classify(e, store.data_mut()).detail)
-        };
-        let pre = &self.compiled.pre;
-        let instance = match pre.instantiate_async(&mut store).await {
-            Ok(instance) => instance,
-            Err(e) => return Err(failed(&e, &mut store)),
-        };
-        let link = |e: wasmtime::Error| LoadError::Link(format!("{e:#}"));
-        let compiled = &self.compiled;
-        let init = instance
-            .get_typed_func::<(&str,), (Result<(), String>,)>(&mut store, compiled.init)
-            .map_err(link)?;
-        let on_request = compiled.on_request.map(|at| instance.get_typed_func(&mut store, at));
-        let on_response = compiled.on_response.map(|at| instance.get_typed_func(&mut store, at));
-        let (on_request, on_response) =
-            (on_request.transpose().map_err(link)?, on_response.transpose().map_err(link)?);
-        let result = init.call_async(&mut store, (&self.init,)).await;
-        if result.is_ok() {
-            wasi::flush(store.data_mut());
-        }
-        match result {
-            Ok((Ok(()),)) => Ok(Box::new(Instance { store, on_request, on_response, calls: 0 })),
-            Ok((Err(reason),)) => Err(LoadError::Refused(log_limit::truncate(&reason).to_owned())),
-            Err(e) => Err(failed(&e, &mut store)),
+    fn keep(&self, instance: Box<Instance>) {
+        if self.isolation == Isolation::Pooled {
+            self.idle.put(instance);
         }
     }
-}
-
-fn no_hook() -> Failed {
-    Failed { cause: Cause::Init, detail: "has no such hook".into() }
-}
-
-/// Classifies a wasmtime error into a metric cause and a log message, which includes the call's stderr.
-fn classify(e: &wasmtime::Error, state: &mut State) -> Failed {
-    let mut failed = cause_of(e, &state.limiter);
-    if let Some(stderr) = wasi::take_stderr(state) {
-        failed.detail = log_limit::truncate(&format!("{}: {stderr}", failed.detail)).to_owned();
-    }
-    failed
-}
-
-fn cause_of(e: &wasmtime::Error, limiter: &Limiter) -> Failed {
-    if e.downcast_ref::<DeadlineExceeded>().is_some() {
-        return Failed { cause: Cause::Deadline, detail: "took longer than its timeout".into() };
-    }
-    // A guest usually traps when an allocation fails; report the limit as the cause.
-    if limiter.refused {
-        let detail = format!("requested more memory than {} bytes", limiter.max);
-        return Failed { cause: Cause::Memory, detail };
-    }
-    // wasmtime has no type for this error, so match its message.
-    if e.root_cause().to_string().contains("fuel allocated for hostcalls has been exhausted") {
-        let max = limiter.max.min(MAX_HOSTCALL_BYTES);
-        let detail = format!("passed more than {max} bytes to the node in one call");
-        return Failed { cause: Cause::Invalid, detail };
-    }
-    let detail = match e.downcast_ref::<wasmtime::Trap>() {
-        Some(trap) => trap.to_string(),
-        None => format!("{:#}", e.root_cause()),
-    };
-    Failed { cause: Cause::Trap, detail }
 }

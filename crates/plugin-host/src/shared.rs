@@ -1,17 +1,17 @@
 //! State shared by all versions of a plugin: key-value store, metrics and cluster access.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounter, IntGauge};
 use smol_str::SmolStr;
 
-use crate::directory::Directory;
+use crate::environment::Environment;
+use crate::hooks::Hook;
 use crate::kv::Kv;
 use crate::log_limit::LogLimiter;
-use crate::metrics::Metrics;
 
 /// Maximum custom counters per plugin.
 const MAX_COUNTERS: usize = 64;
@@ -33,6 +33,12 @@ pub(crate) enum Cause {
     Init,
     /// The plugin returned an invalid response.
     Invalid,
+    /// The hook returned an error.
+    Error,
+    /// The hook returned an error after a backend or the store failed.
+    Backend,
+    /// The call sent too many backend requests or store operations.
+    Limit,
     /// Not called: the circuit breaker is open.
     Open,
     /// Not called: the plugin is still loading in the background.
@@ -40,13 +46,16 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
-    pub(crate) const ALL: [Cause; 8] = [
+    pub(crate) const ALL: [Cause; 11] = [
         Cause::Trap,
         Cause::Deadline,
         Cause::Memory,
         Cause::Busy,
         Cause::Init,
         Cause::Invalid,
+        Cause::Error,
+        Cause::Backend,
+        Cause::Limit,
         Cause::Open,
         Cause::Loading,
     ];
@@ -59,56 +68,76 @@ impl Cause {
             Cause::Busy => "busy",
             Cause::Init => "init",
             Cause::Invalid => "invalid",
+            Cause::Error => "error",
+            Cause::Backend => "backend",
+            Cause::Limit => "limit",
             Cause::Open => "open",
             Cause::Loading => "loading",
         }
     }
 }
 
-/// The hook being called, for metrics.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Hook {
-    Request,
-    Response,
-}
-
 /// State shared by all versions of the plugin with this name.
 pub(crate) struct Shared {
     pub(crate) name: SmolStr,
     pub(crate) kv: Kv,
-    pub(crate) directory: Arc<dyn Directory>,
+    pub(crate) env: Arc<Environment>,
+    pub(crate) tick_lock: tokio::sync::Mutex<()>,
+    pub(crate) waiting: IntGauge,
     pub(crate) instances: IntGauge,
     pub(crate) memory: IntGauge,
     pub(crate) denials: IntCounter,
     pub(crate) log_limiter: LogLimiter,
-    calls: [(IntCounter, Histogram); 2],
+    calls: [OnceLock<(IntCounter, Histogram)>; Hook::COUNT],
     failures: [IntCounter; Cause::ALL.len()],
     counters: Mutex<HashMap<String, IntCounter>>,
-    metrics: Arc<Metrics>,
 }
 
 impl Shared {
-    pub(crate) fn new(name: &str, directory: Arc<dyn Directory>, metrics: Arc<Metrics>) -> Self {
-        let calls = ["request", "response"].map(|hook| {
-            (metrics.calls.with_label_values(&[name, hook]), metrics.latency.with_label_values(&[name, hook]))
-        });
-        Shared {
+    pub(crate) fn new(name: &str, env: Arc<Environment>) -> Self {
+        let metrics = &env.metrics;
+        let shared = Shared {
             name: name.into(),
-            kv: Kv::default(),
-            directory,
+            kv: Kv::new(env.clock.clone()),
+            tick_lock: tokio::sync::Mutex::default(),
+            waiting: metrics.waiting.with_label_values(&[name]),
             instances: metrics.instances.with_label_values(&[name]),
             memory: metrics.memory.with_label_values(&[name]),
             denials: metrics.denials.with_label_values(&[name]),
             log_limiter: LogLimiter::new(metrics.dropped_lines.with_label_values(&[name])),
-            calls,
+            calls: Default::default(),
             failures: Cause::ALL.map(|cause| metrics.failures.with_label_values(&[name, cause.as_str()])),
             counters: Mutex::default(),
-            metrics,
-        }
+            env,
+        };
+        // These series exist from the start. Those of other hooks appear with their first call.
+        shared.calls(Hook::Request);
+        shared.calls(Hook::Response);
+        shared
+    }
+
+    fn calls(&self, hook: Hook) -> &(IntCounter, Histogram) {
+        let (metrics, labels) = (&self.env.metrics, || [self.name.as_str(), hook.label()]);
+        self.calls[hook as usize].get_or_init(|| {
+            (metrics.calls.with_label_values(&labels()), metrics.latency.with_label_values(&labels()))
+        })
+    }
+
+    pub(crate) fn count_fetch(&self, backend: &str, result: &str) {
+        self.env.metrics.fetches.with_label_values(&[self.name.as_str(), backend, result]).inc();
+    }
+
+    pub(crate) fn fetched(&self, backend: &str, result: &str, took: Duration) {
+        self.count_fetch(backend, result);
+        self.env
+            .metrics
+            .fetch_latency
+            .with_label_values(&[self.name.as_str(), backend])
+            .observe(took.as_secs_f64());
     }
 
     pub(crate) fn called(&self, hook: Hook, took: Duration) {
-        let (count, latency) = &self.calls[hook as usize];
+        let (count, latency) = self.calls(hook);
         count.inc();
         latency.observe(took.as_secs_f64());
     }
@@ -118,12 +147,12 @@ impl Shared {
     }
 
     pub(crate) fn reloaded(&self, result: &str) {
-        self.metrics.reloads.with_label_values(&[self.name.as_str(), result]).inc();
+        self.env.metrics.reloads.with_label_values(&[self.name.as_str(), result]).inc();
     }
 
-    /// Calls of both hooks since the node started, failed ones included.
+    /// Calls of all hooks since the node started, failed ones included.
     pub(crate) fn total_calls(&self) -> u64 {
-        self.calls.iter().map(|(count, _)| count.get()).sum()
+        self.calls.iter().filter_map(OnceLock::get).map(|(count, _)| count.get()).sum()
     }
 
     /// Nonzero failure counts by cause.
@@ -146,7 +175,7 @@ impl Shared {
         }
         let named = !name.is_empty() && name.len() <= MAX_COUNTER_NAME && name.chars().all(is_name_char);
         if named && counters.len() < MAX_COUNTERS {
-            let counter = self.metrics.counters.with_label_values(&[self.name.as_str(), name]);
+            let counter = self.env.metrics.counters.with_label_values(&[self.name.as_str(), name]);
             counter.inc_by(delta);
             counters.insert(name.to_owned(), counter);
         }

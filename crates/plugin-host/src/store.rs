@@ -2,59 +2,27 @@
 
 use std::sync::Arc;
 
-use http::StatusCode;
 use prometheus::IntGauge;
-use smol_str::SmolStr;
 use wasmtime::ResourceLimiter;
 
 use crate::clock::CallClock;
-use crate::head::{RequestHead, ResponseHead};
+use crate::grants::Grants;
 use crate::limits::{MAX_CORE_INSTANCES, MAX_TABLE};
-use crate::overlay::HeaderOverlay;
 use crate::shared::Shared;
+use crate::subject::Subject;
+use crate::wait::{WaitLimits, Waits};
 use crate::wasi::state::WasiState;
 
 /// The data in the store of one instance.
 pub(crate) struct State {
     pub(crate) shared: Arc<Shared>,
+    pub(crate) grants: Arc<Grants>,
+    pub(crate) wait_limits: Arc<WaitLimits>,
     pub(crate) limiter: Limiter,
     pub(crate) clock: CallClock,
     pub(crate) subject: Subject,
+    pub(crate) waits: Waits,
     pub(crate) wasi: WasiState,
-}
-
-/// The request or response of the current call. Empty during `init`, which has no handle to read it.
-#[derive(Default)]
-pub(crate) struct Subject {
-    pub(crate) overlay: HeaderOverlay,
-    pub(crate) request: Option<Arc<RequestHead>>,
-    pub(crate) endpoint: Option<SmolStr>,
-    pub(crate) status: StatusCode,
-}
-
-impl Subject {
-    pub(crate) fn request(head: &Arc<RequestHead>) -> Subject {
-        Subject {
-            overlay: HeaderOverlay::new(head.headers.clone()),
-            request: Some(head.clone()),
-            endpoint: head.endpoint.clone(),
-            status: StatusCode::OK,
-        }
-    }
-
-    pub(crate) fn response(head: &ResponseHead) -> Subject {
-        Subject {
-            overlay: HeaderOverlay::new(head.headers.clone()),
-            request: None,
-            endpoint: Some(head.endpoint.clone()),
-            status: head.status,
-        }
-    }
-
-    /// Reads from the request head. Returns the default value during a response hook.
-    pub(crate) fn read<T: Default>(&self, read: impl FnOnce(&RequestHead) -> T) -> T {
-        self.request.as_deref().map(read).unwrap_or_default()
-    }
 }
 
 /// Limits and tracks the memory of one instance.

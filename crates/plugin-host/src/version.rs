@@ -1,24 +1,29 @@
 //! One loaded version of a plugin, and the handling of its failures.
 
-use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use smol_str::SmolStr;
+use tokio_util::sync::CancellationToken;
 use tracing::warn;
+use wasmtime::component::{ComponentNamedList, Lift, Lower, TypedFunc};
 use wildmatch::WildMatch;
 
-use crate::bindings::piko::plugin::types::Verdict;
+use crate::bindings::api::types::Response;
 use crate::breaker::Breaker;
 use crate::cache::Cache;
-use crate::component::{self, Hooks, LoadError};
+use crate::component::{self, CompiledPlugin, Contract, LoadError};
 use crate::config::{OnError, PluginConfig};
 use crate::engine::Runtime;
-use crate::head::{RequestHead, ResponseHead};
-use crate::overlay::{Answer, Edit};
-use crate::pool::{Failed, Pool};
-use crate::shared::{Cause, Hook, Shared};
-use crate::store::Subject;
+use crate::exports::{Export, Exports};
+use crate::failure::{Failed, PluginError};
+use crate::hooks::{Hook, Hooks};
+use crate::instance::Factory;
+use crate::overlay::Answer;
+use crate::pool::Pool;
+use crate::shared::{Cause, Shared};
+use crate::source;
+use crate::subject::Subject;
 
 /// A plugin loaded from one file with one configuration.
 pub(crate) struct Version {
@@ -26,21 +31,13 @@ pub(crate) struct Version {
     pub(crate) shared: Arc<Shared>,
     /// `None` while the plugin loads in the background. Calls fail until then.
     pub(crate) pool: Option<Pool>,
+    pub(crate) hooks: Hooks,
+    pub(crate) contract: Contract,
     pub(crate) breaker: Breaker,
+    /// Whether its `on-tick` task has been started.
+    pub(crate) is_ticking: AtomicBool,
+    pub(crate) retired: CancellationToken,
     endpoints: Vec<WildMatch>,
-}
-
-/// The decision of one plugin on a request.
-pub(crate) enum Step {
-    Next {
-        edits: Vec<Edit>,
-        endpoint: Option<SmolStr>,
-    },
-    Answer(Answer),
-    /// It failed, and `on_error` is `allow`.
-    Skip,
-    /// It failed, and `on_error` is `deny`.
-    Deny,
 }
 
 impl Version {
@@ -51,30 +48,51 @@ impl Version {
         shared: Arc<Shared>,
         config: PluginConfig,
     ) -> Result<Version, LoadError> {
-        let (path, sha256, compile_runtime) = (config.path.clone(), config.sha256.clone(), runtime.clone());
-        // Compilation can take half a minute and must not block a worker.
-        let compile = move || component::load(&compile_runtime, cache.as_deref(), Path::new(&path), &sha256);
-        let compiled = tokio::task::spawn_blocking(compile).await;
-        let compiled = compiled.map_err(|e| LoadError::Compile(e.to_string()))??;
-        let pool = Pool::new(runtime, compiled, shared.clone(), &config)?;
-        pool.check().await?;
-        Ok(Version::new(config, shared, Some(pool)))
+        let downloaded = source::download(&config, cache.as_deref()).await?;
+        let factory = {
+            let (runtime, shared, config) = (runtime.clone(), shared.clone(), config.clone());
+            // Compilation can take half a minute and must not block a worker.
+            tokio::task::spawn_blocking(move || {
+                let bytes =
+                    downloaded.map_or_else(|| source::read(&config.path), |bytes| Ok(bytes.into()))?;
+                let compiled = component::load(&runtime, cache.as_deref(), &bytes, &config.sha256)?;
+                Factory::new(compiled, shared, &config)
+            })
+        };
+        let factory = factory.await.map_err(|e| LoadError::Compile(e.to_string()))??;
+        let pool = Pool::new(runtime, factory, &config).await?;
+        let (hooks, contract) = (pool.hooks, pool.factory.compiled.contract);
+        Ok(Version { pool: Some(pool), hooks, contract, ..Version::new(config, shared) })
     }
 
-    /// A placeholder for a plugin that is not loaded yet.
+    /// A placeholder for a plugin that is not loaded yet. It is assumed to have every hook that admits something, so
+    /// that nothing bypasses it.
     pub(crate) fn pending(shared: Arc<Shared>, config: PluginConfig) -> Version {
-        Version::new(config, shared, None)
+        let listen = source::may_export_listen_hook(&config.path).then_some(Hook::Listen);
+        Version { hooks: listen.into_iter().chain([Hook::Request]).collect(), ..Version::new(config, shared) }
     }
 
-    fn new(config: PluginConfig, shared: Arc<Shared>, pool: Option<Pool>) -> Version {
-        let endpoints = config.endpoints.iter().map(|glob| WildMatch::new(glob)).collect();
-        Version { config, shared, pool, breaker: Breaker::default(), endpoints }
+    fn new(config: PluginConfig, shared: Arc<Shared>) -> Version {
+        Version {
+            endpoints: config.endpoints.iter().map(|glob| WildMatch::new(glob)).collect(),
+            config,
+            shared,
+            pool: None,
+            hooks: Hooks::default(),
+            contract: Contract::V1,
+            breaker: Breaker::default(),
+            is_ticking: AtomicBool::new(false),
+            retired: CancellationToken::new(),
+        }
     }
 
-    /// The plugin's hooks. A pending plugin is assumed to have a request hook, so requests cannot bypass it.
-    pub(crate) fn hooks(&self) -> Hooks {
-        let pending = Hooks { request: true, response: false };
-        self.pool.as_ref().map_or(pending, |pool| pool.compiled.hooks())
+    pub(crate) fn compiled(&self) -> Option<&CompiledPlugin> {
+        Some(&self.pool.as_ref()?.factory.compiled)
+    }
+
+    pub(crate) fn retire(&self) {
+        self.retired.cancel();
+        self.pool.iter().for_each(Pool::retire);
     }
 
     /// Whether the plugin applies to this endpoint. Only `*` matches a request without one.
@@ -82,77 +100,89 @@ impl Version {
         self.endpoints.iter().any(|glob| glob.matches(endpoint.unwrap_or_default()))
     }
 
-    pub(crate) async fn on_request(&self, head: &Arc<RequestHead>) -> Step {
-        let Some(pool) = &self.pool else { return self.failed(&not_loaded()) };
-        let called = self.call(Hook::Request, || pool.on_request(Subject::request(head)));
-        let checked = called.await.and_then(|(verdict, subject)| match verdict {
-            Verdict::Next => Ok(Step::Next { edits: subject.overlay.edits, endpoint: subject.endpoint }),
-            Verdict::Respond(response) => Answer::check(response).map(Step::Answer).map_err(|reason| {
-                Failed { cause: Cause::Invalid, detail: format!("responded with {reason}") }
-            }),
-        });
-        match checked {
-            Ok(step) => {
-                self.breaker.succeeded();
-                if let Step::Answer(answer) = &step
-                    && answer.status.as_u16() >= 400
-                {
-                    self.shared.denials.inc();
-                }
-                step
-            }
-            Err(failed) => self.failed(&failed),
-        }
-    }
-
-    pub(crate) async fn on_response(&self, head: &ResponseHead) -> Result<Option<Subject>, ()> {
-        // A pending plugin did not process the request either.
-        let Some(pool) = &self.pool else { return Ok(None) };
-        match self.call(Hook::Response, || pool.on_response(Subject::response(head))).await {
-            Ok(subject) => {
-                self.breaker.succeeded();
-                Ok(Some(subject))
-            }
-            Err(failed) => match self.failed(&failed) {
-                Step::Deny => Err(()),
-                _ => Ok(None),
-            },
-        }
-    }
-
-    /// Takes a closure so the future is built in place. A future passed by value would be copied twice.
-    async fn call<T, F>(&self, hook: Hook, call: impl FnOnce() -> F) -> Result<T, Failed>
+    /// Calls a hook of contract 0.2.
+    pub(crate) fn call<P, T>(
+        &self,
+        subject: Subject,
+        export: impl FnOnce(&Exports) -> Export<P, T>,
+        params: P,
+    ) -> impl Future<Output = Result<(T, Subject), Failed>>
     where
-        F: Future<Output = Result<T, Failed>>,
+        P: ComponentNamedList + Lower + Send + Sync + 'static,
+        (Result<T, String>,): ComponentNamedList + Lift + Send + Sync + 'static,
     {
+        self.call_with(subject, export, params, |(result,)| result)
+    }
+
+    /// Calls a hook, unless the circuit breaker is open. Pass the result to [`Version::settle`].
+    pub(crate) async fn call_with<P, R, T>(
+        &self,
+        subject: Subject,
+        export: impl FnOnce(&Exports) -> Option<TypedFunc<P, R>>,
+        params: P,
+        result: impl FnOnce(R) -> Result<T, String>,
+    ) -> Result<(T, Subject), Failed>
+    where
+        P: ComponentNamedList + Lower + Send + Sync + 'static,
+        R: ComponentNamedList + Lift + Send + Sync + 'static,
+    {
+        let pool = self.pool.as_ref().ok_or_else(|| Failed::new(Cause::Loading, ""))?;
         if !self.breaker.allows() {
-            return Err(Failed { cause: Cause::Open, detail: String::new() });
+            return Err(Failed::new(Cause::Open, ""));
         }
-        let started = Instant::now();
-        let result = call().await;
-        self.shared.called(hook, started.elapsed());
+        let (hook, started) = (subject.hook, Instant::now());
+        let result = pool.call(subject, export, params, result).await;
+        hook.into_iter().for_each(|hook| self.shared.called(hook, started.elapsed()));
         result
     }
 
-    fn failed(&self, failed: &Failed) -> Step {
-        self.shared.failed(failed.cause);
-        // These causes are not the plugin's fault and are frequent under load, so they are only counted.
-        if !matches!(failed.cause, Cause::Open | Cause::Busy | Cause::Loading) {
-            let (plugin, cause) = (self.config.name.as_str(), failed.cause.as_str());
-            if self.shared.may_log() {
-                warn!(plugin, cause, "plugin failed: {}", failed.detail);
-            }
-            if self.breaker.failed() {
-                warn!(plugin, "plugin keeps failing: circuit breaker opened");
-            }
+    /// Validates a response that a hook returned.
+    pub(crate) fn answer(&self, response: Response) -> Result<Answer, Failed> {
+        let invalid = |reason| Failed::new(Cause::Invalid, self.redact(&format!("responded with {reason}")));
+        let answer = Answer::check(response).map_err(invalid)?;
+        if answer.status.as_u16() >= 400 {
+            self.shared.denials.inc();
         }
+        Ok(answer)
+    }
+
+    /// Removes secrets from text that the plugin returned.
+    pub(crate) fn redact(&self, text: &str) -> String {
+        self.pool.as_ref().map_or(text.into(), |pool| pool.factory.grants.redact(text)).into_owned()
+    }
+
+    /// Records a call's result and applies `on_error`. Returns `None` if the plugin failed and is skipped.
+    pub(crate) fn settle<T>(&self, result: Result<T, Failed>) -> Result<Option<T>, PluginError> {
+        let failed = match result {
+            Ok(value) => {
+                self.breaker.succeeded();
+                return Ok(Some(value));
+            }
+            Err(failed) => failed,
+        };
+        self.record(&failed);
         match self.config.on_error {
-            OnError::Deny => Step::Deny,
-            OnError::Allow => Step::Skip,
+            OnError::Allow => Ok(None),
+            OnError::Deny if failed.cause == Cause::Backend => Err(PluginError::BackendFailed),
+            OnError::Deny => Err(PluginError::Failed),
         }
     }
-}
 
-fn not_loaded() -> Failed {
-    Failed { cause: Cause::Loading, detail: String::new() }
+    fn record(&self, failed: &Failed) {
+        self.shared.failed(failed.cause);
+        // These causes are not the plugin's fault and are frequent under load, so they are only counted.
+        if matches!(failed.cause, Cause::Open | Cause::Busy | Cause::Loading) {
+            return;
+        }
+        let (plugin, cause) = (self.config.name.as_str(), failed.cause.as_str());
+        if self.shared.may_log() {
+            warn!(plugin, cause, "plugin failed: {}", failed.detail);
+        }
+        // A returned error costs no instance, and a client may be able to provoke it.
+        if matches!(failed.cause, Cause::Error | Cause::Backend) {
+            self.breaker.succeeded();
+        } else if self.breaker.failed() {
+            warn!(plugin, "plugin keeps failing: circuit breaker opened");
+        }
+    }
 }

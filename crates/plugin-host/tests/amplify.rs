@@ -25,14 +25,13 @@ async fn response_with_aliased_headers_is_not_copied() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("amplify.wasm");
     std::fs::write(&file, wat::parse_str(include_str!("amplify.wat")).unwrap()).unwrap();
-    let registry = prometheus::Registry::new();
-    let options = HostOptions { directory: Arc::new(EmptyDirectory), registry, cache: None };
+    let options = HostOptions::new(Arc::new(EmptyDirectory), None);
     let host = Host::start(options, &[PluginConfig::new("x", file)]).await.unwrap();
     reset_peak();
     let before = peak();
     for _ in 0..3 {
-        let outcome = host.current().on_request(RequestHead::default()).await.0;
-        assert!(matches!(outcome, Outcome::Failed), "the response is invalid");
+        let outcome = host.current().on_request(RequestHead::default(), &mut bytes::Bytes::new()).await.0;
+        assert!(matches!(outcome, Outcome::Failed(_)), "the response is invalid");
     }
     let grown = peak().saturating_sub(before);
     assert!(grown < 16 << 20, "three responses of 120 MiB cost {grown} bytes");

@@ -41,11 +41,7 @@ fn rss() -> usize {
 }
 
 fn options(cache: PathBuf) -> HostOptions {
-    HostOptions {
-        directory: Arc::new(EmptyDirectory),
-        registry: prometheus::Registry::new(),
-        cache: Some(cache),
-    }
+    HostOptions::new(Arc::new(EmptyDirectory), Some(cache))
 }
 
 /// The running version's config, as returned for `x-chaos: config`.
@@ -53,7 +49,7 @@ async fn config_of(host: &Host) -> String {
     let mut headers = http::HeaderMap::new();
     headers.insert("x-chaos", "config".parse().unwrap());
     let head = RequestHead { headers: Arc::new(headers), ..RequestHead::default() };
-    match host.current().on_request(head).await.0 {
+    match host.current().on_request(head, &mut bytes::Bytes::new()).await.0 {
         Outcome::Answer(answer) => String::from_utf8(answer.body.to_vec()).unwrap(),
         _ => panic!("expected a plugin response"),
     }
@@ -84,12 +80,13 @@ async fn replaced_version_keeps_no_idle_instances() {
     let host = Host::start(options(dir.path().join("cache")), &chaos(0)).await.unwrap();
     let mut open = Vec::new();
     for n in 1..=3 {
-        open.push(host.current().on_request(RequestHead::default()).await.1);
+        open.push(host.current().on_request(RequestHead::default(), &mut bytes::Bytes::new()).await.1);
         host.take(&chaos(n), When::Reload).await.unwrap();
         let status = serde_json::to_value(host.status()).unwrap();
         assert_eq!(status[0]["instances"], 1, "the newest version's");
     }
-    let response = open[0].on_response(ResponseHead::default()).await.unwrap().1;
+    let response =
+        open[0].on_response(ResponseHead::default(), &mut bytes::Bytes::new()).await.unwrap().head.headers;
     assert!(!response.is_empty(), "the version that saw the request handles its response");
 }
 
@@ -112,13 +109,14 @@ async fn on_error_applies_while_a_plugin_loads_in_the_background() {
     let plugins = |on_error| {
         chaos(7).into_iter().map(move |plugin| PluginConfig { wait_until_loaded: false, on_error, ..plugin })
     };
-    let request = async || host.current().on_request(RequestHead::default()).await.0;
+    let request =
+        async || host.current().on_request(RequestHead::default(), &mut bytes::Bytes::new()).await.0;
     host.take(&plugins(OnError::Allow).collect::<Vec<_>>(), When::Start).await.unwrap();
     assert!(matches!(request().await, Outcome::Next { .. }));
     host.take(&[], When::Reload).await.unwrap();
     let deny: Vec<_> = plugins(OnError::Deny).collect();
     host.take(&deny, When::Start).await.unwrap();
-    assert!(matches!(request().await, Outcome::Failed));
+    assert!(matches!(request().await, Outcome::Failed(_)));
 
     let stop = CancellationToken::new();
     let watching = tokio::spawn(host.clone().watch(stop.clone()));

@@ -30,13 +30,13 @@ async fn tenant_guard_sees_rerouted_requests() {
     let guard = PluginConfig { endpoints: vec!["acme/*".into()], ..PluginConfig::new("guard", &path) };
     let dir = tempfile::tempdir().unwrap();
     let cache = Some(dir.path().join("cache"));
-    let options = HostOptions { directory: Arc::new(Tenants), registry: Default::default(), cache };
+    let options = HostOptions::new(Arc::new(Tenants), cache);
     let host = Host::start(options, &[PluginConfig::new("router", &path), guard]).await.unwrap();
     let request = async |what: &str| {
         let headers =
             Arc::new(http::HeaderMap::from_iter([("x-chaos".parse().unwrap(), what.parse().unwrap())]));
         let head = RequestHead { headers, tenant: Some("acme".into()), ..RequestHead::default() };
-        host.current().on_request(head).await.0
+        host.current().on_request(head, &mut bytes::Bytes::new()).await.0
     };
     assert!(
         matches!(request("to shop").await, Outcome::Next { endpoint: Some(to), .. } if to == "acme/shop")

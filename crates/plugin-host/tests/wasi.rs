@@ -20,12 +20,11 @@ async fn start(mode: &str) -> Result<Host, HostError> {
         isolation: Isolation::PerRequest,
         ..PluginConfig::new("x", file)
     };
-    let registry = prometheus::Registry::new();
-    Host::start(HostOptions { directory: Arc::new(EmptyDirectory), registry, cache: None }, &[plugin]).await
+    Host::start(HostOptions::new(Arc::new(EmptyDirectory), None), &[plugin]).await
 }
 
 async fn body(host: &Host) -> Vec<u8> {
-    match host.current().on_request(RequestHead::default()).await.0 {
+    match host.current().on_request(RequestHead::default(), &mut bytes::Bytes::new()).await.0 {
         Outcome::Answer(response) => response.body.to_vec(),
         _ => panic!("the plugin did not respond"),
     }

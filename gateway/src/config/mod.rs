@@ -17,6 +17,7 @@ mod values;
 use std::path::PathBuf;
 
 use piko_plugin_host::PluginConfig;
+use piko_store::StoreConfig;
 use piko_telemetry::log::LogConfig;
 use piko_telemetry::traces::TracesConfig;
 use piko_tunnel::TunnelConfig;
@@ -58,6 +59,8 @@ pub struct Config {
     /// Cache directory for compiled plugins. It must be accessible only to this user. Default: `piko/plugins` in the
     /// user's cache directory.
     pub plugin_cache_dir: Option<PathBuf>,
+    /// Optional Redis or Valkey server, for state that all nodes share. See docs/operate/store.md.
+    pub store: StoreConfig,
     /// Prometheus metrics.
     pub metrics: MetricsConfig,
     /// OpenTelemetry tracing.
@@ -82,6 +85,7 @@ impl Default for Config {
             health: HealthConfig::default(),
             plugins: Vec::new(),
             plugin_cache_dir: None,
+            store: StoreConfig::default(),
             metrics: MetricsConfig::default(),
             traces: TracesConfig::default(),
             log: LogConfig::default(),
@@ -152,6 +156,7 @@ impl ConfigSpec for Config {
         self.log.validate()?;
         self.traces.validate()?;
         PluginConfig::validate(&self.plugins)?;
+        self.store.validate()?;
         self.tunnel.validate()?;
         self.health.validate()?;
         self.cluster.validate()

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use piko_net::{Conn, Io};
+use piko_plugin_host::TlsInfo;
 use pingora_core::protocols::l4::socket::SocketAddr;
 use pingora_core::protocols::tls::SslDigest;
 use pingora_core::protocols::{Digest, SocketDigest};
@@ -17,8 +18,22 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
-/// Builds the connection metadata for the lifecycle: peer address and TLS parameters.
-pub(crate) fn digest(conn: &Conn) -> Arc<Digest> {
+use super::tls_info;
+
+/// The metadata of a connection, which its requests share.
+pub(crate) struct ConnInfo {
+    pub(super) digest: Arc<Digest>,
+    pub(super) tls: Option<Arc<TlsInfo>>,
+}
+
+impl ConnInfo {
+    pub(crate) fn of(conn: &Conn) -> ConnInfo {
+        ConnInfo { digest: digest(conn), tls: tls_info::of(conn.io()).map(Arc::new) }
+    }
+}
+
+/// The peer address and TLS parameters, in Pingora's form.
+fn digest(conn: &Conn) -> Arc<Digest> {
     #[cfg(unix)]
     let socket = SocketDigest::from_raw_fd(conn.io().tcp().as_raw_fd());
     #[cfg(windows)]

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use h2::Reason;
 use http::HeaderMap;
+use piko_plugin_host::TlsInfo;
 use pingora_error::{Error, ErrorType, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 
@@ -111,7 +112,19 @@ pub(crate) trait Exchange: Send + Sync + 'static {
     fn poll_close_write(&self, cx: &mut Context<'_>) -> Poll<()>;
 }
 
-/// The exchange that [`super::session::new`] attached to a request head.
+/// The request extension that [`super::session::new`] attaches to a head.
+#[derive(Clone)]
+pub(super) struct Attached {
+    pub(super) exchange: Arc<dyn Exchange>,
+    pub(super) tls: Option<Arc<TlsInfo>>,
+}
+
+/// The exchange of a request.
 pub(crate) fn of(head: &RequestHeader) -> Option<Arc<dyn Exchange>> {
-    head.extensions.get::<Arc<dyn Exchange>>().cloned()
+    Some(head.extensions.get::<Attached>()?.exchange.clone())
+}
+
+/// The TLS handshake of a request's connection.
+pub(crate) fn tls_of(head: &RequestHeader) -> Option<&Arc<TlsInfo>> {
+    head.extensions.get::<Attached>()?.tls.as_ref()
 }

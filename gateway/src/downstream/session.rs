@@ -21,7 +21,8 @@ use pingora_error::{Error, ErrorType, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 use tokio::time::timeout;
 
-use super::exchange::{BodyChunk, Exchange};
+use super::conn::ConnInfo;
+use super::exchange::{Attached, BodyChunk, Exchange};
 use crate::error::Failure;
 
 /// The session of one client request.
@@ -44,17 +45,17 @@ pub(crate) fn new(
     mut head: RequestHeader,
     refused: Option<Failure>,
     exchange: Arc<dyn Exchange>,
-    digest: Arc<Digest>,
+    conn: &ConnInfo,
 ) -> ServerSession {
     let extensions = head.extensions_mut();
-    extensions.insert(exchange.clone());
+    extensions.insert(Attached { exchange: exchange.clone(), tls: conn.tls.clone() });
     if let Some(failure) = refused {
         extensions.insert(HeadFailure(failure));
     }
     ServerSession::new_custom(Box::new(ClientSession {
         head,
         exchange,
-        digest,
+        digest: conn.digest.clone(),
         read_timeout: None,
         write_timeout: None,
         drain_timeout: None,

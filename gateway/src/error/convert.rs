@@ -1,5 +1,6 @@
 //! Conversions between [`Failure`] and other error types.
 
+use piko_plugin_host::PluginError;
 use piko_wire::framing::BadFraming;
 use pingora_error::{Error, ErrorSource, ErrorType};
 
@@ -15,7 +16,7 @@ impl Failure {
     /// Classifies a Pingora error.
     pub(crate) fn of(error: &Error) -> Failure {
         if let ErrorType::CustomCode(code, _) = error.etype() {
-            let known = Failure::ALL.into_iter().find(|failure| failure.reply().code == *code);
+            let known = Failure::ALL.iter().copied().find(|failure| failure.reply().code == *code);
             return known.unwrap_or(Failure::Internal);
         }
         match error.esource() {
@@ -34,6 +35,17 @@ impl Failure {
                 _ => Failure::BadRequest,
             },
             ErrorSource::Internal | ErrorSource::Unset => Failure::Internal,
+        }
+    }
+}
+
+impl From<PluginError> for Failure {
+    fn from(error: PluginError) -> Failure {
+        match error {
+            PluginError::Failed => Failure::Plugin,
+            PluginError::BackendFailed => Failure::PluginBackend,
+            PluginError::BodyTooLarge => Failure::BodyTooLarge,
+            PluginError::BodyUnreadable => Failure::Truncated,
         }
     }
 }

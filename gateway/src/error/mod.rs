@@ -74,6 +74,10 @@ pub(crate) enum Failure {
     Draining,
     /// A fail-closed plugin failed.
     Plugin,
+    /// The same, because its backend or the store failed.
+    PluginBackend,
+    /// The request body exceeds a limit of the endpoint or a plugin.
+    BodyTooLarge,
     /// A bug in the node.
     Internal,
     /// The client stopped sending the request body.
@@ -103,7 +107,7 @@ pub(crate) struct Reply {
 
 impl Failure {
     /// All failures.
-    pub(crate) const ALL: [Failure; 39] = [
+    pub(crate) const ALL: &[Failure] = &[
         Failure::Denied(Denied::Missing),
         Failure::Denied(Denied::Unsupported),
         Failure::Denied(Denied::Invalid),
@@ -139,6 +143,8 @@ impl Failure {
         Failure::TunnelOverloaded,
         Failure::Draining,
         Failure::Plugin,
+        Failure::PluginBackend,
+        Failure::BodyTooLarge,
         Failure::Internal,
         Failure::RequestTimeout,
         Failure::ClientClosed,
@@ -240,6 +246,14 @@ impl Failure {
             ),
             Failure::Draining => (StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is draining"),
             Failure::Plugin => (StatusCode::SERVICE_UNAVAILABLE, "plugin_failed", "a plugin failed"),
+            Failure::PluginBackend => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "plugin_backend_failed",
+                "a plugin's backend is unavailable",
+            ),
+            Failure::BodyTooLarge => {
+                (StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", "request body is too large")
+            }
             Failure::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal", "internal error"),
             Failure::RequestTimeout => {
                 (StatusCode::REQUEST_TIMEOUT, "request_timeout", "timed out reading the request body")

@@ -24,7 +24,7 @@ pub(crate) async fn serve(
     shutdown: &ShutdownWatch,
     close_idle: &CancellationToken,
 ) {
-    let (watch, digest) = (conn.watch(), conn::digest(&conn));
+    let (watch, info) = (conn.watch(), conn::ConnInfo::of(&conn));
     let ntlm_state = Arc::<ntlm::Connection>::default();
     let mut exchange = Arc::new(Http1::new(conn));
     loop {
@@ -54,7 +54,7 @@ pub(crate) async fn serve(
             Err(refused) => (refused.head, Err(refused.failure)),
         };
         next.begin(&head, framing.ok());
-        let session = session::new(head, framing.err(), exchange.clone(), digest.clone());
+        let session = session::new(head, framing.err(), exchange.clone(), &info);
         let proxy = snapshot.load().proxy.clone();
         proxy.process_new_http(session, shutdown).await;
         let Some(done) = Arc::get_mut(&mut exchange) else { return };

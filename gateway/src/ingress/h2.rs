@@ -70,7 +70,7 @@ pub(crate) async fn serve(
     phase: watch::Receiver<Phase>,
 ) {
     limit_unsent(conn.io().tcp());
-    let digest = conn::digest(&conn);
+    let info = conn::ConnInfo::of(&conn);
     conn.watch_http2();
     let io = BufferedIo::new(LingeringConnection::new(conn, tasks));
     let mut builder = h2::server::Builder::new();
@@ -139,7 +139,7 @@ pub(crate) async fn serve(
         if !exchange.request_done() {
             unread.add(&exchange);
         }
-        let session = session::new(head, failure, exchange, digest.clone());
+        let session = session::new(head, failure, exchange, &info);
         let (proxy, shutdown) = (snapshot.load().proxy.clone(), shutdown.clone());
         requests.spawn(async move { proxy.process_new_http(session, &shutdown).await });
         if malformed > MAX_MALFORMED {

@@ -11,6 +11,6 @@ impl Node {
     /// Returns an error if a plugin fails to load. The current chain then stays in place.
     #[deprecated(note = "use `Node::reload`, which applies every reloadable setting")]
     pub async fn reload_plugins(&self, plugins: &[PluginConfig]) -> Result<ReloadCounts, HostError> {
-        self.plugins.load(plugins, When::Reload).await
+        self.parts.plugins.load(plugins, When::Reload).await
     }
 }

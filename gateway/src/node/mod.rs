@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use piko_plugin_host::{ReloadCounts, When};
+use piko_store::StoreHandle;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
 use piko_wire::{EndpointKey, NodeId};
@@ -46,7 +47,7 @@ pub struct Node {
     grace: Duration,
     cluster: Arc<Cluster>,
     router: Arc<Router>,
-    plugins: Arc<Plugins>,
+    store: Arc<StoreHandle>,
     admin: Arc<admin::State>,
     commands: Mutex<mpsc::Receiver<admin::Order>>,
     /// The authentication guards currently in use.
@@ -66,7 +67,9 @@ impl Node {
         let metrics = Arc::new(Metrics::new(config.metrics.max_endpoints as usize));
         let directory = Arc::new(ClusterDirectory::default());
         let cache = config.plugin_cache_dir.clone();
-        let plugins = Arc::new(Plugins::new(directory.clone(), metrics.registry(), cache));
+        let store = Arc::new(StoreHandle::new(&metrics.registry()));
+        store.configure(&config.store);
+        let plugins = Arc::new(Plugins::new(directory.clone(), metrics.registry(), cache, store.clone()));
         // Compile before binding, or clients would wait on a port that is not being served.
         plugins.load(&config.plugins, When::Start).await?;
 
@@ -74,9 +77,9 @@ impl Node {
         let bound = sockets.addrs(config.cluster.gossip_bind().socket())?;
         let options = membership::options(&config, &bound, key.clone())?;
         let cluster = Arc::new(Cluster::start(options, metrics.gossip.clone()).await?);
-        directory.set(cluster.table());
 
         let routing = Routing::new(&config, cluster.table(), &metrics);
+        directory.set(cluster.table(), &routing.router);
         let link_auth = LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?;
         let stalled = metrics.targets.stalled.clone();
         let settings = Settings { stalled, ..Settings::from(&config.tunnel) };
@@ -140,11 +143,20 @@ impl Node {
             delay: config.shutdown_delay.into(),
             grace: config.grace_period.into(),
             router: shared.routing.router.clone(),
-            plugins: shared.plugins.clone(),
+            store,
             admin: state,
             commands: Mutex::new(commands),
             guards: Mutex::new(guards),
-            parts: Parts { proxy, upstream, peer, cluster: cluster.clone(), admin, lifecycle, background },
+            parts: Parts {
+                proxy,
+                upstream,
+                peer,
+                cluster: cluster.clone(),
+                admin,
+                lifecycle,
+                background,
+                plugins: shared.plugins.clone(),
+            },
             cluster,
         };
         info!(
@@ -198,8 +210,9 @@ impl Node {
         guards.check_auth_not_disabled(&running).map_err(StartError::Opens)?;
         let proxy_config = reload::proxy_config(&config.proxy, &guards)?;
         guards.fetch_new_keys(&known, &self.parts.background).await?;
-        let plugins = self.plugins.load(&config.plugins, When::Reload).await?;
+        let plugins = self.parts.plugins.load(&config.plugins, When::Reload).await?;
         // Nothing can fail from here on.
+        self.store.configure(&config.store);
         self.router.set_rules(config.health.rules());
         self.parts.upstream.reload(reload::admission(&config, &guards));
         self.parts.proxy.reload(proxy_config);

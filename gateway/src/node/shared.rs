@@ -146,6 +146,7 @@ impl Shared {
             table: self.routing.table.clone(),
             links: self.routing.links.clone(),
             targets: self.routing.targets.clone(),
+            plugins: self.plugins.clone(),
             metrics: self.metrics.clone(),
         };
         UpstreamPort::start(listener, port, options, parts)

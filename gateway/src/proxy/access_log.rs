@@ -46,6 +46,7 @@ pub(crate) fn log(
     let agent =
         log.show(Field::Agent, || ctx.remote_agent.as_ref().and_then(|id| id.to_str().ok())).flatten();
     let plugin = log.show(Field::Plugin, || ctx.plugin.as_deref()).flatten();
+    let plugin_fields = log.show(Field::PluginFields, || plugin_fields(ctx)).flatten();
     let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();
     let gone_s = log.show(Field::GoneS, || ctx.gone.map(|gone| gone.as_secs())).flatten();
@@ -63,10 +64,19 @@ pub(crate) fn log(
     let response_headers = response.and_then(|head| log.config.response_headers.show(&head.headers));
     access_line!(
         log.config.level.as_str(), target: "piko::access", method, host, path, status,
-        endpoint = endpoint.map(tracing::field::display), upstream, agent, plugin, client, request_id, trace_id, error, gone_s,
+        endpoint = endpoint.map(tracing::field::display), upstream, agent, plugin, plugin_fields, client, request_id, trace_id, error, gone_s,
         tries, bytes_in, bytes_out, duration_ms, queue_ms, first_byte_ms, scheme, protocol, user_agent, request_headers,
         response_headers, "request"
     );
+}
+
+/// The fields that plugins have set, in logfmt.
+fn plugin_fields(ctx: &RequestContext) -> Option<String> {
+    let fields = ctx.plugins.as_ref()?.state()?.log_fields.iter().map(|(key, value)| {
+        let is_plain = value.chars().all(|c| c.is_ascii_graphic() && !matches!(c, '"' | '=' | '\\'));
+        if is_plain { format!("{key}={value}") } else { format!("{key}={value:?}") }
+    });
+    Some(fields.collect::<Vec<_>>().join(" ")).filter(|fields| !fields.is_empty())
 }
 
 fn protocol(version: Version) -> &'static str {

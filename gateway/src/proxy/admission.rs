@@ -13,6 +13,7 @@ use crate::config::UnderscoreHeaders;
 use crate::downstream::client::Client;
 use crate::downstream::session::HeadFailure;
 use crate::error::Failure;
+use crate::route::Destination;
 
 /// Most headers in one request. Each costs about 300 bytes of memory but as little as one byte of HPACK, so thousands per
 /// request could exhaust the node. Browsers send up to about 200, nearly all of them cookies.
@@ -126,7 +127,11 @@ pub(super) fn resolve_endpoint(
 pub(super) fn authorize(gateway: &Gateway, ctx: &mut RequestContext) -> Result<(), Failure> {
     let identity = ctx.identity.take().ok_or(Failure::Internal)?;
     let destination = ctx.destination.take().ok_or(Failure::MissingEndpoint)?;
-    if !destination.all_permitted(|endpoint| identity.permits(endpoint)) {
+    let is_permitted =
+        |destination: &Destination| destination.all_permitted(|endpoint| identity.permits(endpoint));
+    let fallbacks_permitted =
+        ctx.fallbacks.as_ref().is_none_or(|all| all.destinations.iter().all(is_permitted));
+    if !is_permitted(&destination) || !fallbacks_permitted {
         return Err(Failure::NotPermitted);
     }
     ctx.policy = gateway.policies.id(&destination.endpoint);

@@ -1,15 +1,19 @@
 //! Per-request state, from the request head to the access log line.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Extensions, HeaderValue};
 use piko_auth::AdmittedRequest;
+use piko_plugin_host::Exchange;
 use piko_telemetry::traces::Recording;
 use piko_wire::{EndpointKey, RouteKey};
 use pingora_http::RequestHeader;
 use smol_str::SmolStr;
 
+use super::body_buffer::BodyBuffer;
+use super::forward::response_body::ResponseBody;
 use super::head::forwarded::ClientInfo;
 use super::head::ntlm;
 use super::head::parse::{self, ParsedHead};
@@ -23,6 +27,26 @@ use crate::route::{Destination, InFlight};
 /// The index of an endpoint's policy in the configuration snapshot that serves the request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct PolicyId(pub(super) usize);
+
+/// Endpoints to try after the current one fails.
+pub(super) struct Fallbacks {
+    pub(super) destinations: VecDeque<Destination>,
+    /// A request that is not idempotent may be sent again.
+    pub(super) any_method: bool,
+}
+
+/// A response body that filters may read or replace before it is sent.
+pub(super) struct HeldResponse {
+    pub(super) buffer: BodyBuffer,
+    /// The part that follows `buffer`. `None` if the node or a filter generated the body.
+    pub(super) rest: Option<ResponseBody>,
+}
+
+impl HeldResponse {
+    pub(super) fn replace(&mut self, body: &[u8]) {
+        *self = HeldResponse { buffer: BodyBuffer::complete(body), rest: None };
+    }
+}
 
 /// Pingora's `CTX`. Fields are grouped by the phase that sets them.
 pub(crate) struct RequestContext {
@@ -44,6 +68,11 @@ pub(crate) struct RequestContext {
     pub(super) policy: PolicyId,
     /// State that a filter carries from the request to the response, by type.
     pub(super) extensions: Extensions,
+    /// The plugins that saw the request, if they have later hooks or state.
+    pub(super) plugins: Option<Box<Exchange>>,
+    /// The request body, if a filter has read it.
+    pub(super) request_body: Option<Box<BodyBuffer>>,
+    pub(super) fallbacks: Option<Box<Fallbacks>>,
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
     pub(super) endpoint: Option<EndpointKey>,
@@ -67,6 +96,8 @@ pub(crate) struct RequestContext {
     /// Time spent in attempts that were retried.
     pub(super) retried: Duration,
 
+    /// Present only during `response_filter`, and only if a plugin has a response hook.
+    pub(super) response: Option<Box<HeldResponse>>,
     /// Time from the start of the request to the response head.
     pub(super) first_byte: Option<Duration>,
     /// The ID of the agent that responded, if it is connected to another node.
@@ -90,6 +121,9 @@ impl RequestContext {
             destination: None,
             policy: PolicyId::default(),
             extensions: Extensions::new(),
+            plugins: None,
+            request_body: None,
+            fallbacks: None,
             plugin: None,
             endpoint: None,
             route: None,
@@ -103,6 +137,7 @@ impl RequestContext {
             endpoint_metrics: None,
             queued: Duration::ZERO,
             retried: Duration::ZERO,
+            response: None,
             first_byte: None,
             remote_agent: None,
             failure: None,

@@ -81,7 +81,7 @@ impl Gateway {
         reply: LocalReply,
     ) -> Result<()> {
         let LocalReply { mut head, body } = reply;
-        self.policy(ctx).local_reply_filter(session, &mut head)?;
+        self.policy(ctx).local_reply_filter(session, &mut head, ctx)?;
         // A response to HEAD has no body (RFC 9110, section 9.3.2), and HTTP/2 clients enforce that.
         let empty = body.is_empty() || session.req_header().method == Method::HEAD;
         let client = Client::of(&session.downstream_session)?;

@@ -9,7 +9,7 @@
 //! | `upstream_request_filter` | [`forward`], per attempt | `Forwarded` and `X-Forwarded-*` |
 //! | `response_filter` | [`forward`] | `Server-Timing`, request ID, plugins, affinity cookie |
 //! | `fail_to_proxy` | Pingora | local error response |
-//! | `logging` | Pingora | metrics, access log, trace |
+//! | `logging` | Pingora | metrics, access log, trace, the plugins' `on-complete` |
 //!
 //! Pingora's own upstream loop cannot drive a tunnel, so [`forward`] takes its place and calls the middle phases. See
 //! docs/internals/request.md.
@@ -28,7 +28,7 @@ use pingora_proxy::{FailToProxy, ProxyHttp, Session};
 use tracing::debug;
 
 use super::context::RequestContext;
-use super::filter::Filter;
+use super::filter::{Filter, wasm};
 use super::forward::{forward, select_upstream};
 use super::gateway::Gateway;
 use super::head::forwarded::{self, ClientInfo};
@@ -174,6 +174,7 @@ impl ProxyHttp for Gateway {
         };
         access_log::log(&self.access_log, session, ctx, status, code, elapsed);
         trace::finish(session, ctx, status, code);
+        wasm::complete(session, ctx, status, code);
         ctx.permit = None;
         ctx.in_flight = None;
     }

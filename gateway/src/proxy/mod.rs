@@ -7,6 +7,7 @@
 
 mod access_log;
 mod admission;
+mod body_buffer;
 mod context;
 mod endpoint_map;
 mod explain;

@@ -78,7 +78,7 @@ impl EndpointPolicy {
         let filters = [
             AffinityFilter::new(config, endpoint).map(boxed),
             Some(boxed(ConcurrencyFilter::new(deps.limiter.clone()))),
-            Some(boxed(WasmFilter::new(deps.plugins.clone(), deps.router.clone()))),
+            Some(boxed(WasmFilter::new(config, deps.plugins.clone(), deps.router.clone()))),
             RequestIdFilter::new(config.request_id).map(boxed),
             config.server_timing.then_some(ServerTimingFilter).map(boxed),
         ];
@@ -115,7 +115,7 @@ impl EndpointPolicy {
         &self,
         session: &Session,
         response: &mut ResponseHeader,
-        ctx: &RequestContext,
+        ctx: &mut RequestContext,
     ) -> Result<()> {
         for filter in self.filters.iter().rev() {
             match filter.response_filter(session, response, ctx) {
@@ -126,8 +126,13 @@ impl EndpointPolicy {
         Ok(())
     }
 
-    pub(super) fn local_reply_filter(&self, session: &Session, response: &mut ResponseHeader) -> Result<()> {
-        self.filters.iter().rev().try_for_each(|filter| filter.local_reply_filter(session, response))
+    pub(super) fn local_reply_filter(
+        &self,
+        session: &Session,
+        response: &mut ResponseHeader,
+        ctx: &RequestContext,
+    ) -> Result<()> {
+        self.filters.iter().rev().try_for_each(|filter| filter.local_reply_filter(session, response, ctx))
     }
 
     pub(super) fn explain(&self, report: &mut Report<'_>) {

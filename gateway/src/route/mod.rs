@@ -15,6 +15,7 @@ mod remote_retry;
 mod resolve;
 pub(crate) mod retry;
 pub(crate) mod state;
+pub(crate) mod subrequest;
 pub(crate) mod target;
 pub(crate) mod upstream;
 mod weight;

@@ -3,6 +3,9 @@
 //! A request is retried only if that cannot duplicate its effects (RFC 9110, section 9.2.2), and only while its body is
 //! still buffered.
 
+use crate::error::Failure;
+use crate::transport::{StreamError, StreamErrorKind};
+
 /// Maximum attempts per request, including the first. When a node is killed, its link, a detour to it and the last
 /// lanes of both may fail in succession within a millisecond.
 pub(crate) const MAX_ATTEMPTS: usize = 6;
@@ -35,6 +38,13 @@ pub(crate) enum FailurePoint {
     ResponseStarted,
 }
 
+impl FailurePoint {
+    /// Whether it is certain that no service received the request.
+    pub(crate) fn is_unprocessed(self) -> bool {
+        matches!(self, FailurePoint::NothingSent | FailurePoint::Refused | FailurePoint::NotReached)
+    }
+}
+
 /// The properties of a request that decide whether it may be retried.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RetryFacts {
@@ -44,6 +54,18 @@ pub(crate) struct RetryFacts {
     pub(crate) replayable: bool,
     /// Attempts so far.
     pub(crate) attempts: usize,
+}
+
+/// How far a request got before its stream failed, and the error for the client.
+pub(crate) fn classify(error: &StreamError) -> (FailurePoint, Failure) {
+    match error.kind() {
+        StreamErrorKind::Refused => (FailurePoint::Refused, Failure::Unreachable),
+        StreamErrorKind::Overloaded => (FailurePoint::Refused, Failure::TunnelOverloaded),
+        // An agent reports its own failures in a response. A reset means that it had started to relay the service's.
+        StreamErrorKind::Reset => (FailurePoint::Reset, Failure::Truncated),
+        StreamErrorKind::TunnelLost => (FailurePoint::TunnelLost, Failure::Unreachable),
+        StreamErrorKind::RemoteTunnelLost => (FailurePoint::RemoteTunnelLost, Failure::Unreachable),
+    }
 }
 
 /// Whether the request may be retried at another upstream.

@@ -32,6 +32,7 @@ use super::shared::{Admission, Agent, Shared, UpstreamOptions};
 use super::tunnel;
 use crate::cluster::Table;
 use crate::metrics::Metrics;
+use crate::plugins::Plugins;
 use crate::route::Links;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
@@ -67,6 +68,7 @@ pub(crate) struct UpstreamParts {
     pub(crate) table: Arc<Table>,
     pub(crate) links: Arc<Links>,
     pub(crate) targets: Arc<Targets>,
+    pub(crate) plugins: Arc<Plugins>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -78,11 +80,12 @@ impl UpstreamPort {
         options: UpstreamOptions,
         parts: UpstreamParts,
     ) -> std::io::Result<UpstreamPort> {
-        let UpstreamParts { registry, table, links, targets, metrics } = parts;
+        let UpstreamParts { registry, table, links, targets, plugins, metrics } = parts;
         let shared = Arc::new(Shared {
             options,
             registry,
             targets,
+            plugins,
             metrics,
             abort: CancellationToken::new(),
             tunnels: TaskTracker::new(),

@@ -16,6 +16,7 @@ use super::replaced::Reporter;
 use super::tunnels::Tunnels;
 use crate::config::{Config, ProxyTenantConfig, PublicUrl, RebalanceConfig, TrustedProxies};
 use crate::metrics::Metrics;
+use crate::plugins::Plugins;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
 use crate::tls::Acceptor;
@@ -76,6 +77,7 @@ pub(super) struct Shared {
     pub(super) options: UpstreamOptions,
     pub(super) registry: Arc<Registry>,
     pub(super) targets: Arc<Targets>,
+    pub(super) plugins: Arc<Plugins>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) abort: CancellationToken,
     pub(super) tunnels: TaskTracker,

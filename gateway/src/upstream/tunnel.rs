@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_plugin_host::{Hook, ListenOutcome};
 use piko_tunnel::control::{ControlReceiver, ControlSender, Message, NOT_PERMITTED};
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::node;
@@ -14,6 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
+use super::admit;
 use super::changes::Changes;
 use super::reports::Reports;
 use super::shared::{Agent, Shared};
@@ -122,7 +124,12 @@ impl Listeners<'_> {
             };
             let reply = tokio::select! {
                 message = message => match message {
-                    Ok(Some(message)) => self.on(message),
+                    // Boxed because it is rare, and would otherwise inflate every idle tunnel.
+                    Ok(Some(message)) => match Box::pin(self.admit(&message)).await {
+                        Ok(None) => self.on(message),
+                        Ok(refusal) => refusal,
+                        Err(e) => return e,
+                    },
                     Ok(None) => break,
                     Err(e) => return e,
                 },
@@ -171,6 +178,28 @@ impl Listeners<'_> {
         }
         let Agent { addr, id, version, .. } = self.agent;
         info!(agent.addr = %addr, agent.id = id, agent.version = version, endpoints, "agent connected");
+    }
+
+    /// Asks the plugins about a new listener, and returns the refusal if there is one. If a plugin fails, the tunnel is
+    /// closed instead: an agent treats a refusal as final, but reconnects.
+    async fn admit(&self, message: &Message) -> Result<Option<Message>, SessionError> {
+        let (Message::Listen { id, endpoint, protocol }, Some(chain)) =
+            (message, self.shared.plugins.current())
+        else {
+            return Ok(None);
+        };
+        let endpoint = EndpointKey { tenant: self.agent.admitted.tenant.clone(), endpoint: endpoint.clone() };
+        if !self.agent.admitted.permits(&endpoint) || !chain.has(Hook::Listen) {
+            return Ok(None);
+        }
+        match admit::on_listen(chain, self.agent, &endpoint, *protocol).await {
+            ListenOutcome::Unchecked | ListenOutcome::Allowed => Ok(None),
+            ListenOutcome::Denied(message) => {
+                info!(%endpoint, agent.addr = %self.agent.addr, reason = message, "listener denied by a plugin");
+                Ok(Some(Message::Refused { id: *id, code: "listener_denied".into(), message }))
+            }
+            ListenOutcome::Failed => Err(SessionError::Closed),
+        }
     }
 
     fn on(&mut self, message: Message) -> Option<Message> {

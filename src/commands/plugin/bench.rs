@@ -46,9 +46,9 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
             }
             let head = head.clone();
             let started = Instant::now();
-            let (outcome, _) = chain.clone().on_request(head).await;
+            let (outcome, _) = chain.clone().on_request(head, &mut bytes::Bytes::new()).await;
             let elapsed = started.elapsed();
-            if matches!(outcome, Outcome::Failed) {
+            if matches!(outcome, Outcome::Failed(_)) {
                 bail!("the plugin failed on this request; see the log above");
             }
             if n >= WARM_UP {

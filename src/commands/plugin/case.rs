@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use http::{HeaderMap, StatusCode};
-use piko_plugin_host::{Chain, Outcome, RequestHead, ResponseChain, ResponseHead};
+use piko_plugin_host::{Chain, Exchange, Outcome, RequestHead, ResponseHead};
 use serde::Deserialize;
 
 use super::harness::{head, header_map};
@@ -98,10 +98,10 @@ impl Case {
     pub(super) async fn compare(&self, chain: &Arc<Chain>, head: RequestHead) -> Vec<String> {
         let mut mismatches = Mismatches::default();
         let mut headers = HeaderMap::clone(&head.headers);
-        let (outcome, response_chain) = chain.clone().on_request(head).await;
+        let (outcome, mut response_chain) = chain.clone().on_request(head, &mut bytes::Bytes::new()).await;
         match (outcome, self.expect.status) {
-            (Outcome::Failed, _) => return vec![PLUGIN_FAILED.into()],
-            (Outcome::Next { edits, endpoint }, None) => {
+            (Outcome::Failed(_), _) => return vec![PLUGIN_FAILED.into()],
+            (Outcome::Next { edits, endpoint, .. }, None) => {
                 edits.into_iter().for_each(|edit| edit.apply(&mut headers));
                 mismatches.value(
                     "endpoint",
@@ -109,7 +109,7 @@ impl Case {
                     endpoint.as_deref().unwrap_or("none"),
                 );
                 if let Some(response) = &self.response {
-                    response.compare(&response_chain, endpoint.as_deref(), &mut mismatches).await;
+                    response.compare(&mut response_chain, endpoint.as_deref(), &mut mismatches).await;
                 }
             }
             (Outcome::Next { .. }, Some(expected)) => {
@@ -142,7 +142,7 @@ impl ServiceResponse {
         Ok(ResponseHead { status, headers: Arc::new(headers), ..ResponseHead::default() })
     }
 
-    async fn compare(&self, chain: &ResponseChain, endpoint: Option<&str>, mismatches: &mut Mismatches) {
+    async fn compare(&self, chain: &mut Exchange, endpoint: Option<&str>, mismatches: &mut Mismatches) {
         if !chain.wants_response() {
             return mismatches
                 .0
@@ -150,12 +150,11 @@ impl ServiceResponse {
         }
         // Validated by `Case::check`.
         let Ok(head) = self.head() else { return };
-        let mut headers = HeaderMap::clone(&head.headers);
         let head = ResponseHead { endpoint: endpoint.unwrap_or_default().into(), ..head };
-        let Some((status, edits)) = chain.on_response(head).await else {
+        let Ok(response) = chain.on_response(head, &mut bytes::Bytes::new()).await else {
             return mismatches.0.push(PLUGIN_FAILED.into());
         };
-        edits.into_iter().for_each(|edit| edit.apply(&mut headers));
+        let ResponseHead { status, headers, .. } = response.head;
         mismatches.value("response status", self.expect.status, status.as_u16());
         mismatches.headers("response header", &self.expect.headers, &headers);
     }

@@ -80,11 +80,7 @@ impl Harness {
         plugin.memory.0 = 128 << 20;
         // Generous, so that a busy machine does not fail the plugin.
         plugin.timeout = HumanDuration::secs(1);
-        let options = HostOptions {
-            directory: Arc::new(StaticDirectory(self.live.clone())),
-            registry: Default::default(),
-            cache: default_cache(),
-        };
+        let options = HostOptions::new(Arc::new(StaticDirectory(self.live.clone())), default_cache());
         let named = |n: u32| PluginConfig { name: format!("plugin-{n}"), ..plugin.clone() };
         let plugins: Vec<_> = if count == 1 { vec![plugin] } else { (1..=count).map(named).collect() };
         Host::start(options, &plugins).await
@@ -118,6 +114,7 @@ pub(super) fn head<'a>(
         tenant: None,
         endpoint: endpoint.map(Into::into),
         headers: Arc::new(headers),
+        ..RequestHead::default()
     })
 }
 

@@ -4,8 +4,11 @@ mod bench;
 mod case;
 mod cases;
 mod harness;
+mod inspect;
 mod list;
 mod new;
+mod pull;
+mod push;
 mod run;
 
 use std::io::Write as _;
@@ -13,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use piko_plugin_host::{LoadError, inspect};
+use piko_plugin_host::LoadError;
 
 use crate::commands::support::process::{self, Printer};
 
@@ -37,6 +40,8 @@ pub(crate) enum Command {
     )]
     Run(harness::Args),
     Bench(bench::Args),
+    Push(push::Args),
+    Pull(pull::Args),
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -47,19 +52,19 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Test(args) => process::block_on(cases::run(&args.file))?,
         Command::Run(args) => process::block_on(run::run(&args))?,
         Command::Bench(args) => process::block_on(bench::run(&args))?,
+        Command::Push(args) => push::run(&args),
+        Command::Pull(args) => pull::run(&args),
     }
 }
 
 fn check(path: &Path) -> anyhow::Result<ExitCode> {
-    let found = match inspect(path) {
+    let found = match inspect::inspect(path)? {
         Ok(found) => found,
         Err(e) => return refuse(path, &e),
     };
     let mut out = Printer;
-    writeln!(out, "{}: implements piko:plugin@0.1.0", path.display())?;
-    let hooks = [(found.hooks.request, "on-request"), (found.hooks.response, "on-response")];
-    let hooks: Vec<_> = hooks.into_iter().filter(|(has, _)| *has).map(|(_, name)| name).collect();
-    writeln!(out, "hooks:   {}", hooks.join(", "))?;
+    writeln!(out, "{}: implements piko:plugin@{}", path.display(), found.contract)?;
+    writeln!(out, "hooks:   {}", found.hooks.names().join(", "))?;
     writeln!(
         out,
         "imports: {}",

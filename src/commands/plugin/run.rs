@@ -14,10 +14,10 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let head = args.head()?;
     let before = head.endpoint.clone();
     let host = Harness::new(args)?.host(Isolation::Pooled, 1).await?;
-    let (outcome, _) = host.current().on_request(head).await;
+    let (outcome, _) = host.current().on_request(head, &mut bytes::Bytes::new()).await;
     let mut out = Printer;
     match outcome {
-        Outcome::Next { edits, endpoint } => {
+        Outcome::Next { edits, endpoint, .. } => {
             writeln!(out, "verdict: next")?;
             let changed = if endpoint == before { "" } else { " (set by the plugin)" };
             writeln!(out, "endpoint: {}{changed}", endpoint.as_deref().unwrap_or("none"))?;
@@ -38,7 +38,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
             writeln!(out)?;
             out.write_all(&response.body)?;
         }
-        Outcome::Failed => {
+        Outcome::Failed(_) => {
             writeln!(out, "verdict: failed; see the log above")?;
             return Ok(ExitCode::FAILURE);
         }

@@ -108,6 +108,7 @@ pub(crate) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T)
     let mut known = [settings::variables::<Config>(), settings::variables::<AgentConfig>()].concat();
     known.extend(settings::variables::<ForwardConfig>());
     known.extend([TOKEN_VARIABLE, BASIC_AUTH_VARIABLE, KEY_VARIABLE].map(str::to_owned));
+    known.extend(piko_plugin_host::Remote::VARIABLES.map(str::to_owned));
     settings::warnings(flags, config, &known).iter().for_each(|message| warn!("{message}"));
 }
 

@@ -2,6 +2,7 @@
 
 mod slot;
 pub(crate) mod status;
+mod tick;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,10 +10,12 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use piko_units::file::Fingerprint;
+use piko_store::StoreHandle;
 use prometheus::Registry;
-use slot::{Slot, fingerprint, slot};
+use slot::{Files, Slot, fingerprint, slot};
+use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
 
 use crate::cache::Cache;
@@ -21,9 +24,12 @@ use crate::component::LoadError;
 use crate::config::PluginConfig;
 use crate::directory::Directory;
 use crate::engine::Runtime;
+use crate::environment::Environment;
+use crate::limits::MAX_WAITING;
 use crate::metrics::Metrics;
 use crate::pool::Pool;
 use crate::shared::Shared;
+use crate::time::Clock;
 use crate::version::Version;
 
 /// Polling interval for plugin files. A change is picked up once two polls agree.
@@ -40,6 +46,29 @@ pub struct HostOptions {
     pub registry: Registry,
     /// The directory for compiled plugins. With `None`, every start recompiles them.
     pub cache: Option<PathBuf>,
+    /// The shared store. With `None`, plugins keep all state in memory.
+    pub store: Option<Arc<StoreHandle>>,
+    /// The clock that plugins read.
+    pub clock: Arc<Clock>,
+}
+
+impl HostOptions {
+    /// Options for a host outside a node, with its own metrics.
+    pub fn new(directory: Arc<dyn Directory>, cache: Option<PathBuf>) -> HostOptions {
+        HostOptions { directory, registry: Registry::new(), cache, store: None, clock: Arc::default() }
+    }
+
+    pub(crate) fn environment(self) -> Arc<Environment> {
+        Arc::new(Environment {
+            directory: self.directory,
+            store: self.store,
+            clock: self.clock,
+            metrics: Metrics::new(&self.registry),
+            waiting: Arc::new(Semaphore::new(MAX_WAITING as usize)),
+            runtime: tokio::runtime::Handle::current(),
+            background: TaskTracker::new(),
+        })
+    }
 }
 
 /// A failure to start the host or load a plugin list.
@@ -92,8 +121,7 @@ pub struct ReloadCounts {
 pub struct Host {
     runtime: Arc<Runtime>,
     cache: Option<Arc<Cache>>,
-    directory: Arc<dyn Directory>,
-    metrics: Arc<Metrics>,
+    env: Arc<Environment>,
     current: ArcSwap<Chain>,
     slots: Mutex<Vec<Slot>>,
     /// Serializes reloads.
@@ -104,7 +132,7 @@ impl Host {
     /// Starts the host and loads every plugin.
     pub async fn start(options: HostOptions, plugins: &[PluginConfig]) -> Result<Host, HostError> {
         let runtime = Runtime::new().map_err(|e| HostError::Engine(format!("{e:#}")))?;
-        let cache = match options.cache {
+        let cache = match options.cache.clone() {
             Some(path) => {
                 Some(Arc::new(Cache::open(&path).map_err(|source| HostError::Cache { path, source })?))
             }
@@ -113,8 +141,7 @@ impl Host {
         let host = Host {
             runtime: Arc::new(runtime),
             cache,
-            directory: options.directory,
-            metrics: Arc::new(Metrics::new(&options.registry)),
+            env: options.environment(),
             current: ArcSwap::default(),
             slots: Mutex::default(),
             reloading: tokio::sync::Mutex::default(),
@@ -128,6 +155,13 @@ impl Host {
         self.current.load_full()
     }
 
+    /// Waits for the work that requests left behind: `on-complete`, chunk hooks and detached backend requests.
+    pub async fn flush(&self) {
+        self.env.background.close();
+        self.env.background.wait().await;
+        self.env.background.reopen();
+    }
+
     /// Replaces the plugin list atomically, reusing unchanged plugins. Plugins that startup does not wait for are
     /// loaded by [`Host::watch`].
     pub async fn take(&self, plugins: &[PluginConfig], when: When) -> Result<ReloadCounts, HostError> {
@@ -137,7 +171,7 @@ impl Host {
         let mut loaded = 0;
         for (index, config) in plugins.iter().enumerate() {
             // Fingerprint before reading, so `watch` notices a change in between.
-            let last_seen = fingerprint(&config.path, None);
+            let last_seen = fingerprint(config, None);
             let before = old.iter().find(|slot| slot.version.config.name == config.name);
             if let Some(same) =
                 before.filter(|slot| slot.version.config == *config && slot.last_seen == last_seen)
@@ -152,7 +186,7 @@ impl Host {
             let version = self.load(config, before, when).await.map_err(|source| HostError::Plugin {
                 index,
                 name: config.name.clone(),
-                path: config.path.clone(),
+                path: config.shown_path(),
                 source,
             })?;
             slots.push(slot(version, before, last_seen));
@@ -163,24 +197,33 @@ impl Host {
         Ok(ReloadCounts { loaded, total })
     }
 
-    /// Reloads plugins whose files change, until stopped.
+    /// Reloads plugins whose files change and runs their `on-tick`, until stopped.
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
-        let mut seen: Vec<(PathBuf, Option<Fingerprint>)> = Vec::new();
-        while stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_some() {
+        let mut seen: Vec<(String, Option<Files>)> = Vec::new();
+        loop {
+            for version in &self.current().plugins {
+                tick::ensure_started(version, &stop);
+                version.pool.iter().for_each(Pool::shrink);
+            }
+            if stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_none() {
+                return;
+            }
             let slots = self.slots.lock().clone();
             let now: Vec<_> = slots
                 .iter()
                 .map(|slot| {
-                    let path = &slot.version.config.path;
-                    let known =
-                        seen.iter().find(|(seen, _)| seen == path).and_then(|(_, known)| known.as_ref());
-                    (path.clone(), fingerprint(path, known))
+                    let config = &slot.version.config;
+                    let known = seen
+                        .iter()
+                        .find(|(name, _)| *name == config.name)
+                        .and_then(|(_, known)| known.as_ref());
+                    (config.name.clone(), fingerprint(config, known))
                 })
                 .collect();
-            for (slot, file) in slots.iter().zip(&now) {
+            for (slot, files) in slots.iter().zip(&now) {
                 // Skip deleted files, and files that are still being written and so differ from the last poll.
-                let stable = seen.contains(file) || slot.is_pending();
-                if file.1.is_some() && file.1 != slot.last_seen && stable {
+                let stable = seen.contains(files) || slot.is_pending();
+                if files.1.is_some() && files.1 != slot.last_seen && stable {
                     let load = self.reload_file(&slot.version.config.name);
                     // Compilation may outlast the shutdown grace period.
                     stop.run_until_cancelled(load).await;
@@ -197,11 +240,11 @@ impl Host {
         let Some(at) = slots.iter().position(|slot| slot.version.config.name == name) else { return };
         let before = slots[at].clone();
         // Fingerprint before reading, as in `take`.
-        let last_seen = fingerprint(&before.version.config.path, None);
+        let last_seen = fingerprint(&before.version.config, None);
         match self.load(&before.version.config, Some(&before), When::Reload).await {
             Ok(version) => slots[at] = slot(version, Some(&before), last_seen),
             Err(e) => {
-                let path = before.version.config.path.display();
+                let path = before.version.config.shown_path().display().to_string();
                 match &before.version.pool {
                     Some(_) => warn!(plugin = name, "new version refused, keeping the old one: {path} {e}"),
                     None => {
@@ -226,14 +269,14 @@ impl Host {
         let load = Version::load(self.runtime.clone(), self.cache.clone(), shared, config.clone());
         let version = log_progress(load, &config.name, when).await?;
         version.shared.reloaded("loaded");
-        let digest = version.pool.as_ref().map(|pool| pool.compiled.digest.as_str());
+        let digest = version.compiled().map(|compiled| compiled.digest.as_str());
         let took_ms = started.elapsed().as_millis() as u64;
         info!(plugin = %config.name, digest, took_ms, "plugin loaded");
         Ok(version)
     }
 
     fn shared(&self, config: &PluginConfig) -> Arc<Shared> {
-        Arc::new(Shared::new(&config.name, self.directory.clone(), self.metrics.clone()))
+        Arc::new(Shared::new(&config.name, self.env.clone()))
     }
 
     /// A slot for a plugin that loads in the background. It has no fingerprint, so `watch` sees its file as changed.
@@ -244,7 +287,7 @@ impl Host {
 
     async fn swap(&self, slots: Vec<Slot>) {
         let plugins: Vec<_> = slots.iter().map(|slot| slot.version.clone()).collect();
-        let digest = |version: &Arc<Version>| Some(version.pool.as_ref()?.compiled.digest.clone());
+        let digest = |version: &Arc<Version>| Some(version.compiled()?.digest.clone());
         // `None` while a plugin is pending, since its digest is not known yet.
         let running: Option<Vec<_>> = plugins.iter().map(digest).collect();
         let before = std::mem::replace(&mut *self.slots.lock(), slots);
@@ -252,7 +295,7 @@ impl Host {
         self.current.store(chain.clone());
         let runs = |slot: &&Slot| chain.plugins.iter().any(|version| Arc::ptr_eq(version, &slot.version));
         for replaced in before.iter().filter(|slot| !runs(slot)) {
-            replaced.version.pool.iter().for_each(Pool::retire);
+            replaced.version.retire();
         }
         if let Some((cache, running)) = self.cache.clone().zip(running) {
             let runtime = self.runtime.clone();

@@ -1,20 +1,22 @@
 //! A plugin list entry: the running version and the state of its file.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use piko_units::file::Fingerprint;
 
-use crate::builtin::Builtin;
+use crate::config::PluginConfig;
 use crate::version::Version;
+
+/// The fingerprints of a plugin's component, secrets and data files.
+pub(super) type Files = Vec<Fingerprint>;
 
 #[derive(Clone)]
 pub(super) struct Slot {
     pub(super) version: Arc<Version>,
     /// The number of versions loaded so far.
     pub(super) number: u64,
-    /// The last file seen, whether or not it loaded.
-    pub(super) last_seen: Option<Fingerprint>,
+    /// The last files seen, whether or not they loaded.
+    pub(super) last_seen: Option<Files>,
     /// The reason that file was rejected.
     pub(super) refused: Option<String>,
 }
@@ -26,17 +28,17 @@ impl Slot {
     }
 }
 
-/// The file's current fingerprint, or `None` if it does not exist. `known` saves reading an untouched file.
-pub(super) fn fingerprint(path: &Path, known: Option<&Fingerprint>) -> Option<Fingerprint> {
-    // A built-in plugin always exists and never changes.
-    if matches!(Builtin::find(path), Ok(Some(_))) {
-        return Some(Fingerprint::default());
-    }
-    path.exists().then(|| known.cloned().unwrap_or_default().refresh(path))
+/// The current fingerprints, or `None` if a file does not exist. `known` saves reading untouched files.
+pub(super) fn fingerprint(config: &PluginConfig, known: Option<&Files>) -> Option<Files> {
+    let component = config.is_file().then_some(&config.path);
+    let secrets = config.secrets.values().filter_map(|secret| secret.file.as_ref());
+    let paths = component.into_iter().chain(secrets).chain(config.files.values()).enumerate();
+    let known = |i: usize| known.and_then(|known| known.get(i)).cloned().unwrap_or_default();
+    paths.map(|(i, path)| path.exists().then(|| known(i).refresh(path))).collect()
 }
 
 /// Creates the slot for a newly loaded version.
-pub(super) fn slot(version: Version, before: Option<&Slot>, last_seen: Option<Fingerprint>) -> Slot {
+pub(super) fn slot(version: Version, before: Option<&Slot>, last_seen: Option<Files>) -> Slot {
     let number = before.map_or(0, |slot| slot.number) + 1;
     Slot { version: Arc::new(version), number, last_seen, refused: None }
 }

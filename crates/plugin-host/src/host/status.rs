@@ -26,6 +26,12 @@ pub struct PluginStatus {
     state: &'static str,
     size: usize,
     hooks: Vec<&'static str>,
+    /// The version of `piko:plugin` that it implements.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    contract: Option<&'static str>,
+    backends: Vec<String>,
+    /// Calls that wait for a backend or the store.
+    waiting: i64,
     endpoints: Vec<String>,
     /// The patterns in `endpoints` that match no endpoint with an upstream. A typo there leaves an endpoint unguarded.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -49,12 +55,10 @@ impl Host {
     pub fn status(&self) -> Vec<PluginStatus> {
         let show = |slot: &Slot| {
             let (version, shared) = (&slot.version, &slot.version.shared);
-            let hooks = version.hooks();
-            let names = [(hooks.request, "on-request"), (hooks.response, "on-response")];
-            let compiled = version.pool.as_ref().map(|pool| &pool.compiled);
+            let compiled = version.compiled();
             PluginStatus {
                 name: version.config.name.clone(),
-                path: version.config.path.display().to_string(),
+                path: version.config.shown_path().display().to_string(),
                 version: slot.number,
                 digest: compiled.map(|compiled| compiled.digest.clone()).unwrap_or_default(),
                 state: match (compiled, &slot.refused) {
@@ -65,9 +69,12 @@ impl Host {
                     (Some(_), None) => "active",
                 },
                 size: compiled.map_or(0, |compiled| compiled.size),
-                hooks: names.into_iter().filter(|(has, _)| *has).map(|(_, name)| name).collect(),
+                hooks: version.hooks.names(),
+                contract: compiled.map(|compiled| compiled.contract.version()),
+                backends: version.config.backends.keys().cloned().collect(),
+                waiting: shared.waiting.get(),
                 endpoints: version.config.endpoints.clone(),
-                unmatched_endpoints: unmatched(&version.config.endpoints, &*self.directory),
+                unmatched_endpoints: unmatched(&version.config.endpoints, &*self.env.directory),
                 on_error: version.config.on_error,
                 instances: shared.instances.get(),
                 memory_bytes: shared.memory.get(),

@@ -1,14 +1,12 @@
 //! Host implementations of WASI functions.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use rand::RngCore as _;
 use wasmtime::component::{ComponentType, LinkerInstance, Lower, Resource};
 use wasmtime::{StoreContextMut, format_err};
 
 use super::output;
 use super::state::{Handle, Kind};
-use crate::bindings::piko::plugin::clock::Host as _;
+use crate::bindings::api::clock::Host as _;
 use crate::store::State;
 
 /// Maximum random bytes per call.
@@ -42,8 +40,8 @@ pub(super) fn define(
     name: &str,
 ) -> wasmtime::Result<()> {
     match (interface, name) {
-        ("clocks/wall-clock", "now") => linker.func_wrap(name, |_, (): ()| {
-            let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        ("clocks/wall-clock", "now") => linker.func_wrap(name, |store: Store<'_>, (): ()| {
+            let now = store.data().shared.env.clock.wall();
             Ok((Datetime { seconds: now.as_secs(), nanoseconds: now.subsec_nanos() },))
         }),
         ("clocks/wall-clock", "resolution") => {

@@ -1,6 +1,6 @@
 //! Buffering of a plugin's stdout and stderr, which are logged when the call ends.
 
-use crate::bindings::piko::plugin::log::{Host as _, Level};
+use crate::bindings::api::log::{Host, Level};
 use crate::store::State;
 
 /// Maximum bytes per write, as reported by `check-write`, and the buffer size that triggers an early flush.
@@ -22,7 +22,7 @@ pub(crate) fn flush(state: &mut State) {
     let (stdout, stderr) = (std::mem::take(&mut state.wasi.stdout), std::mem::take(&mut state.wasi.stderr));
     for (level, bytes) in [(Level::Info, stdout), (Level::Warn, stderr)] {
         for line in String::from_utf8_lossy(&bytes).lines().filter(|line| !line.trim().is_empty()) {
-            state.write(level, line.to_owned());
+            Host::write(state, level, line.to_owned());
         }
     }
 }

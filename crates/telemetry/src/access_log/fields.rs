@@ -27,6 +27,7 @@ pub enum Field {
     Scheme,
     Protocol,
     UserAgent,
+    PluginFields,
 }
 
 /// The program that writes the log. Nodes and agents have different fields.
@@ -50,6 +51,7 @@ impl Field {
             Field::Upstream => "upstream",
             Field::Agent => "agent",
             Field::Plugin => "plugin",
+            Field::PluginFields => "plugin_fields",
             Field::Client => "client",
             Field::RequestId => "request_id",
             Field::TraceId => "trace_id",
@@ -88,6 +90,7 @@ impl Side {
                 Upstream,
                 Agent,
                 Plugin,
+                PluginFields,
                 Client,
                 RequestId,
                 TraceId,

@@ -51,7 +51,7 @@ impl Filter for AffinityFilter {
         &'a self,
         _: &'a Session,
         response: &'a mut ResponseHeader,
-        ctx: &'a RequestContext,
+        ctx: &'a mut RequestContext,
     ) -> Step<'a, ()> {
         Step::Ready(match ctx.extensions.get() {
             Some(NewCookie(cookie)) => response.append_header(header::SET_COOKIE, cookie.clone()).map(drop),

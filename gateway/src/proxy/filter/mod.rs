@@ -41,13 +41,13 @@ pub(super) trait Filter: Send + Sync {
         &'a self,
         _: &'a Session,
         _: &'a mut ResponseHeader,
-        _: &'a RequestContext,
+        _: &'a mut RequestContext,
     ) -> Step<'a, ()> {
         Step::Ready(Ok(()))
     }
 
     /// Edits the head of a response that this node generated.
-    fn local_reply_filter(&self, _: &Session, _: &mut ResponseHeader) -> Result<()> {
+    fn local_reply_filter(&self, _: &Session, _: &mut ResponseHeader, _: &RequestContext) -> Result<()> {
         Ok(())
     }
 

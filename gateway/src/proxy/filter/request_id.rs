@@ -44,12 +44,17 @@ impl Filter for RequestIdFilter {
         &'a self,
         session: &'a Session,
         response: &'a mut ResponseHeader,
-        _: &'a RequestContext,
+        _: &'a mut RequestContext,
     ) -> Step<'a, ()> {
         Step::Ready(echo(session.req_header(), response))
     }
 
-    fn local_reply_filter(&self, session: &Session, response: &mut ResponseHeader) -> Result<()> {
+    fn local_reply_filter(
+        &self,
+        session: &Session,
+        response: &mut ResponseHeader,
+        _: &RequestContext,
+    ) -> Result<()> {
         echo(session.req_header(), response)
     }
 }

@@ -21,7 +21,7 @@ impl Filter for ServerTimingFilter {
         &'a self,
         _: &'a Session,
         response: &'a mut ResponseHeader,
-        ctx: &'a RequestContext,
+        ctx: &'a mut RequestContext,
     ) -> Step<'a, ()> {
         let upstream = ctx.attempt_started.map(|start| start.elapsed()).unwrap_or_default();
         let total = ctx.first_byte.unwrap_or_default();

@@ -155,6 +155,9 @@ impl Attempt<'_> {
             (_, Outcome::Bad(_)) if self.probe_timeout.is_some() => {
                 Err(AttemptError::Declined(FailurePoint::ProbeFailed, response.into()))
             }
+            _ if self.ctx.fallbacks.is_some() && response.status().is_server_error() => {
+                Err(AttemptError::Declined(FailurePoint::ResponseStarted, response.into()))
+            }
             _ => Ok(response),
         }
     }

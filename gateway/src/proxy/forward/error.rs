@@ -5,8 +5,8 @@ use piko_tunnel::stream::receive::{ReceiveError, Receiver};
 use pingora_error::{Error, ErrorType};
 
 use crate::error::Failure;
-use crate::route::retry::FailurePoint;
-use crate::transport::{StreamError, StreamErrorKind};
+use crate::route::retry::{self, FailurePoint};
+use crate::transport::StreamError;
 
 pub(super) enum AttemptError {
     /// The client disconnected, stalled or aborted its request.
@@ -18,14 +18,7 @@ pub(super) enum AttemptError {
 
 impl From<StreamError> for AttemptError {
     fn from(error: StreamError) -> AttemptError {
-        let (point, failure) = match error.kind() {
-            StreamErrorKind::Refused => (FailurePoint::Refused, Failure::Unreachable),
-            StreamErrorKind::Overloaded => (FailurePoint::Refused, Failure::TunnelOverloaded),
-            // An agent reports its own failures in a response. A reset means that it had started to relay the service's.
-            StreamErrorKind::Reset => (FailurePoint::Reset, Failure::Truncated),
-            StreamErrorKind::TunnelLost => (FailurePoint::TunnelLost, Failure::Unreachable),
-            StreamErrorKind::RemoteTunnelLost => (FailurePoint::RemoteTunnelLost, Failure::Unreachable),
-        };
+        let (point, failure) = retry::classify(&error);
         AttemptError::Upstream(point, failure)
     }
 }

@@ -7,7 +7,7 @@ mod error;
 pub(super) mod headers;
 mod request_body;
 mod response;
-mod response_body;
+pub(super) mod response_body;
 mod select;
 mod send;
 mod upgrade;
@@ -46,6 +46,8 @@ struct Forward<'a> {
     idempotent: bool,
     /// Another node refused an attempt because its tunnels are full.
     saw_overload: bool,
+    /// A service may have received the request.
+    maybe_processed: bool,
 }
 
 /// Completes when the whole response has been sent.
@@ -58,13 +60,20 @@ pub(super) async fn forward(
         gateway,
         client: Client::of(&session.downstream_session)?,
         route: ctx.route.clone().ok_or_else(|| Failure::Internal.into_error())?,
-        body: RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
+        body: match ctx.request_body.take() {
+            Some(buffer) => RequestBody::buffered(*buffer),
+            None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
+        },
+        maybe_processed: false,
         idempotent: session.req_header().method.is_idempotent(),
         saw_overload: false,
         session,
         ctx,
     };
-    if let Err(error) = dispatch(&mut request).await {
+    while let Err(error) = dispatch(&mut request).await {
+        if request.fall_back(&error) {
+            continue;
+        }
         if Failure::of(&error) == Failure::TunnelOverloaded {
             gateway.metrics.proxy.shed(ShedReason::TunnelsFull);
         }
@@ -120,7 +129,7 @@ impl Dispatch for Forward<'_> {
                 () = gateway.abort_requests.cancelled() => Err(AttemptError::fatal(Failure::Draining)),
             }
         };
-        result.map_err(|error| match error {
+        let result = result.map_err(|error| match error {
             AttemptError::Client(error) => Failed { point: FailurePoint::ResponseStarted, error },
             AttemptError::Declined(point, _) => Failed { point, error: Failure::Unreachable.into_error() },
             AttemptError::Upstream(point, failure) => {
@@ -128,11 +137,31 @@ impl Dispatch for Forward<'_> {
                 self.saw_overload |= failure == Failure::TunnelOverloaded;
                 Failed { point, error: failure.into_error() }
             }
-        })
+        });
+        result.inspect_err(|failed| self.maybe_processed |= !failed.point.is_unprocessed())
     }
 }
 
 impl Forward<'_> {
+    /// Moves on to the next fallback endpoint, if there is one and that is safe.
+    fn fall_back(&mut self, error: &Error) -> bool {
+        let failure = Failure::of(error);
+        let is_upstream_failure = failure.reply().status.is_server_error() && failure != Failure::Draining;
+        let is_safe = may_fall_back(self.ctx, &self.body, self.idempotent || !self.maybe_processed);
+        if !is_upstream_failure || !is_safe {
+            return false;
+        }
+        let ctx = &mut **self.ctx;
+        let Some(next) = ctx.fallbacks.as_mut().and_then(|fallbacks| fallbacks.destinations.pop_front())
+        else {
+            return false;
+        };
+        self.route.endpoint = next.listener();
+        (ctx.route, ctx.endpoint) = (Some(self.route.clone()), Some(next.endpoint));
+        (ctx.attempts, ctx.endpoint_metrics, ctx.gone) = (Attempts::default(), None, None);
+        true
+    }
+
     /// Runs one attempt. An error response that no retry can improve on is relayed to the client.
     async fn run(
         &mut self,
@@ -171,9 +200,21 @@ impl Forward<'_> {
             replayable: body.is_replayable(),
             attempts: attempt.ctx.attempts.count,
         };
-        if may_retry(point, facts) && attempt.has_alternative() {
+        let falls_back = declined.status().is_server_error()
+            && may_fall_back(attempt.ctx, body, *idempotent || point.is_unprocessed());
+        if falls_back || may_retry(point, facts) && attempt.has_alternative() {
             return Err(AttemptError::Declined(point, declined));
         }
         Box::pin(body.discard_during(client, response::relay(&mut attempt, *declined))).await
     }
+}
+
+/// `harmless` means that sending the request again cannot duplicate its effects.
+fn may_fall_back(ctx: &RequestContext, body: &RequestBody, harmless: bool) -> bool {
+    ctx.fallbacks.as_ref().is_some_and(|fallbacks| {
+        !fallbacks.destinations.is_empty()
+            && (harmless || fallbacks.any_method)
+            && body.is_replayable()
+            && ctx.first_byte.is_none()
+    })
 }

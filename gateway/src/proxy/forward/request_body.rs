@@ -16,6 +16,7 @@ use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
+use crate::proxy::body_buffer::BodyBuffer;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::transport::Abort as _;
 
@@ -41,6 +42,14 @@ impl RequestBody {
         }
     }
 
+    /// A body that a filter has already read. It can be replayed whatever its size.
+    pub(crate) fn buffered(buffer: BodyBuffer) -> RequestBody {
+        let (data, ended) = buffer.into_parts();
+        let buffered_bytes = data.len();
+        let buffered = if data.is_empty() { Vec::new() } else { vec![data] };
+        RequestBody { buffered, buffered_bytes, overflowed: false, ended }
+    }
+
     /// Whether there is nothing to send after the request head.
     pub(crate) fn is_empty(&self) -> bool {
         self.buffered.is_empty() && matches!(self.ended, Some(None))
@@ -60,7 +69,7 @@ impl RequestBody {
     ) -> Result<Vec<Bytes>, AttemptError> {
         const { assert!(MAX_UPGRADE_BODY <= MAX_RETRY_BUFFER) };
         let deadline = Instant::now() + UPGRADE_BODY_TIMEOUT;
-        while self.ended.is_none() {
+        while self.ended.is_none() && self.buffered_bytes <= MAX_UPGRADE_BODY {
             let left = deadline.saturating_duration_since(Instant::now());
             match client
                 .read(Some(idle_timeout.map_or(left, |idle_timeout| idle_timeout.min(left))))
@@ -70,9 +79,9 @@ impl RequestBody {
                 BodyChunk::Data(data) => self.buffer(&data),
                 BodyChunk::Trailers(_) | BodyChunk::End => self.ended = Some(None),
             }
-            if self.buffered_bytes > MAX_UPGRADE_BODY {
-                return Err(AttemptError::fatal(Failure::UpgradeBodyTooLarge));
-            }
+        }
+        if self.buffered_bytes > MAX_UPGRADE_BODY {
+            return Err(AttemptError::fatal(Failure::UpgradeBodyTooLarge));
         }
         Ok(self.buffered.clone())
     }

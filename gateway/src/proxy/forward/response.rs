@@ -10,6 +10,9 @@ use super::attempt::Attempt;
 use super::error::AttemptError;
 use super::headers::downstream_response;
 use super::response_body::{Next, ResponseBody};
+use crate::error::Failure;
+use crate::proxy::body_buffer::BodyBuffer;
+use crate::proxy::context::HeldResponse;
 use crate::proxy::local_reply::pages::Page;
 use crate::route::Kind;
 
@@ -29,9 +32,55 @@ pub(super) async fn relay(
     if let Some(page) = attempt.gateway.pages.of_agent(&head, &attempt.session.req_header().headers) {
         return Box::pin(send_error_page(attempt, page, head)).await;
     }
+    if attempt.ctx.plugins.as_ref().is_some_and(|plugins| plugins.wants_response()) {
+        let held = HeldResponse { buffer: BodyBuffer::default(), rest: (!ended).then_some(body) };
+        return Box::pin(relay_held(attempt, head, held)).await;
+    }
     filter_head(attempt, &mut head).await?;
     attempt.client.queue_head(head, ended).map_err(AttemptError::Client)?;
     copy_body(attempt, body, ended).await
+}
+
+/// Relays a response whose body the filters may read or replace.
+async fn relay_held(
+    attempt: &mut Attempt<'_>,
+    mut head: ResponseHeader,
+    held: HeldResponse,
+) -> Result<(), AttemptError> {
+    attempt.ctx.response = Some(Box::new(held));
+    let filtered = filter_head(attempt, &mut head).await;
+    let HeldResponse { buffer, rest } =
+        *attempt.ctx.response.take().ok_or(AttemptError::fatal(Failure::Internal))?;
+    filtered?;
+    let (client, (mut data, end)) = (attempt.client, buffer.into_parts());
+    // RFC 9110, section 9.3.2.
+    if attempt.session.req_header().method == Method::HEAD {
+        data.clear();
+    }
+    let rest = rest.filter(|_| end.is_none());
+    let trailers = end.flatten();
+    let ends_with_data = rest.is_none() && trailers.is_none();
+    observe(attempt, &data, rest.is_none());
+    client.queue_head(head, ends_with_data && data.is_empty()).map_err(AttemptError::Client)?;
+    let flush = || client.flush(attempt.gateway.timeouts.write);
+    if !data.is_empty() {
+        client.queue(data, ends_with_data).map_err(AttemptError::Client)?;
+        flush().await.map_err(AttemptError::Client)?;
+    }
+    if trailers.is_some() {
+        client.queue_end(trailers).map_err(AttemptError::Client)?;
+    }
+    match rest {
+        Some(rest) => copy_body(attempt, rest, false).await,
+        None => flush().await.map_err(AttemptError::Client),
+    }
+}
+
+/// Passes a chunk to the plugins that observe the body.
+fn observe(attempt: &Attempt<'_>, data: &[u8], end: bool) {
+    if let Some(plugins) = &attempt.ctx.plugins {
+        plugins.observe(data, end);
+    }
 }
 
 /// Marks the start of the response and runs the `response_filter` phase.
@@ -65,6 +114,7 @@ async fn copy_body(
         match next {
             None => {}
             Some(Ok(Next::Data(data, end))) => {
+                observe(attempt, &data, end);
                 client.queue(data, end).map_err(AttemptError::Client)?;
                 ended = end;
                 // A large frame usually follows a small one (see `FrameSize::next`), and the two share a write.
@@ -77,6 +127,7 @@ async fn copy_body(
                 }
             }
             Some(Ok(Next::End(trailers))) => {
+                observe(attempt, &[], true);
                 client.queue_end(trailers).map_err(AttemptError::Client)?;
                 ended = true;
             }
@@ -104,12 +155,5 @@ async fn send_error_page(
     mut head: ResponseHeader,
 ) -> Result<(), AttemptError> {
     let body = page.render(&mut head, &attempt.session.req_header().headers).map_err(AttemptError::Client)?;
-    filter_head(attempt, &mut head).await?;
-    // RFC 9110, section 9.3.2.
-    let empty = attempt.session.req_header().method == Method::HEAD;
-    attempt.client.queue_head(head, empty).map_err(AttemptError::Client)?;
-    if !empty {
-        attempt.client.queue(body, true).map_err(AttemptError::Client)?;
-    }
-    attempt.client.flush(attempt.gateway.timeouts.write).await.map_err(AttemptError::Client)
+    relay_held(attempt, head, HeldResponse { buffer: BodyBuffer::complete(&body), rest: None }).await
 }

@@ -6,8 +6,11 @@ pub(crate) mod ntlm;
 mod origin;
 pub(crate) mod parse;
 
-use http::{HeaderMap, Request, request};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, Request, Uri, request};
 use pingora_http::RequestHeader;
+
+use crate::error::Failure;
 
 /// Edits the header map in place. Pingora gives no mutable access to it, so the head is taken apart. That loses nothing,
 /// because our codecs build heads from the same parts.
@@ -17,4 +20,12 @@ pub(super) fn edit_headers<T>(head: &mut RequestHeader, edit: impl FnOnce(&mut H
     let result = edit(&mut parts.headers);
     *head = parts.into();
     result
+}
+
+/// Replaces the path and query.
+pub(super) fn set_target(head: &mut RequestHeader, target: PathAndQuery) -> Result<(), Failure> {
+    let mut parts = head.uri.clone().into_parts();
+    parts.path_and_query = Some(target);
+    head.set_uri(Uri::from_parts(parts).map_err(|_| Failure::BadRequest)?);
+    Ok(())
 }

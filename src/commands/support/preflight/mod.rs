@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use piko_agent::config::{AgentConfig, ForwardConfig};
 use piko_gateway::config::Config;
 use piko_net::tls::{ClientTlsConfig, ServerTlsConfig};
-use piko_plugin_host::{Builtin, PluginConfig};
+use piko_plugin_host::PluginConfig;
 use piko_units::BindAddr;
 
 use finding::Finding;
@@ -81,7 +81,7 @@ impl Preflight {
         preflight.file("proxy.error_pages.dir", config.proxy.error_pages.dir.clone());
         for (i, plugin) in config.plugins.iter().enumerate() {
             let key = format!("plugins[{i}].path");
-            if matches!(Builtin::find(&plugin.path), Ok(None)) {
+            if plugin.is_file() {
                 preflight.file(&key, Some(plugin.path.clone()));
             }
             preflight.plugins.push((key, plugin.clone()));

@@ -22,11 +22,7 @@ pub(super) fn load(plugins: &[&(String, PluginConfig)]) -> Vec<Finding> {
 
 async fn load_each(plugins: &[&(String, PluginConfig)]) -> anyhow::Result<Vec<Finding>> {
     // Not `plugin_cache_dir`: it must belong to the node's user, and this command often runs as another.
-    let options = HostOptions {
-        directory: Arc::new(StaticDirectory::default()),
-        registry: Default::default(),
-        cache: default_cache(),
-    };
+    let options = HostOptions::new(Arc::new(StaticDirectory::default()), default_cache());
     let host = Host::start(options, &[]).await?;
     let mut findings = Vec::new();
     for (key, plugin) in plugins {

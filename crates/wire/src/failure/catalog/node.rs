@@ -63,6 +63,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         hint: "Check `plugin` in the access log, `piko status plugins` and `piko_plugin_failures_total`.",
     },
     Entry {
+        code: "plugin_backend_failed",
+        statuses: &[503],
+        owner: Owner::Cluster,
+        meaning: "A plugin could not decide, because one of its backends or the shared store failed, timed out or has \
+            `max_waiting` calls waiting. Its `on_error` is `deny`.",
+        hint: "Check the node's log, `piko_plugin_fetches_total` and `piko_store_operations_total`.",
+    },
+    Entry {
         code: "internal",
         statuses: &[500],
         owner: Owner::Cluster,

@@ -25,6 +25,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         hint: "Fix the client.",
     },
     Entry {
+        code: "body_too_large",
+        statuses: &[413],
+        owner: Owner::Client,
+        meaning: "The request body exceeds the `max_body` of a plugin that reads it.",
+        hint: "Send a smaller body, or raise `max_body`.",
+    },
+    Entry {
         code: "bad_request",
         statuses: &[400],
         owner: Owner::Client,

@@ -1,0 +1,151 @@
+//! The hooks that run beside or after a request and never delay it: `on-response-chunk` and `on-complete`.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use crate::exports::handle;
+use crate::failure::Failed;
+use crate::head::{Completion, RequestHead};
+use crate::hooks::Hook;
+use crate::shared::Cause;
+use crate::subject::Subject;
+use crate::version::Version;
+
+/// Maximum bytes of one response that wait for the plugins.
+const MAX_BACKLOG: usize = 1 << 20;
+/// Maximum bytes per call, so that it fits the CPU timeout.
+const MAX_CHUNK: usize = 64 << 10;
+
+/// The sending side of an observed response body.
+pub(super) struct Observer {
+    queue: QueueGuard,
+    /// The request with the state that the chunk hooks left.
+    head: oneshot::Receiver<Arc<RequestHead>>,
+}
+
+#[derive(Default)]
+struct Queue {
+    backlog: Mutex<Backlog>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Backlog {
+    data: Vec<u8>,
+    /// Set once no more data will follow.
+    closed: Option<Closed>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Closed {
+    Complete,
+    Truncated,
+    Overflowed,
+}
+
+/// Closes the queue when the request ends.
+struct QueueGuard(Arc<Queue>);
+
+impl Observer {
+    /// `plugins` is not empty.
+    pub(super) fn start(plugins: Vec<Arc<Version>>, head: Arc<RequestHead>) -> Observer {
+        let (queue, (done, result)) = (Arc::<Queue>::default(), oneshot::channel());
+        let (env, receiver) = (plugins[0].shared.env.clone(), queue.clone());
+        env.spawn(async move {
+            // Nobody receives it unless a plugin has `on-complete`.
+            let _ = done.send(observe(plugins, head, &receiver).await);
+        });
+        Observer { queue: QueueGuard(queue), head: result }
+    }
+
+    pub(super) fn send(&self, chunk: &[u8], end: bool) {
+        let mut backlog = self.queue.0.backlog.lock();
+        if backlog.closed.is_some() {
+            return;
+        }
+        if backlog.data.len() + chunk.len() > MAX_BACKLOG {
+            *backlog = Backlog { data: Vec::new(), closed: Some(Closed::Overflowed) };
+        } else {
+            backlog.data.extend_from_slice(chunk);
+            backlog.closed = end.then_some(Closed::Complete);
+        }
+        self.queue.0.changed.notify_one();
+    }
+}
+
+impl Drop for QueueGuard {
+    fn drop(&mut self) {
+        self.0.backlog.lock().closed.get_or_insert(Closed::Truncated);
+        self.0.changed.notify_one();
+    }
+}
+
+async fn observe(
+    mut plugins: Vec<Arc<Version>>,
+    mut head: Arc<RequestHead>,
+    queue: &Queue,
+) -> Arc<RequestHead> {
+    while !plugins.is_empty() {
+        queue.changed.notified().await;
+        let (data, closed) = {
+            let mut backlog = queue.backlog.lock();
+            (std::mem::take(&mut backlog.data), backlog.closed)
+        };
+        let is_complete = closed == Some(Closed::Complete);
+        let count = data.len().div_ceil(MAX_CHUNK).max(usize::from(is_complete));
+        for n in 0..count {
+            let chunk = data.chunks(MAX_CHUNK).nth(n).unwrap_or_default();
+            for plugin in std::mem::take(&mut plugins) {
+                let subject = Subject::forwarded(Hook::ResponseChunk, &head);
+                let params = (handle(), chunk.to_vec(), is_complete && n + 1 == count);
+                let called = plugin.call(subject, |exports| exports.response_chunk, params).await;
+                if let Ok(Some(((), mut subject))) = plugin.settle(called) {
+                    subject.commit_state(&mut head);
+                    plugins.push(plugin);
+                }
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        if closed == Some(Closed::Overflowed) {
+            for plugin in &plugins {
+                let _ =
+                    plugin.settle::<()>(Err(Failed::new(Cause::Error, "fell 1 MiB behind a response body")));
+            }
+        }
+        if closed.is_some() {
+            break;
+        }
+    }
+    queue.backlog.lock().closed.get_or_insert(Closed::Truncated);
+    head
+}
+
+/// Runs `on-complete` in the background, after the last chunk hook.
+pub(super) fn complete(
+    plugins: Vec<Arc<Version>>,
+    mut head: Arc<RequestHead>,
+    observer: Option<Observer>,
+    completion: Completion,
+) {
+    let Some(env) = plugins.first().map(|plugin| plugin.shared.env.clone()) else { return };
+    let observed = observer.map(|Observer { queue, head }| {
+        drop(queue);
+        head
+    });
+    env.spawn(async move {
+        if let Some(observed) = observed {
+            head = observed.await.unwrap_or(head);
+        }
+        for plugin in plugins {
+            let (subject, params) =
+                (Subject::forwarded(Hook::Complete, &head), (handle(), completion.clone()));
+            if let Ok(Some(((), mut subject))) =
+                plugin.settle(plugin.call(subject, |exports| exports.complete, params).await)
+            {
+                subject.commit_state(&mut head);
+            }
+        }
+    });
+}

@@ -1,0 +1,234 @@
+//! The request hooks: `on-request`, `on-request-body` and `on-connect`.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use http::Method;
+use http::uri::PathAndQuery;
+use smol_str::SmolStr;
+
+use super::body::{self, BodyError, ReadBody};
+use super::state::Exchange;
+use crate::bindings::api::types::{Admission, Response, Verdict};
+use crate::chain::Chain;
+use crate::component::Contract;
+use crate::exports::handle;
+use crate::failure::{Failed, PluginError};
+use crate::head::RequestHead;
+use crate::hooks::Hook;
+use crate::log_limit::truncate;
+use crate::overlay::{Answer, Edit};
+use crate::subject::{Fallbacks, Subject};
+use crate::version::Version;
+
+/// The chain's decision on a request.
+pub enum Outcome {
+    /// The request continues with these changes.
+    Next {
+        /// Header edits, in order.
+        edits: Vec<Edit>,
+        /// The target endpoint. `None` if neither the client nor a plugin named one.
+        endpoint: Option<SmolStr>,
+        /// Any other changes.
+        rewrite: Option<Box<Rewrite>>,
+    },
+    /// A plugin responded. The request reaches neither later plugins nor an upstream.
+    Answer(Answer),
+    /// The request is rejected.
+    Failed(PluginError),
+}
+
+/// Changes to a request beyond its headers and endpoint. `None` leaves a part unchanged.
+#[derive(Debug, Default)]
+#[allow(missing_docs, reason = "named as in the contract")]
+pub struct Rewrite {
+    pub method: Option<Method>,
+    pub target: Option<PathAndQuery>,
+    pub body: Option<Bytes>,
+    pub fallbacks: Option<Fallbacks>,
+}
+
+/// A validated verdict.
+enum Step {
+    Next,
+    ReadBody,
+    Answer(Box<Answer>),
+}
+
+/// The request on its way through the chain.
+struct Pass<'a> {
+    head: &'a mut Arc<RequestHead>,
+    response_edits: &'a mut Vec<Edit>,
+    edits: Vec<Edit>,
+    /// The number of `edits` that `head` includes. The headers are copied only when a later hook needs them.
+    applied: usize,
+    rewrite: Option<Box<Rewrite>>,
+}
+
+impl Chain {
+    /// Runs the request hooks in order. Each sees the changes of those before it.
+    pub async fn on_request(
+        self: Arc<Self>,
+        head: RequestHead,
+        body: &mut impl ReadBody,
+    ) -> (Outcome, Exchange) {
+        let mut exchange = Exchange {
+            chain: self,
+            visited: 0,
+            head: None,
+            response_edits: Vec::new(),
+            observer: None,
+            started: None,
+            completion: None,
+        };
+        let head = exchange.head.insert(Arc::new(head));
+        let response_edits = &mut exchange.response_edits;
+        let mut pass = Pass { head, response_edits, edits: Vec::new(), applied: 0, rewrite: None };
+        let (mut stopped, mut read_later) = (None, false);
+        for (i, plugin) in exchange.chain.plugins.iter().enumerate() {
+            if !plugin.matches(pass.head.endpoint.as_deref()) {
+                continue;
+            }
+            // Mark plugins without a request hook too, so their later hooks run.
+            exchange.visited |= 1 << i;
+            if plugin.hooks.has(Hook::Complete) {
+                exchange.started.get_or_insert_with(Instant::now);
+            }
+            read_later |= plugin.contract == Contract::V2 && plugin.hooks.sees_response();
+            stopped = match pass.run(plugin, body).await {
+                Ok(None) => continue,
+                Ok(Some(answer)) => Some(Outcome::Answer(*answer)),
+                Err(error) => Some(Outcome::Failed(error)),
+            };
+            break;
+        }
+        let keep = read_later || exchange.started.is_some() || pass.head.state.is_some();
+        if keep {
+            pass.apply_edits();
+        }
+        let Pass { head, edits, rewrite, .. } = pass;
+        let outcome =
+            stopped.unwrap_or_else(|| Outcome::Next { edits, endpoint: head.endpoint.clone(), rewrite });
+        if !keep {
+            exchange.head = None;
+        }
+        (outcome, exchange)
+    }
+}
+
+impl Pass<'_> {
+    /// Runs one plugin. Returns its response, if it has one.
+    async fn run(
+        &mut self,
+        plugin: &Version,
+        body: &mut impl ReadBody,
+    ) -> Result<Option<Box<Answer>>, PluginError> {
+        let step = if self.head.connection.is_some() && plugin.hooks.has(Hook::Connect) {
+            let called = Box::pin(on_connect(plugin, self.subject(Hook::Connect))).await;
+            self.commit(plugin, called)?
+        } else if plugin.hooks.has(Hook::Request) {
+            let (subject, params) = (self.subject(Hook::Request), (handle(),));
+            let called = match plugin.contract {
+                Contract::V1 => {
+                    plugin.call_with(subject, |exports| exports.request_v1, params, |(v,)| Ok(v.into())).await
+                }
+                Contract::V2 => plugin.call(subject, |exports| exports.request, params).await,
+            };
+            self.commit(plugin, called)?
+        } else if plugin.hooks.has(Hook::RequestBody) {
+            Step::ReadBody
+        } else {
+            Step::Next
+        };
+        let step = match step {
+            Step::ReadBody => Box::pin(self.on_request_body(plugin, body)).await?,
+            step => step,
+        };
+        Ok(if let Step::Answer(answer) = step { Some(answer) } else { None })
+    }
+
+    async fn on_request_body(
+        &mut self,
+        plugin: &Version,
+        body: &mut impl ReadBody,
+    ) -> Result<Step, PluginError> {
+        if !plugin.hooks.has(Hook::RequestBody) {
+            return self.commit(plugin, Err(Failed::missing_hook(Hook::RequestBody)));
+        }
+        let replacement = self.rewrite.as_ref().and_then(|rewrite| rewrite.body.as_ref());
+        let body = match body::buffer(plugin, replacement, body).await {
+            Ok(Ok(body)) => body,
+            Ok(Err(BodyError::TooLarge)) => return Err(PluginError::BodyTooLarge),
+            Ok(Err(BodyError::Unreadable)) => return Err(PluginError::BodyUnreadable),
+            Err(failed) => return self.commit(plugin, Err(failed)),
+        };
+        let (subject, params) = (self.subject(Hook::RequestBody), (handle(), body.to_vec()));
+        let called = plugin.call(subject, |exports| exports.request_body, params).await;
+        self.commit(plugin, called)
+    }
+
+    fn subject(&mut self, hook: Hook) -> Subject {
+        self.apply_edits();
+        Subject::request(hook, self.head)
+    }
+
+    fn apply_edits(&mut self) {
+        if self.applied < self.edits.len() {
+            let headers = Arc::make_mut(&mut Arc::make_mut(self.head).headers);
+            self.edits[self.applied..].iter().for_each(|edit| edit.clone().apply(headers));
+            self.applied = self.edits.len();
+        }
+    }
+
+    /// Validates a call's verdict and takes over its edits.
+    fn commit(
+        &mut self,
+        plugin: &Version,
+        called: Result<(Verdict, Subject), Failed>,
+    ) -> Result<Step, PluginError> {
+        let checked = called.and_then(|(verdict, subject)| match verdict {
+            Verdict::Next => Ok((Step::Next, subject)),
+            Verdict::ReadBody => Ok((Step::ReadBody, subject)),
+            Verdict::Respond(response) => Ok((Step::Answer(Box::new(plugin.answer(response)?)), subject)),
+        });
+        let Some((step, mut subject)) = plugin.settle(checked)? else { return Ok(Step::Next) };
+        subject.commit_state(self.head);
+        if let Some(changes) = &mut subject.changes {
+            self.response_edits.append(&mut changes.response_headers.edits);
+        }
+        if matches!(step, Step::Answer(_)) {
+            return Ok(step);
+        }
+        // Usually only one plugin makes edits, so its list can be moved.
+        if self.edits.is_empty() {
+            self.edits = subject.overlay.edits;
+        } else {
+            self.edits.extend(subject.overlay.edits);
+        }
+        if self.head.endpoint != subject.endpoint {
+            Arc::make_mut(self.head).endpoint = subject.endpoint;
+        }
+        if let Some(changes) = subject.changes {
+            let (head, rewrite) = (Arc::make_mut(self.head), self.rewrite.get_or_insert_default());
+            if let Some(method) = changes.method {
+                head.method = rewrite.method.insert(method).clone();
+            }
+            if let Some(target) = changes.target {
+                head.target = rewrite.target.insert(target).as_str().into();
+            }
+            rewrite.body = changes.body.or(rewrite.body.take());
+            rewrite.fallbacks = changes.fallbacks.or(rewrite.fallbacks.take());
+        }
+        Ok(step)
+    }
+}
+
+/// Calls `on-connect`. A refusal becomes a 403, whose JSON `piko forward` shows.
+async fn on_connect(plugin: &Version, subject: Subject) -> Result<(Verdict, Subject), Failed> {
+    let (admission, subject) = plugin.call(subject, |exports| exports.connect, (handle(),)).await?;
+    let Admission::Deny(reason) = admission else { return Ok((Verdict::Next, subject)) };
+    let body = serde_json::json!({ "error": truncate(&plugin.redact(&reason)) }).to_string().into_bytes();
+    let headers = vec![("content-type".into(), "application/json".into())];
+    Ok((Verdict::Respond(Response { status: 403, headers, body }), subject))
+}

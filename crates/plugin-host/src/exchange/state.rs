@@ -1,0 +1,92 @@
+//! The plugin state of one request.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::observer::{self, Observer};
+use crate::chain::Chain;
+use crate::head::{Completion, RequestHead};
+use crate::hooks::Hook;
+use crate::overlay::Edit;
+use crate::request_state::RequestState;
+use crate::version::Version;
+
+/// The plugins that saw a request, and their state. Dropping it runs their `on-complete`, so that happens exactly once.
+pub struct Exchange {
+    pub(super) chain: Arc<Chain>,
+    /// Bit set of the plugins that saw the request.
+    pub(super) visited: u64,
+    /// The request as the plugins left it. Dropped after the request hooks unless something needs it later.
+    pub(super) head: Option<Arc<RequestHead>>,
+    pub(super) response_edits: Vec<Edit>,
+    pub(super) observer: Option<Observer>,
+    /// Set if a plugin has `on-complete`.
+    pub(super) started: Option<Instant>,
+    pub(super) completion: Option<Box<Completion>>,
+}
+
+impl Exchange {
+    /// The last plugin that saw the request. If the chain stopped early, this is the one that responded or failed.
+    pub fn last(&self) -> Option<&str> {
+        let last = self.visited.checked_ilog2()?;
+        Some(&self.chain.plugins[last as usize].config.name)
+    }
+
+    /// Whether the caller must keep this until the request ends.
+    pub fn is_needed(&self) -> bool {
+        self.head.is_some() || !self.response_edits.is_empty() || self.wants_response()
+    }
+
+    /// Whether any plugin that saw the request has a response hook.
+    pub fn wants_response(&self) -> bool {
+        self.visited().any(|plugin| plugin.hooks.sees_response())
+    }
+
+    /// Header edits that request hooks made for the response, whoever generates it.
+    pub fn response_edits(&self) -> &[Edit] {
+        &self.response_edits
+    }
+
+    /// The state that the request and response hooks stored.
+    pub fn state(&self) -> Option<&RequestState> {
+        self.head.as_ref()?.state.as_deref()
+    }
+
+    /// Passes a chunk of the response body to the plugins that observe it. Never waits.
+    pub fn observe(&self, chunk: &[u8], end: bool) {
+        if let Some(observer) = &self.observer {
+            observer.send(chunk, end);
+        }
+    }
+
+    /// Whether a plugin has `on-complete`.
+    pub fn wants_completion(&self) -> bool {
+        self.started.is_some()
+    }
+
+    /// Ends the request. Without this call, `on-complete` reports that it was canceled.
+    pub fn complete(mut self, completion: Completion) {
+        self.completion = Some(Box::new(completion));
+    }
+
+    fn visited(&self) -> impl DoubleEndedIterator<Item = &Arc<Version>> {
+        let plugins = self.chain.plugins.iter().enumerate();
+        plugins.filter(|(i, _)| self.visited & (1 << i) != 0).map(|(_, plugin)| plugin)
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        let (Some(started), Some(head)) = (self.started, self.head.take()) else { return };
+        let canceled = || Completion {
+            status: 0,
+            error: Some("canceled".into()),
+            bytes_in: 0,
+            bytes_out: 0,
+            duration_ms: started.elapsed().as_millis() as u64,
+        };
+        let completion = self.completion.take().map_or_else(canceled, |completion| *completion);
+        let plugins = self.visited().rev().filter(|plugin| plugin.hooks.has(Hook::Complete));
+        observer::complete(plugins.cloned().collect(), head, self.observer.take(), completion);
+    }
+}

@@ -1,0 +1,84 @@
+//! Failed calls, and the classification of their causes.
+
+use crate::hooks::Hook;
+use crate::log_limit::truncate;
+use crate::overlay::MAX_HOSTCALL_BYTES;
+use crate::shared::Cause;
+use crate::store::{Limiter, State};
+use crate::wait::LimitExceeded;
+use crate::wasi;
+
+/// The reason why plugins rejected a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PluginError {
+    /// A plugin with `on_error: deny` failed.
+    Failed,
+    /// The same, because a backend or the store failed.
+    BackendFailed,
+    /// The request body exceeds a plugin's `max_body`. `on_error` does not apply, since a client could otherwise bypass
+    /// the plugin.
+    BodyTooLarge,
+    /// Reading the body failed, for a reason that the reader knows.
+    BodyUnreadable,
+}
+
+/// A failed call.
+#[derive(Debug)]
+pub(crate) struct Failed {
+    pub(crate) cause: Cause,
+    pub(crate) detail: String,
+}
+
+/// The error that aborts a call at its deadline.
+#[derive(Debug, thiserror::Error)]
+#[error("took too long")]
+pub(crate) struct DeadlineExceeded;
+
+impl Failed {
+    pub(crate) fn new(cause: Cause, detail: impl Into<String>) -> Failed {
+        Failed { cause, detail: detail.into() }
+    }
+
+    /// A verdict that asks for a hook which the plugin lacks.
+    pub(crate) fn missing_hook(hook: Hook) -> Failed {
+        Failed::new(Cause::Invalid, format!("requested a body, but has no {}", hook.name()))
+    }
+
+    /// Classifies a wasmtime error into a metric cause and a log message, which includes the call's stderr.
+    pub(crate) fn of_trap(e: &wasmtime::Error, state: &mut State) -> Failed {
+        let mut failed = cause_of(e, &state.limiter);
+        if let Some(stderr) = wasi::take_stderr(state) {
+            failed.detail =
+                truncate(&state.grants.redact(&format!("{}: {stderr}", failed.detail))).to_owned();
+        }
+        failed
+    }
+
+    /// An error that a hook returned.
+    pub(crate) fn of_error(message: &str, state: &State) -> Failed {
+        let cause = if state.waits.dependency_failed { Cause::Backend } else { Cause::Error };
+        Failed::new(cause, truncate(&state.grants.redact(message)))
+    }
+}
+
+fn cause_of(e: &wasmtime::Error, limiter: &Limiter) -> Failed {
+    if e.downcast_ref::<DeadlineExceeded>().is_some() {
+        return Failed::new(Cause::Deadline, "took longer than its timeout");
+    }
+    if let Some(limit) = e.downcast_ref::<LimitExceeded>() {
+        return Failed::new(Cause::Limit, limit.to_string());
+    }
+    // A guest usually traps when an allocation fails; report the limit as the cause.
+    if limiter.refused {
+        return Failed::new(Cause::Memory, format!("requested more memory than {} bytes", limiter.max));
+    }
+    // wasmtime has no type for this error, so match its message.
+    if e.root_cause().to_string().contains("fuel allocated for hostcalls has been exhausted") {
+        let max = limiter.max.min(MAX_HOSTCALL_BYTES);
+        return Failed::new(Cause::Invalid, format!("passed more than {max} bytes to the node in one call"));
+    }
+    match e.downcast_ref::<wasmtime::Trap>() {
+        Some(trap) => Failed::new(Cause::Trap, trap.to_string()),
+        None => Failed::new(Cause::Trap, format!("{:#}", e.root_cause())),
+    }
+}

@@ -1,0 +1,227 @@
+//! One backend of a plugin: request validation, coalescing and metrics.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, Request, Response};
+use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
+use piko_net::http_client::{HttpClient, HttpError, Limits};
+use piko_net::tls::LiveClientTls;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::OnceCell;
+use tracing::warn;
+use url::Url;
+
+use super::config::BackendConfig;
+use crate::bindings::api::fetch::{FetchError, FetchRequest};
+use crate::directory::SendError;
+use crate::overlay::{MAX_BODY, checked_headers};
+use crate::shared::Shared;
+
+/// Maximum size of the path and query that a plugin appends, in bytes.
+const MAX_PATH: usize = 8 << 10;
+
+type Fetched = Result<Arc<Response<Bytes>>, SendError>;
+type Digest = [u8; 32];
+
+pub(crate) struct Backend {
+    name: String,
+    target: Target,
+    timeout: Duration,
+    shared: Arc<Shared>,
+    /// Coalesced requests in flight.
+    in_flight: Mutex<HashMap<Digest, Weak<Flight>>>,
+}
+
+enum Target {
+    Url(Url, Box<HttpClient>),
+    Endpoint(String),
+}
+
+/// A validated request.
+pub(crate) struct Prepared {
+    request: Request<Bytes>,
+    /// Set if identical requests may share a response.
+    digest: Option<Digest>,
+}
+
+/// A request that several calls wait for. If the call that sends it is canceled, another one takes over.
+struct Flight {
+    response: OnceCell<Fetched>,
+    backend: Arc<Backend>,
+    digest: Digest,
+}
+
+impl Backend {
+    pub(super) fn new(name: &str, config: &BackendConfig, shared: &Arc<Shared>) -> Result<Backend, String> {
+        let timeout = config.timeout.into();
+        let target = match config.parsed_url()? {
+            Some(url) => {
+                let tls = LiveClientTls::load(&config.tls).map_err(|e| e.to_string())?;
+                let client = HttpClient::new(tls, Limits { timeout, max_body: MAX_BODY });
+                Target::Url(url, Box::new(client.without_redirects()))
+            }
+            None => {
+                let endpoint = shared.env.directory.endpoint(None, &config.endpoint);
+                Target::Endpoint(endpoint.ok_or("endpoint is not a valid name")?)
+            }
+        };
+        Ok(Backend {
+            name: name.into(),
+            target,
+            timeout,
+            shared: shared.clone(),
+            in_flight: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn prepare(&self, fetch: FetchRequest) -> Result<Prepared, FetchError> {
+        if fetch.body.len() > MAX_BODY {
+            return Err(FetchError::TooLarge);
+        }
+        let method = Method::try_from(fetch.method.as_str()).ok().filter(|method| method != Method::CONNECT);
+        let base = match &self.target {
+            Target::Url(url, _) => Some(url),
+            Target::Endpoint(_) => None,
+        };
+        let uri = join(base, &fetch.path).and_then(|uri| uri.parse().ok());
+        let (Some(method), Some(uri), Ok(headers)) = (method, uri, checked_headers(fetch.headers)) else {
+            return Err(FetchError::InvalidRequest);
+        };
+        let digest = fetch.coalesce.then(|| digest(&method, &fetch.path, &headers, &fetch.body));
+        let mut request = Request::new(fetch.body.into());
+        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
+        Ok(Prepared { request, digest })
+    }
+
+    pub(crate) async fn send(self: Arc<Self>, Prepared { request, digest }: Prepared) -> Fetched {
+        let Some(digest) = digest else { return self.exchange(request).await };
+        let flight = {
+            let mut in_flight = self.in_flight.lock();
+            in_flight.get(&digest).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let flight = Arc::new(Flight { response: OnceCell::new(), backend: self.clone(), digest });
+                in_flight.insert(digest, Arc::downgrade(&flight));
+                flight
+            })
+        };
+        let exchange = || async {
+            let response = self.exchange(request).await;
+            // Later calls must not get this response, or steady traffic could keep it alive forever.
+            self.in_flight.lock().remove(&digest);
+            response
+        };
+        flight.response.get_or_init(exchange).await.clone()
+    }
+
+    async fn exchange(&self, request: Request<Bytes>) -> Fetched {
+        let started = Instant::now();
+        let result = match &self.target {
+            Target::Url(_, client) => client.send(request).await.map_err(|e| match e {
+                HttpError::Timeout(_) => SendError::Timeout,
+                HttpError::TooLarge(_) => SendError::TooLarge,
+                HttpError::Transport(reason) => SendError::Unreachable(reason),
+            }),
+            Target::Endpoint(endpoint) => {
+                let response = self.shared.env.directory.send(endpoint, request, MAX_BODY);
+                tokio::time::timeout(self.timeout, response).await.unwrap_or(Err(SendError::Timeout))
+            }
+        };
+        let label = match &result {
+            Ok(_) => "ok",
+            Err(SendError::Timeout) => "timeout",
+            Err(SendError::TooLarge) => "too_large",
+            Err(SendError::Unreachable(_)) => "unreachable",
+        };
+        self.shared.fetched(&self.name, label, started.elapsed());
+        if let Err(error) = &result
+            && self.shared.may_log()
+        {
+            warn!(plugin = self.shared.name.as_str(), backend = self.name, %error, "backend request failed");
+        }
+        result.map(Arc::new)
+    }
+}
+
+impl Drop for Flight {
+    fn drop(&mut self) {
+        let mut in_flight = self.backend.in_flight.lock();
+        if in_flight.get(&self.digest).is_some_and(|flight| flight.strong_count() == 0) {
+            in_flight.remove(&self.digest);
+        }
+    }
+}
+
+/// Appends the plugin's path and query to the backend's URL. Returns `None` if a server could resolve the result to a
+/// path outside it.
+fn join(base: Option<&Url>, suffix: &str) -> Option<String> {
+    let (path, query) = suffix.split_once('?').unwrap_or((suffix, ""));
+    let decoded = percent_decode_str(path).decode_utf8_lossy();
+    // Java servers ignore `;` and what follows it in a segment.
+    let is_dots = |segment: &str| matches!(segment.split(';').next(), Some("." | ".."));
+    let is_valid = suffix.len() <= MAX_PATH
+        && (path.is_empty() || path.starts_with('/'))
+        && suffix.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#')
+        && !decoded.split(['/', '\\']).any(is_dots);
+    if !is_valid {
+        return None;
+    }
+    let prefix = base.map_or("/", |base| &base[..url::Position::AfterPath]);
+    let mut uri =
+        if path.is_empty() { prefix.to_owned() } else { prefix.trim_end_matches('/').to_owned() + path };
+    for (n, query) in
+        base.and_then(Url::query).into_iter().chain([query]).filter(|q| !q.is_empty()).enumerate()
+    {
+        uri.push(if n == 0 { '?' } else { '&' });
+        uri.push_str(query);
+    }
+    Some(uri)
+}
+
+fn digest(method: &Method, path: &str, headers: &HeaderMap, body: &[u8]) -> Digest {
+    let headers = headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
+    let parts = [method.as_str().as_bytes(), path.as_bytes(), body].into_iter().chain(headers);
+    let hash = |hasher: Sha256, part: &[u8]| hasher.chain_update(part.len().to_le_bytes()).chain_update(part);
+    parts.fold(Sha256::new(), hash).finalize().into()
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_are_appended() {
+        for (base, suffix, expected) in [
+            ("https://a.test/v1/", "", "https://a.test/v1/"),
+            ("https://a.test/v1/", "/x?y=1", "https://a.test/v1/x?y=1"),
+            ("https://a.test/v1?key=k", "?y=1", "https://a.test/v1?key=k&y=1"),
+            ("https://a.test", "//b.test/", "https://a.test//b.test/"),
+        ] {
+            assert_eq!(join(Some(&base.parse().unwrap()), suffix).as_deref(), Some(expected));
+        }
+        assert_eq!(join(None, "?a").as_deref(), Some("/?a"));
+        assert_eq!(join(None, "/a").as_deref(), Some("/a"));
+    }
+
+    #[test]
+    fn a_path_cannot_leave_the_backend() {
+        let base = "https://a.test/v1".parse().unwrap();
+        for suffix in [
+            "x",
+            "@b.test",
+            ".b.test",
+            "/../x",
+            "/%2e%2E/x",
+            "/a\\..\\..\\x",
+            "/..%2fx",
+            "/..;/x",
+            "/.\t./x",
+            "/a#b",
+        ] {
+            assert_eq!(join(Some(&base), suffix), None, "{suffix}");
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The timers of `on-tick`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use crate::hooks::Hook;
+use crate::version::Version;
+
+/// Starts the version's timer unless it is running. It ends when the version is replaced or `stop` is cancelled.
+pub(super) fn ensure_started(version: &Arc<Version>, stop: &CancellationToken) {
+    if !version.hooks.has(Hook::Tick) || version.is_ticking.swap(true, Relaxed) {
+        return;
+    }
+    let (env, version, stop) = (version.shared.env.clone(), version.clone(), stop.clone());
+    // Not tracked as background work, which shutdown waits for.
+    env.runtime.spawn(stop.run_until_cancelled_owned(async move {
+        let mut interval = tokio::time::interval(version.config.tick.into());
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while version.retired.run_until_cancelled(interval.tick()).await.is_some() {
+            // A failure has been logged and counted.
+            let _ = version.tick().await;
+        }
+    }));
+}

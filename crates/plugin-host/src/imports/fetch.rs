@@ -1,0 +1,83 @@
+//! The `fetch` interface.
+
+use std::sync::Arc;
+
+use wasmtime::format_err;
+
+use crate::bindings::api::fetch::{self, FetchError, FetchRequest};
+use crate::bindings::api::types::Response;
+use crate::directory::SendError;
+use crate::grants::backend::{Backend, Prepared};
+use crate::overlay::is_reserved;
+use crate::store::State;
+
+impl State {
+    fn count_fetch(&mut self) -> wasmtime::Result<()> {
+        if self.subject.hook.is_none() {
+            return Err(format_err!("called fetch; use on-tick to load data from a backend"));
+        }
+        Ok(self.waits.count_fetch(&self.wait_limits)?)
+    }
+
+    fn prepare(&self, backend: &str, request: FetchRequest) -> Result<(Arc<Backend>, Prepared), FetchError> {
+        let backend = self.grants.backends.get(backend).ok_or(FetchError::UnknownBackend)?;
+        Ok((backend.clone(), backend.prepare(request)?))
+    }
+
+    async fn fetch(&mut self, name: &str, request: FetchRequest) -> Result<Response, FetchError> {
+        let (backend, request) = self.prepare(name, request)?;
+        let limits = (&*self.wait_limits, &*self.shared);
+        let result = self.waits.wait(limits, &mut self.clock, backend.send(request)).await;
+        let is_healthy = matches!(&result, Some(Ok(response)) if !response.status().is_server_error());
+        self.waits.dependency_failed |= !is_healthy;
+        let response = result.ok_or_else(|| self.overloaded(name))?.map_err(|e| match e {
+            SendError::Timeout => FetchError::Timeout,
+            SendError::TooLarge => FetchError::TooLarge,
+            SendError::Unreachable(_) => FetchError::Unreachable,
+        })?;
+        // Without reserved headers, so that the plugin can return the response as its own.
+        let headers = response.headers().iter().filter(|(name, _)| !is_reserved(name));
+        Ok(Response {
+            status: response.status().as_u16(),
+            headers: headers.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec())).collect(),
+            body: response.body().to_vec(),
+        })
+    }
+
+    fn fetch_detached(&mut self, name: &str, request: FetchRequest) -> Result<(), FetchError> {
+        let (backend, request) = self.prepare(name, request)?;
+        let permit = self.wait_limits.detached.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| self.overloaded(name))?;
+        self.shared.env.spawn(async move {
+            // The backend logs and counts failures.
+            let _ = backend.send(request).await;
+            drop(permit);
+        });
+        Ok(())
+    }
+
+    fn overloaded(&self, backend: &str) -> FetchError {
+        self.shared.count_fetch(backend, "overloaded");
+        FetchError::Overloaded
+    }
+}
+
+impl fetch::Host for State {
+    async fn send(
+        &mut self,
+        backend: String,
+        request: FetchRequest,
+    ) -> wasmtime::Result<Result<Response, FetchError>> {
+        self.count_fetch()?;
+        Ok(self.fetch(&backend, request).await)
+    }
+
+    fn send_detached(
+        &mut self,
+        backend: String,
+        request: FetchRequest,
+    ) -> wasmtime::Result<Result<(), FetchError>> {
+        self.count_fetch()?;
+        Ok(self.fetch_detached(&backend, request))
+    }
+}

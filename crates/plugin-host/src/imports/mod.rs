@@ -1,0 +1,7 @@
+//! Host implementations of the interfaces that plugins import. `v1` maps contract 0.1 onto those of 0.2.
+
+mod fetch;
+mod http;
+mod kv;
+mod node;
+mod v1;

@@ -1,0 +1,106 @@
+//! The interfaces that never wait: log, clock, random, metrics, router, secrets, files and cache.
+
+use std::time::Duration;
+
+use rand::RngCore as _;
+use tracing::{Level, debug, enabled, error, info, warn};
+
+use crate::bindings::api::{cache, clock, files, log, metrics, random, router, secrets};
+use crate::log_limit::truncate;
+use crate::store::State;
+
+/// Maximum endpoints returned by one query.
+const MAX_LISTED: usize = 1000;
+/// Maximum random bytes per call.
+const MAX_RANDOM: u32 = 64 << 10;
+/// Maximum bytes per file read.
+const MAX_READ: u32 = 1 << 20;
+
+impl log::Host for State {
+    fn write(&mut self, level: log::Level, message: String) {
+        let plugin = self.shared.name.as_str();
+        // Lines below the log level do not count against the plugin's rate limit.
+        macro_rules! line {
+            ($level:ident, $write:ident) => {
+                if enabled!(Level::$level) && self.shared.may_log() {
+                    $write!(plugin, "{}", truncate(&self.grants.redact(&message)));
+                }
+            };
+        }
+        match level {
+            // A node has no level below `debug`.
+            log::Level::Trace | log::Level::Debug => line!(DEBUG, debug),
+            log::Level::Info => line!(INFO, info),
+            log::Level::Warn => line!(WARN, warn),
+            log::Level::Error => line!(ERROR, error),
+        }
+    }
+}
+
+impl clock::Host for State {
+    fn wall_ms(&mut self) -> u64 {
+        self.shared.env.clock.wall().as_millis() as u64
+    }
+
+    fn monotonic_ns(&mut self) -> u64 {
+        self.shared.env.clock.monotonic().as_nanos() as u64
+    }
+}
+
+impl random::Host for State {
+    fn bytes(&mut self, len: u32) -> Vec<u8> {
+        let mut bytes = vec![0; len.min(MAX_RANDOM) as usize];
+        // A CSPRNG that the operating system seeds.
+        rand::rng().fill_bytes(&mut bytes);
+        bytes
+    }
+}
+
+impl metrics::Host for State {
+    fn counter_add(&mut self, name: String, delta: u64) {
+        self.shared.count(&name, delta);
+    }
+}
+
+impl router::Host for State {
+    fn endpoints(&mut self, prefix: String, limit: u32) -> Vec<String> {
+        self.shared.env.directory.endpoints(&prefix, MAX_LISTED.min(limit as usize))
+    }
+
+    fn upstreams(&mut self, endpoint: String) -> u32 {
+        self.endpoint_of(&endpoint).map_or(0, |endpoint| self.shared.env.directory.upstreams(&endpoint))
+    }
+}
+
+impl secrets::Host for State {
+    fn get(&mut self, name: String) -> Option<Vec<u8>> {
+        Some(self.grants.secrets.get(&name)?.to_vec())
+    }
+}
+
+impl files::Host for State {
+    fn size(&mut self, name: String) -> Option<u64> {
+        Some(self.grants.files.get(&name)?.len() as u64)
+    }
+
+    fn read(&mut self, name: String, offset: u64, len: u32) -> Option<Vec<u8>> {
+        let file = self.grants.files.get(&name)?;
+        let rest = usize::try_from(offset).ok().and_then(|offset| file.get(offset..)).unwrap_or_default();
+        Some(rest[..rest.len().min(len.min(MAX_READ) as usize)].to_vec())
+    }
+}
+
+impl cache::Host for State {
+    fn get(&mut self, key: String) -> Option<Vec<u8>> {
+        Some(self.grants.cache.get(&key, self.shared.env.clock.monotonic())?.to_vec())
+    }
+
+    fn set(&mut self, key: String, value: Vec<u8>, ttl_ms: u64) {
+        let expires = self.shared.env.clock.monotonic().saturating_add(Duration::from_millis(ttl_ms));
+        self.grants.cache.set(key, value.into(), expires);
+    }
+
+    fn delete(&mut self, key: String) {
+        self.grants.cache.delete(&key);
+    }
+}

@@ -1,0 +1,88 @@
+//! The `cache` interface: a bounded map that evicts entries which were not used recently.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+/// Maximum keys and bytes of one generation.
+const MAX_KEYS: usize = 32_768;
+const MAX_BYTES: usize = 8 << 20;
+const MAX_KEY: usize = 1 << 10;
+const MAX_VALUE: usize = 1 << 20;
+
+/// Two generations approximate LRU: when the young one is full it replaces the old, and a hit moves an entry back.
+#[derive(Default)]
+pub(crate) struct Memo(Mutex<Generations>);
+
+#[derive(Default)]
+struct Generations {
+    young: HashMap<String, Entry>,
+    old: HashMap<String, Entry>,
+    /// Bytes written to `young`. Replaced entries still count.
+    bytes: usize,
+}
+
+#[derive(Clone)]
+struct Entry {
+    value: Bytes,
+    expires: Duration,
+}
+
+impl Memo {
+    pub(crate) fn get(&self, key: &str, now: Duration) -> Option<Bytes> {
+        let mut generations = self.0.lock();
+        if let Some(entry) = generations.young.get(key) {
+            return (now < entry.expires).then(|| entry.value.clone());
+        }
+        let (key, entry) = generations.old.remove_entry(key).filter(|(_, entry)| now < entry.expires)?;
+        generations.insert(key, entry.clone());
+        Some(entry.value)
+    }
+
+    pub(crate) fn set(&self, key: String, value: Bytes, expires: Duration) {
+        if key.len() <= MAX_KEY && value.len() <= MAX_VALUE {
+            let mut generations = self.0.lock();
+            generations.old.remove(&key);
+            generations.insert(key, Entry { value, expires });
+        }
+    }
+
+    pub(crate) fn delete(&self, key: &str) {
+        let mut generations = self.0.lock();
+        generations.young.remove(key);
+        generations.old.remove(key);
+    }
+}
+
+impl Generations {
+    fn insert(&mut self, key: String, entry: Entry) {
+        let size = key.len() + entry.value.len();
+        if self.young.len() >= MAX_KEYS || self.bytes + size > MAX_BYTES {
+            (self.old, self.bytes) = (std::mem::take(&mut self.young), 0);
+        }
+        self.bytes += size;
+        self.young.insert(key, entry);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_of_keys_evicts_only_unused_entries() {
+        let (memo, now, later) = (Memo::default(), Duration::ZERO, Duration::from_secs(1));
+        memo.set("hot".into(), "1".into(), later);
+        memo.set("cold".into(), "2".into(), later);
+        for n in 0..3 * MAX_KEYS {
+            memo.set(n.to_string(), Bytes::new(), later);
+            assert_eq!(memo.get("hot", now), Some("1".into()));
+        }
+        assert_eq!(memo.get("cold", now), None);
+        assert_eq!(memo.get("hot", later), None, "expired");
+        let generations = memo.0.lock();
+        assert!(generations.young.len() + generations.old.len() <= 2 * MAX_KEYS);
+    }
+}

@@ -1,0 +1,182 @@
+//! Authenticated requests to one repository of a registry.
+
+use bytes::Bytes;
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
+use serde_json::Value;
+use url::Url;
+
+use super::challenge::Challenge;
+use super::credentials::{Credentials, authorization};
+use super::error::RemoteError;
+use super::reference::{Reference, api_host};
+use super::transport::{self, Transport};
+
+/// The longest error code that is shown. The standard ones have up to 21 characters.
+const MAX_CODE: usize = 40;
+
+/// A request to a registry.
+pub(super) struct Call {
+    pub(super) method: Method,
+    pub(super) url: Url,
+    pub(super) headers: HeaderMap,
+    pub(super) body: Bytes,
+    /// Whether the request or its response carries a blob, which has higher limits.
+    pub(super) is_blob: bool,
+}
+
+impl Call {
+    pub(super) fn new(method: Method, url: Url) -> Call {
+        Call { method, url, headers: HeaderMap::new(), body: Bytes::new(), is_blob: false }
+    }
+}
+
+pub(super) struct Session {
+    metadata: Transport,
+    blobs: Transport,
+    /// The registry's `/v2/`.
+    base: Url,
+    name: String,
+    scope: String,
+    /// Only ever from `base`. A later challenge may come from a redirect's target, which must not choose where the
+    /// credentials go.
+    challenge: Option<Challenge>,
+    credentials: Option<Credentials>,
+    authorization: Option<HeaderValue>,
+}
+
+impl Session {
+    /// Contacts the registry and authenticates for `actions`, such as `pull,push`.
+    pub(super) async fn open(reference: &Reference, actions: &str) -> Result<Session, RemoteError> {
+        let metadata = Transport::for_metadata()?;
+        let (base, response) = ping(&metadata, api_host(&reference.registry)).await?;
+        let challenge = Challenge::find(response.headers());
+        if challenge.is_none() && response.status() == StatusCode::UNAUTHORIZED {
+            return Err(RemoteError::Protocol("neither a Basic nor a Bearer challenge"));
+        }
+        if challenge.is_none() && !response.status().is_success() {
+            return Err(unexpected("GET /v2/", &response));
+        }
+        let credentials = if challenge.is_some() { Credentials::find(&reference.registry)? } else { None };
+        let mut session = Session {
+            metadata,
+            blobs: Transport::for_blobs()?,
+            base,
+            name: reference.name.clone(),
+            scope: format!("repository:{}:{actions}", reference.name),
+            challenge,
+            credentials,
+            authorization: None,
+        };
+        session.authorization = session.authenticate().await?;
+        Ok(session)
+    }
+
+    /// The URL of `path` within the repository.
+    pub(super) fn url(&self, path: &str) -> Url {
+        let mut url = self.base.clone();
+        url.set_path(&format!("/v2/{}/{path}", self.name));
+        url
+    }
+
+    /// Sends a request. A 401 or 403 is an error; any other status is left to the caller.
+    pub(super) async fn send(&mut self, call: Call) -> Result<Response<Bytes>, RemoteError> {
+        let mut response = self.send_once(&call).await?;
+        // A token may last only a minute, which is less than an upload can take.
+        let has_token = matches!(self.challenge, Some(Challenge::Bearer { .. }));
+        if has_token && response.status() == StatusCode::UNAUTHORIZED {
+            self.authorization = self.authenticate().await?;
+            response = self.send_once(&call).await?;
+        }
+        self.check_access(&response)?;
+        Ok(response)
+    }
+
+    async fn send_once(&self, call: &Call) -> Result<Response<Bytes>, RemoteError> {
+        let mut request = transport::request(call.method.clone(), &call.url, call.body.clone())?;
+        request.headers_mut().extend(call.headers.clone());
+        // An upload location may be on another host, such as an object store.
+        if let Some(value) = &self.authorization
+            && call.url.origin() == self.base.origin()
+        {
+            request.headers_mut().insert(AUTHORIZATION, value.clone());
+        }
+        let client = if call.is_blob { &self.blobs } else { &self.metadata };
+        client.send(request).await
+    }
+
+    async fn authenticate(&self) -> Result<Option<HeaderValue>, RemoteError> {
+        match &self.challenge {
+            None => Ok(None),
+            Some(Challenge::Basic) => Ok(self.credentials.as_ref().map(|found| found.basic.clone())),
+            Some(Challenge::Bearer { realm, service }) => {
+                self.token(realm, service.as_deref()).await.map(Some)
+            }
+        }
+    }
+
+    async fn token(&self, realm: &str, service: Option<&str>) -> Result<HeaderValue, RemoteError> {
+        let url = Url::parse(realm).ok().filter(|url| transport::may_follow(&self.base, url));
+        let mut url = url.ok_or(RemoteError::Protocol("a token realm that is not an https:// URL"))?;
+        if let Some(service) = service {
+            url.query_pairs_mut().append_pair("service", service);
+        }
+        url.query_pairs_mut().append_pair("scope", &self.scope);
+        let mut request = transport::request(Method::GET, &url, Bytes::new())?;
+        if let Some(credentials) = &self.credentials {
+            request.headers_mut().insert(AUTHORIZATION, credentials.basic.clone());
+        }
+        let response = self.metadata.send(request).await?;
+        self.check_access(&response)?;
+        expect_success("the token request", &response)?;
+        let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        let token =
+            body["token"].as_str().filter(|token| !token.is_empty()).or(body["access_token"].as_str());
+        token.and_then(|token| authorization("Bearer", token)).ok_or(RemoteError::Protocol("no valid token"))
+    }
+
+    fn check_access(&self, response: &Response<Bytes>) -> Result<(), RemoteError> {
+        if !matches!(response.status().as_u16(), 401 | 403) {
+            return Ok(());
+        }
+        Err(match &self.credentials {
+            Some(credentials) => RemoteError::Denied(credentials.source.clone()),
+            None => RemoteError::Unauthenticated,
+        })
+    }
+}
+
+/// Requests `/v2/`, and returns the URL that responded. A loopback registry may use either scheme.
+async fn ping(client: &Transport, host: &str) -> Result<(Url, Response<Bytes>), RemoteError> {
+    let base = |scheme: &str| Url::parse(&format!("{scheme}://{host}/v2/")).map_err(RemoteError::Url);
+    let (plain, secure) = (base("http")?, base("https")?);
+    if transport::is_loopback(&plain) {
+        let request = transport::request(Method::GET, &plain, Bytes::new())?;
+        // A TLS port responds to plain HTTP with 400, or closes the connection.
+        if let Ok(response) = client.send(request).await
+            && response.status() != StatusCode::BAD_REQUEST
+        {
+            return Ok((plain, response));
+        }
+    }
+    let request = transport::request(Method::GET, &secure, Bytes::new())?;
+    let response = client.send(request).await?;
+    Ok((secure, response))
+}
+
+pub(super) fn expect_success(step: &'static str, response: &Response<Bytes>) -> Result<(), RemoteError> {
+    if response.status().is_success() { Ok(()) } else { Err(unexpected(step, response)) }
+}
+
+/// Reports only the registry's error code. Its free-form message could echo credentials or forge log lines.
+fn unexpected(step: &'static str, response: &Response<Bytes>) -> RemoteError {
+    let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+    let code = body["errors"][0]["code"].as_str().unwrap_or_default();
+    let is_code =
+        (1..=MAX_CODE).contains(&code.len()) && code.bytes().all(|b| b.is_ascii_uppercase() || b == b'_');
+    let status = response.status();
+    RemoteError::Status {
+        step,
+        status: if is_code { format!("{status} ({code})") } else { status.to_string() },
+    }
+}

@@ -1,0 +1,154 @@
+//! The request or response of one call, with its edits. The caller applies them only if the call succeeds.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::uri::PathAndQuery;
+use http::{Method, StatusCode};
+use smol_str::SmolStr;
+
+use crate::bindings::api::types::EditError;
+use crate::head::{RequestHead, ResponseHead};
+use crate::hooks::Hook;
+use crate::overlay::{HeaderOverlay, MAX_BODY};
+use crate::request_state::RequestState;
+
+/// Maximum size of a request target in bytes.
+const MAX_TARGET: usize = 8 << 10;
+/// Maximum fallback endpoints per request.
+pub(crate) const MAX_FALLBACKS: usize = 4;
+
+/// The input and edits of a call. Empty during `init`.
+#[derive(Default)]
+pub(crate) struct Subject {
+    pub(crate) hook: Option<Hook>,
+    /// The headers that the call may edit: the request's in a request hook, the response's in a response hook.
+    pub(crate) overlay: HeaderOverlay,
+    pub(crate) request: Option<Arc<RequestHead>>,
+    pub(crate) endpoint: Option<SmolStr>,
+    pub(crate) status: StatusCode,
+    /// Boxed because most calls make none.
+    pub(crate) changes: Option<Box<Changes>>,
+}
+
+/// The edits that contract 0.2 added.
+#[derive(Default)]
+pub(crate) struct Changes {
+    pub(crate) method: Option<Method>,
+    pub(crate) target: Option<PathAndQuery>,
+    pub(crate) fallbacks: Option<Fallbacks>,
+    pub(crate) body: Option<Bytes>,
+    pub(crate) response_headers: HeaderOverlay,
+    pub(crate) state: Option<RequestState>,
+}
+
+/// Endpoints to try after the first one fails.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Fallbacks {
+    /// In order, qualified with their tenants.
+    pub endpoints: Vec<String>,
+    /// A request that is not idempotent may be sent again.
+    pub any_method: bool,
+}
+
+impl Subject {
+    /// For a hook that may edit the request.
+    pub(crate) fn request(hook: Hook, head: &Arc<RequestHead>) -> Subject {
+        Subject { overlay: HeaderOverlay::new(head.headers.clone()), ..Subject::forwarded(hook, head) }
+    }
+
+    /// For a hook that can only read the request.
+    pub(crate) fn forwarded(hook: Hook, head: &Arc<RequestHead>) -> Subject {
+        Subject { request: Some(head.clone()), endpoint: head.endpoint.clone(), ..Subject::of(hook) }
+    }
+
+    pub(crate) fn response(hook: Hook, request: Option<Arc<RequestHead>>, head: &ResponseHead) -> Subject {
+        Subject {
+            hook: Some(hook),
+            overlay: HeaderOverlay::new(head.headers.clone()),
+            request,
+            endpoint: Some(head.endpoint.clone()),
+            status: head.status,
+            changes: None,
+        }
+    }
+
+    /// For a hook without a request.
+    pub(crate) fn of(hook: Hook) -> Subject {
+        Subject { hook: Some(hook), ..Subject::default() }
+    }
+
+    /// Reads from the request head. Returns the default value if the call has none.
+    pub(crate) fn read<T: Default>(&self, read: impl FnOnce(&RequestHead) -> T) -> T {
+        self.request.as_deref().map(read).unwrap_or_default()
+    }
+
+    pub(crate) fn edits_request(&self) -> bool {
+        matches!(self.hook, Some(Hook::Request | Hook::RequestBody | Hook::Connect))
+    }
+
+    /// Fails if the request has already been forwarded.
+    pub(crate) fn editable(&mut self) -> Result<&mut Subject, EditError> {
+        if self.edits_request() { Ok(self) } else { Err(EditError::Forbidden) }
+    }
+
+    pub(crate) fn changes(&mut self) -> &mut Changes {
+        self.changes.get_or_insert_default()
+    }
+
+    pub(crate) fn set_method(&mut self, method: &str) -> Result<(), EditError> {
+        let method = Method::try_from(method).ok().filter(|method| method.as_str().len() <= 32);
+        let method = method.ok_or(EditError::InvalidValue)?;
+        let is_special = |method: &Method| matches!(*method, Method::HEAD | Method::CONNECT);
+        if is_special(&method) || self.read(|head| is_special(&head.method) || head.connection.is_some()) {
+            return Err(EditError::Forbidden);
+        }
+        self.changes().method = Some(method);
+        Ok(())
+    }
+
+    pub(crate) fn set_target(&mut self, target: String) -> Result<(), EditError> {
+        if self.read(|head| head.connection.is_some()) {
+            return Err(EditError::Forbidden);
+        }
+        if target.len() > MAX_TARGET {
+            return Err(EditError::TooLarge);
+        }
+        // The parser would silently drop a fragment.
+        let is_valid = target.starts_with('/') && !target.contains('#');
+        let target = PathAndQuery::try_from(target).ok().filter(|_| is_valid);
+        self.changes().target = Some(target.ok_or(EditError::InvalidValue)?);
+        Ok(())
+    }
+
+    /// `hook` is the one that receives this body.
+    pub(crate) fn set_body(&mut self, hook: Hook, body: Vec<u8>) -> Result<(), EditError> {
+        if self.hook != Some(hook) {
+            return Err(EditError::Forbidden);
+        }
+        if body.len() > MAX_BODY {
+            return Err(EditError::TooLarge);
+        }
+        self.changes().body = Some(body.into());
+        Ok(())
+    }
+
+    pub(crate) fn state(&self) -> Option<&RequestState> {
+        let edited = self.changes.as_ref().and_then(|changes| changes.state.as_ref());
+        edited.or_else(|| self.request.as_ref()?.state.as_deref())
+    }
+
+    pub(crate) fn state_mut(&mut self) -> &mut RequestState {
+        let before = self.request.as_ref().and_then(|head| head.state.as_deref());
+        self.changes.get_or_insert_default().state.get_or_insert_with(|| before.cloned().unwrap_or_default())
+    }
+
+    /// Moves the state that this call wrote into `head`.
+    pub(crate) fn commit_state(&mut self, head: &mut Arc<RequestHead>) {
+        // Released first, or `make_mut` would copy the head.
+        self.request = None;
+        if let Some(state) = self.changes.as_mut().and_then(|changes| changes.state.take()) {
+            Arc::make_mut(head).state = Some(Arc::new(state));
+        }
+    }
+}

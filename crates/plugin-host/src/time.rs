@@ -1,0 +1,41 @@
+//! The clock that plugins read, which tests can set.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tokio::time::Instant;
+
+/// The time as plugins see it. It also expires `kv` and `cache` entries, but has no effect on timeouts.
+#[derive(Debug)]
+pub struct Clock {
+    origin: Instant,
+    /// Milliseconds since the Unix epoch, or 0 for the system clock.
+    fixed_ms: AtomicU64,
+}
+
+impl Default for Clock {
+    fn default() -> Clock {
+        Clock { origin: Instant::now(), fixed_ms: AtomicU64::new(0) }
+    }
+}
+
+impl Clock {
+    /// Stops the clock at this time.
+    pub fn set(&self, time: SystemTime) {
+        let ms = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        self.fixed_ms.store(ms.max(1), Relaxed);
+    }
+
+    /// The time since the Unix epoch.
+    pub(crate) fn wall(&self) -> Duration {
+        self.fixed().unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+    }
+
+    pub(crate) fn monotonic(&self) -> Duration {
+        self.fixed().unwrap_or_else(|| self.origin.elapsed())
+    }
+
+    fn fixed(&self) -> Option<Duration> {
+        Some(self.fixed_ms.load(Relaxed)).filter(|ms| *ms > 0).map(Duration::from_millis)
+    }
+}

@@ -1,0 +1,95 @@
+//! One multiplexed connection to the store, reopened on demand.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus::IntCounterVec;
+use redis::aio::MultiplexedConnection;
+use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, RedisError};
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, timeout};
+use tracing::{info, warn};
+
+/// After a failure, operations fail at once for this long, so that an outage adds little latency.
+const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+
+/// A failed operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum StoreError {
+    /// The store is unreachable, timed out or rejected the command.
+    #[error("the store is unavailable")]
+    Unavailable,
+    /// The key holds a value that is not a counter.
+    #[error("the value is not a counter")]
+    NotACounter,
+}
+
+/// One connection attempt and its result, shared by the operations that use it.
+type Attempt = Arc<OnceCell<Result<MultiplexedConnection, String>>>;
+
+pub(crate) struct Connection {
+    client: Client,
+    timeout: Duration,
+    /// The current attempt, and the earliest time to make it.
+    current: Mutex<(Attempt, Instant)>,
+    is_down: AtomicBool,
+    operations: IntCounterVec,
+}
+
+impl Connection {
+    pub(crate) fn new(client: Client, timeout: Duration, operations: IntCounterVec) -> Connection {
+        let current = Mutex::new((Attempt::default(), Instant::now()));
+        Connection { client, timeout, current, is_down: AtomicBool::new(false), operations }
+    }
+
+    pub(crate) async fn query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, StoreError> {
+        let result = self.try_query(command).await;
+        let failed = matches!(result, Err(StoreError::Unavailable));
+        self.operations.with_label_values(&[if failed { "error" } else { "ok" }]).inc();
+        if !failed && self.is_down.load(Relaxed) && self.is_down.swap(false, Relaxed) {
+            info!("store is available again");
+        }
+        result
+    }
+
+    async fn try_query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, StoreError> {
+        let (attempt, not_before) = self.current.lock().clone();
+        if Instant::now() < not_before {
+            return Err(StoreError::Unavailable);
+        }
+        let query = async {
+            let mut connection = attempt.get_or_init(|| self.connect()).await.clone()?;
+            Ok::<Result<T, RedisError>, String>(command.query_async(&mut connection).await)
+        };
+        let reason = match timeout(self.timeout, query).await {
+            Ok(Ok(Ok(value))) => return Ok(value),
+            Ok(Ok(Err(e))) if is_not_a_counter(&e) => return Err(StoreError::NotACounter),
+            Ok(Ok(Err(e))) => e.to_string(),
+            Ok(Err(reason)) => reason,
+            Err(_) => format!("no response within {:?}", self.timeout),
+        };
+        // Reconnect after any error: a failover leaves a connection that is open but read-only.
+        let mut current = self.current.lock();
+        if Arc::ptr_eq(&current.0, &attempt) {
+            *current = (Attempt::default(), Instant::now() + RECONNECT_DELAY);
+            if !self.is_down.swap(true, Relaxed) {
+                warn!(error = reason, "store is unavailable");
+            }
+        }
+        Err(StoreError::Unavailable)
+    }
+
+    async fn connect(&self) -> Result<MultiplexedConnection, String> {
+        // `try_query` applies one timeout to both.
+        let config = AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
+        self.client.get_multiplexed_async_connection_with_config(&config).await.map_err(|e| e.to_string())
+    }
+}
+
+fn is_not_a_counter(error: &RedisError) -> bool {
+    error
+        .detail()
+        .is_some_and(|detail| detail.contains("not an integer") || detail.contains("would overflow"))
+}

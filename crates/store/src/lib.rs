@@ -1,0 +1,13 @@
+//! Client for the optional Redis or Valkey server that nodes share for counters and key-value data.
+//!
+//! Every operation is atomic, bounded by `store.timeout`, and never retried, since most are not idempotent.
+
+mod config;
+mod connection;
+mod handle;
+mod store;
+
+pub use config::{OnError, StoreConfig};
+pub use connection::StoreError;
+pub use handle::StoreHandle;
+pub use store::Store;

@@ -1,0 +1,37 @@
+//! Facts about a client's TLS handshake, extracted once per connection.
+
+use piko_net::Io;
+use piko_plugin_host::{Certificate, TlsInfo};
+use sha2::{Digest as _, Sha256};
+use x509_parser::extensions::GeneralName;
+
+/// Returns `None` without TLS.
+pub(super) fn of(io: &Io) -> Option<TlsInfo> {
+    let Io::Tls(stream) = io else { return None };
+    let session = stream.get_ref().1;
+    // rustls exposes a certificate only after verifying it.
+    let certificate = session.peer_certificates().and_then(|chain| describe(chain.first()?));
+    Some(TlsInfo { sni: session.server_name().map(str::to_owned), certificate })
+}
+
+fn describe(der: &[u8]) -> Option<Certificate> {
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+    let mut certificate = Certificate {
+        subject: parsed.subject().to_string(),
+        issuer: parsed.issuer().to_string(),
+        dns_names: Vec::new(),
+        emails: Vec::new(),
+        uris: Vec::new(),
+        fingerprint: hex::encode(Sha256::digest(der)),
+        der: der.to_vec(),
+    };
+    for name in parsed.subject_alternative_name().ok()?.iter().flat_map(|names| &names.value.general_names) {
+        match *name {
+            GeneralName::DNSName(name) => certificate.dns_names.push(name.into()),
+            GeneralName::RFC822Name(email) => certificate.emails.push(email.into()),
+            GeneralName::URI(uri) => certificate.uris.push(uri.into()),
+            _ => {}
+        }
+    }
+    Some(certificate)
+}

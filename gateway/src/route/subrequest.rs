@@ -1,0 +1,146 @@
+//! Requests that the node itself sends to an endpoint, such as a plugin's `fetch`. No filter runs on them.
+
+use bytes::{Bytes, BytesMut};
+use http::uri::Scheme;
+use http::{HeaderValue, Request, Response, Uri, Version, header};
+use piko_plugin_host::SendError;
+use piko_tunnel::limits::MAX_INFORMATIONAL;
+use piko_tunnel::stream::classify::FailureClass;
+use piko_tunnel::stream::receive::Receiver;
+use piko_wire::{EndpointKey, Protocol, RouteKey, headers};
+
+use super::dispatch::{Attempts, Dispatch, Failed, dispatch};
+use super::outlier::Outcome;
+use super::retry::{self, FailurePoint, RetryFacts};
+use super::{Criteria, InFlight, RequestedName, Router};
+use crate::error::Failure;
+use crate::transport::{RequestSender, ResponseHead, StreamError, Transport, is_graceful_end};
+
+struct Subrequest<'a> {
+    router: &'a Router,
+    route: RouteKey,
+    head: Request<()>,
+    body: Bytes,
+    max_body: usize,
+    attempts: Attempts,
+    response: Option<Response<Bytes>>,
+}
+
+/// Sends a request whose URI is a path, and buffers up to `max_body` bytes of the response. The caller applies a
+/// timeout.
+pub(crate) async fn send(
+    router: &Router,
+    endpoint: &EndpointKey,
+    request: Request<Bytes>,
+    max_body: usize,
+) -> Result<Response<Bytes>, SendError> {
+    let destination = router.resolve(&endpoint.tenant, &RequestedName::Exact(endpoint.endpoint.clone()));
+    let route = destination.map_err(unreachable)?.listener().by(Protocol::Http);
+    let (mut head, body) = request.into_parts();
+    let uri = Uri::builder().scheme(Scheme::HTTP).authority(endpoint.endpoint.as_str());
+    let uri = uri.path_and_query(head.uri.path_and_query().map_or("/", |target| target.as_str())).build();
+    (head.uri, head.version) = (uri.map_err(|_| unreachable(Failure::InvalidEndpoint))?, Version::HTTP_2);
+    for (name, value) in route.endpoint.headers() {
+        let value = HeaderValue::from_str(value).map_err(|_| unreachable(Failure::InvalidEndpoint))?;
+        head.headers.insert(name, value);
+    }
+    if !body.is_empty() || !head.method.is_idempotent() {
+        head.headers.insert(header::CONTENT_LENGTH, body.len().into());
+    }
+    let head = Request::from_parts(head, ());
+    let mut request =
+        Subrequest { router, route, head, body, max_body, attempts: Attempts::default(), response: None };
+    dispatch(&mut request).await?;
+    request.response.ok_or_else(|| unreachable(Failure::Internal))
+}
+
+impl Dispatch for Subrequest<'_> {
+    type Error = SendError;
+
+    const MAX_ATTEMPTS: usize = retry::MAX_ATTEMPTS;
+
+    fn attempts(&mut self) -> &mut Attempts {
+        &mut self.attempts
+    }
+
+    fn retry_facts(&self) -> RetryFacts {
+        RetryFacts {
+            idempotent: self.head.method().is_idempotent(),
+            replayable: true,
+            attempts: self.attempts.count,
+        }
+    }
+
+    async fn select(&mut self) -> Result<InFlight, SendError> {
+        let (excluded, repeatable) = (&self.attempts.excluded, self.head.method().is_idempotent());
+        let selected = self.router.select(&self.route, Criteria { excluded, repeatable, key: None }).await;
+        selected.ok_or_else(|| unreachable(self.router.no_upstream_reason(&self.route, excluded).0))
+    }
+
+    async fn attempt(
+        &mut self,
+        upstream: InFlight,
+        transport: Transport,
+        sender: Result<RequestSender, StreamError>,
+    ) -> Result<(), Failed<SendError>> {
+        let sender = sender.map_err(|_| failed(FailurePoint::NothingSent, Failure::Unreachable))?;
+        let mut head = self.head.clone();
+        if let Some(node) = upstream.through().and_then(|node| HeaderValue::from_str(node).ok()) {
+            head.headers_mut().insert(headers::THROUGH, node);
+        }
+        let (mut pending, mut stream) =
+            transport.send_request(sender, head, self.body.is_empty()).map_err(lost)?;
+        if !self.body.is_empty() {
+            // If the upstream stopped reading, its response reports the cause.
+            let _ = stream.data(self.body.clone(), true).await;
+        }
+        for _ in 0..=MAX_INFORMATIONAL {
+            let ResponseHead::Final(response) = transport.next_head(&mut pending).await.map_err(lost)? else {
+                continue;
+            };
+            let class = FailureClass::of_response(response.headers());
+            upstream.record(Outcome::of(response.status(), class, &self.router.rules()));
+            if let Some(code) = response.headers().get(headers::ERROR) {
+                let not_reached = matches!(class, Some(FailureClass::NotReached));
+                let point =
+                    if not_reached { FailurePoint::NotReached } else { FailurePoint::ResponseStarted };
+                return Err(Failed {
+                    point,
+                    error: SendError::Unreachable(format!("agent reported {code:?}")),
+                });
+            }
+            let (head, body) = response.into_parts();
+            let body = read(body, self.max_body).await;
+            let body = body.map_err(|error| Failed { point: FailurePoint::ResponseStarted, error })?;
+            self.response = Some(Response::from_parts(head, body));
+            return Ok(());
+        }
+        Err(failed(FailurePoint::ResponseStarted, Failure::BadResponse))
+    }
+}
+
+async fn read(mut body: Receiver, max: usize) -> Result<Bytes, SendError> {
+    let mut all = BytesMut::new();
+    while let Some(data) = body.data().await {
+        match data {
+            Ok(data) if all.len() + data.len() > max => return Err(SendError::TooLarge),
+            Ok(data) => all.extend_from_slice(&data),
+            Err(error) if is_graceful_end(&error) => break,
+            Err(_) => return Err(unreachable(Failure::Truncated)),
+        }
+    }
+    Ok(all.freeze())
+}
+
+fn unreachable(failure: Failure) -> SendError {
+    SendError::Unreachable(failure.reply().message.into())
+}
+
+fn failed(point: FailurePoint, failure: Failure) -> Failed<SendError> {
+    Failed { point, error: unreachable(failure) }
+}
+
+fn lost(error: StreamError) -> Failed<SendError> {
+    let (point, failure) = retry::classify(&error);
+    failed(point, failure)
+}
