@@ -49,6 +49,7 @@ mod partition;
 mod plugin_faults;
 mod plugin_registry;
 mod plugin_setup;
+mod plugin_tools;
 mod plugins;
 mod proxy;
 mod rebalance;

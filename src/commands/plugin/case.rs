@@ -1,188 +1,196 @@
-//! One case of `piko plugin test`, and its comparison with the plugin's behavior.
+//! One case of `piko plugin test`, and the scenario that it describes.
+
+mod expect;
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use anyhow::Context as _;
-use http::{HeaderMap, StatusCode};
-use piko_plugin_host::{Chain, Exchange, Outcome, RequestHead, ResponseHead};
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use expect::{Expect, ExpectResponse};
+use piko_plugin_host::{Certificate, Listener, Protocol, TlsInfo};
 use serde::Deserialize;
 
-use super::harness::{head, header_map};
+use super::harness::input::{self, Body, Claims, Time};
+use super::harness::mocks::Backends;
+use super::harness::scenario::{Report, Request, Scenario, ServiceResponse};
 
-const PLUGIN_FAILED: &str = "the plugin failed; see the log above";
-
-/// A request and its expected outcome.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+/// An event and its expected outcome.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
 pub(super) struct Case {
     name: Option<String>,
     /// Method and target.
-    request: String,
-    #[serde(default)]
+    request: Option<String>,
+    /// Endpoint of a TCP connection.
+    connect: Option<String>,
+    listen: Option<Listen>,
+    tick: bool,
     headers: BTreeMap<String, String>,
+    body: Option<Body>,
     endpoint: Option<String>,
-    /// Claims of the request's verified token.
-    claims: Option<serde_json::Map<String, serde_json::Value>>,
-    #[serde(default)]
+    /// Claims of the verified token.
+    claims: Option<Claims>,
+    tenant: Option<String>,
+    sni: Option<String>,
+    client_certificate: Option<ClientCertificate>,
+    client_ip: Option<IpAddr>,
+    /// Stays set for later cases.
+    pub(super) now: Option<Time>,
+    /// Mocks that take precedence over the file's.
+    pub(super) backends: Backends,
     expect: Expect,
-    response: Option<ServiceResponse>,
+    response: Option<Response>,
 }
 
-/// The service's response to a forwarded request, which the response hook receives.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ServiceResponse {
-    /// Defaults to 200.
-    status: Option<u16>,
-    #[serde(default)]
-    headers: BTreeMap<String, String>,
-    expect: ExpectResponse,
-}
-
-/// The expected response after the response hook. Omitted fields are not checked.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ExpectResponse {
-    status: Option<u16>,
-    #[serde(default)]
-    headers: BTreeMap<String, Option<String>>,
-}
-
-/// The expected outcome. Omitted fields are not checked.
+/// The service's response to a forwarded request, which the response hooks receive.
 #[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Expect {
-    /// Status of the plugin's response. If omitted, the request must be forwarded.
+#[serde(deny_unknown_fields, default)]
+struct Response {
     status: Option<u16>,
-    /// Headers of the response or the forwarded request. `null` means that the header must be absent.
+    headers: BTreeMap<String, String>,
+    body: Option<Body>,
+    chunks: Vec<Body>,
+    expect: Option<ExpectResponse>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Listen {
+    endpoint: String,
+    protocol: Option<ListenProtocol>,
+    tenant: Option<String>,
+    agent_id: Option<String>,
+    agent_ip: Option<IpAddr>,
+    claims: Option<Claims>,
     #[serde(default)]
-    headers: BTreeMap<String, Option<String>>,
-    /// Endpoint that the request is forwarded to.
-    endpoint: Option<String>,
-    /// Body of the response.
-    body: Option<String>,
+    hosts: Vec<String>,
+    port: Option<u16>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ListenProtocol {
+    Http,
+    Tcp,
+    Udp,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct ClientCertificate {
+    subject: String,
+    issuer: String,
+    dns_names: Vec<String>,
+    emails: Vec<String>,
+    uris: Vec<String>,
+    fingerprint: String,
 }
 
 impl Case {
-    pub(super) fn name(&self) -> &str {
-        self.name.as_deref().unwrap_or(&self.request)
-    }
-
-    pub(super) fn head(&self) -> anyhow::Result<RequestHead> {
-        let headers = self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        let claims = self.claims.as_ref().map(serde_json::to_vec).transpose()?.map(Into::into);
-        Ok(RequestHead { claims, ..head(&self.request, headers, self.endpoint.as_deref())? })
-    }
-
-    /// Rejects expectations that can never be met.
-    pub(super) fn check(&self) -> anyhow::Result<()> {
-        let expect = &self.expect;
-        anyhow::ensure!(
-            expect.status.is_some() || expect.body.is_none(),
-            "expect.body only applies to a response: add expect.status"
-        );
-        anyhow::ensure!(
-            expect.status.is_none() || expect.endpoint.is_none(),
-            "expect has both status and endpoint: a plugin either responds to a request or forwards it"
-        );
-        anyhow::ensure!(
-            expect.status.is_none() || self.response.is_none(),
-            "response only applies to a forwarded request: move expect.status to response.expect.status"
-        );
-        self.response.as_ref().map_or(Ok(()), |response| response.head().map(drop))
-    }
-
-    /// Runs the case and returns one line per mismatch.
-    pub(super) async fn compare(&self, chain: &Arc<Chain>, head: RequestHead) -> Vec<String> {
-        let mut mismatches = Mismatches::default();
-        let mut headers = HeaderMap::clone(&head.headers);
-        let (outcome, mut response_chain) = chain.clone().on_request(head, &mut bytes::Bytes::new()).await;
-        match (outcome, self.expect.status) {
-            (Outcome::Failed(_), _) => return vec![PLUGIN_FAILED.into()],
-            (Outcome::Next { edits, endpoint, .. }, None) => {
-                edits.into_iter().for_each(|edit| edit.apply(&mut headers));
-                mismatches.value(
-                    "endpoint",
-                    self.expect.endpoint.as_deref(),
-                    endpoint.as_deref().unwrap_or("none"),
-                );
-                if let Some(response) = &self.response {
-                    response.compare(&mut response_chain, endpoint.as_deref(), &mut mismatches).await;
-                }
-            }
-            (Outcome::Next { .. }, Some(expected)) => {
-                return vec![format!(
-                    "expected a response with status {expected}, but the request was forwarded"
-                )];
-            }
-            (Outcome::Answer(response), expected) => {
-                let (status, body) = (response.status.as_u16(), String::from_utf8_lossy(&response.body));
-                if expected.is_none() {
-                    return vec![format!(
-                        "expected the request to be forwarded, but the plugin responded with {status}: {body:?}"
-                    )];
-                }
-                mismatches.value("status", expected, status);
-                let expected = self.expect.body.as_ref().map(|body| format!("{body:?}"));
-                mismatches.value("body", expected, format!("{body:?}"));
-                headers = response.headers;
-            }
+    pub(super) fn name(&self) -> String {
+        match (self.name.as_ref().or(self.request.as_ref()), &self.connect, &self.listen) {
+            (Some(name), _, _) => name.clone(),
+            (_, Some(endpoint), _) => format!("connect {endpoint}"),
+            (_, _, Some(listen)) => format!("listen {}", listen.endpoint),
+            _ => "tick".to_owned(),
         }
-        mismatches.headers("header", &self.expect.headers, &headers);
-        mismatches.0
+    }
+
+    /// Validates the case and builds its scenario.
+    pub(super) fn scenario(&self) -> anyhow::Result<Scenario> {
+        ensure!(
+            self.request.is_some()
+                || self.body.is_none() && self.response.is_none() && self.endpoint.is_none(),
+            "body, endpoint and response only apply to a case with request"
+        );
+        let scenario = match (&self.request, &self.connect, &self.listen, self.tick) {
+            (Some(line), None, None, false) => self.request(line, self.endpoint.as_deref(), None)?,
+            (None, Some(endpoint), None, false) => {
+                self.request("GET /", Some(endpoint.as_str()), Some(Protocol::Tcp))?
+            }
+            (None, None, Some(listen), false) => Scenario::Listen(Box::new(self.listener(listen))),
+            (None, None, None, true) => Scenario::Tick,
+            _ => bail!("set exactly one of request, connect, listen and tick"),
+        };
+        self.expect.check(&scenario, self.expected_response())?;
+        Ok(scenario)
+    }
+
+    /// Returns one line per mismatch.
+    pub(super) fn compare(&self, report: &Report) -> Vec<String> {
+        self.expect.compare(report, self.expected_response())
+    }
+
+    fn expected_response(&self) -> Option<&ExpectResponse> {
+        self.response.as_ref()?.expect.as_ref()
+    }
+
+    fn request(
+        &self,
+        line: &str,
+        endpoint: Option<&str>,
+        connection: Option<Protocol>,
+    ) -> anyhow::Result<Scenario> {
+        let (mut headers, body) = (input::header_map(&self.headers)?, self.body.clone().unwrap_or_default());
+        body.label(&mut headers);
+        let endpoint = endpoint.map(|endpoint| input::qualify(self.tenant.as_deref(), endpoint));
+        let mut head = input::head(line, headers, endpoint.as_deref())?;
+        head.connection = connection;
+        head.claims = self.claims.as_ref().map(input::claims_json).map(Bytes::from);
+        head.tenant = self.tenant.as_deref().map(Into::into);
+        head.client = self.client_ip.or(head.client);
+        if self.sni.is_some() || self.client_certificate.is_some() {
+            let certificate = self.client_certificate.clone().map(ClientCertificate::verified);
+            head.tls = Some(Arc::new(TlsInfo { sni: self.sni.clone(), certificate }));
+            head.scheme = "https".into();
+        }
+        let response = self.response.as_ref().map(Response::parse).transpose()?;
+        Ok(Scenario::Request(Box::new(Request { head, body: body.bytes(), response })))
+    }
+
+    fn listener(&self, listen: &Listen) -> Listener {
+        let tenant = listen.tenant.as_ref().or(self.tenant.as_ref()).cloned();
+        Listener {
+            endpoint: input::qualify(tenant.as_deref(), &listen.endpoint),
+            protocol: match listen.protocol {
+                None | Some(ListenProtocol::Http) => Protocol::Http,
+                Some(ListenProtocol::Tcp) => Protocol::Tcp,
+                Some(ListenProtocol::Udp) => Protocol::Udp,
+            },
+            tenant,
+            agent_id: listen.agent_id.as_deref().unwrap_or("agent").to_owned(),
+            agent_ip: listen
+                .agent_ip
+                .or(self.client_ip)
+                .map_or_else(|| "127.0.0.1".to_owned(), |ip| ip.to_string()),
+            claims: listen.claims.as_ref().or(self.claims.as_ref()).map(input::claims_json),
+            hosts: listen.hosts.clone(),
+            port: listen.port,
+        }
     }
 }
 
-impl ServiceResponse {
-    fn head(&self) -> anyhow::Result<ResponseHead> {
-        let status = StatusCode::from_u16(self.status.unwrap_or(200)).context("response.status")?;
-        let headers = header_map(self.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())))?;
-        Ok(ResponseHead { status, headers: Arc::new(headers), ..ResponseHead::default() })
-    }
-
-    async fn compare(&self, chain: &mut Exchange, endpoint: Option<&str>, mismatches: &mut Mismatches) {
-        if !chain.wants_response() {
-            return mismatches
-                .0
-                .push("the case has a response, but the plugin exports no on-response".into());
+impl Response {
+    fn parse(&self) -> anyhow::Result<ServiceResponse> {
+        ensure!(self.body.is_none() || self.chunks.is_empty(), "response has both body and chunks: keep one");
+        let mut headers = input::header_map(&self.headers)?;
+        if let Some(body) = &self.body {
+            body.label(&mut headers);
         }
-        // Validated by `Case::check`.
-        let Ok(head) = self.head() else { return };
-        let head = ResponseHead { endpoint: endpoint.unwrap_or_default().into(), ..head };
-        let Ok(response) = chain.on_response(head, &mut bytes::Bytes::new()).await else {
-            return mismatches.0.push(PLUGIN_FAILED.into());
-        };
-        let ResponseHead { status, headers, .. } = response.head;
-        mismatches.value("response status", self.expect.status, status.as_u16());
-        mismatches.headers("response header", &self.expect.headers, &headers);
+        let chunks = self.body.iter().chain(&self.chunks).map(Body::bytes).collect();
+        Ok(ServiceResponse {
+            status: input::status(self.status).context("response.status")?,
+            headers,
+            chunks,
+        })
     }
 }
 
-/// The differences between a case and the plugin's behavior, one line each.
-#[derive(Default)]
-struct Mismatches(Vec<String>);
-
-impl Mismatches {
-    fn value<T: PartialEq + Display>(&mut self, what: &str, expected: Option<T>, got: T) {
-        if let Some(expected) = expected.filter(|expected| *expected != got) {
-            self.0.push(format!("{what}: expected {expected}, got {got}"));
-        }
-    }
-
-    fn headers(&mut self, what: &str, expected: &BTreeMap<String, Option<String>>, headers: &HeaderMap) {
-        let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-        let shown = |values: &[String]| match values {
-            [] => "none".to_owned(),
-            values => format!("{:?}", values.join(", ")),
-        };
-        for (name, expected) in expected {
-            let got: Vec<_> = headers.get_all(name).iter().map(text).collect();
-            if got.iter().ne(expected) {
-                let (expected, got) = (shown(expected.as_slice()), shown(&got));
-                self.0.push(format!("{what} {name}: expected {expected}, got {got}"));
-            }
-        }
+impl ClientCertificate {
+    fn verified(self) -> Certificate {
+        let ClientCertificate { subject, issuer, dns_names, emails, uris, fingerprint } = self;
+        Certificate { subject, issuer, dns_names, emails, uris, fingerprint, der: Vec::new() }
     }
 }

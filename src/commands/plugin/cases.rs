@@ -1,17 +1,21 @@
 //! The `piko plugin test` command: test cases from a YAML file.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use piko_plugin_host::{Builtin, Isolation};
+use piko_plugin_host::{Builtin, Isolation, PluginConfig, SecretConfig};
 use piko_telemetry::log::LogConfig;
+use piko_units::ByteSize;
 use serde::Deserialize;
 use serde_yaml::Value;
 
 use super::case::Case;
 use super::harness::Harness;
+use super::harness::input::Time;
+use super::harness::mocks::{Backends, MockDirectory};
 use crate::commands::support::exit::BadConfig;
 use crate::commands::support::process::Printer;
 
@@ -25,7 +29,38 @@ struct Cases {
     /// Endpoints that have an upstream.
     #[serde(default)]
     live: Vec<String>,
+    #[serde(default)]
+    backends: Backends,
+    #[serde(default)]
+    secrets: BTreeMap<String, String>,
+    /// Paths are relative to the cases file.
+    #[serde(default)]
+    files: BTreeMap<String, PathBuf>,
+    max_body: Option<ByteSize>,
+    now: Option<Time>,
     cases: Vec<Case>,
+}
+
+impl Cases {
+    /// `dir` is the directory of the cases file.
+    fn harness(&self, dir: &Path) -> anyhow::Result<Harness> {
+        let path = match Builtin::find(&self.plugin) {
+            Ok(None) => dir.join(&self.plugin),
+            _ => self.plugin.clone(),
+        };
+        let mut plugin = PluginConfig::new("plugin", path);
+        plugin.config = self.config.clone();
+        plugin.files = self.files.iter().map(|(name, path)| (name.clone(), dir.join(path))).collect();
+        for (name, text) in &self.secrets {
+            let secret = SecretConfig { value: Some(text.clone().into()), ..SecretConfig::default() };
+            plugin.secrets.insert(name.clone(), secret);
+        }
+        if let Some(max_body) = &self.max_body {
+            plugin.max_body.0 = max_body.0;
+        }
+        let others = self.cases.iter().flat_map(|case| case.backends.keys().cloned()).collect();
+        Harness::with(plugin, MockDirectory::new(self.live.clone(), self.backends.clone(), others), self.now)
+    }
 }
 
 /// Run a plugin against the test cases in a file.
@@ -45,23 +80,18 @@ pub(super) async fn run(path: &Path) -> anyhow::Result<ExitCode> {
     piko_config::text::read_yaml(path)?;
     let text = piko_units::file::read_text(path).map_err(|e| invalid(&e))?;
     let file: Cases = serde_yaml::from_str(&text).map_err(|e| invalid(&e))?;
-    let mut requests = Vec::new();
+    let mut scenarios = Vec::new();
     for (at, case) in file.cases.iter().enumerate() {
-        let checked = case.head().and_then(|head| case.check().map(|()| head));
-        requests.push(checked.map_err(|e| invalid(&format!("cases[{at}]: {e:#}")))?);
+        scenarios.push(case.scenario().map_err(|e| invalid(&format!("cases[{at}]: {e:#}")))?);
     }
-    let plugin = match Builtin::find(&file.plugin) {
-        Ok(None) => path.parent().unwrap_or(Path::new("")).join(&file.plugin),
-        _ => file.plugin,
-    };
-    let harness = Harness { file: plugin, config: file.config, live: file.live };
+    let harness = file.harness(path.parent().unwrap_or(Path::new(""))).map_err(|e| invalid(&e))?;
     // All cases share one host, so `kv` state carries over between them, as it does on a node.
     let host = harness.host(Isolation::Pooled, 1).await.map_err(|e| invalid(&e))?;
-    let chain = host.current();
     let mut out = Printer;
     let mut failed = 0;
-    for (case, head) in file.cases.iter().zip(requests) {
-        let mismatches = case.compare(&chain, head).await;
+    for (case, scenario) in file.cases.iter().zip(scenarios) {
+        harness.prepare(case.now, case.backends.clone());
+        let mismatches = case.compare(&harness.run(&host, scenario).await);
         let name = case.name();
         writeln!(out, "{:<4} {name}", if mismatches.is_empty() { "ok" } else { "FAIL" })?;
         for line in &mismatches {

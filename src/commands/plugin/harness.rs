@@ -1,14 +1,23 @@
 //! Harness for `piko plugin run`, `bench` and `test`: a standalone plugin host and synthetic requests.
 
+mod flags;
+pub(super) mod input;
+pub(super) mod mocks;
+pub(super) mod scenario;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context as _, bail};
-use piko_plugin_host::{Host, HostError, HostOptions, Isolation, PluginConfig, RequestHead, default_cache};
+use anyhow::{Context as _, anyhow, ensure};
+use flags::RunOnly;
+use input::Time;
+use mocks::{Backends, MockDirectory};
+use piko_plugin_host::{
+    Clock, Host, HostError, HostOptions, Isolation, PluginConfig, RequestHead, default_cache,
+};
 use piko_units::HumanDuration;
+use scenario::{Report, Scenario};
 use serde_yaml::Value;
-
-use crate::commands::support::static_directory::StaticDirectory;
 
 /// Arguments of `piko plugin run` and `bench`.
 #[derive(clap::Args)]
@@ -31,26 +40,26 @@ pub(crate) struct Args {
     /// Endpoints to report to the plugin as having an upstream.
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     live: Vec<String>,
+    #[command(flatten)]
+    run: RunOnly,
 }
 
 impl Args {
     /// Builds the request head passed to the plugin.
     pub(super) fn head(&self) -> anyhow::Result<RequestHead> {
-        let mut headers = Vec::new();
-        for header in &self.header {
-            headers.push(header.split_once(':').with_context(|| format!("-H {header:?} has no colon"))?);
-        }
-        head(&self.request, headers, self.endpoint.as_deref())
+        input::head(&self.request, input::header_lines("-H", &self.header)?, self.endpoint.as_deref())
+    }
+
+    pub(super) fn scenario(&self) -> anyhow::Result<Scenario> {
+        self.run.0.scenario(self.head()?)
     }
 }
 
 /// A plugin and its simulated environment.
 pub(super) struct Harness {
-    pub(super) file: PathBuf,
-    /// Configuration passed to `init`.
-    pub(super) config: Value,
-    /// Endpoints that have an upstream.
-    pub(super) live: Vec<String>,
+    plugin: PluginConfig,
+    directory: Arc<MockDirectory>,
+    clock: Arc<Clock>,
 }
 
 impl Harness {
@@ -68,64 +77,59 @@ impl Harness {
                 serde_yaml::from_str(&text).context("--config is not valid YAML")?
             }
         };
-        Ok(Harness { file: args.file.clone(), config, live: args.live.clone() })
+        let flags = &args.run.0;
+        let mut plugin = PluginConfig { config, ..PluginConfig::new("plugin", &args.file) };
+        flags.grant(&mut plugin)?;
+        Harness::with(plugin, MockDirectory::new(args.live.clone(), flags.mocks()?, Vec::new()), flags.now)
     }
 
-    /// Starts a host with a chain of `count` copies of the plugin.
-    pub(super) async fn host(&self, isolation: Isolation, count: u32) -> Result<Host, HostError> {
-        let mut plugin = PluginConfig::new("plugin", &self.file);
-        plugin.isolation = isolation;
-        plugin.config = self.config.clone();
+    /// Creates a harness that adds the directory's mocks to the plugin's backends.
+    pub(super) fn with(
+        mut plugin: PluginConfig,
+        directory: MockDirectory,
+        now: Option<Time>,
+    ) -> anyhow::Result<Harness> {
+        for (name, backend) in directory.backends() {
+            ensure!(
+                !plugin.backends.contains_key(&name),
+                "backend {name} has both a URL and a mock: keep one"
+            );
+            plugin.backends.insert(name, backend);
+        }
         // Generous, since a node takes its limit from its configuration.
         plugin.memory.0 = 128 << 20;
         // Generous, so that a busy machine does not fail the plugin.
         plugin.timeout = HumanDuration::secs(1);
-        let options = HostOptions::new(Arc::new(StaticDirectory(self.live.clone())), default_cache());
+        // The real path is checked when the plugin loads.
+        PluginConfig::validate(&[PluginConfig { path: "plugin.wasm".into(), ..plugin.clone() }])
+            .map_err(|e| anyhow!("{}: {}", e.key.trim_start_matches("plugins[0]."), e.message))?;
+        let harness = Harness { plugin, directory: Arc::new(directory), clock: Arc::default() };
+        harness.prepare(now, Backends::new());
+        Ok(harness)
+    }
+
+    /// Starts a host with a chain of `count` copies of the plugin.
+    pub(super) async fn host(&self, isolation: Isolation, count: u32) -> Result<Host, HostError> {
+        let plugin = PluginConfig { isolation, ..self.plugin.clone() };
+        let mut options = HostOptions::new(self.directory.clone(), default_cache());
+        options.clock = self.clock.clone();
         let named = |n: u32| PluginConfig { name: format!("plugin-{n}"), ..plugin.clone() };
         let plugins: Vec<_> = if count == 1 { vec![plugin] } else { (1..=count).map(named).collect() };
         Host::start(options, &plugins).await
     }
-}
 
-/// Builds a request from a local client. `line` is the method and target, such as `GET /a`.
-pub(super) fn head<'a>(
-    line: &str,
-    fields: impl IntoIterator<Item = (&'a str, &'a str)>,
-    endpoint: Option<&str>,
-) -> anyhow::Result<RequestHead> {
-    let (method, target) = line.split_once(' ').unwrap_or(("GET", line));
-    if !target.starts_with('/') {
-        bail!("request {line:?}: expected a method and a path, such as 'GET /a'");
+    /// Sets the clock, and the mocks that take precedence until the next call.
+    pub(super) fn prepare(&self, now: Option<Time>, mocks: Backends) {
+        if let Some(Time(now)) = now {
+            self.clock.set(now);
+        }
+        self.directory.set_overrides(mocks);
     }
-    let headers = header_map(fields)?;
-    let authority =
-        headers.get(http::header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
-    // Derive the client address as a node behind a load balancer would.
-    let forwarded_for = headers
-        .get("x-forwarded-for")
-        .and_then(|value| value.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
-    Ok(RequestHead {
-        method: method.parse().with_context(|| format!("request {line:?}: invalid method"))?,
-        target: target.into(),
-        authority: authority.into(),
-        scheme: "http".into(),
-        client: forwarded_for.or(Some(std::net::Ipv4Addr::LOCALHOST.into())),
-        claims: None,
-        tenant: None,
-        endpoint: endpoint.map(Into::into),
-        headers: Arc::new(headers),
-        ..RequestHead::default()
-    })
-}
 
-pub(super) fn header_map<'a>(
-    fields: impl IntoIterator<Item = (&'a str, &'a str)>,
-) -> anyhow::Result<http::HeaderMap> {
-    let mut headers = http::HeaderMap::new();
-    for (name, value) in fields {
-        let invalid = || format!("header {name:?}: {value:?}");
-        let name = http::HeaderName::try_from(name.trim()).with_context(invalid)?;
-        headers.append(name, http::HeaderValue::try_from(value.trim()).with_context(invalid)?);
+    /// Runs a scenario, and waits for the hooks and requests that it leaves in the background.
+    pub(super) async fn run(&self, host: &Host, scenario: Scenario) -> Report {
+        let report = scenario.run(host.current()).await;
+        host.flush().await;
+        Report { fetches: self.directory.take_fetches(), ..report }
     }
-    Ok(headers)
 }

@@ -1,47 +1,107 @@
 //! The `piko plugin run` command.
 
-use std::io::Write as _;
+use std::borrow::Cow;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
-use piko_plugin_host::{Edit, Isolation, Outcome};
+use piko_plugin_host::{Answer, Edit, Isolation};
 
+use super::harness::scenario::{Forwarded, Report, Verdict, error_code};
 use super::harness::{Args, Harness};
 use crate::commands::support::process::Printer;
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     // Show the plugin's log output and failures.
     crate::log::init(&Default::default(), true);
-    let head = args.head()?;
-    let before = head.endpoint.clone();
-    let host = Harness::new(args)?.host(Isolation::Pooled, 1).await?;
-    let (outcome, _) = host.current().on_request(head, &mut bytes::Bytes::new()).await;
+    let scenario = args.scenario()?;
+    let harness = Harness::new(args)?;
+    let host = harness.host(Isolation::Pooled, 1).await?;
+    let report = harness.run(&host, scenario).await;
     let mut out = Printer;
-    match outcome {
-        Outcome::Next { edits, endpoint, .. } => {
-            writeln!(out, "verdict: next")?;
-            let changed = if endpoint == before { "" } else { " (set by the plugin)" };
-            writeln!(out, "endpoint: {}{changed}", endpoint.as_deref().unwrap_or("none"))?;
-            for edit in edits {
-                let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-                match edit {
-                    Edit::Set(name, value) => writeln!(out, "set {name}: {}", text(&value))?,
-                    Edit::Append(name, value) => writeln!(out, "append {name}: {}", text(&value))?,
-                    Edit::Remove(name) => writeln!(out, "remove {name}")?,
-                }
+    // These come first, since a response body runs to the end of the output.
+    print_effects(&mut out, &report)?;
+    match &report.verdict {
+        Verdict::Forwarded(request) => {
+            print_forwarded(&mut out, request)?;
+            match &request.response {
+                Some(response) => print_response(&mut out, "response:", response)?,
+                None => print_edits(&mut out, "response: ", &report.response_edits)?,
             }
         }
-        Outcome::Answer(response) => {
-            writeln!(out, "verdict: respond {}", response.status)?;
-            for (name, value) in &response.headers {
-                writeln!(out, "{name}: {}", String::from_utf8_lossy(value.as_bytes()))?;
-            }
-            writeln!(out)?;
-            out.write_all(&response.body)?;
-        }
-        Outcome::Failed(_) => {
-            writeln!(out, "verdict: failed; see the log above")?;
+        Verdict::Responded(response) => print_response(&mut out, "verdict: respond", response)?,
+        Verdict::Allowed => writeln!(out, "verdict: allow")?,
+        Verdict::Denied(reason) => writeln!(out, "verdict: deny\nreason: {reason}")?,
+        Verdict::Ticked => writeln!(out, "verdict: ok")?,
+        Verdict::Failed(error) => {
+            writeln!(out, "verdict: failed; see the log above\nerror: {}", error_code(*error))?;
             return Ok(ExitCode::FAILURE);
         }
+        Verdict::MissingHook(hook) => anyhow::bail!("the plugin exports no {}", hook.name()),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_effects(out: &mut impl Write, report: &Report) -> io::Result<()> {
+    // Headers and bodies are omitted, since they usually carry credentials.
+    for fetch in &report.fetches {
+        writeln!(
+            out,
+            "fetch {}: {} {} ({} bytes)",
+            fetch.backend,
+            fetch.method,
+            fetch.path,
+            fetch.body.len()
+        )?;
+    }
+    for (key, value) in &report.state.values {
+        writeln!(out, "state {key}: {}", text(value))?;
+    }
+    for (key, value) in &report.state.log_fields {
+        writeln!(out, "log field {key}: {value}")?;
+    }
+    Ok(())
+}
+
+fn print_forwarded(out: &mut impl Write, request: &Forwarded) -> io::Result<()> {
+    writeln!(out, "verdict: next")?;
+    let changed = if request.rerouted { " (set by the plugin)" } else { "" };
+    writeln!(out, "endpoint: {}{changed}", request.endpoint.as_deref().unwrap_or("none"))?;
+    if !request.fallbacks().is_empty() {
+        writeln!(out, "fallbacks: {}", request.fallbacks().join(", "))?;
+    }
+    if let Some(method) = &request.rewrite.method {
+        writeln!(out, "method: {method}")?;
+    }
+    if let Some(target) = &request.rewrite.target {
+        writeln!(out, "path: {target}")?;
+    }
+    print_edits(out, "", &request.edits)?;
+    if let Some(body) = &request.rewrite.body {
+        writeln!(out, "body: {}", text(body))?;
+    }
+    Ok(())
+}
+
+fn print_edits(out: &mut impl Write, prefix: &str, edits: &[Edit]) -> io::Result<()> {
+    for edit in edits {
+        match edit {
+            Edit::Set(name, value) => writeln!(out, "{prefix}set {name}: {}", text(value.as_bytes()))?,
+            Edit::Append(name, value) => writeln!(out, "{prefix}append {name}: {}", text(value.as_bytes()))?,
+            Edit::Remove(name) => writeln!(out, "{prefix}remove {name}")?,
+        }
+    }
+    Ok(())
+}
+
+fn print_response(out: &mut impl Write, title: &str, response: &Answer) -> io::Result<()> {
+    writeln!(out, "{title} {}", response.status)?;
+    for (name, value) in &response.headers {
+        writeln!(out, "{name}: {}", text(value.as_bytes()))?;
+    }
+    writeln!(out)?;
+    out.write_all(&response.body)
+}
+
+fn text(bytes: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(bytes)
 }

@@ -1,0 +1,203 @@
+//! The driver that takes a plugin through its hooks as a node would, and reports what happened.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method};
+use piko_plugin_host::{
+    Answer, Chain, Completion, Edit, Exchange, Hook, ListenOutcome, Listener, Outcome, PluginError,
+    RequestHead, RequestState, ResponseHead, Rewrite,
+};
+
+use super::mocks::Fetch;
+
+/// An event that a plugin handles.
+pub(crate) enum Scenario {
+    /// An HTTP request or a TCP connection.
+    Request(Box<Request>),
+    Listen(Box<Listener>),
+    Tick,
+}
+
+pub(crate) struct Request {
+    pub(crate) head: RequestHead,
+    pub(crate) body: Bytes,
+    /// The service's response. Without one, the response hooks do not run.
+    pub(crate) response: Option<ServiceResponse>,
+}
+
+pub(crate) struct ServiceResponse {
+    pub(crate) status: http::StatusCode,
+    pub(crate) headers: HeaderMap,
+    pub(crate) chunks: Vec<Bytes>,
+}
+
+/// The result of a scenario.
+pub(crate) struct Report {
+    pub(crate) verdict: Verdict,
+    /// Edits that request hooks made for the response. Responses in `verdict` include them.
+    pub(crate) response_edits: Vec<Edit>,
+    pub(crate) state: RequestState,
+    pub(crate) fetches: Vec<Fetch>,
+}
+
+pub(crate) enum Verdict {
+    Forwarded(Box<Forwarded>),
+    Responded(Answer),
+    Allowed,
+    Denied(String),
+    Ticked,
+    Failed(PluginError),
+    MissingHook(Hook),
+}
+
+/// A request as the service receives it.
+pub(crate) struct Forwarded {
+    pub(crate) endpoint: Option<String>,
+    /// The plugin changed the endpoint.
+    pub(crate) rerouted: bool,
+    pub(crate) method: Method,
+    pub(crate) target: String,
+    pub(crate) headers: HeaderMap,
+    pub(crate) body: Bytes,
+    pub(crate) edits: Vec<Edit>,
+    pub(crate) rewrite: Rewrite,
+    /// The service's response as the client receives it.
+    pub(crate) response: Option<Answer>,
+    /// The plugin can read or change the service's response.
+    pub(crate) sees_response: bool,
+}
+
+impl Forwarded {
+    pub(crate) fn fallbacks(&self) -> &[String] {
+        self.rewrite.fallbacks.as_ref().map(|fallbacks| fallbacks.endpoints.as_slice()).unwrap_or_default()
+    }
+}
+
+/// The error code that a node sends to the client.
+pub(crate) fn error_code(error: PluginError) -> &'static str {
+    match error {
+        PluginError::Failed => "plugin_failed",
+        PluginError::BackendFailed => "plugin_backend_failed",
+        PluginError::BodyTooLarge => "body_too_large",
+        PluginError::BodyUnreadable => "body_unreadable",
+    }
+}
+
+pub(crate) fn apply(edits: &[Edit], headers: &mut HeaderMap) {
+    for edit in edits {
+        edit.clone().apply(headers);
+    }
+}
+
+impl Scenario {
+    /// Runs the hooks. The caller waits for those in the background, and adds the fetches.
+    pub(super) async fn run(self, chain: Arc<Chain>) -> Report {
+        let verdict = match self {
+            Scenario::Request(request) => return request.run(chain).await,
+            Scenario::Listen(listener) => match chain.on_listen(&listener).await {
+                ListenOutcome::Unchecked => Verdict::MissingHook(Hook::Listen),
+                ListenOutcome::Allowed => Verdict::Allowed,
+                ListenOutcome::Denied(reason) => Verdict::Denied(reason),
+                ListenOutcome::Failed => Verdict::Failed(PluginError::Failed),
+            },
+            Scenario::Tick if !chain.has(Hook::Tick) => Verdict::MissingHook(Hook::Tick),
+            Scenario::Tick => chain.on_tick().await.map_or_else(Verdict::Failed, |()| Verdict::Ticked),
+        };
+        Report { verdict, response_edits: Vec::new(), state: RequestState::default(), fetches: Vec::new() }
+    }
+}
+
+impl Request {
+    async fn run(self, chain: Arc<Chain>) -> Report {
+        let (started, bytes_in) = (Instant::now(), self.body.len() as u64);
+        let is_connection = self.head.connection.is_some();
+        let runs_on_connect = is_connection && chain.has(Hook::Connect);
+        let mut body = self.body.clone();
+        let (outcome, mut exchange) = chain.on_request(self.head.clone(), &mut body).await;
+        let mut verdict = match outcome {
+            Outcome::Next { edits, endpoint, rewrite } => {
+                let rewrite = rewrite.map(|rewrite| *rewrite).unwrap_or_default();
+                self.forward(&mut exchange, edits, endpoint.map(|name| name.to_string()), rewrite).await
+            }
+            Outcome::Answer(mut answer) => {
+                apply(exchange.response_edits(), &mut answer.headers);
+                Verdict::Responded(answer)
+            }
+            Outcome::Failed(error) => Verdict::Failed(error),
+        };
+        let sent = |response: &Answer| (response.status.as_u16(), response.body.len() as u64);
+        let (status, bytes_out) = match &verdict {
+            Verdict::Forwarded(_) if is_connection => (101, 0),
+            Verdict::Forwarded(forwarded) => forwarded.response.as_ref().map_or((200, 0), sent),
+            Verdict::Responded(answer) => sent(answer),
+            Verdict::Failed(PluginError::BodyTooLarge) => (413, 0),
+            _ => (503, 0),
+        };
+        let error =
+            if let Verdict::Failed(error) = &verdict { Some(error_code(*error).to_owned()) } else { None };
+        if runs_on_connect && let Verdict::Responded(refusal) = &verdict {
+            let json: serde_json::Value = serde_json::from_slice(&refusal.body).unwrap_or_default();
+            verdict = Verdict::Denied(json["error"].as_str().unwrap_or_default().to_owned());
+        }
+        let state = exchange.state().cloned().unwrap_or_default();
+        let response_edits = exchange.response_edits().to_vec();
+        let duration_ms = started.elapsed().as_millis() as u64;
+        exchange.complete(Completion { status, error, bytes_in, bytes_out, duration_ms });
+        Report { verdict, response_edits, state, fetches: Vec::new() }
+    }
+
+    async fn forward(
+        self,
+        exchange: &mut Exchange,
+        edits: Vec<Edit>,
+        endpoint: Option<String>,
+        rewrite: Rewrite,
+    ) -> Verdict {
+        let mut response = None;
+        if let Some(service) = self.response {
+            match service.run(exchange, endpoint.as_deref().unwrap_or_default()).await {
+                Ok(answer) => response = Some(answer),
+                Err(error) => return Verdict::Failed(error),
+            }
+        }
+        let head = self.head;
+        let mut headers = HeaderMap::clone(&head.headers);
+        apply(&edits, &mut headers);
+        Verdict::Forwarded(Box::new(Forwarded {
+            rerouted: endpoint.as_deref() != head.endpoint.as_deref(),
+            endpoint,
+            method: rewrite.method.clone().unwrap_or(head.method),
+            target: rewrite.target.as_ref().map_or(head.target.as_str(), |target| target.as_str()).to_owned(),
+            headers,
+            body: rewrite.body.clone().unwrap_or(self.body),
+            edits,
+            rewrite,
+            response,
+            sees_response: exchange.wants_response()
+                || exchange.wants_completion()
+                || !exchange.response_edits().is_empty(),
+        }))
+    }
+}
+
+impl ServiceResponse {
+    async fn run(self, exchange: &mut Exchange, endpoint: &str) -> Result<Answer, PluginError> {
+        let head =
+            ResponseHead { status: self.status, endpoint: endpoint.into(), headers: Arc::new(self.headers) };
+        let mut body =
+            Bytes::from(self.chunks.iter().flat_map(|chunk| chunk.iter().copied()).collect::<Vec<u8>>());
+        let response = exchange.on_response(head, &mut body).await?;
+        let chunks = response.body.clone().map_or(self.chunks, |replacement| vec![replacement]);
+        for chunk in &chunks {
+            exchange.observe(chunk, false);
+            // Lets the chunk hook run, which would otherwise receive all chunks joined.
+            tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+        }
+        exchange.observe(&[], true);
+        let mut headers = HeaderMap::clone(&response.head.headers);
+        apply(exchange.response_edits(), &mut headers);
+        Ok(Answer { status: response.head.status, headers, body: response.body.unwrap_or(body) })
+    }
+}
