@@ -8,6 +8,7 @@ pub mod http2;
 pub mod lan;
 pub mod nginx;
 pub mod program;
+pub mod redis;
 pub mod service;
 
 use std::future::Future;

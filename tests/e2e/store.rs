@@ -1,0 +1,91 @@
+//! The shared store, against a real `redis-server`.
+
+use piko_test_support::eventually;
+use piko_test_support::program::{Node, cluster};
+use piko_test_support::redis::Redis;
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::piko;
+use crate::probe::{configure, eval, spawn_evals};
+
+/// Starts two nodes with the probe. Each has connected to the store.
+async fn start(redis: &Redis, on_error: &str) -> (Vec<Node>, TempDir) {
+    let dir = tempfile::tempdir().unwrap();
+    let top = json!({ "store": { "url": redis.url(), "timeout": "5s", "on_error": on_error } });
+    let nodes = cluster(piko(), 2, &[&configure(&dir, json!({}), top)]).await;
+    wait_until_shared(&nodes, "start").await;
+    (nodes, dir)
+}
+
+/// Waits until the second node reads what the first one writes.
+async fn wait_until_shared(nodes: &[Node], key: &str) {
+    eventually("the nodes share the store", || async {
+        eval(nodes[0].proxy, &format!("kv-set {key} shared")).await;
+        (eval(nodes[1].proxy, &format!("kv-get {key}")).await == "shared").then_some(())
+    })
+    .await;
+}
+
+fn assert_password_is_hidden(node: &Node) {
+    let log = node.program.log();
+    assert!(log.contains("store is available again"), "{log}");
+    assert!(!log.contains(Redis::PASSWORD), "{log}");
+}
+
+#[tokio::test]
+async fn counters_and_kv_are_exact_across_nodes() {
+    let redis = Redis::start().await;
+    let (nodes, _dir) = start(&redis, "deny").await;
+    let (first, second) = (nodes[0].proxy, nodes[1].proxy);
+    let race = async |script: &'static str| {
+        let (here, there) = (spawn_evals(first, 20, script), spawn_evals(second, 20, script));
+        [here.join_all().await, there.join_all().await].concat()
+    };
+    for script in ["counter-add quota", "kv-increment hits"] {
+        let mut counts: Vec<u32> = race(script).await.iter().map(|count| count.parse().unwrap()).collect();
+        counts.sort_unstable();
+        assert_eq!(counts, (1..=40).collect::<Vec<u32>>(), "{script}");
+    }
+    let claims = race("kv-set-if-absent nonce used").await;
+    let count = |result: &str| claims.iter().filter(|claim| claim.as_str() == result).count();
+    assert_eq!((count("true"), count("false")), (1, 39));
+    assert_eq!(
+        eval(first, "kv-get hits; kv-increment nonce; kv-delete nonce").await,
+        "40; not-a-counter; ok"
+    );
+    assert_eq!(eval(second, "kv-get nonce").await, "none");
+
+    assert_eq!(eval(first, "forever kv-increment loop").await, "503 plugin_failed");
+    assert_eq!(eval(first, "kv-get loop").await, "64", "the call is aborted at the limit");
+}
+
+#[tokio::test]
+async fn outage_with_deny_fails_only_requests_that_need_the_store() {
+    let mut redis = Redis::start().await;
+    let (nodes, _dir) = start(&redis, "deny").await;
+    redis.stop();
+    for node in &nodes {
+        assert_eq!(eval(node.proxy, "kv-get start; counter-add quota").await, "unavailable; unavailable");
+        assert_eq!(eval(node.proxy, "counter-add quota; fail $").await, "503 plugin_backend_failed");
+        assert_eq!(eval(node.proxy, "protocol").await, "http");
+    }
+    redis.restart().await;
+    wait_until_shared(&nodes, "return").await;
+    nodes.iter().for_each(assert_password_is_hidden);
+}
+
+#[tokio::test]
+async fn outage_with_allow_counts_on_each_node() {
+    let mut redis = Redis::start().await;
+    let (nodes, _dir) = start(&redis, "allow").await;
+    redis.stop();
+    for node in &nodes {
+        assert_eq!(eval(node.proxy, "counter-add quota; counter-add quota").await, "1; 2");
+    }
+    redis.restart().await;
+    wait_until_shared(&nodes, "return").await;
+    assert_eq!(eval(nodes[0].proxy, "counter-add fresh").await, "1");
+    assert_eq!(eval(nodes[1].proxy, "counter-add fresh").await, "2");
+    nodes.iter().for_each(assert_password_is_hidden);
+}

@@ -1,0 +1,52 @@
+//! A real `redis-server` on a free port, which can be stopped and started again.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use crate::program::Program;
+use crate::{eventually, free_addr};
+
+/// A running Redis server. It keeps nothing on disk.
+pub struct Redis {
+    /// The server's process.
+    pub program: Program,
+    /// Listen address.
+    pub addr: SocketAddr,
+    dir: tempfile::TempDir,
+}
+
+impl Redis {
+    /// The password that the server requires.
+    pub const PASSWORD: &'static str = "the-password-of-the-store";
+
+    /// Starts the server and waits until it accepts connections.
+    pub async fn start() -> Redis {
+        let (addr, dir) = (free_addr(), tempfile::tempdir().expect("create a temporary directory"));
+        Redis { program: launch(addr, dir.path()).await, addr, dir }
+    }
+
+    /// Returns the value for `store.url`, including the password.
+    pub fn url(&self) -> String {
+        format!("redis://:{}@{}", Redis::PASSWORD, self.addr)
+    }
+
+    /// Kills the server.
+    pub fn stop(&mut self) {
+        self.program.kill();
+    }
+
+    /// Starts an empty server on the same port.
+    pub async fn restart(&mut self) {
+        self.stop();
+        self.program = launch(self.addr, self.dir.path()).await;
+    }
+}
+
+async fn launch(addr: SocketAddr, dir: &Path) -> Program {
+    let (ip, port, dir) = (addr.ip().to_string(), addr.port().to_string(), dir.display().to_string());
+    let args: [&str; 10] =
+        ["--bind", &ip, "--port", &port, "--dir", &dir, "--save", "", "--requirepass", Redis::PASSWORD];
+    let program = Program::start(Path::new("redis-server"), &args.map(str::to_owned));
+    eventually("redis-server listens", || async { tokio::net::TcpStream::connect(addr).await.ok() }).await;
+    program
+}
