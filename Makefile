@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins million image image-test dist package-test alerts chart programs pages chaos soak versions cross
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -105,6 +105,11 @@ bench: piko
 bench-quick: piko
 	tools/setup bench
 	python3 tools/bench --only curve,bodies,plugins,memory --rounds 10 --write
+
+# Plugin calls and waiting plugins against their targets; BASELINE=path/to/older/piko adds that comparison. About two minutes.
+bench-plugins: piko
+	tools/setup bench
+	python3 tools/bench/plugins.py $(if $(BASELINE),--baseline "$(BASELINE)")
 
 # Builds piko:latest in the local container engine.
 image:
