@@ -115,10 +115,13 @@ def start_origin() -> tuple[int, int]:
     """Start HAProxy, and return a port that responds at once and one that responds after the delay."""
     fast, slow = free_port(), free_port()
     respond = f"http-request return status 200 content-type application/json string '{json.dumps({'endpoint': 'api'})}'"
-    config = scratch / "origin.cfg"
+    # `tcp-request inspect-delay` needs no Lua, but does not delay every request on a reused connection.
+    script, config = scratch / "origin.lua", scratch / "origin.cfg"
+    script.write_text(f'core.register_action("delay", {{"http-req"}}, function() core.msleep({DELAY_MS}) end)')
     config.write_text(f"""
 global
   nbthread 1
+  lua-load {script}
   maxconn {8 * CONNECTIONS}
 defaults
   mode http
@@ -128,8 +131,7 @@ frontend fast
   {respond}
 frontend slow
   bind 127.0.0.1:{slow}
-  tcp-request inspect-delay {DELAY_MS}ms
-  tcp-request content accept if WAIT_END
+  http-request lua.delay
   {respond}
 """)
     start("origin", shutil.which("haproxy") or "/usr/sbin/haproxy", "-db", "-f", config)
@@ -187,6 +189,8 @@ def measure_waiting(count: int, seconds: int) -> Iterator[Row]:
     for _ in range(count):
         for endpoint in random.sample(endpoints, len(endpoints)):
             result = sample(node, endpoint, seconds)
+            if result.rate > 1.05 * CONNECTIONS * 1000 / DELAY_MS:
+                sys.exit(f"{endpoint} served {result.rate:,.0f} requests/s, so not every request waited")
             rates.add(endpoint, result.rate)
             latencies.add(endpoint, result.other_p99_ms)
     if node.metric(r'piko_plugin_counted_total\S*"cache_hits"\S*'):
