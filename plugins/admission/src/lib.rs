@@ -11,12 +11,16 @@ const MAX_REASON_CHARS: usize = 200;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Settings {
+    /// Appended to the backend's URL.
+    #[serde(default)]
+    path: String,
     /// Use the envelopes of Open Policy Agent's data API.
     #[serde(default)]
     opa: bool,
 }
 
 struct AdmissionPolicy {
+    path: String,
     opa: bool,
     token: Option<String>,
 }
@@ -24,13 +28,17 @@ struct AdmissionPolicy {
 #[plugin]
 impl Plugin for AdmissionPolicy {
     fn new(config: &Config) -> Result<Self> {
-        Ok(AdmissionPolicy { opa: config.parse::<Settings>()?.opa, token: secrets::optional("token")? })
+        let settings: Settings = config.parse()?;
+        if !settings.path.is_empty() && !settings.path.starts_with(['/', '?']) {
+            return Err("path: must start with / or ?".into());
+        }
+        Ok(AdmissionPolicy { path: settings.path, opa: settings.opa, token: secrets::optional("token")? })
     }
 
     fn on_listen(&self, listener: &Listener) -> Result<Admission> {
         let input = describe(listener)?;
         let mut request =
-            fetch::post("policy", "").json(&if self.opa { json!({"input": input}) } else { input });
+            fetch::post("policy", &self.path).json(&if self.opa { json!({"input": input}) } else { input });
         if let Some(token) = &self.token {
             request = request.bearer(token);
         }
@@ -90,7 +98,10 @@ mod tests {
     fn admit(opa: bool, status: u16, body: &'static str) -> Option<Admission> {
         mock::backend("policy", move |_| Ok(Response::new(status).with_body(body)));
         let listener = Listener { claims: Some(r#"{"sub":"ada"}"#.into()), ..Listener::new("shop") };
-        mock::load::<AdmissionPolicy>(json!({"opa": opa})).unwrap().on_listen(&listener).ok()
+        mock::load::<AdmissionPolicy>(json!({"opa": opa, "path": "/v1/data/listen"}))
+            .unwrap()
+            .on_listen(&listener)
+            .ok()
     }
 
     #[test]
@@ -118,6 +129,7 @@ mod tests {
         let sent = &mock::fetches("policy")[0];
         let input = &serde_json::from_slice::<Value>(&sent.body).unwrap()["input"];
         assert_eq!((&input["endpoint"], &input["claims"]["sub"]), (&json!("shop"), &json!("ada")));
+        assert_eq!(sent.path, "/v1/data/listen");
         assert_eq!(sent.header("authorization").unwrap(), "Bearer t");
     }
 }

@@ -18,7 +18,8 @@ impl Plugin for Opa {
             "authorization": request.header_all("authorization"),
             "claims": request.claims::<Value>()?,
         });
-        let response = fetch::post("opa", "").json(&json!({"input": input})).coalesce().send()?;
+        let response =
+            fetch::post("opa", "/v1/data/piko/allow").json(&json!({"input": input})).coalesce().send()?;
         let decision: Value = response.error_for_status()?.body_json()?;
         Ok(if decision["result"] == true { Verdict::Next } else { Response::text(403, "forbidden\n").into() })
     }

@@ -20,6 +20,8 @@ const MAX_TOKEN: usize = 16 << 10;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Settings {
+    /// Appended to the backend's URL.
+    path: String,
     client_id: Option<String>,
     audience: Option<String>,
     scopes: Vec<String>,
@@ -39,6 +41,7 @@ impl Default for Settings {
             headers.insert(format!("x-auth-{header}"), member.to_owned());
         }
         Settings {
+            path: String::new(),
             client_id: None,
             audience: None,
             scopes: Vec::new(),
@@ -60,6 +63,9 @@ struct Introspect {
 impl Plugin for Introspect {
     fn new(config: &Config) -> Result<Self> {
         let settings: Settings = config.parse()?;
+        if !settings.path.is_empty() && !settings.path.starts_with(['/', '?']) {
+            return Err("path: must start with / or ?".into());
+        }
         let is_header =
             |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
         if let Some(name) = settings.headers.keys().find(|name| !is_header(name)) {
@@ -119,7 +125,7 @@ impl Introspect {
             return Token::parse(&cached);
         }
         metrics::add("cache_misses", 1);
-        let mut request = fetch::post("idp", "")
+        let mut request = fetch::post("idp", &self.settings.path)
             .header("accept", "application/json")
             .form(&[("token", bearer), ("token_type_hint", "access_token")]);
         if let Some(credentials) = &self.credentials {
