@@ -47,6 +47,7 @@ mod outbound;
 mod overload;
 mod partition;
 mod plugin_contract;
+mod plugin_builtins;
 mod plugin_faults;
 mod plugin_limits;
 mod plugin_registry;
