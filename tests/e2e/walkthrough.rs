@@ -110,13 +110,26 @@ async fn agent_can_use_the_websocket_transport() {
 async fn the_demo_runs_a_whole_cluster() {
     let base = piko_test_support::free_ports(3);
     let mut demo = Program::start(piko(), &["demo".into(), format!("--port-base={base}")]);
-    eventually("the demo prints its instructions", || async { demo.log().contains("Ctrl-C").then_some(()) })
-        .await;
+    // An unoptimized build compiles the demo's plugins slowly, unless they are cached.
+    let started = async {
+        while !demo.log().contains("Ctrl-C") {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+    };
+    let started = tokio::time::timeout(4 * piko_test_support::DEADLINE, started).await;
+    assert!(started.is_ok(), "the demo prints its instructions: {}", demo.log());
     let (proxy, upstream) = (([127, 0, 0, 1], base).into(), ([127, 0, 0, 1], base + 1).into());
     for _ in 0..6 {
         let response = get(proxy, "/x", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
         assert!(response.text().contains("GET /x"), "{}", response.text());
     }
+    assert_eq!(get(proxy, "/my-api/orders", &[]).await.unwrap().status, 401);
+    let text = get(proxy, "/my-api/orders", &[("x-api-key", "demo-key")]).await.unwrap().text();
+    assert!(text.contains("GET /orders ") && text.contains("x-tenant: acme"), "{text}");
+    assert!(
+        demo.log()
+            .contains(&format!("curl http://localhost:{base}/my-api/orders -H \"x-api-key: demo-key\""))
+    );
     // The printed command runs as is, even though the binary is not on PATH.
     let log = demo.log();
     let status = log

@@ -1,6 +1,7 @@
 //! The `piko demo` command: nodes, a load balancer, a service and an agent in one process, on loopback.
 
 mod balancer;
+mod plugins;
 mod service;
 
 use std::io::Write as _;
@@ -26,6 +27,7 @@ use crate::commands::support::process;
 use crate::{log, signal};
 
 const ENDPOINT: &str = "my-endpoint";
+const ENDPOINTS: [&str; 2] = [ENDPOINT, plugins::ENDPOINT];
 /// Short, so that the demo exits promptly.
 const GRACE: HumanDuration = HumanDuration::secs(2);
 
@@ -54,16 +56,18 @@ async fn demo(count: u16, base: u16) -> anyhow::Result<()> {
     // Bind first, so that nothing is started if a port is in use.
     let listeners = bind(ports)?;
     let service = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-    let endpoint = format!("{ENDPOINT}/{}", service.local_addr()?);
+    let addr = service.local_addr()?;
+    let endpoints = ENDPOINTS.map(|endpoint| format!("{endpoint}/{addr}"));
     let service = tokio::spawn(service::serve(service));
 
+    writeln!(std::io::stderr(), "Starting. The first run takes a few seconds to compile plugins.\n")?;
     let nodes = start_nodes(count, base).await?;
     let members: Vec<_> = nodes.iter().map(member).collect();
     let balancer = Balancer::start(listeners, &members).await?;
 
     let stop_agent = CancellationToken::new();
     let (connected, mut up) = watch::channel(false);
-    let agent = agent(endpoint, ports[1])?;
+    let agent = agent(endpoints.into(), ports[1])?;
     let on_event = move |event| {
         let _ = connected.send_replace(matches!(event, Event::Connected { .. }));
     };
@@ -74,7 +78,7 @@ async fn demo(count: u16, base: u16) -> anyhow::Result<()> {
         () = signals.first.cancelled() => {}
     }
     tokio::select! {
-        () = wait_for_endpoint(&nodes) => print_welcome(&nodes, base)?,
+        () = wait_for_endpoints(&nodes) => print_welcome(&nodes, base)?,
         () = signals.first.cancelled() => {}
     }
     signals.first.cancelled().await;
@@ -117,7 +121,7 @@ async fn start_nodes(count: u16, proxy: u16) -> anyhow::Result<Vec<Node>> {
     let secret = (0..4).map(|_| format!("{:016x}", rand::random::<u64>())).collect::<String>();
     let mut nodes: Vec<Node> = Vec::new();
     for n in 1..=count {
-        let mut config = Config { grace_period: GRACE, ..Config::default() };
+        let mut config = Config { grace_period: GRACE, plugins: plugins::config()?, ..Config::default() };
         let any: BindAddr = "127.0.0.1:0".parse()?;
         for bind in [&mut config.proxy.bind_addr, &mut config.upstream.bind_addr, &mut config.admin.bind_addr]
         {
@@ -140,11 +144,12 @@ async fn start_nodes(count: u16, proxy: u16) -> anyhow::Result<Vec<Node>> {
     Ok(nodes)
 }
 
-/// Waits until every node knows the endpoint, so that the first request succeeds.
-async fn wait_for_endpoint(nodes: &[Node]) {
-    let Ok(endpoint) = ENDPOINT.parse() else { return };
-    for node in nodes {
-        node.knows(&endpoint).await;
+/// Waits until every node knows the endpoints, so that the first request succeeds.
+async fn wait_for_endpoints(nodes: &[Node]) {
+    for endpoint in ENDPOINTS.iter().filter_map(|endpoint| endpoint.parse().ok()) {
+        for node in nodes {
+            node.knows(&endpoint).await;
+        }
     }
 }
 
@@ -153,8 +158,8 @@ fn member(node: &Node) -> Member {
     Member { ports: [local.proxy, local.upstream, local.admin], admin: local.admin }
 }
 
-fn agent(endpoint: String, upstream: SocketAddr) -> anyhow::Result<Agent> {
-    let mut config = AgentConfig { endpoints: vec![endpoint], grace_period: GRACE, ..AgentConfig::default() };
+fn agent(endpoints: Vec<String>, upstream: SocketAddr) -> anyhow::Result<Agent> {
+    let mut config = AgentConfig { endpoints, grace_period: GRACE, ..AgentConfig::default() };
     config.connect.url = format!("http://{upstream}");
     Ok(Agent::new(config)?)
 }
@@ -196,6 +201,7 @@ fn print_welcome(nodes: &[Node], base: u16) -> std::io::Result<()> {
         "  curl --connect-to {ENDPOINT}.example.com:{port}:localhost:{port} http://{ENDPOINT}.example.com:{port}"
     )?;
     writeln!(out, "  {piko} status cluster nodes --server.url http://localhost:{admin}\n")?;
+    plugins::print_instructions(&mut out, port)?;
     writeln!(out, "To expose your own service on port 4000 as the endpoint `mine`:\n")?;
     writeln!(out, "  {piko} agent http mine 4000 --connect.url http://localhost:{}\n", base + 1)?;
     writeln!(out, "Press Ctrl-C to stop.")?;

@@ -29,12 +29,15 @@ pub(super) async fn serve(listener: TcpListener) {
 }
 
 async fn hello(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let from = request.headers().get("x-forwarded-for").and_then(|from| from.to_str().ok());
-    let text = format!(
+    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok());
+    let mut text = format!(
         "Hello from a service behind piko!\n{} {} (from {})\n",
         request.method(),
         request.uri(),
-        from.unwrap_or("unknown"),
+        header("x-forwarded-for").unwrap_or("unknown"),
     );
+    if let Some(tenant) = header("x-tenant") {
+        text = format!("{text}x-tenant: {tenant}\n");
+    }
     Ok(Response::new(Full::new(Bytes::from(text))))
 }
