@@ -76,10 +76,12 @@ pub use response::ResponseHead;
 pub use serde_json::{self, Value, json};
 pub use store::{cache, counters, kv};
 
-/// Exports nothing: only WebAssembly builds are components.
+/// Only WebAssembly builds are components. This just keeps the plugin from being reported as dead code.
 #[cfg(not(target_arch = "wasm32"))]
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __export {
-    ($plugin:ty) => {};
+    ($plugin:ty) => {
+        const _: fn(&$crate::Config) -> $crate::Result<$plugin> = <$plugin as $crate::Plugin>::new;
+    };
 }
