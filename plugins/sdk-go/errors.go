@@ -1,0 +1,38 @@
+package piko
+
+import "piko/internal/abi"
+
+// Error is the reason that the node refused an operation. Test for one with errors.Is.
+type Error string
+
+func (e Error) Error() string { return string(e) }
+
+const (
+	ErrInvalidName    Error = "invalid name"
+	ErrInvalidValue   Error = "invalid value"
+	ErrForbidden      Error = "reserved header, or edit not allowed in this hook"
+	ErrTooLarge       Error = "too large"
+	ErrUnknownBackend Error = "unknown backend"
+	ErrInvalidRequest Error = "invalid backend request"
+	ErrTimeout        Error = "backend timed out"
+	ErrUnreachable    Error = "backend unreachable"
+	ErrOverloaded     Error = "too many backend requests in flight"
+	ErrFull           Error = "store is full"
+	ErrNotACounter    Error = "value is not a counter"
+	ErrUnavailable    Error = "store unavailable"
+)
+
+// The cases of each WIT enum, in order.
+var (
+	editErrors  = []Error{ErrInvalidName, ErrInvalidValue, ErrForbidden, ErrTooLarge}
+	fetchErrors = []Error{ErrUnknownBackend, ErrInvalidRequest, ErrTimeout, ErrUnreachable, ErrTooLarge, ErrOverloaded}
+	kvErrors    = []Error{ErrTooLarge, ErrFull, ErrNotACounter, ErrUnavailable}
+)
+
+// resultError decodes the error of a result whose payload is at offset.
+func resultError(ret, offset uint32, cases []Error) error {
+	if abi.U8(ret) == 0 {
+		return nil
+	}
+	return cases[abi.U8(ret+offset)]
+}

@@ -1,0 +1,3 @@
+module piko
+
+go 1.24

@@ -1,0 +1,53 @@
+"""The SDK for Piko plugins, contract piko:plugin@0.2.0.
+
+Subclass `Plugin` in `plugin.py` and decorate it with `register`. Import every module at the top of a file: there is no
+file system at run time. For time and random numbers, use the standard library.
+"""
+
+from . import cache, kv, log
+from ._errors import Error
+from ._http import Certificate, Request, Response, ResponseHead
+from ._node import add_metric, endpoints, fetch, fetch_detached, file_size, read_file, secret, upstreams
+from ._plugin import (
+    ALLOW,
+    OBSERVE_BODY,
+    READ_BODY,
+    Admission,
+    Completion,
+    Deny,
+    Listener,
+    Plugin,
+    ResponseVerdict,
+    Verdict,
+    register,
+)
+
+__all__ = [
+    "ALLOW",
+    "OBSERVE_BODY",
+    "READ_BODY",
+    "Admission",
+    "Certificate",
+    "Completion",
+    "Deny",
+    "Error",
+    "Listener",
+    "Plugin",
+    "Request",
+    "Response",
+    "ResponseHead",
+    "ResponseVerdict",
+    "Verdict",
+    "add_metric",
+    "cache",
+    "endpoints",
+    "fetch",
+    "fetch_detached",
+    "file_size",
+    "kv",
+    "log",
+    "read_file",
+    "register",
+    "secret",
+    "upstreams",
+]

@@ -1,0 +1,105 @@
+// The contract's exports, which build.mjs binds to the plugin.
+
+import type * as host from 'piko:plugin/http@0.2.0';
+import { describe } from './errors.ts';
+import { Request, ResponseHead, parseClaims } from './http.ts';
+import type { Admission, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';
+import { Response, encodeHeaders } from './values.ts';
+
+const HOOKS = [
+  'onRequest',
+  'onRequestBody',
+  'onResponse',
+  'onResponseBody',
+  'onResponseChunk',
+  'onComplete',
+  'onListen',
+  'onConnect',
+  'onTick',
+] as const;
+
+interface RawCompletion {
+  status: number;
+  error?: string;
+  bytesIn: bigint;
+  bytesOut: bigint;
+  durationMs: bigint;
+}
+
+// JavaScript plugins can return anything, and a mistake must not let a request through.
+function verdict(value: Verdict | ResponseVerdict) {
+  if (value === undefined) return { tag: 'next' };
+  if (value === 'read-body') return { tag: value };
+  if (!(value instanceof Response)) throw new TypeError('invalid verdict: return nothing or respond(...)');
+  return { tag: 'respond', val: { status: value.status, headers: encodeHeaders(value.headers), body: value.body } };
+}
+
+const responseVerdict = (value: ResponseVerdict) => (value === 'observe-body' ? { tag: value } : verdict(value));
+
+function admission(value: Admission | undefined) {
+  if (value === 'allow') return { tag: value };
+  if (typeof value?.deny !== 'string') throw new TypeError("invalid admission: return 'allow' or deny(...)");
+  return { tag: 'deny', val: value.deny };
+}
+
+/** `positions` returns the source position of each line of the bundle. */
+export function bind(plugin: Plugin, positions: () => string[]) {
+  // The bindings turn a thrown string into the call's error, and trap on anything else.
+  const guard =
+    <Args extends unknown[], T>(hook: (...args: Args) => T) =>
+    async (...args: Args) => {
+      try {
+        return await hook(...args);
+      } catch (error) {
+        throw describe(error, positions());
+      }
+    };
+  return {
+    lifecycle: {
+      hooks: () => Object.fromEntries(HOOKS.map((name) => [name, typeof plugin[name] === 'function'])),
+      init: guard((config: string) => plugin.init?.(config)),
+    },
+    requestHook: {
+      onRequest: guard(async (req: host.Request) => verdict(await plugin.onRequest?.(new Request(req)))),
+    },
+    requestBodyHook: {
+      onRequestBody: guard(async (req: host.Request, body: Uint8Array) =>
+        verdict(await plugin.onRequestBody?.(new Request(req), body)),
+      ),
+    },
+    responseHook: {
+      onResponse: guard(async (req: host.Request, resp: host.ResponseHead) =>
+        responseVerdict(await plugin.onResponse?.(new Request(req), new ResponseHead(resp))),
+      ),
+    },
+    responseBodyHook: {
+      onResponseBody: guard(async (req: host.Request, resp: host.ResponseHead, body: Uint8Array) =>
+        responseVerdict(await plugin.onResponseBody?.(new Request(req), new ResponseHead(resp), body)),
+      ),
+    },
+    responseChunkHook: {
+      onResponseChunk: guard((req: host.Request, chunk: Uint8Array, end: boolean) =>
+        plugin.onResponseChunk?.(new Request(req), chunk, end),
+      ),
+    },
+    completeHook: {
+      onComplete: guard((req: host.Request, { bytesIn, bytesOut, durationMs, ...rest }: RawCompletion) =>
+        plugin.onComplete?.(new Request(req), {
+          ...rest,
+          bytesIn: Number(bytesIn),
+          bytesOut: Number(bytesOut),
+          durationMs: Number(durationMs),
+        }),
+      ),
+    },
+    listenHook: {
+      onListen: guard(async (listener: Omit<Listener, 'claims'> & { claims?: string }) =>
+        admission(await plugin.onListen?.({ ...listener, claims: parseClaims(listener.claims) })),
+      ),
+    },
+    connectHook: {
+      onConnect: guard(async (conn: host.Request) => admission(await plugin.onConnect?.(new Request(conn)))),
+    },
+    tickHook: { onTick: guard(() => plugin.onTick?.()) },
+  };
+}

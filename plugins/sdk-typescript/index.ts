@@ -1,0 +1,9 @@
+// The SDK for Piko plugins, contract piko:plugin@0.2.0. A plugin's default export is `definePlugin({...})`.
+
+export { PikoError, type ErrorCode } from './errors.ts';
+export type { Certificate, Claims, Protocol, Request, ResponseHead } from './http.ts';
+export { cache, count, fetch, fetchDetached, files, kv, log, metrics, router, secret } from './node.ts';
+export type { FetchOptions } from './node.ts';
+export { definePlugin, deny, respond } from './plugin.ts';
+export type { Admission, Completion, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';
+export { Response, text, type Bytes, type HeadersInit } from './values.ts';

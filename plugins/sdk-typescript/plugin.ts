@@ -1,0 +1,79 @@
+// The hooks that a plugin implements, and their results.
+
+import type { Claims, Protocol, Request, ResponseHead } from './http.ts';
+import { type Bytes, type HeadersInit, Response, pairs } from './values.ts';
+
+/** Return nothing to continue, a response to stop, or `'read-body'` to have `onRequestBody` called. */
+export type Verdict = void | Response | 'read-body';
+/** Like `Verdict`, with `'observe-body'` to have `onResponseChunk` called. */
+export type ResponseVerdict = Verdict | 'observe-body';
+export type Admission = 'allow' | { deny: string };
+
+/** How a request ended. */
+export interface Completion {
+  /** 0 if none was sent. */
+  status: number;
+  /** The error code, such as `no_upstream`. */
+  error?: string;
+  bytesIn: number;
+  bytesOut: number;
+  durationMs: number;
+}
+
+/** An agent's request to serve an endpoint. */
+export interface Listener {
+  endpoint: string;
+  protocol: Protocol;
+  tenant?: string;
+  agentId: string;
+  agentIp: string;
+  claims?: Claims;
+  /** Custom domains that the agent requests. */
+  hosts: string[];
+  /** The public port that the agent requests; 0 for any. */
+  port?: number;
+}
+
+type Awaitable<T> = T | Promise<T>;
+
+/** A plugin's hooks. The node calls only those that are defined. An exception fails the call. */
+export interface Plugin {
+  /**
+   * Runs once in every new instance, with the plugin's `config`: text unchanged, a YAML mapping as JSON, or an empty
+   * string. Read secrets, the clock and random numbers here or later: top-level code runs at build time.
+   */
+  init?(config: string): Awaitable<void>;
+  /** Runs before an upstream is chosen. */
+  onRequest?(request: Request): Awaitable<Verdict>;
+  /** Runs after `onRequest` returned `'read-body'`, or for every request without `onRequest`. */
+  onRequestBody?(request: Request, body: Uint8Array): Awaitable<Verdict>;
+  /** Runs with the head of each service response. */
+  onResponse?(request: Request, response: ResponseHead): Awaitable<ResponseVerdict>;
+  /** Runs after `onResponse` returned `'read-body'`, or for every response without `onResponse`. */
+  onResponseBody?(request: Request, response: ResponseHead, body: Uint8Array): Awaitable<ResponseVerdict>;
+  /** Receives a copy of the streaming body after `onResponse` returned `'observe-body'`, or without `onResponse`. */
+  onResponseChunk?(request: Request, chunk: Uint8Array, end: boolean): Awaitable<void>;
+  /** Runs once for every request that the plugin saw, however it ended. */
+  onComplete?(request: Request, completion: Completion): Awaitable<void>;
+  /** Admits an agent's listener. */
+  onListen?(listener: Listener): Awaitable<Admission>;
+  /** Admits a TCP connection, in place of `onRequest`. */
+  onConnect?(connection: Request): Awaitable<Admission>;
+  /** Runs after the plugin loads and then every `tick`, once per node. */
+  onTick?(): Awaitable<void>;
+}
+
+/** Returns its argument, typed as a plugin. */
+export const definePlugin = (plugin: Plugin): Plugin => plugin;
+
+/** A response. A string body defaults to plain text. */
+export function respond(status: number, body: Bytes = '', headers: HeadersInit = []): Response {
+  const all = [...pairs(headers)];
+  if (typeof body === 'string' && body && !all.some(([name]) => name.toLowerCase() === 'content-type')) {
+    all.push(['content-type', 'text/plain; charset=utf-8']);
+  }
+  return new Response(status, body, all);
+}
+
+/** Refuses a listener or connection, with a reason that the agent or client is shown. */
+export const deny = (reason: string): Admission => ({ deny: reason });
