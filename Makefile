@@ -52,9 +52,9 @@ test-docs:
 test-compat:
 	python3 tests/compat target/debug/piko
 
-# Builds and runs the JavaScript and Python plugin templates. Needs npm and PyPI.
+# Builds and runs the Go, TypeScript, JavaScript, Python and C plugin templates. Needs Go, npm and PyPI.
 test-templates: piko
-	tests/plugins/interpreters
+	tests/plugins/templates
 
 # Runs earlier releases, built from Git history, in one cluster with the current build. Takes minutes the first time.
 versions:

@@ -48,6 +48,7 @@ mod overload;
 mod partition;
 mod plugin_contract;
 mod plugin_builtins;
+mod plugin_dev;
 mod plugin_faults;
 mod plugin_limits;
 mod plugin_registry;

@@ -3,6 +3,7 @@
 mod bench;
 mod case;
 mod cases;
+mod dev;
 mod harness;
 mod inspect;
 mod list;
@@ -10,6 +11,7 @@ mod new;
 mod pull;
 mod push;
 mod run;
+mod sdks;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -27,6 +29,7 @@ pub(crate) enum Command {
     #[command(after_help = "Example: piko plugin list")]
     List,
     New(new::Args),
+    Dev(dev::Args),
     /// Check that a file implements the plugin interface, and list its imports.
     #[command(after_help = "Example: piko plugin check plugin.wasm")]
     Check {
@@ -48,6 +51,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List => list::run(),
         Command::New(args) => new::run(&args),
+        Command::Dev(args) => dev::run(&args),
         Command::Check { file } => check(&file),
         Command::Test(args) => process::block_on(cases::run(&args.file))?,
         Command::Run(args) => process::block_on(run::run(&args))?,

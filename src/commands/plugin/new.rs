@@ -6,13 +6,15 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, bail};
 
+use super::sdks;
+
 /// The plugin interface that this build implements.
 const WIT: &str = include_str!("../../../wit/plugin.wit");
-/// Test cases shared by all templates, which behave identically.
+/// Test cases for a template that has none of its own.
 const CASES: &str = include_str!("templates/cases.yaml");
 
 /// Paths and contents of a template's files. `{{name}}` expands to the plugin's name, `{{ident}}` to the name as an
-/// identifier and `{{wasm}}` to the path of the built component.
+/// identifier, `{{source}}` to the first file and `{{wasm}}` to the path of the built component.
 type Template = &'static [(&'static str, &'static str)];
 
 /// Vendors this build's SDK, so that the project needs no registry or checkout for it.
@@ -49,20 +51,30 @@ const C: Template = &[
     ("README.md", include_str!("templates/c/README.md")),
     ("wit/plugin.wit", WIT),
 ];
-const JS: Template = &[
-    ("plugin.js", include_str!("templates/js/plugin.js")),
-    ("build.mjs", include_str!("templates/js/build.mjs")),
-    ("package.json", include_str!("templates/js/package.json.in")),
-    ("package-lock.json", include_str!("templates/js/package-lock.json.in")),
-    ("README.md", include_str!("templates/js/README.md")),
-    ("wit/plugin.wit", WIT),
+/// Go, TypeScript, JavaScript and Python projects behave identically.
+const COMMON: Template = &[("cases.yaml", include_str!("templates/common/cases.yaml")), DEV_KEYS];
+const DEV_KEYS: (&str, &str) = ("dev.yaml", include_str!("templates/common/dev.yaml"));
+const GO: Template = &[
+    ("plugin.go", include_str!("templates/go/plugin.go")),
+    ("go.mod", include_str!("templates/go/go.mod")),
+    (".gitignore", include_str!("templates/go/gitignore")),
+    ("README.md", include_str!("templates/go/README.md")),
 ];
+const NPM: Template = &[
+    ("package.json", include_str!("templates/ts/package.json.in")),
+    ("package-lock.json", include_str!("templates/ts/package-lock.json.in")),
+    ("tsconfig.json", include_str!("templates/ts/tsconfig.json.in")),
+    (".gitignore", include_str!("templates/ts/gitignore")),
+    ("README.md", include_str!("templates/ts/README.md")),
+];
+const TS: Template = &[("plugin.ts", include_str!("templates/ts/plugin.ts"))];
+const JS: Template = &[("plugin.js", include_str!("templates/js/plugin.js"))];
 const PYTHON: Template = &[
     ("plugin.py", include_str!("templates/python/plugin.py")),
     ("Makefile", include_str!("templates/python/Makefile")),
     ("requirements.txt", include_str!("templates/python/requirements.txt")),
+    (".gitignore", include_str!("templates/python/gitignore")),
     ("README.md", include_str!("templates/python/README.md")),
-    ("wit/plugin.wit", WIT),
 ];
 
 /// Create a plugin project in a new directory.
@@ -79,9 +91,13 @@ pub(crate) struct Args {
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum Lang {
     Rust,
-    C,
+    Go,
+    #[value(alias = "typescript")]
+    Ts,
+    #[value(alias = "javascript")]
     Js,
     Python,
+    C,
 }
 
 pub(super) fn run(Args { name, lang }: &Args) -> anyhow::Result<ExitCode> {
@@ -96,20 +112,30 @@ pub(super) fn run(Args { name, lang }: &Args) -> anyhow::Result<ExitCode> {
         bail!("{name} already exists; nothing was changed");
     }
     let ident = name.replace('-', "_");
-    let (template, built) = match lang {
-        Lang::C => (C, ""),
-        Lang::Js => (JS, ""),
-        Lang::Python => (PYTHON, ""),
-        Lang::Rust => (RUST, "target/wasm32-wasip2/release/"),
+    let (parts, sdk, built): (&[Template], sdks::Files, _) = match lang {
+        Lang::Rust => (&[RUST, &[DEV_KEYS]], &[], "target/wasm32-wasip2/release/"),
+        Lang::Go => (&[GO, COMMON], sdks::GO, ""),
+        Lang::Ts => (&[TS, NPM, COMMON], sdks::TYPESCRIPT, ""),
+        Lang::Js => (&[JS, NPM, COMMON], sdks::TYPESCRIPT, ""),
+        Lang::Python => (&[PYTHON, COMMON], sdks::PYTHON, ""),
+        Lang::C => (&[C], &[], ""),
     };
+    let template = parts.concat();
     let wasm = format!("{built}{ident}.wasm");
-    for (path, text) in template.iter().chain(&[("cases.yaml", CASES)]) {
-        let path = dir.join(path);
-        let parent = path.parent().unwrap_or(dir);
-        std::fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
+    for (path, text) in [("cases.yaml", CASES)].iter().chain(&template) {
         let text = text.replace("{{name}}", name).replace("{{ident}}", &ident).replace("{{wasm}}", &wasm);
-        std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
+        write(&dir.join(path), text.replace("{{source}}", template[0].0).as_bytes())?;
+    }
+    for (path, contents) in sdk {
+        write(&dir.join("sdk").join(path), contents)?;
     }
     writeln!(std::io::stdout(), "created {name}/; see {name}/README.md for how to build and test it")?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn write(path: &Path, contents: &[u8]) -> anyhow::Result<()> {
+    if let Some(parent) = path.parent() {
+        std::fs::create_dir_all(parent).with_context(|| format!("create {}", parent.display()))?;
+    }
+    std::fs::write(path, contents).with_context(|| format!("write {}", path.display()))
 }

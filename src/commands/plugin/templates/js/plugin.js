@@ -1,16 +1,28 @@
-// A Piko plugin that responds to /hello and adds a header to all other requests.
-const bytes = (text) => new TextEncoder().encode(text);
+// A Piko plugin that responds to /hello, and asks a backend who is behind a request's token.
 
-export const lifecycle = {
-  init(config) {},
-};
+import { definePlugin, fetch, log, respond } from './sdk/index.ts';
 
-export const requestHook = {
-  onRequest(request) {
-    if (request.pathWithQuery() === '/hello') {
-      return { tag: 'respond', val: { status: 200, headers: [], body: bytes('hello from {{name}}\n') } };
-    }
-    request.setHeader('x-plugin', bytes('{{name}}'));
-    return { tag: 'next' };
+let config = { greeting: 'hello' };
+
+export default definePlugin({
+  init(json) {
+    config = { ...config, ...JSON.parse(json || '{}') };
   },
-};
+
+  onRequest(request) {
+    if (request.path === '/hello') return respond(200, `${config.greeting} from {{name}}\n`);
+    request.setHeader('x-plugin', '{{name}}');
+    // Only this plugin may name the user.
+    request.removeHeader('x-user');
+    const authorization = request.header('authorization');
+    if (authorization === undefined) return;
+
+    const response = fetch('users', { path: '/whoami', headers: { authorization } });
+    if (response.status === 401) return respond(401, 'invalid token\n');
+    if (!response.ok) throw new Error(`users responded with ${response.status}`);
+    /** @type {{ name: string }} */
+    const user = response.json();
+    log.info(`authenticated ${user.name}`);
+    request.setHeader('x-user', user.name);
+  },
+});

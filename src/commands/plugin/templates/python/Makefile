@@ -1,4 +1,13 @@
-# Needs: pip install -r requirements.txt
-# Do not add --stub-wasi: clocks would trap, random values would repeat and errors would have no message.
-{{ident}}.wasm: plugin.py wit/plugin.wit
-	componentize-py -d wit -w request-plugin componentize plugin -o $@
+# Do not add --stub-wasi: clocks would trap and random values would repeat.
+.PHONY: build
+build: .venv/installed
+	VIRTUAL_ENV=$(CURDIR)/.venv .venv/bin/componentize-py -d sdk/wit -w plugin componentize -p . -p sdk piko._component -o {{ident}}.wasm
+
+# Type stubs for editors and `MYPYPATH=sdk:bindings mypy --strict plugin.py`.
+bindings: .venv/installed
+	rm -rf $@ && .venv/bin/componentize-py -d sdk/wit -w plugin bindings $@
+
+.venv/installed: requirements.txt
+	python3 -m venv .venv
+	.venv/bin/pip install --quiet --disable-pip-version-check -r requirements.txt
+	touch $@

@@ -1,0 +1,30 @@
+//! The Go, TypeScript and Python SDKs, which `piko plugin new` vendors so that a project matches this build.
+
+/// Paths and contents of files, relative to a project's `sdk/`.
+pub(super) type Files = &'static [(&'static str, &'static [u8])];
+
+macro_rules! sdk {
+    ($dir:literal: $($path:literal),*) => {
+        &[
+            ("wit/plugin.wit", include_bytes!("../../../wit/0.2/plugin.wit")),
+            $(($path, include_bytes!(concat!("../../../plugins/", $dir, "/", $path)))),*
+        ]
+    };
+}
+
+pub(super) const GO: Files = sdk! { "sdk-go":
+    "cmd/piko-build/main.go", "cmd/piko-build/wrapper.wasm", "errors.go", "exports_wasip1.go", "fetch.go",
+    "go.mod", "handle.go", "headers.go", "http.go", "internal/abi/imports_other.go",
+    "internal/abi/imports_wasip1.go", "internal/abi/memory.go", "internal/abi/realloc_wasip1.go",
+    "node.go", "plugin.go", "store.go"
+};
+
+pub(super) const TYPESCRIPT: Files = sdk! { "sdk-typescript":
+    "build.mjs", "component.ts", "errors.ts", "host.d.ts", "http.ts", "index.ts", "node.ts", "plugin.ts",
+    "values.ts"
+};
+
+pub(super) const PYTHON: Files = sdk! { "sdk-python":
+    "piko/__init__.py", "piko/_component.py", "piko/_errors.py", "piko/_http.py", "piko/_node.py",
+    "piko/_plugin.py", "piko/_values.py", "piko/cache.py", "piko/kv.py", "piko/log.py", "piko/py.typed"
+};

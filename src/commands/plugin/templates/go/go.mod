@@ -1,0 +1,9 @@
+module example.com/plugin
+
+go 1.24
+
+require piko v0.0.0
+
+replace piko => ./sdk
+
+tool piko/cmd/piko-build

@@ -1,0 +1,160 @@
+// A plugin for tests/plugins/templates that uses every hook and import. The probes of all languages behave alike.
+package main
+
+import (
+	"bytes"
+	"crypto/hmac"
+	cryptorand "crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"regexp"
+	"time"
+
+	"piko"
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+var (
+	digestPattern = regexp.MustCompile("^[0-9a-f]{64}$")
+	// Thousands of calls exceed the memory limit unless the garbage collector runs.
+	garbage []byte
+)
+
+var probes = map[string]func(r *piko.Request) any{
+	"/time":   func(*piko.Request) any { return time.Now().Unix() },
+	"/random": func(*piko.Request) any { return []any{rand.Float64(), cryptorand.Text()} },
+	"/print":  func(*piko.Request) any { return must(fmt.Println("probe output")) },
+	"/throw": func(*piko.Request) any {
+		panic("probe error")
+	},
+	"/library": func(*piko.Request) any {
+		garbage = make([]byte, 256<<10)
+		var claims struct{ Sub string }
+		must(0, json.Unmarshal([]byte(`{"sub": "alice"}`), &claims))
+		mac := hmac.New(sha256.New, piko.Secret("key"))
+		return []any{claims.Sub, digestPattern.MatchString(hex.EncodeToString(mac.Sum(nil)))}
+	},
+	"/request": func(r *piko.Request) any {
+		return []any{
+			r.Method(), r.PathWithQuery(), r.Authority(), r.Scheme(), r.ClientIP(), r.Protocol(), r.Endpoint(),
+			r.Header("X-A"), r.HeaderValues("x-a"), r.Headers().Get("x-a") != "",
+			r.Tenant()+r.SNI() == "" && r.Claims() == nil && r.ClientCertificate() == nil,
+			errors.Is(r.SetHeader("host", "a"), piko.ErrForbidden),
+		}
+	},
+	"/node": func(*piko.Request) any {
+		piko.AddMetric("probed", 2)
+		file := must(piko.ReadFile("data"))
+		end := string(file[len(file)-3:])
+		return []any{len(piko.Secret("key")), len(file), end, piko.Endpoints("ap", 10), piko.Upstreams("app")}
+	},
+	"/store": func(*piko.Request) any {
+		cache, kv := piko.Cache, piko.KV
+		cache.Set("a", []byte("cached"), time.Minute)
+		must(0, kv.Set("a", []byte("stored"), 0))
+		_, err := kv.Increment("a", 1, 0)
+		values := []any{
+			string(cache.Get("a")), string(must(kv.Get("a"))), must(kv.SetIfAbsent("a", nil, 0)),
+			must(kv.SetIfAbsent("b", nil, time.Minute)), errors.Is(err, piko.ErrNotACounter),
+		}
+		cache.Delete("a")
+		must(0, kv.Delete("a"))
+		total, reset, err := piko.Count("c", 3, time.Minute)
+		isDeleted := cache.Get("a") == nil && must(kv.Get("a")) == nil
+		return append(values, isDeleted, must(kv.Increment("n", -2, 0)), must(total, err), reset <= time.Minute)
+	},
+	"/fetch": func(*piko.Request) any {
+		must(0, piko.FetchDetached("users", piko.FetchRequest{Path: "/detached"}))
+		resp := must(piko.Fetch("users", piko.FetchRequest{
+			Method: "POST", Path: "/echo", Headers: piko.Headers{{Name: "x-a", Value: "b"}}, Body: []byte("ping"),
+		}))
+		_, err := piko.Fetch("none", piko.FetchRequest{})
+		isUnknown := errors.Is(err, piko.ErrUnknownBackend)
+		return []any{resp.Status, resp.Headers.Get("X-Service"), json.RawMessage(resp.Body), isUnknown}
+	},
+}
+
+func onRequest(r *piko.Request) (piko.Verdict, error) {
+	if probe := probes[r.Path()]; probe != nil {
+		return piko.Respond(200, string(must(json.Marshal(probe(r))))), nil
+	}
+	must(0, r.SetState("path", []byte(r.Path())))
+	switch r.Path() {
+	case "/upload":
+		return piko.ReadBody, nil
+	case "/edit":
+		return piko.Next, errors.Join(
+			r.SetMethod("PUT"), r.SetPathWithQuery("/edited?a=b"), r.SetEndpoint("missing"),
+			r.SetFallbacks([]string{"gone", "app"}, false), r.SetHeader("x-a", "one"), r.AddHeader("x-a", "two"),
+			r.SetResponseHeader("x-early", "one"), r.AddResponseHeader("x-early", "two"),
+			r.SetLogField("probe", "field-value"),
+		)
+	}
+	return piko.Next, nil
+}
+
+func onResponse(r *piko.Request, resp *piko.ResponseHead) (piko.Verdict, error) {
+	switch string(r.State("path")) {
+	case "/download":
+		return piko.ReadBody, nil
+	case "/observe":
+		return piko.ObserveBody, nil
+	case "/edit":
+		return piko.Next, errors.Join(
+			resp.SetStatus(resp.Status()+1), resp.SetHeader("x-late", resp.Endpoint()+" "+resp.Header("x-service")),
+			resp.RemoveHeader("x-service"),
+		)
+	}
+	return piko.Next, nil
+}
+
+func init() {
+	piko.Register(piko.Plugin{
+		OnRequest: onRequest,
+		OnRequestBody: func(r *piko.Request, body []byte) (piko.Verdict, error) {
+			return piko.Next, r.SetBody(bytes.ToUpper(body))
+		},
+		OnResponse: onResponse,
+		OnResponseBody: func(_ *piko.Request, resp *piko.ResponseHead, body []byte) (piko.Verdict, error) {
+			return piko.Next, resp.SetBody(fmt.Appendf(nil, "%t replaced", len(body) > 0))
+		},
+		OnResponseChunk: func(r *piko.Request, _ []byte, end bool) error {
+			if end {
+				piko.Logf(piko.LevelInfo, "observed %s", r.Path())
+			}
+			return nil
+		},
+		OnComplete: func(r *piko.Request, c piko.Completion) error {
+			if r.Path() == "/upload" {
+				piko.Logf(piko.LevelInfo, "completed %d %d", c.Status, c.BytesIn)
+			}
+			return nil
+		},
+		OnListen: func(l piko.Listener) (piko.Admission, error) {
+			piko.Logf(piko.LevelInfo, "listener %s %s %s", l.Endpoint, l.Protocol, l.AgentIP)
+			if l.Endpoint == "denied" {
+				return piko.Deny("probe denies"), nil
+			}
+			return piko.Allow, nil
+		},
+		OnConnect: func(conn *piko.Request) (piko.Admission, error) {
+			return piko.Deny("probe denies " + string(conn.Protocol())), nil
+		},
+		OnTick: func() error {
+			piko.Logf(piko.LevelInfo, "ticked")
+			return nil
+		},
+	})
+}
+
+func main() {}

@@ -1,0 +1,99 @@
+// A plugin for tests/plugins/templates that uses every hook and import. The probes of all languages behave alike.
+
+import { SignJWT, jwtVerify } from 'jose';
+import * as piko from './sdk/index.ts';
+
+const { cache, kv, log, text } = piko;
+
+async function library() {
+  const key = piko.secret('key') ?? new Uint8Array();
+  const sign = (expiry: string) => new SignJWT({ sub: 'alice' }).setProtectedHeader({ alg: 'HS256' }).setExpirationTime(expiry).sign(key);
+  const { payload } = await jwtVerify(await sign('1m'), key);
+  const expired = await jwtVerify(await sign('-1m'), key).catch((error) => error.code);
+  return [payload.sub, expired === 'ERR_JWT_EXPIRED'];
+}
+
+function code(call: () => unknown) {
+  try {
+    call();
+  } catch (error) {
+    return (error as piko.PikoError).code;
+  }
+}
+
+const probes: Record<string, (request: piko.Request) => unknown> = {
+  '/time': () => Math.floor(Date.now() / 1000),
+  '/random': () => [Math.random(), crypto.randomUUID()],
+  '/print': () => console.log('probe output'),
+  '/library': library,
+  '/throw': () => {
+    throw new Error('probe error');
+  },
+  '/request': (r) => [
+    r.method, r.pathWithQuery, r.authority, r.scheme, r.clientIp, r.protocol, r.endpoint, r.header('X-A'),
+    r.headerAll('x-a'), r.headers().some(([name]) => name === 'x-a'), !(r.tenant || r.sni || r.claims || r.clientCertificate),
+    code(() => r.setHeader('host', 'a')) === 'forbidden',
+  ],
+  '/node': () => {
+    piko.metrics.add('probed', 2);
+    const file = piko.files.read('data');
+    return [piko.secret('key')?.length, file?.length, text(file?.slice(-3)), piko.router.endpoints('ap'), piko.router.upstreams('app')];
+  },
+  '/store': () => {
+    cache.set('a', 'cached', 60_000);
+    kv.set('a', 'stored');
+    const values = [text(cache.get('a')), text(kv.get('a')), kv.setIfAbsent('a', 'b'), kv.setIfAbsent('b', 'b', 60_000)];
+    const isError = code(() => kv.increment('a')) === 'not-a-counter';
+    cache.delete('a');
+    kv.delete('a');
+    const count = piko.count('c', 3, 60_000);
+    return [...values, isError, !cache.get('a') && !kv.get('a'), kv.increment('n', -2), count.value, count.resetMs <= 60_000];
+  },
+  '/fetch': () => {
+    piko.fetchDetached('users', { path: '/detached' });
+    const response = piko.fetch('users', { method: 'POST', path: '/echo', headers: { 'x-a': 'b' }, body: 'ping' });
+    return [response.status, response.header('X-Service'), response.json(), code(() => piko.fetch('none')) === 'unknown-backend'];
+  },
+};
+
+export default piko.definePlugin({
+  async onRequest(request) {
+    const probe = probes[request.path];
+    if (probe) return piko.respond(200, JSON.stringify((await probe(request)) ?? null));
+    request.setState('path', request.path);
+    if (request.path === '/upload') return 'read-body';
+    if (request.path !== '/edit') return;
+    request.setMethod('PUT');
+    request.setPathWithQuery('/edited?a=b');
+    request.setEndpoint('missing');
+    request.setFallbacks(['gone', 'app']);
+    request.setHeader('x-a', 'one');
+    request.appendHeader('x-a', 'two');
+    request.setResponseHeader('x-early', 'one');
+    request.appendResponseHeader('x-early', 'two');
+    request.setLogField('probe', 'field-value');
+  },
+  onRequestBody: (request, body) => request.setBody(text(body).toUpperCase()),
+  onResponse(request, response) {
+    const path = text(request.state('path'));
+    if (path === '/download') return 'read-body';
+    if (path === '/observe') return 'observe-body';
+    if (path !== '/edit') return;
+    response.setStatus(response.status + 1);
+    response.setHeader('x-late', `${response.endpoint} ${response.header('x-service')}`);
+    response.removeHeader('x-service');
+  },
+  onResponseBody: (_request, response, body) => response.setBody(`${body.length > 0} replaced`),
+  onResponseChunk(request, _chunk, end) {
+    if (end) log.info(`observed ${request.path}`);
+  },
+  onComplete(request, { status, bytesIn }) {
+    if (request.path === '/upload') log.info(`completed ${status} ${bytesIn}`);
+  },
+  onListen(listener) {
+    log.info(`listener ${listener.endpoint} ${listener.protocol} ${listener.agentIp}`);
+    return listener.endpoint === 'denied' ? piko.deny('probe denies') : 'allow';
+  },
+  onConnect: (connection) => piko.deny(`probe denies ${connection.protocol}`),
+  onTick: () => log.info('ticked'),
+});
