@@ -1,0 +1,3 @@
+// Build tools of plugin projects, which are too large to install for a type check.
+declare module '@bytecodealliance/componentize-js';
+declare module 'esbuild';
