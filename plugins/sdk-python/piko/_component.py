@@ -5,7 +5,7 @@ import importlib
 import random
 import sys
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 from componentize_py_types import Err
 from wit_world import exports
@@ -129,7 +129,8 @@ class CompleteHook(exports.CompleteHook):
 class ListenHook(exports.ListenHook):
     @_guard
     def on_listen(self, listener: listen_hook.Listener) -> types.Admission:
-        fields = vars(listener) | {"protocol": listener.protocol.name.lower(), "claims": parse_claims(listener.claims)}
+        fields: dict[str, Any] = dict(vars(listener))
+        fields.update(protocol=listener.protocol.name.lower(), claims=parse_claims(listener.claims))
         return _admission(_plugin.on_listen(Listener(**fields)))
 
 

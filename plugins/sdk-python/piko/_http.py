@@ -117,7 +117,7 @@ class Request(Message[http.Request]):
     @property
     def protocol(self) -> str:
         """`http`, `tcp` or `udp`."""
-        return self._raw.protocol().name.lower()
+        return str(self._raw.protocol().name).lower()
 
     @property
     def tenant(self) -> str | None:

@@ -1,15 +1,16 @@
 //! The `piko plugin dev` command: a local node that rebuilds and reloads a plugin on every change.
 
+mod args;
 mod echo;
 mod node;
 mod output;
 mod project;
 mod watch;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+pub(super) use args::Args;
 use node::DevNode;
 use output::print_line;
 use project::Project;
@@ -17,33 +18,6 @@ use watch::Watcher;
 
 use crate::commands::support::process;
 use crate::signal;
-
-/// Run a plugin in a local node, and rebuild and reload it whenever a source file changes.
-#[derive(clap::Args)]
-#[command(after_help = "Example: piko plugin dev my-plugin --upstream 4000")]
-pub(crate) struct Args {
-    /// Project directory. All other paths are relative to it.
-    #[arg(default_value = ".")]
-    dir: PathBuf,
-    /// Port for client requests, on loopback. 0 picks a free port.
-    #[arg(long, value_name = "port", default_value = "8000")]
-    port: u16,
-    /// Service that receives forwarded requests: a port, host:port or URL. Default: an echo service.
-    #[arg(long, value_name = "addr")]
-    upstream: Option<String>,
-    /// Endpoint to serve, which clients or the plugin then name. Repeatable. Default: every request goes to `app`.
-    #[arg(long = "endpoint", value_name = "endpoint")]
-    endpoints: Vec<String>,
-    /// YAML file with the plugin's keys, such as config, backends and secrets. Default: dev.yaml, if it exists.
-    #[arg(long, value_name = "file")]
-    keys: Option<PathBuf>,
-    /// Shell command that builds the component. Default: detected from Cargo.toml, go.mod, package.json or Makefile.
-    #[arg(long, value_name = "command")]
-    build: Option<String>,
-    /// Component that the build produces. Default: `plugin` in cases.yaml.
-    #[arg(long, value_name = "file")]
-    wasm: Option<PathBuf>,
-}
 
 pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     std::env::set_current_dir(&args.dir).with_context(|| format!("open {}", args.dir.display()))?;

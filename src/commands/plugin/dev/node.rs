@@ -16,7 +16,8 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::{Args, echo, output};
+use super::args::Args;
+use super::{echo, output};
 use crate::commands::support::process;
 
 const DEFAULT_ENDPOINT: &str = "app";

@@ -8,7 +8,7 @@ use piko_plugin_host::PluginConfig;
 use serde_yaml::{Mapping, Value};
 use tokio::process::Command;
 
-use super::Args;
+use super::args::Args;
 use super::output::print_line;
 
 const DEFAULT_KEYS: &str = "dev.yaml";
