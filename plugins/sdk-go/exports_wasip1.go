@@ -36,7 +36,7 @@ func panicSite() (site string) {
 	for more := true; more; {
 		var frame runtime.Frame
 		frame, more = frames.Next()
-		if pkg, _, _ := strings.Cut(frame.Function, "."); pkg != "runtime" && pkg != "piko" && frame.Line > 0 {
+		if pkg, _, _ := strings.Cut(frame.Function, "."); pkg != "runtime" && pkg != "piko" && strings.HasSuffix(frame.File, ".go") {
 			site += fmt.Sprintf(" at %s (%s:%d)", frame.Function, frame.File, frame.Line)
 		}
 	}

@@ -4,7 +4,7 @@ import type * as host from 'piko:plugin/http@0.2.0';
 import { describe } from './errors.ts';
 import { Request, ResponseHead, parseClaims } from './http.ts';
 import type { Admission, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';
-import { Response, encodeHeaders } from './values.ts';
+import { Response, adopt, encodeHeaders } from './values.ts';
 
 const HOOKS = [
   'onRequest',
@@ -64,7 +64,7 @@ export function bind(plugin: Plugin, positions: () => string[]) {
     },
     requestBodyHook: {
       onRequestBody: guard(async (req: host.Request, body: Uint8Array) =>
-        verdict(await plugin.onRequestBody?.(new Request(req), body)),
+        verdict(await plugin.onRequestBody?.(new Request(req), adopt(body))),
       ),
     },
     responseHook: {
@@ -74,12 +74,12 @@ export function bind(plugin: Plugin, positions: () => string[]) {
     },
     responseBodyHook: {
       onResponseBody: guard(async (req: host.Request, resp: host.ResponseHead, body: Uint8Array) =>
-        responseVerdict(await plugin.onResponseBody?.(new Request(req), new ResponseHead(resp), body)),
+        responseVerdict(await plugin.onResponseBody?.(new Request(req), new ResponseHead(resp), adopt(body))),
       ),
     },
     responseChunkHook: {
       onResponseChunk: guard((req: host.Request, chunk: Uint8Array, end: boolean) =>
-        plugin.onResponseChunk?.(new Request(req), chunk, end),
+        plugin.onResponseChunk?.(new Request(req), adopt(chunk), end),
       ),
     },
     completeHook: {

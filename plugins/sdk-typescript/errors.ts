@@ -39,8 +39,9 @@ const MAX_FRAMES = 5;
 
 /** Returns an exception's message and source positions. `positions` maps each line of the bundle to `file:line`. */
 export function describe(error: unknown, positions: readonly string[]): string {
-  if (!(error instanceof Error)) return String(error);
-  const frames = [...(error.stack ?? '').matchAll(/bundle\.js:(\d+):\d+$/gm)]
+  // Not `instanceof Error`, which is false for errors from the bindings' realm.
+  const stack = String((error as Partial<Error> | undefined)?.stack);
+  const frames = [...stack.matchAll(/bundle\.js:(\d+):\d+$/gm)]
     .map(([, line]) => positions[Number(line) - 1])
     .filter(Boolean);
   return [String(error), ...frames.slice(0, MAX_FRAMES)].join(' at ');

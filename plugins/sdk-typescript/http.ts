@@ -2,7 +2,7 @@
 
 import type * as host from 'piko:plugin/http@0.2.0';
 import { attempt } from './errors.ts';
-import { type Bytes, bytes, decodeHeaders, text } from './values.ts';
+import { type Bytes, adopt, bytes, decodeHeaders, text } from './values.ts';
 
 export type Certificate = host.Certificate;
 export type Protocol = host.Protocol;
@@ -111,7 +111,8 @@ export class Request extends Message<host.Request> {
   }
 
   get clientCertificate(): Certificate | undefined {
-    return this.raw.clientCertificate();
+    const certificate = this.raw.clientCertificate();
+    return certificate && { ...certificate, der: adopt(certificate.der) };
   }
 
   get claims(): Claims | undefined {
@@ -143,7 +144,7 @@ export class Request extends Message<host.Request> {
 
   /** A value that any plugin stored earlier in this request. */
   state(key: string): Uint8Array | undefined {
-    return this.raw.state(key);
+    return adopt(this.raw.state(key));
   }
 
   /** Stores a value for all later hooks of this request. */

@@ -10,7 +10,7 @@ import * as hostMetrics from 'piko:plugin/metrics@0.2.0';
 import * as hostRouter from 'piko:plugin/router@0.2.0';
 import * as hostSecrets from 'piko:plugin/secrets@0.2.0';
 import { attempt } from './errors.ts';
-import { type Bytes, type HeadersInit, Response, bytes, decodeHeaders, encodeHeaders } from './values.ts';
+import { type Bytes, type HeadersInit, Response, adopt, bytes, decodeHeaders, encodeHeaders } from './values.ts';
 
 export interface FetchOptions {
   /** Defaults to GET. */
@@ -31,7 +31,7 @@ function encodeRequest(options: FetchOptions): hostFetch.FetchRequest {
 /** Sends a request to one of the plugin's `backends` and waits for the response. Throws `PikoError` without one. */
 export function fetch(backend: string, options: FetchOptions = {}): Response {
   const response = attempt(`fetch ${backend}`, () => hostFetch.send(backend, encodeRequest(options)));
-  return new Response(response.status, response.body, decodeHeaders(response.headers));
+  return new Response(response.status, adopt(response.body), decodeHeaders(response.headers));
 }
 
 /** Sends a request in the background and discards the response. */
@@ -40,7 +40,7 @@ export function fetchDetached(backend: string, options: FetchOptions = {}): void
 }
 
 /** One of the plugin's `secrets`. */
-export const secret = (name: string): Uint8Array | undefined => hostSecrets.get(name);
+export const secret = (name: string): Uint8Array | undefined => adopt(hostSecrets.get(name));
 
 /** The plugin's `files`. Both functions return undefined for an unknown name. */
 export const files = {
@@ -83,14 +83,14 @@ export const metrics = {
 
 /** A best-effort cache shared by the plugin's instances on one node. */
 export const cache = {
-  get: (key: string): Uint8Array | undefined => hostCache.get(key),
+  get: (key: string): Uint8Array | undefined => adopt(hostCache.get(key)),
   set: (key: string, value: Bytes, ttlMs: number): void => hostCache.set(key, bytes(value), unsigned(ttlMs)),
   delete: (key: string): void => hostCache.delete(key),
 };
 
 /** The plugin's key-value store. With `store.url`, all nodes share it. Without `ttlMs`, a value never expires. */
 export const kv = {
-  get: (key: string): Uint8Array | undefined => attempt('kv.get', () => hostKv.get(key)),
+  get: (key: string): Uint8Array | undefined => attempt('kv.get', () => adopt(hostKv.get(key))),
   set: (key: string, value: Bytes, ttlMs?: number): void =>
     attempt('kv.set', () => hostKv.set(key, bytes(value), expiry(ttlMs))),
   /** Atomically stores a value unless the key exists, and returns whether it did. */
