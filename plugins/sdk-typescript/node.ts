@@ -97,9 +97,12 @@ export const kv = {
   setIfAbsent: (key: string, value: Bytes, ttlMs?: number): boolean =>
     attempt('kv.setIfAbsent', () => hostKv.setIfAbsent(key, bytes(value), expiry(ttlMs))),
   delete: (key: string): void => attempt('kv.delete', () => hostKv.delete(key)),
-  /** Atomically adds `delta` and returns the new value. Only a new counter uses `ttlMs`. */
-  increment: (key: string, delta = 1, ttlMs?: number): number =>
-    Number(attempt('kv.increment', () => hostKv.increment(key, BigInt(delta), expiry(ttlMs)))),
+  /** Atomically adds `delta`, which must not be negative, and returns the new value. Only a new counter uses `ttlMs`. */
+  increment(key: string, delta = 1, ttlMs?: number): number {
+    // ComponentizeJS 0.23 traps on a negative s64 argument.
+    if (delta < 0) throw new RangeError('kv.increment: delta must not be negative in JavaScript');
+    return Number(attempt('kv.increment', () => hostKv.increment(key, BigInt(delta), expiry(ttlMs))));
+  },
 };
 
 /** Adds to a fixed-window counter. Returns the window's total and the time until the window ends. */

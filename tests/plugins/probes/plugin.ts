@@ -47,7 +47,8 @@ const probes: Record<string, (request: piko.Request) => unknown> = {
     cache.delete('a');
     kv.delete('a');
     const count = piko.count('c', 3, 60_000);
-    return [...values, isError, !cache.get('a') && !kv.get('a'), kv.increment('n', -2), count.value, count.resetMs <= 60_000];
+    // This SDK has no negative deltas.
+    return [...values, isError, !cache.get('a') && !kv.get('a'), -kv.increment('n', 2), count.value, count.resetMs <= 60_000];
   },
   '/fetch': () => {
     piko.fetchDetached('users', { path: '/detached' });
