@@ -120,14 +120,13 @@ impl Listeners<'_> {
         loop {
             let message = async {
                 self.changes.ready().await;
-                receiver.recv().await
+                // Boxed, like its handler, because both would otherwise inflate every idle tunnel.
+                receiver.recv().await.map(|message| message.map(Box::new))
             };
             let reply = tokio::select! {
                 message = message => match message {
-                    // Boxed because it is rare, and would otherwise inflate every idle tunnel.
-                    Ok(Some(message)) => match Box::pin(self.admit(&message)).await {
-                        Ok(None) => self.on(message),
-                        Ok(refusal) => refusal,
+                    Ok(Some(message)) => match Box::pin(self.handle(message)).await {
+                        Ok(reply) => reply,
                         Err(e) => return e,
                     },
                     Ok(None) => break,
@@ -178,6 +177,10 @@ impl Listeners<'_> {
         }
         let Agent { addr, id, version, .. } = self.agent;
         info!(agent.addr = %addr, agent.id = id, agent.version = version, endpoints, "agent connected");
+    }
+
+    async fn handle(&mut self, message: Box<Message>) -> Result<Option<Message>, SessionError> {
+        Ok(self.admit(&message).await?.or_else(|| self.on(*message)))
     }
 
     /// Asks the plugins about a new listener, and returns the refusal if there is one. If a plugin fails, the tunnel is
