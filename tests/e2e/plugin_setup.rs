@@ -36,7 +36,9 @@ fn every_shipped_plugin_is_listed_and_accepts_its_example() {
         let path = format!("builtin:{name}");
         let at = lines.iter().position(|line| *line == path).unwrap_or_else(|| panic!("no {path}: {list}"));
         let config = lines[at + 2].strip_prefix("  config: ").unwrap();
-        let (code, output) = cli(&["plugin", "run", &path, "--config", config, "--endpoint", "app"]);
+        let grants = ["--secret", "signing_key=secret", "--mock", "api={status: 404}"];
+        let run = ["plugin", "run", &path, "--config", config, "--endpoint", "app"];
+        let (code, output) = cli(&[&run[..], &grants].concat());
         assert!(code == Some(0) && output.contains("verdict: "), "{path}: {output}");
     }
 }
