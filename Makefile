@@ -52,9 +52,12 @@ test-docs:
 test-compat:
 	python3 tests/compat target/debug/piko
 
-# Builds and runs the Go, TypeScript, JavaScript, Python and C plugin templates. Needs Go, npm and PyPI.
+# Builds and runs the Go, TypeScript, JavaScript, Python and C plugin templates, and the Rust examples. Needs Go, npm,
+# PyPI and `rustup target add wasm32-wasip2`.
 test-templates: piko
 	tests/plugins/templates
+	PIKO=bin/piko tests/plugins/rust-libraries
+	PIKO=bin/piko tests/plugins/examples
 
 # Runs earlier releases, built from Git history, in one cluster with the current build. Takes minutes the first time.
 versions:
