@@ -302,7 +302,11 @@ async fn compiled_plugins_are_cached_and_corruption_is_detected() {
     let cache = dir.path().join("cache");
     let own = format!("--plugin-cache-dir={}", cache.display());
     let s = setup_with(json!([{ "name": "x", "path": component("chaos") }]), &[&own]).await;
-    let kept: Vec<_> = std::fs::read_dir(&cache).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let kept: Vec<_> = std::fs::read_dir(&cache)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.extension().is_some_and(|extension| extension == "cwasm"))
+        .collect();
     assert_eq!(kept.len(), 1, "{kept:?}");
     std::fs::write(&kept[0], b"damaged").unwrap();
     let config = format!("--config.path={}", s.dir.path().join("piko.yaml").display());

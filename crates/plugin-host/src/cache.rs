@@ -26,6 +26,14 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
+    /// Waits while another process compiles this component, so that nodes which start together compile it once. Locking
+    /// is best effort, and ends when the result is dropped.
+    pub(crate) fn lock(&self, digest: &str) -> Option<fs::File> {
+        // A fixed set of files, since a lock file cannot be removed safely.
+        let file = fs::File::create(self.dir.join(format!("{}.lock", digest.get(..2)?))).ok()?;
+        file.lock().ok().map(|()| file)
+    }
+
     /// The directory, which also holds downloaded components.
     pub(crate) fn dir(&self) -> Option<&Path> {
         Some(&self.dir)

@@ -140,6 +140,7 @@ pub(crate) fn load(
         return Err(LoadError::Digest { want: sha256.to_owned(), got: digest });
     }
     check_preamble(bytes)?;
+    let _compiling = cache.and_then(|cache| cache.lock(&digest));
     let component = match cache.and_then(|cache| cache.get(&runtime.engine, &digest)) {
         Some(component) => component,
         None => {

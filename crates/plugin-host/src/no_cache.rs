@@ -10,6 +10,10 @@ use wasmtime::component::Component;
 pub(crate) struct Cache;
 
 impl Cache {
+    pub(crate) fn lock(&self, _: &str) -> Option<()> {
+        None
+    }
+
     pub(crate) fn dir(&self) -> Option<&Path> {
         None
     }

@@ -38,8 +38,8 @@ use crate::route::registry::Registry;
 use crate::route::target::Targets;
 
 /// Maximum size in bytes of a tunnel's future, which stays allocated while the tunnel is idle. With tokio's overhead,
-/// the task just fits the allocator's 1,536-byte size class.
-const MAX_TUNNEL: usize = 1_424;
+/// the task fits the allocator's 1,792-byte size class.
+const MAX_TUNNEL: usize = 1_680;
 /// How long to wait for aborted tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Agents send their handshake immediately. Until it completes, a full port may evict the connection.
