@@ -136,7 +136,7 @@ fn base_config(args: &Args) -> anyhow::Result<Config> {
         Some(format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()).into());
     config.proxy.access_log.fields = output::ACCESS_FIELDS.map(str::to_owned).into();
     if args.endpoints.is_empty() {
-        let routes = serde_yaml::from_str(&format!("default: {DEFAULT_ENDPOINT}"))?;
+        let routes = serde_yaml::from_str(&format!("routes: []\ndefault: {DEFAULT_ENDPOINT}"))?;
         config.plugins.push(builtin("default-endpoint", "path-router", routes));
     }
     Ok(config)
