@@ -1,6 +1,7 @@
 // The contract's exports, which build.mjs binds to the plugin.
 
 import type * as host from 'piko:plugin/http@0.2.0';
+import './crypto.ts';
 import { describe } from './errors.ts';
 import { Request, ResponseHead, parseClaims } from './http.ts';
 import type { Admission, Listener, Plugin, ResponseVerdict, Verdict } from './plugin.ts';

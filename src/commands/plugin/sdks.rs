@@ -20,7 +20,8 @@ pub(super) const GO: Files = sdk! { "sdk-go":
 };
 
 pub(super) const TYPESCRIPT: Files = sdk! { "sdk-typescript":
-    "build.mjs", "component.ts", "errors.ts", "host.d.ts", "http.ts", "index.ts", "node.ts", "plugin.ts",
+    "build.mjs", "component.ts", "crypto.ts",
+    "errors.ts", "host.d.ts", "http.ts", "index.ts", "node.ts", "plugin.ts",
     "values.ts"
 };
 
