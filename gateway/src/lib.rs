@@ -19,6 +19,7 @@ pub mod node;
 mod peer;
 mod phase;
 mod plugins;
+mod policy;
 mod ports;
 mod proxy;
 mod reload;
@@ -37,6 +38,8 @@ pub mod workers;
 pub use admin::{Order, ReloadReport, ReloadResult};
 pub use compat::{auth, plugin_host};
 pub use node::{LocalAddrs, Node, StartError};
+pub use policy::passage::Step;
+pub use policy::simulate::{SimulatedRequest, Simulator, Verdict, check_policy_files};
 #[cfg(fuzzing)]
 pub use proxy::fuzz;
 pub use reload::is_taken;

@@ -10,12 +10,13 @@ use piko_config::{self as config, CheckResult, Flags};
 use piko_gateway::config::Config;
 use piko_units::ConfigSpec;
 
+use crate::commands::policy_cases;
 use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BAD_CONFIG;
 use crate::commands::support::preflight::Preflight;
 use crate::commands::support::process;
 
-/// Check and print configuration.
+/// Check, test and print configuration.
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Validate a configuration file and report every error with its location.
@@ -34,6 +35,7 @@ pub(crate) enum Command {
         #[arg(long)]
         live: bool,
     },
+    Test(policy_cases::Args),
     /// Print every key with its default and description, or the effective configuration.
     #[command(
         after_help = "Example: piko config print --effective server -- --config.path server.yaml --log.level debug"
@@ -62,6 +64,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Check { file, kind, expand_env, live } => {
             return check(Path::new(&file), kind, expand_env, live);
         }
+        Command::Test(args) => return policy_cases::run(&args),
         Command::Print { kind, effective: true, flags } => match kind {
             Kind::Server => effective::<Config>(&flags)?,
             Kind::Agent => effective::<AgentConfig>(&flags)?,

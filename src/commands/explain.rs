@@ -8,6 +8,7 @@ use http::Method;
 use serde_json::Value;
 use url::Url;
 
+use super::support::raw_path::raw_path;
 use super::support::table::{Look, table};
 use crate::commands::client::admin::{Admin, AdminArgs};
 use crate::commands::support::process;
@@ -28,6 +29,28 @@ pub(crate) struct Args {
     /// Explain a TCP connection, as made by `piko forward`. Implied by a tcp:// URL.
     #[arg(long)]
     tcp: bool,
+    /// Request method.
+    #[arg(long, short = 'X', value_name = "METHOD")]
+    method: Option<String>,
+    /// Path and query. Default: that of the URL, or /.
+    #[arg(long, value_name = "PATH")]
+    path: Option<String>,
+    /// Request header, as in curl; may be repeated.
+    #[arg(long, short = 'H', value_name = "NAME: VALUE")]
+    header: Vec<String>,
+    /// The client's address. Without it, IP lists are skipped.
+    #[arg(long, value_name = "IP")]
+    client_ip: Option<String>,
+    /// Assume that the client passes this method: login, token, basic_auth, client_cert or forward_auth. Default: login
+    /// with --user or --claims, otherwise none.
+    #[arg(long, value_name = "METHOD")]
+    via: Option<String>,
+    /// The client's user name.
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// The client's claims, such as '{"groups": ["sales"]}'.
+    #[arg(long, value_name = "JSON")]
+    claims: Option<String>,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -38,7 +61,18 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let target = Target::parse(text)?;
     let admin = Admin::new(args.admin)?;
     let tcp = args.tcp || target.tcp;
-    let query = [target.query(), ("protocol", if tcp { "tcp" } else { "http" })];
+    let mut query = vec![target.query(), ("protocol", if tcp { "tcp" } else { "http" })];
+    let path = args.path.or_else(|| raw_path(text));
+    let optional = [
+        ("method", &args.method),
+        ("path", &path),
+        ("client_ip", &args.client_ip),
+        ("via", &args.via),
+        ("user", &args.user),
+        ("claims", &args.claims),
+    ];
+    query.extend(optional.into_iter().filter_map(|(key, value)| Some((key, value.as_deref()?))));
+    query.extend(args.header.iter().map(|header| ("header", header.as_str())));
     let result = process::block_on(admin.send(Method::GET, "/status/explain", &query))?;
     let explained = result.with_context(|| format!("failed to explain {text}"))?;
     let shown = match args.json {
@@ -95,6 +129,29 @@ fn render(request: &str, explained: &Value) -> String {
         let wildcard = explained["listener"].as_str().map(|listener| format!(", served by {listener}"));
         line("endpoint", format!("{endpoint}{}", wildcard.unwrap_or_default()));
     }
+    let policy = &explained["policy"];
+    for step in policy["steps"].as_array().into_iter().flatten() {
+        line(
+            "policy",
+            format!(
+                "{}: {} ({})",
+                as_text(&step["rule"]),
+                as_text(&step["result"]),
+                as_text(&step["detail"])
+            ),
+        );
+    }
+    if let Some(allowed) = policy["allowed"].as_bool() {
+        let by = policy["rule"].as_str().map(|rule| format!(" by {rule}")).unwrap_or_default();
+        let verdict = if allowed {
+            "allowed"
+        } else if policy["code"].is_string() {
+            "denied"
+        } else {
+            "handled"
+        };
+        line("decision", format!("{verdict}{by}"));
+    }
     let plugins: Vec<_> = list("plugins").iter().map(as_text).collect();
     if !plugins.is_empty() {
         line("plugins", format!("{}: run first, and may respond or reroute the request", plugins.join(", ")));
@@ -119,6 +176,9 @@ fn render(request: &str, explained: &Value) -> String {
                     as_text(&error["words"])
                 ),
             );
+        }
+        None if policy["allowed"] == false => {
+            line("served by", format!("the node, with status {}", policy["status"]))
         }
         None => line("served by", "one of the following, weighted by share".to_owned()),
     }

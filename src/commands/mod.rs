@@ -15,6 +15,7 @@ mod explain;
 mod forward;
 mod migrate;
 mod plugin;
+mod policy_cases;
 mod reload;
 mod requests;
 mod server;

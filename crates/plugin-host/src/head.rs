@@ -35,6 +35,8 @@ pub struct RequestHead {
     pub tenant: Option<SmolStr>,
     /// The target endpoint after earlier plugins. `None` if none was named.
     pub endpoint: Option<SmolStr>,
+    /// Endpoints whose routes forwarded the request. Their plugins also see it, so that a route cannot bypass one.
+    pub via: Vec<SmolStr>,
     /// The request headers, including edits by earlier plugins.
     pub headers: Arc<HeaderMap>,
     /// Values that hooks have stored. `None` until the first.

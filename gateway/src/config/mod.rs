@@ -1,9 +1,11 @@
 //! Node configuration. The doc comments of fields are user documentation, shown by `piko config print`.
 
+mod access;
 mod advertise;
 mod affinity;
 mod cluster;
 mod connections;
+mod endpoints;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
@@ -12,6 +14,7 @@ mod metrics;
 mod ports;
 mod proxy;
 mod public_url;
+mod routes;
 mod values;
 
 use std::path::PathBuf;
@@ -25,6 +28,7 @@ use piko_units::{ConfigSpec, HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use access::{AccessConfig, AuthMethodConfig, ClaimValue, ClaimsConfig, LoginRuleConfig, TokenRuleConfig};
 pub use advertise::advertised;
 pub use affinity::{Affinity, AffinityConfig};
 pub use cluster::{ClusterConfig, GossipConfig};
@@ -33,7 +37,10 @@ pub use health::HealthConfig;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;
 pub use ports::{AdminConfig, NodeTlsConfig, PeerConfig, RebalanceConfig, TenantConfig, UpstreamConfig};
-pub use proxy::{EndpointConfig, HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, UnderscoreHeaders};
+pub use endpoints::EndpointConfig;
+pub use piko_login::LoginConfig;
+pub use routes::{RespondConfig, RouteConfig};
+pub use proxy::{HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, UnderscoreHeaders};
 pub use public_url::{Public, PublicUrl};
 pub use values::{TrustedProxies, normal_domain};
 
@@ -163,7 +170,8 @@ impl ConfigSpec for Config {
     }
 
     fn warnings(&self) -> Vec<String> {
-        self.proxy.http.warning().into_iter().chain(self.cluster.warning()).collect()
+        let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning());
+        warnings.chain(endpoints::warnings(&self.proxy.endpoints)).collect()
     }
 }
 

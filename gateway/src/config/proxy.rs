@@ -4,16 +4,19 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use piko_auth::AuthConfig;
+use piko_login::LoginConfig;
 use piko_net::tls::ServerTlsConfig;
 use piko_telemetry::access_log::{AccessLogConfig, Side};
 use piko_tunnel::limits;
 use piko_units::{BindAddr, ByteSize, HumanDuration, Invalid};
-use piko_wire::{EndpointKey, TenantId};
+use piko_wire::TenantId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::access::AuthProviders;
+use super::endpoints::{self, EndpointConfig};
 use super::values::{TrustedProxies, bind, check_domain, normal_domain};
-use super::{AffinityConfig, ConnectionsConfig, LimitsConfig, PublicUrl};
+use super::{ConnectionsConfig, LimitsConfig, PublicUrl};
 
 /// Loopback, private, link-local, carrier-grade NAT and unique local networks (RFC 1918, 3927, 6598, 4193, 4291).
 const TRUSTED: [&str; 9] = [
@@ -40,9 +43,12 @@ pub struct ProxyConfig {
     /// Timeout for response headers, measured from the last request byte transferred. It does not apply to requests
     /// that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. 0: no limit.
     pub timeout: HumanDuration,
-    /// Per-endpoint overrides, such as `my-endpoint: {timeout: 10m}`. Name a tenant's endpoint `acme/my-endpoint`.
-    /// Configuration file only.
+    /// Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 10m}` or `"acme/*": {…}`.
+    /// Configuration file only. See docs/reference/policies/README.md.
     pub endpoints: BTreeMap<String, EndpointConfig>,
+    /// OpenID Connect providers by name, for `access.any_of` and agents' listeners. Configuration file only. See
+    /// docs/guides/login.md.
+    pub logins: BTreeMap<String, LoginConfig>,
     /// Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are
     /// trusted. For all other clients, the node overwrites these headers. `[]`: trust none. Default: loopback and
     /// private networks.
@@ -96,19 +102,6 @@ pub struct ErrorPagesConfig {
     /// (`no_upstream.html`), `STATUS.html` (`502.html`), then `error.html`. Variables: `{{status}}`, `{{code}}`,
     /// `{{words}}` (the message) and `{{request_id}}`. Default: a built-in page.
     pub dir: Option<PathBuf>,
-}
-
-/// Overrides for one endpoint. Omitted keys use the global setting.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct EndpointConfig {
-    /// Overrides `proxy.timeout`. 0: no limit.
-    pub timeout: Option<HumanDuration>,
-    /// Overrides `proxy.limits.per_endpoint`. Endpoints served by a wildcard listener use the wildcard's limit. 0: no
-    /// limit.
-    pub in_flight: Option<u32>,
-    /// Route all requests of a client to the same agent: `{cookie: NAME}`, `{header: NAME}` or `{client_ip: true}`.
-    pub affinity: Option<AffinityConfig>,
 }
 
 /// Client settings of one tenant.
@@ -180,6 +173,7 @@ impl Default for ProxyConfig {
             // Matches NGINX, and is about as long as most clients wait for a response.
             timeout: HumanDuration::secs(60),
             endpoints: BTreeMap::new(),
+            logins: BTreeMap::new(),
             trusted_proxies: TRUSTED.map(str::to_owned).into(),
             proxy_protocol: false,
             domains: Vec::new(),
@@ -238,15 +232,10 @@ impl ProxyConfig {
         self.tls.validate("proxy.tls")?;
         self.access_log.validate("proxy.access_log", Side::Node)?;
         self.validate_tenants()?;
-        for (name, own) in &self.endpoints {
-            let key = format!("proxy.endpoints.{name}");
-            if let Err(e) = name.parse::<EndpointKey>() {
-                return Err(Invalid::new(key, e.to_string()));
-            }
-            if let Some(affinity) = &own.affinity {
-                affinity.checked(&format!("{key}.affinity"), self.http.passes_underscores())?;
-            }
-        }
+        self.logins.iter().try_for_each(|(name, login)| login.validate(&format!("proxy.logins.{name}")))?;
+        let logins: Vec<_> = self.logins.keys().map(String::as_str).collect();
+        let providers = AuthProviders { logins: &logins, has_token_keys: self.requires_tokens(), has_tls: self.tls.cert.is_some() };
+        endpoints::validate(&self.endpoints, &providers, self.http.passes_underscores())?;
         TrustedProxies::parse(&self.trusted_proxies)?;
         if self.proxy_protocol && self.trusted_proxies.is_empty() {
             let message = "applies only to proxy.trusted_proxies, which is empty";

@@ -18,6 +18,22 @@ pub(crate) enum Failure {
     Denied(Denied),
     /// The token does not permit this endpoint.
     NotPermitted,
+    /// No method of the endpoint's `any_of` found a valid credential.
+    Unauthenticated,
+    /// A policy does not allow this client.
+    AccessDenied,
+    /// A step of a login is invalid or has expired.
+    LoginFailed,
+    /// The OpenID Connect provider is down.
+    IdentityProviderUnavailable,
+    /// The `forward_auth` service is down.
+    AuthServiceUnavailable,
+    /// The store of a rate limit is down.
+    StoreUnavailable,
+    /// A rate limit is exceeded.
+    RateLimited,
+    /// The endpoint has routes, and servers could read the path in different ways.
+    AmbiguousPath,
     /// Neither `x-piko-endpoint` nor `Host` names an endpoint.
     MissingEndpoint,
     /// The endpoint name is invalid.
@@ -115,6 +131,14 @@ impl Failure {
         Failure::Denied(Denied::UnknownTenant),
         Failure::Denied(Denied::KeysUnavailable),
         Failure::NotPermitted,
+        Failure::Unauthenticated,
+        Failure::AccessDenied,
+        Failure::LoginFailed,
+        Failure::IdentityProviderUnavailable,
+        Failure::AuthServiceUnavailable,
+        Failure::StoreUnavailable,
+        Failure::RateLimited,
+        Failure::AmbiguousPath,
         Failure::MissingEndpoint,
         Failure::InvalidEndpoint,
         Failure::InvalidHost,
@@ -158,6 +182,14 @@ impl Failure {
             Failure::NotPermitted => {
                 (StatusCode::FORBIDDEN, "endpoint_not_permitted", "endpoint not permitted")
             }
+            Failure::Unauthenticated => (StatusCode::UNAUTHORIZED, "unauthenticated", "authentication required"),
+            Failure::AccessDenied => (StatusCode::FORBIDDEN, "access_denied", "access denied"),
+            Failure::LoginFailed => (StatusCode::BAD_REQUEST, "login_failed", "login failed; please start again"),
+            Failure::IdentityProviderUnavailable => (StatusCode::SERVICE_UNAVAILABLE, "identity_provider_unavailable", "the identity provider is unavailable"),
+            Failure::AuthServiceUnavailable => (StatusCode::SERVICE_UNAVAILABLE, "auth_service_unavailable", "the auth service is unavailable"),
+            Failure::StoreUnavailable => (StatusCode::SERVICE_UNAVAILABLE, "store_unavailable", "the shared store is unavailable"),
+            Failure::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "rate_limited", "too many requests"),
+            Failure::AmbiguousPath => (StatusCode::BAD_REQUEST, "ambiguous_path", "the path is ambiguous"),
             // The same message as in Piko in Go; clients may match on it.
             Failure::MissingEndpoint => (StatusCode::BAD_REQUEST, "missing_endpoint", "missing endpoint id"),
             Failure::InvalidEndpoint => (StatusCode::BAD_REQUEST, "invalid_endpoint", "invalid endpoint id"),

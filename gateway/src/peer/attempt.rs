@@ -48,6 +48,8 @@ pub(super) struct RelayAttempt<'a> {
     pub(super) router: &'a Router,
     pub(super) route: &'a RouteKey,
     pub(super) attempts: &'a Attempts,
+    /// Renewed login cookies.
+    pub(super) response_headers: Vec<(http::HeaderName, http::HeaderValue)>,
     pub(super) upstream: InFlight,
     pub(super) transport: Transport,
     /// The request has no body, so this node can replay it.

@@ -8,6 +8,7 @@ mod attempt;
 mod connect;
 mod dial;
 mod lanes;
+mod last_hop;
 mod pump;
 pub(crate) mod query;
 mod relay;

@@ -126,6 +126,11 @@ async fn send_down(
     drop(pending);
     let (mut parts, body) = response.into_parts();
     attempt.name_agent(&mut parts.headers);
+    for (name, value) in &attempt.response_headers {
+        parts.headers.append(name, value.clone());
+        // A shared cache must not hand one user's session to another.
+        parts.headers.insert(http::header::CACHE_CONTROL, http::HeaderValue::from_static("no-store"));
+    }
     let end = body.is_end_stream();
     let byte_stream = match connect {
         true => parts.status.is_success(),

@@ -21,8 +21,10 @@ use smol_str::ToSmolStr as _;
 use tracing::debug;
 
 use super::attempt::{MAX_ATTEMPTS, RelayAttempt, Stop};
+use super::last_hop;
 use super::pump::{pump, wants_byte_stream};
 use crate::error::Failure;
+use crate::policy::set::PolicySet;
 use crate::route::affinity::Key;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use crate::route::retry::{FailurePoint, RetryFacts};
@@ -32,6 +34,7 @@ use crate::transport::{RequestSender, StreamError, Transport};
 /// A relayed stream in the retry loop.
 struct Relay<'a> {
     router: &'a Router,
+    policies: &'a PolicySet,
     route: &'a RouteKey,
     respond: &'a mut SendResponse<Bytes>,
     frame_size: &'a FrameSize,
@@ -44,7 +47,7 @@ struct Relay<'a> {
     attempts: Attempts,
 }
 
-pub(super) async fn relay(incoming: Incoming, router: &Router) {
+pub(super) async fn relay(incoming: Incoming, router: &Router, policies: &PolicySet) {
     let Incoming { request, mut respond } = incoming;
     let protocol = if request.method() == Method::CONNECT { Protocol::Tcp } else { Protocol::Http };
     let (mut head, body) = request.into_parts();
@@ -66,6 +69,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router) {
     let bodiless = body.is_end_stream() || wants_byte_stream(&head);
     let mut relay = Relay {
         router,
+        policies,
         route,
         respond: &mut respond,
         frame_size,
@@ -116,7 +120,7 @@ impl Dispatch for Relay<'_> {
         transport: Transport,
         sender: Result<RequestSender, StreamError>,
     ) -> Result<(), Failed<Option<Reason>>> {
-        let Some((sender, head)) = sender.ok().and_then(|sender| Some((sender, self.head.take()?))) else {
+        let Some((sender, mut head)) = sender.ok().and_then(|sender| Some((sender, self.head.take()?))) else {
             return Err(Failed { point: FailurePoint::NothingSent, error: Some(self.refusal()) });
         };
         let Relay { router, route, repeatable, .. } = *self;
@@ -130,9 +134,18 @@ impl Dispatch for Relay<'_> {
             bodiless,
             repeatable,
             probe_timeout: None,
+            response_headers: Vec::new(),
         };
         attempt.probe_timeout = attempt.upstream.probe().filter(|_| repeatable && attempt.has_alternative());
         let copy = attempt.can_retry_locally().then(|| head.clone());
+        if let Some(guard) = attempt.upstream.policy() {
+            let admit = last_hop::admit(guard, self.policies, (&mut head, route.protocol), self.respond);
+            let Some(response_headers) = Box::pin(admit).await else { return Ok(()) };
+            attempt.response_headers = response_headers;
+        }
+        if self.policies.logins.is_some() {
+            piko_login::strip_cookies(&mut head.headers);
+        }
         let Err(stop) = pump((head, self.body.take()), self.respond, self.frame_size, sender, &attempt).await
         else {
             return Ok(());
@@ -201,6 +214,7 @@ async fn detour(
         bodiless: false,
         repeatable: false,
         probe_timeout: None,
+        response_headers: Vec::new(),
     };
     match pump(request, respond, frame_size, sender, &attempt).await {
         Ok(()) | Err(Stop::Truncated) => Ok(()),

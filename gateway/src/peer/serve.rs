@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use piko_net::limiter::ConnState;
 use piko_net::socket::limit_unsent;
 use piko_net::tls::first_byte;
@@ -23,6 +24,7 @@ use super::query;
 use super::query::QueryHandler;
 use super::relay::{relay, start_span};
 use super::worker_balance::WorkerBalancer;
+use crate::proxy::Rules;
 use crate::route::Router;
 use crate::trust::LinkAuth;
 use crate::workers::Workers;
@@ -46,6 +48,7 @@ pub(crate) struct PeerPort {
 #[derive(Clone)]
 struct Shared {
     router: Arc<Router>,
+    rules: Arc<ArcSwap<Rules>>,
     traces: Traces,
     query_handler: QueryHandler,
     /// Limits concurrent queries to [`MAX_QUERIES`].
@@ -60,6 +63,7 @@ struct Shared {
 /// The dependencies of the peer port.
 pub(crate) struct PeerParts {
     pub(crate) router: Arc<Router>,
+    pub(crate) rules: Arc<ArcSwap<Rules>>,
     pub(crate) traces: Traces,
     /// Handles queries about this node.
     pub(crate) query_handler: QueryHandler,
@@ -75,7 +79,7 @@ impl PeerPort {
         parts: PeerParts,
         workers: Arc<Workers>,
     ) -> std::io::Result<PeerPort> {
-        let PeerParts { router, traces, query_handler, link_auth, settings } = parts;
+        let PeerParts { router, rules, traces, query_handler, link_auth, settings } = parts;
         let peer = PeerPort {
             port,
             leaving: CancellationToken::new(),
@@ -84,6 +88,7 @@ impl PeerPort {
         };
         let shared = Shared {
             router,
+            rules,
             traces,
             query_handler,
             query_permits: Arc::new(Semaphore::new(MAX_QUERIES)),
@@ -174,10 +179,11 @@ async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
             }
             Some(Ok(mut incoming)) => {
                 let (router, abort) = (shared.router.clone(), shared.abort.clone());
+                let policies = shared.rules.load().policy_set().clone();
                 let span = start_span(&mut incoming.request, &shared.traces);
                 shared.tasks.spawn(boxed(|| async move {
                     tokio::select! {
-                        () = relay(incoming, &router) => {}
+                        () = relay(incoming, &router, &policies) => {}
                         () = abort.cancelled() => {}
                     }
                     drop(span);

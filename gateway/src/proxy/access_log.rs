@@ -11,6 +11,7 @@ use pingora_proxy::Session;
 
 use super::context::RequestContext;
 use super::head::forwarded;
+use crate::policy::rule::Decision;
 use crate::route::Kind;
 
 /// Logs one request. `status` is 0 if no response was sent; a client disconnect is then logged as 499, as in NGINX.
@@ -27,7 +28,9 @@ pub(crate) fn log(
     let gone = ctx.failure.filter(|failure| status == 0 && failure.is_client_error());
     let status = gone.map_or(status, |failure| failure.reply().status.as_u16());
     let request_id = request.headers.get(headers::REQUEST_ID);
-    if !log.wants(status, failure.is_some(), request_id.map(|id| id.as_bytes())) {
+    // A request that `enforce: false` let through is logged like the failure that it would have been.
+    let is_dry_run = ctx.passage.as_ref().is_some_and(|passage| matches!(passage.rule, Some((_, Decision::NotEnforced))));
+    if !log.wants(status, failure.is_some() || is_dry_run, request_id.map(|id| id.as_bytes())) {
         return;
     }
     let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
@@ -47,6 +50,10 @@ pub(crate) fn log(
         log.show(Field::Agent, || ctx.remote_agent.as_ref().and_then(|id| id.to_str().ok())).flatten();
     let plugin = log.show(Field::Plugin, || ctx.plugin.as_deref()).flatten();
     let plugin_fields = log.show(Field::PluginFields, || plugin_fields(ctx)).flatten();
+    let decision = ctx.passage.as_ref().and_then(|passage| passage.rule.as_ref());
+    let rule = log.show(Field::Rule, || decision.map(|(rule, _)| rule.as_str())).flatten();
+    let enforced = rule.and(is_dry_run.then_some(false));
+    let user = log.show(Field::User, || ctx.passage.as_ref()?.user()).flatten();
     let client = log.show(Field::Client, || ctx.client_info.client()).flatten();
     let error = log.show(Field::Error, || failure).flatten();
     let gone_s = log.show(Field::GoneS, || ctx.gone.map(|gone| gone.as_secs())).flatten();
@@ -64,7 +71,7 @@ pub(crate) fn log(
     let response_headers = response.and_then(|head| log.config.response_headers.show(&head.headers));
     access_line!(
         log.config.level.as_str(), target: "piko::access", method, host, path, status,
-        endpoint = endpoint.map(tracing::field::display), upstream, agent, plugin, plugin_fields, client, request_id, trace_id, error, gone_s,
+        endpoint = endpoint.map(tracing::field::display), upstream, agent, plugin, plugin_fields, rule, enforced, user, client, request_id, trace_id, error, gone_s,
         tries, bytes_in, bytes_out, duration_ms, queue_ms, first_byte_ms, scheme, protocol, user_agent, request_headers,
         response_headers, "request"
     );

@@ -1,6 +1,7 @@
 //! Admission steps that apply to every request: head validation, authentication, endpoint resolution and authorization.
 
 use http::{HeaderName, Version, header};
+use piko_auth::AdmittedRequest;
 use piko_wire::{RouteKey, headers};
 use pingora_error::Result;
 use pingora_http::RequestHeader;
@@ -13,6 +14,7 @@ use crate::config::UnderscoreHeaders;
 use crate::downstream::client::Client;
 use crate::downstream::session::HeadFailure;
 use crate::error::Failure;
+use crate::policy::auth::request::is_identity_header;
 use crate::route::Destination;
 
 /// Most headers in one request. Each costs about 300 bytes of memory but as little as one byte of HPACK, so thousands per
@@ -59,7 +61,7 @@ pub(super) fn parse_head(
     session: &mut Session,
     ctx: &mut RequestContext,
 ) -> Result<(), Failure> {
-    filter_underscores(session.req_header_mut(), gateway.underscore_headers)?;
+    remove_spoofed(session.req_header_mut(), gateway.underscore_headers)?;
     let bodiless =
         session.req_header().version == Version::HTTP_2 && session.downstream_session.is_body_empty();
     let head = session.req_header();
@@ -71,17 +73,18 @@ pub(super) fn parse_head(
     Ok(())
 }
 
-/// CGI, WSGI and PHP map `X_Tenant` and `X-Tenant` to one name, so a client could spoof a header that a plugin or this
-/// node sets.
-fn filter_underscores(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result<(), Failure> {
-    let underscored = |name: &&HeaderName| name.as_str().contains('_');
-    if policy == UnderscoreHeaders::Pass || !head.headers.keys().any(|name| underscored(&name)) {
+/// Removes identity headers, and applies the policy for underscores. CGI, WSGI and PHP map `X_Tenant` and `X-Tenant` to
+/// one name, so a client could otherwise spoof a header that a plugin or this node sets.
+fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result<(), Failure> {
+    let underscored = |name: &HeaderName| policy != UnderscoreHeaders::Pass && name.as_str().contains('_');
+    let spoofed = |name: &&HeaderName| underscored(name) || is_identity_header(name);
+    if !head.headers.keys().any(|name| spoofed(&name)) {
         return Ok(());
     }
-    if policy == UnderscoreHeaders::Reject {
+    if policy == UnderscoreHeaders::Reject && head.headers.keys().any(underscored) {
         return Err(Failure::UnderscoreHeader);
     }
-    let names: Vec<HeaderName> = head.headers.keys().filter(underscored).cloned().collect();
+    let names: Vec<HeaderName> = head.headers.keys().filter(spoofed).cloned().collect();
     for name in names {
         head.remove_header(&name);
     }
@@ -96,7 +99,15 @@ pub(super) async fn authenticate(
 ) -> Result<(), Failure> {
     let head = session.req_header_mut();
     let tenant = ctx.head.host().and_then(|host| gateway.domains.tenant(host));
-    let identity = gateway.auth.admit(&head.headers, tenant).await.map_err(Failure::Denied)?;
+    let identity = match gateway.auth.admit(&head.headers, tenant).await {
+        Ok(identity) => identity,
+        Err(denied) if gateway.policy_set.is_empty() => return Err(Failure::Denied(denied)),
+        // The endpoint's policy decides whether it needs a token.
+        Err(denied) => {
+            ctx.token_error = Some(denied);
+            AdmittedRequest { tenant: tenant.cloned(), claims: None, consumed_header: None }
+        }
+    };
     if let Some(name) = &identity.consumed_header {
         head.remove_header(name);
     }
@@ -124,17 +135,23 @@ pub(super) fn resolve_endpoint(
 }
 
 /// Checks the token against the final destination, which fixes the route and the policy.
-pub(super) fn authorize(gateway: &Gateway, ctx: &mut RequestContext) -> Result<(), Failure> {
+pub(super) fn authorize(gateway: &Gateway, session: &Session, ctx: &mut RequestContext) -> Result<(), Failure> {
     let identity = ctx.identity.take().ok_or(Failure::Internal)?;
     let destination = ctx.destination.take().ok_or(Failure::MissingEndpoint)?;
-    let is_permitted =
-        |destination: &Destination| destination.all_permitted(|endpoint| identity.permits(endpoint));
-    let fallbacks_permitted =
-        ctx.fallbacks.as_ref().is_none_or(|all| all.destinations.iter().all(is_permitted));
-    if !is_permitted(&destination) || !fallbacks_permitted {
+    let is_permitted = match &ctx.passage {
+        // The policy filter has checked the token wherever it applies, and has dropped fallbacks that are not permitted.
+        Some(passage) => passage.is_permitted && passage.covers(&destination.endpoint, session.req_header()),
+        None => {
+            let permits = |destination: &Destination| destination.all_permitted(|endpoint| identity.permits(endpoint));
+            let mut fallbacks = ctx.fallbacks.iter().flat_map(|fallbacks| &fallbacks.destinations);
+            ctx.token_error.is_none() && permits(&destination) && fallbacks.all(permits)
+        }
+    };
+    if !is_permitted {
         return Err(Failure::NotPermitted);
     }
     ctx.policy = gateway.policies.id(&destination.endpoint);
+    ctx.timeout = gateway.policies.timeout(&destination.endpoint);
     ctx.route = Some(RouteKey { endpoint: destination.listener(), protocol: ctx.head.protocol() });
     ctx.endpoint = Some(destination.endpoint);
     Ok(())

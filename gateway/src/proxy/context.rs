@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Extensions, HeaderValue};
-use piko_auth::AdmittedRequest;
+use piko_auth::{AdmittedRequest, Denied};
 use piko_plugin_host::Exchange;
 use piko_telemetry::traces::Recording;
 use piko_wire::{EndpointKey, RouteKey};
@@ -20,6 +20,8 @@ use super::head::parse::{self, ParsedHead};
 use super::limiter::Permit;
 use crate::error::Failure;
 use crate::metrics::{EndpointRequest, GaugeGuard};
+use crate::policy::limit::bandwidth::Throttle;
+use crate::policy::passage::Passage;
 use crate::route::affinity::Key;
 use crate::route::dispatch::Attempts;
 use crate::route::{Destination, InFlight};
@@ -63,6 +65,10 @@ pub(crate) struct RequestContext {
 
     /// The verified token. Present only during `request_filter`.
     pub(super) identity: Option<AdmittedRequest>,
+    /// Why the token was not accepted, if a policy may still admit the request. `identity` is then anonymous.
+    pub(super) token_error: Option<Denied>,
+    /// Set if any policy is configured.
+    pub(super) passage: Option<Box<Passage>>,
     /// The destination so far, which a filter may replace. Present only during `request_filter`.
     pub(super) destination: Option<Destination>,
     pub(super) policy: PolicyId,
@@ -76,6 +82,8 @@ pub(crate) struct RequestContext {
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
     pub(super) endpoint: Option<EndpointKey>,
+    /// Time to the response head. `None` is unlimited.
+    pub(super) timeout: Option<Duration>,
     /// The listener that serves the endpoint, which may be a wildcard.
     pub(super) route: Option<RouteKey>,
 
@@ -118,6 +126,9 @@ impl RequestContext {
             request_size: 0,
             trace: None,
             identity: None,
+            token_error: None,
+            passage: None,
+            timeout: None,
             destination: None,
             policy: PolicyId::default(),
             extensions: Extensions::new(),
@@ -143,6 +154,11 @@ impl RequestContext {
             failure: None,
             gone: None,
         }
+    }
+
+    /// The bandwidth limits of the request.
+    pub(super) fn throttles(&self) -> &[Throttle] {
+        self.passage.as_ref().map_or(&[], |passage| &passage.throttles)
     }
 
     /// The ID of the client's connection, once it has started NTLM or Negotiate authentication.

@@ -1,34 +1,28 @@
-//! Lookup of per-endpoint settings by name or wildcard.
-
-use std::collections::HashMap;
+//! Lookup of a single-valued setting, for which the most specific entry wins.
 
 use piko_wire::EndpointKey;
+use smol_str::ToSmolStr as _;
 
 use crate::config::{EndpointConfig, ProxyConfig};
+use crate::policy::pattern::PatternMap;
 
-/// One value for each entry of `proxy.endpoints`.
-pub(super) struct EndpointMap<T>(HashMap<EndpointKey, T>);
+/// The values of the entries in `proxy.endpoints` that have the setting, and whether each also applies to tenants.
+pub(super) struct EndpointMap<T>(PatternMap<(T, bool)>);
 
 impl<T> EndpointMap<T> {
-    /// `config` has been validated, so every name parses.
-    pub(super) fn new(config: &ProxyConfig, mut value: impl FnMut(&EndpointConfig) -> T) -> EndpointMap<T> {
-        let entries = config
-            .endpoints
-            .iter()
-            .filter_map(|(name, endpoint)| Some((name.parse().ok()?, value(endpoint))));
-        EndpointMap(entries.collect())
+    pub(super) fn new(config: &ProxyConfig, mut value: impl FnMut(&EndpointConfig) -> Option<T>) -> EndpointMap<T> {
+        EndpointMap(PatternMap::new(config.endpoints.iter().filter_map(|(pattern, endpoint)| {
+            // As released, the settings of a wildcard like `*.s3` stay in the default tenant.
+            let covers_tenants = !pattern.parse().is_ok_and(|key: EndpointKey| key.tenant.is_none());
+            Some((pattern.as_str(), (value(endpoint)?, covers_tenants)))
+        })))
     }
 
-    /// The endpoint's own entry, or else that of the longest wildcard that matches it.
     pub(super) fn get(&self, endpoint: &EndpointKey) -> Option<&T> {
         if self.0.is_empty() {
             return None;
         }
-        self.0.get(endpoint).or_else(|| {
-            endpoint.endpoint.wildcards().find_map(|wildcard| {
-                let tenant = endpoint.tenant.clone();
-                self.0.get(&EndpointKey { tenant, endpoint: wildcard.parse().ok()? })
-            })
-        })
+        let mut matching = self.0.matching(&endpoint.to_smolstr()).into_iter();
+        matching.rfind(|(_, covers_tenants)| *covers_tenants || endpoint.tenant.is_none()).map(|(value, _)| value)
     }
 }

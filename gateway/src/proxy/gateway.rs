@@ -21,6 +21,7 @@ use crate::config::{TrustedProxies, UnderscoreHeaders};
 use crate::downstream::client::Client;
 use crate::metrics::Metrics;
 use crate::phase::Phase;
+use crate::policy::set::PolicySet;
 use crate::route::Router;
 
 /// Per-request timeouts on the client side.
@@ -40,6 +41,7 @@ pub(crate) struct Gateway {
     pub(super) auth: Arc<Guard>,
     pub(super) domains: Domains,
     pub(super) policies: Arc<Policies>,
+    pub(super) policy_set: Arc<PolicySet>,
     pub(super) trusted_proxies: TrustedProxies,
     pub(super) access_log: AccessLog,
     pub(super) traces: Traces,

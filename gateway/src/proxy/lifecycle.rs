@@ -3,11 +3,11 @@
 //! | Phase | Called by | Work |
 //! |---|---|---|
 //! | `early_request_filter` | Pingora | client address, request ID, head parsed once |
-//! | `request_filter` | Pingora | authentication, endpoint resolution, plugins, authorization |
+//! | `request_filter` | Pingora | token, endpoint resolution, policies, plugins, policies again, authorization |
 //! | `proxy_upstream_filter` | Pingora | affinity, concurrency permit, then [`forward`] |
 //! | `upstream_peer` | [`forward`], per attempt | upstream selection |
-//! | `upstream_request_filter` | [`forward`], per attempt | `Forwarded` and `X-Forwarded-*` |
-//! | `response_filter` | [`forward`] | `Server-Timing`, request ID, plugins, affinity cookie |
+//! | `upstream_request_filter` | [`forward`], per attempt | `Forwarded`, `X-Forwarded-*`, `headers.request` |
+//! | `response_filter` | [`forward`] | `Server-Timing`, request ID, plugins, CORS, `headers.response`, affinity cookie |
 //! | `fail_to_proxy` | Pingora | local error response |
 //! | `logging` | Pingora | metrics, access log, trace, the plugins' `on-complete` |
 //!
@@ -71,7 +71,7 @@ impl ProxyHttp for Gateway {
             return Ok(true);
         }
         // After the last filter that can reroute: the endpoint that is authorized is the endpoint that is served.
-        admission::authorize(self, ctx).map_err(Failure::into_error)?;
+        admission::authorize(self, session, ctx).map_err(Failure::into_error)?;
         Ok(false)
     }
 
@@ -108,6 +108,9 @@ impl ProxyHttp for Gateway {
             ctx.client_info.set_forwarded_headers(headers, ctx.head.host(), ctx.connection.as_deref());
             if ctx.head.protocol() == Protocol::Tcp {
                 ctx.client_info.set_real_ip(headers);
+            }
+            if let Some(passage) = &ctx.passage {
+                passage.edit_request(headers);
             }
         });
         Ok(())

@@ -28,7 +28,7 @@ pub(crate) struct Limiter {
     /// Limits of active and recently used listeners.
     listeners: RwLock<HashMap<EndpointKey, Arc<Limit>>>,
     /// `proxy.endpoints.NAME.in_flight`.
-    overrides: EndpointMap<Option<u32>>,
+    overrides: EndpointMap<u32>,
     queue: Queue,
     metrics: Arc<Metrics>,
 }
@@ -131,7 +131,7 @@ impl Limiter {
     }
 
     fn max_in_flight(&self, listener: &EndpointKey) -> u32 {
-        self.overrides.get(listener).copied().flatten().unwrap_or(self.per_endpoint)
+        self.overrides.get(listener).copied().unwrap_or(self.per_endpoint)
     }
 
     /// The listener's limit. Returns `None` if it has none.

@@ -25,7 +25,7 @@ pub(crate) mod rules;
 pub(crate) mod snapshot;
 mod trace;
 
-pub(crate) use explain::{ExplainRequest, Explainer};
+pub(crate) use explain::Explainer;
 pub(crate) use local_reply::pages::{Pages, PagesError};
 pub(crate) use rules::Rules;
 pub(crate) use snapshot::PreparedConfig;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_units::HumanDuration;
 use piko_wire::EndpointKey;
 use pingora_error::Result;
 use pingora_http::ResponseHeader;
@@ -12,6 +13,7 @@ use super::context::{PolicyId, RequestContext};
 use super::endpoint_map::EndpointMap;
 use super::filter::affinity::AffinityFilter;
 use super::filter::concurrency::ConcurrencyFilter;
+use super::filter::policy::{PolicyFilter, Stage};
 use super::filter::request_id::RequestIdFilter;
 use super::filter::server_timing::ServerTimingFilter;
 use super::filter::wasm::WasmFilter;
@@ -20,6 +22,7 @@ use super::limiter::Limiter;
 use super::local_reply::LocalReply;
 use crate::config::{EndpointConfig, ProxyConfig};
 use crate::plugins::Plugins;
+use crate::policy::set::PolicySet;
 use crate::route::Router;
 
 /// The parts of a node that filters use.
@@ -28,19 +31,19 @@ pub(crate) struct FilterDeps {
     pub(crate) limiter: Arc<Limiter>,
     pub(crate) plugins: Arc<Plugins>,
     pub(crate) router: Arc<Router>,
+    pub(crate) policy_set: Arc<PolicySet>,
 }
 
 /// The policies of one configuration.
 pub(super) struct Policies {
-    /// The first is the default, for endpoints that `proxy.endpoints` does not list.
+    /// The first is the default, for endpoints without `affinity`.
     all: Vec<EndpointPolicy>,
     ids: EndpointMap<PolicyId>,
+    timeouts: Timeouts,
 }
 
-/// Everything that is configured for one endpoint.
+/// The filters of one endpoint.
 pub(super) struct EndpointPolicy {
-    /// Time to the response head. `None` is unlimited.
-    pub(super) timeout: Option<Duration>,
     filters: Vec<Box<dyn Filter>>,
 }
 
@@ -53,14 +56,20 @@ impl Policies {
     pub(super) fn compile(config: &ProxyConfig, deps: &FilterDeps) -> Policies {
         let mut all = vec![EndpointPolicy::compile(config, &EndpointConfig::default(), deps)];
         let ids = EndpointMap::new(config, |endpoint| {
+            endpoint.affinity.as_ref()?;
             all.push(EndpointPolicy::compile(config, endpoint, deps));
-            PolicyId(all.len() - 1)
+            Some(PolicyId(all.len() - 1))
         });
-        Policies { all, ids }
+        Policies { all, ids, timeouts: Timeouts::new(config) }
     }
 
     pub(super) fn id(&self, endpoint: &EndpointKey) -> PolicyId {
         self.ids.get(endpoint).copied().unwrap_or_default()
+    }
+
+    /// Time to the response head. `None` is unlimited.
+    pub(super) fn timeout(&self, endpoint: &EndpointKey) -> Option<Duration> {
+        self.timeouts.get(endpoint)
     }
 
     pub(super) fn get(&self, id: PolicyId) -> &EndpointPolicy {
@@ -78,12 +87,13 @@ impl EndpointPolicy {
         let filters = [
             AffinityFilter::new(config, endpoint).map(boxed),
             Some(boxed(ConcurrencyFilter::new(deps.limiter.clone()))),
+            PolicyFilter::new(&deps.policy_set, &deps.router, Stage::BeforePlugins).map(boxed),
             Some(boxed(WasmFilter::new(config, deps.plugins.clone(), deps.router.clone()))),
+            PolicyFilter::new(&deps.policy_set, &deps.router, Stage::AfterPlugins).map(boxed),
             RequestIdFilter::new(config.request_id).map(boxed),
             config.server_timing.then_some(ServerTimingFilter).map(boxed),
         ];
         EndpointPolicy {
-            timeout: timeout(config, endpoint),
             filters: filters.into_iter().flatten().collect(),
         }
     }
@@ -140,8 +150,19 @@ impl EndpointPolicy {
     }
 }
 
-fn timeout(config: &ProxyConfig, endpoint: &EndpointConfig) -> Option<Duration> {
-    endpoint.timeout.unwrap_or(config.timeout).limit()
+struct Timeouts {
+    default: HumanDuration,
+    overrides: EndpointMap<HumanDuration>,
+}
+
+impl Timeouts {
+    fn new(config: &ProxyConfig) -> Timeouts {
+        Timeouts { default: config.timeout, overrides: EndpointMap::new(config, |endpoint| endpoint.timeout) }
+    }
+
+    fn get(&self, endpoint: &EndpointKey) -> Option<Duration> {
+        self.overrides.get(endpoint).unwrap_or(&self.default).limit()
+    }
 }
 
 #[cfg(test)]
@@ -165,16 +186,13 @@ mod tests {
             .into(),
             ..ProxyConfig::default()
         };
-        let endpoints = EndpointMap::new(&config, EndpointConfig::clone);
-        let seconds = |name: &str| {
-            let endpoint = endpoints.get(&name.parse().unwrap()).cloned().unwrap_or_default();
-            timeout(&config, &endpoint).map(|timeout| timeout.as_secs())
-        };
+        let timeouts = Timeouts::new(&config);
+        let seconds = |name: &str| timeouts.get(&name.parse().unwrap()).map(|timeout| timeout.as_secs());
         assert_eq!(seconds("reports"), Some(600));
         assert_eq!(seconds("acme/watch"), None);
         assert_eq!(seconds("a.b.s3"), Some(300));
         assert_eq!(seconds("log.s3"), Some(360));
-        for other in ["watch", "acme/reports", "plain", "other"] {
+        for other in ["watch", "acme/reports", "acme/a.s3", "plain", "other"] {
             assert_eq!(seconds(other), Some(60), "{other}");
         }
     }

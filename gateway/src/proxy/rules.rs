@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use piko_wire::TenantId;
+
 use super::head::host::Domains;
 use super::limiter::Limiter;
 use super::policy::{FilterDeps, Policies};
 use crate::config::ProxyConfig;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
+use crate::policy::set::PolicySet;
 use crate::route::Router;
 
 /// The rules of one configuration. Cheap to clone.
@@ -15,8 +18,8 @@ use crate::route::Router;
 pub(crate) struct Rules {
     pub(super) domains: Domains,
     pub(super) policies: Arc<Policies>,
-    /// Clients of at least one tenant need a token.
-    pub(super) requires_tokens: bool,
+    /// The tenants with their own keys, and `None` if `proxy.auth` covers all.
+    pub(super) keyed: Arc<[Option<TenantId>]>,
     deps: FilterDeps,
 }
 
@@ -27,27 +30,41 @@ impl Rules {
         metrics: &Arc<Metrics>,
         plugins: Arc<Plugins>,
         router: Arc<Router>,
+        policy_set: Arc<PolicySet>,
     ) -> Rules {
         let limiter = Arc::new(Limiter::new(config, metrics.clone()));
-        Rules::compile(config, FilterDeps { limiter, plugins, router })
+        Rules::compile(config, FilterDeps { limiter, plugins, router, policy_set })
     }
 
     /// The rules after a reload from `old` to `new`. If the limits changed, requests in flight no longer count.
-    pub(super) fn reload(&self, old: &ProxyConfig, new: &ProxyConfig, metrics: &Arc<Metrics>) -> Rules {
-        let mut deps = self.deps.clone();
-        if new.limits != old.limits || new.endpoints != old.endpoints {
+    pub(super) fn reload(&self, old: &ProxyConfig, new: &ProxyConfig, policy_set: Arc<PolicySet>, metrics: &Arc<Metrics>) -> Rules {
+        let mut deps = FilterDeps { policy_set, ..self.deps.clone() };
+        if new.limits != old.limits || !in_flight(new).eq(in_flight(old)) {
             deps.limiter = Arc::new(Limiter::new(new, metrics.clone()));
         }
         Rules::compile(new, deps)
     }
 
+    pub(crate) fn policy_set(&self) -> &Arc<PolicySet> {
+        &self.deps.policy_set
+    }
+
+    /// Whether this tenant's clients need a token, unless a policy replaces it.
+    pub(super) fn needs_token(&self, tenant: Option<&TenantId>) -> bool {
+        self.keyed.iter().any(|keyed| keyed.is_none() || keyed.as_ref() == tenant)
+    }
+
     fn compile(config: &ProxyConfig, deps: FilterDeps) -> Rules {
-        let tenants = config.tenants().map(|(id, tenant)| (id, &tenant.domains[..]));
+        let tenants = config.tenants().filter(|(_, tenant)| tenant.auth.is_enabled()).map(|(id, _)| Some(id));
         Rules {
-            domains: Domains::new(&config.domains, tenants),
+            domains: Domains::of(config),
             policies: Arc::new(Policies::compile(config, &deps)),
-            requires_tokens: config.requires_tokens(),
+            keyed: tenants.chain(config.auth.is_enabled().then_some(None)).collect(),
             deps,
         }
     }
+}
+
+fn in_flight(config: &ProxyConfig) -> impl Iterator<Item = (&String, u32)> {
+    config.endpoints.iter().filter_map(|(pattern, endpoint)| Some((pattern, endpoint.in_flight?)))
 }

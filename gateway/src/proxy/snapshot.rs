@@ -20,6 +20,7 @@ use super::rules::Rules;
 use crate::config::{ProxyConfig, TrustedProxies};
 use crate::metrics::Metrics;
 use crate::phase::Phase;
+use crate::policy::set::PolicySet;
 use crate::route::Router;
 
 /// Components that survive a reload.
@@ -38,6 +39,7 @@ pub(crate) struct PreparedConfig {
     pub(crate) config: ProxyConfig,
     pub(crate) auth: Arc<Guard>,
     pub(crate) pages: Pages,
+    pub(crate) policy_set: Arc<PolicySet>,
 }
 
 /// The state shared by all workers' snapshots.
@@ -61,13 +63,13 @@ pub(crate) struct Snapshot {
 
 impl SharedSnapshot {
     pub(crate) fn new(prepared: PreparedConfig, rules: Rules) -> SharedSnapshot {
-        let PreparedConfig { config, auth, pages } = prepared;
+        let PreparedConfig { config, auth, pages, .. } = prepared;
         SharedSnapshot { config, auth, pages: Arc::new(pages), rules }
     }
 
     /// Builds the successor. In-flight requests keep counting toward the concurrency limits, unless the limits changed.
     pub(crate) fn reloaded(&self, prepared: PreparedConfig, parts: &Parts) -> SharedSnapshot {
-        let rules = self.rules.reload(&self.config, &prepared.config, &parts.metrics);
+        let rules = self.rules.reload(&self.config, &prepared.config, prepared.policy_set.clone(), &parts.metrics);
         parts.rules.store(Arc::new(rules.clone()));
         SharedSnapshot::new(prepared, rules)
     }
@@ -87,6 +89,7 @@ impl SharedSnapshot {
             pages: self.pages.clone(),
             domains,
             policies,
+            policy_set: self.rules.policy_set().clone(),
             // Already validated with the configuration.
             trusted_proxies: TrustedProxies::parse(&config.trusted_proxies).unwrap_or_default(),
             access_log: AccessLog::new(&config.access_log, Side::Node),

@@ -84,6 +84,10 @@ impl Dispatch for Subrequest<'_> {
         sender: Result<RequestSender, StreamError>,
     ) -> Result<(), Failed<SendError>> {
         let sender = sender.map_err(|_| failed(FailurePoint::NothingSent, Failure::Unreachable))?;
+        // The node has neither a client address nor a login session to show.
+        if upstream.policy().is_some() {
+            return Err(failed(FailurePoint::NothingSent, Failure::AccessDenied));
+        }
         let mut head = self.head.clone();
         if let Some(node) = upstream.through().and_then(|node| HeaderValue::from_str(node).ok()) {
             head.headers_mut().insert(headers::THROUGH, node);

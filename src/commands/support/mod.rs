@@ -5,6 +5,7 @@ pub(crate) mod exit;
 pub(crate) mod help;
 pub(crate) mod preflight;
 pub(crate) mod process;
+pub(crate) mod raw_path;
 pub(crate) mod secrets;
 pub(crate) mod static_directory;
 pub(crate) mod suggest;

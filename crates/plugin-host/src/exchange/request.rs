@@ -87,7 +87,9 @@ impl Chain {
         let mut pass = Pass { head, response_edits, edits: Vec::new(), applied: 0, rewrite: None };
         let (mut stopped, mut read_later) = (None, false);
         for (i, plugin) in exchange.chain.plugins.iter().enumerate() {
-            if !plugin.matches(pass.head.endpoint.as_deref()) {
+            if !plugin.matches(pass.head.endpoint.as_deref())
+                && !pass.head.via.iter().any(|via| plugin.matches(Some(via)))
+            {
                 continue;
             }
             // Mark plugins without a request hook too, so their later hooks run.

@@ -28,6 +28,8 @@ pub enum Field {
     Protocol,
     UserAgent,
     PluginFields,
+    Rule,
+    User,
 }
 
 /// The program that writes the log. Nodes and agents have different fields.
@@ -52,6 +54,8 @@ impl Field {
             Field::Agent => "agent",
             Field::Plugin => "plugin",
             Field::PluginFields => "plugin_fields",
+            Field::Rule => "rule",
+            Field::User => "user",
             Field::Client => "client",
             Field::RequestId => "request_id",
             Field::TraceId => "trace_id",
@@ -91,6 +95,8 @@ impl Side {
                 Agent,
                 Plugin,
                 PluginFields,
+                Rule,
+                User,
                 Client,
                 RequestId,
                 TraceId,

@@ -16,19 +16,21 @@ use super::head::host;
 use crate::cluster::{Status, Table};
 use crate::error::Failure;
 use crate::phase::Phase;
+use crate::policy::set::PolicySummary;
+use crate::policy::simulate::{self, SimulatedRequest};
 use crate::proxy::filter::Report;
 use crate::proxy::rules::Rules;
 use crate::route::state::CandidateState;
 use crate::route::{Destination, RequestedName, Router};
 
-/// The request to explain.
+/// The parts of a request that select its listener.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct ExplainRequest<'q> {
+struct ExplainRequest<'q> {
     /// The name in `x-piko-endpoint`, or `tenant/name`.
-    pub(crate) endpoint: Option<&'q str>,
+    endpoint: Option<&'q str>,
     /// The requested host, with or without a port.
-    pub(crate) host: Option<&'q str>,
-    pub(crate) protocol: Protocol,
+    host: Option<&'q str>,
+    protocol: Protocol,
 }
 
 /// Explains requests using this node's rules and routing state.
@@ -40,8 +42,10 @@ pub(crate) struct Explainer {
 }
 
 impl Explainer {
-    /// Explains how the request would be handled right now.
-    pub(crate) fn explain(&self, query: ExplainRequest<'_>) -> Explanation {
+    /// Explains how the request would be handled right now. The error describes invalid input.
+    pub(crate) fn explain(&self, endpoint: Option<&str>, request: &SimulatedRequest) -> Result<Explanation, String> {
+        let protocol = if request.tcp { Protocol::Tcp } else { Protocol::Http };
+        let query = ExplainRequest { endpoint, host: request.host.as_deref(), protocol };
         let (rule, tenant, found) = self.find(query);
         let mut explanation = Explanation {
             node: self.table.local_id(),
@@ -51,6 +55,7 @@ impl Explainer {
             listener: None,
             protocol: query.protocol,
             error: None,
+            policy: None,
             candidates: Vec::new(),
             plugins: Vec::new(),
             limits: Vec::new(),
@@ -62,13 +67,17 @@ impl Explainer {
             explanation.notes.push(note.to_owned());
         }
         match found {
-            Ok(destination) => self.explain_route(&mut explanation, &destination, query.protocol),
+            Ok(destination) => {
+                if let Some(destination) = self.explain_policy(&mut explanation, destination, request)? {
+                    self.explain_route(&mut explanation, &destination, query.protocol);
+                }
+            }
             Err(failure) => {
                 self.explain_filters(&mut explanation, Report::default());
                 explanation.error = Some(ErrorView::of(failure, None));
             }
         }
-        if self.rules.load().requires_tokens {
+        if !self.rules.load().keyed.is_empty() && explanation.policy.is_none() {
             let note = "clients need a token that permits the endpoint; check one with `piko token verify`";
             explanation.notes.push(note.to_owned());
         }
@@ -77,7 +86,32 @@ impl Explainer {
                 .notes
                 .push(format!("the name is looked up among the endpoints of tenant {}", tenant.as_str()));
         }
-        explanation
+        Ok(explanation)
+    }
+
+    /// The rules of every entry in `proxy.endpoints` that matches the endpoint.
+    pub(crate) fn policy_of(&self, endpoint: &EndpointKey) -> Vec<PolicySummary> {
+        self.rules.load().policy_set().summary(endpoint)
+    }
+
+    /// Evaluates the endpoint's policy, if it has one. Returns where the request goes, unless it is stopped.
+    fn explain_policy(
+        &self,
+        explanation: &mut Explanation,
+        destination: Destination,
+        request: &SimulatedRequest,
+    ) -> Result<Option<Destination>, String> {
+        let rules = self.rules.load();
+        if rules.policy_set().matching(&destination).is_empty() {
+            return Ok(Some(destination));
+        }
+        explanation.endpoint = Some(destination.endpoint.to_string());
+        let needs_token = rules.needs_token(destination.endpoint.tenant.as_ref());
+        let (verdict, destination) = simulate::run(rules.policy_set(), Some(&self.router), destination, request, needs_token)?;
+        let failure = Failure::ALL.iter().find(|failure| Some(failure.reply().code) == verdict.code);
+        explanation.error = failure.map(|failure| ErrorView::of(*failure, None));
+        explanation.policy = Some(verdict);
+        Ok(destination)
     }
 
     /// Resolves the endpoint as the proxy port would. Also returns a description of the rule, and the tenant.

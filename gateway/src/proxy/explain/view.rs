@@ -4,6 +4,7 @@ use piko_wire::{NodeId, Protocol};
 use serde::Serialize;
 
 use crate::error::Failure;
+use crate::policy::simulate::Verdict;
 use crate::proxy::limiter::Usage;
 use crate::route::explain::{CandidateTarget, CandidateView};
 use crate::route::state::CandidateState;
@@ -26,6 +27,9 @@ pub(crate) struct Explanation {
     /// The error that the client would get if the request is not served.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<ErrorView>,
+    /// The decision of the endpoint's policy, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) policy: Option<Verdict>,
     #[serde(rename = "ways")]
     pub(super) candidates: Vec<Row>,
     /// The plugins that would run, in order. Each may respond to the request or reroute it.

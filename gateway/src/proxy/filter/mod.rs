@@ -2,6 +2,7 @@
 
 pub(super) mod affinity;
 pub(super) mod concurrency;
+pub(super) mod policy;
 pub(super) mod request_id;
 pub(super) mod server_timing;
 pub(super) mod wasm;

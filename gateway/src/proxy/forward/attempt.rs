@@ -114,7 +114,7 @@ impl Attempt<'_> {
     /// A gRPC call or an event stream may wait days for its head. It releases its permits after the normal timeout, or a
     /// few thousand of them would starve other requests.
     async fn release_when_long_lived(&self) -> Infallible {
-        let normal = self.gateway.policy(self.ctx).timeout;
+        let normal = self.ctx.timeout;
         if let Some(normal) = normal.filter(|_| !matches!(self.timeout, ResponseTimeout::Idle(_))) {
             sleep(normal).await;
             self.release_permits();

@@ -5,6 +5,7 @@
 mod attempt;
 mod error;
 pub(super) mod headers;
+mod last_hop;
 mod request_body;
 mod response;
 pub(super) mod response_body;
@@ -70,6 +71,9 @@ pub(super) async fn forward(
         session,
         ctx,
     };
+    if let Some(passage) = &request.ctx.passage {
+        request.body.limit(passage).map_err(Failure::into_error)?;
+    }
     while let Err(error) = dispatch(&mut request).await {
         if request.fall_back(&error) {
             continue;
@@ -176,7 +180,7 @@ impl Forward<'_> {
                 .await
                 .map_err(AttemptError::Client)?;
         }
-        let timeout = timeout::with(&self.session.req_header().headers, gateway.policy(self.ctx).timeout);
+        let timeout = timeout::with(&self.session.req_header().headers, self.ctx.timeout);
         let (session, ctx) = (&mut *self.session, &mut *self.ctx);
         let mut attempt = Attempt {
             gateway,

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
 use piko_tunnel::stream::progress::Progress;
-use piko_tunnel::stream::send::Sender;
+use piko_tunnel::stream::send::{SendError, Sender};
 use piko_wire::framing::{MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
 use piko_wire::headers;
 use tokio::task::yield_now;
@@ -16,6 +16,9 @@ use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
+use crate::policy::limit::bandwidth::Throttle;
+use crate::policy::limit::pacer::Pacer;
+use crate::policy::passage::Passage;
 use crate::proxy::body_buffer::BodyBuffer;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::transport::Abort as _;
@@ -29,6 +32,9 @@ pub(crate) struct RequestBody {
     overflowed: bool,
     /// Set once the body has been read completely, with its trailers if any.
     ended: Option<Option<HeaderMap>>,
+    /// The endpoint's `max_body`.
+    max_bytes: u64,
+    pacer: Option<Box<Pacer>>,
 }
 
 impl RequestBody {
@@ -39,6 +45,8 @@ impl RequestBody {
             buffered_bytes: 0,
             overflowed: false,
             ended: empty.then_some(None),
+            max_bytes: u64::MAX,
+            pacer: None,
         }
     }
 
@@ -47,7 +55,18 @@ impl RequestBody {
         let (data, ended) = buffer.into_parts();
         let buffered_bytes = data.len();
         let buffered = if data.is_empty() { Vec::new() } else { vec![data] };
-        RequestBody { buffered, buffered_bytes, overflowed: false, ended }
+        RequestBody { buffered, buffered_bytes, ended, ..RequestBody::new(false) }
+    }
+
+    /// Applies the size and bandwidth limits of the endpoint's policy.
+    pub(crate) fn limit(&mut self, passage: &Passage) -> Result<(), Failure> {
+        self.max_bytes = passage.max_body().map_or(u64::MAX, |(_, max)| *max);
+        self.pacer = Pacer::new(&passage.throttles, Throttle::upload);
+        self.check_size()
+    }
+
+    fn check_size(&self) -> Result<(), Failure> {
+        if self.buffered_bytes as u64 > self.max_bytes { Err(Failure::BodyTooLarge) } else { Ok(()) }
     }
 
     /// Whether there is nothing to send after the request head.
@@ -133,8 +152,10 @@ impl RequestBody {
         progress: &Progress,
         idle_timeout: Option<Duration>,
     ) -> Result<(), AttemptError> {
+        // An earlier attempt may have buffered more of the body while discarding it.
+        self.check_size().map_err(AttemptError::fatal)?;
         for chunk in self.buffered.clone() {
-            if stream.data(chunk, false).await.is_err() {
+            if send_paced(&mut self.pacer, stream, progress, chunk, false).await.is_err() {
                 return Ok(());
             }
         }
@@ -146,11 +167,12 @@ impl RequestBody {
             let data = self.coalesce(client, data)?;
             let joined = small && data.len() >= SMALL_CHUNK;
             self.buffer(&data);
+            self.check_size().map_err(AttemptError::fatal)?;
             let end = self.ended.is_none() && client.body_ended();
             if end {
                 self.ended = Some(None);
             }
-            if stream.data(data, end).await.is_err() {
+            if send_paced(&mut self.pacer, stream, progress, data, end).await.is_err() {
                 return Ok(());
             }
             progress.touch();
@@ -226,6 +248,30 @@ impl RequestBody {
         }
         Ok(())
     }
+}
+
+/// Sends a chunk within the bandwidth limits, if there are any.
+pub(super) async fn send_paced(
+    pacer: &mut Option<Box<Pacer>>,
+    stream: &mut Sender,
+    progress: &Progress,
+    data: Bytes,
+    end: bool,
+) -> Result<(), SendError> {
+    let Some(pacer) = pacer else { return stream.data(data, end).await };
+    pacer.push(data);
+    // Boxed so that its timer does not inflate every request's future.
+    Box::pin(async {
+        loop {
+            let part = pacer.next().await;
+            stream.data(part, end && pacer.is_empty()).await?;
+            progress.touch();
+            if pacer.is_empty() {
+                return Ok(());
+            }
+        }
+    })
+    .await
 }
 
 #[cfg(test)]

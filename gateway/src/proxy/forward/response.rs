@@ -22,7 +22,7 @@ pub(super) async fn relay(
     response: Response<Receiver>,
 ) -> Result<(), AttemptError> {
     let (head, body) = response.into_parts();
-    let body = ResponseBody::new(body);
+    let body = ResponseBody::new(body).paced(attempt.ctx.throttles());
     let ended = body.is_ended();
     if grpc::may_stay_open(&head.headers) {
         attempt.release_permits();

@@ -6,6 +6,8 @@ use http::HeaderMap;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver, StallWatch};
 use piko_wire::headers;
 
+use crate::policy::limit::bandwidth::Throttle;
+use crate::policy::limit::pacer::Pacer;
 use crate::transport::is_graceful_end;
 
 /// Chunks below this many bytes are coalesced with others that are ready.
@@ -19,6 +21,7 @@ pub(crate) struct ResponseBody {
     body: Receiver,
     /// An error to report after the data that preceded it.
     error: Option<ReceiveError>,
+    pacer: Option<Box<Pacer>>,
 }
 
 /// The next item of a response body.
@@ -31,7 +34,16 @@ pub(crate) enum Next {
 
 impl ResponseBody {
     pub(crate) fn new(stream: Receiver) -> ResponseBody {
-        ResponseBody { body: stream, error: None }
+        ResponseBody { body: stream, error: None, pacer: None }
+    }
+
+    /// Limits the body to the endpoint's bandwidth.
+    pub(crate) fn paced(self, throttles: &[Throttle]) -> ResponseBody {
+        let pacer = Pacer::new(throttles, Throttle::download);
+        if pacer.is_some() {
+            self.extend_timeout();
+        }
+        ResponseBody { pacer, ..self }
     }
 
     /// Marks this as a byte stream, whose reader may pause for longer. See [`Receiver::extend_timeout`].
@@ -46,11 +58,27 @@ impl ResponseBody {
 
     /// Whether the body has ended with nothing left to read. A pending error is reported by the next read.
     pub(crate) fn is_ended(&self) -> bool {
-        self.error.is_none() && self.body.is_end_stream()
+        self.error.is_none() && self.body.is_end_stream() && self.pacer.as_ref().is_none_or(|pacer| pacer.is_empty())
     }
 
     /// Reads the next item. Cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Next, ReceiveError> {
+        if self.pacer.is_some() { Box::pin(self.next_paced()).await } else { self.read().await }
+    }
+
+    async fn next_paced(&mut self) -> Result<Next, ReceiveError> {
+        if self.pacer.as_ref().is_some_and(|pacer| pacer.is_empty()) {
+            match (self.read().await?, &mut self.pacer) {
+                (Next::Data(data, _), Some(pacer)) => pacer.push(data),
+                (end, _) => return Ok(end),
+            }
+        }
+        let Some(pacer) = &mut self.pacer else { return self.read().await };
+        let part = pacer.next().await;
+        Ok(Next::Data(part, self.is_ended()))
+    }
+
+    async fn read(&mut self) -> Result<Next, ReceiveError> {
         if let Some(error) = self.error.take() {
             return Err(error);
         }
@@ -62,6 +90,9 @@ impl ResponseBody {
 
     /// Returns the next data chunk or error if it is ready.
     pub(crate) fn next_now(&mut self) -> Option<Result<Next, ReceiveError>> {
+        if self.pacer.is_some() {
+            return None;
+        }
         if let Some(error) = self.error.take() {
             return Some(Err(error));
         }

@@ -15,7 +15,7 @@ use super::attempt::Attempt;
 use super::error::AttemptError;
 use super::headers::upstream_request;
 use super::request_body::RequestBody;
-use super::{response, upgrade};
+use super::{last_hop, response, upgrade};
 use crate::error::Failure;
 use crate::route::Kind;
 use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
@@ -34,6 +34,11 @@ pub(super) async fn run(
     let filtered = attempt.gateway.upstream_request_filter(attempt.session, &mut head, attempt.ctx).await;
     filtered.map_err(AttemptError::filter)?;
     let mut request = Request::from_parts(head.into(), ());
+    if let Some(guard) = attempt.upstream.policy().cloned()
+        && !Box::pin(last_hop::admit(attempt, &guard, request.headers_mut())).await?
+    {
+        return Ok(());
+    }
     add_hop_headers(attempt, request.headers_mut(), span).map_err(AttemptError::fatal)?;
     if attempt.ctx.head.upgrade.is_some() {
         return Box::pin(send_upgrade(attempt, sender, request, body)).await;
@@ -61,6 +66,9 @@ fn add_hop_headers(
         if count > 1 && (count >= MAX_ATTEMPTS || !attempt.has_alternative()) {
             map.insert(headers::FINAL_ATTEMPT, HeaderValue::from_static("1"));
         }
+    } else if attempt.gateway.policy_set.logins.is_some() {
+        // Only now, because another node may need the session for a listener's policy.
+        piko_login::strip_cookies(map);
     }
     if let Some(node) = attempt.upstream.through() {
         map.insert(headers::THROUGH, HeaderValue::from_str(node).map_err(|_| Failure::Internal)?);

@@ -17,12 +17,15 @@ use tokio::time::sleep;
 use super::attempt::Attempt;
 use super::error::AttemptError;
 use super::headers::switching_protocols;
+use super::request_body::send_paced;
 use super::response::{filter_head, note_remote_agent};
 use super::response_body::{Next, ResponseBody};
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
+use crate::policy::limit::bandwidth::Throttle;
+use crate::policy::limit::pacer::Pacer;
 use crate::proxy::head::parse::{TcpEncoding, Upgrade};
 use crate::route::retry::FailurePoint;
 use crate::transport::PendingResponse;
@@ -79,7 +82,7 @@ pub(crate) async fn run(
     let client = attempt.client;
     client.queue_head(head, false).map_err(AttemptError::Client)?;
     client.flush(attempt.gateway.timeouts.write).await.map_err(AttemptError::Client)?;
-    splice(attempt, upgrade, stream, ResponseBody::new(body)).await
+    splice(attempt, upgrade, stream, ResponseBody::new(body).paced(attempt.ctx.throttles())).await
 }
 
 /// The protocol that the upstream accepted, and `Sec-WebSocket-Accept` if this node computes it.
@@ -114,11 +117,12 @@ async fn splice(
     let client = attempt.client;
     let activity = Progress::default();
     let up = async {
+        let mut pacer = Pacer::new(attempt.ctx.throttles(), Throttle::upload);
         loop {
             match client.read(None).await.map_err(AttemptError::Client)? {
                 BodyChunk::Data(data) => {
                     activity.touch();
-                    if stream.data(data, false).await.is_err() {
+                    if send_paced(&mut pacer, &mut stream, &activity, data, false).await.is_err() {
                         // The download direction reports how the upstream ended.
                         return Ok(());
                     }

@@ -121,6 +121,12 @@ fn is_forwarding_header(name: &HeaderName) -> bool {
     *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with("x-forwarded-")
 }
 
+/// The client of a request that another node relays, which has appended its own peer to `X-Forwarded-For`.
+pub(crate) fn relayed_client(headers: &HeaderMap, trusted: &TrustedProxies) -> Option<IpAddr> {
+    let last = headers.get_all(FOR).into_iter().next_back()?.as_bytes().rsplit(|byte| *byte == b',').next()?;
+    Some(first_untrusted(headers, address(str::from_utf8(last).ok()?.trim())?, trusted))
+}
+
 /// Walks `X-Forwarded-For` from right to left, up to the first untrusted address.
 fn first_untrusted(headers: &HeaderMap, peer: IpAddr, trusted: &TrustedProxies) -> IpAddr {
     let lines = headers.get_all(FOR).into_iter().rev().filter_map(|line| line.to_str().ok());

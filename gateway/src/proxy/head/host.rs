@@ -8,7 +8,7 @@ use std::sync::Arc;
 use http::HeaderMap;
 use piko_wire::{EndpointId, TenantId, headers};
 
-use crate::config::normal_domain;
+use crate::config::{ProxyConfig, normal_domain};
 use crate::error::Failure;
 use crate::route::RequestedName;
 
@@ -33,6 +33,15 @@ impl Domains {
             owners.extend(domains.iter().map(|domain| (normal_domain(domain), Some(tenant.clone()))));
         }
         Domains { owners: Arc::new(owners), restricted: !domains.is_empty() }
+    }
+
+    pub(crate) fn of(config: &ProxyConfig) -> Domains {
+        Domains::new(&config.domains, config.tenants().map(|(id, tenant)| (id, &tenant.domains[..])))
+    }
+
+    /// Whether the host is within the configured domains, if there are any.
+    pub(crate) fn serves(&self, authority: &str) -> bool {
+        !self.restricted || without_port(authority).is_some_and(|host| self.under(host).is_some())
     }
 
     /// The domains as a comma-separated list for messages. Empty if all hosts are allowed.

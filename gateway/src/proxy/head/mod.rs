@@ -14,7 +14,7 @@ use crate::error::Failure;
 
 /// Edits the header map in place. Pingora gives no mutable access to it, so the head is taken apart. That loses nothing,
 /// because our codecs build heads from the same parts.
-pub(super) fn edit_headers<T>(head: &mut RequestHeader, edit: impl FnOnce(&mut HeaderMap) -> T) -> T {
+pub(crate) fn edit_headers<T>(head: &mut RequestHeader, edit: impl FnOnce(&mut HeaderMap) -> T) -> T {
     let (empty, ()) = Request::new(()).into_parts();
     let mut parts = request::Parts::from(std::mem::replace(head, empty.into()));
     let result = edit(&mut parts.headers);
@@ -23,7 +23,7 @@ pub(super) fn edit_headers<T>(head: &mut RequestHeader, edit: impl FnOnce(&mut H
 }
 
 /// Replaces the path and query.
-pub(super) fn set_target(head: &mut RequestHeader, target: PathAndQuery) -> Result<(), Failure> {
+pub(crate) fn set_target(head: &mut RequestHeader, target: PathAndQuery) -> Result<(), Failure> {
     let mut parts = head.uri.clone().into_parts();
     parts.path_and_query = Some(target);
     head.set_uri(Uri::from_parts(parts).map_err(|_| Failure::BadRequest)?);

@@ -5,7 +5,7 @@ pub(crate) mod pages;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{StatusCode, Version, header};
+use http::{Response, StatusCode, Version, header};
 use piko_wire::{grpc, headers};
 use pingora_error::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
@@ -17,6 +17,21 @@ use pages::Pages;
 pub(super) struct LocalReply {
     pub(super) head: ResponseHeader,
     pub(super) body: Bytes,
+}
+
+impl LocalReply {
+    /// Frames a response from a plugin or policy.
+    pub(super) fn framed(response: Response<Bytes>) -> Result<LocalReply> {
+        let (head, body) = response.into_parts();
+        let mut head = ResponseHeader::from(head);
+        if matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
+            return Ok(LocalReply { head, body: Bytes::new() });
+        }
+        // RFC 9110, section 15.3.6.
+        let body = if head.status == StatusCode::RESET_CONTENT { Bytes::new() } else { body };
+        head.insert_header(header::CONTENT_LENGTH, body.len())?;
+        Ok(LocalReply { head, body })
+    }
 }
 
 /// Builds the error response in the client's format. `gone` is the time since the endpoint's last upstream left.

@@ -15,7 +15,7 @@ use piko_agent::config::{AgentConfig, ForwardConfig};
 use piko_gateway::config::Config;
 use piko_net::tls::{ClientTlsConfig, ServerTlsConfig};
 use piko_plugin_host::PluginConfig;
-use piko_units::BindAddr;
+use piko_units::{BindAddr, Invalid};
 
 use finding::Finding;
 
@@ -31,6 +31,8 @@ pub(crate) struct Preflight {
     /// Host names, with or without a port.
     hosts: Vec<(String, String)>,
     plugins: Vec<(String, PluginConfig)>,
+    /// A file of the policies that cannot be used.
+    policies: Option<Invalid>,
 }
 
 impl Preflight {
@@ -40,6 +42,7 @@ impl Preflight {
         all.extend(self.files.iter().filter_map(|(key, path)| files::readable(key, path)));
         all.extend(self.server_tls.iter().flat_map(|(key, tls)| files::server(key, tls)));
         all.extend(self.client_tls.iter().flat_map(|(key, tls)| files::client(key, tls)));
+        all.extend(self.policies.iter().map(|invalid| Finding::new(&invalid.key, invalid.message.clone())));
         if live {
             all.extend(self.ports.iter().filter_map(|(key, addr, udp)| net::free(key, addr, *udp)));
             all.extend(self.hosts.iter().filter_map(|(key, host)| net::resolves(key, host)));
@@ -63,6 +66,7 @@ impl Preflight {
     pub(crate) fn for_server(config: &Config) -> Preflight {
         let mut preflight = Preflight::default();
         let cluster = &config.cluster;
+        preflight.policies = piko_gateway::check_policy_files(&config.proxy).err();
         preflight.ports = vec![
             ("proxy.bind_addr".into(), config.proxy.bind_addr.clone(), false),
             ("upstream.bind_addr".into(), config.upstream.bind_addr.clone(), false),

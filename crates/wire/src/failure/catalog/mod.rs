@@ -7,6 +7,7 @@ mod admin;
 mod auth;
 mod entry;
 mod node;
+mod policy;
 mod request;
 mod routing;
 mod service;
@@ -14,9 +15,10 @@ mod service;
 pub use entry::{Entry, Owner};
 
 /// The whole catalog, in the order of the reference page.
-pub const SECTIONS: [Section; 6] = [
+pub const SECTIONS: [Section; 7] = [
     Section { title: "Requests", entries: request::ENTRIES },
     Section { title: "Authentication", entries: auth::ENTRIES },
+    Section { title: "Policies", entries: policy::ENTRIES },
     Section { title: "Routing and tunnels", entries: routing::ENTRIES },
     Section { title: "Services", entries: service::ENTRIES },
     Section { title: "Node limits and state", entries: node::ENTRIES },

@@ -28,7 +28,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         code: "body_too_large",
         statuses: &[413],
         owner: Owner::Client,
-        meaning: "The request body exceeds the `max_body` of a plugin that reads it.",
+        meaning: "The request body exceeds the `max_body` of the endpoint, or of a plugin that reads it.",
         hint: "Send a smaller body, or raise `max_body`.",
     },
     Entry {

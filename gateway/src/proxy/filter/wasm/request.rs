@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, StatusCode, header};
+use http::{HeaderValue, Response};
 use piko_auth::Claims;
 use piko_plugin_host::{
     Answer, BodyError, Chain, Exchange, Outcome, Protocol, ReadBody, RequestHead, Rewrite,
@@ -12,7 +12,6 @@ use piko_plugin_host::{
 use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
 use pingora_error::{Error, Result};
-use pingora_http::ResponseHeader;
 use pingora_proxy::Session;
 use smol_str::{SmolStr, ToSmolStr as _};
 
@@ -113,6 +112,7 @@ impl RequestHooks {
                 .and_then(|identity| identity.tenant.as_ref())
                 .map(|tenant| tenant.as_str().into()),
             endpoint,
+            via: ctx.passage.as_ref().map(|passage| passage.via.clone()).unwrap_or_default(),
             headers: borrowed.clone(),
             state: None,
         };
@@ -210,18 +210,8 @@ fn json(claims: &Claims) -> Bytes {
     serde_json::to_vec(claims.json()).unwrap_or_default().into()
 }
 
-/// A plugin's response, framed by this node.
-fn local_reply(answer: Answer) -> Result<LocalReply> {
-    let bodiless = matches!(answer.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-    let mut head = ResponseHeader::build(answer.status, Some(answer.headers.len() + 1))?;
-    for (name, value) in &answer.headers {
-        head.append_header(name, value)?;
-    }
-    if bodiless {
-        return Ok(LocalReply { head, body: Bytes::new() });
-    }
-    // RFC 9110, section 15.3.6.
-    let body = if answer.status == StatusCode::RESET_CONTENT { Bytes::new() } else { answer.body };
-    head.insert_header(header::CONTENT_LENGTH, body.len())?;
-    Ok(LocalReply { head, body })
+fn local_reply(Answer { status, headers, body }: Answer) -> Result<LocalReply> {
+    let mut response = Response::new(body);
+    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    LocalReply::framed(response)
 }

@@ -1,0 +1,39 @@
+//! `GET /status/explain`: parsing of the request to explain.
+
+use http::StatusCode;
+
+use super::query::value;
+use super::response::{AdminResponse, error, json};
+use crate::policy::simulate::SimulatedRequest;
+use crate::proxy::Explainer;
+
+pub(super) fn explain(query: Option<&str>, explainer: &Explainer) -> AdminResponse {
+    match parse(query).and_then(|request| explainer.explain(value(query, "endpoint").as_deref(), &request)) {
+        Ok(explanation) => json(&explanation),
+        Err(message) => error(StatusCode::BAD_REQUEST, "bad_query", &message),
+    }
+}
+
+fn parse(query: Option<&str>) -> Result<SimulatedRequest, String> {
+    let value = |key| value(query, key);
+    if value("endpoint").is_none() && value("host").is_none() {
+        return Err("specify ?endpoint=NAME, ?host=HOST, or both".into());
+    }
+    let tcp = match value("protocol").as_deref() {
+        None | Some("http") => false,
+        Some("tcp") => true,
+        Some(_) => return Err("protocol must be http or tcp".into()),
+    };
+    let client_ip = value("client_ip").map(|ip| ip.parse()).transpose().map_err(|_| "client_ip must be an IP address")?;
+    let claims = value("claims").map(|claims| serde_json::from_str::<serde_json::Map<_, _>>(&claims)).transpose();
+    let mut claims = claims.map_err(|_| "claims must be a JSON object")?.unwrap_or_default();
+    claims.extend(value("user").map(|user| ("sub".to_owned(), user.into())));
+    let pairs = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes());
+    let headers = pairs.filter(|(key, _)| key == "header").map(|(_, header)| {
+        let (name, value) = header.split_once(':').ok_or("header must be NAME: VALUE")?;
+        Ok((name.trim().to_owned(), value.trim().to_owned()))
+    });
+    let headers = headers.collect::<Result<_, &str>>()?;
+    let (host, method, path, via) = (value("host"), value("method"), value("path"), value("via"));
+    Ok(SimulatedRequest { host, method, path, tcp, client_ip, headers, via, claims })
+}

@@ -1,0 +1,144 @@
+//! Access rules: `proxy.endpoints.NAME.access`.
+
+use std::collections::BTreeMap;
+
+use piko_units::Invalid;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
+use crate::policy::networks::Networks;
+
+/// Who may reach an endpoint. The rules of every matching pattern apply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct AccessConfig {
+    /// Addresses or networks that may connect. Omitted: all.
+    pub allow_ips: Option<Vec<String>>,
+    /// Addresses or networks that are denied, even if `allow_ips` includes them.
+    pub deny_ips: Vec<String>,
+    /// Authentication methods, of which one must succeed. They replace `proxy.auth` for this endpoint.
+    pub any_of: Option<Vec<AuthMethodConfig>>,
+    /// `false`: only count and log the requests that these rules would deny. `proxy.auth` then still applies.
+    pub enforce: bool,
+}
+
+/// One authentication method. Set exactly one key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct AuthMethodConfig {
+    /// A browser session from one of `proxy.logins`.
+    pub login: Option<LoginRuleConfig>,
+    /// A bearer token, verified with the keys of `proxy.auth` or the tenant.
+    pub token: Option<TokenRuleConfig>,
+    /// A user name and password.
+    pub basic_auth: Option<BasicAuthConfig>,
+    /// A TLS client certificate.
+    pub client_cert: Option<ClientCertConfig>,
+    /// Any client from these addresses or networks.
+    pub ips: Option<Vec<String>>,
+    /// The decision of an auth service.
+    pub forward_auth: Option<ForwardAuthConfig>,
+}
+
+/// Required claims. Each must have one of its listed values, in which `*` matches any text.
+pub type ClaimsConfig = BTreeMap<String, Vec<ClaimValue>>;
+
+/// An accepted value of a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "expected text, an integer, true or false")]
+#[allow(missing_docs, reason = "named after their types")]
+pub enum ClaimValue {
+    Text(String),
+    Integer(i64),
+    Boolean(bool),
+}
+
+/// The users of a login that are allowed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LoginRuleConfig {
+    /// A name in `proxy.logins`.
+    pub name: String,
+    /// Required claims, such as `{groups: [sales]}`. Empty: every user of the provider.
+    #[serde(default)]
+    pub claims: ClaimsConfig,
+}
+
+/// The tokens that are allowed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct TokenRuleConfig {
+    /// Required claims, such as `{scope: [shop]}`. A token with a `piko` claim must also permit the endpoint.
+    pub claims: ClaimsConfig,
+}
+
+/// The parts of `proxy` that methods refer to.
+pub(super) struct AuthProviders<'a> {
+    pub(super) logins: &'a [&'a str],
+    pub(super) has_token_keys: bool,
+    pub(super) has_tls: bool,
+}
+
+impl Default for AccessConfig {
+    fn default() -> Self {
+        AccessConfig { allow_ips: None, deny_ips: Vec::new(), any_of: None, enforce: true }
+    }
+}
+
+impl AccessConfig {
+    pub(super) fn validate(&self, key: &str, providers: &AuthProviders<'_>) -> Result<(), Invalid> {
+        self.allow_ips.iter().try_for_each(|ips| check_allowed(ips, &format!("{key}.allow_ips")))?;
+        Networks::parse(&self.deny_ips).map_err(|e| Invalid::new(format!("{key}.deny_ips"), e))?;
+        if self.any_of.as_ref().is_some_and(Vec::is_empty) {
+            return Err(Invalid::new(format!("{key}.any_of"), "is empty; add a method, or remove the key"));
+        }
+        let mut methods = self.any_of.iter().flatten().enumerate();
+        methods.try_for_each(|(i, method)| method.validate(&format!("{key}.any_of[{i}]"), providers))
+    }
+}
+
+impl AuthMethodConfig {
+    fn validate(&self, key: &str, providers: &AuthProviders<'_>) -> Result<(), Invalid> {
+        let AuthMethodConfig { login, token, basic_auth, client_cert, ips, forward_auth } = self;
+        let invalid = |name: &str, message: String| Err(Invalid::new(format!("{key}.{name}"), message));
+        match (login, token, basic_auth, client_cert, ips, forward_auth) {
+            (Some(login), None, None, None, None, None) if !providers.logins.contains(&&*login.name) => {
+                let known = providers.logins.join(", ");
+                invalid("login.name", format!("{:?} is not in proxy.logins [{known}]", login.name))
+            }
+            (Some(login), None, None, None, None, None) => check_claims(&login.claims, &format!("{key}.login")),
+            (None, Some(_), None, None, None, None) if !providers.has_token_keys => {
+                invalid("token", "needs keys to verify tokens with; set proxy.auth".into())
+            }
+            (None, Some(token), None, None, None, None) => check_claims(&token.claims, &format!("{key}.token")),
+            (None, None, Some(basic), None, None, None) => basic.validate(&format!("{key}.basic_auth")),
+            (None, None, None, Some(_), None, None) if !providers.has_tls => {
+                invalid("client_cert", "needs TLS on the proxy port; set proxy.tls.cert and key".into())
+            }
+            (None, None, None, Some(cert), None, None) => cert.validate(&format!("{key}.client_cert")),
+            (None, None, None, None, Some(ips), None) => check_allowed(ips, &format!("{key}.ips")),
+            (None, None, None, None, None, Some(forward)) => forward.validate(&format!("{key}.forward_auth")),
+            _ => Err(Invalid::new(
+                key,
+                "set exactly one of login, token, basic_auth, client_cert, ips and forward_auth in each list \
+                 item; for any valid token, write `token: {}`",
+            )),
+        }
+    }
+}
+
+/// An empty allow list is more likely a templating mistake than a way to deny everyone.
+fn check_allowed(ips: &[String], key: &str) -> Result<(), Invalid> {
+    if ips.is_empty() {
+        return Err(Invalid::new(key, "is empty; list at least one address, or remove the key"));
+    }
+    Networks::parse(ips).map(drop).map_err(|e| Invalid::new(key, e))
+}
+
+fn check_claims(claims: &ClaimsConfig, key: &str) -> Result<(), Invalid> {
+    match claims.iter().find(|(_, values)| values.is_empty()) {
+        Some((name, _)) => Err(Invalid::new(format!("{key}.claims.{name}"), "is empty; list the accepted values")),
+        None => Ok(()),
+    }
+}

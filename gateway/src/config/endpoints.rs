@@ -1,0 +1,141 @@
+//! Per-endpoint settings and policies: `proxy.endpoints`.
+
+use std::collections::BTreeMap;
+
+use piko_units::{ByteSize, HumanDuration, Invalid};
+use piko_wire::EndpointKey;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::access::{AccessConfig, AuthProviders};
+use super::affinity::AffinityConfig;
+use super::cors::CorsConfig;
+use super::headers::HeadersConfig;
+use super::rate_limit::RateLimitConfig;
+use super::routes::RouteConfig;
+use crate::policy::path;
+use crate::policy::pattern::PatternMap;
+
+/// The policy of an endpoint, or of all endpoints that match a pattern. For `timeout`, `in_flight`, `affinity` and
+/// `cors`, the most specific entry wins. All other keys apply from every matching entry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct EndpointConfig {
+    /// Overrides `proxy.timeout`. 0: no limit.
+    pub timeout: Option<HumanDuration>,
+    /// Overrides `proxy.limits.per_endpoint`. Endpoints served by a wildcard listener use the wildcard's limit. 0: no
+    /// limit.
+    pub in_flight: Option<u32>,
+    /// Route all requests of a client to the same agent: `{cookie: NAME}`, `{header: NAME}` or `{client_ip: true}`.
+    pub affinity: Option<AffinityConfig>,
+    /// IP lists and authentication.
+    pub access: Option<AccessConfig>,
+    /// Hide the endpoint from clients. Only routes, plugins and `forward_auth` reach it.
+    pub internal: bool,
+    /// Rules by path and method. The first match applies.
+    pub routes: Vec<RouteConfig>,
+    /// Request rate limit.
+    pub rate_limit: Option<RateLimitConfig>,
+    /// Bytes per second in each direction, for each endpoint on each node.
+    pub bandwidth: Option<ByteSize>,
+    /// Maximum size of a request body. A larger one gets 413.
+    pub max_body: Option<ByteSize>,
+    /// Cross-origin resource sharing, handled by the node.
+    pub cors: Option<CorsConfig>,
+    /// Edits of request and response headers.
+    pub headers: Option<HeadersConfig>,
+}
+
+type Endpoints = BTreeMap<String, EndpointConfig>;
+
+impl EndpointConfig {
+    /// Whether any key is set that [`crate::policy`] enforces.
+    pub(crate) fn has_rules(&self) -> bool {
+        let EndpointConfig { access, internal, routes, rate_limit, bandwidth, max_body, cors, headers, .. } = self;
+        access.is_some()
+            || *internal
+            || !routes.is_empty()
+            || rate_limit.is_some()
+            || bandwidth.is_some()
+            || max_body.is_some()
+            || cors.is_some()
+            || headers.is_some()
+    }
+
+    fn validate(&self, key: &str, providers: &AuthProviders<'_>, underscores: bool) -> Result<(), Invalid> {
+        let key = |name: &str| format!("{key}.{name}");
+        self.affinity.iter().try_for_each(|affinity| affinity.checked(&key("affinity"), underscores).map(drop))?;
+        self.access.iter().try_for_each(|access| access.validate(&key("access"), providers))?;
+        self.routes.iter().enumerate().try_for_each(|(i, route)| route.validate(&key(&format!("routes[{i}]"))))?;
+        self.rate_limit.iter().try_for_each(|limit| limit.validate(&key("rate_limit")))?;
+        if self.bandwidth.is_some_and(|bandwidth| bandwidth.0 < 1 << 10) {
+            return Err(Invalid::new(key("bandwidth"), "must be at least 1KiB; remove the key for no limit"));
+        }
+        self.cors.iter().try_for_each(|cors| cors.validate(&key("cors")))?;
+        self.headers.iter().try_for_each(|headers| headers.validate(&key("headers")))
+    }
+}
+
+pub(super) fn validate(endpoints: &Endpoints, providers: &AuthProviders<'_>, underscores: bool) -> Result<(), Invalid> {
+    for (pattern, endpoint) in endpoints {
+        let key = format!("proxy.endpoints.{pattern}");
+        if let Err(e) = pattern.replace(['*', '?'], "x").parse::<EndpointKey>() {
+            return Err(Invalid::new(key, e.to_string()));
+        }
+        endpoint.validate(&key, providers, underscores)?;
+    }
+    let routed = endpoints.iter().filter(|(_, endpoint)| !endpoint.routes.is_empty());
+    let routes = PatternMap::new(routed.clone().map(|(pattern, endpoint)| (pattern.as_str(), &endpoint.routes[..])));
+    for (pattern, endpoint) in routed {
+        for (i, route) in endpoint.routes.iter().enumerate() {
+            if let Some(cycle) = find_loop(&routes, pattern, route) {
+                let message = format!("is a route loop ({}); remove one of these routes", cycle.join(" -> "));
+                return Err(Invalid::new(format!("proxy.endpoints.{pattern}.routes[{i}].endpoint"), message));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Follows a request for the route's own path, and returns its steps if it comes back to where it has been.
+fn find_loop(routes: &PatternMap<&[RouteConfig]>, pattern: &str, first: &RouteConfig) -> Option<Vec<String>> {
+    let (mut route, mut path) = (first, first.path.as_str());
+    let mut visited = vec![(pattern.to_owned(), path)];
+    loop {
+        let (target, from) = (route.endpoint.as_deref()?, &visited.last()?.0);
+        let target = match from.split_once('/').filter(|_| !target.contains('/')) {
+            Some((tenant, _)) => format!("{tenant}/{target}"),
+            None => target.to_owned(),
+        };
+        if route.strip_prefix {
+            path = path::strip(path, path::segments(&route.path)?.len()).1;
+        }
+        // A pattern may send some paths of all its endpoints to one of them.
+        if target == *from && visited.len() > 1 {
+            return None;
+        }
+        let is_repeated = visited.contains(&(target.clone(), path));
+        let mut candidates = routes.matching(&target).into_iter().rev().copied();
+        let next = candidates.find_map(|routes| routes.iter().find(|route| route.covers(path, &first.methods)));
+        visited.push((target, path));
+        if is_repeated {
+            return Some(visited.iter().map(|(name, path)| format!("{name} {path}")).collect());
+        }
+        route = next?;
+    }
+}
+
+/// Routes that an earlier one hides.
+pub(super) fn warnings(endpoints: &Endpoints) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (pattern, endpoint) in endpoints {
+        for (i, route) in endpoint.routes.iter().enumerate() {
+            if let Some(earlier) = endpoint.routes[..i].iter().position(|earlier| earlier.covers(&route.path, &route.methods)) {
+                warnings.push(format!(
+                    "proxy.endpoints.{pattern}.routes[{i}]: is unreachable, because routes[{earlier}] matches first; move it up"
+                ));
+            }
+        }
+    }
+    warnings
+}

@@ -1,0 +1,118 @@
+//! Routes: `proxy.endpoints.NAME.routes`.
+
+use std::collections::BTreeMap;
+
+use http::{HeaderName, HeaderValue, Method, Uri};
+use piko_units::Invalid;
+use piko_wire::{EndpointKey, headers};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::policy::path::{self, Matching};
+
+/// Maximum size of a fixed response body in bytes.
+const MAX_BODY: usize = 64 << 10;
+
+/// A rule for some paths of an endpoint. Set at most one of `endpoint`, `redirect` and `respond`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RouteConfig {
+    /// A prefix of whole, decoded path segments: `/api` matches `/api/x`, but not `/apix`.
+    pub path: String,
+    /// Methods that the route applies to. GET includes HEAD. Empty: all.
+    #[serde(default)]
+    pub methods: Vec<String>,
+    /// Skip this entry's `access.any_of`, or else `proxy.auth`. IP lists and limits still apply.
+    #[serde(default)]
+    pub public: bool,
+    /// Send the request to this endpoint, in the same tenant unless written as `TENANT/NAME`.
+    #[serde(default)]
+    pub endpoint: Option<String>,
+    /// Remove `path` from the request, and send it as `x-forwarded-prefix`.
+    #[serde(default)]
+    pub strip_prefix: bool,
+    /// Redirect with 308 to this path or URL, followed by the rest of the request's path and its query.
+    #[serde(default)]
+    pub redirect: Option<String>,
+    /// Send a fixed response.
+    #[serde(default)]
+    pub respond: Option<RespondConfig>,
+}
+
+/// A fixed response.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RespondConfig {
+    /// 200 to 599.
+    pub status: u16,
+    /// The body, at most 64 KiB.
+    #[serde(default)]
+    pub body: String,
+    /// Response headers. `content-type` defaults to plain text.
+    #[serde(default)]
+    pub headers: BTreeMap<String, String>,
+}
+
+impl RouteConfig {
+    pub(super) fn validate(&self, key: &str) -> Result<(), Invalid> {
+        let invalid = |name: &str, message: String| Err(Invalid::new(format!("{key}.{name}"), message));
+        if self.path.contains(['*', '?', '#', ';']) || path::segments(&self.path).is_none() {
+            let message = "must be a plain prefix like /api, without wildcards, a query or dot segments";
+            return invalid("path", format!("{:?} {message}", self.path));
+        }
+        if let Some(method) = self.methods.iter().find(|method| Method::try_from(method.as_str()).is_err()) {
+            return invalid("methods", format!("{method:?} is not an HTTP method"));
+        }
+        let responds = [self.redirect.is_some(), self.respond.is_some()];
+        let forwards = self.endpoint.is_some() || self.strip_prefix;
+        if responds.into_iter().chain([forwards]).filter(|set| *set).count() > 1 {
+            return Err(Invalid::new(key, "set only one of endpoint (with strip_prefix), redirect and respond"));
+        }
+        match self.endpoint.as_deref().map(str::parse::<EndpointKey>) {
+            Some(Err(e)) => return invalid("endpoint", e.to_string()),
+            Some(Ok(target)) if target.endpoint.is_wildcard() => {
+                return invalid("endpoint", "must name one endpoint, not a wildcard".into());
+            }
+            _ => {}
+        }
+        if let Some(target) = &self.redirect {
+            let uri = target.parse::<Uri>().ok().filter(|uri| uri.query().is_none() && !target.contains('#'));
+            let is_path = target.starts_with('/') && !target.starts_with("//");
+            if !uri.is_some_and(|uri| is_path || matches!(uri.scheme_str(), Some("http" | "https"))) {
+                return invalid("redirect", format!("{target:?} must be a path or an http(s) URL, without a query"));
+            }
+            if is_path && self.covers(target, &self.methods) {
+                return invalid("redirect", format!("{target} matches this route again, which is a redirect loop"));
+            }
+        }
+        self.respond.as_ref().map_or(Ok(()), |respond| respond.validate(&format!("{key}.respond")))
+    }
+
+    /// Whether this route matches every request for `path` with one of `methods` (empty: any).
+    pub(super) fn covers(&self, path: &str, methods: &[String]) -> bool {
+        let has = |method: &String| self.methods.iter().any(|own| own.eq_ignore_ascii_case(method));
+        let covers_methods = self.methods.is_empty() || !methods.is_empty() && methods.iter().all(has);
+        let (Some(prefix), Some(path)) = (path::segments(&self.path), path::segments(path)) else { return false };
+        covers_methods && path::starts_with(&path, &prefix, Matching::Exact)
+    }
+}
+
+impl RespondConfig {
+    fn validate(&self, key: &str) -> Result<(), Invalid> {
+        if !(200..600).contains(&self.status) {
+            return Err(Invalid::new(format!("{key}.status"), "must be from 200 to 599"));
+        }
+        if self.body.len() > MAX_BODY || !self.body.is_empty() && matches!(self.status, 204 | 205 | 304) {
+            let message = "must have at most 64 KiB, and be empty for status 204, 205 and 304";
+            return Err(Invalid::new(format!("{key}.body"), message));
+        }
+        for (name, value) in &self.headers {
+            let is_valid = HeaderName::try_from(name).is_ok_and(|name| !headers::is_not_forwarded(&name));
+            if !is_valid || HeaderValue::try_from(value).is_err() {
+                let message = "is not a valid header, or is one that the node sets itself";
+                return Err(Invalid::new(format!("{key}.headers.{name}"), message));
+            }
+        }
+        Ok(())
+    }
+}

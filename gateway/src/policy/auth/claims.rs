@@ -1,0 +1,106 @@
+//! Rules on the claims of a token or login session.
+
+use std::fmt;
+
+use serde_json::{Map, Value};
+use wildmatch::WildMatch;
+
+use super::request::Identity;
+use crate::config::{ClaimValue, ClaimsConfig};
+
+pub(crate) type Claims = Map<String, Value>;
+
+/// Every claim must have one of its accepted values.
+#[derive(Debug, Default)]
+pub(crate) struct ClaimRules(Vec<(String, Vec<WildMatch>)>);
+
+impl ClaimRules {
+    pub(crate) fn new(config: &ClaimsConfig) -> ClaimRules {
+        let compile = |name: &str, value: &ClaimValue| match value {
+            ClaimValue::Text(text) if name == "email" => WildMatch::new(&text.to_ascii_lowercase()),
+            ClaimValue::Text(text) => WildMatch::new(text),
+            ClaimValue::Integer(number) => WildMatch::new(&number.to_string()),
+            ClaimValue::Boolean(flag) => WildMatch::new(&flag.to_string()),
+        };
+        let rules = config.iter().map(|(name, values)| (name.clone(), values.iter().map(|value| compile(name, value)).collect()));
+        ClaimRules(rules.collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn allows(&self, claims: &Claims) -> bool {
+        self.0.iter().all(|(name, accepted)| {
+            let accepts = |text: &str| accepted.iter().any(|pattern| pattern.matches(text));
+            let values = lookup(claims, name).map_or(&[][..], as_list);
+            values.iter().any(|value| match value {
+                // RFC 8693, section 4.2.
+                Value::String(text) if matches!(name.as_str(), "scope" | "scp") => text.split(' ').any(accepts),
+                Value::String(text) if name == "email" => accepts(&text.to_ascii_lowercase()),
+                Value::String(text) => accepts(text),
+                Value::Bool(_) | Value::Number(_) => accepts(&value.to_string()),
+                _ => false,
+            })
+        })
+    }
+}
+
+impl fmt::Display for ClaimRules {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (n, (name, accepted)) in self.0.iter().enumerate() {
+            let accepted: Vec<_> = accepted.iter().map(ToString::to_string).collect();
+            write!(f, " {} {name} = {}", if n == 0 { "with" } else { "and" }, accepted.join(" or "))?;
+        }
+        Ok(())
+    }
+}
+
+/// The identity in the standard claims.
+pub(crate) fn identity(claims: &Claims) -> Identity {
+    let text = |value: &Value| value.as_str().map(str::to_owned);
+    Identity {
+        user: claims.get("sub").and_then(text),
+        email: claims.get("email").and_then(text),
+        groups: claims.get("groups").map_or(&[][..], as_list).iter().filter_map(text).collect(),
+        ..Identity::default()
+    }
+}
+
+/// A claim by its name, or else by a dotted path such as `realm_access.roles`.
+fn lookup<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
+    claims.get(name).or_else(|| {
+        let (first, rest) = name.split_once('.')?;
+        lookup(claims.get(first)?.as_object()?, rest)
+    })
+}
+
+fn as_list(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_claim_needs_one_accepted_value() {
+        let claims = json!({
+            "scope": "read shop", "email": "User@Example.com", "groups": ["a b", "sales"], "realm": {"roles": ["x"]}, "mfa": true,
+        });
+        for (rules, allowed) in [
+            ("{}", true),
+            ("{scope: [shop], groups: [other, sales]}", true),
+            ("{email: ['*@example.com'], realm.roles: [x], mfa: [true]}", true),
+            ("{scope: [shop], groups: [other]}", false),
+            ("{groups: [a]}", false),
+            ("{missing: ['*']}", false),
+        ] {
+            let compiled = ClaimRules::new(&serde_yaml::from_str(rules).unwrap());
+            assert_eq!(compiled.allows(claims.as_object().unwrap()), allowed, "{rules}");
+        }
+    }
+}

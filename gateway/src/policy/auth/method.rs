@@ -1,0 +1,103 @@
+//! One compiled item of `access.any_of`.
+
+use std::collections::HashMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use http::HeaderName;
+
+use super::basic::BasicAuth;
+use super::claims::ClaimRules;
+use super::client_cert::ClientCert;
+use super::forward::ForwardAuth;
+use crate::config::AuthMethodConfig;
+use crate::policy::networks::Networks;
+
+pub(crate) enum Method {
+    Login { name: String, rules: ClaimRules },
+    Token(ClaimRules),
+    Ips(Networks),
+    Basic(Arc<BasicAuth>),
+    ClientCert(Arc<ClientCert>),
+    Forward(Arc<ForwardAuth>),
+    /// One of the last three, by name, in a simulation that opens no files.
+    Unloaded(&'static str),
+}
+
+/// Loaded methods by their configuration, so that many endpoints can share a file, a cache and a connection pool.
+#[derive(Default)]
+pub(crate) struct Loaded {
+    basic: HashMap<String, Arc<BasicAuth>>,
+    client_cert: HashMap<String, Arc<ClientCert>>,
+    forward: HashMap<String, Arc<ForwardAuth>>,
+}
+
+impl Loaded {
+    pub(crate) fn has_client_certs(&self) -> bool {
+        !self.client_cert.is_empty()
+    }
+}
+
+impl Method {
+    /// `config` has been validated. Without `loaded`, no file is opened.
+    pub(crate) fn new(config: &AuthMethodConfig, loaded: Option<&mut Loaded>) -> Result<Method, String> {
+        Ok(match (config, loaded) {
+            (AuthMethodConfig { login: Some(login), .. }, _) => {
+                Method::Login { name: login.name.clone(), rules: ClaimRules::new(&login.claims) }
+            }
+            (AuthMethodConfig { token: Some(token), .. }, _) => Method::Token(ClaimRules::new(&token.claims)),
+            (AuthMethodConfig { basic_auth: Some(config), .. }, Some(loaded)) => {
+                Method::Basic(share(&mut loaded.basic, config, BasicAuth::load)?)
+            }
+            (AuthMethodConfig { client_cert: Some(config), .. }, Some(loaded)) => {
+                Method::ClientCert(share(&mut loaded.client_cert, config, ClientCert::load)?)
+            }
+            (AuthMethodConfig { forward_auth: Some(config), .. }, Some(loaded)) => {
+                Method::Forward(share(&mut loaded.forward, config, ForwardAuth::load)?)
+            }
+            (AuthMethodConfig { basic_auth: Some(_), .. }, None) => Method::Unloaded("basic_auth"),
+            (AuthMethodConfig { client_cert: Some(_), .. }, None) => Method::Unloaded("client_cert"),
+            (AuthMethodConfig { forward_auth: Some(_), .. }, None) => Method::Unloaded("forward_auth"),
+            (AuthMethodConfig { ips, .. }, _) => Method::Ips(Networks::parse(ips.as_deref().unwrap_or_default())?),
+        })
+    }
+
+    /// The configuration key, which is also the value of `x-piko-auth-method`.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Method::Login { .. } => "login",
+            Method::Token(_) => "token",
+            Method::Ips(_) => "ips",
+            Method::Basic(_) => "basic_auth",
+            Method::ClientCert(_) => "client_cert",
+            Method::Forward(_) => "forward_auth",
+            Method::Unloaded(name) => name,
+        }
+    }
+
+    pub(crate) fn summary(&self) -> String {
+        match self {
+            Method::Login { name, rules } => format!("login {name}{rules}"),
+            Method::Token(rules) => format!("token{rules}"),
+            Method::Ips(networks) => format!("ips: {networks}"),
+            _ => self.name().to_owned(),
+        }
+    }
+
+    /// Headers that only this method may set.
+    pub(crate) fn reserved_headers(&self) -> &[HeaderName] {
+        if let Method::Forward(forward) = self { forward.copied_headers() } else { &[] }
+    }
+}
+
+fn share<C: Debug, T>(
+    loaded: &mut HashMap<String, Arc<T>>,
+    config: &C,
+    load: fn(&C) -> Result<T, String>,
+) -> Result<Arc<T>, String> {
+    let key = format!("{config:?}");
+    if let Some(method) = loaded.get(&key) {
+        return Ok(method.clone());
+    }
+    Ok(loaded.entry(key).or_insert(Arc::new(load(config)?)).clone())
+}

@@ -1,0 +1,10 @@
+//! Authentication methods of `access.any_of`.
+
+pub(crate) mod any_of;
+pub(crate) mod basic;
+pub(crate) mod claims;
+pub(crate) mod client_cert;
+pub(crate) mod forward;
+pub(crate) mod login;
+pub(crate) mod method;
+pub(crate) mod request;

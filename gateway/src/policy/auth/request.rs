@@ -1,0 +1,75 @@
+//! The input and result of an authentication method.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
+use piko_plugin_host::TlsInfo;
+use pingora_http::RequestHeader;
+
+use crate::error::Failure;
+
+/// The prefix of the headers that carry a verified identity to the service. Clients and plugins cannot set them.
+const PREFIX: &str = "x-piko-auth-";
+const METHOD: HeaderName = HeaderName::from_static("x-piko-auth-method");
+const USER: HeaderName = HeaderName::from_static("x-piko-auth-user");
+const EMAIL: HeaderName = HeaderName::from_static("x-piko-auth-email");
+const GROUPS: HeaderName = HeaderName::from_static("x-piko-auth-groups");
+
+/// The request that a method checks.
+pub(crate) struct AuthRequest<'a> {
+    pub(crate) head: &'a RequestHeader,
+    /// As sent, with its port.
+    pub(crate) host: &'a str,
+    pub(crate) is_secure: bool,
+    pub(crate) client: Option<IpAddr>,
+    pub(crate) tls: Option<&'a TlsInfo>,
+}
+
+/// A verified client.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Identity {
+    pub(crate) user: Option<String>,
+    pub(crate) email: Option<String>,
+    pub(crate) groups: Vec<String>,
+    /// Further headers for the service.
+    pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
+    /// Appended to the response, such as a renewed cookie.
+    pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
+    /// The header with the credential, which must not reach the service.
+    pub(crate) consumed: Option<HeaderName>,
+}
+
+pub(crate) enum AuthResult {
+    Allowed(Identity),
+    /// The request has no valid credential for this method. Holds a `WWW-Authenticate` challenge.
+    Unauthenticated(Option<HeaderValue>),
+    /// A response for the client, such as a redirect, unless another method allows the request.
+    Respond(Box<Response<Bytes>>),
+    /// The credential is valid, but not sufficient.
+    Forbidden,
+    Unavailable(Failure),
+}
+
+impl Identity {
+    /// Sets the identity headers, replacing those of an earlier method.
+    pub(crate) fn write(&self, method: &'static str, headers: &mut HeaderMap) {
+        headers.insert(METHOD, HeaderValue::from_static(method));
+        // A comma in a group's name would let it pose as two groups.
+        let groups: Vec<_> = self.groups.iter().map(|group| group.replace('%', "%25").replace(',', "%2C")).collect();
+        let groups = Some(groups.join(",")).filter(|groups| !groups.is_empty());
+        for (name, text) in [(USER, &self.user), (EMAIL, &self.email), (GROUPS, &groups)] {
+            match text.as_ref().and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok()) {
+                Some(value) => headers.insert(name, value),
+                None => headers.remove(name),
+            };
+        }
+    }
+}
+
+/// Whether a service could take this header for an identity header. CGI maps `_` and `-` to the same character.
+pub(crate) fn is_identity_header(name: &HeaderName) -> bool {
+    let name = name.as_str().as_bytes();
+    let is_equal = |(byte, wanted): (&u8, u8)| *byte == wanted || *byte == b'_' && wanted == b'-';
+    name.len() > PREFIX.len() && name.iter().zip(PREFIX.bytes()).all(is_equal)
+}

@@ -1,0 +1,139 @@
+//! The policy state of one request: what has been checked, and what remains to be applied.
+
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
+use piko_wire::EndpointKey;
+use pingora_http::{RequestHeader, ResponseHeader};
+use serde::Serialize;
+use smol_str::SmolStr;
+
+use super::auth::request::Identity;
+use super::entry::Entry;
+use super::limit::bandwidth::Throttle;
+use super::rule::{Decision, Rule};
+
+#[derive(Default)]
+pub(crate) struct Passage {
+    /// The entries that have applied so far, in order.
+    pub(super) visits: Vec<Visit>,
+    /// The endpoints that routes led away from.
+    pub(crate) via: Vec<SmolStr>,
+    /// The prefixes that routes have removed from the path.
+    pub(super) stripped: String,
+    /// The request as it was last checked. A plugin that changes any part causes another check.
+    pub(super) checked: Option<(EndpointKey, Method, Uri)>,
+    /// The last endpoint's access rules, or else the client's token, allow the request.
+    pub(crate) is_permitted: bool,
+    /// A method of `any_of` or a public route admitted the request.
+    pub(super) by_policy: bool,
+    /// The verified client, and the name of its method.
+    pub(super) identity: Option<(&'static str, Identity)>,
+    /// Headers from auth services, for the service.
+    pub(super) request_headers: Vec<(HeaderName, HeaderValue)>,
+    pub(super) consumed: Vec<HeaderName>,
+    pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
+    /// Headers of the error response, which replace the node's defaults.
+    pub(crate) error_headers: Vec<(HeaderName, HeaderValue)>,
+    pub(super) cors: Option<Arc<Entry>>,
+    pub(crate) throttles: Vec<Throttle>,
+    /// The rule for the access log: the one that denied or would have, or else the last that decided.
+    pub(crate) rule: Option<(SmolStr, Decision)>,
+    /// Every decision, in a simulation.
+    pub(super) steps: Option<Vec<Step>>,
+}
+
+/// The progress of a request through one entry.
+pub(super) struct Visit {
+    pub(super) entry: Arc<Entry>,
+    pub(super) is_authenticated: bool,
+    pub(super) is_counted: bool,
+    /// Routes that have forwarded it. Each does so only once, which rules out loops.
+    pub(super) routes_taken: Vec<usize>,
+}
+
+/// One decision of a simulation.
+#[derive(Debug, Clone, Serialize)]
+pub struct Step {
+    /// The rule's key, below `proxy.endpoints`.
+    pub rule: String,
+    /// `allowed`, `denied`, `not_enforced` or `skipped`.
+    pub result: &'static str,
+    /// A description of the rule.
+    pub detail: String,
+}
+
+impl Passage {
+    pub(crate) fn user(&self) -> Option<&str> {
+        self.identity.as_ref()?.1.user.as_deref()
+    }
+
+    /// Whether the request is still the one that was last checked.
+    pub(crate) fn covers(&self, endpoint: &EndpointKey, head: &RequestHeader) -> bool {
+        self.checked.as_ref().is_some_and(|(checked, method, uri)| checked == endpoint && *method == head.method && uri.path() == head.uri.path())
+    }
+
+    /// The strictest `max_body`, and its rule.
+    pub(crate) fn max_body(&self) -> Option<&(Rule, u64)> {
+        self.visits.iter().filter_map(|visit| visit.entry.max_body.as_ref()).min_by_key(|(_, max)| *max)
+    }
+
+    /// Takes over a method's result. A later method replaces the identity only if it knows the user.
+    pub(crate) fn admit(&mut self, method: &'static str, mut identity: Identity) {
+        self.request_headers.append(&mut identity.headers);
+        self.response_headers.append(&mut identity.response_headers);
+        self.consumed.extend(identity.consumed.take());
+        if identity.user.is_some() || self.identity.is_none() {
+            self.identity = Some((method, identity));
+        }
+    }
+
+    /// Adds the verified identity to the request.
+    pub(super) fn write_identity(&self, headers: &mut HeaderMap) {
+        if let Some((method, identity)) = &self.identity {
+            identity.write(method, headers);
+        }
+        self.request_headers.iter().for_each(|(name, _)| drop(headers.remove(name)));
+        self.request_headers.iter().for_each(|(name, value)| drop(headers.append(name, value.clone())));
+    }
+
+    /// Removes consumed credentials from the upstream request, and applies `headers.request`.
+    pub(crate) fn edit_request(&self, headers: &mut HeaderMap) {
+        self.consumed.iter().for_each(|name| drop(headers.remove(name)));
+        let edits = self.visits.iter().filter_map(|visit| visit.entry.request_headers.as_ref());
+        edits.for_each(|(_, edits)| edits.apply(headers));
+    }
+
+    /// Applies CORS and `headers.response`, and adds renewed cookies.
+    pub(crate) fn edit_response(&self, request: &HeaderMap, response: &mut ResponseHeader) -> pingora_error::Result<()> {
+        if let Some((_, cors)) = self.cors.as_ref().and_then(|entry| entry.cors.as_ref()) {
+            cors.apply(request, response);
+        }
+        let edits = self.visits.iter().filter_map(|visit| visit.entry.response_headers.as_ref());
+        edits.for_each(|(_, edits)| edits.apply_to_response(response));
+        self.error_headers.iter().for_each(|(name, _)| drop(response.remove_header(name)));
+        for (name, value) in self.error_headers.iter().chain(&self.response_headers) {
+            response.append_header(name, value)?;
+        }
+        // A shared cache must not hand one user's session to another.
+        if self.response_headers.iter().any(|(name, _)| name == header::SET_COOKIE) {
+            response.insert_header(header::CACHE_CONTROL, "no-store")?;
+        }
+        Ok(())
+    }
+
+    /// Records a decision for the access log and for simulations.
+    pub(super) fn note(&mut self, rule: &Rule, decision: Decision) {
+        let hides_violation = decision == Decision::Allowed && matches!(self.rule, Some((_, Decision::NotEnforced)));
+        if !hides_violation {
+            self.rule = Some((rule.name.clone(), decision));
+        }
+        self.trace(rule, decision.as_str());
+    }
+
+    pub(super) fn trace(&mut self, rule: &Rule, result: &'static str) {
+        if let Some(steps) = &mut self.steps {
+            steps.push(Step { rule: rule.name.to_string(), result, detail: rule.summary.clone() });
+        }
+    }
+}
