@@ -17,6 +17,38 @@ use crate::stream::send::{SendError, Sender};
 
 /// The code of [`Message::Refused`] for an endpoint that the agent's token does not permit.
 pub const NOT_PERMITTED: &str = "endpoint_not_permitted";
+/// The code of [`Message::Refused`] for a [`ListenerPolicy`] that the node cannot enforce.
+pub const INVALID_POLICY: &str = "invalid_policy";
+
+/// Access rules that a listener asks its node to enforce, in addition to the node's own.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListenerPolicy {
+    /// Client addresses and CIDR ranges. Empty allows all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow_ips: Vec<String>,
+    /// Logins, of which any one is enough. Empty requires none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logins: Vec<ListenerLogin>,
+    /// Rules from a later version. A node must refuse the listener if there are any.
+    #[serde(flatten)]
+    pub unknown: serde_json::Map<String, serde_json::Value>,
+}
+
+/// One login of a [`ListenerPolicy`]. Unknown fields are an error, since ignoring one could widen access.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ListenerLogin {
+    /// A key of the node's `proxy.logins`.
+    pub name: String,
+    /// Email addresses or glob patterns. Empty allows every user.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow_emails: Vec<String>,
+}
+
+/// Fields with their default are omitted, so that messages without them stay as in earlier versions.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
 
 /// One line of the control stream. Each variant's comment starts with its sender.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +63,12 @@ pub enum Message {
         /// Whether the service accepts HTTP requests or raw bytes. Defaults to HTTP.
         #[serde(default)]
         protocol: Protocol,
+        /// Access rules. Earlier nodes ignore them, so the agent must wait for `policy_enforced`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        policy: Option<Box<ListenerPolicy>>,
+        /// 0 is preferred; higher numbers are standbys.
+        #[serde(default, skip_serializing_if = "is_default")]
+        priority: u8,
     },
     /// Node: the listener is registered and routable on this node.
     Listening {
@@ -42,6 +80,12 @@ pub enum Message {
         /// The proxy address shared by all endpoints, where clients must name the endpoint.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         proxy: Option<String>,
+        /// The node enforces the listener's whole policy.
+        #[serde(default, skip_serializing_if = "is_default")]
+        policy_enforced: bool,
+        /// The priority that the node registered. Earlier nodes omit it, and treat every listener as 0.
+        #[serde(default, skip_serializing_if = "is_default")]
+        priority: u8,
     },
     /// Node: the listener is refused.
     Refused {
@@ -206,8 +250,13 @@ mod tests {
 
     #[test]
     fn messages_have_the_documented_shape() {
-        let listen =
-            Message::Listen { id: 1, endpoint: "my-endpoint".parse().unwrap(), protocol: Protocol::Http };
+        let listen = Message::Listen {
+            id: 1,
+            endpoint: "my-endpoint".parse().unwrap(),
+            protocol: Protocol::Http,
+            policy: None,
+            priority: 0,
+        };
         let json = r#"{"type":"listen","id":1,"endpoint":"my-endpoint","protocol":"http"}"#;
         assert_eq!(serde_json::to_string(&listen).unwrap(), json);
         assert_eq!(serde_json::from_str::<Message>(json).unwrap(), listen);
@@ -215,10 +264,20 @@ mod tests {
 
     #[test]
     fn listening_omits_unknown_urls() {
-        let bare = Message::Listening { id: 1, url: None, proxy: None };
+        let bare = Message::Listening { id: 1, url: None, proxy: None, policy_enforced: false, priority: 0 };
         let json = r#"{"type":"listening","id":1}"#;
         assert_eq!(serde_json::to_string(&bare).unwrap(), json, "same as in earlier versions");
         assert_eq!(serde_json::from_str::<Message>(json).unwrap(), bare);
+    }
+
+    #[test]
+    fn policy_keeps_rules_from_later_versions() {
+        let json = r#"{"type":"listen","id":1,"endpoint":"e","protocol":"http","policy":{"allow_ips":["::1"],"logins":[{"name":"staff"}],"countries":["NL"]},"priority":2}"#;
+        let message = serde_json::from_str::<Message>(json).unwrap();
+        assert_eq!(serde_json::to_string(&message).unwrap(), json);
+        let Message::Listen { policy: Some(policy), priority: 2, .. } = message else { panic!("{json}") };
+        assert_eq!(policy.unknown.keys().collect::<Vec<_>>(), ["countries"]);
+        serde_json::from_str::<ListenerLogin>(r#"{"name":"staff","groups":["a"]}"#).unwrap_err();
     }
 
     #[test]

@@ -9,7 +9,14 @@ use piko_wire::Protocol;
 
 #[test]
 fn messages_of_the_last_release_round_trip() {
-    let listen = |id, name: &str, protocol| Message::Listen { id, endpoint: name.parse().unwrap(), protocol };
+    let listen = |id, name: &str, protocol| Message::Listen {
+        id,
+        endpoint: name.parse().unwrap(),
+        protocol,
+        policy: None,
+        priority: 0,
+    };
+    let listening = |url| Message::Listening { id: 1, url, proxy: None, policy_enforced: false, priority: 0 };
     let cases = [
         (
             r#"{"type":"listen","id":1,"endpoint":"my-endpoint","protocol":"http"}"#,
@@ -18,9 +25,9 @@ fn messages_of_the_last_release_round_trip() {
         (r#"{"type":"listen","id":2,"endpoint":"*.s3","protocol":"tcp"}"#, listen(2, "*.s3", Protocol::Tcp)),
         (
             r#"{"type":"listening","id":1,"url":"https://my-endpoint.example.com"}"#,
-            Message::Listening { id: 1, url: Some("https://my-endpoint.example.com".into()), proxy: None },
+            listening(Some("https://my-endpoint.example.com".into())),
         ),
-        (r#"{"type":"listening","id":1}"#, Message::Listening { id: 1, url: None, proxy: None }),
+        (r#"{"type":"listening","id":1}"#, listening(None)),
         (
             r#"{"type":"refused","id":1,"code":"endpoint_not_permitted","message":"no"}"#,
             Message::Refused { id: 1, code: "endpoint_not_permitted".into(), message: "no".into() },
