@@ -1,4 +1,6 @@
 //! Wire encoding of messages and identities: a version byte, then postcard. Decoding validates the input.
+//!
+//! If a message has a listing with a priority, one byte per listing follows it. Earlier releases ignore trailing bytes.
 
 use crate::message::{Identity, MAX_CHANGES, MAX_LINKS, Message};
 
@@ -14,7 +16,12 @@ const MAX_ADDR: usize = 260;
 /// Encodes a message.
 pub fn encode(message: &Message) -> Vec<u8> {
     let bytes = postcard::to_extend(message, vec![FORMAT]);
-    bytes.expect("these types always serialize")
+    let mut bytes = bytes.expect("these types always serialize");
+    let changes = message.changes();
+    if changes.iter().any(|change| change.listed.priority > 0) {
+        bytes.extend(changes.iter().map(|change| change.listed.priority));
+    }
+    bytes
 }
 
 /// Decodes a message. Returns `None` if it is malformed, too large, or has another version.
@@ -23,7 +30,10 @@ pub fn decode(bytes: &[u8]) -> Option<Message> {
     if body.len() > MAX_MESSAGE {
         return None;
     }
-    let message = postcard::from_bytes(body).ok()?;
+    let (mut message, priorities) = postcard::take_from_bytes::<Message>(body).ok()?;
+    for (change, priority) in message.changes_mut().iter_mut().zip(priorities) {
+        change.listed.priority = *priority;
+    }
     let valid = match &message {
         Message::Delta { changes, .. } | Message::Missed { changes, .. } => changes.len() <= MAX_CHANGES,
         Message::Links { to, .. } => to.len() <= MAX_LINKS,

@@ -38,6 +38,10 @@ pub struct Listing {
     /// Keys of the agents behind the remaining upstreams, so an agent with tunnels to several nodes counts once. 0 is
     /// an empty slot. All are empty above [`MAX_AGENTS`] agents, where deduplication makes no difference.
     pub agents: [u32; MAX_AGENTS],
+    /// The lowest priority number of the remaining upstreams. `agents` lists only those that have it. It is encoded
+    /// after the message: see [`crate::encoding`].
+    #[serde(skip)]
+    pub priority: u8,
 }
 
 impl Listing {
@@ -147,6 +151,23 @@ impl Message {
         )
     }
 
+    /// The table changes in the message.
+    pub(crate) fn changes(&self) -> &[Change] {
+        match self {
+            Message::Delta { changes, .. } | Message::Missed { changes, .. } => changes,
+            Message::Snapshot { endpoints, .. } => endpoints,
+            _ => &[],
+        }
+    }
+
+    pub(crate) fn changes_mut(&mut self) -> &mut [Change] {
+        match self {
+            Message::Delta { changes, .. } | Message::Missed { changes, .. } => changes,
+            Message::Snapshot { endpoints, .. } => endpoints,
+            _ => &mut [],
+        }
+    }
+
     /// The number of endpoints or links in the message.
     pub fn entries(&self) -> usize {
         match self {
@@ -170,7 +191,7 @@ pub(crate) fn deltas(
     while !rest.is_empty() {
         let mut size = identity.id.as_str().len() + 32;
         let fits = rest.iter().take(MAX_CHANGES).take_while(|change| {
-            // An agent key takes five bytes, an empty slot one.
+            // An agent key takes five bytes, an empty slot one. The 12 cover a length, two counts and a priority.
             let agents = change.listed.agents.iter().map(|key| if *key == 0 { 1 } else { 5 });
             size += change.route.text_len() + 12 + agents.sum::<usize>();
             size <= max_delta

@@ -13,7 +13,7 @@ const RECORDED: &str = include_str!("0.2.0.txt");
 
 fn messages() -> Vec<(&'static str, Message)> {
     let owner = || "node-1".parse().unwrap();
-    let listed = Listing { upstreams: 3, out: 1, agents: [7, 300, 0, 0, 0, 0, 0, 0] };
+    let listed = Listing { upstreams: 3, out: 1, agents: [7, 300, 0, 0, 0, 0, 0, 0], priority: 0 };
     let change = |route: &str, listed| Change { route: route.parse().unwrap(), listed };
     let changes = || vec![change("shop", listed), change("tcp:acme/db", Listing::default())];
     let (epoch, seq) = (1_767_225_600_000, 5);
@@ -63,4 +63,23 @@ fn wire_format_matches_last_release() {
     }
     assert_eq!(hex(&encode_identity(&identity()).unwrap()), recorded("identity"));
     assert_eq!(decode_identity(&bytes(recorded("identity"))), Some(identity()));
+}
+
+/// The release decodes with `postcard::from_bytes`, which ignores trailing bytes.
+#[test]
+fn priorities_follow_a_message_that_the_release_can_decode() {
+    for (name, released) in messages() {
+        let mut message = released.clone();
+        let (Message::Delta { changes, .. }
+        | Message::Missed { changes, .. }
+        | Message::Snapshot { endpoints: changes, .. }) = &mut message
+        else {
+            continue;
+        };
+        changes[0].listed.priority = 7;
+        let encoded = encode(&message);
+        assert_eq!(encoded, [encode(&released), vec![7, 0]].concat(), "{name}");
+        assert_eq!(postcard::from_bytes::<Message>(&encoded[1..]).unwrap(), released, "{name}");
+        assert_eq!(decode(&encoded), Some(message), "{name}");
+    }
 }

@@ -227,7 +227,7 @@ mod tests {
         let (proxy_addr, admin_addr, peer_addr) = (at(1), at(2), at(3));
         let listed = |(name, upstreams, out): &(&str, u32, u32)| {
             let route: RouteKey = name.parse().unwrap();
-            (route, Listing { upstreams: *upstreams, out: *out, agents: [0; MAX_AGENTS] })
+            (route, Listing { upstreams: *upstreams, out: *out, agents: [0; MAX_AGENTS], priority: 0 })
         };
         NodeView {
             identity: Identity { id: id.parse().unwrap(), epoch: 1, proxy_addr, admin_addr, peer_addr },

@@ -23,6 +23,10 @@ pub(crate) struct CandidateView {
     pub share: f64,
     /// Requests in flight on its tunnel or link.
     pub inflight: usize,
+    /// 0 is preferred. For another node, the lowest number among its upstreams that are not ejected.
+    pub priority: u8,
+    /// Whether the listener has access rules of its own. `None` for another node, which does not advertise them.
+    pub has_policy: Option<bool>,
     weight: u32,
 }
 
@@ -63,6 +67,12 @@ impl Router {
         let mut views: Vec<_> =
             local.iter().filter_map(|upstream| local_view(upstream, &local_agents)).collect();
         views.extend(remote.iter().map(|peer| self.remote_view(peer, remote, &local_agents)));
+        let active = self.active_priority(local, remote, &[], &[]);
+        for view in &mut views {
+            if view.state == CandidateState::Good && view.priority > active {
+                view.state = CandidateState::Standby;
+            }
+        }
         // If no candidate is healthy, the fallbacks share the traffic.
         let gets_traffic = |state| match views.iter().any(|view| view.state == CandidateState::Good) {
             true => state == CandidateState::Good,
@@ -101,7 +111,15 @@ impl Router {
             }),
         };
         let inflight = path.map_or(0, |path| path.target.inflight());
-        CandidateView { to, state, share: 0.0, inflight, weight }
+        CandidateView {
+            to,
+            state,
+            share: 0.0,
+            inflight,
+            priority: peer.listed.priority,
+            has_policy: None,
+            weight,
+        }
     }
 }
 
@@ -117,5 +135,13 @@ fn local_view(upstream: &Upstream, local_agents: &[u32]) -> Option<CandidateView
         down: upstream.is_down(),
         ejection: ejection.map(|ejection| (ejection.fault, ejection.until.saturating_duration_since(now))),
     };
-    Some(CandidateView { to, state, share: 0.0, inflight: upstream.target.inflight(), weight })
+    Some(CandidateView {
+        to,
+        state,
+        share: 0.0,
+        inflight: upstream.target.inflight(),
+        priority: upstream.priority,
+        has_policy: Some(upstream.policy.is_some()),
+        weight,
+    })
 }

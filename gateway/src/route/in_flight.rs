@@ -12,6 +12,7 @@ use super::registry::Registry;
 use super::target::{Target, TargetId};
 use super::upstream::Upstream;
 use crate::cluster::RemoteNode;
+use crate::policy::listener::ListenerGuard;
 
 /// A request at a target. It is counted there until dropped, and its outcome feeds outlier detection.
 pub(crate) struct InFlight {
@@ -92,6 +93,11 @@ impl InFlight {
     /// The final node, if the link leads to an intermediate one.
     pub(crate) fn through(&self) -> Option<&str> {
         self.through.as_ref().map(|node| node.id.as_str())
+    }
+
+    /// The listener's access rules, for a local upstream. Other nodes enforce those of their own agents.
+    pub(crate) fn policy(&self) -> Option<&Arc<ListenerGuard>> {
+        self.local.as_ref()?.upstream.policy.as_ref()
     }
 
     /// An exclusion for the path that this request takes.

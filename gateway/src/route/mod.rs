@@ -9,6 +9,7 @@ mod links;
 pub(crate) mod outlier;
 mod p2c;
 mod pick;
+mod priority;
 mod recent;
 pub(crate) mod registry;
 mod remote_retry;

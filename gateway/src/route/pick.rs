@@ -42,8 +42,8 @@ pub(super) enum RemoteAgents {
 }
 
 impl Router {
-    /// Picks a local upstream for a relayed request. Also returns `None` if all are ejected and the request can be
-    /// retried at a node with a healthy one.
+    /// Picks a local upstream for a relayed request. Also returns `None` if all are ejected or standbys, and the
+    /// request can be retried at a node with a better one.
     pub(super) fn pick_local(
         &self,
         route: &RouteKey,
@@ -52,14 +52,15 @@ impl Router {
     ) -> Option<InFlight> {
         let mut choices = Choices::default();
         let local = self.registry.lookup(route)?;
-        if let Some(probe) = self.add_local(&mut choices, &local, criteria) {
+        let priority = self.relayed_priority(route, &local, criteria.excluded, remote_retry);
+        if let Some(probe) = self.add_local(&mut choices, &local, criteria, priority) {
             return Some(probe);
         }
         if let Some(good) = self.choose_healthy(&mut choices, criteria, None) {
             return Some(good);
         }
         if remote_retry != RemoteRetry::Possible
-            && let Some(probe) = self.probe_any_half_open(&local, criteria)
+            && let Some(probe) = self.probe_any_half_open(&local, criteria, priority)
         {
             return Some(probe);
         }
@@ -82,13 +83,15 @@ impl Router {
                 .is_available(&only.target)
                 .then(|| InFlight::local(&self.registry, only.clone(), None));
         }
+        let remote = remote.as_deref().unwrap_or_default();
+        let priority =
+            self.active_priority(local.as_deref().unwrap_or_default(), remote, &[], criteria.excluded);
         let mut choices = Choices::default();
         if let Some(local) = &local
-            && let Some(probe) = self.add_local(&mut choices, local, criteria)
+            && let Some(probe) = self.add_local(&mut choices, local, criteria, priority)
         {
             return Some(probe);
         }
-        let remote = remote.as_deref().unwrap_or_default();
         let is_local = |candidate: &&Candidate| matches!(candidate.location, Location::Local(_));
         let local_agents = choices.good.iter().filter(is_local);
         let local_agents: Vec<_> =
@@ -96,7 +99,7 @@ impl Router {
         for candidate in &mut choices.good {
             candidate.weight = weight::local(candidate.target.kind().agent_key(), &local_agents);
         }
-        for peer in remote {
+        for peer in remote.iter().filter(|peer| peer.listed.priority <= priority) {
             let (list, NodePath { target, through, .. }, weight) =
                 match self.remote_agents(peer, remote, &local_agents, criteria.excluded) {
                     RemoteAgents::NoPath | RemoteAgents::AlsoLocal => continue,
@@ -133,23 +136,24 @@ impl Router {
         }
     }
 
-    /// Adds the local upstreams to `choices`. Returns early if the request can probe a half-open one. A sticky request
-    /// probes only the agent that owns its key, which is decided later.
+    /// Adds the local upstreams up to `priority` to `choices`. Returns early if the request can probe a half-open one.
+    /// A sticky request probes only the agent that owns its key, which is decided later, or one that is preferred to it.
     fn add_local(
         &self,
         choices: &mut Choices<'_>,
         local: &Upstreams,
         criteria: Criteria<'_>,
+        priority: u8,
     ) -> Option<InFlight> {
         for upstream in local.iter() {
             let target = &upstream.target;
-            if !criteria.is_available(target) {
+            if upstream.priority > priority || !criteria.is_available(target) {
                 continue;
             }
             let mut location = Location::Local(upstream.clone());
             let list = match CandidateState::of(upstream) {
                 CandidateState::Good => &mut choices.good,
-                CandidateState::HalfOpen if criteria.key.is_some() => {
+                CandidateState::HalfOpen if criteria.key.is_some() && upstream.priority == priority => {
                     location = Location::HalfOpen(upstream.clone());
                     &mut choices.good
                 }
@@ -216,9 +220,15 @@ impl Router {
     }
 
     /// Starts a probe of any half-open upstream, even if the request is not repeatable.
-    fn probe_any_half_open(&self, local: &Upstreams, criteria: Criteria<'_>) -> Option<InFlight> {
+    fn probe_any_half_open(
+        &self,
+        local: &Upstreams,
+        criteria: Criteria<'_>,
+        priority: u8,
+    ) -> Option<InFlight> {
         let mut half_open = local.iter().filter(|upstream| {
-            criteria.is_available(&upstream.target)
+            upstream.priority <= priority
+                && criteria.is_available(&upstream.target)
                 && CandidateState::of(upstream) == CandidateState::HalfOpen
         });
         half_open.find_map(|upstream| self.probe(upstream))

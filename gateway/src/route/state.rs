@@ -7,6 +7,8 @@ use super::upstream::{Upstream, UpstreamStatus};
 pub(crate) enum CandidateState {
     /// Receives its share of requests.
     Good,
+    /// Healthy, but unused while an upstream with a lower priority number is usable.
+    Standby,
     /// Was ejected and awaits a probe.
     HalfOpen,
     /// Used only if no candidate is healthy.
@@ -37,6 +39,7 @@ impl CandidateState {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             CandidateState::Good => "good",
+            CandidateState::Standby => "standby",
             CandidateState::HalfOpen => "due",
             CandidateState::Ejected => "set_aside",
             CandidateState::Suspect => "doubted",

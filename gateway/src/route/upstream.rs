@@ -12,11 +12,23 @@ use piko_wire::RouteKey;
 
 use super::outlier::{Ejection, Health};
 use super::target::Target;
+use crate::policy::listener::ListenerGuard;
+
+/// What an agent's listener declares besides its route.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ListenerOptions {
+    /// 0 is preferred; higher numbers are standbys.
+    pub(crate) priority: u8,
+    /// The listener's own access rules.
+    pub(crate) policy: Option<Arc<ListenerGuard>>,
+}
 
 /// A tunnel in its role as an upstream of one endpoint.
 pub(crate) struct Upstream {
     pub(super) target: Arc<Target>,
     pub(super) route: RouteKey,
+    pub(super) priority: u8,
+    pub(super) policy: Option<Arc<ListenerGuard>>,
     pub(super) load: Load,
     /// Successful responses so far. Failures are consecutive if this did not change between them.
     pub(super) successes: AtomicU64,
@@ -40,12 +52,14 @@ pub(super) enum UpstreamStatus {
 }
 
 impl Upstream {
-    pub(super) fn new(target: Arc<Target>, route: RouteKey) -> Arc<Upstream> {
+    pub(super) fn new(target: Arc<Target>, route: RouteKey, options: ListenerOptions) -> Arc<Upstream> {
         let (load, successes) = (Load::default(), AtomicU64::new(0));
         let (status, down) = (AtomicU8::new(UpstreamStatus::Healthy as u8), AtomicBool::new(false));
         Arc::new(Upstream {
             target,
             route,
+            priority: options.priority,
+            policy: options.policy,
             load,
             successes,
             status,

@@ -20,6 +20,7 @@ use super::outlier;
 use super::outlier::{Fault, HealthState, Outcome, OutlierConfig};
 use crate::cluster::{Listing, MAX_AGENTS, Table};
 use crate::route::target::Target;
+pub(crate) use crate::route::upstream::ListenerOptions;
 use crate::route::upstream::{Upstream, UpstreamStatus};
 
 /// How often ejected upstreams are checked for the transition to half-open.
@@ -68,8 +69,13 @@ impl Registry {
     }
 
     /// Adds `target` as an upstream of the route until the registration is dropped.
-    pub(crate) fn register(self: &Arc<Self>, route: RouteKey, target: Arc<Target>) -> Registration {
-        let upstream = Upstream::new(target, route);
+    pub(crate) fn register(
+        self: &Arc<Self>,
+        route: RouteKey,
+        target: Arc<Target>,
+        options: ListenerOptions,
+    ) -> Registration {
+        let upstream = Upstream::new(target, route, options);
         self.change(&upstream.route, |all| all.push(upstream.clone()));
         Registration { registry: self.clone(), upstream }
     }
@@ -132,7 +138,7 @@ impl Registry {
     fn failed(&self, upstream: &Arc<Upstream>, fault: Fault, successes_at_send: u64, now: Instant) {
         let ejection_lock = self.ejection_lock.lock();
         let successes = upstream.successes.load(Relaxed);
-        let may_eject = || self.within_ejection_limit(&upstream.route);
+        let may_eject = || self.within_ejection_limit(&upstream.route) || self.has_standby_for(upstream);
         if !upstream.health.lock().failed(
             fault,
             (successes_at_send, successes),
@@ -165,6 +171,16 @@ impl Registry {
             ejected += u64::from(peer.listed.out);
         }
         outlier::within_ejection_limit(all, ejected)
+    }
+
+    /// Whether a standby can take over from the upstream. The ejection limit then does not apply, or the last failing
+    /// upstreams would keep all traffic from it.
+    fn has_standby_for(&self, failing: &Upstream) -> bool {
+        let (local, remote) = (self.lookup(&failing.route), self.table.remote(&failing.route));
+        let mut local = local.iter().flat_map(|all| all.iter());
+        let mut remote = remote.iter().flat_map(|routes| routes.iter());
+        local.any(|other| other.priority > failing.priority && other.status() == UpstreamStatus::Healthy)
+            || remote.any(|peer| peer.listed.priority > failing.priority && peer.listed.good() > 0)
     }
 
     /// Starts a probe of a half-open upstream and returns the probe timeout. Returns `None` if one is already running.
@@ -256,8 +272,11 @@ impl Registry {
 pub(super) fn listed(all: &[Arc<Upstream>]) -> Listing {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let ejected = all.iter().filter(|upstream| upstream.status() == UpstreamStatus::Ejected).count();
-    let agents = agents(all.iter().filter(|upstream| upstream.status() != UpstreamStatus::Ejected));
-    Listing { upstreams: count(all.len()), out: count(ejected), agents }
+    let remaining = || all.iter().filter(|upstream| upstream.status() != UpstreamStatus::Ejected);
+    let lowest = remaining().map(|upstream| upstream.priority).min();
+    let priority = lowest.or_else(|| all.iter().map(|upstream| upstream.priority).min()).unwrap_or_default();
+    let agents = agents(remaining().filter(|upstream| upstream.priority == priority));
+    Listing { upstreams: count(all.len()), out: count(ejected), agents, priority }
 }
 
 /// The distinct agent keys of these upstreams, or all zeros if there are too many to list.

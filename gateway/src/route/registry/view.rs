@@ -44,6 +44,10 @@ pub(crate) struct UpstreamView {
     pub ejection: Option<Ejection>,
     /// The agent's health check reports the service as down.
     pub down: bool,
+    /// 0 is preferred; higher numbers are standbys.
+    pub priority: u8,
+    /// The listener has access rules of its own.
+    pub has_policy: bool,
 }
 
 impl Registry {
@@ -64,6 +68,8 @@ impl Registry {
                     round_trip: upstream.target.round_trip(),
                     ejection: upstream.ejection(),
                     down: upstream.is_down(),
+                    priority: upstream.priority,
+                    has_policy: upstream.policy.is_some(),
                 });
             }
         }
