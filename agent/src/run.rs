@@ -17,7 +17,6 @@ use crate::error::AgentError;
 use crate::inspect::api;
 use crate::local_server::LocalServer;
 use crate::serve::health::{self, UnhealthyEndpoints};
-use crate::service::Target;
 use crate::threads::{ThreadSlot, Threads};
 use crate::tunnel::session::{DialResult, Tunnel};
 use crate::{metrics, supervisor};
@@ -79,12 +78,10 @@ impl Agent {
     /// Evicts expired idle connections until the result is dropped.
     fn spawn_idle_eviction(&self) -> JoinSet<()> {
         let mut eviction = JoinSet::new();
-        for service in self.services.values() {
-            // Listeners may share a pool; a second eviction task is harmless.
-            if let Target::Http(pool) = &service.target {
-                let pool = pool.clone();
-                eviction.spawn(async move { pool.evict_idle().await });
-            }
+        // Listeners may share a pool; a second eviction task is harmless.
+        for pool in self.services.values().flat_map(|service| service.pools()) {
+            let pool = pool.clone();
+            eviction.spawn(async move { pool.evict_idle().await });
         }
         eviction
     }

@@ -4,23 +4,26 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::uri::Scheme;
+use http::uri::{Authority, Scheme};
 use piko_net::tls::{ClientTlsConfig, LiveClientTls};
 use piko_telemetry::access_log::{AccessLog, Side};
 use piko_telemetry::traces::Traces;
+use piko_tunnel::control::ListenerPolicy;
 use piko_wire::EndpointId;
 
 use crate::client::connect::{Connector, InProcess};
 use crate::client::error::FailureLog;
 use crate::client::pool::Pool;
 use crate::config::{
-    Health, HttpAddr, HttpClientConfig, HttpScheme, Listener, Place, ProxyProtocol, ServiceAddr,
+    Health, HttpAddr, HttpClientConfig, HttpScheme, Listener, Place, ProxyProtocol, Route, ServiceAddr,
+    policy_for_nodes,
 };
 use crate::error::AgentError;
 use crate::inspect::ring::Ring;
 use crate::metrics::Metrics;
 use crate::serve::basic_auth::BasicAuth;
 use crate::serve::rewrite::RequestRewriter;
+use crate::serve::routes::ServiceRoute;
 
 /// The destination of one listener's streams.
 pub(crate) struct Service {
@@ -39,10 +42,26 @@ pub(crate) struct Service {
     pub(crate) upgrades: Vec<String>,
     /// Required credentials, if any.
     pub(crate) basic_auth: Option<BasicAuth>,
+    /// The rules that a node must confirm before it may send requests.
+    pub(crate) policy: Option<Box<ListenerPolicy>>,
+    pub(crate) priority: u8,
+    /// Paths that go to other services than `target`.
+    pub(crate) routes: Vec<ServiceRoute>,
     pub(crate) target: Target,
     pub(crate) health: Option<Health>,
     /// The inspector's recordings, if enabled.
     pub(crate) inspect: Option<Arc<Ring>>,
+}
+
+impl Service {
+    /// The connection pools of the listener and its routes.
+    pub(crate) fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
+        let own = match &self.target {
+            Target::Http(pool) => Some(pool),
+            Target::Tcp(_) => None,
+        };
+        own.into_iter().chain(self.routes.iter().map(|route| &route.pool))
+    }
 }
 
 /// The agent's services, by endpoint.
@@ -54,7 +73,8 @@ pub(crate) enum Target {
 }
 
 /// Builds the services of all listeners. Listeners with the same address and connection settings share a pool.
-/// `threads` is the number of worker threads. `in_process` replaces the address of every HTTP listener.
+/// `threads` is the number of worker threads. `in_process` replaces the address of every HTTP listener,
+/// but not those of its routes.
 pub(crate) fn all(
     listeners: &[Listener],
     shared: (&Arc<Metrics>, &Traces, Option<&Arc<Ring>>),
@@ -73,16 +93,15 @@ fn service(
     let (target, rewriter) = match &listener.service {
         ServiceAddr::Tcp(place) => (Target::Tcp(place.clone()), RequestRewriter::default()),
         ServiceAddr::Http(addr) => {
-            let rewriter = RequestRewriter {
-                host: listener.host.clone(),
-                addr: addr.authority(),
-                prefix: addr.prefix.clone(),
-                scheme: if addr.scheme == HttpScheme::Https { "https" } else { "http" },
-                rewrite_responses: listener.rewrite_responses,
-            };
-            (Target::Http(pools.get(listener, addr)?), rewriter)
+            let in_process = pools.in_process.is_some();
+            (
+                Target::Http(pools.get(listener, addr, in_process)?),
+                rewriter(listener, addr, listener.host.clone()),
+            )
         }
     };
+    let routes = listener.routes.iter().map(|route| service_route(listener, route, pools));
+    let routes = routes.collect::<Result<Vec<_>, _>>()?;
     Ok(Service {
         endpoint: listener.endpoint.clone(),
         addr: listener.service.to_string(),
@@ -95,10 +114,34 @@ fn service(
         rewriter,
         upgrades: listener.upgrades.clone(),
         basic_auth: listener.basic_auth.as_ref().map(|basic_auth| BasicAuth::new(basic_auth.expose())),
+        policy: policy_for_nodes(&listener.allow_ips, &listener.logins).map(Box::new),
+        priority: listener.priority,
+        routes,
         target,
         health: listener.health.clone(),
         inspect: inspect.cloned(),
     })
+}
+
+fn service_route(listener: &Listener, route: &Route, pools: &mut Pools) -> Result<ServiceRoute, AgentError> {
+    let stripped = if route.strip_prefix { route.path.clone() } else { String::new() };
+    Ok(ServiceRoute {
+        path: route.path.clone(),
+        addr: ServiceAddr::Http(route.service.clone()).to_string(),
+        rewriter: RequestRewriter { stripped, ..rewriter(listener, &route.service, route.host.clone()) },
+        pool: pools.get(listener, &route.service, false)?,
+    })
+}
+
+fn rewriter(listener: &Listener, addr: &HttpAddr, host: Option<Authority>) -> RequestRewriter {
+    RequestRewriter {
+        host,
+        addr: addr.authority(),
+        prefix: addr.prefix.clone(),
+        stripped: String::new(),
+        scheme: if addr.scheme == HttpScheme::Https { "https" } else { "http" },
+        rewrite_responses: listener.rewrite_responses,
+    }
 }
 
 /// The settings that distinguish pools. Excludes the path prefix, and TLS settings for plaintext services.
@@ -107,6 +150,7 @@ struct PoolKey {
     addr: HttpAddr,
     tls: Option<ClientTlsConfig>,
     client: HttpClientConfig,
+    in_process: bool,
 }
 
 struct Pools {
@@ -116,14 +160,20 @@ struct Pools {
 }
 
 impl Pools {
-    fn get(&mut self, listener: &Listener, addr: &HttpAddr) -> Result<Arc<Pool>, AgentError> {
+    fn get(
+        &mut self,
+        listener: &Listener,
+        addr: &HttpAddr,
+        in_process: bool,
+    ) -> Result<Arc<Pool>, AgentError> {
         let tls = (addr.scheme == HttpScheme::Https).then(|| listener.tls.clone());
         let addr = HttpAddr { prefix: String::new(), ..addr.clone() };
-        let key = PoolKey { addr, tls, client: listener.http_client.clone() };
+        let key = PoolKey { addr, tls, client: listener.http_client.clone(), in_process };
         if let Some((_, pool)) = self.pools.iter().find(|(known, _)| *known == key) {
             return Ok(pool.clone());
         }
-        let pool = Arc::new(pool(&key, listener, self.threads, self.in_process.clone())?);
+        let server = self.in_process.clone().filter(|_| in_process);
+        let pool = Arc::new(pool(&key, listener, self.threads, server)?);
         self.pools.push((key, pool.clone()));
         Ok(pool)
     }
@@ -135,7 +185,7 @@ fn pool(
     threads: usize,
     in_process: Option<InProcess>,
 ) -> Result<Pool, AgentError> {
-    let invalid = || AgentError::Service(listener.service.to_string());
+    let invalid = || AgentError::Service(ServiceAddr::Http(key.addr.clone()).to_string());
     // Loading the system's root certificates is slow, so do it only for TLS services.
     let tls = key.tls.as_ref().map(LiveClientTls::load).transpose();
     let tls =

@@ -100,7 +100,7 @@ async fn unusable_basic_auth_prevents_startup() {
             "is empty, which would disable",
         ),
         (&["agent", "http", "web", "4000"], Some(""), "is empty, which would disable"),
-        (&["agent", "http", "web", "4000"], Some("anna:a\nben:b\n"), "one USER:PASSWORD, on one line"),
+        (&["agent", "http", "web", "4000"], Some("anna:a\nben\n"), "must be USER:PASSWORD"),
         (&["agent", "http", "web", "4000"], Some("anna:$apr1$a$b"), "is an htpasswd hash"),
         (
             &["agent", "--endpoints=web/4000"],

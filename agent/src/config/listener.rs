@@ -7,10 +7,12 @@ use piko_telemetry::access_log::AccessLogConfig;
 use piko_units::{HumanDuration, Invalid, Secret, text_or_number};
 use piko_wire::EndpointId;
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::address::{HttpAddr, Protocol, ServiceAddr};
 use super::health::{Health, HealthConfig};
+use super::policy::{LoginConfig, credentials, non_empty};
+use super::route::{Route, RouteConfig};
 
 /// One listener.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -57,11 +59,25 @@ pub struct ListenerConfig {
     /// Nodes always block upgrades that carry HTTP requests of their own, such as h2c.
     #[serde(default = "any_upgrade")]
     pub upgrades: Vec<String>,
-    /// `user:password` that clients of an HTTP listener must send (HTTP Basic). The credentials are not forwarded to
-    /// the service. If unset, no authentication is required.
-    #[serde(default, deserialize_with = "given", skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Secret")]
+    /// `user:password` that clients of an HTTP listener must send (HTTP Basic). For several users, write a list or one
+    /// pair per line. The credentials are not forwarded to the service. If unset, no authentication is required.
+    #[serde(default, deserialize_with = "credentials", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Secret", extend("type" = ["string", "integer", "array"], "items" = {"type": "string"}))]
     pub basic_auth: Option<Secret>,
+    /// Client addresses and CIDR ranges that may reach the listener. Nodes enforce this. If unset, all may.
+    #[serde(default, deserialize_with = "non_empty", skip_serializing_if = "Vec::is_empty")]
+    pub allow_ips: Vec<String>,
+    /// OpenID Connect logins, of which clients of an HTTP listener must pass one. Nodes enforce this. If unset, no
+    /// login is required.
+    #[serde(default, deserialize_with = "non_empty", skip_serializing_if = "Vec::is_empty")]
+    pub logins: Vec<LoginConfig>,
+    /// Paths that go to other HTTP services. The first match wins; all other requests go to `addr`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub routes: Vec<RouteConfig>,
+    /// From 0 (preferred) to 255. The listener gets traffic only while the endpoint has no usable upstream with a lower
+    /// number.
+    #[serde(default)]
+    pub priority: u8,
     /// Active health check. While the service is unhealthy, nodes prefer other agents. If unset, no checks run.
     #[serde(default)]
     pub health: Option<HealthConfig>,
@@ -69,12 +85,6 @@ pub struct ListenerConfig {
 
 fn any_upgrade() -> Vec<String> {
     vec!["*".into()]
-}
-
-/// Deserializes credentials when the key is present. A plain `Option` would treat an empty `basic_auth:` as unset and
-/// leave the service open to everyone.
-fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Secret>, D::Error> {
-    Secret::deserialize(deserializer).map(Some)
 }
 
 /// The `Host` header sent to the service.
@@ -145,6 +155,10 @@ impl ListenerConfig {
             rewrite_responses: false,
             upgrades: any_upgrade(),
             basic_auth: None,
+            allow_ips: Vec::new(),
+            logins: Vec::new(),
+            routes: Vec::new(),
+            priority: 0,
             health: None,
         }
     }
@@ -217,8 +231,16 @@ pub struct Listener {
     pub rewrite_responses: bool,
     /// See [`ListenerConfig::upgrades`].
     pub upgrades: Vec<String>,
-    /// See [`ListenerConfig::basic_auth`].
+    /// See [`ListenerConfig::basic_auth`]. One `user:password` per line.
     pub basic_auth: Option<Secret>,
+    /// See [`ListenerConfig::allow_ips`].
+    pub allow_ips: Vec<String>,
+    /// See [`ListenerConfig::logins`].
+    pub logins: Vec<LoginConfig>,
+    /// See [`ListenerConfig::routes`].
+    pub routes: Vec<Route>,
+    /// See [`ListenerConfig::priority`].
+    pub priority: u8,
     /// See [`ListenerConfig::health`].
     pub health: Option<Health>,
 }

@@ -7,7 +7,9 @@ mod headers;
 mod health;
 mod inspect;
 mod listener;
+mod policy;
 mod resolve;
+mod route;
 mod url;
 
 pub use piko_net::ProxyProtocol;
@@ -27,6 +29,10 @@ pub use headers::ExtraHeaders;
 pub use health::{Health, HealthConfig, HttpHealthConfig, Question, TcpHealthConfig};
 pub use inspect::InspectConfig;
 pub use listener::{HostHeader, HttpClientConfig, Listener, ListenerConfig};
+pub use policy::LoginConfig;
+pub(crate) use policy::for_nodes as policy_for_nodes;
+pub(crate) use route::strip_segments;
+pub use route::{Route, RouteConfig};
 pub use url::ServerUrl;
 pub(crate) use url::is_loopback;
 

@@ -4,12 +4,13 @@ use std::collections::HashMap;
 
 use piko_telemetry::access_log::Side;
 use piko_tunnel::limits::MAX_LISTENERS;
-use piko_units::{Invalid, Secret};
+use piko_units::Invalid;
 use piko_wire::EndpointId;
 
-use super::AgentConfig;
 use super::address::{Protocol, ServiceAddr, parse_addr};
 use super::listener::{HostHeader, Listener, ListenerConfig};
+use super::policy::{self, check_basic_auth};
+use super::{AgentConfig, route};
 
 impl AgentConfig {
     /// Validates and returns the listeners from both `listeners` and `endpoints`.
@@ -52,6 +53,12 @@ impl AgentConfig {
             }
             let login = config.basic_auth.as_ref().map(|login| check_basic_auth(login, &service)).transpose();
             login.map_err(|e| Invalid::new(format!("{key}.basic_auth"), e))?;
+            policy::validate(&key, &config.allow_ips, &config.logins, &service)?;
+            if !config.routes.is_empty() && matches!(service, ServiceAddr::Tcp(_)) {
+                let message = "applies only to HTTP; a TCP service receives raw bytes";
+                return Err(Invalid::new(format!("{key}.routes"), message));
+            }
+            let routes = route::resolve(&key, &config.routes, |http| config.host_header.resolve(http))?;
             let health = config.health.as_ref();
             let health =
                 health.map(|health| health.resolve(&format!("{key}.health"), &service, host.as_ref()));
@@ -68,6 +75,10 @@ impl AgentConfig {
                 rewrite_responses: config.rewrite_responses,
                 upgrades: config.upgrades,
                 basic_auth: config.basic_auth,
+                allow_ips: config.allow_ips,
+                logins: config.logins,
+                routes,
+                priority: config.priority,
                 health,
             };
             match positions.get(&listener.endpoint).map(|at| &listeners[*at]) {
@@ -97,28 +108,6 @@ fn conflict_message(one: &Listener, other: &Listener) -> String {
         return format!("endpoint {endpoint} has two listeners with different keys; keep one of them");
     }
     format!("endpoint {endpoint} has two services, {} and {}; keep one of them", one.service, other.service)
-}
-
-/// Validates `basic_auth`. Errors never include the value.
-fn check_basic_auth(login: &Secret, service: &ServiceAddr) -> Result<(), &'static str> {
-    match (login.expose().split_once(':'), service) {
-        (_, ServiceAddr::Tcp(_)) => Err("applies only to HTTP; a TCP service receives raw bytes"),
-        _ if login.is_empty() => {
-            Err("is empty, which would disable authentication; set USER:PASSWORD, or remove it")
-        }
-        // RFC 7617, section 2: clients cannot send control characters, so these credentials would never match.
-        _ if login.expose().contains(char::is_control) => {
-            Err("has several lines or control characters; a listener takes one USER:PASSWORD, on one line")
-        }
-        (Some((_, password)), _)
-            if ["$apr1$", "$2y$", "{SHA}"].iter().any(|hash| password.starts_with(hash)) =>
-        {
-            Err("is an htpasswd hash, which is not supported; write USER:PASSWORD with the password itself")
-        }
-        // RFC 7617, section 2: the user ends at the first colon. An empty user or password is never intended.
-        (Some((user, password)), _) if !user.is_empty() && !password.is_empty() => Ok(()),
-        _ => Err("must be USER:PASSWORD"),
-    }
 }
 
 #[cfg(test)]
@@ -179,6 +168,35 @@ mod tests {
         );
         assert!(with(r#", "basic_auth": """#).unwrap_err().contains("is empty"));
         with(r#", "basic_auth": null"#).unwrap_err();
+    }
+
+    #[test]
+    fn invalid_policies_and_routes_name_their_key() {
+        let with = |more: &str| {
+            listeners(&format!(r#"{{"listeners": [{{"endpoint_id": "a", "addr": 4000, {more}}}]}}"#))
+        };
+        with(r#""allow_ips": ["10.0.0.0/8", "::1", "fd00::/64"], "logins": [{"name": "a"}]"#).unwrap();
+        assert_eq!(
+            with(r#""basic_auth": ["a:1", "b:2"]"#).unwrap()[0].basic_auth,
+            Some("a:1\nb:2".to_owned().into())
+        );
+        let too_many = format!(r#""allow_ips": {:?}"#, vec!["10.0.0.1"; 4000]);
+        for (more, expected) in [
+            (r#""allow_ips": []"#, "would allow everyone"),
+            (r#""allow_ips": ["::1", "10.0.0.0/33"]"#, "listeners[0].allow_ips[1]: "),
+            (too_many.as_str(), "exceed 32 KiB"),
+            (r#""logins": [{"name": ""}]"#, "logins[0].name: "),
+            (r#""logins": [{"name": "a", "allow_emails": ["*example.com"]}]"#, "allow_emails[0]: "),
+            (r#""protocol": "tcp", "logins": [{"name": "a"}]"#, "logins: applies only to HTTP"),
+            (r#""protocol": "tcp", "routes": [{"path": "/a", "addr": 1}]"#, "routes: applies only to HTTP"),
+            (r#""routes": [{"path": "/a", "addr": "x"}]"#, "routes[0].addr: "),
+            (r#""routes": [{"path": "/a", "addr": 1}, {"path": "/a/b", "addr": 2}]"#, "is unreachable"),
+            (r#""basic_auth": []"#, "is empty"),
+            (r#""basic_auth": ["a:1", "b"]"#, "must be USER:PASSWORD"),
+        ] {
+            let refused = with(more).unwrap_err();
+            assert!(refused.contains(expected), "{expected}: {refused}");
+        }
     }
 
     #[test]

@@ -13,14 +13,20 @@ const CODE: &str = "login_required";
 /// A listener's credentials.
 #[derive(Clone)]
 pub(crate) struct BasicAuth {
-    /// `user:password` in base64, as clients send it.
-    expected: String,
+    /// Each `user:password` in base64, as clients send it.
+    expected: Vec<String>,
 }
 
 impl BasicAuth {
-    /// `text` is `user:password`, already validated with the configuration.
+    /// `text` has one `user:password` per line, already validated with the configuration.
     pub(crate) fn new(text: &str) -> BasicAuth {
-        BasicAuth { expected: STANDARD.encode(text) }
+        BasicAuth {
+            expected: text
+                .lines()
+                .filter(|line| !line.is_empty())
+                .map(|line| STANDARD.encode(line))
+                .collect(),
+        }
     }
 
     /// Checks the credentials. On success, removes them so that the service never sees them.
@@ -28,8 +34,11 @@ impl BasicAuth {
         let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         // The scheme is case-insensitive (RFC 9110, section 11.1).
         let valid = given.and_then(|value| value.split_once(' ')).is_some_and(|(scheme, credentials)| {
-            scheme.eq_ignore_ascii_case("basic")
-                && constant_time_eq(credentials.trim().as_bytes(), self.expected.as_bytes())
+            let credentials = credentials.trim().as_bytes();
+            // Compare with every pair, so that the time does not reveal which one matched.
+            let matches =
+                self.expected.iter().filter(|pair| constant_time_eq(credentials, pair.as_bytes())).count();
+            scheme.eq_ignore_ascii_case("basic") && matches > 0
         });
         if valid {
             headers.remove(header::AUTHORIZATION);
@@ -71,7 +80,7 @@ mod tests {
 
     #[test]
     fn only_valid_credentials_pass_and_are_removed() {
-        let login = BasicAuth::new("me:pass:word");
+        let login = BasicAuth::new("you:x\r\n\nme:pass:word\n");
         let authorize = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::AUTHORIZATION, value.parse().unwrap());
@@ -79,7 +88,10 @@ mod tests {
         };
         assert_eq!(authorize("Basic bWU6cGFzczp3b3Jk"), (true, false));
         assert_eq!(authorize("basic bWU6cGFzczp3b3Jk"), (true, false));
-        for invalid in ["Basic bWU6cGFzczp3b3Jr", "Basic bWU6", "Bearer bWU6cGFzczp3b3Jk", "Basic", ""] {
+        assert_eq!(authorize("Basic eW91Ong="), (true, false));
+        for invalid in
+            ["Basic ", "Basic bWU6cGFzczp3b3Jr", "Basic bWU6", "Bearer bWU6cGFzczp3b3Jk", "Basic", ""]
+        {
             assert_eq!(authorize(invalid), (false, true), "{invalid}");
         }
         assert!(!login.authorize(&mut HeaderMap::new()));

@@ -4,4 +4,5 @@ pub(crate) mod basic_auth;
 pub(crate) mod health;
 pub(crate) mod http;
 pub(crate) mod rewrite;
+pub(crate) mod routes;
 pub(crate) mod tcp;

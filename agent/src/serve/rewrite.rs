@@ -8,12 +8,14 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use piko_wire::failure::Failure;
 
 use crate::client::request::ServiceRequest;
+use crate::config::strip_segments;
 
 /// The target of a WebDAV MOVE or COPY (RFC 4918, section 10.3).
 const DESTINATION: HeaderName = HeaderName::from_static("destination");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 /// Less common ways in which load balancers state the public origin. Rack, for one, prefers them to the usual ones.
 const FORWARDED_ALIASES: [&str; 4] =
     ["x-forwarded-scheme", "x-forwarded-ssl", "x-forwarded-protocol", "x-forwarded-server"];
@@ -30,6 +32,8 @@ pub(crate) struct RequestRewriter {
     pub(crate) addr: Option<Authority>,
     /// The path prefix: empty, or like `/a/b`.
     pub(crate) prefix: String,
+    /// The route's path, if it is removed before `prefix` is added. Otherwise empty.
+    pub(crate) stripped: String,
     /// The service's scheme: `http` or `https`.
     pub(crate) scheme: &'static str,
     /// Whether to map the service's URLs in response headers back to the public origin.
@@ -44,6 +48,7 @@ pub(crate) struct ResponseRewriter {
     service: Origin,
     addr: Option<Authority>,
     prefix: String,
+    stripped: String,
 }
 
 /// A scheme and an authority.
@@ -86,6 +91,12 @@ impl RequestRewriter {
             let path = self.destination(named, head.host().unwrap_or_default())?;
             path.map(|path| head.headers.insert(DESTINATION, path));
         }
+        if !self.stripped.is_empty() {
+            head.path = self.strip(&head.path)?;
+            if let Ok(value) = HeaderValue::from_str(&self.stripped) {
+                head.headers.insert(FORWARDED_PREFIX, value);
+            }
+        }
         if self.host.is_none() && self.prefix.is_empty() && !self.rewrite_responses {
             return Ok(None);
         }
@@ -109,8 +120,17 @@ impl RequestRewriter {
                 service,
                 addr: self.addr.clone(),
                 prefix: self.prefix.clone(),
+                stripped: self.stripped.clone(),
             })
         }))
+    }
+
+    /// Removes the route's path.
+    fn strip(&self, path: &PathAndQuery) -> Result<PathAndQuery, Failure> {
+        let rest = strip_segments(&self.stripped, path.path()).ok_or(Failure::PathOutside)?;
+        let rest = if rest.is_empty() { "/" } else { rest };
+        let target = path.query().map_or_else(|| rest.to_owned(), |query| format!("{rest}?{query}"));
+        PathAndQuery::try_from(target).map_err(|_| Failure::PathOutside)
     }
 
     /// Rewrites a WebDAV `Destination`. A URL on the client's host becomes a path, because services reject an
@@ -126,6 +146,7 @@ impl RequestRewriter {
         };
         match named.to_str().ok().and_then(own) {
             Some(path) => {
+                let path = if self.stripped.is_empty() { path } else { self.strip(&path)? };
                 let path = with_prefix(&self.prefix, &path)?.unwrap_or(path);
                 Ok(HeaderValue::from_str(path.as_str()).ok())
             }
@@ -149,7 +170,7 @@ fn with_prefix(prefix: &str, path: &PathAndQuery) -> Result<Option<PathAndQuery>
 }
 
 /// Whether a path has a `..` segment, in any encoding that some service would accept.
-fn has_parent_segment(path: &str) -> bool {
+pub(super) fn has_parent_segment(path: &str) -> bool {
     let plain = path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
     // Tomcat and others strip `;` parameters from a segment.
     plain.split(['/', '\\']).any(|segment| segment.split(';').next() == Some(".."))
@@ -310,12 +331,12 @@ impl ResponseRewriter {
         Some(format!("{scheme}//{}{path}", self.client.authority))
     }
 
-    /// Strips the prefix from a path. Returns `None` if the path is outside it.
+    /// Replaces the prefix of a path with the route's. Returns `None` if the path is outside the prefix.
     fn path(&self, path: &str) -> Option<String> {
         let rest = path.strip_prefix(self.prefix.as_str())?;
         match rest.chars().next() {
-            None | Some('?' | '#') => Some(format!("/{rest}")),
-            Some('/') => Some(rest.to_owned()),
+            None | Some('?' | '#') => Some(format!("{}/{rest}", self.stripped)),
+            Some('/') => Some(format!("{}{rest}", self.stripped)),
             Some(_) => None,
         }
     }
@@ -333,6 +354,10 @@ impl ResponseRewriter {
                 continue;
             }
             match self.path(value).filter(|_| !first && name.eq_ignore_ascii_case("path")) {
+                // A cookie for `/api/` would not be sent to `/api` (RFC 6265, section 5.1.4).
+                Some(path) if !self.stripped.is_empty() => {
+                    mapped.push(format!(" {name}={}", path.trim_end_matches('/')))
+                }
                 Some(path) if !self.prefix.is_empty() => mapped.push(format!(" {name}={path}")),
                 _ => mapped.push(part.to_owned()),
             }
@@ -364,7 +389,14 @@ mod tests {
     fn rewriter(host: Option<&'static str>, prefix: &str) -> RequestRewriter {
         let host = host.map(Authority::from_static);
         let addr = Some(Authority::from_static("web:8888"));
-        RequestRewriter { host, addr, prefix: prefix.into(), scheme: "http", rewrite_responses: true }
+        RequestRewriter {
+            host,
+            addr,
+            prefix: prefix.into(),
+            stripped: String::new(),
+            scheme: "http",
+            rewrite_responses: true,
+        }
     }
 
     fn head(path: &str, headers: &[(&str, &str)]) -> ServiceRequest {

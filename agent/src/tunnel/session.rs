@@ -10,18 +10,19 @@ use piko_tunnel::io::BoxIo;
 use piko_tunnel::liveness::rtt::RoundTrip;
 use piko_tunnel::session::agent::AgentSession;
 use piko_tunnel::{SessionError, Settings};
-use piko_wire::{NodeId, Protocol};
+use piko_wire::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::accept::{Streams, spawn};
+use super::register;
 use crate::dial::cluster::Cluster;
 use crate::dial::{Bundle, NodeConnection, Purpose};
 use crate::error::{AgentError, DialError};
 use crate::public_url::Public;
 use crate::serve::health::UnhealthyEndpoints;
-use crate::service::{Services, Target};
+use crate::service::Services;
 
 /// Time to register all listeners. A node responds immediately unless it is stuck.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -115,41 +116,25 @@ impl Tunnel {
     }
 
     async fn register(&mut self, services: &Services) -> Result<(), AgentError> {
-        let Tunnel { session, sender, receiver, streams, listeners, public, .. } = self;
-        let control = async {
-            for (id, service) in (0..).zip(services.values()) {
-                let protocol = match service.target {
-                    Target::Http(_) => Protocol::Http,
-                    Target::Tcp(_) => Protocol::Tcp,
-                };
-                sender.send(&Message::Listen { id, endpoint: service.endpoint.clone(), protocol }).await?;
-            }
-            while *listeners < services.len() {
-                match receiver.recv().await?.ok_or(SessionError::Closed)? {
-                    Message::Listening { id, url, proxy } => {
-                        *listeners += 1;
-                        let endpoint = usize::try_from(id).ok().and_then(|id| services.keys().nth(id));
-                        if let Some(endpoint) = endpoint {
-                            public.insert(
-                                endpoint.clone(),
-                                Public::from_node(url.as_deref(), proxy.as_deref()),
-                            );
-                        }
-                    }
-                    Message::Refused { code, message, .. } => {
-                        return Err(AgentError::Refused { code, message });
-                    }
-                    _ => {}
-                }
-            }
-            Ok(())
-        };
+        let Tunnel { node_id, session, sender, receiver, streams, listeners, public, .. } = self;
         // The control stream makes progress only while the session is polled. The node may also send requests for
-        // listeners that are already registered.
-        tokio::select! {
-            done = control => done,
-            ended = accept_all(session, services, streams) => Err(ended.into()),
+        // listeners that are already registered. Those wait until it has confirmed every policy.
+        let has_policy = services.values().any(|service| service.policy.is_some());
+        let mut held = Vec::new();
+        *public = tokio::select! {
+            done = register::listen(node_id, (sender, receiver), services) => done?,
+            ended = async {
+                match has_policy {
+                    true => register::hold_streams(session, &mut held).await,
+                    false => accept_all(session, services, streams).await,
+                }
+            } => return Err(ended.into()),
+        };
+        *listeners = services.len();
+        for incoming in held {
+            spawn(incoming, services, streams);
         }
+        Ok(())
     }
 
     /// Serves streams until the tunnel ends. `supervisor` is `None` for a lane. Once `drain` is canceled, stops

@@ -11,8 +11,8 @@ use http::{StatusCode, Uri};
 use piko_agent::config::{
     AgentConfig, ConnectConfig, ExtraHeaders, ForwardConfig, ForwardConnectConfig, Health, HealthConfig,
     HostHeader, HttpAddr, HttpClientConfig, HttpHealthConfig, HttpScheme, InspectConfig, InvalidAddr,
-    Listener, ListenerConfig, Place, Port, PortConfig, Protocol, ProxyProtocol, Question, ServerConfig,
-    ServerUrl, ServiceAddr, TcpHealthConfig, Transport, parse_addr,
+    Listener, ListenerConfig, LoginConfig, Place, Port, PortConfig, Protocol, ProxyProtocol, Question, Route,
+    RouteConfig, ServerConfig, ServerUrl, ServiceAddr, TcpHealthConfig, Transport, parse_addr,
 };
 use piko_net::tls::ClientTlsConfig;
 use piko_telemetry::access_log::AccessLogConfig;
@@ -74,8 +74,15 @@ fields! {
         rewrite_responses: bool,
         upgrades: Vec<String>,
         basic_auth: Option<Secret>,
+        allow_ips: Vec<String>,
+        logins: Vec<LoginConfig>,
+        routes: Vec<RouteConfig>,
+        priority: u8,
         health: Option<HealthConfig>,
     }
+    LoginConfig { name: String, allow_emails: Vec<String> }
+    RouteConfig { path: String, addr: String, strip_prefix: bool }
+    Route { path: String, service: HttpAddr, host: Option<Authority>, strip_prefix: bool }
     HttpClientConfig {
         keep_alive_timeout: HumanDuration,
         idle_conn_timeout: HumanDuration,
@@ -94,6 +101,10 @@ fields! {
         rewrite_responses: bool,
         upgrades: Vec<String>,
         basic_auth: Option<Secret>,
+        allow_ips: Vec<String>,
+        logins: Vec<LoginConfig>,
+        routes: Vec<Route>,
+        priority: u8,
         health: Option<Health>,
     }
     HealthConfig {

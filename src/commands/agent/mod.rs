@@ -19,7 +19,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use anyhow::{Context as _, bail};
 use clap::ArgAction;
-use piko_agent::config::{AgentConfig, HostHeader, ListenerConfig, Protocol, ProxyProtocol};
+use piko_agent::config::{
+    AgentConfig, HostHeader, ListenerConfig, LoginConfig, Protocol, ProxyProtocol, RouteConfig,
+};
 use piko_agent::{Agent, Event};
 use piko_config::{ConfigError, Flags};
 use piko_units::{ConfigSpec as _, Invalid, Secret};
@@ -69,11 +71,24 @@ enum Command {
         #[arg(long, value_name = "v1|v2")]
         proxy_protocol: Option<ProxyProtocol>,
         #[command(flatten)]
+        listener: ListenerArgs,
+        #[command(flatten)]
         flags: Flags<AgentConfig>,
     },
     /// Start all listeners in the configuration file.
     #[command(after_help = "Example: piko agent start --config.path agent.yaml")]
     Start(Flags<AgentConfig>),
+}
+
+// The flags that HTTP and TCP listeners share. A doc comment would replace the description of the subcommands.
+#[derive(clap::Args)]
+struct ListenerArgs {
+    /// Allow only clients from this IP address or CIDR range. Repeatable.
+    #[arg(long, value_name = "CIDR", value_delimiter = ',')]
+    allow_ip: Vec<String>,
+    /// Be a standby: get traffic only while the endpoint has no usable agent with a lower number.
+    #[arg(long, value_name = "0-255", default_value_t = 0)]
+    priority: u8,
 }
 
 /// Expose an HTTP service.
@@ -89,10 +104,22 @@ struct HttpArgs {
     /// `.env`) other than `.well-known` are not served, nor are symlinks that lead out of the directory.
     #[arg(long, value_name = "DIR")]
     serve: Option<String>,
-    /// Require HTTP basic authentication, with USER:PASSWORD read from this file; `-` is standard input [env:
-    /// PIKO_BASIC_AUTH, the credentials themselves].
+    /// Require HTTP basic authentication, with one USER:PASSWORD per line read from this file; `-` is standard input.
+    /// Repeatable [env: PIKO_BASIC_AUTH, the credentials themselves].
     #[arg(long, value_name = "FILE")]
-    basic_auth_file: Option<String>,
+    basic_auth_file: Vec<String>,
+    /// Require this OpenID Connect login, named in the nodes' `proxy.logins`. Repeatable; any one is enough.
+    #[arg(long, value_name = "NAME")]
+    login: Vec<String>,
+    /// Allow only this email address, or a pattern such as '*@example.com', to log in. Repeatable; applies to every
+    /// --login.
+    #[arg(long, value_name = "EMAIL", value_delimiter = ',', requires = "login")]
+    allow_email: Vec<String>,
+    /// Send a path to another service, as in /api=4000. Repeatable; the first match wins.
+    #[arg(long, value_name = "PATH=ADDR")]
+    route: Vec<String>,
+    #[command(flatten)]
+    listener: ListenerArgs,
     /// Host header to send to the service, for servers that reject unknown host names.
     #[arg(long, value_name = "keep|service|NAME")]
     host_header: Option<String>,
@@ -118,9 +145,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut directory = None;
     let listener = match &args.command {
         None | Some(Command::Start(_)) => None,
-        Some(Command::Tcp { what, proxy_protocol, .. }) => {
+        Some(Command::Tcp { what, proxy_protocol, listener, .. }) => {
             let (endpoint, addr) = endpoint_and_addr(what, None)?;
-            let listener = ListenerConfig::new(endpoint, addr, Protocol::Tcp);
+            let listener = listener.config(endpoint, addr, Protocol::Tcp);
             Some(ListenerConfig { proxy_protocol: *proxy_protocol, ..listener })
         }
         Some(Command::Http(http)) => {
@@ -173,14 +200,33 @@ fn reject_unused_basic_auth(config: &AgentConfig) -> Result<(), ConfigError> {
     Err(ConfigError::Invalid(Invalid::new(BASIC_AUTH_VARIABLE, message)))
 }
 
+impl ListenerArgs {
+    fn config(&self, endpoint: String, addr: String, protocol: Protocol) -> ListenerConfig {
+        let listener = ListenerConfig::new(endpoint, addr, protocol);
+        ListenerConfig { allow_ips: self.allow_ip.clone(), priority: self.priority, ..listener }
+    }
+}
+
+/// Parses a value of `--route`. The error omits the value, since an address may contain a password.
+fn parse_route(text: &str) -> Result<RouteConfig, ConfigError> {
+    let invalid = || ConfigError::Invalid(Invalid::new("--route", "must be PATH=ADDR, such as /api=4000"));
+    let (path, addr) = text.split_once('=').ok_or_else(invalid)?;
+    Ok(RouteConfig { path: path.to_owned(), addr: addr.to_owned(), strip_prefix: false })
+}
+
 impl HttpArgs {
     fn listener(&self, directory: Option<&Directory>) -> anyhow::Result<ListenerConfig> {
         let (endpoint, addr) = endpoint_and_addr(&self.what, directory)?;
-        let mut listener = ListenerConfig::new(endpoint, addr, Protocol::Http);
+        let mut listener = self.listener.config(endpoint, addr, Protocol::Http);
+        let login =
+            |name: &String| LoginConfig { name: name.clone(), allow_emails: self.allow_email.clone() };
+        listener.logins = self.login.iter().map(login).collect();
+        listener.routes = self.route.iter().map(|text| parse_route(text)).collect::<Result<_, _>>()?;
         listener.basic_auth = self.basic_auth()?;
         listener.host_header = HostHeader::from(self.host_header.clone().unwrap_or_default());
         listener.rewrite_responses = self.rewrite_responses;
-        if self.insecure_service && !listener.addr.starts_with("https://") {
+        let has_tls_route = listener.routes.iter().any(|route| route.addr.starts_with("https://"));
+        if self.insecure_service && !listener.addr.starts_with("https://") && !has_tls_route {
             bail!("--insecure-service requires a TLS service: use https://{}", listener.addr);
         }
         listener.tls.insecure_skip_verify = self.insecure_service;
@@ -189,12 +235,14 @@ impl HttpArgs {
 
     /// Reads the basic auth credentials. They are never passed as an argument, which other local users could see.
     fn basic_auth(&self) -> anyhow::Result<Option<Secret>> {
-        let text = match (&self.basic_auth_file, std::env::var_os(BASIC_AUTH_VARIABLE)) {
-            (Some(file), _) => secrets::read(file)?,
-            (None, Some(login)) => {
+        let text = match (&self.basic_auth_file[..], std::env::var_os(BASIC_AUTH_VARIABLE)) {
+            ([], Some(login)) => {
                 login.into_string().ok().with_context(|| format!("{BASIC_AUTH_VARIABLE} is not UTF-8"))?
             }
-            (None, None) => return Ok(None),
+            ([], None) => return Ok(None),
+            (files, _) => {
+                files.iter().map(|file| secrets::read(file)).collect::<anyhow::Result<Vec<_>>>()?.join("\n")
+            }
         };
         Ok(Some(text.trim_matches(['\r', '\n']).to_owned().into()))
     }

@@ -12,7 +12,7 @@ use http::{HeaderMap, Request};
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 
-use super::basic_auth;
+use super::{basic_auth, routes};
 use crate::client::error::{Failure, NoResponse, reply};
 use crate::client::pool::Pool;
 use crate::client::request::ServiceRequest;
@@ -52,7 +52,13 @@ pub(crate) async fn serve(
         recording: recording.as_ref(),
         frame_size,
     };
-    let head = head.and_then(|mut head| Ok((service.rewriter.apply(&mut head)?, head)));
+    let mut route: Option<&routes::ServiceRoute> = None;
+    let head = head.and_then(|mut head| {
+        route = routes::select(&service.routes, head.path.path())?;
+        let rewriter = route.map_or(&service.rewriter, |route| &route.rewriter);
+        Ok((rewriter.apply(&mut head)?, head))
+    });
+    let (pool, addr) = route.map_or((pool, &service.addr), |route| (&*route.pool, &route.addr));
     let served = match head {
         _ if unauthorized => Ok(basic_auth::challenge(&mut respond, &method).into()),
         Err(failure) => Err(failure.into()),
@@ -67,13 +73,13 @@ pub(crate) async fn serve(
         Ok(summary) => {
             let failed = summary.truncated;
             if let Some(failure) = failed {
-                service.failure_log.log(failure, &service.endpoint, &service.addr);
+                service.failure_log.log(failure, &service.endpoint, addr);
             }
             (summary, failed)
         }
         Err(NoResponse::Failed(failure)) => {
             let failure = Box::pin(pool.diagnose(failure)).await;
-            service.failure_log.log(failure, &service.endpoint, &service.addr);
+            service.failure_log.log(failure, &service.endpoint, addr);
             let about = (grpc.as_ref(), request_id.as_ref());
             (reply(&mut respond, &method, about, failure).into(), Some(failure))
         }

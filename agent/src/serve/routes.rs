@@ -1,0 +1,32 @@
+//! Selection of a listener's service by the request's path.
+
+use std::sync::Arc;
+
+use piko_wire::failure::Failure;
+
+use super::rewrite::{RequestRewriter, has_parent_segment};
+use crate::client::pool::Pool;
+use crate::config::strip_segments;
+
+/// A route and the service behind it.
+pub(crate) struct ServiceRoute {
+    pub(crate) path: String,
+    /// The service's address, for logs.
+    pub(crate) addr: String,
+    pub(crate) rewriter: RequestRewriter,
+    pub(crate) pool: Arc<Pool>,
+}
+
+/// Returns the first route that matches `path`, or `None` for the listener's own service.
+///
+/// # Errors
+/// If there are routes and the path has a `..` segment, which a service could resolve to a path outside its route.
+pub(crate) fn select<'a>(
+    routes: &'a [ServiceRoute],
+    path: &str,
+) -> Result<Option<&'a ServiceRoute>, Failure> {
+    if !routes.is_empty() && has_parent_segment(path) {
+        return Err(Failure::PathOutside);
+    }
+    Ok(routes.iter().find(|route| strip_segments(&route.path, path).is_some()))
+}
