@@ -12,7 +12,7 @@ use piko_tunnel::control::ListenerPolicy;
 use piko_wire::EndpointId;
 
 use crate::client::connect::{Connector, InProcess};
-use crate::client::error::FailureLog;
+use crate::client::error::{Failure, FailureLog};
 use crate::client::pool::Pool;
 use crate::config::{
     Health, HttpAddr, HttpClientConfig, HttpScheme, Listener, Place, ProxyProtocol, Route, ServiceAddr,
@@ -23,7 +23,7 @@ use crate::inspect::ring::Ring;
 use crate::metrics::Metrics;
 use crate::serve::basic_auth::BasicAuth;
 use crate::serve::rewrite::RequestRewriter;
-use crate::serve::routes::ServiceRoute;
+use crate::serve::routes::{self, ServiceRoute};
 
 /// The destination of one listener's streams.
 pub(crate) struct Service {
@@ -54,6 +54,11 @@ pub(crate) struct Service {
 }
 
 impl Service {
+    /// The route for a path: see [`routes::select`].
+    pub(crate) fn route(&self, path: &str) -> Result<Option<&ServiceRoute>, Failure> {
+        routes::select(&self.routes, path)
+    }
+
     /// The connection pools of the listener and its routes.
     pub(crate) fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let own = match &self.target {

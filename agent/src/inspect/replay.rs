@@ -28,7 +28,6 @@ use crate::client::pool::Pool;
 use crate::client::request::ServiceRequest;
 use crate::client::response;
 use crate::client::response::LimitedBody;
-use crate::serve::routes;
 use crate::service::{Service, Target};
 use crate::threads::ThreadSlot;
 
@@ -165,7 +164,7 @@ async fn send_request(
     (mut service_request, body): (ServiceRequest, Bytes),
 ) -> Result<(), NoResponse> {
     recorded.tap(Direction::Up).take(&body);
-    let route = routes::select(&service.routes, service_request.path.path())?;
+    let route = service.route(service_request.path.path())?;
     let (pool, rewriter) = route.map_or((pool, &service.rewriter), |route| (&*route.pool, &route.rewriter));
     let response_rewrite = rewriter.apply(&mut service_request)?;
     let (method, timeout) =

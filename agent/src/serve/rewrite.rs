@@ -558,6 +558,17 @@ mod tests {
     }
 
     #[test]
+    fn stripped_route_path_is_restored_in_responses() {
+        let route = RequestRewriter { stripped: "/api".into(), ..rewriter(None, "/v1") };
+        let mut request = head("/api/users?a=1", &[]);
+        let responses = route.apply(&mut request).unwrap().unwrap();
+        assert_eq!(request.path.as_str(), "/v1/users?a=1");
+        assert_eq!(request.headers["x-forwarded-prefix"], "/api");
+        assert_eq!(responses.url("/v1/login").unwrap(), "/api/login");
+        assert_eq!(responses.cookie("a=1; Path=/v1"), "a=1; Path=/api");
+    }
+
+    #[test]
     fn every_spelling_of_the_services_address_is_mapped_back() {
         for host in [None, Some("app.test")] {
             let responses = rewriter(host, "").apply(&mut head("/", &[])).unwrap().unwrap();

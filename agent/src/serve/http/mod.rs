@@ -12,7 +12,8 @@ use http::{HeaderMap, Request};
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 
-use super::{basic_auth, routes};
+use super::basic_auth;
+use super::routes::ServiceRoute;
 use crate::client::error::{Failure, NoResponse, reply};
 use crate::client::pool::Pool;
 use crate::client::request::ServiceRequest;
@@ -52,9 +53,9 @@ pub(crate) async fn serve(
         recording: recording.as_ref(),
         frame_size,
     };
-    let mut route: Option<&routes::ServiceRoute> = None;
+    let mut route: Option<&ServiceRoute> = None;
     let head = head.and_then(|mut head| {
-        route = routes::select(&service.routes, head.path.path())?;
+        route = service.route(head.path.path())?;
         let rewriter = route.map_or(&service.rewriter, |route| &route.rewriter);
         Ok((rewriter.apply(&mut head)?, head))
     });
