@@ -35,6 +35,7 @@ mod hostile_h2;
 mod http1;
 mod inspect;
 mod lanes;
+mod listener_policies;
 mod load;
 mod load_balancers;
 mod logs;
