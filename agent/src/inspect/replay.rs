@@ -164,7 +164,9 @@ async fn send_request(
     (mut service_request, body): (ServiceRequest, Bytes),
 ) -> Result<(), NoResponse> {
     recorded.tap(Direction::Up).take(&body);
-    let response_rewrite = service.rewriter.apply(&mut service_request)?;
+    let route = service.route(service_request.path.path())?;
+    let (pool, rewriter) = route.map_or((pool, &service.rewriter), |route| (&*route.pool, &route.rewriter));
+    let response_rewrite = rewriter.apply(&mut service_request)?;
     let (method, timeout) =
         (service_request.method.clone(), service_request.response_timeout(service.timeout));
     let exchange = Box::pin(pool.send(Box::new(service_request), body.into()));
