@@ -1,4 +1,4 @@
-//! Client for the optional Redis or Valkey server that nodes share for counters and key-value data.
+//! Client for the optional Redis or Valkey server that nodes share for rate limits, counters and key-value data.
 //!
 //! Every operation is atomic, bounded by `store.timeout`, and never retried, since most are not idempotent.
 

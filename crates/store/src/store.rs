@@ -16,6 +16,17 @@ redis.call('INCRBY', KEYS[1], ARGV[1])
 if new and ARGV[2] ~= '0' then redis.call('PEXPIRE', KEYS[1], ARGV[2]) end
 return redis.call('GET', KEYS[1])";
 
+/// The generic cell rate algorithm, in microseconds on the server's clock, so that the nodes' clocks need not agree.
+/// The key holds the theoretical arrival time. Returns the time to wait, or 0 if the request was counted.
+const RATE_LIMIT: &str = "local time = redis.call('TIME')
+local now = time[1] * 1000000 + time[2]
+local arrival = math.max(tonumber(redis.call('GET', KEYS[1])) or 0, now) + ARGV[1]
+local wait = arrival - now - ARGV[1] * ARGV[2]
+if wait > 0 then return wait end
+local ttl = math.ceil((arrival - now) / 1000) + 1
+redis.call('SET', KEYS[1], string.format('%.0f', arrival), 'PX', string.format('%.0f', ttl))
+return 0";
+
 /// A configured store.
 pub struct Store {
     pub(crate) config: StoreConfig,
@@ -54,6 +65,19 @@ impl Store {
     /// Adds to a counter and returns its new value. `ttl` applies only to a new counter.
     pub async fn increment(&self, key: &str, delta: i64, ttl: Option<Duration>) -> Result<i64, StoreError> {
         self.connection.query(self.script(INCREMENT, key).arg(delta).arg(ttl.map_or(0, millis))).await
+    }
+
+    /// Counts a request against a limit of one per `interval`, with up to `burst` at once. If the limit is exceeded,
+    /// counts nothing and returns the time until a request is allowed.
+    pub async fn rate_limit(
+        &self,
+        key: &str,
+        interval: Duration,
+        burst: u64,
+    ) -> Result<Option<Duration>, StoreError> {
+        let micros = interval.as_nanos().div_ceil(1000) as u64;
+        let wait: u64 = self.connection.query(self.script(RATE_LIMIT, key).arg(micros).arg(burst)).await?;
+        Ok((wait > 0).then_some(Duration::from_micros(wait)))
     }
 
     fn script(&self, source: &str, key: &str) -> Cmd {

@@ -4,14 +4,17 @@ mod advertise;
 mod affinity;
 mod cluster;
 mod connections;
+mod cors;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod headers;
 mod health;
 mod limits;
 mod metrics;
 mod ports;
 mod proxy;
 mod public_url;
+mod rate_limit;
 mod values;
 
 use std::path::PathBuf;
@@ -29,12 +32,15 @@ pub use advertise::advertised;
 pub use affinity::{Affinity, AffinityConfig};
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
+pub use cors::CorsConfig;
+pub use headers::{HeaderEditsConfig, HeadersConfig};
 pub use health::HealthConfig;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;
 pub use ports::{AdminConfig, NodeTlsConfig, PeerConfig, RebalanceConfig, TenantConfig, UpstreamConfig};
 pub use proxy::{EndpointConfig, HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, UnderscoreHeaders};
 pub use public_url::{Public, PublicUrl};
+pub use rate_limit::{RateLimitConfig, RateLimitKey};
 pub use values::{TrustedProxies, normal_domain};
 
 /// A node's configuration.
