@@ -1,0 +1,7 @@
+# line 7: "content-length" is a framing or hop-by-hop header
+proxy:
+  endpoints:
+    shop:
+      headers:
+        response:
+          remove: [content-length]
