@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -113,6 +113,11 @@ bench-quick: piko
 bench-plugins: piko
 	tools/setup bench
 	python3 tools/bench/plugins.py $(if $(BASELINE),--baseline "$(BASELINE)")
+
+# Endpoint policies against their targets. About 90 seconds.
+bench-policies: piko
+	tools/setup bench
+	python3 tools/bench/policies.py
 
 # Builds piko:latest in the local container engine.
 image:
