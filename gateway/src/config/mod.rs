@@ -6,8 +6,10 @@ mod affinity;
 mod cluster;
 mod connections;
 mod endpoints;
+mod cors;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod headers;
 mod health;
 mod limits;
 mod metrics;
@@ -15,6 +17,7 @@ mod ports;
 mod proxy;
 mod public_url;
 mod routes;
+mod rate_limit;
 mod values;
 
 use std::path::PathBuf;
@@ -33,6 +36,8 @@ pub use advertise::advertised;
 pub use affinity::{Affinity, AffinityConfig};
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
+pub use cors::CorsConfig;
+pub use headers::{HeaderEditsConfig, HeadersConfig};
 pub use health::HealthConfig;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;
@@ -42,6 +47,7 @@ pub use piko_login::LoginConfig;
 pub use routes::{RespondConfig, RouteConfig};
 pub use proxy::{HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, UnderscoreHeaders};
 pub use public_url::{Public, PublicUrl};
+pub use rate_limit::{RateLimitConfig, RateLimitKey};
 pub use values::{TrustedProxies, normal_domain};
 
 /// A node's configuration.
