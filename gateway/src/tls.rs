@@ -4,16 +4,17 @@ use std::io;
 use std::sync::Arc;
 
 use piko_net::tls::{
-    ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, ServerTls, ServerTlsConfig, TlsError,
+    ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, ServerAcceptor, ServerTls, ServerTlsConfig,
+    TlsError,
 };
 use piko_net::{AcceptedConnection, Conn, ConnLimits};
 use piko_tunnel::io::BoxIo;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, ConnectionCommon};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::config::{Config, NodeTlsConfig};
 
@@ -107,28 +108,25 @@ pub(crate) fn expires(tls: &ServerTls) -> Option<i64> {
 
 /// Accepts TLS or plaintext connections.
 #[derive(Clone)]
-pub(crate) struct Acceptor(Option<TlsAcceptor>);
+pub(crate) struct Acceptor(Option<ServerAcceptor>);
 
 impl Acceptor {
     pub(crate) fn new(tls: Option<&ServerTls>) -> io::Result<Acceptor> {
-        let config = tls.map(ServerTls::config).transpose().map_err(io::Error::other)?;
-        Ok(Acceptor(config.map(TlsAcceptor::from)))
+        tls.map(|tls| tls.acceptor(&[])).transpose().map(Acceptor).map_err(io::Error::other)
     }
 
     /// Like [`Acceptor::new`], but also offers HTTP/2 through ALPN (RFC 7301).
     pub(crate) fn http(tls: Option<&ServerTls>) -> io::Result<Acceptor> {
-        let config = tls.map(ServerTls::config).transpose().map_err(io::Error::other)?;
-        let with_alpn = |config: Arc<ServerConfig>| {
-            let mut config = ServerConfig::clone(&config);
-            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-            TlsAcceptor::from(Arc::new(config))
-        };
-        Ok(Acceptor(config.map(with_alpn)))
+        tls.map(|tls| tls.acceptor(&["h2", "http/1.1"])).transpose().map(Acceptor).map_err(io::Error::other)
     }
 
     /// Opens the connection. Returns `None`, after recording the failure, if the client sends nothing or TLS fails.
     pub(crate) async fn open(&self, accepted: AcceptedConnection, limits: ConnLimits) -> Option<Conn> {
-        Conn::open(accepted, self.0.as_ref(), limits).await
+        let mut conn = Conn::open(accepted, self.0.as_ref().map(ServerAcceptor::current), limits).await?;
+        if self.0.as_ref().is_some_and(ServerAcceptor::verifies_clients) {
+            conn.set_client_verified();
+        }
+        Some(conn)
     }
 }
 

@@ -46,8 +46,11 @@ pub struct RequestHead {
 pub struct TlsInfo {
     /// The server name that the client sent.
     pub sni: Option<String>,
-    /// The client's verified certificate.
+    /// The client's certificate, if the port verified it against `client_cas`.
     pub certificate: Option<Certificate>,
+    /// The DER certificates that the client sent, leaf first. The client holds the leaf's key, but the issuer may be
+    /// anyone. Plugins do not see them.
+    pub chain: Vec<Vec<u8>>,
 }
 
 /// The response as hooks see it.

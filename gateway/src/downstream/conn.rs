@@ -28,7 +28,7 @@ pub(crate) struct ConnInfo {
 
 impl ConnInfo {
     pub(crate) fn of(conn: &Conn) -> ConnInfo {
-        ConnInfo { digest: digest(conn), tls: tls_info::of(conn.io()).map(Arc::new) }
+        ConnInfo { digest: digest(conn), tls: tls_info::of(conn).map(Arc::new) }
     }
 }
 

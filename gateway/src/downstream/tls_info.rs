@@ -1,17 +1,20 @@
 //! Facts about a client's TLS handshake, extracted once per connection.
 
-use piko_net::Io;
+use piko_net::{Conn, Io};
 use piko_plugin_host::{Certificate, TlsInfo};
 use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
 
 /// Returns `None` without TLS.
-pub(super) fn of(io: &Io) -> Option<TlsInfo> {
-    let Io::Tls(stream) = io else { return None };
+pub(super) fn of(conn: &Conn) -> Option<TlsInfo> {
+    let Io::Tls(stream) = conn.io() else { return None };
     let session = stream.get_ref().1;
-    // rustls exposes a certificate only after verifying it.
-    let certificate = session.peer_certificates().and_then(|chain| describe(chain.first()?));
-    Some(TlsInfo { sni: session.server_name().map(str::to_owned), certificate })
+    let chain = session.peer_certificates().unwrap_or_default();
+    Some(TlsInfo {
+        sni: session.server_name().map(str::to_owned),
+        certificate: chain.first().filter(|_| conn.is_client_verified()).and_then(|leaf| describe(leaf)),
+        chain: chain.iter().map(|der| der.to_vec()).collect(),
+    })
 }
 
 fn describe(der: &[u8]) -> Option<Certificate> {

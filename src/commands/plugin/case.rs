@@ -143,7 +143,7 @@ impl Case {
         head.client = self.client_ip.or(head.client);
         if self.sni.is_some() || self.client_certificate.is_some() {
             let certificate = self.client_certificate.clone().map(ClientCertificate::verified);
-            head.tls = Some(Arc::new(TlsInfo { sni: self.sni.clone(), certificate }));
+            head.tls = Some(Arc::new(TlsInfo { sni: self.sni.clone(), certificate, chain: Vec::new() }));
             head.scheme = "https".into();
         }
         let response = self.response.as_ref().map(Response::parse).transpose()?;

@@ -68,6 +68,8 @@ pub struct Conn {
     discard_writes: bool,
     /// See [`Conn::set_unframed`].
     unframed: bool,
+    /// See [`Conn::is_client_verified`].
+    client_verified: bool,
     linger: Linger,
     received: u64,
     sent: u64,
@@ -121,6 +123,16 @@ impl Conn {
         }
     }
 
+    /// Records that the acceptor verified the client's certificate chain.
+    pub fn set_client_verified(&mut self) {
+        self.client_verified = true;
+    }
+
+    /// Whether the client's certificate is known to be from a CA that the port trusts.
+    pub fn is_client_verified(&self) -> bool {
+        self.client_verified
+    }
+
     fn new(io: Io, from: SocketAddr, permit: Permit, limits: ConnLimits) -> Conn {
         Conn {
             io,
@@ -137,6 +149,7 @@ impl Conn {
             write_error: None,
             discard_writes: false,
             unframed: false,
+            client_verified: false,
             linger: Linger::Open,
             received: 0,
             sent: 0,

@@ -40,6 +40,42 @@ impl Version {
         let verifier = verifier.map_err(|e| TlsError::file(path, e))?;
         Ok(Version { verifier, pins: Pins(certificates), next: OnceLock::new() })
     }
+
+    fn verify(
+        &self,
+        cert: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        match self.pins.find(cert) {
+            Some(pinned) => pinned.verify_validity(now).map(|()| ClientCertVerified::assertion()),
+            None => self.verifier.verify_client_cert(cert, chain, now).map_err(explain),
+        }
+    }
+}
+
+/// A CA file for verifying client certificates after the handshake, by the same rules as `client_cas`.
+#[derive(Debug)]
+pub struct ClientCas(Version);
+
+impl ClientCas {
+    /// Reads the file once.
+    ///
+    /// # Errors
+    /// If the file is missing or holds no usable certificate.
+    pub fn load(path: &Path) -> Result<ClientCas, TlsError> {
+        Version::read(path).map(ClientCas)
+    }
+
+    /// Verifies a chain of DER certificates, leaf first. The handshake must have proved possession of the leaf's key.
+    ///
+    /// # Errors
+    /// If the chain is not trusted, not currently valid, or not meant for client authentication.
+    pub fn verify(&self, chain: &[Vec<u8>]) -> Result<(), Error> {
+        let chain: Vec<_> = chain.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
+        let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+        self.0.verify(leaf, intermediates, UnixTime::now()).map(|_| ())
+    }
 }
 
 impl LiveClientVerifier {
@@ -84,11 +120,7 @@ impl ClientCertVerifier for LiveClientVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let Version { verifier, pins, .. } = self.newest();
-        match pins.find(cert) {
-            Some(pinned) => pinned.verify_validity(now).map(|()| ClientCertVerified::assertion()),
-            None => verifier.verify_client_cert(cert, chain, now).map_err(explain),
-        }
+        self.newest().verify(cert, chain, now)
     }
 
     fn verify_tls12_signature(

@@ -11,6 +11,7 @@ mod hints;
 #[cfg(feature = "https")]
 mod https;
 mod live;
+mod optional_client_auth;
 mod pinned;
 mod reload;
 mod server;
@@ -19,10 +20,11 @@ mod x509;
 
 pub use accept::{HANDSHAKE_TIMEOUT, Io, accept, first_byte};
 pub use client::{ClientTls, ClientTlsConfig};
+pub use client_auth::ClientCas;
 pub use files::{TlsError, provider};
 pub use hints::describe;
 #[cfg(feature = "https")]
 pub use https::{Connector, LiveConnector};
 pub use live::LiveClientTls;
-pub use server::{ServerTls, ServerTlsConfig};
+pub use server::{ServerAcceptor, ServerTls, ServerTlsConfig};
 pub use verifier::AnyCertificate;

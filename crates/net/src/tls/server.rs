@@ -2,19 +2,24 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use piko_units::Invalid;
 use rustls::ServerConfig;
+use rustls::server::NoClientAuth;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::cert_files::CertFiles;
 use super::cert_store::CertStore;
 use super::client_auth::LiveClientVerifier;
 use super::files::{TlsError, provider, reject_empty_paths};
+use super::optional_client_auth::ProofOfPossession;
 
 /// The interval at which the files are checked for changes.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
@@ -57,6 +62,32 @@ pub struct ServerTls {
     store: Arc<CertStore>,
     files: Arc<CertFiles>,
     clients: Option<Arc<LiveClientVerifier>>,
+    requests_client_certs: Arc<AtomicBool>,
+}
+
+/// The acceptor of a port, which follows [`ServerTls::request_client_certs`]. Cheap to clone.
+#[derive(Clone)]
+pub struct ServerAcceptor {
+    configured: TlsAcceptor,
+    /// `None` if the port requires certificates. It has its own session cache: a resumed handshake requests no
+    /// certificate, so a session from before the switch would leave its client without one.
+    optional: Option<TlsAcceptor>,
+    requests_client_certs: Arc<AtomicBool>,
+}
+
+impl ServerAcceptor {
+    /// The acceptor for the next connection.
+    pub fn current(&self) -> &TlsAcceptor {
+        self.optional
+            .as_ref()
+            .filter(|_| self.requests_client_certs.load(Relaxed))
+            .unwrap_or(&self.configured)
+    }
+
+    /// Whether handshakes verify client certificates against `client_cas`. If not, a certificate may be from anyone.
+    pub fn verifies_clients(&self) -> bool {
+        self.optional.is_none()
+    }
 }
 
 impl ServerTls {
@@ -72,6 +103,7 @@ impl ServerTls {
             store: Arc::new(CertStore::new(certs)),
             files: Arc::new(files),
             clients: clients.map(Arc::new),
+            requests_client_certs: Arc::default(),
         }))
     }
 
@@ -80,13 +112,43 @@ impl ServerTls {
     /// # Errors
     /// Never in practice: the protocol versions are rustls's defaults.
     pub fn config(&self) -> Result<Arc<ServerConfig>, TlsError> {
+        let verifier: Arc<dyn ClientCertVerifier> = match &self.clients {
+            Some(clients) => clients.clone(),
+            None => Arc::new(NoClientAuth),
+        };
+        self.config_with(verifier).map(Arc::new)
+    }
+
+    fn config_with(&self, verifier: Arc<dyn ClientCertVerifier>) -> Result<ServerConfig, TlsError> {
         let builder =
             ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
-        let builder = match &self.clients {
-            Some(clients) => builder.with_client_cert_verifier(clients.clone()),
-            None => builder.with_no_client_auth(),
+        Ok(builder.with_client_cert_verifier(verifier).with_cert_resolver(self.store.clone()))
+    }
+
+    /// Builds an acceptor that offers these ALPN protocols.
+    ///
+    /// # Errors
+    /// See [`ServerTls::config`].
+    pub fn acceptor(&self, protocols: &[&str]) -> Result<ServerAcceptor, TlsError> {
+        let acceptor = |mut config: ServerConfig| {
+            config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+            TlsAcceptor::from(Arc::new(config))
         };
-        Ok(Arc::new(builder.with_cert_resolver(self.store.clone())))
+        let optional = match self.clients {
+            Some(_) => None,
+            None => Some(acceptor(self.config_with(Arc::new(ProofOfPossession::default()))?)),
+        };
+        Ok(ServerAcceptor {
+            configured: acceptor(Arc::unwrap_or_clone(self.config()?)),
+            optional,
+            requests_client_certs: self.requests_client_certs.clone(),
+        })
+    }
+
+    /// Sets whether new handshakes of a [`ServerAcceptor`] request an optional client certificate. They check only that
+    /// the client holds its key. Has no effect with `client_cas`.
+    pub fn request_client_certs(&self, on: bool) {
+        self.requests_client_certs.store(on, Relaxed);
     }
 
     /// The current default certificate, with its chain.
