@@ -2,6 +2,7 @@
 
 mod advertise;
 mod affinity;
+mod auth_methods;
 mod cluster;
 mod connections;
 #[cfg(any(test, fuzzing))]
@@ -27,6 +28,8 @@ use serde::{Deserialize, Serialize};
 
 pub use advertise::advertised;
 pub use affinity::{Affinity, AffinityConfig};
+pub(crate) use auth_methods::ForwardAuthSettings;
+pub use auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
 pub use health::HealthConfig;

@@ -1,0 +1,127 @@
+//! Authentication by TLS client certificate, against the CAs of one endpoint.
+//!
+//! The handshake has only proved that the client holds the certificate's key. The chain is verified here, for each
+//! request, so a long connection or a resumed session does not outlive the certificate or a change of CAs.
+
+use std::collections::HashMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+use piko_net::tls::ClientCas;
+use sha2::{Digest as _, Sha256};
+use tracing::debug;
+use wildmatch::WildMatch;
+use x509_parser::extensions::GeneralName;
+
+use crate::config::ClientCertConfig;
+use crate::policy::auth::request::{AuthRequest, AuthResult, Identity};
+
+/// Maximum cached chains. The cache is cleared when it is full, which costs each client one verification.
+const MAX_CACHED: usize = 16_384;
+/// How long a result is reused, in seconds.
+const CACHE_TTL: i64 = 60;
+
+/// The `client_cert` method.
+pub(crate) struct ClientCert {
+    cas: ClientCas,
+    names: Vec<WildMatch>,
+    /// By SHA-256 of the chain.
+    cache: Mutex<HashMap<[u8; 32], Cached>>,
+}
+
+struct Cached {
+    verdict: Verdict,
+    /// Unix time, in seconds.
+    expires: i64,
+}
+
+#[derive(Clone)]
+enum Verdict {
+    Allowed { user: String, email: Option<String> },
+    NameNotAllowed,
+    Untrusted,
+}
+
+impl ClientCert {
+    pub(crate) fn load(config: &ClientCertConfig) -> Result<ClientCert, String> {
+        Ok(ClientCert {
+            cas: ClientCas::load(&config.ca_file).map_err(|error| error.to_string())?,
+            names: config.names.iter().map(|name| WildMatch::new(name)).collect(),
+            cache: Mutex::default(),
+        })
+    }
+
+    pub(crate) fn check(&self, request: &AuthRequest<'_>) -> AuthResult {
+        let Some(tls) = request.tls.filter(|tls| !tls.chain.is_empty()) else {
+            return AuthResult::Unauthenticated(None);
+        };
+        match self.cached_verdict(&tls.chain) {
+            Verdict::Allowed { user, email } => {
+                AuthResult::Allowed(Identity { user: Some(user), email, ..Identity::default() })
+            }
+            Verdict::NameNotAllowed => AuthResult::Forbidden,
+            Verdict::Untrusted => AuthResult::Unauthenticated(None),
+        }
+    }
+
+    fn cached_verdict(&self, chain: &[Vec<u8>]) -> Verdict {
+        let append =
+            |hash: Sha256, der: &Vec<u8>| hash.chain_update(der.len().to_le_bytes()).chain_update(der);
+        let key: [u8; 32] = chain.iter().fold(Sha256::new(), append).finalize().into();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs().cast_signed());
+        if let Some(cached) = self.cache.lock().get(&key).filter(|cached| now < cached.expires) {
+            return cached.verdict.clone();
+        }
+        let verdict = self.verify(chain).unwrap_or(Verdict::Untrusted);
+        // The result may change when any of the certificates becomes valid or expires.
+        let changes = chain.iter().filter_map(|der| validity(der)).flatten().filter(|time| *time > now);
+        let expires = changes.fold(now + CACHE_TTL, i64::min);
+        let mut cache = self.cache.lock();
+        if cache.len() >= MAX_CACHED {
+            cache.clear();
+        }
+        cache.insert(key, Cached { verdict: verdict.clone(), expires });
+        verdict
+    }
+
+    fn verify(&self, chain: &[Vec<u8>]) -> Option<Verdict> {
+        self.cas.verify(chain).inspect_err(|error| debug!(%error, "client certificate rejected")).ok()?;
+        let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+        let mut names: Vec<&str> =
+            leaf.subject().iter_common_name().filter_map(|name| name.as_str().ok()).collect();
+        let mut email = None;
+        let alt_names = leaf.subject_alternative_name().ok()?;
+        for name in alt_names.iter().flat_map(|names| &names.value.general_names) {
+            match *name {
+                GeneralName::DNSName(name) | GeneralName::URI(name) => names.push(name),
+                GeneralName::RFC822Name(address) => {
+                    names.push(address);
+                    email = email.or(Some(address));
+                }
+                _ => {}
+            }
+        }
+        names.retain(|name| is_printable(name));
+        let is_listed = |name: &&str| self.names.iter().any(|pattern| pattern.matches(name));
+        if !self.names.is_empty() && !names.iter().any(is_listed) {
+            return Some(Verdict::NameNotAllowed);
+        }
+        let user = match names.first() {
+            Some(name) => (*name).to_owned(),
+            None => hex::encode(Sha256::digest(chain.first()?)),
+        };
+        Some(Verdict::Allowed { user, email: email.filter(|email| is_printable(email)).map(str::to_owned) })
+    }
+}
+
+/// Whether the name can be a header value.
+fn is_printable(name: &str) -> bool {
+    !name.is_empty() && !name.contains(char::is_control)
+}
+
+/// The first second in which the certificate is valid, and the first in which it has expired.
+fn validity(der: &[u8]) -> Option<[i64; 2]> {
+    let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+    let validity = certificate.validity();
+    Some([validity.not_before.timestamp(), validity.not_after.timestamp() + 1])
+}

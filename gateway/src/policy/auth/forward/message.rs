@@ -1,0 +1,101 @@
+//! The messages of forward authentication, following the conventions of Traefik and Caddy.
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, COOKIE, SET_COOKIE};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use piko_wire::headers;
+
+use crate::config::ForwardAuthSettings;
+use crate::policy::auth::request::{AuthRequest, Identity};
+
+/// The response headers in which oauth2-proxy, Authelia and authentik report an identity.
+const USER: [&str; 4] = ["x-auth-request-user", "remote-user", "x-authentik-username", "x-forwarded-user"];
+const EMAIL: [&str; 4] = ["x-auth-request-email", "remote-email", "x-authentik-email", "x-forwarded-email"];
+const GROUPS: [&str; 3] = ["x-auth-request-groups", "remote-groups", "x-forwarded-groups"];
+
+/// Prefixes of client headers that are withheld. Auth services trust the first four to come from the proxy. The others
+/// describe a body, an upgrade or a resource that the auth request does not have.
+const WITHHELD_PREFIXES: [&str; 7] =
+    ["x-forwarded-", "x-original-", "x-auth-request-", "x-piko-", "content-", "sec-websocket-", "if-"];
+const WITHHELD: [&str; 6] = ["host", "forwarded", "x-real-ip", "proxy-authorization", "range", "te"];
+
+/// Builds the `GET` request that describes the client's request. Returns `None` if it cannot be described.
+pub(super) fn request(original: &AuthRequest<'_>, settings: &ForwardAuthSettings) -> Option<Request<Bytes>> {
+    let mut fields = original.head.headers.clone();
+    headers::strip(&mut fields);
+    headers::join_cookies(&mut fields);
+    remove_if(&mut fields, |name| is_withheld(name, &settings.copy_headers));
+    let target = original.head.uri.path_and_query().map_or("/", |target| target.as_str());
+    for (name, value) in [
+        ("x-forwarded-method", original.head.method.as_str()),
+        ("x-forwarded-proto", if original.is_secure { "https" } else { "http" }),
+        ("x-forwarded-host", settings.host.as_deref().unwrap_or(original.host)),
+        ("x-forwarded-uri", target),
+    ] {
+        fields.insert(name, HeaderValue::from_bytes(value.as_bytes()).ok()?);
+    }
+    if let Some(client) = original.client {
+        let client = HeaderValue::try_from(client.to_string()).ok()?;
+        fields.insert("x-forwarded-for", client.clone());
+        fields.insert(headers::REAL_IP, client);
+    }
+    let mut request = Request::new(Bytes::new());
+    (*request.uri_mut(), *request.headers_mut()) = (settings.uri.clone(), fields);
+    Some(request)
+}
+
+fn is_withheld(name: &HeaderName, copied: &[HeaderName]) -> bool {
+    // The auth service needs the credentials, even if it replaces them.
+    if *name == AUTHORIZATION || *name == COOKIE {
+        return false;
+    }
+    // CGI-style servers do not distinguish underscores from dashes.
+    let dashed = name.as_str().replace('_', "-");
+    copied.iter().any(|copied| copied == name || copied.as_str() == dashed)
+        || WITHHELD.contains(&dashed.as_str())
+        || WITHHELD_PREFIXES.iter().any(|prefix| dashed.starts_with(prefix))
+}
+
+/// The identity in a 2xx response.
+pub(super) fn identity(response: &HeaderMap, copied: &[HeaderName]) -> Identity {
+    let text = |names: &[&str]| {
+        let value = names.iter().find_map(|name| response.get(*name).filter(|value| !value.is_empty()))?;
+        str::from_utf8(value.as_bytes()).ok().map(str::to_owned)
+    };
+    let groups = text(&GROUPS).unwrap_or_default();
+    Identity {
+        user: text(&USER),
+        email: text(&EMAIL),
+        groups: groups
+            .split(',')
+            .map(str::trim)
+            .filter(|group| !group.is_empty())
+            .map(str::to_owned)
+            .collect(),
+        headers: select(response, copied),
+        response_headers: select(response, &[SET_COOKIE]),
+        consumed: None,
+    }
+}
+
+fn select(fields: &HeaderMap, names: &[HeaderName]) -> Vec<(HeaderName, HeaderValue)> {
+    let selected = fields.iter().filter(|(name, _)| names.contains(name));
+    selected.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// Prepares a 3xx or 4xx response for the client.
+pub(super) fn denial(response: Response<Bytes>) -> Response<Bytes> {
+    let (mut head, body) = response.into_parts();
+    headers::strip(&mut head.headers);
+    remove_if(&mut head.headers, |name| name.as_str().starts_with("x-piko-"));
+    let mut denial = Response::new(body);
+    (*denial.status_mut(), *denial.headers_mut()) = (head.status, head.headers);
+    denial
+}
+
+fn remove_if(fields: &mut HeaderMap, predicate: impl Fn(&HeaderName) -> bool) {
+    let names: Vec<_> = fields.keys().filter(|name| predicate(name)).cloned().collect();
+    for name in names {
+        fields.remove(name);
+    }
+}

@@ -1,0 +1,109 @@
+//! Forward authentication: an external service authorizes each request.
+
+mod message;
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::{HeaderName, Request, Response};
+use parking_lot::Mutex;
+use piko_net::http_client::{HttpClient, Limits};
+use piko_net::tls::LiveClientTls;
+use piko_wire::EndpointKey;
+use tokio::sync::Semaphore;
+use tracing::warn;
+
+use crate::config::{ForwardAuthConfig, ForwardAuthSettings};
+use crate::error::Failure;
+use crate::policy::auth::request::{AuthRequest, AuthResult};
+use crate::route::{Router, subrequest};
+
+/// Maximum concurrent requests to one auth service, each of which may hold a connection. Others wait, up to the
+/// timeout.
+const MAX_IN_FLIGHT: usize = 256;
+/// Maximum size of a response body, which is buffered. Enough for a sign-in page.
+const MAX_BODY: usize = 256 << 10;
+/// Minimum time between two warnings about one auth service.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The `forward_auth` method.
+pub(crate) struct ForwardAuth {
+    settings: ForwardAuthSettings,
+    target: Target,
+    timeout: Duration,
+    permits: Semaphore,
+    last_logged: Mutex<Option<Instant>>,
+}
+
+enum Target {
+    Url(Box<HttpClient>),
+    Endpoint(EndpointKey),
+}
+
+impl ForwardAuth {
+    pub(crate) fn load(config: &ForwardAuthConfig) -> Result<ForwardAuth, String> {
+        let settings = config.parse("forward_auth").map_err(|invalid| invalid.message)?;
+        let timeout = config.timeout.get();
+        let target = match &settings.endpoint {
+            Some(endpoint) => Target::Endpoint(endpoint.clone()),
+            None => {
+                let tls = LiveClientTls::load(&config.tls).map_err(|error| error.to_string())?;
+                let client = HttpClient::new(tls, Limits { timeout, max_body: MAX_BODY });
+                Target::Url(Box::new(client.without_redirects()))
+            }
+        };
+        let permits = Semaphore::new(MAX_IN_FLIGHT);
+        Ok(ForwardAuth { settings, target, timeout, permits, last_logged: Mutex::default() })
+    }
+
+    /// The request headers that only the auth service may set.
+    pub(crate) fn copied_headers(&self) -> &[HeaderName] {
+        &self.settings.copy_headers
+    }
+
+    pub(crate) async fn check(&self, request: &AuthRequest<'_>, router: &Router) -> AuthResult {
+        let Some(request) = message::request(request, &self.settings) else { return AuthResult::Forbidden };
+        // Boxed to keep the future small for requests that use other methods.
+        let response = match tokio::time::timeout(self.timeout, Box::pin(self.send(request, router))).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => return self.unavailable(&error),
+            Err(_) => return self.unavailable(&format!("no complete response within {:?}", self.timeout)),
+        };
+        match response.status().as_u16() {
+            200..=299 => AuthResult::Allowed(message::identity(response.headers(), self.copied_headers())),
+            300..=499 => AuthResult::Respond(Box::new(message::denial(response))),
+            status => self.unavailable(&format!("responded with status {status}")),
+        }
+    }
+
+    async fn send(&self, request: Request<Bytes>, router: &Router) -> Result<Response<Bytes>, String> {
+        let _permit = self.permits.acquire().await.map_err(|error| error.to_string())?;
+        match &self.target {
+            Target::Url(client) => client.send(request).await.map_err(|error| error.to_string()),
+            Target::Endpoint(endpoint) => {
+                subrequest::send(router, endpoint, request, MAX_BODY).await.map_err(|error| error.to_string())
+            }
+        }
+    }
+
+    fn unavailable(&self, error: &str) -> AuthResult {
+        if self.should_log() {
+            // Without the query, which may contain a secret.
+            let service = match &self.target {
+                Target::Url(_) => self.settings.uri.authority().map(ToString::to_string).unwrap_or_default(),
+                Target::Endpoint(endpoint) => endpoint.to_string(),
+            };
+            warn!(service, path = self.settings.uri.path(), error, "auth service is unavailable");
+        }
+        AuthResult::Unavailable(Failure::AuthServiceUnavailable)
+    }
+
+    fn should_log(&self) -> bool {
+        let mut last_logged = self.last_logged.lock();
+        let is_due = last_logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
+        if is_due {
+            *last_logged = Some(Instant::now());
+        }
+        is_due
+    }
+}
