@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates test-forward-auth simulation fuzz lint bench bench-quick bench-plugins million image image-test dist package-test alerts chart programs pages chaos soak versions cross
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -58,6 +58,11 @@ test-templates: piko
 	tests/plugins/templates
 	PIKO=bin/piko tests/plugins/rust-libraries
 	PIKO=bin/piko tests/plugins/examples
+
+# Runs forward authentication against oauth2-proxy, from PATH or OAUTH2_PROXY. Skipped if there is none.
+test-forward-auth:
+	cargo build --workspace --bin piko
+	python3 tests/forward-auth target/debug/piko
 
 # Runs earlier releases, built from Git history, in one cluster with the current build. Takes minutes the first time.
 versions:

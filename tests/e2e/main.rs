@@ -4,6 +4,9 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod access;
+mod access_client_cert;
+mod access_forward_auth;
 mod admin;
 mod admin_commands;
 mod affinity;
