@@ -3,6 +3,7 @@
 mod access;
 mod advertise;
 mod affinity;
+mod auth_methods;
 mod cluster;
 mod connections;
 mod endpoints;
@@ -34,6 +35,8 @@ use serde::{Deserialize, Serialize};
 pub use access::{AccessConfig, AuthMethodConfig, ClaimValue, ClaimsConfig, LoginRuleConfig, TokenRuleConfig};
 pub use advertise::advertised;
 pub use affinity::{Affinity, AffinityConfig};
+pub(crate) use auth_methods::ForwardAuthSettings;
+pub use auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
 pub use cors::CorsConfig;
