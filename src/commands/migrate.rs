@@ -29,6 +29,10 @@ pub(crate) struct Args {
     /// File to create, readable only by its owner; must not exist. Default: standard output.
     #[arg(long, short, value_name = "FILE")]
     out: Option<String>,
+    /// File to create for the settings that belong on the nodes, if there are any; must not exist. Default: standard
+    /// error.
+    #[arg(long, value_name = "FILE")]
+    node_out: Option<String>,
 }
 
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
@@ -40,6 +44,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         report.add("not converted", &translation.omitted);
         report.add_errors("must be fixed, affects access control", &translation.kept);
         report.add_errors("must be fixed", &translation.errors);
+        if let Some(snippet) = &translation.node_yaml {
+            report.add_node_snippet(snippet, args.node_out.as_deref())?;
+        }
         return report.finish(&translation.yaml, out);
     }
     match args.kind.unwrap_or_else(|| Kind::of(path)) {
@@ -76,6 +83,21 @@ impl Report {
     fn add_errors(&mut self, label: &str, errors: &[impl std::fmt::Display]) {
         self.failed |= !errors.is_empty();
         self.add(label, errors);
+    }
+
+    /// Writes the snippet to `out`, or else appends it to the report.
+    fn add_node_snippet(&mut self, snippet: &str, out: Option<&str>) -> anyhow::Result<()> {
+        match out {
+            Some(out) => {
+                secrets::write_new(Path::new(out), snippet, true)?;
+                self.add("add this snippet to the configuration of every node", [out]);
+            }
+            None => {
+                self.text += "add this snippet to the configuration of every node:\n";
+                self.text.extend(snippet.lines().map(|line| escape(line) + "\n"));
+            }
+        }
+        Ok(())
     }
 
     fn finish(self, yaml: &str, out: Option<&str>) -> anyhow::Result<ExitCode> {

@@ -7,6 +7,8 @@ use piko_units::ConfigSpec;
 use serde_yaml::{Mapping, Value};
 
 use super::frp_template;
+use super::node::{CLIENT_ID, NodeSnippet};
+use super::service::Service;
 use crate::input::limits::MAX_BYTES;
 use crate::messages;
 use crate::terminal::escape;
@@ -23,33 +25,14 @@ pub(super) const MAX_LISTENERS: usize = 10_000;
 pub struct Translation {
     /// The agent's file. It includes the secrets that were translated.
     pub yaml: String,
+    /// Keys for the nodes' file, if they need any. It has no secrets.
+    pub node_yaml: Option<String>,
     /// Harmless differences, and services that are not published.
     pub omitted: Vec<String>,
     /// Lost protections. The file names them too, and no agent starts with it.
     pub kept: Vec<String>,
     /// Other reasons why the file cannot be used as it is.
     pub errors: Vec<String>,
-}
-
-/// A listener without its endpoint.
-#[derive(Clone, PartialEq)]
-pub(super) struct Service(Mapping);
-
-impl Service {
-    pub(super) fn http(addr: impl Into<String>) -> Service {
-        Service(Mapping::from_iter([("addr".into(), addr.into().into())]))
-    }
-
-    pub(super) fn tcp(addr: impl Into<String>) -> Service {
-        Service::http(addr).with("protocol", Some("tcp"))
-    }
-
-    pub(super) fn with(mut self, key: &str, value: Option<impl Into<Value>>) -> Service {
-        if let Some(value) = value {
-            self.0.insert(key.into(), value.into());
-        }
-        self
-    }
 }
 
 #[derive(Default)]
@@ -62,6 +45,7 @@ pub(super) struct Agent {
     bytes: usize,
     /// Endpoints of hosts whose route was dropped, each with the name of that route.
     dropped_routes: Vec<(String, String)>,
+    node: NodeSnippet,
     notes: Vec<String>,
     protections: Vec<(String, String)>,
 }
@@ -73,7 +57,32 @@ impl Agent {
 
     /// Records something that a published service loses and that may have protected it.
     pub(super) fn protection(&mut self, key: impl Into<String>, reason: impl Into<String>) {
-        self.protections.push((key.into(), reason.into()));
+        let reason: String = reason.into();
+        self.protections
+            .push((key.into(), format!("{reason}; see `proxy.endpoints` and plugins at the nodes")));
+    }
+
+    /// Records a protection that the nodes' snippet replaces. An agent cannot tell whether the nodes have it.
+    pub(super) fn node_protection(&mut self, key: &str, what: &str) {
+        let reason = format!("{what}, which only the nodes can enforce; add the snippet to every node");
+        self.protections.push((key.to_owned(), reason));
+    }
+
+    /// Defines a login of the nodes, and returns its name. It needs no guard: a node refuses a listener whose login it
+    /// does not have.
+    pub(super) fn login(&mut self, issuer: &str, client_id: Option<String>) -> String {
+        let name = self.node.login(issuer, client_id.as_deref().unwrap_or(CLIENT_ID));
+        let missing = if client_id.is_some() { "client secret" } else { "client ID and secret" };
+        self.note(format!(
+            "proxy.logins.{name}: register the nodes' callback URL with the provider, and fill in the {missing}"
+        ));
+        name
+    }
+
+    /// Counts bytes against the output's limit. Returns whether there is room for them.
+    pub(super) fn reserve(&mut self, bytes: usize) -> bool {
+        self.bytes = self.bytes.saturating_add(bytes);
+        !self.is_full()
     }
 
     /// Records a dropped route of a host. If its endpoint is published, the route's requests reach that service.
@@ -109,7 +118,7 @@ impl Agent {
         if self.is_full() {
             return;
         }
-        self.bytes += name.len() + serde_json::to_string(&service.0).map_or(0, |json| json.len());
+        self.bytes += name.len() + service.size();
         let mut endpoint = endpoint_id(name);
         if endpoint != name {
             let hint = "names have letters, digits and - _ . ~";
@@ -129,10 +138,17 @@ impl Agent {
                 self.protection(clip(source), reason);
             }
         }
-        if service.0.contains_key("protocol") {
+        if service.has("protocol") {
             let name = clip(&endpoint);
             self.note(format!("{name}: clients reach TCP by `piko forward tcp PORT {name}`, not by a port"));
         }
+        if service.node.contains_key("bandwidth") {
+            self.note(format!(
+                "{}: its bandwidth is not limited until the nodes have the snippet",
+                clip(&endpoint)
+            ));
+        }
+        self.node.add_endpoint(&endpoint, &service.node);
         self.endpoints.insert(endpoint.clone(), self.listeners.len());
         self.listeners.push((endpoint, service.clone()));
     }
@@ -153,7 +169,9 @@ impl Agent {
             self.notes.extend(unused.iter().map(|(key, _)| format!("{key}: is not translated")));
         }
         let listener = |(endpoint, service): (String, Service)| {
-            Value::Mapping([("endpoint_id".into(), endpoint.into())].into_iter().chain(service.0).collect())
+            Value::Mapping(
+                [("endpoint_id".into(), endpoint.into())].into_iter().chain(service.listener).collect(),
+            )
         };
         let url = self.url.unwrap_or_else(|| "http://localhost:8001".into());
         let mut root = Value::from(Mapping::from_iter([
@@ -170,14 +188,17 @@ impl Agent {
         }
         let shown = |message: &String| escape(&frp_template::unmark(message));
         if !self.protections.is_empty() {
-            root[GUARDED] = self.protections.iter().map(|(key, _)| shown(key)).collect();
+            let mut keys: Vec<String> = self.protections.iter().map(|(key, _)| shown(key)).collect();
+            keys.dedup();
+            root[GUARDED] = keys.into();
         }
-        let hint = format!("see `proxy.auth` and plugins at the nodes, then remove `{GUARDED}`");
+        let hint = format!("then remove `{GUARDED}`");
         self.notes.push("connect.url: set this to the URL of the nodes' upstream port".into());
         Translation {
             yaml: frp_template::to_references(serde_yaml::to_string(&root).unwrap_or_default()),
+            node_yaml: self.node.into_yaml().map(frp_template::to_references),
             omitted: self.notes.iter().map(shown).collect(),
-            kept: self.protections.iter().map(|(key, why)| shown(&format!("{key} {why}; {hint}"))).collect(),
+            kept: self.protections.iter().map(|(key, why)| shown(&format!("{key} {why}, {hint}"))).collect(),
             errors: errors.iter().map(shown).collect(),
         }
     }

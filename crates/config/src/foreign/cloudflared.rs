@@ -4,8 +4,10 @@ use std::collections::HashMap;
 
 use serde_yaml::{Mapping, Value};
 
-use super::agent::{Agent, Service};
+use super::agent::Agent;
+use super::paths::{self, NOT_FOUND, PathRule, ROOT, Sites, Target, WHOLE_SEGMENTS};
 use super::section::{Harmless, NO_EQUIVALENT, Section, USE_TOKEN};
+use super::service::Service;
 
 /// Settings of the connector. They concern its connection to Cloudflare, not who reaches a service.
 const CONNECTOR: [Harmless; 6] = [
@@ -34,6 +36,9 @@ const TCP: [(&str, u16); 4] = [("tcp", 7864), ("ssh", 22), ("rdp", 3389), ("smb"
 
 /// Patterns of `path` that match every request.
 const EVERY_PATH: [&str; 7] = ["/", "^/", ".*", "/*", "/.*", "^/.*", "^/.*$"];
+
+/// Endings of `path` that match whole segments, as a route does.
+const SEGMENT_END: [&str; 3] = ["(/.*)?$", "(/|$)", "($|/)"];
 
 /// The translated part of `originRequest`.
 struct Origin {
@@ -82,21 +87,24 @@ impl Origin {
 
 /// Earlier rules by their host pattern: a host, `*.domain`, or `*`. The first rule that matches a request wins.
 #[derive(Default)]
-struct Rules(HashMap<String, String>);
+struct Rules(HashMap<String, (usize, String)>);
 
 impl Rules {
     fn add(&mut self, host: &str, rule: &Section) {
-        self.0.entry(host.to_owned()).or_insert_with(|| rule.name().to_owned());
+        let position = self.0.len();
+        self.0.entry(host.to_owned()).or_insert_with(|| (position, rule.name().to_owned()));
     }
 
-    /// The name of a rule whose pattern covers `host`.
+    /// The name of the first rule whose pattern covers `host`.
     fn covering(&self, host: &str) -> Option<&String> {
         // A host name has at most 127 labels.
         let wildcards = host.rmatch_indices('.').take(127).map(|(dot, _)| format!("*{}", &host[dot..]));
         [host.to_owned(), "*".to_owned()]
             .into_iter()
             .chain(wildcards)
-            .find_map(|pattern| self.0.get(&pattern))
+            .filter_map(|pattern| self.0.get(&pattern))
+            .min()
+            .map(|(_, name)| name)
     }
 }
 
@@ -133,6 +141,9 @@ pub(super) fn translate(root: &Value, agent: &mut Agent) {
 fn translate_rules(rules: &[Value], tunnel: &str, defaults: &Origin, agent: &mut Agent) {
     let (mut all_paths, mut some_paths) = (Rules::default(), Rules::default());
     let mut first_dropped: Option<String> = None;
+    let mut sites = Sites::default();
+    // The targets of the rules that may take the remaining paths of a site, by the rule's name.
+    let mut fallbacks = HashMap::<String, Target>::new();
     for (index, rule) in rules.iter().enumerate() {
         let rule = Section::new(rule, format!("ingress[{index}]."));
         let host = rule.text("hostname").map_or_else(|| "*".to_owned(), |host| host.to_ascii_lowercase());
@@ -143,16 +154,41 @@ fn translate_rules(rules: &[Value], tunnel: &str, defaults: &Origin, agent: &mut
             skip(agent, &format!("{earlier} takes all of its requests"));
             continue;
         }
-        if rule.text("path").is_some_and(|path| !EVERY_PATH.contains(&path.as_str())) {
-            some_paths.add(&host, &rule);
-            first_dropped.get_or_insert_with(|| rule.name().to_owned());
-            skip(agent, "an endpoint has one service for all paths; a plugin can route by path");
-            continue;
-        }
-        all_paths.add(&host, &rule);
         let request = rule.section("originRequest");
         let url = rule.text("service").unwrap_or_default();
         let service = service(&url, &Origin::of_request(&request).or(defaults));
+        let status = url.strip_prefix("http_status:").and_then(|status| status.parse().ok());
+        // The settings of a wildcard rule are not checked, so its service must not be published.
+        let target = service.clone().filter(|_| !host.starts_with("*.")).map(Target::Service);
+        let target = target.or(status.map(Target::Status));
+        if let Some(pattern) = rule.text("path").filter(|path| !EVERY_PATH.contains(&path.as_str())) {
+            let path = route_path(&pattern).filter(|_| !host.contains('*'));
+            if status.is_some() || path.is_none() || target.is_none() {
+                first_dropped.get_or_insert_with(|| rule.name().to_owned());
+            }
+            let (Some(path), Some(target)) = (path, target) else {
+                some_paths.add(&host, &rule);
+                skip(agent, "a route needs a host name, a literal path prefix, and a service or status");
+                continue;
+            };
+            if !pattern.starts_with('^') || !SEGMENT_END.iter().any(|end| pattern.ends_with(end)) {
+                agent.note(format!("{}: {WHOLE_SEGMENTS}", rule.key("path")));
+            }
+            sites.add(&host, PathRule { source: rule.name().to_owned(), path, target }, agent);
+            request.finish(agent, &ORIGIN);
+            rule.finish(agent, &[]);
+            continue;
+        }
+        all_paths.add(&host, &rule);
+        fallbacks.extend(target.map(|target| (rule.name().to_owned(), target)));
+        if sites.contains(&host) {
+            if service.is_none() {
+                first_dropped.get_or_insert_with(|| rule.name().to_owned());
+            }
+            request.finish(agent, &ORIGIN);
+            rule.finish(agent, &[]);
+            continue;
+        }
         let Some(service) = service.filter(|_| !host.starts_with("*.")) else {
             first_dropped.get_or_insert_with(|| rule.name().to_owned());
             if host == "*" && url.starts_with("http_status:") {
@@ -182,6 +218,28 @@ fn translate_rules(rules: &[Value], tunnel: &str, defaults: &Origin, agent: &mut
         request.finish(agent, &ORIGIN);
         rule.finish(agent, &[]);
     }
+    for (host, mut rules) in sites.into_hosts() {
+        if let Some(source) = all_paths.covering(&host) {
+            let target = fallbacks.get(source).cloned().unwrap_or(Target::Status(NOT_FOUND));
+            rules.push(PathRule { source: source.clone(), path: ROOT.into(), target });
+        }
+        let Some(service) = paths::combine(rules, agent) else {
+            agent.note(format!("{host}: is not published: none of its rules has a service"));
+            continue;
+        };
+        if let Some(dropped) = some_paths.covering(&host) {
+            agent.protection(dropped, format!("is not translated, so its requests would reach {host}"));
+        }
+        agent.listen_on_host(&host, &service);
+    }
+}
+
+/// The route for a regular expression that is a literal prefix, such as `^/api` or `/static/.*`.
+fn route_path(pattern: &str) -> Option<String> {
+    let pattern = pattern.strip_prefix('^').unwrap_or(pattern);
+    let mut endings = SEGMENT_END.into_iter().chain(["(/.*)?", ".*$", ".*", "/*"]);
+    let literal = endings.find_map(|end| pattern.strip_suffix(end)).unwrap_or(pattern);
+    paths::route_path(&literal.replace("\\.", ".").replace("\\/", "/")).filter(|path| path != ROOT)
 }
 
 fn service(url: &str, origin: &Origin) -> Option<Service> {

@@ -1,12 +1,16 @@
 //! `frpc.toml` (<https://gofrp.org>, version 0.52 and later).
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 
+use piko_units::ByteSize;
 use serde_yaml::Value;
 
-use super::agent::{Agent, Service, clip, host_port, is_ip};
+use super::agent::{Agent, clip, host_port, is_ip};
 use super::frp_ini;
+use super::paths::{self, PathRule, ROOT, Sites, Target, WHOLE_SEGMENTS};
 use super::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
+use super::service::Service;
 use crate::input::yaml;
 
 /// Below `transport`; in INI files beside the other keys.
@@ -46,9 +50,15 @@ pub(super) fn translate(root: &Value, agent: &mut Agent) {
     agent.url = Some(format!("{scheme}://{}", host_port(&server, "8001")));
     client.ignore(&["serverPort"]);
     let started: HashSet<String> = client.texts("start").into_iter().collect();
+    let mut sites = Sites::default();
     for (index, proxy) in client.list("proxies").iter().enumerate() {
         let proxy = Section::item(proxy, "proxies", index, "name");
-        translate_proxy(&proxy, &started, agent);
+        translate_proxy(&proxy, &started, &mut sites, agent);
+    }
+    for (host, rules) in sites.into_hosts() {
+        for service in services(rules, agent) {
+            agent.listen_on_host(&host, &service);
+        }
     }
     client.finish(agent, &CLIENT);
 }
@@ -69,7 +79,7 @@ fn asks_for_encryption(root: &Value) -> bool {
         || root["proxies"].as_sequence().into_iter().flatten().any(encrypts)
 }
 
-fn translate_proxy(proxy: &Section, started: &HashSet<String>, agent: &mut Agent) {
+fn translate_proxy(proxy: &Section, started: &HashSet<String>, sites: &mut Sites, agent: &mut Agent) {
     let name = proxy.text("name").unwrap_or_default();
     let is_started = |name: &str| started.is_empty() || started.contains(name);
     let range = name.strip_prefix("range:");
@@ -97,11 +107,16 @@ fn translate_proxy(proxy: &Section, started: &HashSet<String>, agent: &mut Agent
     };
     let ip = proxy.text("localIP").unwrap_or_else(|| "127.0.0.1".into());
     let transport = proxy.section("transport");
+    let limit =
+        transport.take("bandwidthLimit", bandwidth).or_else(|| proxy.take("bandwidth_limit", bandwidth));
     match kind.as_str() {
         "tcp" => {
             let version = transport.text(PROXY_PROTOCOL).or_else(|| proxy.text(PROXY_PROTOCOL));
-            let service =
-                |port: &str| Service::tcp(host_port(&ip, port)).with("proxy_protocol", version.clone());
+            let service = |port: &str| {
+                Service::tcp(host_port(&ip, port))
+                    .with("proxy_protocol", version.clone())
+                    .with_node_key("bandwidth", limit.clone())
+            };
             match range.map(|name| (name, frp_ini::ports(&port))) {
                 None => agent.listen(&name, &service(&port)),
                 Some((_, None)) => return skip(agent, "its local_port is not a list like 6000-6002,6010"),
@@ -130,14 +145,9 @@ fn translate_proxy(proxy: &Section, started: &HashSet<String>, agent: &mut Agent
             let login = ["httpUser", "httpPassword"].map(|key| proxy.text(key).unwrap_or_default()).join(":");
             let service = Service::http(host_port(&ip, &port))
                 .with("host_header", proxy.text("hostHeaderRewrite"))
-                .with("basic_auth", (login != ":").then_some(login));
-            proxy.take("locations", |paths| {
-                section::texts(paths)?.iter().any(|path| path == "/").then_some(())
-            });
-            if hosts.is_empty() || hosts.iter().any(|host| is_ip(host)) {
-                agent.listen(&name, &service);
-            }
-            hosts.iter().filter(|host| !is_ip(host)).for_each(|host| agent.listen_on_host(host, &service));
+                .with("basic_auth", (login != ":").then_some(login))
+                .with_node_key("bandwidth", limit);
+            publish_http(proxy, &name, &hosts, &service, sites, agent);
         }
         "stcp" | "xtcp" => {
             let hint = "write a listener of protocol tcp, and `piko forward tcp PORT NAME` for its visitors; \
@@ -149,4 +159,62 @@ fn translate_proxy(proxy: &Section, started: &HashSet<String>, agent: &mut Agent
     proxy.ignore(&["remotePort"]);
     transport.finish(agent, &PROXY);
     proxy.finish(agent, &PROXY);
+}
+
+fn publish_http(
+    proxy: &Section,
+    name: &str,
+    hosts: &[String],
+    service: &Service,
+    sites: &mut Sites,
+    agent: &mut Agent,
+) {
+    let locations = proxy.take("locations", |value| {
+        section::texts(value)?.iter().map(|prefix| paths::route_path(prefix)).collect::<Option<Vec<_>>>()
+    });
+    let locations = locations.filter(|all| !all.is_empty()).unwrap_or_else(|| vec![ROOT.to_owned()]);
+    if locations.iter().all(|path| path != ROOT) {
+        agent.note(format!("{}: {WHOLE_SEGMENTS}", proxy.key("locations")));
+    }
+    let rule = |path: &String| PathRule {
+        source: proxy.key("locations"),
+        path: path.clone(),
+        target: Target::Service(service.clone()),
+    };
+    if (hosts.is_empty() || hosts.iter().any(|host| is_ip(host)))
+        && agent.reserve(service.size().saturating_mul(locations.len()))
+    {
+        for service in services(locations.iter().map(rule).collect(), agent) {
+            agent.listen(name, &service);
+        }
+    }
+    for host in hosts.iter().filter(|host| !is_ip(host)) {
+        for path in &locations {
+            if agent.is_full() {
+                return;
+            }
+            sites.add(host, rule(path), agent);
+        }
+    }
+}
+
+/// The listeners for the proxies of one host. There are several only if each claims the whole host.
+fn services(mut rules: Vec<PathRule>, agent: &mut Agent) -> Vec<Service> {
+    if rules.iter().all(|rule| rule.path == ROOT) {
+        return rules.iter().filter_map(|rule| rule.target.service().cloned()).collect();
+    }
+    // frp picks the longest prefix.
+    rules.sort_by_key(|rule| Reverse(rule.path.len()));
+    paths::combine(rules, agent).into_iter().collect()
+}
+
+/// A limit such as `1.5MB`, as a size. frp's units are powers of 1024.
+fn bandwidth(value: &Value) -> Option<String> {
+    let text = value.as_str()?.trim();
+    let (number, scale) = match text.strip_suffix("MB") {
+        Some(number) => (number, 1024.0),
+        None => (text.strip_suffix("KB")?, 1.0),
+    };
+    let kib = (number.parse::<f64>().ok()? * scale) as u32;
+    (kib > 0).then(|| ByteSize(u64::from(kib) << 10).to_string())
 }

@@ -6,7 +6,12 @@ mod frp;
 mod frp_ini;
 mod frp_template;
 mod ngrok;
+mod ngrok_expression;
+mod ngrok_policy;
+mod node;
+mod paths;
 mod section;
+mod service;
 
 use std::path::Path;
 

@@ -2,8 +2,10 @@
 
 use serde_yaml::{Mapping, Value};
 
-use super::agent::{Agent, Service, clip};
+use super::agent::{Agent, clip};
+use super::ngrok_policy::{Policy, internal_endpoint};
 use super::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
+use super::service::Service;
 
 /// Settings of the agent. They concern its connection to ngrok, not who reaches a service.
 const AGENT: [Harmless; 8] = [
@@ -67,11 +69,7 @@ fn translate_tunnel(name: &str, tunnel: &Section, agent: &mut Agent) {
         Some("tcp") => tcp_service(&addr, tunnel, "proxy_proto"),
         Some(other) => return unsupported(tunnel, other, agent),
     };
-    check_public(tunnel, host.as_deref().unwrap_or_default(), agent);
-    match host {
-        Some(host) => agent.listen_on_host(&host, &service),
-        None => agent.listen(name, &service),
-    }
+    publish(tunnel, name, host.as_deref().unwrap_or_default(), service, agent);
     tunnel.ignore(&["remote_addr", "inspect", "description", "metadata"]);
     tunnel.finish(agent, &ENDPOINT);
 }
@@ -83,15 +81,14 @@ fn translate_endpoint(endpoint: &Section, agent: &mut Agent) {
     let upstream = endpoint.section("upstream");
     let Some(addr) = address(&upstream, "url", agent) else { return };
     let name = endpoint.text("name").unwrap_or_else(|| "default".into());
-    match scheme.to_ascii_lowercase().as_str() {
-        "tcp" => agent.listen(&name, &tcp_service(&addr, &upstream, "proxy_protocol")),
-        "http" | "https" => {
-            let service = http_service(addr, &upstream, "protocol", agent);
-            if host.is_empty() { agent.listen(&name, &service) } else { agent.listen_on_host(host, &service) }
-        }
+    let service = match scheme.to_ascii_lowercase().as_str() {
+        "tcp" => tcp_service(&addr, &upstream, "proxy_protocol"),
+        "http" | "https" => http_service(addr, &upstream, "protocol", agent),
         other => return unsupported(endpoint, other, agent),
-    }
-    check_public(endpoint, host, agent);
+    };
+    // The host of a public TCP address is ngrok's own.
+    let host = if service.has("protocol") && !is_internal(host) { "" } else { host };
+    publish(endpoint, &name, host, service, agent);
     endpoint.ignore(&["description", "metadata"]);
     upstream.finish(agent, &ENDPOINT);
     endpoint.finish(agent, &ENDPOINT);
@@ -116,12 +113,27 @@ fn unsupported(section: &Section, protocol: &str, agent: &mut Agent) {
     agent.note(format!("{name}: is not published: {protocol:?} has no equivalent; use http or tcp"));
 }
 
-/// An endpoint is private if its host ends in `.internal`, or if its bindings do not include `public`.
-fn check_public(section: &Section, host: &str, agent: &mut Agent) {
-    section.take("bindings", |all| section::texts(all)?.iter().any(|one| one == "public").then_some(()));
-    if host.trim_end_matches('.').to_ascii_lowercase().ends_with(".internal") {
-        agent.protection(section.name(), "is private at ngrok (.internal), and would be public here");
+/// Publishes a service with its access rules, under its host or, if that is empty, its name.
+fn publish(section: &Section, name: &str, host: &str, service: Service, agent: &mut Agent) {
+    let mut service = Policy::of(section, agent).apply(section.name(), service, agent);
+    // Any other binding, such as `kubernetes`, is left over as a protection.
+    let binding = section.take("bindings", |all| {
+        let all = section::texts(all)?;
+        ["public", "internal"].into_iter().find(|known| all.iter().any(|one| one.as_str() == *known))
+    });
+    if is_internal(host) || binding == Some("internal") {
+        agent.node_protection(section.name(), "is an internal endpoint");
+        service = service.with_node_key("internal", Some(true));
     }
+    match internal_endpoint(host) {
+        Some(endpoint) => agent.listen(&endpoint, &service),
+        None if host.is_empty() => agent.listen(name, &service),
+        None => agent.listen_on_host(host, &service),
+    }
+}
+
+fn is_internal(host: &str) -> bool {
+    host.trim_end_matches('.').to_ascii_lowercase().ends_with(".internal")
 }
 
 fn http_service(addr: String, section: &Section, protocol_key: &'static str, agent: &mut Agent) -> Service {

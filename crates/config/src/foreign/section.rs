@@ -15,6 +15,7 @@ use crate::typed::scalars;
 pub(super) type Harmless = (&'static str, &'static str);
 
 pub(super) const NO_EQUIVALENT: &str = "has no equivalent";
+pub(super) const UNTRANSLATED: &str = "is not translated, and may have restricted access";
 pub(super) const USE_TOKEN: &str = "agents authenticate with a token of your own (`piko token new`)";
 pub(super) const TCP_ONLY: &str = "is for TCP only here; an HTTP service reads `X-Forwarded-For`";
 
@@ -101,7 +102,7 @@ impl<'v> Section<'v> {
                 |known: &str| known.strip_suffix('*').map_or(known == key, |start| key.starts_with(start));
             match harmless.iter().find(|(keys, _)| keys.split_whitespace().any(matches)) {
                 Some((_, hint)) => agent.note(format!("{}: {hint}", self.key(key))),
-                None => agent.protection(self.key(key), "is not translated, and may have restricted access"),
+                None => agent.protection(self.key(key), UNTRANSLATED),
             }
         }
     }

@@ -1,0 +1,68 @@
+//! A published service, before it has an endpoint.
+
+use serde_yaml::{Mapping, Value};
+
+#[derive(Clone, PartialEq)]
+pub(super) struct Service {
+    /// Keys of its listener.
+    pub(super) listener: Mapping,
+    /// Keys of its entry in `proxy.endpoints` on the nodes.
+    pub(super) node: Mapping,
+}
+
+impl Service {
+    pub(super) fn http(addr: impl Into<String>) -> Service {
+        let addr: String = addr.into();
+        Service { listener: Mapping::from_iter([("addr".into(), addr.into())]), node: Mapping::new() }
+    }
+
+    pub(super) fn tcp(addr: impl Into<String>) -> Service {
+        Service::http(addr).with("protocol", Some("tcp"))
+    }
+
+    pub(super) fn with(mut self, key: &str, value: Option<impl Into<Value>>) -> Service {
+        if let Some(value) = value {
+            self.listener.insert(key.into(), value.into());
+        }
+        self
+    }
+
+    pub(super) fn with_node_key(mut self, key: &str, value: Option<impl Into<Value>>) -> Service {
+        if let Some(value) = value {
+            self.node.insert(key.into(), value.into());
+        }
+        self
+    }
+
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.listener.contains_key(key)
+    }
+
+    pub(super) fn addr(&self) -> &str {
+        self.listener.get("addr").and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// Whether the listeners differ in their address at most, so that one can be a route of the other.
+    pub(super) fn has_settings_of(&self, other: &Service) -> bool {
+        self.listener.len() == other.listener.len()
+            && self
+                .listener
+                .iter()
+                .all(|(key, value)| key.as_str() == Some("addr") || other.listener.get(key) == Some(value))
+    }
+
+    /// Takes the node keys of `other` if it has none itself. Returns whether they differed.
+    pub(super) fn adopt_node_keys(&mut self, other: &Service) -> bool {
+        let differs = self.node != other.node;
+        if self.node.is_empty() {
+            self.node.clone_from(&other.node);
+        }
+        differs
+    }
+
+    /// An estimate of its size in the output.
+    pub(super) fn size(&self) -> usize {
+        let size = |keys: &Mapping| serde_json::to_string(keys).map_or(0, |json| json.len());
+        size(&self.listener) + size(&self.node)
+    }
+}
