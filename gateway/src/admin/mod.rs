@@ -2,6 +2,7 @@
 
 mod command;
 mod commands;
+mod endpoint;
 mod forward;
 mod hints;
 mod hosts;

@@ -83,7 +83,8 @@ pub(super) async fn collect(state: &State, query: Option<&str>) -> Overview {
     merge(state.table.local_id(), state.auth.load().requires_token(), &nodes, reports, &Search::of(query))
 }
 
-async fn fetch_stats(state: &State, node: &NodeView, query: Option<&str>) -> Option<NodeStats> {
+/// The statistics of one node, or `None` if it does not respond.
+pub(super) async fn fetch_stats(state: &State, node: &NodeView, query: Option<&str>) -> Option<NodeStats> {
     if node.identity.id == state.table.local_id() {
         return Some(stats::collect(state, query));
     }
@@ -138,11 +139,7 @@ fn merge(
             let upstreams = name.parse::<EndpointKey>().ok().map(|_| 0);
             let row = endpoints.entry(name).or_default();
             row.upstreams = row.upstreams.or(upstreams);
-            let sum = &mut row.rate;
-            sum.per_s += rate.per_s;
-            sum.failed_per_s += rate.failed_per_s;
-            sum.busy += rate.busy;
-            sum.in_flight += rate.in_flight;
+            row.rate.add(&rate);
         }
         for (code, failed) in failures {
             let sum = errors.entry(code).or_default();

@@ -27,6 +27,16 @@ pub(super) struct Rate {
     pub(super) busy: f64,
 }
 
+impl Rate {
+    /// Adds the rate of another node.
+    pub(super) fn add(&mut self, other: &Rate) {
+        self.per_s += other.per_s;
+        self.failed_per_s += other.failed_per_s;
+        self.busy += other.busy;
+        self.in_flight += other.in_flight;
+    }
+}
+
 /// Occurrences of one error code.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

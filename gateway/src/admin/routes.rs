@@ -9,7 +9,7 @@ use piko_wire::{NodeId, Protocol};
 use super::query::value;
 use super::response::{AdminResponse, error, json, status, with_type};
 use super::state::State;
-use super::{commands, forward, overview, page, requests, scrape, stats, view};
+use super::{commands, endpoint, forward, overview, page, requests, scrape, stats, view};
 use crate::proxy::ExplainRequest;
 
 /// Paths that are served even at the connection limit.
@@ -61,6 +61,9 @@ pub(super) async fn handle(request: &Request<Incoming>, state: &State, probes_on
     }
     if request.method() == Method::GET && request.uri().path() == "/status/overview" {
         return json(&overview::collect(state, request.uri().query()).await);
+    }
+    if request.method() == Method::GET && request.uri().path() == "/status/endpoint" {
+        return endpoint::handle(state, request.uri().query()).await;
     }
     serve_status(request.method(), request.uri().path(), request.uri().query(), state).await
 }

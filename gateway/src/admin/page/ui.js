@@ -1,6 +1,7 @@
 // The cluster page. Names of nodes, agents and endpoints are untrusted, so they are only ever set through textContent.
 
 import { $, el, fill, say, still } from "./base.js";
+import { endpointLink, selectedEndpoint, showEndpoint, switchView } from "./endpoint.js";
 
 // Poll interval while the page is visible, in milliseconds.
 const EVERY = 2000;
@@ -73,7 +74,7 @@ const PARTS = {
   endpoints: {
     key: (one) => one.endpoint,
     columns: [
-      { title: "Endpoint", text: (one) => one.endpoint },
+      { title: "Endpoint", text: (one) => one.endpoint, link: (one) => one.upstreams === null ? null : endpointLink(one.endpoint) },
       number("Upstreams", (one) => one.upstreams ?? "–", (one) => one.upstreams === 0 ? "worst" : ""),
       number("Ejected", (one) => one.aside, (one) => one.aside ? "bad" : ""),
       number("Requests/s", (one) => rate(one.per_s)),
@@ -158,7 +159,8 @@ function draw(id, more) {
   fill($(id).querySelector("tbody"), shown, part.key, () => row(part), (made, one) => {
     part.columns.forEach((column, at) => {
       const cell = made.cells[at], text = String(column.text(one));
-      if (cell.textContent !== text) cell.textContent = text;
+      const href = column.link?.(one);
+      if (cell.textContent !== text) cell.replaceChildren(href ? el("a", { href }, text) : text);
       cell.className = `${column.class ?? ""} ${column.look?.(one) ?? ""}`.trim();
     });
     if (part.order) offer(made.lastElementChild, overview.takes_orders ? part.order(one) : null, one);
@@ -217,6 +219,15 @@ async function refresh(wait) {
   try {
     guarded ??= (await ask("ui/token")).needed;
     if (guarded && !token) return login();
+    const endpoint = selectedEndpoint();
+    if (endpoint) {
+      const report = await ask(`status/endpoint?name=${encodeURIComponent(endpoint)}`);
+      if (mine !== turn) return;
+      came = new Date();
+      $("login").hidden = true;
+      $("state").textContent = showEndpoint(report, { rate, ms });
+      return;
+    }
     const wanted = filter();
     const told = await ask(`status/overview?find=${encodeURIComponent(wanted)}`);
     await wait?.();
@@ -229,6 +240,7 @@ async function refresh(wait) {
       if (token) say(error.message);
       return login();
     }
+    if (error.status === 400) $("login").hidden = true;
     const old = came ? `; last updated ${came.toLocaleTimeString()}` : "";
     $("state").textContent = `${error.message}, retrying${old}`;
   }
@@ -259,7 +271,9 @@ addEventListener("keydown", (event) => {
   event.preventDefault();
   $("filter").focus();
 });
+addEventListener("hashchange", () => { if (switchView()) refresh(); });
 Object.keys(PARTS).forEach(table);
+switchView();
 for (;;) {
   // Do not poll while the page is hidden or waiting for a token.
   if (!document.hidden && $("login").hidden) await refresh(still);
