@@ -152,7 +152,7 @@ fn whatever_a_published_service_loses_counts_as_a_protection() {
         ("endpoints: [{name: a, bindings: [kubernetes], upstream: {url: 1}}]", "endpoints.a.bindings"),
         ("tunnels: {a: {addr: 1, domain: a.internal}}", "tunnels.a"),
         ("tunnels: {a: {addr: 1, labels: [edge=e]}}", "tunnels.a.labels"),
-        ("tunnels: {a: {addr: 1, oauth: {provider: google}}}", "tunnels.a.oauth"),
+        ("tunnels: {a: {addr: 1, oauth: {provider: github}}}", "tunnels.a.oauth"),
     ] {
         assert_guarded("ngrok.yml", file, protection);
     }
