@@ -82,6 +82,13 @@ const GOOGLE: &str = "logins: {accounts-google-com: {issuer: 'https://accounts.g
 
 #[test]
 fn ngrok_modules_become_listener_keys() {
+    let listeners = "[{endpoint_id: a, addr: '1', basic_auth: ['me:hunter2', 'you:hunter2']}]";
+    assert_migrates(
+        "tunnels: {a: {addr: 1, basic_auth: ['me:hunter2', 'you:hunter2']}}",
+        listeners,
+        "null",
+        &[],
+    );
     assert_migrates(
         "tunnels: {a: {addr: 1, ip_restriction: {allow_cidrs: [10.0.0.0/8], deny_cidrs: [10.1.0.0/16]}, \
          oauth: {provider: google, client_id: id, client_secret: hunter2, \

@@ -3,7 +3,7 @@
 use serde_yaml::{Mapping, Value};
 
 use super::agent::{Agent, clip};
-use super::ngrok_policy::{Policy, internal_endpoint};
+use super::ngrok_policy::{Policy, basic_auth, internal_endpoint};
 use super::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
 use super::service::Service;
 
@@ -51,20 +51,13 @@ fn translate_tunnel(name: &str, tunnel: &Section, agent: &mut Agent) {
         None | Some("http" | "https") => {
             let host_header = tunnel.text("host_header").filter(|host| host != "preserve");
             // Version 1 has a single login, as `auth`.
-            let mut logins = tunnel.texts("basic_auth").into_iter().chain(tunnel.text("auth"));
-            let service = http_service(addr, tunnel, "app_protocol", agent)
+            let logins = tunnel.texts("basic_auth").into_iter().chain(tunnel.text("auth")).collect();
+            http_service(addr, tunnel, "app_protocol", agent)
                 .with(
                     "host_header",
                     host_header.map(|host| if host == "rewrite" { "service".into() } else { host }),
                 )
-                .with("basic_auth", logins.next());
-            if logins.next().is_some() {
-                agent.note(format!(
-                    "{}: a listener has one login; only the first is used",
-                    tunnel.key("basic_auth")
-                ));
-            }
-            service
+                .with("basic_auth", basic_auth(logins))
         }
         Some("tcp") => tcp_service(&addr, tunnel, "proxy_proto"),
         Some(other) => return unsupported(tunnel, other, agent),

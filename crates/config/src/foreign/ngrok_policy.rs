@@ -26,7 +26,7 @@ pub(super) struct Policy {
     /// The name of a login of the nodes.
     login: Option<String>,
     allow_emails: Vec<String>,
-    basic_auth: Option<String>,
+    basic_auth: Option<Value>,
     /// Routes of the nodes, each with the name of its action.
     forwards: Vec<(String, Value)>,
 }
@@ -82,7 +82,7 @@ impl Policy {
                     harmless = &LOGIN;
                     true
                 }
-                ("basic-auth", []) => self.add_basic_auth(&config, agent),
+                ("basic-auth", []) => self.add_basic_auth(&config),
                 ("deny" | "custom-response", [condition]) => {
                     config.ignore(&["status_code", "content", "body", "headers"]);
                     self.restrict_emails(condition)
@@ -131,16 +131,11 @@ impl Policy {
         false
     }
 
-    fn add_basic_auth(&mut self, config: &Section, agent: &mut Agent) -> bool {
-        let mut credentials = config.texts("credentials").into_iter();
+    fn add_basic_auth(&mut self, config: &Section) -> bool {
         if self.basic_auth.is_some() || config.flag("enforce") == Some(false) {
             return false;
         }
-        self.basic_auth = credentials.next();
-        if credentials.next().is_some() {
-            let key = config.key("credentials");
-            agent.note(format!("{key}: a listener has one login; only the first is used"));
-        }
+        self.basic_auth = basic_auth(config.texts("credentials"));
         config.ignore(&["realm"]);
         self.basic_auth.is_some()
     }
@@ -222,6 +217,11 @@ pub(super) fn internal_endpoint(host: &str) -> Option<String> {
     let host = host.trim_end_matches('.').to_ascii_lowercase();
     let is_name = host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
     (is_name && host.ends_with(".internal")).then(|| host.replace('.', "-"))
+}
+
+/// The value of a listener's `basic_auth`: one login, or a list of several.
+pub(super) fn basic_auth(logins: Vec<String>) -> Option<Value> {
+    if logins.len() > 1 { Some(logins.into()) } else { logins.into_iter().next().map(Value::from) }
 }
 
 /// The patterns for `allow_emails` and `allow_domains`, either of which admits a user.
