@@ -1,0 +1,5 @@
+//! The HTTP exchange with the browser.
+
+pub(crate) mod cookies;
+pub(crate) mod request;
+pub(crate) mod response;

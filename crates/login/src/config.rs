@@ -1,0 +1,140 @@
+//! Configuration of one OpenID Connect provider.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use piko_net::tls::ClientTlsConfig;
+use piko_units::{HumanDuration, Invalid, Secret};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use url::Url;
+
+/// The paths that [`Logins::serve`](crate::Logins::serve) handles, on every host.
+pub const PATH_PREFIX: &str = "/.piko/login/";
+pub(crate) const CALLBACK_PATH: &str = "/.piko/login/callback";
+pub(crate) const HANDOVER_PATH: &str = "/.piko/login/handover";
+pub(crate) const LOGOUT_PATH: &str = "/.piko/login/logout";
+
+/// Parameters that the flow depends on.
+const RESERVED_PARAMS: [&str; 9] = [
+    "client_id",
+    "code_challenge",
+    "code_challenge_method",
+    "nonce",
+    "redirect_uri",
+    "response_mode",
+    "response_type",
+    "scope",
+    "state",
+];
+
+/// An OpenID Connect provider, and the client that is registered there for this cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+pub struct LoginConfig {
+    /// The provider's issuer URL, exactly as in its discovery document, such as `https://accounts.google.com`. Required.
+    pub issuer: String,
+    /// The client ID. Required.
+    #[serde(deserialize_with = "piko_units::text_or_number")]
+    pub client_id: String,
+    /// The client secret. A public client has none.
+    pub client_secret: Secret,
+    /// File with the client secret. Read at start and on reload.
+    pub client_secret_file: Option<PathBuf>,
+    /// Scopes to request. `openid` is always included.
+    pub scopes: Vec<String>,
+    /// Additional parameters of the authorization request, such as `prompt: consent`.
+    pub auth_params: BTreeMap<String, String>,
+    /// One redirect URI for all endpoints, such as `https://login.example.com/.piko/login/callback`. Its host must reach
+    /// the cluster. If unset, each host uses its own `/.piko/login/callback`, which must be registered at the provider.
+    pub callback: Option<String>,
+    /// Where browsers go after logout. Register it at the provider as a post-logout redirect URI.
+    pub logout_redirect: Option<String>,
+    /// Time from login until the user must log in again. Refreshing does not extend it.
+    pub session_lifetime: HumanDuration,
+    /// TLS settings for the provider, such as a private CA.
+    pub tls: ClientTlsConfig,
+}
+
+impl Default for LoginConfig {
+    fn default() -> LoginConfig {
+        LoginConfig {
+            issuer: String::new(),
+            client_id: String::new(),
+            client_secret: Secret::default(),
+            client_secret_file: None,
+            scopes: ["openid", "email", "profile"].map(String::from).to_vec(),
+            auth_params: BTreeMap::new(),
+            callback: None,
+            logout_redirect: None,
+            session_lifetime: HumanDuration::secs(12 * 3600),
+            tls: ClientTlsConfig::default(),
+        }
+    }
+}
+
+impl LoginConfig {
+    /// Validates the settings without opening any file. `key` is the path of this section in the configuration.
+    ///
+    /// # Errors
+    /// The first invalid setting.
+    pub fn validate(&self, key: &str) -> Result<(), Invalid> {
+        let invalid = |field: &str, message: &str| Err(Invalid::new(format!("{key}.{field}"), message));
+        if http_url(&self.issuer).is_none_or(|url| url.query().is_some()) {
+            return invalid("issuer", "expected the provider's issuer URL, such as https://id.example.com");
+        }
+        if self.issuer.ends_with("/.well-known/openid-configuration") {
+            return invalid("issuer", "remove /.well-known/openid-configuration from the URL");
+        }
+        if self.client_id.is_empty() {
+            return invalid("client_id", "required; use the ID of the client registered at the provider");
+        }
+        if let Some(file) = &self.client_secret_file {
+            if !self.client_secret.is_empty() {
+                return invalid("client_secret_file", "set only one of client_secret and client_secret_file");
+            }
+            if file.as_os_str().is_empty() {
+                return invalid("client_secret_file", "the path is empty; name a file or remove the key");
+            }
+        }
+        if self.scopes.iter().any(|scope| scope.is_empty() || !scope.bytes().all(|b| b.is_ascii_graphic())) {
+            return invalid("scopes", "expected one scope per item, such as [openid, email]");
+        }
+        if let Some(name) = self.auth_params.keys().find(|name| RESERVED_PARAMS.contains(&name.as_str())) {
+            return invalid(&format!("auth_params.{name}"), "the node sets this parameter; remove it");
+        }
+        if let Some(callback) = &self.callback
+            && http_url(callback).is_none_or(|url| url.path() != CALLBACK_PATH || url.query().is_some())
+        {
+            return invalid(
+                "callback",
+                &format!("expected a URL like https://login.example.com{CALLBACK_PATH}"),
+            );
+        }
+        if self.logout_redirect.as_deref().is_some_and(|url| http_url(url).is_none()) {
+            return invalid("logout_redirect", "expected a URL, such as https://www.example.com/");
+        }
+        if self.session_lifetime.get().as_secs() == 0 {
+            return invalid("session_lifetime", "must be at least 1s, such as 12h");
+        }
+        self.tls.validate(&format!("{key}.tls"))
+    }
+
+    /// The client secret, from the configuration or its file.
+    pub(crate) fn load_secret(&self, key: &str) -> Result<Secret, String> {
+        let Some(path) = &self.client_secret_file else { return Ok(self.client_secret.clone()) };
+        match piko_units::file::read_secret(path) {
+            Ok(secret) if secret.is_empty() => {
+                Err(format!("{key}.client_secret_file: {} is empty", path.display()))
+            }
+            Ok(secret) => Ok(Secret::from(secret)),
+            Err(error) => Err(format!("{key}.client_secret_file: cannot read {}: {error}", path.display())),
+        }
+    }
+}
+
+fn http_url(text: &str) -> Option<Url> {
+    let url = Url::parse(text).ok()?;
+    let is_plain = url.username().is_empty() && url.password().is_none() && url.fragment().is_none();
+    (is_plain && matches!(url.scheme(), "http" | "https")).then_some(url)
+}

@@ -1,0 +1,130 @@
+//! One configured login, and the life cycle of its sessions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use http::HeaderValue;
+use piko_units::Secret;
+
+use crate::browser::cookies::{Cookies, MAX_SESSION_LEN};
+use crate::config::LoginConfig;
+use crate::error::LoginError;
+use crate::provider::discovery::Provider;
+use crate::seal::{Purpose, Sealer, now};
+use crate::session::cache::SessionCache;
+use crate::session::data::{SealedSession, Session};
+use crate::session::refreshes::{RefreshResult, Refreshes};
+
+/// Keeps the response head within the 4 KiB that NGINX buffers by default.
+const PREFERRED_SESSION_LEN: usize = 3000;
+/// How long a request waits for a refresh that it does not need yet.
+const EARLY_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many refreshes a cookie may lag behind.
+const MAX_REFRESH_CHAIN: usize = 4;
+
+pub(crate) struct Login {
+    pub(crate) name: String,
+    pub(crate) config: LoginConfig,
+    pub(crate) provider: Provider,
+    pub(crate) sealer: Sealer,
+    cache: SessionCache,
+    refreshes: Refreshes,
+    /// The share of a token's validity that remains when this node refreshes it. It differs among nodes, so that
+    /// parallel requests rarely present the same rotating refresh token twice.
+    refresh_percent: u64,
+}
+
+impl Login {
+    pub(crate) fn new(
+        name: &str,
+        config_key: &str,
+        config: &LoginConfig,
+        secret: Secret,
+        key: &[u8; 32],
+    ) -> Result<Login, String> {
+        Ok(Login {
+            name: name.to_owned(),
+            config: config.clone(),
+            provider: Provider::new(config_key, config, secret)?,
+            // Sessions do not survive a change of provider or client.
+            sealer: Sealer::new(key, &[name, config.issuer.as_str(), config.client_id.as_str()]),
+            cache: SessionCache::new(),
+            refreshes: Refreshes::default(),
+            refresh_percent: rand::random_range(10..=40),
+        })
+    }
+
+    /// The request's session, if it is authentic, for this origin and within its lifetime.
+    pub(crate) fn open(&self, cookies: Cookies<'_>, origin: &str, now: u64) -> Option<Arc<SealedSession>> {
+        let sealed = cookies.session(&self.name)?;
+        let entry = match self.cache.get(origin, &sealed) {
+            Some(entry) => entry,
+            None => {
+                let session: Session = self.sealer.open(Purpose::Session(origin), &sealed, now)?;
+                let entry = Arc::new(SealedSession {
+                    session,
+                    origin: origin.to_owned(),
+                    sealed: sealed.into_owned(),
+                });
+                self.cache.insert(entry.clone());
+                entry
+            }
+        };
+        (now < self.expiry(&entry.session)).then_some(entry)
+    }
+
+    pub(crate) fn seal(&self, mut session: Session, origin: &str) -> Result<SealedSession, LoginError> {
+        let (purpose, expires) = (Purpose::Session(origin), self.expiry(&session));
+        let mut sealed = self.sealer.seal(purpose, expires, &session)?;
+        if sealed.len() > PREFERRED_SESSION_LEN && session.id_token.take().is_some() {
+            sealed = self.sealer.seal(purpose, expires, &session)?;
+        }
+        if sealed.len() > MAX_SESSION_LEN {
+            return Err(LoginError::invalid(format!(
+                "the session needs {} bytes of cookies and the limit is {MAX_SESSION_LEN}; request fewer scopes, or \
+                 have the provider send fewer groups",
+                sealed.len()
+            )));
+        }
+        Ok(SealedSession { session, origin: origin.to_owned(), sealed })
+    }
+
+    pub(crate) fn set_cookies(&self, cookies: Cookies<'_>, entry: &SealedSession) -> Vec<HeaderValue> {
+        cookies.set_session(&self.name, &entry.sealed, self.expiry(&entry.session).saturating_sub(now()))
+    }
+
+    pub(crate) fn needs_refresh(&self, session: &Session, now: u64) -> bool {
+        session.refresh.as_ref().is_some_and(|refresh| refresh.is_due(now, self.refresh_percent))
+    }
+
+    /// Returns the renewed session, or `entry` if the refresh fails while its access token is still valid.
+    pub(crate) async fn refresh(self: Arc<Self>, entry: Arc<SealedSession>, now: u64) -> RefreshResult {
+        let mut current = entry;
+        // A retained result may itself have expired. Its token is then the one to present.
+        for _ in 0..MAX_REFRESH_CHAIN {
+            let Some(refresh) = current.session.refresh.clone() else { break };
+            let renewal = self.clone().renew(current.clone(), refresh.token).boxed();
+            let shared = self.refreshes.join(&current.sealed, renewal);
+            if now < refresh.expires {
+                let early = tokio::time::timeout(EARLY_REFRESH_TIMEOUT, shared).await;
+                return Ok(early.ok().and_then(Result::ok).unwrap_or(current));
+            }
+            current = shared.await?;
+            if current.session.refresh.as_ref().is_none_or(|refresh| now < refresh.expires) {
+                return Ok(current);
+            }
+        }
+        Err(LoginError::invalid("the session has expired"))
+    }
+
+    async fn renew(self: Arc<Self>, entry: Arc<SealedSession>, token: String) -> RefreshResult {
+        let session = self.provider.refresh(&entry.session, &token).await?;
+        self.seal(session, &entry.origin).map(Arc::new)
+    }
+
+    /// From the current configuration, so that a shorter lifetime also applies to existing sessions.
+    fn expiry(&self, session: &Session) -> u64 {
+        session.created.saturating_add(self.config.session_lifetime.get().as_secs())
+    }
+}

@@ -1,0 +1,241 @@
+//! The logins of a node: the entry points for protected requests and for the login paths.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use http::{HeaderValue, Method, Response};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use crate::browser::cookies::Cookies;
+use crate::browser::request::{LoginRequest, host_of};
+use crate::browser::response::text;
+use crate::config::{CALLBACK_PATH, HANDOVER_PATH, LOGOUT_PATH, LoginConfig};
+use crate::error::{LoginError, error_code};
+use crate::flow::{Flow, LOGGED_OUT};
+use crate::login::Login;
+use crate::seal::{Purpose, now};
+
+/// The name is part of cookie names.
+const MAX_NAME_LEN: usize = 64;
+
+type HostFilter = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// The result of checking a request for a session.
+pub enum Authentication {
+    /// A logged-in user.
+    Session {
+        /// From the ID token and UserInfo. `email` is absent if `email_verified` is false.
+        claims: Arc<Map<String, Value>>,
+        /// Set-Cookie values of a refreshed session. Send them with any response, or a rotated token is lost.
+        set_cookies: Vec<HeaderValue>,
+    },
+    /// A browser navigation without a session. The response starts a login.
+    Redirect(Response<Bytes>),
+    /// Any other request without a session.
+    Anonymous,
+}
+
+/// The configured logins, by name.
+pub struct Logins {
+    logins: BTreeMap<String, Arc<Login>>,
+    key: [u8; 32],
+    hosts: Option<HostFilter>,
+}
+
+impl fmt::Debug for Logins {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.logins.keys()).finish()
+    }
+}
+
+impl Logins {
+    /// Reads the secret and TLS files, and contacts no provider. All nodes need the same `key`. Unchanged logins keep
+    /// their caches from `previous`.
+    ///
+    /// # Errors
+    /// If a setting is invalid or a file is unreadable. The message names the configuration key.
+    pub fn new(
+        configs: &BTreeMap<String, LoginConfig>,
+        key: [u8; 32],
+        previous: Option<&Logins>,
+    ) -> Result<Logins, String> {
+        let previous = previous.filter(|previous| previous.key == key);
+        let mut logins = BTreeMap::new();
+        for (name, config) in configs {
+            let config_key = format!("proxy.logins.{name}");
+            let is_token = name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b));
+            if !is_token || !(1..=MAX_NAME_LEN).contains(&name.len()) {
+                return Err(format!(
+                    "{config_key}: a name has 1 to {MAX_NAME_LEN} letters, digits, `-` or `_`"
+                ));
+            }
+            config
+                .validate(&config_key)
+                .map_err(|invalid| format!("{}: {}", invalid.key, invalid.message))?;
+            let secret = config.load_secret(&config_key)?;
+            let login = match previous.and_then(|previous| previous.logins.get(name)) {
+                Some(old) if old.config == *config && old.provider.has_secret(&secret) => old.clone(),
+                _ => Arc::new(Login::new(name, &config_key, config, secret, &key)?),
+            };
+            logins.insert(name.clone(), login);
+        }
+        Ok(Logins { logins, key, hosts: None })
+    }
+
+    /// Restricts logins to the hosts that `allowed` accepts. It receives them in lowercase, without a port.
+    ///
+    /// Clients choose the Host header, and whoever receives a handover can turn it into a session. `allowed` must
+    /// therefore accept only hosts that resolve to the cluster. Without it, a login with a `callback` serves no host;
+    /// for the others, the provider's list of redirect URIs has this role.
+    #[must_use]
+    pub fn with_hosts(self, allowed: Arc<dyn Fn(&str) -> bool + Send + Sync>) -> Logins {
+        Logins { hosts: Some(allowed), ..self }
+    }
+
+    /// Whether a login has this name.
+    pub fn contains(&self, name: &str) -> bool {
+        self.logins.contains_key(name)
+    }
+
+    /// Checks a request for a session of the login `name`, and refreshes the session if it is due.
+    ///
+    /// # Errors
+    /// If the provider is needed and unavailable, or a login cannot start on this host.
+    pub async fn authenticate(
+        &self,
+        name: &str,
+        request: LoginRequest<'_>,
+    ) -> Result<Authentication, LoginError> {
+        let login =
+            self.logins.get(name).ok_or_else(|| LoginError::invalid(format!("unknown login {name:?}")))?;
+        let Some(origin) = request.origin() else { return Ok(Authentication::Anonymous) };
+        // A session is bound to a host. With an endpoint header, that of one host would open every other endpoint.
+        if request.overrides_endpoint() || request.is_cross_origin_websocket(&origin) {
+            return Ok(Authentication::Anonymous);
+        }
+        let (cookies, now) = (Cookies::of(request), now());
+        if let Some(entry) = login.open(cookies, &origin, now) {
+            if !login.needs_refresh(&entry.session, now) {
+                let claims = entry.session.profile.claims.clone();
+                return Ok(Authentication::Session { claims, set_cookies: Vec::new() });
+            }
+            // The slow paths are boxed to keep this future small.
+            match login.clone().refresh(entry.clone(), now).boxed().await {
+                Ok(current) => {
+                    let is_same = Arc::ptr_eq(&current, &entry);
+                    let set_cookies = if is_same { Vec::new() } else { login.set_cookies(cookies, &current) };
+                    let claims = current.session.profile.claims.clone();
+                    return Ok(Authentication::Session { claims, set_cookies });
+                }
+                // The cookie is not deleted: another node may just have replaced it.
+                Err(LoginError::Invalid(reason)) => tracing::debug!(login = name, %reason, "session ended"),
+                Err(error) => return Err(error),
+            }
+        }
+        if !request.is_navigation() {
+            return Ok(Authentication::Anonymous);
+        }
+        self.check_origin(login, &origin)?;
+        login.start(request, &origin).boxed().await.map(Authentication::Redirect)
+    }
+
+    /// Responds to a request under [`PATH_PREFIX`](crate::PATH_PREFIX): the callback, the handover or the logout.
+    ///
+    /// # Errors
+    /// If the request is invalid, or the provider refuses the login or is unavailable.
+    pub async fn serve(&self, request: LoginRequest<'_>) -> Result<Response<Bytes>, LoginError> {
+        let origin =
+            request.origin().ok_or_else(|| LoginError::invalid("the request has an invalid host"))?;
+        let is_get = *request.method == Method::GET;
+        match request.path() {
+            CALLBACK_PATH if is_get => self.callback(request, &origin).boxed().await,
+            HANDOVER_PATH if is_get => self.handover(request, &origin).boxed().await,
+            LOGOUT_PATH if is_get || *request.method == Method::POST => {
+                self.logout(request, &origin).boxed().await
+            }
+            _ => Err(LoginError::invalid(format!(
+                "unknown login path or method; to log out, open {LOGOUT_PATH}"
+            ))),
+        }
+    }
+
+    async fn callback(&self, request: LoginRequest<'_>, origin: &str) -> Result<Response<Bytes>, LoginError> {
+        let (login, flow) = self.open_state::<Flow>(request, Purpose::State)?;
+        self.check_origin(login, &flow.origin)?;
+        // Logins may share a callback, so one provider must not answer for another (RFC 9207).
+        if request.param("iss").is_some_and(|issuer| issuer != login.config.issuer) {
+            return Err(LoginError::invalid("the response comes from another provider"));
+        }
+        if let Some(error) = request.param("error") {
+            return Err(LoginError::invalid(format!(
+                "the provider refused the login: {}",
+                error_code(&error)
+            )));
+        }
+        let code = request.param("code").ok_or_else(|| LoginError::invalid("the provider sent no code"))?;
+        if flow.origin == origin {
+            login.finish(request, &flow, &code).await
+        } else if login.config.callback.is_some() {
+            login.hand_over(&flow, &code)
+        } else {
+            Err(LoginError::invalid("this login was started on another host"))
+        }
+    }
+
+    async fn handover(&self, request: LoginRequest<'_>, origin: &str) -> Result<Response<Bytes>, LoginError> {
+        let (login, (flow, code)) = self.open_state::<(Flow, String)>(request, Purpose::Handover(origin))?;
+        self.check_origin(login, origin)?;
+        login.finish(request, &flow, &code).await
+    }
+
+    async fn logout(&self, request: LoginRequest<'_>, origin: &str) -> Result<Response<Bytes>, LoginError> {
+        if request.is_cross_origin() {
+            return Err(LoginError::invalid("another site cannot log you out; enter this address yourself"));
+        }
+        let cookies = Cookies::of(request);
+        let (mut deletions, mut active) = (Vec::new(), None);
+        for login in self.logins.values() {
+            deletions.extend(cookies.set_session(&login.name, "", 0));
+            active = active.or_else(|| login.open(cookies, origin, now()).map(|entry| (login, entry)));
+        }
+        match active {
+            Some((login, entry)) => login.log_out(&entry.session, deletions).await,
+            None => Ok(text(LOGGED_OUT, deletions)),
+        }
+    }
+
+    /// Opens the `state` parameter, which is `LOGIN.SEALED`.
+    fn open_state<T: DeserializeOwned>(
+        &self,
+        request: LoginRequest<'_>,
+        purpose: Purpose<'_>,
+    ) -> Result<(&Login, T), LoginError> {
+        let state = request.param("state").unwrap_or_default();
+        let opened = state.split_once('.').and_then(|(name, sealed)| {
+            let login: &Login = self.logins.get(name)?;
+            Some((login, login.sealer.open::<T>(purpose, sealed, now())?))
+        });
+        opened.ok_or_else(|| LoginError::invalid("this login has expired or is invalid; open the page again"))
+    }
+
+    /// Checks that a browser may be sent to `origin` with a code.
+    fn check_origin(&self, login: &Login, origin: &str) -> Result<(), LoginError> {
+        let callback = login.config.callback.as_deref();
+        let host = host_of(origin);
+        if !self.hosts.as_ref().map_or(callback.is_none(), |allowed| allowed(host)) {
+            return Err(LoginError::invalid(format!(
+                "cannot log in on {host}, which is not under proxy.domains"
+            )));
+        }
+        if callback.is_some_and(|url| url.starts_with("https:")) && !origin.starts_with("https:") {
+            return Err(LoginError::invalid(
+                "this login requires HTTPS; behind a load balancer, check X-Forwarded-Proto and proxy.trusted_proxies",
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,5 @@
+//! The exchange with the OpenID Connect provider.
+
+pub(crate) mod discovery;
+pub(crate) mod tokens;
+mod transport;

@@ -1,0 +1,90 @@
+//! Authenticated encryption of the values that browsers carry between nodes.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
+use ring::hmac;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::error::LoginError;
+
+const SALT_LEN: usize = 24;
+/// Length of the random prefix of a sealed value, in characters.
+pub(crate) const SALT_CHARS: usize = SALT_LEN / 3 * 4;
+
+/// Seconds since the Unix epoch.
+pub(crate) fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_secs())
+}
+
+/// What a value is for. It opens only for the same purpose and origin.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose<'a> {
+    /// Opened on the callback's host, so the origin is part of the value.
+    State,
+    Handover(&'a str),
+    Session(&'a str),
+}
+
+impl Purpose<'_> {
+    fn aad(self) -> Aad<String> {
+        Aad::from(match self {
+            Purpose::State => "state".to_owned(),
+            Purpose::Handover(origin) => format!("handover {origin}"),
+            Purpose::Session(origin) => format!("session {origin}"),
+        })
+    }
+}
+
+/// Seals and opens the values of one login.
+pub(crate) struct Sealer(hmac::Key);
+
+impl Sealer {
+    /// Derives a key that is specific to `context`.
+    pub(crate) fn new(key: &[u8; 32], context: &[&str]) -> Sealer {
+        let mut derived = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
+        derived.update(b"piko login v1");
+        for part in context {
+            derived.update(&(part.len() as u64).to_be_bytes());
+            derived.update(part.as_bytes());
+        }
+        Sealer(hmac::Key::new(hmac::HMAC_SHA256, derived.sign().as_ref()))
+    }
+
+    /// Returns URL-safe text that opens before the Unix time `expires`.
+    pub(crate) fn seal<T: Serialize>(
+        &self,
+        purpose: Purpose<'_>,
+        expires: u64,
+        value: &T,
+    ) -> Result<String, LoginError> {
+        let salt: [u8; SALT_LEN] = rand::random();
+        let encrypt = || {
+            let mut data = serde_json::to_vec(&(expires, value)).ok()?;
+            let (key, nonce) = self.message_key(&salt)?;
+            key.seal_in_place_append_tag(nonce, purpose.aad(), &mut data).ok()?;
+            Some(URL_SAFE_NO_PAD.encode([salt.as_slice(), data.as_slice()].concat()))
+        };
+        encrypt().ok_or_else(|| LoginError::invalid("cannot encrypt the login state"))
+    }
+
+    /// Returns `None` if the value is forged, expired, or sealed for something else.
+    pub(crate) fn open<T: DeserializeOwned>(&self, purpose: Purpose<'_>, text: &str, now: u64) -> Option<T> {
+        let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let (salt, data) = bytes.split_at_mut_checked(SALT_LEN)?;
+        let (key, nonce) = self.message_key(salt)?;
+        let plain = key.open_in_place(nonce, purpose.aad(), data).ok()?;
+        let (expires, value): (u64, T) = serde_json::from_slice(plain).ok()?;
+        (now < expires).then_some(value)
+    }
+
+    /// Anyone can make a node seal a value, so random 96-bit nonces under one key could repeat. Each message gets its
+    /// own key instead.
+    fn message_key(&self, salt: &[u8]) -> Option<(LessSafeKey, Nonce)> {
+        let key = UnboundKey::new(&CHACHA20_POLY1305, hmac::sign(&self.0, salt).as_ref()).ok()?;
+        Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12])))
+    }
+}

@@ -1,0 +1,38 @@
+//! The content of a session cookie.
+
+use serde::{Deserialize, Serialize};
+
+use super::claims::Profile;
+
+/// A logged-in user. Times are Unix seconds.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Session {
+    pub(crate) created: u64,
+    pub(crate) profile: Profile,
+    /// The hint for RP-initiated logout. Omitted from large sessions.
+    pub(crate) id_token: Option<String>,
+    pub(crate) refresh: Option<Refresh>,
+}
+
+/// A refresh token, and the validity of the access token that came with it.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Refresh {
+    pub(crate) token: String,
+    pub(crate) issued: u64,
+    pub(crate) expires: u64,
+}
+
+impl Refresh {
+    /// Whether at most `percent` of the validity remains.
+    pub(crate) fn is_due(&self, now: u64, percent: u64) -> bool {
+        let validity = self.expires.saturating_sub(self.issued);
+        self.expires.saturating_sub(now) <= validity.saturating_mul(percent) / 100
+    }
+}
+
+/// A session and its cookie value.
+pub(crate) struct SealedSession {
+    pub(crate) session: Session,
+    pub(crate) origin: String,
+    pub(crate) sealed: String,
+}
