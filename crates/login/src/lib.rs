@@ -19,6 +19,8 @@ mod logins;
 mod provider;
 mod seal;
 mod session;
+#[cfg(test)]
+mod tests;
 
 pub use browser::cookies::strip_cookies;
 pub use browser::request::LoginRequest;
