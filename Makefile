@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates test-login simulation fuzz lint bench bench-quick bench-plugins million image image-test dist package-test alerts chart programs pages chaos soak versions cross
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -77,6 +77,13 @@ pages:
 	cargo build --bin piko
 	test -f $(AXE) || { mkdir -p target/axe && cd target/axe && npm pack --silent axe-core@4.14.1 && tar xzf axe-core-4.14.1.tgz; }
 	AXE=$(AXE) tests/pages/run
+
+# Follows the login guide in Chromium, with a real OpenID Connect provider and three nodes behind NGINX.
+test-login:
+	tools/setup login
+	cargo build --bin piko
+	npm ci --silent --prefix tests/login
+	tests/login/run
 
 # Simulates cluster replication and links under faults, for CLUSTER_SEEDS (10000) seeds.
 simulation:

@@ -37,6 +37,8 @@ mod inspect;
 mod lanes;
 mod load;
 mod load_balancers;
+mod login;
+mod login_provider;
 mod logs;
 mod malformed_input;
 mod metrics;

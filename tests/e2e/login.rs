@@ -1,0 +1,223 @@
+//! OpenID Connect login against a mock provider. `make test-login` uses a real browser and provider.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use piko_test_support::client::{HttpResponse, get};
+use piko_test_support::eventually;
+use piko_test_support::program::{Node, Program, agent, cluster};
+use piko_test_support::service::Service;
+use serde_json::{Value, json};
+use url::{Position, Url};
+
+use crate::login_provider::{CLIENT_SECRET, Provider};
+use crate::piko;
+
+const SHOP: &str = "http://shop.example.com/cart?item=1";
+const PAGE: [(&str, &str); 1] = [("accept", "text/html")];
+
+struct Setup {
+    nodes: Vec<Node>,
+    provider: Provider,
+    _agent: Program,
+    _service: Service,
+    _dir: tempfile::TempDir,
+}
+
+/// `shop` and `admin` use the shared callback, `wiki` its own, and `open` has no policy.
+async fn setup(nodes: usize) -> Setup {
+    let (provider, service) = (Provider::start().await, Service::start("app").await);
+    let issuer = format!("http://{}", provider.addr);
+    let own = json!({ "issuer": issuer, "client_id": "piko", "client_secret": CLIENT_SECRET });
+    let mut shared = own.clone();
+    shared["callback"] = json!("http://login.example.com/.piko/login/callback");
+    let access = |name: &str, group: &str| {
+        let login = json!({ "name": name, "claims": { "groups": [group] } });
+        json!({ "access": { "any_of": [{ "login": login }] } })
+    };
+    let config = json!({
+        "cluster": { "secret": "the-cluster-secret-of-32-bytes-0" },
+        "proxy": {
+            "domains": ["example.com"],
+            "logins": { "staff": shared, "own": own },
+            "endpoints": {
+                "shop": access("staff", "sales"),
+                "admin": access("staff", "admins"),
+                "wiki": access("own", "sales"),
+            },
+        },
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("piko.yaml");
+    std::fs::write(&file, config.to_string()).unwrap();
+    let nodes = cluster(piko(), nodes, &[&format!("--config.path={}", file.display())]).await;
+    let endpoints = ["shop", "admin", "wiki", "open"].map(|name| format!("{name}/{}", service.addr));
+    let agent = agent(piko(), nodes[0].upstream, &endpoints.join(","), &[]);
+    nodes[0].upstreams(endpoints.len()).await;
+    for node in &nodes {
+        node.routes("open", 200).await;
+    }
+    Setup { nodes, provider, _agent: agent, _service: service, _dir: dir }
+}
+
+/// A cookie jar that sends each request to the next node.
+#[derive(Clone)]
+struct Browser<'a> {
+    setup: &'a Setup,
+    cookies: BTreeMap<(String, String), String>,
+    requests: usize,
+}
+
+impl<'a> Browser<'a> {
+    fn new(setup: &'a Setup) -> Browser<'a> {
+        Browser { setup, cookies: BTreeMap::new(), requests: 0 }
+    }
+
+    fn cookie(&self, host: &str) -> String {
+        let own = self.cookies.iter().filter(|((owner, _), _)| owner == host);
+        own.fold("theme=dark".to_owned(), |all, ((_, name), value)| format!("{all}; {name}={value}"))
+    }
+
+    async fn get(&mut self, url: &str, headers: &[(&str, &str)]) -> HttpResponse {
+        let url = Url::parse(url).unwrap();
+        let (host, target) = (url.host_str().unwrap(), &url[Position::BeforePath..]);
+        if host == "127.0.0.1" {
+            return get(self.setup.provider.addr, target, &[]).await.unwrap();
+        }
+        self.requests += 1;
+        let (node, cookie) = (&self.setup.nodes[self.requests % self.setup.nodes.len()], self.cookie(host));
+        let headers = [&[("host", host), ("cookie", cookie.as_str())], headers].concat();
+        let response = get(node.proxy, target, &headers).await.unwrap();
+        for cookie in response.headers.get_all("set-cookie") {
+            let (name, rest) = cookie.to_str().unwrap().split_once('=').unwrap();
+            let key = (host.to_owned(), name.to_owned());
+            match rest.split(';').next().unwrap() {
+                "" => self.cookies.remove(&key),
+                value => self.cookies.insert(key, value.to_owned()),
+            };
+        }
+        response
+    }
+
+    /// Returns the URL that a navigation has reached after `redirects` redirects.
+    async fn follow(&mut self, url: &str, redirects: usize) -> String {
+        let mut url = url.to_owned();
+        for _ in 0..redirects {
+            let response = self.get(&url, &PAGE).await;
+            assert!(matches!(response.status, 302 | 303), "{url}: {} {}", response.status, response.text());
+            url = response.header("location").to_owned();
+        }
+        url
+    }
+
+    async fn error(&mut self, url: &str, headers: &[(&str, &str)]) -> String {
+        let response = self.get(url, headers).await;
+        format!("{} {}", response.status, response.header("x-piko-error"))
+    }
+}
+
+#[tokio::test]
+async fn a_login_works_across_nodes() {
+    let setup = setup(3).await;
+    let mut browser = Browser::new(&setup);
+    assert_eq!(browser.error(SHOP, &[]).await, "401 unauthenticated");
+    assert_eq!(browser.error(SHOP, &[PAGE[0], ("x-piko-endpoint", "shop")]).await, "401 unauthenticated");
+
+    // The provider, the callback, the handover, and back.
+    assert_eq!(browser.follow(SHOP, 4).await, SHOP);
+    for _ in &setup.nodes {
+        let echo: Value = eventually("the service responds", || async {
+            let response = browser.clone().get(SHOP, &[("x-piko-auth-email", "forged@example.com")]).await;
+            (response.status == 200).then(|| serde_json::from_slice(&response.body).unwrap())
+        })
+        .await;
+        assert_eq!(echo["headers"]["x-piko-auth-method"], json!(["login"]));
+        assert_eq!(echo["headers"]["x-piko-auth-email"], json!(["user@example.com"]));
+        assert_eq!(echo["headers"]["x-piko-auth-groups"], json!(["sales"]));
+        assert_eq!(echo["headers"]["cookie"], json!(["theme=dark"]));
+        browser.requests += 1;
+    }
+    let cookie = browser.cookie("shop.example.com");
+    let other_host = [("host", "admin.example.com"), ("cookie", cookie.as_str())];
+    assert_eq!(get(setup.nodes[0].proxy, "/", &other_host).await.unwrap().status, 401);
+
+    let admin = browser.follow("http://admin.example.com/", 4).await;
+    assert_eq!(browser.error(&admin, &PAGE).await, "403 access_denied");
+
+    // Without a shared callback there is no handover.
+    let wiki = browser.follow("http://wiki.example.com/", 3).await;
+    eventually("the wiki responds", || async {
+        (browser.clone().get(&wiki, &PAGE).await.status == 200).then_some(())
+    })
+    .await;
+
+    let logout = browser.follow("http://shop.example.com/.piko/login/logout", 1).await;
+    assert!(logout.contains("/logout?client_id=piko&id_token_hint=ey"), "{logout}");
+    assert_eq!(browser.error(SHOP, &[]).await, "401 unauthenticated");
+}
+
+#[tokio::test]
+async fn bad_logins_are_refused() {
+    let setup = setup(1).await;
+    let mut browser = Browser::new(&setup);
+    setup.provider.state.lock().is_down = true;
+    assert_eq!(browser.error(SHOP, &PAGE).await, "503 identity_provider_unavailable");
+    assert_eq!(browser.get("http://open.example.com/", &PAGE).await.status, 200);
+    setup.provider.state.lock().is_down = false;
+    eventually("discovery is retried", || async {
+        (browser.clone().get(SHOP, &PAGE).await.status == 303).then_some(())
+    })
+    .await;
+
+    let callback = browser.follow(SHOP, 2).await;
+    let failed = "400 login_failed";
+    assert_eq!(browser.error(&callback.replace("staff.", "staff.AAAA"), &PAGE).await, failed);
+    assert_eq!(browser.error(&format!("{callback}&iss=http://other.test"), &PAGE).await, failed);
+    assert_eq!(browser.error(&format!("{callback}&error=access_denied"), &PAGE).await, failed);
+    let handover = browser.follow(&callback, 1).await;
+    assert_eq!(Browser::new(&setup).error(&handover, &PAGE).await, failed, "another browser");
+    assert_eq!(browser.error(&handover.replace("//shop.", "//admin."), &PAGE).await, failed, "another host");
+
+    // The node has cached the old key.
+    setup.provider.state.lock().key_id += 1;
+    assert_eq!(browser.clone().follow(&handover, 1).await, SHOP);
+    assert_eq!(browser.error(&handover, &PAGE).await, failed, "a replay");
+
+    setup.provider.state.lock().has_wrong_nonce = true;
+    let handover = browser.follow(SHOP, 3).await;
+    assert_eq!(browser.error(&handover, &PAGE).await, failed, "a wrong nonce");
+}
+
+#[tokio::test]
+async fn a_refresh_is_shared_and_renews_the_claims() {
+    let setup = setup(1).await;
+    let state = &setup.provider.state;
+    state.lock().expires_in = 1;
+    let [mut renewed, mut demoted, mut revoked] = std::array::from_fn(|_| Browser::new(&setup));
+    for browser in [&mut renewed, &mut demoted, &mut revoked] {
+        browser.follow(SHOP, 4).await;
+    }
+    state.lock().expires_in = 3600;
+    // These requests keep sending the first cookie, whose refresh token works once.
+    eventually("the session is refreshed", || async {
+        let responses = join_all((0..8).map(|_| async { renewed.clone().get(SHOP, &[]).await })).await;
+        assert!(responses.iter().all(|response| response.status == 200));
+        responses.iter().all(|response| response.headers.contains_key("set-cookie")).then_some(())
+    })
+    .await;
+    renewed.get(SHOP, &[]).await;
+    let response = renewed.get(SHOP, &[]).await;
+    assert_eq!((response.status, response.header("set-cookie")), (200, ""));
+    assert_eq!(state.lock().refreshes, 1);
+
+    state.lock().groups.clear();
+    eventually("the new claims apply", || async {
+        (demoted.clone().get(SHOP, &[]).await.status == 403).then_some(())
+    })
+    .await;
+    state.lock().grants.clear();
+    eventually("the session ends", || async {
+        (revoked.clone().get(SHOP, &[]).await.status == 401).then_some(())
+    })
+    .await;
+}
