@@ -42,6 +42,8 @@ mod lanes;
 mod listener_policies;
 mod load;
 mod load_balancers;
+mod login;
+mod login_provider;
 mod logs;
 mod malformed_input;
 mod metrics;
