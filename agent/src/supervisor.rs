@@ -18,6 +18,7 @@ use crate::serve::health::UnhealthyEndpoints;
 use crate::threads::{ThreadSlot, Threads};
 use crate::tunnel::lanes::Lanes;
 use crate::tunnel::plan::{Next, Plan};
+use crate::tunnel::renewal::Renewal;
 use crate::tunnel::session::{DialResult, SupervisorChannels, Tunnel};
 
 /// Capacity of the channel for drain requests. Each tunnel sends at most one.
@@ -140,8 +141,13 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             };
             self.serving.spawn(lanes.run(bundle));
         }
-        let channels =
-            SupervisorChannels { id, drains: self.drains.clone(), unhealthy: self.unhealthy.clone() };
+        let renewal = Renewal::new(Some(agent.cluster.clone()));
+        let channels = SupervisorChannels {
+            id,
+            drains: self.drains.clone(),
+            unhealthy: self.unhealthy.clone(),
+            renewal,
+        };
         let bundle = tunnel.bundle.clone();
         let serving = tunnel.serve(agent.services.clone(), Some(channels), drain);
         self.ids.insert(slot.spawn(&mut self.serving, serving).id(), (id, node_id.clone(), bundle));

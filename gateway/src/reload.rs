@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use crate::config::{Config, ProxyConfig};
 use crate::proxy::{Pages, PagesError, PreparedConfig};
+use crate::revocation::Revocations;
 use crate::tasks::Tasks;
 use crate::upstream::Admission;
 
@@ -67,9 +68,14 @@ impl Guards {
     ///
     /// # Errors
     /// Returns an error if a key is invalid.
-    pub(crate) fn new(config: &Config, known: &[Arc<Jwks>]) -> Result<Guards, KeyError> {
+    pub(crate) fn new(
+        config: &Config,
+        known: &[Arc<Jwks>],
+        revocations: &Revocations,
+    ) -> Result<Guards, KeyError> {
         let ready = |mut guard: Guard| {
             guard.reuse_key_sets(known);
+            guard.set_revocations(revocations.shared());
             Arc::new(guard)
         };
         let tenants = config.proxy.tenants().map(|(id, tenant)| (id, &tenant.auth));
@@ -154,9 +160,11 @@ mod tests {
     fn adding_a_tenant_keeps_existing_key_sets() {
         let mut config = Config::default();
         config.proxy.auth.jwks.endpoint = "file:///keys.json".into();
-        let before = Guards::new(&config, &[]).expect("valid configuration").key_sets();
+        let before =
+            Guards::new(&config, &[], &Revocations::default()).expect("valid configuration").key_sets();
         config.proxy.tenants.insert("acme".into(), crate::config::ProxyTenantConfig::default());
-        let after = Guards::new(&config, &before).expect("valid configuration").key_sets();
+        let after =
+            Guards::new(&config, &before, &Revocations::default()).expect("valid configuration").key_sets();
         assert!(Arc::ptr_eq(&before[0], &after[0]));
     }
 
@@ -165,7 +173,7 @@ mod tests {
     fn reload_cannot_disable_authentication() {
         let guards = |yaml: &str| {
             let config: Config = serde_yaml::from_str(yaml).expect("valid YAML");
-            Guards::new(&config, &[]).expect("valid configuration")
+            Guards::new(&config, &[], &Revocations::default()).expect("valid configuration")
         };
         let key = "{hmac_secret_key: 0123456789abcdef0123456789abcdef}";
         let opened =
@@ -189,7 +197,7 @@ mod tests {
     async fn unreachable_key_set_is_rejected() {
         let mut config = Config::default();
         config.proxy.auth.jwks.endpoint = "file:///no/such/keys.json".into();
-        let guards = Guards::new(&config, &[]).expect("valid configuration");
+        let guards = Guards::new(&config, &[], &Revocations::default()).expect("valid configuration");
         let kept = guards.fetch_new_keys(&[], &Tasks::default()).await;
         assert!(
             kept.is_err_and(|e| e.to_string().contains("no keys could be fetched from /no/such/keys.json"))

@@ -104,23 +104,22 @@ async fn tunnel_closes_when_its_token_expires() {
         .await;
 }
 
-/// If the token file is renewed in time, the agent reconnects with the new token before the old one expires.
+/// A token for another tenant cannot be renewed in place, so the agent reconnects with it before the old one expires.
 #[tokio::test]
 async fn renewed_token_replaces_the_tunnel_before_expiry() {
     let nodes = cluster(piko(), 3, &[&format!("--upstream.auth.hmac-secret-key={SECRET}")]).await;
     let nginx = Nginx::start(&shipped("docs/demo/config/nginx.conf"), &nodes).await;
     let service = Service::start("one").await;
     let file = tempfile::NamedTempFile::new().unwrap();
-    let renew = |expires: u64| {
-        let claims = json!({ "exp": seconds(expires), "piko": { "endpoints": ["my-endpoint"] } });
-        std::fs::write(file.path(), token(claims)).unwrap();
+    let renew = |expires: u64, grant: serde_json::Value| {
+        std::fs::write(file.path(), token(json!({ "exp": seconds(expires), "piko": grant }))).unwrap();
     };
-    renew(5);
+    renew(6, json!({ "endpoints": ["my-endpoint"], "tenant": "acme" }));
     let token_file = format!("--connect.token-file={}", file.path().display());
     let endpoint = format!("my-endpoint/{}", service.addr);
     let agent = agent(piko(), nginx.upstream, &endpoint, &[&token_file, "--connect.tunnels=1"]);
-    nodes[0].routes("my-endpoint", 200).await;
-    renew(3600);
+    eventually("the agent connects", || async { agent.log().contains("\"connected\"").then_some(()) }).await;
+    renew(3600, json!({ "endpoints": ["my-endpoint"] }));
     eventually("the agent has replaced its tunnel", || async {
         let is_left = nodes.iter().any(|node| node.program.log().contains("agent disconnected"));
         (agent.log().matches("\"connected\"").count() == 2 && is_left).then_some(())

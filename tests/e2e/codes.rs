@@ -24,6 +24,8 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
         "services.rs and the agent's tests",
         &["service_no_route", "service_no_descriptors", "service_tls_untrusted", "service_connection_auth"],
     ),
+    ("revocation.rs", &["revoked_token"]),
+    ("not tested: it takes 40,000 revocations", &["too_many_revocations"]),
     ("agent_cli.rs", &["login_required"]),
     ("plugin_faults.rs", &["plugin_failed"]),
     ("overload.rs, shutdown.rs", &["overloaded", "endpoint_overloaded", "tunnel_overloaded", "draining"]),

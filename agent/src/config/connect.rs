@@ -26,7 +26,7 @@ pub struct ConnectConfig {
     pub url: String,
     /// Bearer token.
     pub token: Secret,
-    /// File that contains the token. Reread for each connection.
+    /// File that contains the token. When it changes, open tunnels switch to the new token.
     pub token_file: Option<PathBuf>,
     /// The tenant whose keys verify the token.
     pub tenant_id: String,

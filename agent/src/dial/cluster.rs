@@ -56,6 +56,16 @@ impl Cluster {
         self.options.prefer_websocket = true;
     }
 
+    /// Whether nodes authenticate the agent by its token file. `x-piko-authorization` would take precedence.
+    pub(crate) fn has_renewable_token(&self) -> bool {
+        self.token_file.is_some() && !self.options.headers.contains_key(piko_wire::headers::AUTHORIZATION)
+    }
+
+    /// The token that the file holds now, if it is readable.
+    pub(crate) fn current_token(&self) -> Option<String> {
+        read_token(self.token_file.as_deref()?).ok().flatten()
+    }
+
     /// Connects to any node of the cluster.
     pub(crate) async fn dial(&self, purpose: &Purpose) -> Result<NodeConnection, AgentError> {
         let mut options = self.options.clone();

@@ -102,7 +102,7 @@ pub(crate) fn for_refusal(status: StatusCode, message: &str, by_node: bool, forw
         401 if has("missing authorization") => {
             " (the node requires a token: set connect.token-file; create one with `piko token new`)"
         }
-        401 if has("expired") => " (create a new one with `piko token new`)",
+        401 if has("expired") || has("revoked") => " (create a new one with `piko token new`)",
         401 if has("invalid token") => " (check it with `piko token verify`)",
         404 if by_node || has("page not found") => {
             " (that port does not accept agents; use the upstream port, 8001 by default)"

@@ -4,4 +4,5 @@ pub(crate) mod accept;
 pub(crate) mod lanes;
 pub(crate) mod plan;
 mod rate;
+pub(crate) mod renewal;
 pub(crate) mod session;

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::accept::{Streams, spawn};
+use super::renewal::Renewal;
 use crate::dial::cluster::Cluster;
 use crate::dial::{Bundle, NodeConnection, Purpose};
 use crate::error::{AgentError, DialError};
@@ -39,6 +40,7 @@ pub(crate) struct SupervisorChannels {
     /// Receives the tunnel's ID, once, when its node asks it to drain.
     pub(crate) drains: mpsc::Sender<u64>,
     pub(crate) unhealthy: watch::Receiver<UnhealthyEndpoints>,
+    pub(crate) renewal: Renewal,
 }
 
 /// A tunnel with all listeners registered, or an extra lane of one.
@@ -162,13 +164,13 @@ impl Tunnel {
     ) -> SessionError {
         let Tunnel { mut session, mut sender, mut receiver, streams, listeners, .. } = self;
         let (mut draining, mut control_open, mut reported) = (false, true, UnhealthyEndpoints::new());
-        let (mut drains, mut unhealthy) = match supervisor {
-            Some(SupervisorChannels { id, drains, mut unhealthy }) => {
+        let (mut drains, mut unhealthy, mut renewal) = match supervisor {
+            Some(SupervisorChannels { id, drains, mut unhealthy, renewal }) => {
                 // A node assumes every listener is healthy, so report the current state first.
                 unhealthy.mark_changed();
-                (Some((id, drains)), Some(unhealthy))
+                (Some((id, drains)), Some(unhealthy), renewal)
             }
-            None => (None, None),
+            None => (None, None, Renewal::new(None)),
         };
         loop {
             tokio::select! {
@@ -180,6 +182,8 @@ impl Tunnel {
                             let _ = drains.try_send(id);
                         }
                     }
+                    Ok(Some(Message::Renewed)) => renewal.accepted(),
+                    Ok(Some(Message::RenewalRefused { code, message })) => renewal.refused(&code, &message),
                     Ok(Some(_)) => {}
                     Ok(None) => control_open = false,
                     Err(e) if draining => { debug!(error = %e, "control stream ended"); control_open = false }
@@ -191,6 +195,11 @@ impl Tunnel {
                         return e;
                     }
                     reported = now;
+                }
+                renew = renewal.next(), if !draining => {
+                    if let Err(e) = send_all(&mut session, &mut sender, &[renew], (&services, &streams)).await {
+                        return e;
+                    }
                 }
                 () = drain.cancelled(), if !draining => {
                     draining = true;

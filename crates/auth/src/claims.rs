@@ -18,6 +18,8 @@ pub struct Claims {
     tenants: Vec<TenantId>,
     expires: Option<SystemTime>,
     all: Map<String, Value>,
+    /// Set for a token without an ID, if a revocation may have to be matched against it.
+    pub(super) fingerprint: Option<Box<str>>,
 }
 
 /// The endpoints that a token permits. A wildcard (`*.s3`) covers every endpoint below it.
@@ -83,7 +85,7 @@ impl Payload {
             _ => Endpoints::default(),
         };
         let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds.saturating_add(leeway)));
-        Claims { endpoints, tenant, tenants, expires, all }
+        Claims { endpoints, tenant, tenants, expires, all, fingerprint: None }
     }
 }
 
@@ -108,6 +110,16 @@ impl Claims {
     /// The token's tenant. `None` is the default tenant.
     pub fn tenant(&self) -> Option<&TenantId> {
         self.tenant.as_ref()
+    }
+
+    /// The token's ID (`jti`).
+    pub fn id(&self) -> Option<&str> {
+        self.all.get("jti")?.as_str()
+    }
+
+    /// The token's subject (`sub`).
+    pub fn subject(&self) -> Option<&str> {
+        self.all.get("sub")?.as_str()
     }
 
     /// Restricts a token signed with a tenant's own key to that tenant. Returns `None` if it claims another tenant.

@@ -17,6 +17,9 @@ pub enum Denied {
     /// The token is otherwise valid but has expired.
     #[error("{}", self.message())]
     Expired,
+    /// The token is otherwise valid but has been revoked.
+    #[error("{}", self.message())]
+    Revoked,
     /// The tenant is unknown, not permitted by the token, or missing on a port that requires one.
     #[error("{}", self.message())]
     UnknownTenant,
@@ -33,6 +36,7 @@ impl Denied {
             Denied::Unsupported => "unsupported auth type",
             Denied::Invalid => "invalid token",
             Denied::Expired => "expired token",
+            Denied::Revoked => "revoked token",
             Denied::UnknownTenant => "unknown tenant",
             Denied::KeysUnavailable => "keys are not available",
         }
@@ -45,6 +49,7 @@ impl Denied {
             Denied::Unsupported => "unsupported_auth_type",
             Denied::Invalid => "invalid_token",
             Denied::Expired => "expired_token",
+            Denied::Revoked => "revoked_token",
             Denied::UnknownTenant => "unknown_tenant",
             Denied::KeysUnavailable => "keys_unavailable",
         }

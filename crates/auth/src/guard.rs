@@ -6,10 +6,12 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use http::{HeaderMap, HeaderName, header};
 use piko_wire::{EndpointKey, TENANT_ID, TenantId, headers};
 
 use super::jwks::Jwks;
+use super::revocation::{RevocationList, fingerprint};
 use super::{AuthConfig, Claims, Denied, KeyError, Verifier};
 
 /// Authenticates the requests of one port.
@@ -18,6 +20,9 @@ pub struct Guard {
     tenants: HashMap<TenantId, Verifier>,
     /// Every request must belong to a tenant that has its own keys.
     tenants_only: bool,
+    revocations: Arc<ArcSwap<RevocationList>>,
+    /// Claims outlive the request, and are checked against later revocations.
+    retains_claims: bool,
 }
 
 /// An authenticated request.
@@ -43,7 +48,13 @@ impl Guard {
     /// # Errors
     /// If a key is unusable. Configuration validation normally reports this first.
     pub fn new(auth: &AuthConfig) -> Result<Guard, KeyError> {
-        Ok(Guard { default_verifier: Verifier::new(auth)?, tenants: HashMap::new(), tenants_only: false })
+        Ok(Guard {
+            default_verifier: Verifier::new(auth)?,
+            tenants: HashMap::new(),
+            tenants_only: false,
+            revocations: Arc::default(),
+            retains_claims: false,
+        })
     }
 
     /// Creates the guard of the proxy port, where tenants may have their own keys.
@@ -72,6 +83,7 @@ impl Guard {
         tenants: impl IntoIterator<Item = (TenantId, &'c AuthConfig)>,
     ) -> Result<Guard, KeyError> {
         let mut guard = Guard::for_clients(auth, tenants)?;
+        guard.retains_claims = true;
         if !guard.tenants.is_empty() {
             guard.default_verifier = None;
             guard.tenants_only = true;
@@ -109,6 +121,19 @@ impl Guard {
         verifiers.for_each(|verifier| verifier.reuse_key_sets(known));
     }
 
+    /// Makes the guard refuse the tokens in `revocations`, including those added later.
+    pub fn set_revocations(&mut self, revocations: Arc<ArcSwap<RevocationList>>) {
+        self.revocations = revocations;
+    }
+
+    fn check_not_revoked(&self, token: &str, claims: &mut Claims) -> Result<(), Denied> {
+        let revocations = self.revocations.load();
+        if (self.retains_claims || revocations.has_fingerprints()) && claims.id().is_none() {
+            claims.fingerprint = Some(fingerprint(token).into());
+        }
+        if revocations.revokes(claims) { Err(Denied::Revoked) } else { Ok(()) }
+    }
+
     /// Authenticates a request. `domain` is the tenant that owns the requested domain.
     ///
     /// # Errors
@@ -137,7 +162,8 @@ impl Guard {
             Some((tenant, _)) => claims.for_tenant_key(tenant),
             None => claims.for_shared_key(|tenant| self.tenants.contains_key(tenant)),
         };
-        let claims = claims.ok_or(Denied::Invalid)?;
+        let mut claims = claims.ok_or(Denied::Invalid)?;
+        self.check_not_revoked(token, &mut claims)?;
         if named.is_some() && !claims.allows_tenant(named.as_ref()) {
             return Err(Denied::UnknownTenant);
         }

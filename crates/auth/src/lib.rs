@@ -11,6 +11,7 @@ mod denied;
 pub mod fuzz;
 mod guard;
 mod jwks;
+mod revocation;
 pub mod sign;
 mod token;
 mod verifier;
@@ -21,6 +22,7 @@ pub use denied::Denied;
 pub use guard::{AdmittedRequest, Guard};
 pub use jwks::Jwks;
 pub use jwks::key_set::KeySetError;
+pub use revocation::{Revocation, RevocationKind, RevocationList, fingerprint};
 pub use verifier::{Verifier, VerifyError};
 
 #[cfg(test)]

@@ -182,7 +182,7 @@ fn heading(path: &str) -> &'static str {
         _ if has("bind_addr") || has("advertise_addr") => "Listen",
         "log" => "Logs",
         _ if has("access_log") => "Logs",
-        "cluster" => "Cluster",
+        "cluster" | "data_dir" => "Cluster",
         "connect" => "Connect",
         "plugins" | "plugin_cache_dir" => "Plugins",
         "endpoints" | "listeners" | "ports" => "Listeners",

@@ -75,9 +75,34 @@ pub enum Message {
         /// How long the node will wait, in milliseconds.
         grace_ms: u64,
     },
+    /// Agent: replace the tunnel's token.
+    Renew {
+        /// The new token, which must permit every open listener.
+        token: BearerToken,
+    },
+    /// Node: the tunnel now lasts as long as the token from [`Message::Renew`].
+    Renewed,
+    /// Node: the token from [`Message::Renew`] is refused, and the previous one still applies.
+    RenewalRefused {
+        /// Stable code, such as `revoked_token` or [`NOT_PERMITTED`].
+        code: String,
+        /// Human-readable reason, for the agent's log.
+        message: String,
+    },
     /// A message type from a later version. Ignored.
     #[serde(other)]
     Unknown,
+}
+
+/// A token in a message. `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct BearerToken(pub String);
+
+impl std::fmt::Debug for BearerToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("BearerToken(..)")
+    }
 }
 
 /// Both directions of the control stream.
@@ -228,6 +253,18 @@ mod tests {
         assert_eq!(serde_json::to_string(&update).unwrap(), json);
         let old = Message::Health { inflight: 3, id: None, healthy: None };
         assert_eq!(serde_json::from_str::<Message>(r#"{"type":"health","inflight":3}"#).unwrap(), old);
+    }
+
+    #[test]
+    fn renewal_round_trips_and_hides_its_token() {
+        let renew = Message::Renew { token: BearerToken("a.b.c".into()) };
+        assert!(!format!("{renew:?}").contains("a.b.c"));
+        let cases =
+            [(renew, r#"{"type":"renew","token":"a.b.c"}"#), (Message::Renewed, r#"{"type":"renewed"}"#)];
+        for (message, json) in cases {
+            assert_eq!(serde_json::to_string(&message).unwrap(), json);
+            assert_eq!(serde_json::from_str::<Message>(json).unwrap(), message);
+        }
     }
 
     #[test]

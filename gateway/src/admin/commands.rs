@@ -6,6 +6,7 @@
 //! | `POST /drain` | Moves agents and clients to other nodes. `GET /status/node` shows how many remain. |
 //! | `DELETE /drain` | Cancels the drain. |
 //! | `POST /tunnels/kick?id=NUMBER` | Makes one agent reconnect. |
+//! | `POST /revocations?id=ID` | Revokes tokens on all nodes. |
 //!
 //! All but `/reload` can target another node with `?forward=`. Nodes accept forwarded commands only over links that are
 //! authenticated with the cluster secret.
@@ -24,7 +25,7 @@ use super::command::Order;
 use super::query::value;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
-use super::view;
+use super::{revocations, view};
 use crate::cluster::RemoteNode;
 use crate::peer::query;
 use crate::phase::Phase;
@@ -36,7 +37,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn is_command(method: &Method, path: &str) -> bool {
     matches!(
         (method, path),
-        (&Method::POST, "/reload" | "/drain" | "/tunnels/kick") | (&Method::DELETE, "/drain")
+        (&Method::POST, "/reload" | "/drain" | "/tunnels/kick" | "/revocations")
+            | (&Method::DELETE, "/drain")
     )
 }
 
@@ -80,6 +82,7 @@ async fn execute(method: &Method, path: &str, query: Option<&str>, state: &State
         (&Method::POST, "/drain") => drain(state).await,
         (&Method::DELETE, "/drain") => resume(state),
         (&Method::POST, "/tunnels/kick") => kick(query, state),
+        (&Method::POST, "/revocations") => revocations::revoke(query, state).await,
         _ => error(
             StatusCode::BAD_REQUEST,
             "not_forwarded",

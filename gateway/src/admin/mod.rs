@@ -11,6 +11,7 @@ mod query;
 mod rates;
 mod requests;
 mod response;
+mod revocations;
 mod routes;
 mod scrape;
 mod state;

@@ -123,6 +123,7 @@ fn local(path: &str, state: &State) -> Option<AdminResponse> {
         "/status/upstream/tunnels" => json(&view::tunnels(&state.registry)),
         "/status/upstream/health" => json(&view::ejected(&state.registry)),
         "/status/proxy/endpoints" => json(&view::endpoint_addresses(&state.registry)),
+        "/status/revocations" => super::revocations::list(state),
         "/status/plugins" => json(&state.plugins.status()),
         "/status/gossip/nodes" => json(&view::gossip_nodes(state)),
         _ => {

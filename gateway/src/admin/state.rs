@@ -16,6 +16,7 @@ use crate::metrics::Metrics;
 use crate::phase::Lifecycle;
 use crate::plugins::Plugins;
 use crate::proxy::Explainer;
+use crate::revocation::Replicator;
 use crate::route::{Links, Registry};
 use crate::upstream::Tunnels;
 use crate::watchdog::Watchdog;
@@ -39,6 +40,8 @@ pub(crate) struct State {
     pub(crate) lifecycle: Arc<Lifecycle>,
     /// The open tunnels, for draining and kicking.
     pub(crate) tunnels: Arc<Tunnels>,
+    /// The revoked tokens.
+    pub(crate) revocations: Arc<Replicator>,
     /// Whether peer links are encrypted and authenticated with the cluster secret, as forwarded commands require.
     pub(crate) links_authenticated: bool,
     /// Reports stalled threads.

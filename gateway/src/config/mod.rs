@@ -59,6 +59,9 @@ pub struct Config {
     /// Cache directory for compiled plugins. It must be accessible only to this user. Default: `piko/plugins` in the
     /// user's cache directory.
     pub plugin_cache_dir: Option<PathBuf>,
+    /// Directory for state that outlives the node, such as revoked tokens. Each node needs its own. Default: none, so
+    /// the state is lost when all nodes restart. See docs/operate/data-directory.md.
+    pub data_dir: Option<PathBuf>,
     /// Optional Redis or Valkey server, for state that all nodes share. See docs/operate/store.md.
     pub store: StoreConfig,
     /// Prometheus metrics.
@@ -85,6 +88,7 @@ impl Default for Config {
             health: HealthConfig::default(),
             plugins: Vec::new(),
             plugin_cache_dir: None,
+            data_dir: None,
             store: StoreConfig::default(),
             metrics: MetricsConfig::default(),
             traces: TracesConfig::default(),

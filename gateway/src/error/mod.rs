@@ -112,6 +112,7 @@ impl Failure {
         Failure::Denied(Denied::Unsupported),
         Failure::Denied(Denied::Invalid),
         Failure::Denied(Denied::Expired),
+        Failure::Denied(Denied::Revoked),
         Failure::Denied(Denied::UnknownTenant),
         Failure::Denied(Denied::KeysUnavailable),
         Failure::NotPermitted,

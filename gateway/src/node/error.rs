@@ -8,6 +8,7 @@ use piko_plugin_host::HostError;
 use piko_wire::InvalidNode;
 
 use crate::cluster::ClusterError;
+use crate::data_dir::DataDirError;
 use crate::proxy::PagesError;
 use crate::tls::PortTlsError;
 use crate::trust::secret::SecretError;
@@ -25,7 +26,7 @@ pub enum StartError {
         /// The underlying error.
         source: std::io::Error,
     },
-    /// A port could not be set up.
+    /// A port could not be set up, or `data_dir` cannot be used.
     #[error("cannot serve: {0}")]
     Serve(#[from] std::io::Error),
     /// A reload would disable authentication on a port.
@@ -62,6 +63,11 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// Not a variant of its own, which would break exhaustive matches on this released type.
+    pub(super) fn data_dir(error: DataDirError) -> StartError {
+        StartError::Serve(std::io::Error::other(error))
+    }
+
     /// Whether the configuration is at fault, so that retrying cannot succeed.
     pub fn is_config(&self) -> bool {
         match self {
@@ -73,7 +79,8 @@ impl StartError {
             | StartError::Tls(_)
             | StartError::Pages(_) => true,
             StartError::Plugin(e) => !matches!(e, HostError::Engine(_)),
-            StartError::Serve(_) | StartError::Cluster(_) => false,
+            StartError::Serve(e) => e.get_ref().is_some_and(|cause| cause.is::<DataDirError>()),
+            StartError::Cluster(_) => false,
         }
     }
 }

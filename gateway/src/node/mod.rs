@@ -21,12 +21,14 @@ use tracing::info;
 use crate::admin::{self, Admin};
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::data_dir::DataDir;
 use crate::metrics::Metrics;
 use crate::phase::Lifecycle;
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::ports::Ports;
 use crate::proxy::Rules;
 use crate::reload::{self, Guards};
+use crate::revocation::{Replicator, Revocations};
 use crate::route::Router;
 use crate::shutdown::{self, Parts};
 use crate::tls::{Acceptor, NodeTls};
@@ -60,7 +62,10 @@ impl Node {
     /// stays bound. Several nodes may share `workers`. Request spans are sent to `traces`.
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
         // Find all configuration errors before binding a port.
-        let guards = Guards::new(&config, &[])?;
+        let data_dir = config.data_dir.as_deref().filter(|path| !path.as_os_str().is_empty());
+        let data_dir = data_dir.map(DataDir::open).transpose().map_err(StartError::data_dir)?;
+        let revocations = Arc::new(Revocations::load(data_dir.as_ref()).map_err(StartError::data_dir)?);
+        let guards = Guards::new(&config, &[], &revocations)?;
         let proxy_config = reload::proxy_config(&config.proxy, &guards)?;
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
@@ -87,6 +92,13 @@ impl Node {
         let rules = Arc::new(ArcSwap::from_pointee(rules));
         let shared = Shared { routing, plugins, metrics, rules, link_auth, settings, workers, traces };
         let background = shared.spawn_background(&tls, &guards);
+        let replicator = Arc::new(Replicator {
+            local: revocations.clone(),
+            table: cluster.table(),
+            links: shared.routing.links.clone(),
+            links_authenticated: key.is_some(),
+        });
+        background.spawn(replicator.clone().run(background.stop.clone()));
 
         let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
         let (command_sender, commands) = admin::channel();
@@ -101,6 +113,7 @@ impl Node {
             plugins: shared.plugins.clone(),
             lifecycle: lifecycle.clone(),
             tunnels: tunnels.clone(),
+            revocations: replicator,
             links_authenticated: key.is_some(),
             watchdog,
             hosts,
@@ -123,6 +136,7 @@ impl Node {
             admission: ArcSwap::from_pointee(reload::admission(&config, &guards)),
             tls: Acceptor::new(tls.upstream.as_ref())?,
             tunnels,
+            revocations,
             rebalance: config.upstream.rebalance.clone(),
             workers: shared.workers.clone(),
             per_tenant: config.cluster.max_endpoints_per_tenant(),
@@ -176,6 +190,7 @@ impl Node {
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
         self.router.joined();
+        self.admin.revocations.catch_up().await;
         Ok(joined)
     }
 
@@ -206,7 +221,7 @@ impl Node {
     pub async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
         let mut running = self.guards.lock().await;
         let known = running.key_sets();
-        let guards = Guards::new(&config, &known)?;
+        let guards = Guards::new(&config, &known, &self.admin.revocations.local)?;
         guards.check_auth_not_disabled(&running).map_err(StartError::Opens)?;
         let proxy_config = reload::proxy_config(&config.proxy, &guards)?;
         guards.fetch_new_keys(&known, &self.parts.background).await?;

@@ -121,6 +121,10 @@ impl Shared {
                 let state = state.clone();
                 Box::pin(async move {
                     let query = query.as_deref();
+                    if let Some(response) = state.revocations.handle_peer_request(&method, &path, query).await
+                    {
+                        return response;
+                    }
                     let internal = peer::sync::respond(&method, &path, query, &state.table)
                         .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels));
                     match internal {

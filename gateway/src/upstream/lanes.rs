@@ -32,6 +32,8 @@ pub(super) struct Bundle {
     target: Weak<Target>,
     /// Cancelled when the first tunnel ends.
     ended: CancellationToken,
+    /// Cancelled when the lanes must not finish their streams: the node stops, or the token is revoked.
+    aborted: CancellationToken,
 }
 
 /// Keeps a bundle registered while its first tunnel is open.
@@ -84,8 +86,9 @@ impl BundleName {
 impl Bundles {
     /// Accepts lanes for `target` until the guard is dropped.
     pub(super) fn open(&self, name: BundleName, target: &Arc<Target>, stop: &CancellationToken) -> Open<'_> {
-        let ended = stop.child_token();
-        let bundle = Bundle { target: Arc::downgrade(target), ended: ended.clone() };
+        let aborted = stop.child_token();
+        let ended = aborted.child_token();
+        let bundle = Bundle { target: Arc::downgrade(target), ended: ended.clone(), aborted };
         self.0.lock().insert(name, bundle);
         Open { bundles: self, name, ended }
     }
@@ -111,6 +114,15 @@ impl Bundles {
             (Some(_), Some(_)) => Err(LaneRejection::Taken),
             _ => Err(LaneRejection::Unknown),
         })
+    }
+}
+
+impl Open<'_> {
+    /// Closes the lanes at once, instead of letting their streams finish.
+    pub(super) fn abort(&self) {
+        if let Some(bundle) = self.bundles.0.lock().get(&self.name) {
+            bundle.aborted.cancel();
+        }
     }
 }
 
@@ -140,6 +152,6 @@ impl Bundle {
         // Another connection became this worker's lane first.
         let Some(lane) = lane else { return };
         let _open = metrics.upstream.lane_opened();
-        lane::serve(lane, driver.run(), control, &self.ended, abort).await;
+        lane::serve(lane, driver.run(), control, &self.ended, &self.aborted).await;
     }
 }

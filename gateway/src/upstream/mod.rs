@@ -2,8 +2,10 @@
 
 mod admit;
 mod changes;
+mod grant;
 mod lanes;
 mod rebalance;
+mod renew;
 pub(crate) mod replaced;
 mod reports;
 mod serve;

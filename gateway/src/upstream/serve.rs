@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
+use super::grant::Grant;
 use super::lanes::BundleName;
 use super::rebalance;
 use super::replaced::Reporter;
@@ -184,7 +185,7 @@ async fn handle_handshake(
         return refuse(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is shutting down or drained");
     }
     let admitted = match shared.options.admission.load().auth.clone().admit(request.headers(), None).await {
-        Ok(admitted) => admitted,
+        Ok(admitted) => Grant::new(admitted, request.headers()),
         Err(denied) => {
             shared.metrics.upstream.handshake_refused(denied.code());
             return refuse(denied.status(), denied.code(), denied.message());

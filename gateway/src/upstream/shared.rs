@@ -5,18 +5,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use piko_auth::{AdmittedRequest, Guard};
+use piko_auth::Guard;
 use piko_tunnel::Settings;
 use piko_wire::{NodeId, TenantId};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::grant::Grant;
 use super::lanes::BundleName;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
 use crate::config::{Config, ProxyTenantConfig, PublicUrl, RebalanceConfig, TrustedProxies};
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
+use crate::revocation::Revocations;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
 use crate::tls::Acceptor;
@@ -34,6 +36,8 @@ pub(crate) struct UpstreamOptions {
     pub(crate) tls: Acceptor,
     /// The open tunnels.
     pub(crate) tunnels: Arc<Tunnels>,
+    /// The revoked tokens, whose tunnels close.
+    pub(crate) revocations: Arc<Revocations>,
     /// Rebalancing settings.
     pub rebalance: RebalanceConfig,
     /// The workers that tunnels are assigned to.
@@ -91,7 +95,7 @@ pub(super) struct Agent {
     /// The version that it reports.
     pub(super) version: Option<String>,
     /// The tenant and endpoints that its token grants.
-    pub(super) admitted: AdmittedRequest,
+    pub(super) admitted: Grant,
     /// The name under which it adds lanes.
     pub(super) bundle: BundleName,
 }

@@ -12,11 +12,12 @@ use piko_tunnel::session::node;
 use piko_tunnel::{SessionError, limits};
 use piko_wire::{EndpointId, EndpointKey, Protocol};
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::admit;
 use super::changes::Changes;
+use super::grant::TokenEnd;
+use super::renew::renew;
 use super::reports::Reports;
 use super::shared::{Agent, Shared};
 use super::timer::sleep;
@@ -33,10 +34,6 @@ const MAX_LOGGED_NAMES: usize = 8;
 /// Maximum listeners of one tunnel on the same endpoint. Each change scans all of an endpoint's listeners, so closing a
 /// tunnel with thousands would block the worker for a second.
 const MAX_PER_ENDPOINT: usize = 16;
-/// How long before token expiry an agent is asked to reconnect. In-flight requests have this long to finish.
-const RENEWED_BEFORE: Duration = Duration::from_secs(30);
-/// With less notice than this, reconnecting is not worthwhile.
-const MIN_NOTICE: Duration = Duration::from_millis(500);
 
 /// Runs one tunnel from the handshake to its end.
 pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
@@ -72,33 +69,20 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
     let ended = tokio::select! {
         ended = driver.run() => ended,
         ended = listeners.serve(&mut sender, &mut receiver) => ended,
-        () = expiry(agent, leave) => {
-            info!(agent.addr = %agent.addr, agent.id, "token expired");
+        end = agent.admitted.ended(&shared.options.revocations, leave) => {
+            match end {
+                TokenEnd::Expired => info!(agent.addr = %agent.addr, agent.id, "token expired"),
+                TokenEnd::Revoked => {
+                    info!(agent.addr = %agent.addr, agent.id, "token revoked");
+                    bundle.abort();
+                }
+            }
             SessionError::Closed
         }
         () = bundle.ended.cancelled() => SessionError::Closed,
     };
     target.set_leaving();
     info!(agent.addr = %agent.addr, agent.id, reason = %ended, "agent disconnected");
-}
-
-/// Waits until the agent's token expires, if expiry closes its tunnel. Cancels `leave` shortly before, so that the
-/// agent reconnects. An agent that reuses the token is asked again after three quarters of the remaining time, a few
-/// times at most.
-async fn expiry(agent: &Agent, leave: CancellationToken) {
-    let Some(remaining) = agent.admitted.claims.as_ref().and_then(|claims| claims.remaining()) else {
-        return std::future::pending().await;
-    };
-    // Boxed for the reason given in `timer.rs`.
-    let ends = Box::pin(async move {
-        let early = RENEWED_BEFORE.min(remaining / 4);
-        sleep(remaining - early).await;
-        if early >= MIN_NOTICE {
-            leave.cancel();
-        }
-        sleep(early).await;
-    });
-    ends.await;
 }
 
 /// The listeners of one tunnel. Dropping this unregisters their upstreams.
@@ -180,6 +164,11 @@ impl Listeners<'_> {
     }
 
     async fn handle(&mut self, message: Box<Message>) -> Result<Option<Message>, SessionError> {
+        if let Message::Renew { token } = &*message {
+            let routes = self.open.values().map(Registration::route);
+            let listeners = routes.map(|route| (route.endpoint.clone(), route.protocol)).collect();
+            return Ok(Some(renew(self.agent, self.shared, &token.0, listeners).await));
+        }
         Ok(self.admit(&message).await?.or_else(|| self.on(*message)))
     }
 

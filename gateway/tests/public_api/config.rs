@@ -34,6 +34,7 @@ fields! {
         health: HealthConfig,
         plugins: Vec<PluginConfig>,
         plugin_cache_dir: Option<PathBuf>,
+        data_dir: Option<PathBuf>,
         metrics: MetricsConfig,
         traces: TracesConfig,
         log: LogConfig,

@@ -1,7 +1,9 @@
-//! The `piko token` command: key generation, and signing, decoding and verification of tokens.
+//! The `piko token` command: key generation, and signing, decoding, verification and revocation of tokens.
 
 mod key;
 mod new;
+mod revocations;
+mod revoke;
 mod show;
 mod verify;
 
@@ -9,7 +11,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-/// Create, inspect and verify authentication tokens.
+/// Create, inspect, verify and revoke authentication tokens.
 #[derive(Subcommand)]
 #[command(after_help = "Example:\n  \
                   piko token key agents.key                                    # a secret shared with the nodes\n  \
@@ -20,6 +22,8 @@ pub(crate) enum Command {
     New(new::Args),
     Show(show::Args),
     Verify(verify::Args),
+    Revoke(revoke::Args),
+    Revocations(revocations::Args),
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -28,5 +32,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::New(args) => new::run(&args),
         Command::Show(args) => show::run(&args),
         Command::Verify(args) => verify::run(args),
+        Command::Revoke(args) => revoke::run(args),
+        Command::Revocations(args) => revocations::run(args),
     }
 }

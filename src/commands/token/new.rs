@@ -114,6 +114,7 @@ fn claims(args: &Args) -> anyhow::Result<Map<String, Value>> {
         }
     }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")?.as_secs();
+    claims.entry("jti").or_insert_with(|| format!("{:032x}", rand::random::<u128>()).into());
     claims.insert("iat".into(), now.into());
     if !args.expires.is_zero() {
         claims.insert("exp".into(), (now + args.expires.as_secs()).into());

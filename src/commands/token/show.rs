@@ -67,6 +67,7 @@ pub(super) fn describe(read: &Read, now: SystemTime) -> String {
         ("issuer", text("iss")),
         ("audience", text("aud")),
         ("subject", text("sub")),
+        ("ID (jti)", text("jti")),
         ("not before", read.claims.get("nbf").and_then(Value::as_f64).map(|at| relative_time(at, now))),
         ("expires", Some(expires)),
     ];

@@ -117,6 +117,7 @@ tunnel:
   ping_interval: 5s
   ping_timeout: 3s
 plugin_cache_dir: /var/cache/piko
+data_dir: /var/lib/piko
 metrics: {max_endpoints: 20}
 traces:
   endpoint: https://collector.internal:4318

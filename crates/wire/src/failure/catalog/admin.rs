@@ -56,6 +56,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         hint: "List the current tunnels with `piko tunnels`.",
     },
     Entry {
+        code: "too_many_revocations",
+        statuses: &[409],
+        owner: Owner::Cluster,
+        meaning: "Returned to `piko token revoke` when 40,000 revocations are in effect.",
+        hint: "Rotate the signing key, which invalidates all of its tokens.",
+    },
+    Entry {
         code: "not_forwarded",
         statuses: &[400],
         owner: Owner::Client,

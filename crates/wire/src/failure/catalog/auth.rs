@@ -32,6 +32,13 @@ pub(super) const ENTRIES: &[Entry] = &[
         hint: "Issue a new token, and check the clocks.",
     },
     Entry {
+        code: "revoked_token",
+        statuses: &[401],
+        owner: Owner::TokenIssuer,
+        meaning: "The token has been revoked, by its ID or its subject.",
+        hint: "Issue a new token. `piko token revocations` lists what is revoked.",
+    },
+    Entry {
         code: "unknown_tenant",
         statuses: &[401],
         owner: Owner::TokenIssuer,

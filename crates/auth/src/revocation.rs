@@ -1,0 +1,210 @@
+//! Revoked tokens.
+//!
+//! Lists merge without coordination: an entry only ever widens, and disappears only by expiring.
+
+use std::collections::HashMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use piko_wire::TenantId;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use super::claims::Claims;
+
+/// Seconds that an entry outlives its tokens, to cover `leeway`, clock skew and nodes that learn of it late.
+const RETENTION: u64 = 24 * 3600;
+
+/// What a revocation identifies tokens by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RevocationKind {
+    /// The `jti` claim.
+    Id,
+    /// The `sub` claim, in tokens issued up to the time of the revocation.
+    Subject,
+    /// The [`fingerprint`] of a token that has no `jti`.
+    Fingerprint,
+}
+
+/// One entry of a [`RevocationList`]. Times are in Unix seconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revocation {
+    /// What `value` is compared with.
+    pub kind: RevocationKind,
+    /// The ID, subject or fingerprint.
+    pub value: String,
+    /// The tokens' tenant. `None` is the default tenant for a subject, and any tenant otherwise.
+    pub tenant: Option<TenantId>,
+    /// When it was revoked.
+    pub revoked_at: u64,
+    /// When the last matching token expires, if known.
+    pub expires_at: Option<u64>,
+}
+
+impl Revocation {
+    /// Maximum length of `value` in bytes. OpenID Connect limits subjects to 255.
+    pub const MAX_VALUE_LEN: usize = 255;
+
+    /// Whether `value` is short enough to store and safe to print.
+    pub fn is_valid(&self) -> bool {
+        (1..=Self::MAX_VALUE_LEN).contains(&self.value.len()) && !self.value.contains(char::is_control)
+    }
+
+    /// Whether the entry is no longer needed.
+    pub fn is_expired(&self, now: u64) -> bool {
+        self.expires_at.is_some_and(|at| at.max(self.revoked_at).saturating_add(RETENTION) <= now)
+    }
+
+    fn has_key_of(&self, other: &Revocation) -> bool {
+        self.kind == other.kind && self.value == other.value && self.tenant == other.tenant
+    }
+
+    /// Whether it applies to a token that has its `value`.
+    fn applies_to(&self, claims: &Claims) -> bool {
+        let same_tenant = self.tenant.as_ref() == claims.tenant();
+        if self.kind != RevocationKind::Subject {
+            return same_tenant || self.tenant.is_none();
+        }
+        // A token without `iat` cannot show that it is newer.
+        let issued_at = claims.json().get("iat").and_then(Value::as_f64);
+        same_tenant && issued_at.is_none_or(|at| at as u64 <= self.revoked_at)
+    }
+
+    fn digest(&self) -> u128 {
+        let hash = Sha256::digest(serde_json::to_vec(self).unwrap_or_default());
+        hash.iter().take(16).fold(0, |digest, byte| (digest << 8) | u128::from(*byte))
+    }
+}
+
+/// Identifies a token without revealing it. The signature is left out, because anyone can derive a second valid ECDSA
+/// signature from the first.
+pub fn fingerprint(token: &str) -> String {
+    let signing_input = token.rsplit_once('.').map_or(token, |(signing_input, _)| signing_input);
+    URL_SAFE_NO_PAD.encode(Sha256::digest(signing_input.as_bytes()))
+}
+
+/// A set of revocations. The caller bounds its size.
+#[derive(Debug, Clone, Default)]
+pub struct RevocationList {
+    by_value: HashMap<String, Vec<Revocation>>,
+    count: usize,
+    fingerprints: usize,
+    digest: u128,
+}
+
+impl RevocationList {
+    /// Adds an entry, or widens the one for the same tokens.
+    pub fn insert(&mut self, entry: Revocation) {
+        let entries = self.by_value.entry(entry.value.clone()).or_insert_with(|| Vec::with_capacity(1));
+        if let Some(known) = entries.iter_mut().find(|known| known.has_key_of(&entry)) {
+            self.digest ^= known.digest();
+            known.revoked_at = known.revoked_at.max(entry.revoked_at);
+            known.expires_at = known.expires_at.zip(entry.expires_at).map(|(a, b)| a.max(b));
+            self.digest ^= known.digest();
+            return;
+        }
+        self.count += 1;
+        self.fingerprints += usize::from(entry.kind == RevocationKind::Fingerprint);
+        self.digest ^= entry.digest();
+        entries.push(entry);
+    }
+
+    /// The entry for the same tokens as `entry`.
+    pub fn get(&self, entry: &Revocation) -> Option<&Revocation> {
+        self.by_value.get(&entry.value)?.iter().find(|known| known.has_key_of(entry))
+    }
+
+    /// All entries, in no particular order.
+    pub fn entries(&self) -> impl Iterator<Item = &Revocation> {
+        self.by_value.values().flatten()
+    }
+
+    /// The number of entries.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+
+    /// A checksum that is equal for equal lists.
+    pub fn digest(&self) -> u128 {
+        self.digest
+    }
+
+    /// Whether the token is revoked.
+    pub fn revokes(&self, claims: &Claims) -> bool {
+        let has = |kind: RevocationKind, value: Option<&str>| {
+            let entries = value.and_then(|value| self.by_value.get(value));
+            entries.into_iter().flatten().any(|entry| entry.kind == kind && entry.applies_to(claims))
+        };
+        self.count > 0
+            && (has(RevocationKind::Id, claims.id())
+                || has(RevocationKind::Subject, claims.subject())
+                || has(RevocationKind::Fingerprint, claims.fingerprint.as_deref()))
+    }
+
+    pub(super) fn has_fingerprints(&self) -> bool {
+        self.fingerprints > 0
+    }
+}
+
+impl FromIterator<Revocation> for RevocationList {
+    fn from_iter<I: IntoIterator<Item = Revocation>>(entries: I) -> Self {
+        let mut list = RevocationList::default();
+        entries.into_iter().for_each(|entry| list.insert(entry));
+        list
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use std::time::Duration;
+
+    use serde_json::json;
+
+    use super::RevocationKind::{Id, Subject};
+    use super::*;
+    use crate::claims::Payload;
+
+    fn entry(kind: RevocationKind, revoked_at: u64, expires_at: Option<u64>) -> Revocation {
+        Revocation { kind, value: "a".into(), tenant: None, revoked_at, expires_at }
+    }
+
+    fn revokes(entry: Revocation, claims: Value) -> bool {
+        let claims = serde_json::from_value::<Payload>(claims).unwrap().claims(false, Duration::ZERO);
+        RevocationList::from_iter([entry]).revokes(&claims)
+    }
+
+    #[test]
+    fn subject_covers_earlier_tokens_of_one_tenant() {
+        let revoked = |claims| revokes(entry(Subject, 100, None), claims);
+        assert!(revoked(json!({ "sub": "a", "iat": 100 })) && revoked(json!({ "sub": "a" })));
+        assert!(!revoked(json!({ "sub": "a", "iat": 101 })));
+        assert!(!revoked(json!({ "sub": "a", "piko": { "tenant": "acme" } })));
+        assert!(!revoked(json!({ "sub": "b", "jti": "a" })));
+    }
+
+    #[test]
+    fn id_covers_every_tenant_unless_one_is_named() {
+        let token = json!({ "jti": "a", "iat": 200, "piko": { "tenant": "acme" } });
+        assert!(revokes(entry(Id, 100, None), token.clone()));
+        assert!(!revokes(Revocation { tenant: "other".parse().ok(), ..entry(Id, 100, None) }, token));
+    }
+
+    #[test]
+    fn merge_order_does_not_matter() {
+        let entries = [entry(Subject, 1, None), entry(Subject, 2, Some(9)), entry(Id, 3, Some(9))];
+        let forward = RevocationList::from_iter(entries.clone());
+        let backward: RevocationList = entries.into_iter().rev().collect();
+        assert_eq!((forward.digest(), forward.count()), (backward.digest(), 2));
+        assert_eq!(forward.get(&entry(Subject, 0, None)), Some(&entry(Subject, 2, None)));
+    }
+
+    #[test]
+    fn entries_outlive_their_tokens() {
+        assert!(!entry(Id, 1, Some(9)).is_expired(8 + RETENTION));
+        assert!(entry(Id, 1, Some(9)).is_expired(9 + RETENTION));
+        assert!(!entry(Id, 1, None).is_expired(u64::MAX));
+    }
+}

@@ -1,0 +1,159 @@
+//! The data directory (`data_dir`): state that outlives the process.
+//!
+//! Each file is JSON of the form `{"format": 1, "data": …}`. It is replaced atomically, so a crash or a full disk leaves
+//! the previous contents. A file that this version cannot read is never replaced. All functions block.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
+
+/// A failure to use the data directory.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DataDirError {
+    #[error("data_dir: cannot {action} {}: {error}", path.display())]
+    Io { action: &'static str, path: PathBuf, error: io::Error },
+    /// Only the position is reported, because the contents may be secret.
+    #[error(
+        "data_dir: {} is corrupt at line {line}, column {column}; restore it, or move it away to copy its contents \
+         from the other nodes",
+        path.display()
+    )]
+    Corrupt { path: PathBuf, line: usize, column: usize },
+    #[error(
+        "data_dir: {} has format {found}, but this version reads format {supported}; run the version that wrote it",
+        path.display()
+    )]
+    Format { path: PathBuf, found: u32, supported: u32 },
+}
+
+/// A directory that exists and belongs to this node alone.
+pub(crate) struct DataDir(PathBuf);
+
+/// One file of the directory, which holds a `T`. The caller serializes writes.
+pub(crate) struct DataFile<T> {
+    path: PathBuf,
+    format: u32,
+    contents: PhantomData<fn() -> T>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Envelope<T> {
+    format: u32,
+    data: T,
+}
+
+impl DataDir {
+    /// Creates the directory if necessary, and checks that it is writable.
+    pub(crate) fn open(path: &Path) -> Result<DataDir, DataDirError> {
+        let failed = |action, error| DataDirError::Io { action, path: path.to_owned(), error };
+        let mut builder = DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        builder.recursive(true).create(path).map_err(|error| failed("create", error))?;
+        let probe = path.join("probe.tmp");
+        match create_private(&probe).map(drop).and_then(|()| fs::remove_file(&probe)) {
+            // A full disk must not keep the node down: what is stored can still be read.
+            Err(error) if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
+                Err(failed("write to", error))
+            }
+            _ => Ok(DataDir(path.to_owned())),
+        }
+    }
+
+    /// Names a file. Increase `format` whenever an earlier version would misread a `T`.
+    pub(crate) fn file<T>(&self, name: &str, format: u32) -> DataFile<T> {
+        DataFile { path: self.0.join(name), format, contents: PhantomData }
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> DataFile<T> {
+    /// Reads the file. Returns `None` if it does not exist.
+    pub(crate) fn read(&self) -> Result<Option<T>, DataDirError> {
+        let path = || self.path.clone();
+        let bytes = match fs::read(&self.path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(DataDirError::Io { action: "read", path: path(), error }),
+        };
+        let corrupt =
+            |e: serde_json::Error| DataDirError::Corrupt { path: path(), line: e.line(), column: e.column() };
+        let found = serde_json::from_slice::<Envelope<IgnoredAny>>(&bytes).map_err(corrupt)?.format;
+        if found != self.format {
+            return Err(DataDirError::Format { path: path(), found, supported: self.format });
+        }
+        Ok(Some(serde_json::from_slice::<Envelope<T>>(&bytes).map_err(corrupt)?.data))
+    }
+
+    /// Replaces the file durably, unless its current contents are unreadable.
+    pub(crate) fn write(&self, data: &T) -> Result<(), DataDirError> {
+        self.read()?;
+        let temporary = self.path.with_extension("tmp");
+        self.replace(&temporary, data).map_err(|error| {
+            // Frees the space of a partial write. The file may not exist.
+            let _ = fs::remove_file(&temporary);
+            DataDirError::Io { action: "write", path: self.path.clone(), error }
+        })
+    }
+
+    fn replace(&self, temporary: &Path, data: &T) -> io::Result<()> {
+        let mut file = create_private(temporary)?;
+        file.write_all(&serde_json::to_vec(&Envelope { format: self.format, data })?)?;
+        file.sync_all()?;
+        drop(file);
+        fs::rename(temporary, &self.path)?;
+        // The rename is durable only once the directory is synced, which Windows does not support.
+        match self.path.parent() {
+            Some(directory) if cfg!(unix) => File::open(directory)?.sync_all(),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn create_private(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.write(true).create(true).truncate(true).open(path)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    fn file(root: &tempfile::TempDir) -> DataFile<Vec<u8>> {
+        DataDir::open(&root.path().join("new/data")).unwrap().file("numbers.json", 1)
+    }
+
+    #[test]
+    fn failed_write_keeps_the_previous_contents() {
+        let root = tempfile::tempdir().unwrap();
+        let file = file(&root);
+        assert_eq!(file.read().unwrap(), None);
+        file.write(&vec![1]).unwrap();
+        fs::create_dir(file.path.with_extension("tmp")).unwrap();
+        assert!(matches!(file.write(&vec![2]), Err(DataDirError::Io { .. })));
+        assert_eq!(file.read().unwrap(), Some(vec![1]));
+    }
+
+    #[test]
+    fn unreadable_files_are_never_replaced() {
+        let root = tempfile::tempdir().unwrap();
+        let file = file(&root);
+        for (contents, message) in [
+            ("", "is corrupt"),
+            (r#"{"format":1,"data":[1"#, "is corrupt"),
+            (r#"{"format":1,"data":"text"}"#, "is corrupt"),
+            (r#"{"format":2,"data":{}}"#, "has format 2"),
+        ] {
+            fs::write(&file.path, contents).unwrap();
+            assert!(file.read().unwrap_err().to_string().contains(message), "{contents}");
+            assert!(file.write(&vec![1]).is_err());
+            assert_eq!(fs::read_to_string(&file.path).unwrap(), contents);
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Token revocation: this node's list, its file in `data_dir`, and its replication to the other nodes.
+
+mod replicate;
+mod store;
+
+pub(crate) use replicate::Replicator;
+pub(crate) use store::{MAX_REVOCATIONS, Revocations, unix_time};

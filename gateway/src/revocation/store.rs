@@ -1,0 +1,186 @@
+//! This node's revocations, in memory and in `data_dir`.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use piko_auth::{Claims, Revocation, RevocationList};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tracing::{error, info, warn};
+
+use crate::data_dir::{DataDir, DataDirError, DataFile};
+
+/// Entries above which the admin command is refused. The whole list has to fit in one peer response.
+pub(crate) const MAX_REVOCATIONS: usize = 40_000;
+/// Entries accepted from peers. Both sides of a partition may have filled their lists.
+const MAX_MERGED: usize = 2 * MAX_REVOCATIONS;
+
+const FILE_NAME: &str = "revocations.json";
+const FILE_FORMAT: u32 = 1;
+
+/// Whether a node's revocations would survive its restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Storage {
+    Disk,
+    /// The node has no `data_dir`.
+    Memory,
+    /// The file could not be written. The node keeps trying.
+    Failed,
+}
+
+/// The revocations that this node enforces.
+#[derive(Default)]
+pub(crate) struct Revocations {
+    /// Shared with the guards of all ports.
+    list: Arc<ArcSwap<RevocationList>>,
+    /// Serializes changes to `list`.
+    update: Mutex<()>,
+    changes: watch::Sender<()>,
+    file: Option<Arc<Mutex<ListFile>>>,
+}
+
+struct ListFile {
+    file: DataFile<Vec<Revocation>>,
+    /// The digest of the list that the file holds.
+    digest: u128,
+    /// Whether the last write failed, so that retries are not logged.
+    failing: bool,
+}
+
+/// The time since the Unix epoch.
+pub(crate) fn unix_time() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+impl Revocations {
+    /// Reads the stored list. Starting without it would admit revoked tokens, so any failure is an error.
+    pub(crate) fn load(data_dir: Option<&DataDir>) -> Result<Revocations, DataDirError> {
+        let Some(data_dir) = data_dir else { return Ok(Revocations::default()) };
+        let file = data_dir.file::<Vec<Revocation>>(FILE_NAME, FILE_FORMAT);
+        let list = RevocationList::from_iter(file.read()?.unwrap_or_default());
+        let file = Some(Arc::new(Mutex::new(ListFile { file, digest: list.digest(), failing: false })));
+        Ok(Revocations { list: Arc::new(ArcSwap::from_pointee(list)), file, ..Revocations::default() })
+    }
+
+    /// A handle that follows every change, for a guard.
+    pub(crate) fn shared(&self) -> Arc<ArcSwap<RevocationList>> {
+        self.list.clone()
+    }
+
+    pub(crate) fn current(&self) -> Arc<RevocationList> {
+        self.list.load_full()
+    }
+
+    /// Waits until the token is revoked.
+    pub(crate) async fn revoked(&self, claims: &Claims) {
+        let mut changes = self.changes.subscribe();
+        while !self.current().revokes(claims) {
+            // Cannot fail: `self` holds the sender.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// Enforces the entries that are valid and not expired. Returns `false` if some did not fit.
+    pub(super) fn merge(&self, entries: Vec<Revocation>) -> bool {
+        let _update = self.update.lock();
+        let (before, now) = (self.current(), unix_time().as_secs());
+        let mut list = RevocationList::clone(&before);
+        let mut dropped = 0_usize;
+        for entry in entries.into_iter().filter(|entry| entry.is_valid() && !entry.is_expired(now)) {
+            match list.get(&entry) {
+                Some(known) if *known == entry => {}
+                None if list.count() >= MAX_MERGED => dropped += 1,
+                _ => list.insert(entry),
+            }
+        }
+        if dropped > 0 {
+            warn!(dropped, "the revocation list is full; rotate the signing key instead");
+        }
+        if list.digest() != before.digest() {
+            self.list.store(Arc::new(list));
+            self.changes.send_replace(());
+        }
+        dropped == 0
+    }
+
+    pub(super) fn remove_expired(&self) {
+        let _update = self.update.lock();
+        let (list, now) = (self.current(), unix_time().as_secs());
+        if list.entries().any(|entry| entry.is_expired(now)) {
+            let live = list.entries().filter(|entry| !entry.is_expired(now)).cloned();
+            self.list.store(Arc::new(live.collect()));
+        }
+    }
+
+    /// Writes the list if it differs from the file.
+    pub(super) async fn save(&self) -> Storage {
+        let Some(file) = self.file.clone() else { return Storage::Memory };
+        // Avoids starting a thread when there is nothing to write.
+        if file.try_lock().is_some_and(|file| file.digest == self.current().digest()) {
+            return Storage::Disk;
+        }
+        let list = self.shared();
+        let save = tokio::task::spawn_blocking(move || {
+            let mut file = file.lock();
+            // Loaded under the lock, so that an older list never replaces a newer one.
+            file.save(&list.load_full())
+        });
+        save.await.unwrap_or(Storage::Failed)
+    }
+}
+
+impl ListFile {
+    fn save(&mut self, list: &RevocationList) -> Storage {
+        if self.digest == list.digest() {
+            return Storage::Disk;
+        }
+        let result = self.file.write(&list.entries().cloned().collect());
+        match (&result, self.failing) {
+            (Err(error), false) => error!(%error, "revocations are enforced but not saved; will keep trying"),
+            (Ok(()), true) => info!("revocations are saved again"),
+            _ => {}
+        }
+        self.failing = result.is_err();
+        if self.failing {
+            return Storage::Failed;
+        }
+        self.digest = list.digest();
+        Storage::Disk
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use piko_auth::RevocationKind;
+
+    use super::*;
+
+    fn entry(value: &str, expires_at: Option<u64>) -> Revocation {
+        Revocation { kind: RevocationKind::Id, value: value.into(), tenant: None, revoked_at: 1, expires_at }
+    }
+
+    #[test]
+    fn expired_and_invalid_entries_are_not_merged() {
+        let revocations = Revocations::default();
+        let long = "x".repeat(Revocation::MAX_VALUE_LEN + 1);
+        revocations.merge(vec![entry("a", None), entry("b", Some(2)), entry("\n", None), entry(&long, None)]);
+        assert_eq!(revocations.current().count(), 1);
+    }
+
+    #[tokio::test]
+    async fn failed_save_is_retried() {
+        let root = tempfile::tempdir().expect("a temporary directory");
+        let data_dir = DataDir::open(root.path()).expect("it is writable");
+        let load = || Revocations::load(Some(&data_dir)).expect("the file is valid");
+        let (revocations, obstacle) = (load(), root.path().join("revocations.tmp"));
+        std::fs::create_dir(&obstacle).expect("it is writable");
+        revocations.merge(vec![entry("a", None)]);
+        assert_eq!(revocations.save().await, Storage::Failed);
+        std::fs::remove_dir(&obstacle).expect("it is writable");
+        assert_eq!(revocations.save().await, Storage::Disk);
+        assert_eq!(load().current().count(), 1);
+    }
+}

@@ -1,0 +1,141 @@
+//! The authorization of a tunnel, which lasts until its token expires or is revoked. The agent may replace the token.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderValue, header};
+use piko_auth::{AdmittedRequest, Claims, Denied, Guard};
+use piko_wire::{EndpointKey, TENANT_ID, TenantId};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::timer::sleep;
+use crate::revocation::Revocations;
+
+/// How long before token expiry an agent is asked to reconnect. In-flight requests have this long to finish.
+const RENEWED_BEFORE: Duration = Duration::from_secs(30);
+/// With less notice than this, reconnecting is not worthwhile.
+const MIN_NOTICE: Duration = Duration::from_millis(500);
+/// Minimum time between a tunnel's renewals. Each costs a signature check and a pass over its listeners.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What an agent's current token grants.
+pub(super) struct Grant {
+    /// The tunnel's tenant, which never changes. `None` is the default tenant.
+    pub(super) tenant: Option<TenantId>,
+    /// `None` on an open port.
+    token: Option<watch::Sender<Token>>,
+}
+
+/// Why a token no longer authorizes its tunnel.
+pub(super) enum TokenEnd {
+    Expired,
+    Revoked,
+}
+
+#[derive(Clone)]
+struct Token {
+    claims: Arc<Claims>,
+    /// Whether the handshake named the tenant, which selects the keys.
+    names_tenant: bool,
+    /// Whether the agent's last renewal was accepted, so that it need not reconnect for the next token.
+    renews_in_place: bool,
+    next_renewal: Instant,
+}
+
+impl Grant {
+    pub(super) fn new(admitted: AdmittedRequest, handshake: &HeaderMap) -> Grant {
+        let token = admitted.claims.map(|claims| {
+            watch::Sender::new(Token {
+                claims: Arc::from(claims),
+                names_tenant: handshake.contains_key(TENANT_ID),
+                renews_in_place: false,
+                next_renewal: Instant::now(),
+            })
+        });
+        Grant { tenant: admitted.tenant, token }
+    }
+
+    /// The claims of the current token, or `None` on an open port.
+    pub(super) fn claims(&self) -> Option<Arc<Claims>> {
+        self.token.as_ref().map(|token| token.borrow().claims.clone())
+    }
+
+    /// Whether the agent may listen on this endpoint.
+    pub(super) fn permits(&self, key: &EndpointKey) -> bool {
+        self.claims().map_or(key.tenant == self.tenant, |claims| claims.permits(key))
+    }
+
+    /// Verifies a replacement token as the handshake would.
+    pub(super) async fn verify(&self, guard: &Guard, replacement: &str) -> Result<Claims, Denied> {
+        let current = self.token.as_ref().ok_or(Denied::Invalid)?.borrow().clone();
+        if current.next_renewal > Instant::now() {
+            sleep_until(current.next_renewal).await;
+        }
+        let value = |text: &str| HeaderValue::from_str(text).map_err(|_| Denied::Invalid);
+        let mut headers = HeaderMap::new();
+        headers.insert(header::AUTHORIZATION, value(&format!("Bearer {replacement}"))?);
+        if let Some(tenant) = self.tenant.as_ref().filter(|_| current.names_tenant) {
+            headers.insert(TENANT_ID, value(tenant.as_str())?);
+        }
+        let admitted = guard.admit(&headers, None).await?;
+        if admitted.tenant != self.tenant {
+            return Err(Denied::UnknownTenant);
+        }
+        admitted.claims.map(|claims| *claims).ok_or(Denied::Invalid)
+    }
+
+    /// Records the result of a renewal: the new claims, or `None` if it was refused.
+    pub(super) fn finish_renewal(&self, claims: Option<Claims>) {
+        let Some(token) = &self.token else { return };
+        token.send_modify(|token| {
+            token.next_renewal = Instant::now() + RENEWAL_INTERVAL;
+            token.renews_in_place = claims.is_some();
+            if let Some(claims) = claims {
+                token.claims = Arc::new(claims);
+            }
+        });
+    }
+
+    /// Waits until the tunnel has to close, and returns the reason. Cancelling `leave` asks the agent to reconnect.
+    pub(super) async fn ended(&self, revocations: &Revocations, leave: CancellationToken) -> TokenEnd {
+        match &self.token {
+            // Boxed for the reason given in `timer.rs`.
+            Some(token) => Box::pin(follow(token.subscribe(), revocations, leave)).await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+async fn follow(
+    mut tokens: watch::Receiver<Token>,
+    revocations: &Revocations,
+    leave: CancellationToken,
+) -> TokenEnd {
+    loop {
+        let token = tokens.borrow_and_update().clone();
+        tokio::select! {
+            biased;
+            () = revocations.revoked(&token.claims) => return TokenEnd::Revoked,
+            () = expiry(&token, &leave) => return TokenEnd::Expired,
+            Ok(()) = tokens.changed() => {}
+        }
+    }
+}
+
+/// Waits until the token expires, if expiry closes its tunnel. Unless the agent renews in place, cancels `leave` shortly
+/// before, so that it reconnects. An agent that reuses the token is asked again after three quarters of the remaining
+/// time, a few times at most.
+async fn expiry(token: &Token, leave: &CancellationToken) {
+    let Some(remaining) = token.claims.remaining() else { return std::future::pending().await };
+    if remaining.is_zero() {
+        return;
+    }
+    let early = RENEWED_BEFORE.min(remaining / 4);
+    sleep(remaining - early).await;
+    if early >= MIN_NOTICE && !token.renews_in_place {
+        leave.cancel();
+    }
+    sleep(early).await;
+}

@@ -1,0 +1,57 @@
+//! The `piko token revocations` command.
+
+use std::process::ExitCode;
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::Context as _;
+use piko_auth::Revocation;
+use piko_wire::TenantId;
+use serde_json::{Value, json};
+
+use crate::commands::client::admin::{Admin, AdminArgs};
+use crate::commands::support::process;
+use crate::commands::support::table::{Look, table};
+
+/// The end of the year 9999, the last time that RFC 3339 can express.
+const MAX_TIMESTAMP: u64 = 253_402_300_799;
+
+/// List the revocations that a node enforces.
+#[derive(clap::Args)]
+#[command(after_help = "Example: PIKO_STATUS_TOKEN=… piko token revocations")]
+pub(crate) struct Args {
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    admin: AdminArgs,
+}
+
+pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let admin = Admin::new(args.admin)?;
+    let response = process::block_on_current_thread(admin.get("/status/revocations"))??;
+    let output = if args.json { crate::json::pretty(&response)? } else { format_list(response)? };
+    process::print(output.as_bytes())?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn format_list(response: Value) -> anyhow::Result<String> {
+    let entries: Vec<Revocation> = serde_json::from_value(response).context("read the revocations")?;
+    if entries.is_empty() {
+        return Ok("no token is revoked\n".to_owned());
+    }
+    let rows = entries.iter().map(|entry| {
+        json!({
+            "kind": entry.kind,
+            "value": entry.value,
+            "tenant": entry.tenant.as_ref().map_or("-", TenantId::as_str),
+            "revoked": timestamp(entry.revoked_at),
+            "expires": entry.expires_at.map_or_else(|| "never".to_owned(), timestamp),
+        })
+    });
+    Ok(table(&rows.collect::<Value>(), Look::of_stdout()))
+}
+
+fn timestamp(seconds: u64) -> String {
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds.min(MAX_TIMESTAMP)))
+        .to_string()
+}
