@@ -11,9 +11,10 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/src/target \
     cargo build --release --locked --bin piko \
     && tools/split target/release/piko /tmp/piko && tools/rootfs /tmp/piko /rootfs \
-    && chown 65534:65534 /rootfs/var/cache/piko
+    && chown 65534:65534 /rootfs/var/cache/piko /rootfs/var/lib/piko
 
 # No shell or packages. The root file system can be read-only: only /var/cache/piko is written, for compiled plugins.
+# To keep revocations across restarts, mount a volume at /var/lib/piko and set data_dir to it.
 FROM scratch
 COPY --from=build /rootfs /
 ENV XDG_CACHE_HOME=/var/cache/piko

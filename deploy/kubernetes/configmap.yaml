@@ -22,6 +22,7 @@ data:
     # Allow the in-cluster names NAME.NAMESPACE.svc and NAME.NAMESPACE on the admin port.
     admin:
       allowed_hosts: ["*.svc", "piko-admin.${POD_NAMESPACE}"]
+    data_dir: /var/lib/piko
     # At least one period of the readiness probe.
     shutdown_delay: 5s
     grace_period: 50s

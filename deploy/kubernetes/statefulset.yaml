@@ -86,6 +86,7 @@ spec:
             - {name: config, mountPath: /config, readOnly: true}
             - {name: secrets, mountPath: /secrets, readOnly: true}
             - {name: cache, mountPath: /var/cache/piko}
+            - {name: data, mountPath: /var/lib/piko}
       volumes:
         - name: config
           configMap: {name: piko}
@@ -97,3 +98,6 @@ spec:
               - {key: cluster, path: cluster}
         - name: cache
           emptyDir: {sizeLimit: 512Mi}
+        # Lost if all pods are deleted at once. See "Persistent state" in docs/guides/kubernetes.md.
+        - name: data
+          emptyDir: {sizeLimit: 128Mi}

@@ -81,6 +81,13 @@ server:
     requests: {cpu: 250m, memory: 256Mi}
   # For compiled plugins.
   cacheSize: 512Mi
+  # A PersistentVolumeClaim per node for data_dir. Without it, revocations survive a rolling update but not the loss of all
+  # pods at once. Kubernetes cannot change this on an existing StatefulSet: see docs/guides/kubernetes.md.
+  persistence:
+    enabled: false
+    size: 1Gi
+    # Empty: the cluster's default class.
+    storageClassName: ""
   nodeSelector: {}
   tolerations: []
   affinity: {}

@@ -11,6 +11,7 @@ server:
   tls: {proxy: proxy-tls, upstream: upstream-tls}
   service: {type: LoadBalancer, externalTrafficPolicy: Local, annotations: {example.com/kind: internal}}
   probes: {scheme: HTTPS, httpHeaders: [{name: authorization, value: Bearer probe}]}
+  persistence: {enabled: true, size: 2Gi, storageClassName: fast}
   autoscaling: {enabled: true}
   serviceMonitor:
     enabled: true

@@ -36,7 +36,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
       "secret_file" "/secrets/cluster" "gossip" (dict "advertise_addr" "${POD_IP}") "peer" (dict "advertise_addr" "${POD_IP}") }}
 {{- $hosts := list "*.svc" (printf "%s-admin.${POD_NAMESPACE}" (include "piko.name" .)) }}
 {{- $config := dict "cluster" $cluster "admin" (dict "allowed_hosts" $hosts) "shutdown_delay" (printf "%ds" (int .Values.server.shutdownDelaySeconds))
-      "grace_period" (printf "%ds" (int .Values.server.gracePeriodSeconds)) }}
+      "grace_period" (printf "%ds" (int .Values.server.gracePeriodSeconds)) "data_dir" "/var/lib/piko" }}
 {{- range $port, $secret := .Values.server.tls }}
 {{- if $secret }}
 {{- $_ := set $config $port (dict "tls" (dict "cert" (printf "/tls/%s/tls.crt" $port) "key" (printf "/tls/%s/tls.key" $port))) }}

@@ -1,5 +1,7 @@
 {{- if .Values.server.enabled }}
 {{- $server := .Values.server }}
+{{- /* Absent after `helm upgrade --reuse-values` from an earlier chart. */}}
+{{- $persistence := $server.persistence | default dict }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -105,6 +107,7 @@ spec:
             - {name: config, mountPath: /config, readOnly: true}
             - {name: secrets, mountPath: /secrets, readOnly: true}
             - {name: cache, mountPath: /var/cache/piko}
+            - {name: data, mountPath: /var/lib/piko}
             {{- range $port, $secret := $server.tls }}
             {{- if $secret }}
             - {name: tls-{{ $port }}, mountPath: /tls/{{ $port }}, readOnly: true}
@@ -124,6 +127,10 @@ spec:
               - {key: {{ .Values.clusterSecret.key }}, path: cluster}
         - name: cache
           emptyDir: {sizeLimit: {{ $server.cacheSize }}}
+        {{- if not $persistence.enabled }}
+        - name: data
+          emptyDir: {sizeLimit: 128Mi}
+        {{- end }}
         {{- range $port, $secret := $server.tls }}
         {{- if $secret }}
         - name: tls-{{ $port }}
@@ -133,4 +140,16 @@ spec:
         {{- with $server.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+  {{- if $persistence.enabled }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with $persistence.storageClassName }}
+        storageClassName: {{ . | quote }}
+        {{- end }}
+        resources:
+          requests: {storage: {{ $persistence.size | default "1Gi" }}}
+  {{- end }}
 {{- end }}
