@@ -38,6 +38,7 @@ NODE_ROUTES = (
     "/status/overview",
     "/status/plugins",
     "/status/proxy/endpoints",
+    "/status/revocations",
     "/status/upstream/agents",
     "/status/upstream/endpoints",
     "/status/upstream/health",

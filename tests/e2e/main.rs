@@ -59,6 +59,7 @@ mod probe;
 mod proxy;
 mod rebalance;
 mod reload;
+mod revocation;
 mod service_connect;
 mod services;
 mod shutdown;
