@@ -27,6 +27,8 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
     ("access.rs", &["unauthenticated", "access_denied", "auth_service_unavailable"]),
     ("login.rs", &["login_failed", "identity_provider_unavailable"]),
     ("policy_limits.rs, routes.rs", &["rate_limited", "store_unavailable", "ambiguous_path"]),
+    ("revocation.rs", &["revoked_token"]),
+    ("not tested: it takes 40,000 revocations", &["too_many_revocations"]),
     ("agent_cli.rs", &["login_required"]),
     ("plugin_faults.rs", &["plugin_failed"]),
     ("overload.rs, shutdown.rs", &["overloaded", "endpoint_overloaded", "tunnel_overloaded", "draining"]),

@@ -70,6 +70,7 @@ mod proxy;
 mod rebalance;
 mod reload;
 mod routes;
+mod revocation;
 mod service_connect;
 mod services;
 mod shutdown;

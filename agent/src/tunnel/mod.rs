@@ -5,4 +5,5 @@ pub(crate) mod lanes;
 pub(crate) mod plan;
 mod rate;
 mod register;
+pub(crate) mod renewal;
 pub(crate) mod session;
