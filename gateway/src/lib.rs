@@ -12,6 +12,7 @@ mod compat;
 pub mod config;
 mod downstream;
 mod error;
+mod events;
 mod ingress;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.

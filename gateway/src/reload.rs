@@ -17,8 +17,9 @@ use crate::upstream::Admission;
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reloadable keys, including everything nested under them. The binary applies the last three.
-pub(crate) const RELOADABLE: [&str; 27] = [
+pub(crate) const RELOADABLE: [&str; 28] = [
     "admin.auth",
+    "events",
     "health",
     "plugins",
     "proxy.access_log",

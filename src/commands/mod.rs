@@ -11,6 +11,7 @@ mod config;
 mod demo;
 mod doctor;
 mod drain;
+mod events;
 mod explain;
 mod forward;
 mod migrate;
@@ -72,6 +73,7 @@ enum Command {
     #[cfg(unix)]
     Top(top::Args),
     Explain(explain::Args),
+    Events(events::Args),
     Requests(requests::Args),
     Replay(requests::ReplayArgs),
     #[command(subcommand)]
@@ -125,6 +127,7 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         #[cfg(unix)]
         Command::Top(args) => top::run(args),
         Command::Explain(args) => explain::run(args),
+        Command::Events(args) => events::run(args),
         Command::Requests(args) => requests::run(args),
         Command::Replay(args) => requests::replay(&args),
         Command::Doctor(command) => doctor::run(command),

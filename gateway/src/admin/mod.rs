@@ -1,7 +1,9 @@
-//! The admin port: health checks, metrics, status API, admin commands and the cluster page.
+//! The admin port: health checks, metrics, status API, events, admin commands and the cluster page.
 
 mod command;
 mod commands;
+mod event_stream;
+mod events;
 mod forward;
 mod hints;
 mod hosts;
@@ -36,7 +38,7 @@ pub use command::{Order, ReloadReport, ReloadResult};
 pub(crate) use hosts::Hosts;
 pub(crate) use rates::History;
 pub(crate) use routes::handle_peer_request;
-pub(crate) use state::State;
+pub(crate) use state::{State, Subscribers};
 
 /// Short timeouts, because admin clients send and read promptly.
 const LIMITS: ConnLimits = ConnLimits {
@@ -92,15 +94,17 @@ impl Admin {
 async fn serve(conn: Conn, state: Arc<State>, stop: CancellationToken) {
     let (probes_only, watch) = (conn.permit().is_reserve(), conn.watch());
     let counts = conn.permit().counts().clone();
+    let stop_streams = stop.clone();
     let service = service_fn(move |request| {
-        let (state, watch) = (state.clone(), watch.clone());
+        let (state, watch, stop) = (state.clone(), watch.clone(), stop_streams.clone());
         async move {
             // A read-only request stays evictable. Otherwise clients that queue for `/metrics` could hold every
             // connection, and probes would be refused.
             watch.set(if request.method().is_safe() { ConnState::Idle } else { ConnState::Busy });
-            let response = routes::handle(&request, &state, probes_only).await;
-            // From here on, a client that does not read may be evicted: see `Limiter`.
-            watch.set(ConnState::Idle);
+            let response = routes::handle(&request, &state, probes_only, &stop).await;
+            // From here on, a client that does not read may be evicted: see `Limiter`. Event streams have their own
+            // limit.
+            watch.set(if event_stream::is_stream(&response) { ConnState::Busy } else { ConnState::Idle });
             Ok::<_, std::convert::Infallible>(response)
         }
     });

@@ -1,12 +1,21 @@
 //! Response builders for the admin port.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
 use http_body_util::Full;
+use http_body_util::combinators::UnsyncBoxBody;
 use piko_wire::headers;
 use serde::Serialize;
 
 pub(crate) type AdminResponse = Response<Full<Bytes>>;
+/// A buffered response or a stream.
+pub(super) type BoxedResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
+
+pub(super) fn boxed(response: AdminResponse) -> BoxedResponse {
+    response.map(UnsyncBoxBody::new)
+}
 
 /// 200 with a value as JSON.
 pub(super) fn json<T: Serialize>(value: &T) -> AdminResponse {

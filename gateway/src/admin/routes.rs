@@ -1,42 +1,74 @@
 //! Admin routes: status queries (`GET` and `HEAD`, optionally with `?forward=<node id>`) and commands.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use piko_auth::Denied;
 use piko_wire::{NodeId, Protocol};
+use tokio_util::sync::CancellationToken;
 
 use super::query::value;
-use super::response::{AdminResponse, error, json, status, with_type};
+use super::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
 use super::state::State;
-use super::{commands, forward, overview, page, requests, scrape, stats, view};
+use super::{commands, event_stream, events, forward, overview, page, requests, scrape, stats, view};
+use crate::events::LOCAL_PATH;
 use crate::proxy::ExplainRequest;
 
 /// Paths that are served even at the connection limit.
 const PROBES: [&str; 3] = ["/health", "/ready", "/metrics"];
+/// The OpenAPI description. `tests/e2e/openapi.rs` checks it against the routes.
+const OPENAPI: &[u8] = include_bytes!("openapi.json");
 
-/// Handles a request locally or forwards it. `probes_only` is set for connections that use the probe reserve.
-pub(super) async fn handle(request: &Request<Incoming>, state: &State, probes_only: bool) -> AdminResponse {
+/// Handles a request. `probes_only` is set for connections that use the probe reserve, and `stop` ends event streams.
+pub(super) async fn handle(
+    request: &Request<Incoming>,
+    state: &Arc<State>,
+    probes_only: bool,
+    stop: &CancellationToken,
+) -> BoxedResponse {
+    if let Some(response) = early_response(request, state, probes_only).await {
+        return boxed(response);
+    }
+    // Every node serves the events of the whole cluster, so these routes ignore `?forward=`.
+    match (request.method(), request.uri().path()) {
+        (&Method::GET, event_stream::PATH) => event_stream::open(request, state, stop),
+        (&Method::GET, "/status/events") => boxed(events::list(request.uri().query(), state).await),
+        _ => boxed(dispatch(request, state).await),
+    }
+}
+
+/// The response to a request that is refused or needs no token. Returns `None` for an authorized request.
+async fn early_response(
+    request: &Request<Incoming>,
+    state: &State,
+    probes_only: bool,
+) -> Option<AdminResponse> {
     if !state.hosts.permit(request) {
-        return unknown_host();
+        return Some(unknown_host());
     }
     if probes_only && (!PROBES.contains(&request.uri().path()) || request.uri().query().is_some()) {
-        return busy();
+        return Some(busy());
     }
     // The page's files contain no cluster data, so they need no token.
     if let Some(page) =
         page::handle(request.method(), request.uri().path(), state.auth.load().requires_token())
     {
-        return page;
+        return Some(page);
     }
     match state.auth.load_full().admit(request.headers(), None).await {
-        Ok(_) => {}
+        Ok(_) => None,
         // The token cannot be verified, but failing the liveness probe would restart the node and drop its clients.
         Err(Denied::KeysUnavailable) if request.uri().path() == "/health" => {
-            return serve_status(request.method(), "/health", None, state).await;
+            Some(serve_status(request.method(), "/health", None, state).await)
         }
-        Err(denied) => return refuse(denied),
+        Err(denied) => Some(refuse(denied)),
     }
+}
+
+/// Handles an authorized request locally or forwards it.
+async fn dispatch(request: &Request<Incoming>, state: &State) -> AdminResponse {
     let remote = match value(request.uri().query(), "forward").map(|node| node.parse::<NodeId>()).transpose()
     {
         Ok(node) => node.filter(|node| *node != state.table.local_id()),
@@ -87,6 +119,10 @@ async fn serve_status(method: &Method, path: &str, query: Option<&str>, state: &
     if *method != Method::GET && *method != Method::HEAD {
         return not_found();
     }
+    // Not behind the query lock: other nodes poll this route, and a slow scrape must not delay their streams.
+    if path == LOCAL_PATH {
+        return events::local(query, state);
+    }
     let _guard = match path {
         "/health" | "/ready" => None,
         _ => Some(state.query_lock.lock().await),
@@ -115,6 +151,7 @@ fn local(path: &str, state: &State) -> Option<AdminResponse> {
         "/ready" if state.lifecycle.now().is_ready() => status(StatusCode::OK),
         "/ready" => status(StatusCode::SERVICE_UNAVAILABLE),
         "/metrics" => metrics(state),
+        "/openapi.json" => with_type(StatusCode::OK, "application/json", Bytes::from_static(OPENAPI)),
         "/status/node" => json(&view::node_status(state)),
         "/status/cluster/nodes" => json(&view::nodes(&state.table.nodes())),
         "/status/cluster/endpoints" => json(&view::cluster_endpoints(&state.table.nodes())),

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use piko_auth::Guard;
 use piko_net::tls::ServerTls;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::command::Order;
 use super::hosts::Hosts;
 use super::rates::History;
 use crate::cluster::Table;
+use crate::events::Events;
 use crate::metrics::Metrics;
 use crate::phase::Lifecycle;
 use crate::plugins::Plugins;
@@ -20,6 +21,9 @@ use crate::route::{Links, Registry};
 use crate::upstream::Tunnels;
 use crate::watchdog::Watchdog;
 use crate::workers::Workers;
+
+/// Maximum event streams per node. Each holds a connection and polls every node.
+pub(super) const MAX_SUBSCRIBERS: usize = 32;
 
 /// The node components that admin handlers use.
 pub(crate) struct State {
@@ -53,6 +57,10 @@ pub(crate) struct State {
     pub links: Arc<Links>,
     /// Serves `/status/explain`.
     pub(crate) explainer: Explainer,
+    /// This node's recent events.
+    pub(crate) events: Events,
+    /// Limits the open event streams.
+    pub(crate) subscribers: Subscribers,
     /// Baseline samples for rates.
     pub(crate) history: History,
     /// Serializes all queries except health probes, so that a flood of them cannot delay a probe and get the node
@@ -60,4 +68,19 @@ pub(crate) struct State {
     pub(crate) query_lock: Mutex<()>,
     /// This node's own gossip address, which its table does not have.
     pub gossip_addr: SocketAddr,
+}
+
+/// The limit on open event streams.
+pub(crate) struct Subscribers(Arc<Semaphore>);
+
+impl Default for Subscribers {
+    fn default() -> Self {
+        Subscribers(Arc::new(Semaphore::new(MAX_SUBSCRIBERS)))
+    }
+}
+
+impl Subscribers {
+    pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {
+        self.0.clone().try_acquire_owned().ok()
+    }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use piko_cluster::{
     Action, Config, Event, FirstTable, Identity, IgnoreReason, Link, Listing, Message, Names, NodeView,
-    RemoteNode, RemoteRoute, Replicator, State, Time, Totals,
+    RemoteNode, RemoteRoute, Replicator, State, Time, Totals, Transition,
 };
 use piko_wire::{EndpointKey, NodeId, RouteKey};
 use tokio::sync::{Notify, watch};
@@ -135,6 +135,11 @@ impl Table {
     /// A counter that increases whenever other nodes, their endpoints or their links change.
     pub(crate) fn subscribe_changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
+    }
+
+    /// The endpoints that went online or offline since the last call. The first call starts the recording.
+    pub(crate) fn take_transitions(&self) -> Vec<Transition> {
+        self.replicator.write().take_transitions()
     }
 
     /// Whether a table from another live node has arrived or is expected.

@@ -4,6 +4,7 @@ mod advertise;
 mod affinity;
 mod cluster;
 mod connections;
+mod events;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod health;
@@ -29,6 +30,7 @@ pub use advertise::advertised;
 pub use affinity::{Affinity, AffinityConfig};
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
+pub use events::{EventType, EventsConfig, WebhookConfig};
 pub use health::HealthConfig;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;
@@ -61,6 +63,8 @@ pub struct Config {
     pub plugin_cache_dir: Option<PathBuf>,
     /// Optional Redis or Valkey server, for state that all nodes share. See docs/operate/store.md.
     pub store: StoreConfig,
+    /// Webhooks for endpoint, agent and token events. See docs/guides/events.md.
+    pub events: EventsConfig,
     /// Prometheus metrics.
     pub metrics: MetricsConfig,
     /// OpenTelemetry tracing.
@@ -86,6 +90,7 @@ impl Default for Config {
             plugins: Vec::new(),
             plugin_cache_dir: None,
             store: StoreConfig::default(),
+            events: EventsConfig::default(),
             metrics: MetricsConfig::default(),
             traces: TracesConfig::default(),
             log: LogConfig::default(),
@@ -157,6 +162,7 @@ impl ConfigSpec for Config {
         self.traces.validate()?;
         PluginConfig::validate(&self.plugins)?;
         self.store.validate()?;
+        self.events.validate("events")?;
         self.tunnel.validate()?;
         self.health.validate()?;
         self.cluster.validate()

@@ -3,6 +3,7 @@
 //! `make docs` generates `docs/reference/metrics.md` from the declarations, so names and help must be string literals.
 
 mod endpoints;
+mod events;
 mod gauge_guard;
 mod gossip;
 mod ports;
@@ -16,6 +17,7 @@ use prometheus::{Encoder as _, IntCounter, IntGauge, IntGaugeVec, Registry, Text
 use tokio::runtime::Handle;
 
 pub(crate) use endpoints::{EndpointMetrics, EndpointRequest, Totals};
+pub(crate) use events::EventMetrics;
 pub(crate) use gauge_guard::GaugeGuard;
 pub(crate) use gossip::GossipMetrics;
 pub(crate) use ports::PortCounts;

@@ -53,6 +53,9 @@ pub enum StartError {
     /// The error pages cannot be loaded.
     #[error(transparent)]
     Pages(#[from] PagesError),
+    /// A webhook's secret or TLS files cannot be loaded.
+    #[error("{0}")]
+    Webhook(String),
     /// A plugin cannot be loaded.
     #[error(transparent)]
     Plugin(#[from] HostError),
@@ -70,6 +73,7 @@ impl StartError {
             | StartError::Secret { .. }
             | StartError::Key(_)
             | StartError::Id(_)
+            | StartError::Webhook(_)
             | StartError::Tls(_)
             | StartError::Pages(_) => true,
             StartError::Plugin(e) => !matches!(e, HostError::Engine(_)),

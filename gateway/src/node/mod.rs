@@ -21,6 +21,7 @@ use tracing::info;
 use crate::admin::{self, Admin};
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::events::{Events, PreparedWebhooks};
 use crate::metrics::Metrics;
 use crate::phase::Lifecycle;
 use crate::plugins::{ClusterDirectory, Plugins};
@@ -64,6 +65,7 @@ impl Node {
         let proxy_config = reload::proxy_config(&config.proxy, &guards)?;
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
+        let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Webhook)?;
         let metrics = Arc::new(Metrics::new(config.metrics.max_endpoints as usize));
         let directory = Arc::new(ClusterDirectory::default());
         let cache = config.plugin_cache_dir.clone();
@@ -85,7 +87,9 @@ impl Node {
         let settings = Settings { stalled, ..Settings::from(&config.tunnel) };
         let rules = Rules::new(&config.proxy, &metrics, plugins.clone(), routing.router.clone());
         let rules = Arc::new(ArcSwap::from_pointee(rules));
-        let shared = Shared { routing, plugins, metrics, rules, link_auth, settings, workers, traces };
+        let events = Events::new(cluster.table().local_id(), webhooks, &metrics.registry());
+        let shared =
+            Shared { routing, plugins, metrics, rules, link_auth, settings, workers, traces, events };
         let background = shared.spawn_background(&tls, &guards);
 
         let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
@@ -107,6 +111,8 @@ impl Node {
             auth: ArcSwap::new(guards.operators.clone()),
             commands: command_sender,
             links: shared.routing.links.clone(),
+            events: shared.events.clone(),
+            subscribers: admin::Subscribers::default(),
             history: admin::History::default(),
             query_lock: Mutex::default(),
             gossip_addr: cluster.gossip_addr(),
@@ -209,6 +215,7 @@ impl Node {
         let guards = Guards::new(&config, &known)?;
         guards.check_auth_not_disabled(&running).map_err(StartError::Opens)?;
         let proxy_config = reload::proxy_config(&config.proxy, &guards)?;
+        let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Webhook)?;
         guards.fetch_new_keys(&known, &self.parts.background).await?;
         let plugins = self.parts.plugins.load(&config.plugins, When::Reload).await?;
         // Nothing can fail from here on.
@@ -216,6 +223,7 @@ impl Node {
         self.router.set_rules(config.health.rules());
         self.parts.upstream.reload(reload::admission(&config, &guards));
         self.parts.proxy.reload(proxy_config);
+        self.admin.events.reload(webhooks);
         self.admin.auth.store(guards.operators.clone());
         guards.key_sets().iter().for_each(|keys| keys.renew());
         *running = guards;

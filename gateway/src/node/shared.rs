@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use crate::admin;
 use crate::cluster::Table;
 use crate::config::Config;
+use crate::events::{EndpointWatcher, Events};
 use crate::ingress::{Proxy, ProxyParts};
 use crate::metrics::Metrics;
 use crate::peer::{self, Connector, Dialer, PeerParts, PeerPort};
@@ -60,10 +61,11 @@ pub(super) struct Shared {
     pub(super) settings: Settings,
     pub(super) workers: Arc<Workers>,
     pub(super) traces: Traces,
+    pub(super) events: Events,
 }
 
 impl Shared {
-    /// Spawns the background tasks: peer links, and the refresh of keys, certificates and plugins.
+    /// Spawns the background tasks: peer links, events, and the refresh of keys, certificates and plugins.
     pub(super) fn spawn_background(&self, tls: &NodeTls, guards: &Guards) -> Tasks {
         let background = Tasks::default();
         let stop = || background.stop.clone();
@@ -80,6 +82,8 @@ impl Shared {
         background.spawn(dialer.run(stop()));
         background.spawn(self.routing.registry.clone().run_timers(stop()));
         background.spawn(self.plugins.clone().watch(stop()));
+        let (table, links) = (self.routing.table.clone(), self.routing.links.clone());
+        background.spawn(EndpointWatcher::new(table, links, self.events.clone()).run(stop()));
         for (_, certificate) in tls.certificates() {
             background.spawn(certificate.watch(stop()));
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::body::Incoming;
 use hyper::{Method, Request, header};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -127,7 +128,24 @@ impl Admin {
         Ok(String::from_utf8_lossy(&self.bytes(Method::GET, path, query).await?).into_owned())
     }
 
+    /// Fetches `path` without buffering the body. The timeout covers only the response head.
+    pub(crate) async fn stream(&self, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Incoming> {
+        self.with_timeout(self.request(Method::GET, path, query)).await
+    }
+
     async fn bytes(&self, method: Method, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Bytes> {
+        self.with_timeout(async { collect(self.request(method, path, query).await?).await }).await
+    }
+
+    async fn with_timeout<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+        match tokio::time::timeout(TIMEOUT, work).await {
+            Ok(result) => result,
+            Err(_) => Err(ClientError::TimedOut { url: self.url.clone(), within: TIMEOUT }.into()),
+        }
+    }
+
+    /// Returns the body of a successful response.
+    async fn request(&self, method: Method, path: &str, query: &[(&str, &str)]) -> anyhow::Result<Incoming> {
         let url = &self.url;
         let invalid_url =
             || format!("{url:?} is not a valid admin URL; expected a URL like http://localhost:8002");
@@ -147,23 +165,25 @@ impl Admin {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.body(Empty::<Bytes>::new()).with_context(invalid_url)?;
-        match tokio::time::timeout(TIMEOUT, exchange(url, request, tls)).await {
-            Ok(result) => result,
-            Err(_) => Err(ClientError::TimedOut { url: url.clone(), within: TIMEOUT }.into()),
-        }
+        exchange(url, request, tls).await
     }
 }
 
-async fn exchange(url: &str, request: Request<Empty<Bytes>>, tls: ClientTls) -> anyhow::Result<Bytes> {
+async fn exchange(url: &str, request: Request<Empty<Bytes>>, tls: ClientTls) -> anyhow::Result<Incoming> {
     let client = Client::builder(TokioExecutor::new()).build(tls.connector(HttpConnector::new(), false));
     let response = client.request(request).await;
     let response = response.map_err(|e| ClientError::unreachable(url, "the node", &e))?;
     let status = response.status();
-    let body = Limited::new(response.into_body(), MAX_RESPONSE).collect().await;
     if !status.is_success() {
-        let message = body.ok().and_then(|body| serde_json::from_slice::<Value>(&body.to_bytes()).ok());
+        let body = collect(response.into_body()).await;
+        let message = body.ok().and_then(|body| serde_json::from_slice::<Value>(&body).ok());
         let message = message.as_ref().and_then(|message| message["error"].as_str());
         return Err(ClientError::status(url, status, message).into());
     }
+    Ok(response.into_body())
+}
+
+async fn collect(body: Incoming) -> anyhow::Result<Bytes> {
+    let body = Limited::new(body, MAX_RESPONSE).collect().await;
     Ok(body.map_err(|e| anyhow::anyhow!("read response: {e}"))?.to_bytes())
 }

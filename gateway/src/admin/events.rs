@@ -1,0 +1,109 @@
+//! Recent events: `GET /status/events` for the cluster, built from each node's `/status/events/local`.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::{Method, StatusCode};
+use piko_wire::NodeId;
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::query::value;
+use super::response::{AdminResponse, error, json};
+use super::state::State;
+use crate::config::EventType;
+use crate::events::{CAPACITY, Cursor, LOCAL_PATH, Page, Record, Selection};
+use crate::peer::query;
+
+/// Timeout for other nodes, kept short because a slow one delays the events of all.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const DEFAULT_LIMIT: usize = 100;
+
+/// The selected events of all nodes.
+pub(super) struct Batch {
+    /// Oldest first.
+    pub(super) events: Vec<Arc<Record>>,
+    /// The position after these events.
+    pub(super) cursor: Cursor,
+    /// Events that left a node's log before they were read.
+    pub(super) missed: u64,
+    unresponsive: Vec<NodeId>,
+}
+
+/// Parses the parameters `after`, `type` and `limit`.
+pub(super) fn parse_selection(query: Option<&str>) -> Result<Selection, String> {
+    let after = value(query, "after").map(|text| text.parse::<Cursor>()).transpose();
+    let after = after.map_err(|e| e.to_string())?;
+    let limit = value(query, "limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse::<usize>().ok());
+    let limit = limit.filter(|limit| *limit <= CAPACITY);
+    let limit = limit.ok_or_else(|| format!("limit must be a number from 0 to {CAPACITY}"))?;
+    let mut types = Vec::new();
+    let pairs = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes());
+    for (_, name) in pairs.filter(|(key, _)| key == "type") {
+        let Some(kind) = EventType::ALL.into_iter().find(|kind| name == kind.as_str()) else {
+            return Err(format!("type must be one of {}", EventType::ALL.map(EventType::as_str).join(", ")));
+        };
+        if !types.contains(&kind) {
+            types.push(kind);
+        }
+    }
+    Ok(Selection { after, types, limit })
+}
+
+pub(super) fn bad_query(message: &str) -> AdminResponse {
+    error(StatusCode::BAD_REQUEST, "bad_query", message)
+}
+
+/// `GET /status/events/local`.
+pub(super) fn local(query: Option<&str>, state: &State) -> AdminResponse {
+    match parse_selection(query) {
+        Ok(selection) => json(&state.events.read(&selection)),
+        Err(message) => bad_query(&message),
+    }
+}
+
+/// `GET /status/events`.
+pub(super) async fn list(query: Option<&str>, state: &State) -> AdminResponse {
+    let selection = match parse_selection(query) {
+        Ok(selection) => selection,
+        Err(message) => return bad_query(&message),
+    };
+    let Batch { events, cursor, unresponsive, .. } = collect(&selection, state).await;
+    let latest = &events[events.len().saturating_sub(selection.limit)..];
+    json(&json!({ "events": latest, "cursor": cursor.to_string(), "unresponsive": unresponsive }))
+}
+
+/// Reads the logs of all active nodes. The cursor does not advance for a node that fails to respond.
+pub(super) async fn collect(selection: &Selection, state: &State) -> Batch {
+    let mut cursor = selection.after.clone().unwrap_or_else(Cursor::now);
+    let (nodes, target) = (state.table.active_remotes(), local_target(selection));
+    let remote = join_all(nodes.iter().map(|node| fetch(&node.id, &target, state))).await;
+    let failed = nodes.iter().zip(&remote).filter(|(_, page)| page.is_none());
+    let unresponsive = failed.map(|(node, _)| node.id.clone()).collect();
+    let (mut events, mut missed) = (Vec::new(), 0_u64);
+    for page in remote.into_iter().flatten().chain([state.events.read(selection)]) {
+        cursor.advance(page.log, page.position);
+        missed = missed.saturating_add(page.missed);
+        events.extend(page.events);
+    }
+    events.sort_by(|a, b| a.timestamp.cmp(&b.timestamp));
+    let mut seen = HashSet::new();
+    events.retain(|event| seen.insert(event.id.clone()));
+    Batch { events, cursor, missed, unresponsive }
+}
+
+fn local_target(selection: &Selection) -> String {
+    let mut parameters = vec![format!("limit={}", selection.limit)];
+    parameters.extend(selection.after.iter().map(|cursor| format!("after={cursor}")));
+    parameters.extend(selection.types.iter().map(|kind| format!("type={}", kind.as_str())));
+    format!("{LOCAL_PATH}?{}", parameters.join("&"))
+}
+
+async fn fetch(node: &NodeId, target: &str, state: &State) -> Option<Page> {
+    let pending = query::query(&state.links, node, &Method::GET, target);
+    let response = timeout(QUERY_TIMEOUT, pending).await.ok()?.ok()?;
+    // Earlier versions do not have this route.
+    serde_json::from_slice(&response.body).ok().filter(|_| response.status.is_success())
+}

@@ -1,0 +1,183 @@
+//! Delivery of events to a webhook, as specified by Standard Webhooks (<https://www.standardwebhooks.com>).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{Request, StatusCode, Uri, header};
+use piko_net::http_client::{HttpClient, HttpError, Limits};
+use piko_net::tls::LiveClientTls;
+use ring::hmac;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+use tracing::{debug, warn};
+
+use super::record::{Record, unix_millis};
+use crate::config::{EventType, WebhookConfig};
+use crate::metrics::{EventMetrics, GaugeGuard};
+
+/// The first retry delay. It doubles up to [`MAX_BACKOFF`].
+const MIN_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// The age after which an event is no longer retried.
+const MAX_AGE: Duration = Duration::from_secs(3600);
+/// Attempts for an event that the receiver rejects. Few, because it blocks the events behind it.
+const MAX_REJECTIONS: u32 = 3;
+/// Maximum response size in bytes. The body is ignored.
+const MAX_RESPONSE: usize = 1 << 20;
+
+/// A loaded webhook configuration.
+pub(super) struct Destination {
+    pub(super) uri: Uri,
+    /// Names the webhook in logs and metrics. Any other part of the URL may be a credential.
+    pub(super) host: String,
+    pub(super) types: Vec<EventType>,
+    key: hmac::Key,
+    client: HttpClient,
+}
+
+/// An event that waits for delivery.
+pub(super) struct Queued {
+    pub(super) record: Arc<Record>,
+    pub(super) since: Instant,
+    pub(super) _guard: GaugeGuard,
+}
+
+/// A failed attempt.
+#[derive(Debug, thiserror::Error)]
+enum DeliveryError {
+    #[error(transparent)]
+    Http(#[from] HttpError),
+    #[error("status {status}")]
+    Status { status: StatusCode, retry_after: Option<Duration> },
+    #[error("cannot build the request: {0}")]
+    Request(String),
+}
+
+impl DeliveryError {
+    /// Whether the receiver is unavailable, as opposed to rejecting this event.
+    fn is_transient(&self) -> bool {
+        match self {
+            DeliveryError::Http(HttpError::TooLarge(_)) | DeliveryError::Request(_) => false,
+            DeliveryError::Http(_) => true,
+            DeliveryError::Status { status, .. } => {
+                status.is_server_error() || matches!(status.as_u16(), 408 | 429)
+            }
+        }
+    }
+
+    fn retry_after(&self) -> Duration {
+        match self {
+            DeliveryError::Status { retry_after: Some(delay), .. } => MAX_BACKOFF.min(*delay),
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+impl Destination {
+    /// An error starts with the key, relative to the webhook.
+    pub(super) fn load(config: &WebhookConfig) -> Result<Destination, String> {
+        let uri = config.uri().map_err(|message| format!("url: {message}"))?;
+        let port = uri.port_u16().map(|port| format!(":{port}")).unwrap_or_default();
+        let host = format!("{}{port}", uri.host().unwrap_or_default());
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &config.load_key()?);
+        let tls = LiveClientTls::load(&config.tls).map_err(|error| format!("tls: {error}"))?;
+        let limits = Limits { timeout: config.timeout.get(), max_body: MAX_RESPONSE };
+        let client = HttpClient::new(tls, limits).without_redirects();
+        Ok(Destination { uri, host, types: config.types.clone(), key, client })
+    }
+
+    /// Each attempt is signed anew, because receivers reject old timestamps.
+    async fn send(&self, record: &Record) -> Result<(), DeliveryError> {
+        let body = serde_json::to_string(record).map_err(|e| DeliveryError::Request(e.to_string()))?;
+        let timestamp = unix_millis() / 1000;
+        let request = Request::post(self.uri.clone())
+            .header(header::CONTENT_TYPE, "application/json")
+            .header("webhook-id", record.id.as_str())
+            .header("webhook-timestamp", timestamp)
+            .header("webhook-signature", signature(&self.key, &record.id, timestamp, &body))
+            .body(Bytes::from(body))
+            .map_err(|e| DeliveryError::Request(e.to_string()))?;
+        let response = self.client.send(request).await?;
+        if response.status().is_success() {
+            return Ok(());
+        }
+        let retry_after = response.headers().get(header::RETRY_AFTER);
+        let retry_after = retry_after.and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+        Err(DeliveryError::Status {
+            status: response.status(),
+            retry_after: retry_after.map(Duration::from_secs),
+        })
+    }
+}
+
+fn signature(key: &hmac::Key, id: &str, timestamp: u64, body: &str) -> String {
+    let tag = hmac::sign(key, format!("{id}.{timestamp}.{body}").as_bytes());
+    format!("v1,{}", STANDARD.encode(tag))
+}
+
+/// Delivers the events of one queue in order.
+pub(super) struct Worker {
+    /// Loaded for each attempt, so that a retry uses a reloaded secret.
+    pub(super) destination: Arc<ArcSwap<Destination>>,
+    pub(super) metrics: EventMetrics,
+}
+
+impl Worker {
+    /// Runs until the queue is closed and empty.
+    pub(super) async fn run(self, mut queue: mpsc::Receiver<Queued>) {
+        let host = self.destination.load().host.clone();
+        while let Some(queued) = queue.recv().await {
+            let result = match self.deliver(&queued, &host).await {
+                Ok(()) => "delivered",
+                Err(error) => {
+                    warn!(webhook = %host, event.id = %queued.record.id, %error, "giving up on a webhook event");
+                    "failed"
+                }
+            };
+            self.metrics.deliveries.with_label_values(&[host.as_str(), result]).inc();
+        }
+    }
+
+    async fn deliver(&self, queued: &Queued, host: &str) -> Result<(), DeliveryError> {
+        let (mut backoff, mut rejections) = (MIN_BACKOFF, 0);
+        loop {
+            let destination = self.destination.load_full();
+            let Err(error) = destination.send(&queued.record).await else { return Ok(()) };
+            rejections += u32::from(!error.is_transient());
+            if rejections >= MAX_REJECTIONS || queued.since.elapsed() >= MAX_AGE {
+                return Err(error);
+            }
+            if backoff == MIN_BACKOFF {
+                warn!(webhook = %host, event.id = %queued.record.id, %error, "webhook request failed; retrying");
+            } else {
+                debug!(webhook = %host, event.id = %queued.record.id, %error, "webhook request failed again");
+            }
+            self.metrics.retries.with_label_values(&[host]).inc();
+            // Jitter keeps the nodes from retrying in step.
+            let delay = backoff.mul_f64(0.5 + rand::random::<f64>() / 2.0).max(error.retry_after());
+            sleep(delay).await;
+            backoff = MAX_BACKOFF.min(backoff * 2);
+        }
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signature_matches_the_standard_webhooks_test_vector() {
+        let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw".parse().unwrap();
+        let key = WebhookConfig { secret, ..WebhookConfig::default() }.load_key().unwrap();
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &key);
+        assert_eq!(
+            signature(&key, "msg_p5jXN8AQM9LWM0D4loKWxJek", 1_614_265_330, r#"{"test": 2432232314}"#),
+            "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE="
+        );
+    }
+}

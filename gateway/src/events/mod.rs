@@ -1,0 +1,20 @@
+//! Events: what happened to endpoints, agents and tokens.
+//!
+//! Exactly one node publishes each event. It appends the event to its `log`, which the admin API reads across the
+//! cluster, and queues it for its `webhooks`. `endpoints` decides which node publishes an endpoint's transitions.
+
+mod cursor;
+mod debounce;
+mod delivery;
+mod endpoints;
+mod log;
+mod publisher;
+mod record;
+mod webhooks;
+
+pub(crate) use cursor::Cursor;
+pub(crate) use endpoints::EndpointWatcher;
+pub(crate) use log::{CAPACITY, LOCAL_PATH, Page, Selection};
+pub(crate) use publisher::Events;
+pub(crate) use record::{Event, Record};
+pub(crate) use webhooks::PreparedWebhooks;

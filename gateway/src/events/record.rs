@@ -1,0 +1,99 @@
+//! Events and their JSON form.
+
+use std::net::SocketAddr;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use piko_cluster::Transition;
+use piko_wire::NodeId;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::config::EventType;
+
+/// Something that happened on this node.
+#[derive(Debug, Clone)]
+pub(crate) enum Event {
+    AgentConnected {
+        agent_id: String,
+        addr: SocketAddr,
+        tenant: Option<String>,
+        subject: Option<String>,
+    },
+    AgentDisconnected {
+        agent_id: String,
+        addr: SocketAddr,
+        tenant: Option<String>,
+        subject: Option<String>,
+        reason: String,
+    },
+    TokenRevoked {
+        id: Option<String>,
+        subject: Option<String>,
+        tenant: Option<String>,
+    },
+}
+
+/// An event as webhooks and the admin API present it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) id: String,
+    /// Text, because a node of a later version may report types that this one does not know.
+    #[serde(rename = "type")]
+    pub(crate) kind: String,
+    /// RFC 3339 with a fixed width, so that it sorts as text.
+    pub(crate) timestamp: String,
+    node: NodeId,
+    data: Value,
+}
+
+impl Record {
+    pub(super) fn of_event(event: Event, node: &NodeId) -> Record {
+        let (kind, data) = match event {
+            Event::AgentConnected { agent_id, addr, tenant, subject } => (
+                EventType::AgentConnected,
+                json!({ "agent_id": agent_id, "addr": addr, "tenant": tenant, "subject": subject }),
+            ),
+            Event::AgentDisconnected { agent_id, addr, tenant, subject, reason } => (
+                EventType::AgentDisconnected,
+                json!({
+                    "agent_id": agent_id, "addr": addr, "tenant": tenant, "subject": subject, "reason": reason,
+                }),
+            ),
+            Event::TokenRevoked { id, subject, tenant } => {
+                (EventType::TokenRevoked, json!({ "token_id": id, "subject": subject, "tenant": tenant }))
+            }
+        };
+        Record::new(&rand::random::<[u8; 16]>(), kind, node, data)
+    }
+
+    /// The ID derives from the table change that caused the transition, so every node computes the same one.
+    pub(super) fn of_transition(transition: &Transition, node: &NodeId) -> Record {
+        let Transition { endpoint, online, epoch, version } = transition;
+        let kind = if *online { EventType::EndpointOnline } else { EventType::EndpointOffline };
+        let digest = Sha256::digest(format!("{} {endpoint} {epoch} {version}", kind.as_str()));
+        let data = json!({ "endpoint": endpoint.endpoint, "tenant": endpoint.tenant });
+        Record::new(&digest[..16], kind, node, data)
+    }
+
+    fn new(id: &[u8], kind: EventType, node: &NodeId, data: Value) -> Record {
+        Record {
+            id: format!("evt_{}", hex::encode(id)),
+            kind: kind.as_str().to_owned(),
+            timestamp: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            node: node.clone(),
+            data,
+        }
+    }
+
+    /// The endpoint or agent that the event is about. Events with the same key are delivered in order.
+    pub(super) fn ordering_key(&self) -> &str {
+        self.data["endpoint"].as_str().or(self.data["agent_id"].as_str()).unwrap_or_default()
+    }
+}
+
+/// The current Unix time in milliseconds.
+pub(super) fn unix_millis() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)
+}
