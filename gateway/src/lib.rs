@@ -13,6 +13,7 @@ pub mod config;
 mod data_dir;
 mod downstream;
 mod error;
+mod events;
 mod ingress;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.

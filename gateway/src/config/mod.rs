@@ -8,6 +8,7 @@ mod cluster;
 mod connections;
 mod endpoints;
 mod cors;
+mod events;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod headers;
@@ -41,6 +42,7 @@ pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
 pub use cors::CorsConfig;
 pub use headers::{HeaderEditsConfig, HeadersConfig};
+pub use events::{EventType, EventsConfig, WebhookConfig};
 pub use health::HealthConfig;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;
@@ -80,6 +82,8 @@ pub struct Config {
     pub data_dir: Option<PathBuf>,
     /// Optional Redis or Valkey server, for state that all nodes share. See docs/operate/store.md.
     pub store: StoreConfig,
+    /// Webhooks for endpoint, agent and token events. See docs/guides/events.md.
+    pub events: EventsConfig,
     /// Prometheus metrics.
     pub metrics: MetricsConfig,
     /// OpenTelemetry tracing.
@@ -106,6 +110,7 @@ impl Default for Config {
             plugin_cache_dir: None,
             data_dir: None,
             store: StoreConfig::default(),
+            events: EventsConfig::default(),
             metrics: MetricsConfig::default(),
             traces: TracesConfig::default(),
             log: LogConfig::default(),
@@ -177,6 +182,7 @@ impl ConfigSpec for Config {
         self.traces.validate()?;
         PluginConfig::validate(&self.plugins)?;
         self.store.validate()?;
+        self.events.validate("events")?;
         self.tunnel.validate()?;
         self.health.validate()?;
         self.cluster.validate()
