@@ -26,6 +26,7 @@ const ELSEWHERE: &[(&str, &[&str])] = &[
     ),
     ("agent_cli.rs", &["login_required"]),
     ("plugin_faults.rs", &["plugin_failed"]),
+    ("plugin_limits.rs, plugin_contract/", &["plugin_backend_failed", "body_too_large"]),
     ("overload.rs, shutdown.rs", &["overloaded", "endpoint_overloaded", "tunnel_overloaded", "draining"]),
     ("cluster.rs, truncation.rs", &["node_unreachable", "upstream_unreachable", "upstream_broke_off"]),
     ("proxy.rs, forwarding.rs", &["upgrade_body_too_large", "client_stalled", "upstream_timeout"]),

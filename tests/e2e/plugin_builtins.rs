@@ -86,7 +86,7 @@ async fn path_router_strips_the_prefix() {
     let s = builtin("path-router", json!({"config": {"routes": routes}})).await;
     let request = echoed(&s.get("/api/x%2Fy?z=1", &[]).await);
     assert_eq!(request["path"], "/x%2Fy?z=1");
-    assert_eq!(request["headers"]["x-forwarded-prefix"], "/api");
+    assert_eq!(request["headers"]["x-forwarded-prefix"], json!(["/api"]));
     assert_eq!(echoed(&s.get("/api?z", &[]).await)["path"], "/?z");
     assert_eq!(echoed(&s.get("/apix", &[]).await)["path"], "/apix");
 }
@@ -115,7 +115,7 @@ async fn introspect_authenticates_and_caches() {
     };
     for _ in 0..3 {
         let headers = &echoed(&with_token("good").await)["headers"];
-        assert_eq!((&headers["x-auth-subject"], &headers["x-auth-scope"]), (&json!("ada"), &Value::Null));
+        assert_eq!((&headers["x-auth-subject"], &headers["x-auth-scope"]), (&json!(["ada"]), &Value::Null));
     }
     assert_eq!(
         idp.requests(),
@@ -159,7 +159,7 @@ async fn body_router_routes_by_a_field() {
     let body = format!(r#"{{"prompt": "{}", "model": "llama-3"}}"#, "x".repeat(50_000));
     assert_eq!(echoed(&post(&s, &[], &body).await)["body"], body);
     let offline = post(&s, &[("x-piko-endpoint", "a")], r#"{"model": "old"}"#).await;
-    assert!(offline.text().contains("no_upstream"), "{}", offline.text());
+    assert!(offline.text().contains("endpoint_unknown"), "{}", offline.text());
     assert_eq!(post(&s, &[], "not JSON").await.status, 404);
 }
 

@@ -263,7 +263,7 @@ fn invalid_plugins_are_reported_at_startup() {
         (at("/nowhere.wasm".into()), "/nowhere.wasm cannot be read: No such file"),
         (at(file("text", b"hello")), "is not a WebAssembly component"),
         (at(wat("core", "(module)")), "is a core WebAssembly module, not a component"),
-        (at(wat("empty", "(component)")), "exports no piko:plugin/lifecycle@0.1.0; it exports nothing"),
+        (at(wat("empty", "(component)")), "exports no piko:plugin/lifecycle@0.2.0 or @0.1.0; it exports nothing"),
         (
             at(wat("wasi", wasi)),
             "imports wasi:http/types@0.2.0, which is not available to plugins; plugins may import wasi:{cli,",
@@ -402,12 +402,11 @@ fn plugin_new_creates_a_directory_and_overwrites_nothing() {
         let mut command = std::process::Command::new(piko());
         command.args(["plugin", "new"]).args(args).current_dir(&dir).output().unwrap()
     };
-    for lang in ["rust", "c", "js", "python"] {
+    for lang in ["rust", "c", "js", "ts", "go", "python"] {
         let made = new(&[&format!("my-{lang}"), "--lang", lang]);
         assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
         let project = dir.path().join(format!("my-{lang}"));
-        let wit = if lang == "rust" { "sdk/wit/plugin.wit" } else { "wit/plugin.wit" };
-        assert!(project.join(wit).exists() && project.join("README.md").exists());
+        assert!(project.join("cases.yaml").exists());
         let readme = std::fs::read_to_string(project.join("README.md")).unwrap();
         assert!(readme.contains(&format!("my_{lang}.wasm")) && !readme.contains("{{"), "{readme}");
     }
