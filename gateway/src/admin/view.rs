@@ -176,6 +176,12 @@ pub(super) struct TunnelDetails {
     version: Option<String>,
     pub(super) addr: String,
     pub(super) endpoints: BTreeSet<String>,
+    /// The priority of each endpoint for which the agent is a standby.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    priorities: BTreeMap<String, u8>,
+    /// The endpoints whose listeners have access rules of their own.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    with_policy: BTreeSet<String>,
     pub(super) inflight: usize,
     /// Round-trip time of the last PING in milliseconds.
     rtt_ms: Option<f64>,
@@ -191,10 +197,18 @@ pub(super) fn tunnels(registry: &Registry) -> Vec<TunnelDetails> {
             version: upstream.version,
             addr: upstream.addr.to_string(),
             endpoints: BTreeSet::new(),
+            priorities: BTreeMap::new(),
+            with_policy: BTreeSet::new(),
             inflight: upstream.inflight,
             rtt_ms: upstream.round_trip.map(ms),
         });
         row.endpoints.insert(upstream.route.to_string());
+        if upstream.priority > 0 {
+            row.priorities.insert(upstream.route.to_string(), upstream.priority);
+        }
+        if upstream.has_policy {
+            row.with_policy.insert(upstream.route.to_string());
+        }
     }
     rows.into_values().collect()
 }

@@ -223,6 +223,8 @@ impl Explainer {
                 addr: None,
                 upstreams: listed.upstreams,
                 state: "unreachable",
+                priority: listed.priority,
+                has_policy: None,
                 share: 0.0,
                 inflight: 0,
                 why: "the node is unreachable; these are its last known upstreams".to_owned(),

@@ -62,6 +62,11 @@ pub(super) struct Row {
     pub(super) addr: Option<String>,
     pub(super) upstreams: u32,
     pub(super) state: &'static str,
+    /// 0 is preferred; higher numbers are standbys.
+    pub(super) priority: u8,
+    /// Whether the listener has access rules of its own. Known only for agents of this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) has_policy: Option<bool>,
     /// Its share of new requests, from 0 to 1.
     pub(super) share: f64,
     pub(super) inflight: usize,
@@ -80,10 +85,15 @@ impl ErrorView {
 impl Row {
     pub(super) fn of(candidate: CandidateView, local: &NodeId) -> Row {
         let (state, share, inflight) = (candidate.state.as_str(), round(candidate.share), candidate.inflight);
+        let (priority, has_policy) = (candidate.priority, candidate.has_policy);
         match candidate.to {
             CandidateTarget::Local { agent, addr, down, ejection } => {
                 let ejection = ejection.filter(|_| !down);
                 let why = match candidate.state {
+                    CandidateState::Standby => standby(priority),
+                    CandidateState::Good if has_policy == Some(true) => {
+                        "agent connected to this node; its listener also restricts access".to_owned()
+                    }
                     CandidateState::Good => "agent connected to this node".to_owned(),
                     CandidateState::Ejected if down => {
                         "the agent's health check reports the service as unhealthy".to_owned()
@@ -110,6 +120,8 @@ impl Row {
                     addr,
                     upstreams: 1,
                     state,
+                    priority,
+                    has_policy,
                     share,
                     inflight,
                     why,
@@ -119,6 +131,7 @@ impl Row {
             CandidateTarget::Node { id, upstreams, ejected, through } => {
                 let by = through.map(|via| format!(" via node {via}")).unwrap_or_default();
                 let why = match candidate.state {
+                    CandidateState::Standby => standby(priority),
                     CandidateState::Good => {
                         format!("agents connected to another node{by}; {ejected} ejected there")
                     }
@@ -135,6 +148,8 @@ impl Row {
                     addr: None,
                     upstreams,
                     state,
+                    priority,
+                    has_policy,
                     share,
                     inflight,
                     why,
@@ -143,6 +158,10 @@ impl Row {
             }
         }
     }
+}
+
+fn standby(priority: u8) -> String {
+    format!("has priority {priority}; an upstream with a lower number is usable")
 }
 
 /// Rounds to three decimals for display.
