@@ -1,6 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates test-forward-auth simulation fuzz lint bench bench-quick bench-plugins million image image-test dist package-test alerts chart programs pages chaos soak versions cross
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates test-login simulation fuzz lint bench bench-quick bench-plugins million image image-test dist package-test alerts chart programs pages chaos soak versions cross
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:

@@ -9,6 +9,7 @@ use piko_auth::{Guard, Jwks, KeyError};
 use tokio::time::timeout;
 
 use crate::config::{Config, ProxyConfig};
+use crate::policy::set::PolicySet;
 use crate::proxy::{Pages, PagesError, PreparedConfig};
 use crate::revocation::Revocations;
 use crate::tasks::Tasks;
@@ -18,7 +19,7 @@ use crate::upstream::Admission;
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The reloadable keys, including everything nested under them. The binary applies the last three.
-pub(crate) const RELOADABLE: [&str; 28] = [
+pub(crate) const RELOADABLE: &[&str] = &[
     "admin.auth",
     "events",
     "health",
@@ -33,6 +34,7 @@ pub(crate) const RELOADABLE: [&str; 28] = [
     "proxy.limits.per_endpoint",
     "proxy.limits.queue",
     "proxy.limits.queue_timeout",
+    "proxy.logins",
     "proxy.proxy_protocol",
     "proxy.public_url",
     "proxy.request_id",
@@ -131,9 +133,13 @@ impl Guards {
 ///
 /// # Errors
 /// Returns an error if an error page cannot be read.
-pub(crate) fn proxy_config(config: &ProxyConfig, guards: &Guards) -> Result<PreparedConfig, PagesError> {
+pub(crate) fn proxy_config(
+    config: &ProxyConfig,
+    guards: &Guards,
+    policy_set: Arc<PolicySet>,
+) -> Result<PreparedConfig, PagesError> {
     let pages = Pages::load(config.error_pages.dir.as_deref().map(Path::new))?;
-    Ok(PreparedConfig { config: config.clone(), auth: guards.clients.clone(), pages })
+    Ok(PreparedConfig { config: config.clone(), auth: guards.clients.clone(), pages, policy_set })
 }
 
 /// Prepares the upstream port's configuration.

@@ -263,7 +263,10 @@ fn invalid_plugins_are_reported_at_startup() {
         (at("/nowhere.wasm".into()), "/nowhere.wasm cannot be read: No such file"),
         (at(file("text", b"hello")), "is not a WebAssembly component"),
         (at(wat("core", "(module)")), "is a core WebAssembly module, not a component"),
-        (at(wat("empty", "(component)")), "exports no piko:plugin/lifecycle@0.2.0 or @0.1.0; it exports nothing"),
+        (
+            at(wat("empty", "(component)")),
+            "exports no piko:plugin/lifecycle@0.2.0 or @0.1.0; it exports nothing",
+        ),
         (
             at(wat("wasi", wasi)),
             "imports wasi:http/types@0.2.0, which is not available to plugins; plugins may import wasi:{cli,",

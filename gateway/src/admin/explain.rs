@@ -24,8 +24,10 @@ fn parse(query: Option<&str>) -> Result<SimulatedRequest, String> {
         Some("tcp") => true,
         Some(_) => return Err("protocol must be http or tcp".into()),
     };
-    let client_ip = value("client_ip").map(|ip| ip.parse()).transpose().map_err(|_| "client_ip must be an IP address")?;
-    let claims = value("claims").map(|claims| serde_json::from_str::<serde_json::Map<_, _>>(&claims)).transpose();
+    let client_ip =
+        value("client_ip").map(|ip| ip.parse()).transpose().map_err(|_| "client_ip must be an IP address")?;
+    let claims =
+        value("claims").map(|claims| serde_json::from_str::<serde_json::Map<_, _>>(&claims)).transpose();
     let mut claims = claims.map_err(|_| "claims must be a JSON object")?.unwrap_or_default();
     claims.extend(value("user").map(|user| ("sub".to_owned(), user.into())));
     let pairs = url::form_urlencoded::parse(query.unwrap_or_default().as_bytes());

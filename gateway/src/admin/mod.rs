@@ -5,6 +5,7 @@ mod commands;
 mod endpoint;
 mod event_stream;
 mod events;
+mod explain;
 mod forward;
 mod hints;
 mod hosts;

@@ -10,6 +10,7 @@ use tracing::info;
 
 use super::response::{AdminResponse, error, json};
 use super::state::State;
+use crate::events::Event;
 use crate::revocation::{MAX_REVOCATIONS, unix_time};
 
 /// Revokes tokens on every node.
@@ -28,6 +29,10 @@ pub(super) async fn revoke(query: Option<&str>, state: &State) -> AdminResponse 
     let tenant = entry.tenant.as_ref().map(TenantId::as_str);
     info!(kind = ?entry.kind, value = entry.value, tenant, "token revoked by admin command");
     let nodes = state.revocations.revoke(&entry).await;
+    let value_if = |matches: bool| matches.then(|| entry.value.clone());
+    let by_subject = entry.kind == RevocationKind::Subject;
+    let (id, subject) = (value_if(!by_subject), value_if(by_subject));
+    state.events.publish(Event::TokenRevoked { id, subject, tenant: tenant.map(str::to_owned) });
     if entry.kind == RevocationKind::Subject {
         // `iat` has whole seconds. A token that the caller issues next must not count as revoked.
         sleep_until(next_second).await;

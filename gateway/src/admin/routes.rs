@@ -6,16 +6,16 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Request, StatusCode, header};
 use hyper::body::Incoming;
 use piko_auth::Denied;
-use piko_wire::{NodeId, Protocol};
+use piko_wire::NodeId;
 use tokio_util::sync::CancellationToken;
 
 use super::query::value;
 use super::response::{AdminResponse, BoxedResponse, boxed, error, json, status, with_type};
 use super::state::State;
-use super::{commands, endpoint, forward, overview, page, requests, scrape, stats, view};
-use super::{commands, event_stream, events, forward, overview, page, requests, scrape, stats, view};
+use super::{
+    commands, endpoint, event_stream, events, explain, forward, overview, page, requests, scrape, stats, view,
+};
 use crate::events::LOCAL_PATH;
-use crate::proxy::ExplainRequest;
 
 /// Paths that are served even at the connection limit.
 const PROBES: [&str; 3] = ["/health", "/ready", "/metrics"];
@@ -132,7 +132,7 @@ async fn serve_status(method: &Method, path: &str, query: Option<&str>, state: &
         _ => Some(state.query_lock.lock().await),
     };
     match path {
-        "/status/explain" => return explain(query, state),
+        "/status/explain" => return explain::explain(query, &state.explainer),
         "/status/figures" => return json(&stats::collect(state, query)),
         _ => {}
     }
@@ -190,26 +190,6 @@ fn metrics(state: &State) -> AdminResponse {
         Ok(text) => with_type(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", text.into()),
         Err(e) => with_type(StatusCode::INTERNAL_SERVER_ERROR, "text/plain", e.to_string().into()),
     }
-}
-
-/// Explains how a request would be routed: `?endpoint=NAME`, `?host=HOST` or both, plus `&protocol=tcp` for TCP.
-fn explain(query: Option<&str>, state: &State) -> AdminResponse {
-    let (endpoint, host, protocol) =
-        (value(query, "endpoint"), value(query, "host"), value(query, "protocol"));
-    let protocol = match protocol.as_deref() {
-        None | Some("http") => Protocol::Http,
-        Some("tcp") => Protocol::Tcp,
-        Some(_) => return error(StatusCode::BAD_REQUEST, "bad_query", "protocol must be http or tcp"),
-    };
-    if endpoint.is_none() && host.is_none() {
-        let message = "specify ?endpoint=NAME, ?host=HOST, or both";
-        return error(StatusCode::BAD_REQUEST, "bad_query", message);
-    }
-    json(&state.explainer.explain(ExplainRequest {
-        endpoint: endpoint.as_deref(),
-        host: host.as_deref(),
-        protocol,
-    }))
 }
 
 /// The 503 for a node with stalled threads, which needs a restart.

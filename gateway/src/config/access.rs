@@ -107,11 +107,15 @@ impl AuthMethodConfig {
                 let known = providers.logins.join(", ");
                 invalid("login.name", format!("{:?} is not in proxy.logins [{known}]", login.name))
             }
-            (Some(login), None, None, None, None, None) => check_claims(&login.claims, &format!("{key}.login")),
+            (Some(login), None, None, None, None, None) => {
+                check_claims(&login.claims, &format!("{key}.login"))
+            }
             (None, Some(_), None, None, None, None) if !providers.has_token_keys => {
                 invalid("token", "needs keys to verify tokens with; set proxy.auth".into())
             }
-            (None, Some(token), None, None, None, None) => check_claims(&token.claims, &format!("{key}.token")),
+            (None, Some(token), None, None, None, None) => {
+                check_claims(&token.claims, &format!("{key}.token"))
+            }
             (None, None, Some(basic), None, None, None) => basic.validate(&format!("{key}.basic_auth")),
             (None, None, None, Some(_), None, None) if !providers.has_tls => {
                 invalid("client_cert", "needs TLS on the proxy port; set proxy.tls.cert and key".into())
@@ -138,7 +142,9 @@ fn check_allowed(ips: &[String], key: &str) -> Result<(), Invalid> {
 
 fn check_claims(claims: &ClaimsConfig, key: &str) -> Result<(), Invalid> {
     match claims.iter().find(|(_, values)| values.is_empty()) {
-        Some((name, _)) => Err(Invalid::new(format!("{key}.claims.{name}"), "is empty; list the accepted values")),
+        Some((name, _)) => {
+            Err(Invalid::new(format!("{key}.claims.{name}"), "is empty; list the accepted values"))
+        }
         None => Ok(()),
     }
 }

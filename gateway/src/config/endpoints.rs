@@ -51,7 +51,9 @@ type Endpoints = BTreeMap<String, EndpointConfig>;
 impl EndpointConfig {
     /// Whether any key is set that [`crate::policy`] enforces.
     pub(crate) fn has_rules(&self) -> bool {
-        let EndpointConfig { access, internal, routes, rate_limit, bandwidth, max_body, cors, headers, .. } = self;
+        let EndpointConfig {
+            access, internal, routes, rate_limit, bandwidth, max_body, cors, headers, ..
+        } = self;
         access.is_some()
             || *internal
             || !routes.is_empty()
@@ -64,9 +66,14 @@ impl EndpointConfig {
 
     fn validate(&self, key: &str, providers: &AuthProviders<'_>, underscores: bool) -> Result<(), Invalid> {
         let key = |name: &str| format!("{key}.{name}");
-        self.affinity.iter().try_for_each(|affinity| affinity.checked(&key("affinity"), underscores).map(drop))?;
+        self.affinity
+            .iter()
+            .try_for_each(|affinity| affinity.checked(&key("affinity"), underscores).map(drop))?;
         self.access.iter().try_for_each(|access| access.validate(&key("access"), providers))?;
-        self.routes.iter().enumerate().try_for_each(|(i, route)| route.validate(&key(&format!("routes[{i}]"))))?;
+        self.routes
+            .iter()
+            .enumerate()
+            .try_for_each(|(i, route)| route.validate(&key(&format!("routes[{i}]"))))?;
         self.rate_limit.iter().try_for_each(|limit| limit.validate(&key("rate_limit")))?;
         if self.bandwidth.is_some_and(|bandwidth| bandwidth.0 < 1 << 10) {
             return Err(Invalid::new(key("bandwidth"), "must be at least 1KiB; remove the key for no limit"));
@@ -76,7 +83,11 @@ impl EndpointConfig {
     }
 }
 
-pub(super) fn validate(endpoints: &Endpoints, providers: &AuthProviders<'_>, underscores: bool) -> Result<(), Invalid> {
+pub(super) fn validate(
+    endpoints: &Endpoints,
+    providers: &AuthProviders<'_>,
+    underscores: bool,
+) -> Result<(), Invalid> {
     for (pattern, endpoint) in endpoints {
         let key = format!("proxy.endpoints.{pattern}");
         if let Err(e) = pattern.replace(['*', '?'], "x").parse::<EndpointKey>() {
@@ -85,7 +96,8 @@ pub(super) fn validate(endpoints: &Endpoints, providers: &AuthProviders<'_>, und
         endpoint.validate(&key, providers, underscores)?;
     }
     let routed = endpoints.iter().filter(|(_, endpoint)| !endpoint.routes.is_empty());
-    let routes = PatternMap::new(routed.clone().map(|(pattern, endpoint)| (pattern.as_str(), &endpoint.routes[..])));
+    let routes =
+        PatternMap::new(routed.clone().map(|(pattern, endpoint)| (pattern.as_str(), &endpoint.routes[..])));
     for (pattern, endpoint) in routed {
         for (i, route) in endpoint.routes.iter().enumerate() {
             if let Some(cycle) = find_loop(&routes, pattern, route) {
@@ -116,7 +128,8 @@ fn find_loop(routes: &PatternMap<&[RouteConfig]>, pattern: &str, first: &RouteCo
         }
         let is_repeated = visited.contains(&(target.clone(), path));
         let mut candidates = routes.matching(&target).into_iter().rev().copied();
-        let next = candidates.find_map(|routes| routes.iter().find(|route| route.covers(path, &first.methods)));
+        let next =
+            candidates.find_map(|routes| routes.iter().find(|route| route.covers(path, &first.methods)));
         visited.push((target, path));
         if is_repeated {
             return Some(visited.iter().map(|(name, path)| format!("{name} {path}")).collect());
@@ -130,7 +143,9 @@ pub(super) fn warnings(endpoints: &Endpoints) -> Vec<String> {
     let mut warnings = Vec::new();
     for (pattern, endpoint) in endpoints {
         for (i, route) in endpoint.routes.iter().enumerate() {
-            if let Some(earlier) = endpoint.routes[..i].iter().position(|earlier| earlier.covers(&route.path, &route.methods)) {
+            if let Some(earlier) =
+                endpoint.routes[..i].iter().position(|earlier| earlier.covers(&route.path, &route.methods))
+            {
                 warnings.push(format!(
                     "proxy.endpoints.{pattern}.routes[{i}]: is unreachable, because routes[{earlier}] matches first; move it up"
                 ));

@@ -6,8 +6,8 @@ mod affinity;
 mod auth_methods;
 mod cluster;
 mod connections;
-mod endpoints;
 mod cors;
+mod endpoints;
 mod events;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
@@ -18,8 +18,8 @@ mod metrics;
 mod ports;
 mod proxy;
 mod public_url;
-mod routes;
 mod rate_limit;
+mod routes;
 mod values;
 
 use std::path::PathBuf;
@@ -33,7 +33,9 @@ use piko_units::{ConfigSpec, HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use access::{AccessConfig, AuthMethodConfig, ClaimValue, ClaimsConfig, LoginRuleConfig, TokenRuleConfig};
+pub use access::{
+    AccessConfig, AuthMethodConfig, ClaimValue, ClaimsConfig, LoginRuleConfig, TokenRuleConfig,
+};
 pub use advertise::advertised;
 pub use affinity::{Affinity, AffinityConfig};
 pub(crate) use auth_methods::ForwardAuthSettings;
@@ -41,18 +43,18 @@ pub use auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
 pub use cors::CorsConfig;
-pub use headers::{HeaderEditsConfig, HeadersConfig};
+pub use endpoints::EndpointConfig;
 pub use events::{EventType, EventsConfig, WebhookConfig};
+pub use headers::{HeaderEditsConfig, HeadersConfig};
 pub use health::HealthConfig;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;
-pub use ports::{AdminConfig, NodeTlsConfig, PeerConfig, RebalanceConfig, TenantConfig, UpstreamConfig};
-pub use endpoints::EndpointConfig;
 pub use piko_login::LoginConfig;
-pub use routes::{RespondConfig, RouteConfig};
+pub use ports::{AdminConfig, NodeTlsConfig, PeerConfig, RebalanceConfig, TenantConfig, UpstreamConfig};
 pub use proxy::{HttpConfig, ProxyConfig, ProxyTenantConfig, RequestIds, UnderscoreHeaders};
 pub use public_url::{Public, PublicUrl};
 pub use rate_limit::{RateLimitConfig, RateLimitKey};
+pub use routes::{RespondConfig, RouteConfig};
 pub use values::{TrustedProxies, normal_domain};
 
 /// A node's configuration.

@@ -233,8 +233,18 @@ impl ProxyConfig {
         self.access_log.validate("proxy.access_log", Side::Node)?;
         self.validate_tenants()?;
         self.logins.iter().try_for_each(|(name, login)| login.validate(&format!("proxy.logins.{name}")))?;
+        if let Some((name, _)) =
+            self.logins.iter().find(|(_, login)| !login.callback.is_empty() && self.domains.is_empty())
+        {
+            let message = "needs proxy.domains, which limits the hosts that a login is handed over to";
+            return Err(Invalid::new(format!("proxy.logins.{name}.callback"), message));
+        }
         let logins: Vec<_> = self.logins.keys().map(String::as_str).collect();
-        let providers = AuthProviders { logins: &logins, has_token_keys: self.requires_tokens(), has_tls: self.tls.cert.is_some() };
+        let providers = AuthProviders {
+            logins: &logins,
+            has_token_keys: self.requires_tokens(),
+            has_tls: self.tls.cert.is_some(),
+        };
         endpoints::validate(&self.endpoints, &providers, self.http.passes_underscores())?;
         TrustedProxies::parse(&self.trusted_proxies)?;
         if self.proxy_protocol && self.trusted_proxies.is_empty() {

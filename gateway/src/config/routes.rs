@@ -66,7 +66,10 @@ impl RouteConfig {
         let responds = [self.redirect.is_some(), self.respond.is_some()];
         let forwards = self.endpoint.is_some() || self.strip_prefix;
         if responds.into_iter().chain([forwards]).filter(|set| *set).count() > 1 {
-            return Err(Invalid::new(key, "set only one of endpoint (with strip_prefix), redirect and respond"));
+            return Err(Invalid::new(
+                key,
+                "set only one of endpoint (with strip_prefix), redirect and respond",
+            ));
         }
         match self.endpoint.as_deref().map(str::parse::<EndpointKey>) {
             Some(Err(e)) => return invalid("endpoint", e.to_string()),
@@ -79,10 +82,16 @@ impl RouteConfig {
             let uri = target.parse::<Uri>().ok().filter(|uri| uri.query().is_none() && !target.contains('#'));
             let is_path = target.starts_with('/') && !target.starts_with("//");
             if !uri.is_some_and(|uri| is_path || matches!(uri.scheme_str(), Some("http" | "https"))) {
-                return invalid("redirect", format!("{target:?} must be a path or an http(s) URL, without a query"));
+                return invalid(
+                    "redirect",
+                    format!("{target:?} must be a path or an http(s) URL, without a query"),
+                );
             }
             if is_path && self.covers(target, &self.methods) {
-                return invalid("redirect", format!("{target} matches this route again, which is a redirect loop"));
+                return invalid(
+                    "redirect",
+                    format!("{target} matches this route again, which is a redirect loop"),
+                );
             }
         }
         self.respond.as_ref().map_or(Ok(()), |respond| respond.validate(&format!("{key}.respond")))
@@ -92,7 +101,9 @@ impl RouteConfig {
     pub(super) fn covers(&self, path: &str, methods: &[String]) -> bool {
         let has = |method: &String| self.methods.iter().any(|own| own.eq_ignore_ascii_case(method));
         let covers_methods = self.methods.is_empty() || !methods.is_empty() && methods.iter().all(has);
-        let (Some(prefix), Some(path)) = (path::segments(&self.path), path::segments(path)) else { return false };
+        let (Some(prefix), Some(path)) = (path::segments(&self.path), path::segments(path)) else {
+            return false;
+        };
         covers_methods && path::starts_with(&path, &prefix, Matching::Exact)
     }
 }

@@ -183,12 +183,26 @@ impl Failure {
             Failure::NotPermitted => {
                 (StatusCode::FORBIDDEN, "endpoint_not_permitted", "endpoint not permitted")
             }
-            Failure::Unauthenticated => (StatusCode::UNAUTHORIZED, "unauthenticated", "authentication required"),
+            Failure::Unauthenticated => {
+                (StatusCode::UNAUTHORIZED, "unauthenticated", "authentication required")
+            }
             Failure::AccessDenied => (StatusCode::FORBIDDEN, "access_denied", "access denied"),
-            Failure::LoginFailed => (StatusCode::BAD_REQUEST, "login_failed", "login failed; please start again"),
-            Failure::IdentityProviderUnavailable => (StatusCode::SERVICE_UNAVAILABLE, "identity_provider_unavailable", "the identity provider is unavailable"),
-            Failure::AuthServiceUnavailable => (StatusCode::SERVICE_UNAVAILABLE, "auth_service_unavailable", "the auth service is unavailable"),
-            Failure::StoreUnavailable => (StatusCode::SERVICE_UNAVAILABLE, "store_unavailable", "the shared store is unavailable"),
+            Failure::LoginFailed => {
+                (StatusCode::BAD_REQUEST, "login_failed", "login failed; please start again")
+            }
+            Failure::IdentityProviderUnavailable => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "identity_provider_unavailable",
+                "the identity provider is unavailable",
+            ),
+            Failure::AuthServiceUnavailable => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "auth_service_unavailable",
+                "the auth service is unavailable",
+            ),
+            Failure::StoreUnavailable => {
+                (StatusCode::SERVICE_UNAVAILABLE, "store_unavailable", "the shared store is unavailable")
+            }
             Failure::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "rate_limited", "too many requests"),
             Failure::AmbiguousPath => (StatusCode::BAD_REQUEST, "ambiguous_path", "the path is ambiguous"),
             // The same message as in Piko in Go; clients may match on it.

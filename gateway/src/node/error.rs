@@ -54,9 +54,9 @@ pub enum StartError {
     /// The error pages cannot be loaded.
     #[error(transparent)]
     Pages(#[from] PagesError),
-    /// A webhook's secret or TLS files cannot be loaded.
+    /// A file or value of a policy or webhook cannot be used. The message starts with its key.
     #[error("{0}")]
-    Webhook(String),
+    Setting(String),
     /// A plugin cannot be loaded.
     #[error(transparent)]
     Plugin(#[from] HostError),
@@ -79,7 +79,7 @@ impl StartError {
             | StartError::Secret { .. }
             | StartError::Key(_)
             | StartError::Id(_)
-            | StartError::Webhook(_)
+            | StartError::Setting(_)
             | StartError::Tls(_)
             | StartError::Pages(_) => true,
             StartError::Plugin(e) => !matches!(e, HostError::Engine(_)),

@@ -3,6 +3,7 @@
 mod compat;
 mod error;
 mod membership;
+mod policies;
 mod shared;
 mod sockets;
 
@@ -38,6 +39,7 @@ use crate::upstream::{Tunnels, UpstreamOptions};
 use crate::workers::Workers;
 
 pub use error::StartError;
+use policies::Policies;
 use shared::{Routing, Shared};
 pub use sockets::LocalAddrs;
 use sockets::Sockets;
@@ -51,6 +53,7 @@ pub struct Node {
     cluster: Arc<Cluster>,
     router: Arc<Router>,
     store: Arc<StoreHandle>,
+    policies: Policies,
     admin: Arc<admin::State>,
     commands: Mutex<mpsc::Receiver<admin::Order>>,
     /// The authentication guards currently in use.
@@ -67,15 +70,18 @@ impl Node {
         let data_dir = data_dir.map(DataDir::open).transpose().map_err(StartError::data_dir)?;
         let revocations = Arc::new(Revocations::load(data_dir.as_ref()).map_err(StartError::data_dir)?);
         let guards = Guards::new(&config, &[], &revocations)?;
-        let proxy_config = reload::proxy_config(&config.proxy, &guards)?;
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
-        let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Webhook)?;
+        let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         let metrics = Arc::new(Metrics::new(config.metrics.max_endpoints as usize));
         let directory = Arc::new(ClusterDirectory::default());
         let cache = config.plugin_cache_dir.clone();
         let store = Arc::new(StoreHandle::new(&metrics.registry()));
         store.configure(&config.store);
+        let policies = Policies::new(key.as_ref(), store.clone(), &metrics.registry(), tls.proxy.clone());
+        let policy_set = policies.load(&config.proxy)?;
+        policies.activate(policy_set.clone());
+        let proxy_config = reload::proxy_config(&config.proxy, &guards, policy_set.clone())?;
         let plugins = Arc::new(Plugins::new(directory.clone(), metrics.registry(), cache, store.clone()));
         // Compile before binding, or clients would wait on a port that is not being served.
         plugins.load(&config.plugins, When::Start).await?;
@@ -90,7 +96,7 @@ impl Node {
         let link_auth = LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?;
         let stalled = metrics.targets.stalled.clone();
         let settings = Settings { stalled, ..Settings::from(&config.tunnel) };
-        let rules = Rules::new(&config.proxy, &metrics, plugins.clone(), routing.router.clone());
+        let rules = Rules::new(&config.proxy, &metrics, plugins.clone(), routing.router.clone(), policy_set);
         let rules = Arc::new(ArcSwap::from_pointee(rules));
         let events = Events::new(cluster.table().local_id(), webhooks, &metrics.registry());
         let shared =
@@ -164,6 +170,7 @@ impl Node {
             grace: config.grace_period.into(),
             router: shared.routing.router.clone(),
             store,
+            policies,
             admin: state,
             commands: Mutex::new(commands),
             guards: Mutex::new(guards),
@@ -223,20 +230,22 @@ impl Node {
     /// tunnels are not affected.
     ///
     /// # Errors
-    /// Returns an error if a key, error page or plugin is invalid. Nothing changes in that case.
+    /// Returns an error if a key, error page, policy or plugin is invalid. Nothing changes in that case.
     pub async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
         let mut running = self.guards.lock().await;
         let known = running.key_sets();
         let guards = Guards::new(&config, &known, &self.admin.revocations.local)?;
         guards.check_auth_not_disabled(&running).map_err(StartError::Opens)?;
-        let proxy_config = reload::proxy_config(&config.proxy, &guards)?;
-        let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Webhook)?;
+        let policy_set = self.policies.load(&config.proxy)?;
+        let proxy_config = reload::proxy_config(&config.proxy, &guards, policy_set.clone())?;
+        let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         guards.fetch_new_keys(&known, &self.parts.background).await?;
         let plugins = self.parts.plugins.load(&config.plugins, When::Reload).await?;
         // Nothing can fail from here on.
         self.store.configure(&config.store);
         self.router.set_rules(config.health.rules());
         self.parts.upstream.reload(reload::admission(&config, &guards));
+        self.policies.activate(policy_set);
         self.parts.proxy.reload(proxy_config);
         self.admin.events.reload(webhooks);
         self.admin.auth.store(guards.operators.clone());

@@ -119,6 +119,7 @@ impl Shared {
         state: Arc<admin::State>,
     ) -> std::io::Result<PeerPort> {
         let parts = PeerParts {
+            rules: self.rules.clone(),
             router: self.routing.router.clone(),
             traces: self.traces.clone(),
             query_handler: Arc::new(move |method, path, query| {
@@ -154,6 +155,8 @@ impl Shared {
             table: self.routing.table.clone(),
             links: self.routing.links.clone(),
             targets: self.routing.targets.clone(),
+            rules: self.rules.clone(),
+            events: self.events.clone(),
             plugins: self.plugins.clone(),
             metrics: self.metrics.clone(),
         };

@@ -25,7 +25,10 @@ pub(super) async fn admit(
     let request = AuthRequest {
         head: &copy,
         host: copy.uri.authority().map_or("", |authority| authority.as_str()),
-        is_secure: copy.headers.get(forwarded::PROTO).is_some_and(|proto| proto.as_bytes().eq_ignore_ascii_case(b"https")),
+        is_secure: copy
+            .headers
+            .get(forwarded::PROTO)
+            .is_some_and(|proto| proto.as_bytes().eq_ignore_ascii_case(b"https")),
         client: forwarded::relayed_client(&copy.headers, &set.trusted_proxies),
         tls: None,
     };
@@ -38,7 +41,8 @@ pub(super) async fn admit(
         Err(Stop::Respond(response)) => *response,
         Err(Stop::Fail(failure)) => {
             let reply = failure.reply();
-            let mut response = Response::new(Bytes::from(reply.body(None, head.headers.get(headers::REQUEST_ID))));
+            let mut response =
+                Response::new(Bytes::from(reply.body(None, head.headers.get(headers::REQUEST_ID))));
             *response.status_mut() = reply.status;
             response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
             response.headers_mut().insert(headers::ERROR, HeaderValue::from_static(reply.code));

@@ -120,7 +120,8 @@ impl Dispatch for Relay<'_> {
         transport: Transport,
         sender: Result<RequestSender, StreamError>,
     ) -> Result<(), Failed<Option<Reason>>> {
-        let Some((sender, mut head)) = sender.ok().and_then(|sender| Some((sender, self.head.take()?))) else {
+        let Some((sender, mut head)) = sender.ok().and_then(|sender| Some((sender, self.head.take()?)))
+        else {
             return Err(Failed { point: FailurePoint::NothingSent, error: Some(self.refusal()) });
         };
         let Relay { router, route, repeatable, .. } = *self;

@@ -50,10 +50,13 @@ impl Entry {
         mut loaded: Option<&mut Loaded>,
     ) -> Result<Entry, Invalid> {
         let rule = |key: &str, summary: String| Rule::new(pattern, key, summary);
-        let invalid = |key: &str, message: String| Invalid::new(format!("proxy.endpoints.{pattern}.{key}"), message);
+        let invalid =
+            |key: &str, message: String| Invalid::new(format!("proxy.endpoints.{pattern}.{key}"), message);
         let ips = |key: &str, list: Option<&Vec<String>>| {
             let networks = list.filter(|list| !list.is_empty()).map(|list| Networks::parse(list)).transpose();
-            Ok(networks.map_err(|e| invalid(key, e))?.map(|networks| (rule(key, networks.to_string()), networks)))
+            Ok(networks
+                .map_err(|e| invalid(key, e))?
+                .map(|networks| (rule(key, networks.to_string()), networks)))
         };
         let edits = |key: &str, edits: Option<HeaderEdits>| Some((rule(key, "edit headers".into()), edits?));
         let default_access = AccessConfig::default();
@@ -74,12 +77,25 @@ impl Entry {
             any_of: access.any_of.is_some().then_some(any_of),
             enforces_access: access.enforce,
             rate_limit: config.rate_limit.as_ref().map(|limit| RateLimit::new(pattern, limit, store)),
-            routes: config.routes.iter().enumerate().map(|(i, route)| Route::new(pattern, i, route)).collect(),
+            routes: config
+                .routes
+                .iter()
+                .enumerate()
+                .map(|(i, route)| Route::new(pattern, i, route))
+                .collect(),
             max_body: config.max_body.map(|max| (rule("max_body", max.to_string()), max.0)),
-            bandwidth: config.bandwidth.map(|rate| (rule("bandwidth", format!("{rate}/s")), Bandwidth::new(rate.0))),
+            bandwidth: config
+                .bandwidth
+                .map(|rate| (rule("bandwidth", format!("{rate}/s")), Bandwidth::new(rate.0))),
             cors: config.cors.as_ref().map(|cors| (rule("cors", cors.origins.join(", ")), Cors::new(cors))),
-            request_headers: edits("headers.request", headers.and_then(|headers| HeaderEdits::new(&headers.request))),
-            response_headers: edits("headers.response", headers.and_then(|headers| HeaderEdits::new(&headers.response))),
+            request_headers: edits(
+                "headers.request",
+                headers.and_then(|headers| HeaderEdits::new(&headers.request)),
+            ),
+            response_headers: edits(
+                "headers.response",
+                headers.and_then(|headers| HeaderEdits::new(&headers.response)),
+            ),
         })
     }
 
@@ -89,9 +105,11 @@ impl Entry {
             rule.as_ref().map(|(rule, _)| rule)
         }
         let rate_limit = self.rate_limit.as_ref().map(|limit| &limit.rule);
-        let first = [self.internal.as_ref(), of(&self.deny_ips), of(&self.allow_ips), rate_limit, of(&self.cors)];
+        let first =
+            [self.internal.as_ref(), of(&self.deny_ips), of(&self.allow_ips), rate_limit, of(&self.cors)];
         let methods = self.any_of.iter().flat_map(|any_of| &any_of.methods).map(|(rule, _)| rule);
-        let last = [of(&self.max_body), of(&self.bandwidth), of(&self.request_headers), of(&self.response_headers)];
+        let last =
+            [of(&self.max_body), of(&self.bandwidth), of(&self.request_headers), of(&self.response_headers)];
         let routes = self.routes.iter().map(|route| &route.rule);
         first.into_iter().flatten().chain(methods).chain(routes).chain(last.into_iter().flatten())
     }
@@ -105,7 +123,11 @@ impl RateLimit {
             RateLimitKey::Endpoint => "endpoint",
             RateLimitKey::Header(name) => name,
         };
-        let rule = Rule::new(pattern, "rate_limit", format!("{} requests per {}, by {by}", config.requests, config.per));
+        let rule = Rule::new(
+            pattern,
+            "rate_limit",
+            format!("{} requests per {}, by {by}", config.requests, config.per),
+        );
         RateLimit {
             limiter: RateLimiter::new(&rule.name, config, store.clone()),
             rule,

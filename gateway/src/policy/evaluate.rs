@@ -47,14 +47,18 @@ struct Matched<'a> {
 impl<'a> Evaluation<'a, '_> {
     /// Checks the request and follows its routes. Returns the final destination, which may be served only if
     /// [`Passage::is_permitted`] is then set.
-    pub(crate) async fn run(&mut self, mut destination: Destination, mut origin: Origin) -> Result<Destination, Stop> {
+    pub(crate) async fn run(
+        &mut self,
+        mut destination: Destination,
+        mut origin: Origin,
+    ) -> Result<Destination, Stop> {
         loop {
             let matched = self.admit(&destination, origin).await?;
             let Some((visit, index, route)) = self.route(&matched)? else { break };
             self.passage.visits[visit].routes_taken.push(index);
             (destination, origin) = (self.forward(route, destination)?, Origin::Route);
         }
-        if self.passage.identity.is_some() {
+        if self.passage.visits.iter().any(|visit| visit.entry.any_of.is_some()) {
             edit_headers(self.request.head, |headers| self.passage.write_identity(headers));
         }
         let head = &self.request.head;
@@ -83,9 +87,11 @@ impl<'a> Evaluation<'a, '_> {
             entries.retain(|entry| entry.internal.is_none());
         }
         if self.passage.cors.is_none() {
-            self.passage.cors = entries.iter().rfind(|entry| entry.cors.is_some()).map(|entry| Arc::clone(entry));
+            self.passage.cors =
+                entries.iter().rfind(|entry| entry.cors.is_some()).map(|entry| Arc::clone(entry));
         }
-        let mut matched: Vec<_> = entries.into_iter().map(|entry| self.visit(entry, &destination.endpoint)).collect();
+        let mut matched: Vec<_> =
+            entries.into_iter().map(|entry| self.visit(entry, &destination.endpoint)).collect();
         if !destination.fits_host(self.request.host) {
             return Err(Failure::NotPermitted.into());
         }
@@ -97,16 +103,28 @@ impl<'a> Evaluation<'a, '_> {
         let is_same_tenant = self.request.token.tenant == destination.endpoint.tenant.as_ref();
         let inherits = match origin {
             Origin::Client => false,
-            Origin::Route => internal.is_some() || self.passage.via.last() == Some(&destination.endpoint.to_smolstr()),
+            Origin::Route => {
+                internal.is_some() || self.passage.via.last() == Some(&destination.endpoint.to_smolstr())
+            }
             Origin::Plugin => {
-                let stays = self.passage.checked.as_ref().is_some_and(|(endpoint, ..)| *endpoint == destination.endpoint);
-                internal.is_some() && (self.passage.by_policy && is_same_tenant || self.passage.is_permitted && stays)
+                let stays = self
+                    .passage
+                    .checked
+                    .as_ref()
+                    .is_some_and(|(endpoint, ..)| *endpoint == destination.endpoint);
+                internal.is_some()
+                    && (self.passage.by_policy && is_same_tenant || self.passage.is_permitted && stays)
             }
         };
         self.authenticate(&matched, destination, origin, inherits).await?;
         if let Some(rule) = hidden {
             self.record(rule, Decision::Denied);
-            return Err(if self.passage.is_permitted { Failure::EndpointUnknown } else { Failure::NotPermitted }.into());
+            return Err(if self.passage.is_permitted {
+                Failure::EndpointUnknown
+            } else {
+                Failure::NotPermitted
+            }
+            .into());
         }
         self.check_rates(&matched, &destination.endpoint, false).await?;
         Ok(matched)
@@ -115,11 +133,15 @@ impl<'a> Evaluation<'a, '_> {
     fn visit(&mut self, entry: &'a Arc<Entry>, endpoint: &EndpointKey) -> Matched<'a> {
         let visits = &mut self.passage.visits;
         let visit = visits.iter().position(|visit| Arc::ptr_eq(&visit.entry, entry)).unwrap_or_else(|| {
-            visits.push(Visit { entry: entry.clone(), is_authenticated: false, is_counted: false, routes_taken: Vec::new() });
-            self.passage.throttles.extend(entry.bandwidth.as_ref().map(|(_, bandwidth)| bandwidth.of(endpoint)));
-            for name in entry.any_of.iter().flat_map(|any_of| &any_of.methods).flat_map(|(_, method)| method.reserved_headers()) {
-                self.request.head.remove_header(name);
-            }
+            visits.push(Visit {
+                entry: entry.clone(),
+                is_authenticated: false,
+                is_counted: false,
+                routes_taken: Vec::new(),
+            });
+            self.passage
+                .throttles
+                .extend(entry.bandwidth.as_ref().map(|(_, bandwidth)| bandwidth.of(endpoint)));
             visits.len() - 1
         });
         Matched { entry, visit, route: None }
@@ -129,7 +151,9 @@ impl<'a> Evaluation<'a, '_> {
         for (list, must_contain) in [(&entry.deny_ips, false), (&entry.allow_ips, true)] {
             let Some((rule, networks)) = list else { continue };
             match self.request.client {
-                Some(client) if networks.contains(client) == must_contain => self.passage.trace(rule, "allowed"),
+                Some(client) if networks.contains(client) == must_contain => {
+                    self.passage.trace(rule, "allowed")
+                }
                 None if self.request.assumed.is_some() => self.passage.trace(rule, "skipped"),
                 _ => self.violate(rule, entry.enforces_access, Failure::AccessDenied.into())?,
             }
@@ -137,9 +161,17 @@ impl<'a> Evaluation<'a, '_> {
         Ok(())
     }
 
-    async fn check_rates(&mut self, matched: &[Matched<'_>], endpoint: &EndpointKey, before_auth: bool) -> Result<(), Stop> {
+    async fn check_rates(
+        &mut self,
+        matched: &[Matched<'_>],
+        endpoint: &EndpointKey,
+        before_auth: bool,
+    ) -> Result<(), Stop> {
         for Matched { entry, visit, .. } in matched {
-            let Some(limit) = entry.rate_limit.as_ref().filter(|limit| limit.precedes_auth == before_auth) else { continue };
+            let Some(limit) = entry.rate_limit.as_ref().filter(|limit| limit.precedes_auth == before_auth)
+            else {
+                continue;
+            };
             if std::mem::replace(&mut self.passage.visits[*visit].is_counted, true) {
                 continue;
             }
@@ -149,14 +181,22 @@ impl<'a> Evaluation<'a, '_> {
             }
             let PolicyRequest { head, client, token, .. } = &*self.request;
             let user = self.passage.user().or_else(|| token.claims?.get("sub")?.as_str());
-            match limit.limiter.check(RateSubject { endpoint, client: *client, user, headers: &head.headers }).await {
+            match limit
+                .limiter
+                .check(RateSubject { endpoint, client: *client, user, headers: &head.headers })
+                .await
+            {
                 RateDecision::Allowed => {}
                 RateDecision::Limited { retry_after } => {
                     let seconds = HeaderValue::from((retry_after.as_secs_f64().ceil() as u64).max(1));
-                    self.passage.error_headers.extend(limit.enforce.then_some((header::RETRY_AFTER, seconds)));
+                    self.passage
+                        .error_headers
+                        .extend(limit.enforce.then_some((header::RETRY_AFTER, seconds)));
                     self.violate(&limit.rule, limit.enforce, Failure::RateLimited.into())?;
                 }
-                RateDecision::StoreUnavailable => self.violate(&limit.rule, limit.enforce, Failure::StoreUnavailable.into())?,
+                RateDecision::StoreUnavailable => {
+                    self.violate(&limit.rule, limit.enforce, Failure::StoreUnavailable.into())?
+                }
             }
         }
         Ok(())
@@ -173,7 +213,9 @@ impl<'a> Evaluation<'a, '_> {
     }
 
     fn match_routes(&self, matched: &mut [Matched<'a>]) -> Result<(), Stop> {
-        if self.request.protocol != Protocol::Http || matched.iter().all(|matched| matched.entry.routes.is_empty()) {
+        if self.request.protocol != Protocol::Http
+            || matched.iter().all(|matched| matched.entry.routes.is_empty())
+        {
             return Ok(());
         }
         let head = &self.request.head;
@@ -181,13 +223,20 @@ impl<'a> Evaluation<'a, '_> {
         for matched in matched {
             let taken = &self.passage.visits[matched.visit].routes_taken;
             let mut routes = matched.entry.routes.iter().enumerate();
-            matched.route = routes.find(|(i, route)| route.matches(&head.method, &segments) && !taken.contains(i));
+            matched.route =
+                routes.find(|(i, route)| route.matches(&head.method, &segments) && !taken.contains(i));
         }
         Ok(())
     }
 
     /// Applies every entry's `any_of`, or else `proxy.auth` unless the request `inherits` its admission.
-    async fn authenticate(&mut self, matched: &[Matched<'a>], destination: &Destination, origin: Origin, inherits: bool) -> Result<(), Stop> {
+    async fn authenticate(
+        &mut self,
+        matched: &[Matched<'a>],
+        destination: &Destination,
+        origin: Origin,
+        inherits: bool,
+    ) -> Result<(), Stop> {
         let mut replaces_default = false;
         for Matched { entry, visit, route } in matched {
             let state = &self.passage.visits[*visit];
@@ -197,7 +246,9 @@ impl<'a> Evaluation<'a, '_> {
                 && state.routes_taken.last().is_some_and(|taken| entry.routes[*taken].public);
             let is_public = was_public || route.is_some_and(|(_, route)| route.public);
             replaces_default |= is_public || entry.any_of.is_some() && entry.enforces_access;
-            let Some(any_of) = entry.any_of.as_ref().filter(|_| !is_public && !state.is_authenticated) else { continue };
+            let Some(any_of) = entry.any_of.as_ref().filter(|_| !is_public && !state.is_authenticated) else {
+                continue;
+            };
             match any_of.check(self.request, destination, self.set.logins.as_ref()).await {
                 Ok(((rule, method), identity)) => {
                     self.record(rule, Decision::Allowed);
@@ -207,7 +258,9 @@ impl<'a> Evaluation<'a, '_> {
                 }
                 Err(mut denial) => {
                     let challenges = denial.challenges.drain(..).filter(|_| entry.enforces_access);
-                    self.passage.error_headers.extend(challenges.map(|value| (header::WWW_AUTHENTICATE, value)));
+                    self.passage
+                        .error_headers
+                        .extend(challenges.map(|value| (header::WWW_AUTHENTICATE, value)));
                     self.violate(&any_of.rule, entry.enforces_access, denial.into_stop())?;
                 }
             }
@@ -225,12 +278,17 @@ impl<'a> Evaluation<'a, '_> {
     /// forwards. Returns that route, with the indexes of its visit and of itself.
     fn route(&mut self, matched: &[Matched<'a>]) -> Result<Option<(usize, usize, &'a Route)>, Stop> {
         let mut forward = None;
-        for (visit, (index, route)) in matched.iter().filter_map(|matched| Some((matched.visit, matched.route?))) {
+        for (visit, (index, route)) in
+            matched.iter().filter_map(|matched| Some((matched.visit, matched.route?)))
+        {
             if !self.passage.is_permitted && !matches!(route.action, Action::Serve) {
                 return Err(Failure::NotPermitted.into());
             }
             if let Some(response) = route.response(&self.request.head.uri) {
-                self.record(&route.rule, if response.status().as_u16() < 400 { Decision::Allowed } else { Decision::Denied });
+                self.record(
+                    &route.rule,
+                    if response.status().as_u16() < 400 { Decision::Allowed } else { Decision::Denied },
+                );
                 return Err(Stop::Respond(Box::new(response)));
             }
             match route.action {
@@ -247,14 +305,15 @@ impl<'a> Evaluation<'a, '_> {
         let Action::Forward { endpoint, strip_prefix } = &route.action else { return Ok(from) };
         if *strip_prefix {
             let (prefix, rest) = route.strip(&self.request.head.uri);
-            self.passage.stripped.push_str(prefix);
+            self.request.stripped.push_str(prefix);
             let head = &mut *self.request.head;
             set_target(head, rest.try_into().map_err(|_| Failure::BadRequest)?)?;
-            head.insert_header(FORWARDED_PREFIX, &self.passage.stripped).map_err(|_| Failure::BadRequest)?;
+            head.insert_header(FORWARDED_PREFIX, &self.request.stripped).map_err(|_| Failure::BadRequest)?;
         }
         self.passage.via.push(from.endpoint.to_smolstr());
         let Some(name) = endpoint else { return Ok(from) };
-        let target = EndpointKey::within(from.endpoint.tenant.as_ref(), name).map_err(|_| Failure::InvalidEndpoint)?;
+        let target =
+            EndpointKey::within(from.endpoint.tenant.as_ref(), name).map_err(|_| Failure::InvalidEndpoint)?;
         match self.request.router {
             Some(router) => router.resolve(&target.tenant, &RequestedName::Exact(target.endpoint)),
             None => Ok(Destination::exact(target)),

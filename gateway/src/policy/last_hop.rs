@@ -20,7 +20,11 @@ pub(crate) async fn check(
     request: &AuthRequest<'_>,
     protocol: Protocol,
 ) -> Result<Option<Identity>, Stop> {
-    if guard.allow_ips.as_ref().is_some_and(|allowed| !request.client.is_some_and(|client| allowed.contains(client))) {
+    if guard
+        .allow_ips
+        .as_ref()
+        .is_some_and(|allowed| !request.client.is_some_and(|client| allowed.contains(client)))
+    {
         return Err(Failure::AccessDenied.into());
     }
     if guard.logins.is_empty() {
@@ -30,7 +34,7 @@ pub(crate) async fn check(
     // A reload may have removed a login, which then admits nobody.
     if let Some(logins) = set.logins.as_ref().filter(|_| protocol == Protocol::Http) {
         for (name, rules) in guard.logins.iter().filter(|(name, _)| logins.contains(name)) {
-            if let Some(identity) = denial.add(login::check(logins, name, rules, request).await) {
+            if let Some(identity) = denial.add(login::check(logins, name, rules, request, "").await) {
                 return Ok(Some(identity));
             }
         }

@@ -32,7 +32,9 @@ impl ListenerGuard {
             || policy.allow_ips.len() + emails().count() > MAX_ITEMS
             || emails().any(|email| email.len() > MAX_EMAIL)
         {
-            return Err(format!("a listener has at most {MAX_LOGINS} logins, and {MAX_ITEMS} addresses and emails"));
+            return Err(format!(
+                "a listener has at most {MAX_LOGINS} logins, and {MAX_ITEMS} addresses and emails"
+            ));
         }
         let mut guard = ListenerGuard { allow_ips: None, logins: Vec::new() };
         if !policy.allow_ips.is_empty() {
@@ -40,7 +42,10 @@ impl ListenerGuard {
         }
         for login in &policy.logins {
             if !logins.is_some_and(|logins| logins.contains(&login.name)) {
-                return Err(format!("the node has no login {:?}; its operator defines them in proxy.logins", login.name));
+                return Err(format!(
+                    "the node has no login {:?}; its operator defines them in proxy.logins",
+                    login.name
+                ));
             }
             let emails: Vec<_> = login.allow_emails.iter().cloned().map(ClaimValue::Text).collect();
             let claims = (!emails.is_empty()).then(|| ("email".to_owned(), emails));

@@ -13,8 +13,11 @@ impl Networks {
     /// Parses networks and single addresses. The error quotes the invalid one.
     pub(crate) fn parse(list: &[String]) -> Result<Networks, String> {
         let parse = |text: &String| {
-            let network = text.parse().or_else(|_| text.parse().map(|ip: IpAddr| IpNet::from(ip.to_canonical())));
-            network.map_err(|_| format!("{text:?} is not a valid network; expected a value like 10.0.0.0/8 or fd00::/8"))
+            let network =
+                text.parse().or_else(|_| text.parse().map(|ip: IpAddr| IpNet::from(ip.to_canonical())));
+            network.map_err(|_| {
+                format!("{text:?} is not a valid network; expected a value like 10.0.0.0/8 or fd00::/8")
+            })
         };
         let mut networks = IpNet::aggregate(&list.iter().map(parse).collect::<Result<_, _>>()?);
         networks.sort_unstable_by_key(IpNet::network);

@@ -19,8 +19,6 @@ pub(crate) struct Passage {
     pub(super) visits: Vec<Visit>,
     /// The endpoints that routes led away from.
     pub(crate) via: Vec<SmolStr>,
-    /// The prefixes that routes have removed from the path.
-    pub(super) stripped: String,
     /// The request as it was last checked. A plugin that changes any part causes another check.
     pub(super) checked: Option<(EndpointKey, Method, Uri)>,
     /// The last endpoint's access rules, or else the client's token, allow the request.
@@ -70,7 +68,9 @@ impl Passage {
 
     /// Whether the request is still the one that was last checked.
     pub(crate) fn covers(&self, endpoint: &EndpointKey, head: &RequestHeader) -> bool {
-        self.checked.as_ref().is_some_and(|(checked, method, uri)| checked == endpoint && *method == head.method && uri.path() == head.uri.path())
+        self.checked.as_ref().is_some_and(|(checked, method, uri)| {
+            checked == endpoint && *method == head.method && uri.path() == head.uri.path()
+        })
     }
 
     /// The strictest `max_body`, and its rule.
@@ -88,24 +88,34 @@ impl Passage {
         }
     }
 
-    /// Adds the verified identity to the request.
+    /// Adds the verified identity to the request. Headers that an auth service may set are removed first, even if another
+    /// method or a public route admitted it.
     pub(super) fn write_identity(&self, headers: &mut HeaderMap) {
+        let methods =
+            self.visits.iter().flat_map(|visit| &visit.entry.any_of).flat_map(|any_of| &any_of.methods);
+        methods.flat_map(|(_, method)| method.reserved_headers()).for_each(|name| drop(headers.remove(name)));
         if let Some((method, identity)) = &self.identity {
             identity.write(method, headers);
         }
-        self.request_headers.iter().for_each(|(name, _)| drop(headers.remove(name)));
         self.request_headers.iter().for_each(|(name, value)| drop(headers.append(name, value.clone())));
     }
 
     /// Removes consumed credentials from the upstream request, and applies `headers.request`.
     pub(crate) fn edit_request(&self, headers: &mut HeaderMap) {
-        self.consumed.iter().for_each(|name| drop(headers.remove(name)));
+        // An auth service may have replaced the credential with one for the service.
+        let consumed =
+            self.consumed.iter().filter(|name| self.request_headers.iter().all(|(set, _)| set != *name));
+        consumed.for_each(|name| drop(headers.remove(name)));
         let edits = self.visits.iter().filter_map(|visit| visit.entry.request_headers.as_ref());
         edits.for_each(|(_, edits)| edits.apply(headers));
     }
 
     /// Applies CORS and `headers.response`, and adds renewed cookies.
-    pub(crate) fn edit_response(&self, request: &HeaderMap, response: &mut ResponseHeader) -> pingora_error::Result<()> {
+    pub(crate) fn edit_response(
+        &self,
+        request: &HeaderMap,
+        response: &mut ResponseHeader,
+    ) -> pingora_error::Result<()> {
         if let Some((_, cors)) = self.cors.as_ref().and_then(|entry| entry.cors.as_ref()) {
             cors.apply(request, response);
         }
@@ -124,7 +134,8 @@ impl Passage {
 
     /// Records a decision for the access log and for simulations.
     pub(super) fn note(&mut self, rule: &Rule, decision: Decision) {
-        let hides_violation = decision == Decision::Allowed && matches!(self.rule, Some((_, Decision::NotEnforced)));
+        let hides_violation =
+            decision == Decision::Allowed && matches!(self.rule, Some((_, Decision::NotEnforced)));
         if !hides_violation {
             self.rule = Some((rule.name.clone(), decision));
         }

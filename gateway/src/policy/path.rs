@@ -64,8 +64,21 @@ mod tests {
     #[test]
     fn ambiguous_paths_are_rejected() {
         for path in [
-            "*", "//", "//a", "/a//b", "/a/../b", "/a/./b", "/%2e%2E/b", "/a%2fb", "/a%5Cb", "/a\\b", "/..;x/b", "/;x/b",
-            "/a%00", "/%252e%252e/b", "/..%20/b",
+            "*",
+            "//",
+            "//a",
+            "/a//b",
+            "/a/../b",
+            "/a/./b",
+            "/%2e%2E/b",
+            "/a%2fb",
+            "/a%5Cb",
+            "/a\\b",
+            "/..;x/b",
+            "/;x/b",
+            "/a%00",
+            "/%252e%252e/b",
+            "/..%20/b",
         ] {
             assert_eq!(segments(path), None, "{path}");
         }
@@ -76,7 +89,8 @@ mod tests {
 
     #[test]
     fn prefixes_match_whole_decoded_segments() {
-        let matches = |path, matching| starts_with(&segments(path).unwrap(), &segments("/admin").unwrap(), matching);
+        let matches =
+            |path, matching| starts_with(&segments(path).unwrap(), &segments("/admin").unwrap(), matching);
         for (path, exact, loose) in [
             ("/admin", true, true),
             ("/%61dmin/x", true, true),
@@ -86,7 +100,11 @@ mod tests {
             ("/administrator", false, false),
             ("/", false, false),
         ] {
-            assert_eq!((matches(path, Matching::Exact), matches(path, Matching::Loose)), (exact, loose), "{path}");
+            assert_eq!(
+                (matches(path, Matching::Exact), matches(path, Matching::Loose)),
+                (exact, loose),
+                "{path}"
+            );
         }
     }
 

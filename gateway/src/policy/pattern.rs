@@ -25,14 +25,16 @@ struct Index {
 
 impl<T> PatternMap<T> {
     pub(crate) fn new<'p>(entries: impl Iterator<Item = (&'p str, T)>) -> PatternMap<T> {
-        let (mut globs, exact): (Vec<_>, Vec<_>) = entries.partition(|(pattern, _)| pattern.contains(WILDCARDS));
+        let (mut globs, exact): (Vec<_>, Vec<_>) =
+            entries.partition(|(pattern, _)| pattern.contains(WILDCARDS));
         // The pattern with more literal characters is the more specific.
         globs.sort_by_cached_key(|(pattern, _)| (pattern.replace(WILDCARDS, "").len(), *pattern));
         let (mut prefixes, mut suffixes) = (Index::default(), Index::default());
         for (at, (pattern, _)) in globs.iter().enumerate() {
             let prefix = pattern.split(WILDCARDS).next().unwrap_or_default();
             let suffix = pattern.rsplit(WILDCARDS).next().unwrap_or_default();
-            let (index, literal) = if prefix.len() >= suffix.len() { (&mut prefixes, prefix) } else { (&mut suffixes, suffix) };
+            let (index, literal) =
+                if prefix.len() >= suffix.len() { (&mut prefixes, prefix) } else { (&mut suffixes, suffix) };
             index.globs.entry_ref(literal).or_default().push(at);
             index.lengths.insert(literal.len());
         }
@@ -52,14 +54,19 @@ impl<T> PatternMap<T> {
     pub(crate) fn matching(&self, name: &str) -> Vec<&T> {
         let prefixed = self.prefixes.lookup(name.len(), |length| name.get(..length));
         let suffixed = self.suffixes.lookup(name.len(), |length| name.get(name.len() - length..));
-        let mut found: Vec<_> = prefixed.chain(suffixed).filter(|at| self.globs[*at].0.matches(name)).collect();
+        let mut found: Vec<_> =
+            prefixed.chain(suffixed).filter(|at| self.globs[*at].0.matches(name)).collect();
         found.sort_unstable();
         found.into_iter().map(|at| &self.globs[at].1).chain(self.exact.get(name)).collect()
     }
 }
 
 impl Index {
-    fn lookup<'a>(&'a self, max: usize, part: impl Fn(usize) -> Option<&'a str>) -> impl Iterator<Item = usize> {
+    fn lookup<'a>(
+        &'a self,
+        max: usize,
+        part: impl Fn(usize) -> Option<&'a str>,
+    ) -> impl Iterator<Item = usize> {
         self.lengths.range(..=max).filter_map(move |length| self.globs.get(part(*length)?)).flatten().copied()
     }
 }
@@ -70,7 +77,8 @@ mod tests {
 
     #[test]
     fn all_matches_in_order_of_specificity() {
-        let patterns = ["acme/shop", "*", "acme/*", "*shop", "a*e/s?op", "*/*", "other/*", "*.s3", "acme/shop2"];
+        let patterns =
+            ["acme/shop", "*", "acme/*", "*shop", "a*e/s?op", "*/*", "other/*", "*.s3", "acme/shop2"];
         let map = PatternMap::new(patterns.into_iter().map(|pattern| (pattern, pattern)));
         let matching = |name| map.matching(name).into_iter().copied().collect::<Vec<_>>();
         assert_eq!(matching("acme/shop"), ["*", "*/*", "*shop", "acme/*", "a*e/s?op", "acme/shop"]);

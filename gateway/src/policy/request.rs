@@ -18,6 +18,8 @@ use crate::route::Router;
 /// A real or simulated request. Routes may rewrite its head.
 pub(crate) struct PolicyRequest<'a> {
     pub(crate) head: &'a mut RequestHeader,
+    /// The prefixes that routes have removed from the path.
+    pub(crate) stripped: String,
     pub(crate) host: &'a str,
     pub(crate) is_secure: bool,
     pub(crate) client: Option<IpAddr>,
@@ -62,6 +64,12 @@ impl From<Failure> for Stop {
 
 impl PolicyRequest<'_> {
     pub(crate) fn for_auth(&self) -> AuthRequest<'_> {
-        AuthRequest { head: self.head, host: self.host, is_secure: self.is_secure, client: self.client, tls: self.tls.as_deref() }
+        AuthRequest {
+            head: self.head,
+            host: self.host,
+            is_secure: self.is_secure,
+            client: self.client,
+            tls: self.tls.as_deref(),
+        }
     }
 }

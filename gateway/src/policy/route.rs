@@ -21,7 +21,10 @@ pub(crate) struct Route {
 pub(crate) enum Action {
     /// The endpoint serves the request.
     Serve,
-    Forward { endpoint: Option<String>, strip_prefix: bool },
+    Forward {
+        endpoint: Option<String>,
+        strip_prefix: bool,
+    },
     Redirect(String),
     Respond(Box<Response<Bytes>>),
 }
@@ -32,16 +35,20 @@ impl Route {
         let RouteConfig { path, methods, public, endpoint, strip_prefix, redirect, respond } = config;
         let (action, effect) = match (redirect, respond) {
             (Some(target), _) => (Action::Redirect(target.clone()), format!("redirect to {target}")),
-            (_, Some(respond)) => (Action::Respond(Box::new(fixed(respond))), format!("respond with {}", respond.status)),
+            (_, Some(respond)) => {
+                (Action::Respond(Box::new(fixed(respond))), format!("respond with {}", respond.status))
+            }
             _ if endpoint.is_some() || *strip_prefix => {
                 let target = endpoint.as_deref().unwrap_or("the same endpoint");
-                let effect = format!("forward to {target}{}", if *strip_prefix { " without the prefix" } else { "" });
+                let effect =
+                    format!("forward to {target}{}", if *strip_prefix { " without the prefix" } else { "" });
                 (Action::Forward { endpoint: endpoint.clone(), strip_prefix: *strip_prefix }, effect)
             }
             _ => (Action::Serve, "serve".to_owned()),
         };
         let restricts = !public && matches!(action, Action::Serve | Action::Respond(_));
-        let summary = format!("{} {path}: {effect}{}", methods.join(","), if *public { ", public" } else { "" });
+        let summary =
+            format!("{} {path}: {effect}{}", methods.join(","), if *public { ", public" } else { "" });
         let segments = path::segments(path).unwrap_or_default();
         Route {
             rule: Rule::new(pattern, &format!("routes[{index}]"), summary.trim_start().to_owned()),
@@ -59,7 +66,8 @@ impl Route {
                 || own == Method::GET && method == Method::HEAD
                 || self.matching == Matching::Loose && own.as_str().eq_ignore_ascii_case(method.as_str())
         };
-        path::starts_with(path, &self.prefix, self.matching) && (self.methods.is_empty() || self.methods.iter().any(is_listed))
+        path::starts_with(path, &self.prefix, self.matching)
+            && (self.methods.is_empty() || self.methods.iter().any(is_listed))
     }
 
     /// Splits a matching request target into the prefix, and the rest with the query.
@@ -91,10 +99,14 @@ impl Route {
 fn fixed(config: &RespondConfig) -> Response<Bytes> {
     let mut response = Response::new(Bytes::from(config.body.clone()));
     *response.status_mut() = StatusCode::from_u16(config.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let parse = |(name, value): (&String, &String)| Some((HeaderName::try_from(name).ok()?, value.parse().ok()?));
+    let parse =
+        |(name, value): (&String, &String)| Some((HeaderName::try_from(name).ok()?, value.parse().ok()?));
     *response.headers_mut() = config.headers.iter().filter_map(parse).collect();
     if !config.body.is_empty() {
-        response.headers_mut().entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("text/plain; charset=utf-8"));
+        response
+            .headers_mut()
+            .entry(header::CONTENT_TYPE)
+            .or_insert(HeaderValue::from_static("text/plain; charset=utf-8"));
     }
     response
 }

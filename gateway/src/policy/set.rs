@@ -63,24 +63,40 @@ impl PolicyLoader {
     }
 
     /// Compiles a validated configuration and reads its files.
-    pub(crate) fn load(&self, config: &ProxyConfig, previous: Option<&PolicySet>) -> Result<PolicySet, Invalid> {
+    pub(crate) fn load(
+        &self,
+        config: &ProxyConfig,
+        previous: Option<&PolicySet>,
+    ) -> Result<PolicySet, Invalid> {
         let mut loaded = Loaded::default();
         let mut set = self.compile(config, Some(&mut loaded))?;
         set.wants_client_certs = loaded.has_client_certs();
         if !config.logins.is_empty() {
-            let logins = Logins::new(&config.logins, self.session_key, previous.and_then(|set| set.logins.as_ref()));
+            let logins =
+                Logins::new(&config.logins, self.session_key, previous.and_then(|set| set.logins.as_ref()));
             let domains = Domains::of(config);
             let logins = logins.map_err(|message| Invalid::new("proxy.logins", message))?;
-            set.logins = Some(logins.with_hosts(Arc::new(move |host| domains.serves(host))));
+            // Without domains, any host would pass. Logins with a `callback` need them.
+            set.logins = Some(match config.domains.is_empty() {
+                true => logins,
+                false => logins.with_hosts(Arc::new(move |host| domains.serves(host))),
+            });
         }
         Ok(set)
     }
 
     /// Without `loaded`, no file is opened, and the result is only good for simulations.
-    pub(super) fn compile(&self, config: &ProxyConfig, mut loaded: Option<&mut Loaded>) -> Result<PolicySet, Invalid> {
+    pub(super) fn compile(
+        &self,
+        config: &ProxyConfig,
+        mut loaded: Option<&mut Loaded>,
+    ) -> Result<PolicySet, Invalid> {
         let mut entries = Vec::new();
         for (pattern, endpoint) in config.endpoints.iter().filter(|(_, endpoint)| endpoint.has_rules()) {
-            entries.push((pattern.as_str(), Arc::new(Entry::new(pattern, endpoint, &self.store, loaded.as_deref_mut())?)));
+            entries.push((
+                pattern.as_str(),
+                Arc::new(Entry::new(pattern, endpoint, &self.store, loaded.as_deref_mut())?),
+            ));
         }
         Ok(PolicySet {
             entries: PatternMap::new(entries.into_iter()),
@@ -103,7 +119,9 @@ impl PolicySet {
         let name = destination.endpoint.to_smolstr();
         let mut entries = self.entries.matching(&name);
         // A wildcard listener's service dispatches on the host, which is case-insensitive.
-        if name.bytes().any(|byte| byte.is_ascii_uppercase()) && destination.listener() != destination.endpoint {
+        if name.bytes().any(|byte| byte.is_ascii_uppercase())
+            && destination.listener() != destination.endpoint
+        {
             let (tenant, endpoint) = name.split_at(name.len() - destination.endpoint.endpoint.as_str().len());
             let mut more = self.entries.matching(&format!("{tenant}{}", endpoint.to_ascii_lowercase()));
             more.retain(|entry| !entries.iter().any(|known| Arc::ptr_eq(known, entry)));
@@ -114,7 +132,9 @@ impl PolicySet {
 
     pub(crate) fn summary(&self, endpoint: &EndpointKey) -> Vec<PolicySummary> {
         let summarize = |entry: &Arc<Entry>| {
-            let rules = entry.rules().map(|rule| RuleSummary { rule: rule.name.to_string(), summary: rule.summary.clone() });
+            let rules = entry
+                .rules()
+                .map(|rule| RuleSummary { rule: rule.name.to_string(), summary: rule.summary.clone() });
             PolicySummary { pattern: entry.pattern.clone(), rules: rules.collect() }
         };
         self.entries.matching(&endpoint.to_smolstr()).into_iter().map(summarize).collect()

@@ -89,15 +89,19 @@ impl Simulator {
     pub fn check(&self, endpoint: Option<&str>, request: &SimulatedRequest) -> Result<Verdict, String> {
         let (domains, host) = (Domains::of(&self.config), request.host.as_deref());
         let tenant = host.and_then(|host| domains.tenant(host));
-        let name = match endpoint.ok_or(()).map_err(|()| host::find(&http::HeaderMap::new(), host, &domains)) {
+        let name = match endpoint.ok_or(()).map_err(|()| host::find(&http::HeaderMap::new(), host, &domains))
+        {
             Ok(name) => name.to_owned(),
             Err(Ok(RequestedName::Subdomain(name))) => name.to_ascii_lowercase(),
-            Err(Ok(RequestedName::Host(host))) => host.split('.').next().unwrap_or_default().to_ascii_lowercase(),
+            Err(Ok(RequestedName::Host(host))) => {
+                host.split('.').next().unwrap_or_default().to_ascii_lowercase()
+            }
             Err(_) => return Err("the host names no endpoint; check proxy.domains, or set endpoint".into()),
         };
         let endpoint = EndpointKey::within(tenant, &name).map_err(|e| e.to_string())?;
         let own_keys = endpoint.tenant.as_ref().and_then(|tenant| self.config.tenants.get(tenant.as_str()));
-        let needs_token = self.config.auth.is_enabled() || own_keys.is_some_and(|tenant| tenant.auth.is_enabled());
+        let needs_token =
+            self.config.auth.is_enabled() || own_keys.is_some_and(|tenant| tenant.auth.is_enabled());
         Ok(run(&self.set, None, Destination::exact(endpoint), request, needs_token)?.0)
     }
 }
@@ -124,12 +128,15 @@ pub(crate) fn run(
     // A token without a list of endpoints is assumed to permit them all.
     let listed = claims.get("piko").and_then(|piko| piko["endpoints"].as_array()).filter(|_| has_token);
     let permits = |key: &EndpointKey| {
-        let lists = |name: &Value| *name == key.endpoint.as_str() || key.endpoint.wildcards().any(|other| *name == other);
+        let lists = |name: &Value| {
+            *name == key.endpoint.as_str() || key.endpoint.wildcards().any(|other| *name == other)
+        };
         key.tenant == tenant && listed.is_none_or(|names| names.iter().any(lists))
     };
     let mut request = PolicyRequest {
         head: &mut head(simulated)?,
         host: host.as_deref().unwrap_or_default(),
+        stripped: String::new(),
         is_secure: true,
         client: *client_ip,
         protocol: if *tcp { Protocol::Tcp } else { Protocol::Http },
@@ -145,8 +152,10 @@ pub(crate) fn run(
     };
     let mut passage = Passage { steps: Some(Vec::new()), ..Passage::default() };
     let mut evaluation = Evaluation { set, request: &mut request, passage: &mut passage };
-    let result = evaluation.run(destination, Origin::Client).now_or_never().unwrap_or(Err(Failure::Internal.into()));
-    let result = result.and_then(|found| if passage.is_permitted { Ok(found) } else { Err(Failure::NotPermitted.into()) });
+    let result =
+        evaluation.run(destination, Origin::Client).now_or_never().unwrap_or(Err(Failure::Internal.into()));
+    let result = result
+        .and_then(|found| if passage.is_permitted { Ok(found) } else { Err(Failure::NotPermitted.into()) });
     let mut verdict = Verdict {
         allowed: result.is_ok(),
         rule: passage.rule.map(|(rule, _)| rule.to_string()),
@@ -163,7 +172,8 @@ pub(crate) fn run(
             verdict.path = Some(request.head.uri.to_string());
         }
         Err(Stop::Fail(failure)) => {
-            (verdict.status, verdict.code) = (Some(failure.reply().status.as_u16()), Some(failure.reply().code));
+            (verdict.status, verdict.code) =
+                (Some(failure.reply().status.as_u16()), Some(failure.reply().code));
             if matches!(failure, Failure::Denied(_) | Failure::NotPermitted) {
                 verdict.rule = Some("proxy.auth".into());
             }
@@ -171,7 +181,8 @@ pub(crate) fn run(
         Err(Stop::Respond(response)) => {
             verdict.status = Some(response.status().as_u16());
             let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
-            verdict.headers = response.headers().iter().map(|(name, value)| (name.to_string(), text(value))).collect();
+            verdict.headers =
+                response.headers().iter().map(|(name, value)| (name.to_string(), text(value))).collect();
         }
     }
     Ok((verdict, result.ok()))
@@ -179,7 +190,8 @@ pub(crate) fn run(
 
 fn head(request: &SimulatedRequest) -> Result<RequestHeader, String> {
     let (method, path) = (request.method.as_deref().unwrap_or("GET"), request.path.as_deref().unwrap_or("/"));
-    let head = RequestHeader::build_no_case(method, path.as_bytes(), None).ok().filter(|_| path.starts_with('/'));
+    let head =
+        RequestHeader::build_no_case(method, path.as_bytes(), None).ok().filter(|_| path.starts_with('/'));
     let mut head = head.ok_or_else(|| format!("{method:?} {path:?} is not a valid method and path"))?;
     for (name, value) in &request.headers {
         head.append_header(name.clone(), value).map_err(|_| format!("header {name:?} is not valid"))?;

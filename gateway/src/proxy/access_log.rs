@@ -29,7 +29,8 @@ pub(crate) fn log(
     let status = gone.map_or(status, |failure| failure.reply().status.as_u16());
     let request_id = request.headers.get(headers::REQUEST_ID);
     // A request that `enforce: false` let through is logged like the failure that it would have been.
-    let is_dry_run = ctx.passage.as_ref().is_some_and(|passage| matches!(passage.rule, Some((_, Decision::NotEnforced))));
+    let is_dry_run =
+        ctx.passage.as_ref().is_some_and(|passage| matches!(passage.rule, Some((_, Decision::NotEnforced))));
     if !log.wants(status, failure.is_some() || is_dry_run, request_id.map(|id| id.as_bytes())) {
         return;
     }

@@ -135,14 +135,19 @@ pub(super) fn resolve_endpoint(
 }
 
 /// Checks the token against the final destination, which fixes the route and the policy.
-pub(super) fn authorize(gateway: &Gateway, session: &Session, ctx: &mut RequestContext) -> Result<(), Failure> {
+pub(super) fn authorize(
+    gateway: &Gateway,
+    session: &Session,
+    ctx: &mut RequestContext,
+) -> Result<(), Failure> {
     let identity = ctx.identity.take().ok_or(Failure::Internal)?;
     let destination = ctx.destination.take().ok_or(Failure::MissingEndpoint)?;
     let is_permitted = match &ctx.passage {
         // The policy filter has checked the token wherever it applies, and has dropped fallbacks that are not permitted.
         Some(passage) => passage.is_permitted && passage.covers(&destination.endpoint, session.req_header()),
         None => {
-            let permits = |destination: &Destination| destination.all_permitted(|endpoint| identity.permits(endpoint));
+            let permits =
+                |destination: &Destination| destination.all_permitted(|endpoint| identity.permits(endpoint));
             let mut fallbacks = ctx.fallbacks.iter().flat_map(|fallbacks| &fallbacks.destinations);
             ctx.token_error.is_none() && permits(&destination) && fallbacks.all(permits)
         }

@@ -10,7 +10,10 @@ use crate::policy::pattern::PatternMap;
 pub(super) struct EndpointMap<T>(PatternMap<(T, bool)>);
 
 impl<T> EndpointMap<T> {
-    pub(super) fn new(config: &ProxyConfig, mut value: impl FnMut(&EndpointConfig) -> Option<T>) -> EndpointMap<T> {
+    pub(super) fn new(
+        config: &ProxyConfig,
+        mut value: impl FnMut(&EndpointConfig) -> Option<T>,
+    ) -> EndpointMap<T> {
         EndpointMap(PatternMap::new(config.endpoints.iter().filter_map(|(pattern, endpoint)| {
             // As released, the settings of a wildcard like `*.s3` stay in the default tenant.
             let covers_tenants = !pattern.parse().is_ok_and(|key: EndpointKey| key.tenant.is_none());
@@ -23,6 +26,8 @@ impl<T> EndpointMap<T> {
             return None;
         }
         let mut matching = self.0.matching(&endpoint.to_smolstr()).into_iter();
-        matching.rfind(|(_, covers_tenants)| *covers_tenants || endpoint.tenant.is_none()).map(|(value, _)| value)
+        matching
+            .rfind(|(_, covers_tenants)| *covers_tenants || endpoint.tenant.is_none())
+            .map(|(value, _)| value)
     }
 }

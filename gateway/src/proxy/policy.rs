@@ -93,9 +93,7 @@ impl EndpointPolicy {
             RequestIdFilter::new(config.request_id).map(boxed),
             config.server_timing.then_some(ServerTimingFilter).map(boxed),
         ];
-        EndpointPolicy {
-            filters: filters.into_iter().flatten().collect(),
-        }
+        EndpointPolicy { filters: filters.into_iter().flatten().collect() }
     }
 
     pub(super) fn early_request_filter(&self, session: &mut Session) -> Result<()> {

@@ -37,7 +37,13 @@ impl Rules {
     }
 
     /// The rules after a reload from `old` to `new`. If the limits changed, requests in flight no longer count.
-    pub(super) fn reload(&self, old: &ProxyConfig, new: &ProxyConfig, policy_set: Arc<PolicySet>, metrics: &Arc<Metrics>) -> Rules {
+    pub(super) fn reload(
+        &self,
+        old: &ProxyConfig,
+        new: &ProxyConfig,
+        policy_set: Arc<PolicySet>,
+        metrics: &Arc<Metrics>,
+    ) -> Rules {
         let mut deps = FilterDeps { policy_set, ..self.deps.clone() };
         if new.limits != old.limits || !in_flight(new).eq(in_flight(old)) {
             deps.limiter = Arc::new(Limiter::new(new, metrics.clone()));

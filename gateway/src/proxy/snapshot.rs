@@ -69,7 +69,8 @@ impl SharedSnapshot {
 
     /// Builds the successor. In-flight requests keep counting toward the concurrency limits, unless the limits changed.
     pub(crate) fn reloaded(&self, prepared: PreparedConfig, parts: &Parts) -> SharedSnapshot {
-        let rules = self.rules.reload(&self.config, &prepared.config, prepared.policy_set.clone(), &parts.metrics);
+        let rules =
+            self.rules.reload(&self.config, &prepared.config, prepared.policy_set.clone(), &parts.metrics);
         parts.rules.store(Arc::new(rules.clone()));
         SharedSnapshot::new(prepared, rules)
     }

@@ -4,6 +4,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::Full;
@@ -32,8 +33,10 @@ use super::replaced::Reporter;
 use super::shared::{Admission, Agent, Shared, UpstreamOptions};
 use super::tunnel;
 use crate::cluster::Table;
+use crate::events::Events;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
+use crate::proxy::Rules;
 use crate::route::Links;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
@@ -70,6 +73,8 @@ pub(crate) struct UpstreamParts {
     pub(crate) links: Arc<Links>,
     pub(crate) targets: Arc<Targets>,
     pub(crate) plugins: Arc<Plugins>,
+    pub(crate) rules: Arc<ArcSwap<Rules>>,
+    pub(crate) events: Events,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -81,12 +86,14 @@ impl UpstreamPort {
         options: UpstreamOptions,
         parts: UpstreamParts,
     ) -> std::io::Result<UpstreamPort> {
-        let UpstreamParts { registry, table, links, targets, plugins, metrics } = parts;
+        let UpstreamParts { registry, table, links, targets, plugins, rules, events, metrics } = parts;
         let shared = Arc::new(Shared {
             options,
             registry,
             targets,
             plugins,
+            rules,
+            events,
             metrics,
             abort: CancellationToken::new(),
             tunnels: TaskTracker::new(),

@@ -16,8 +16,10 @@ use super::lanes::BundleName;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
 use crate::config::{Config, ProxyTenantConfig, PublicUrl, RebalanceConfig, TrustedProxies};
+use crate::events::{Event, Events};
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
+use crate::proxy::Rules;
 use crate::revocation::Revocations;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
@@ -82,6 +84,8 @@ pub(super) struct Shared {
     pub(super) registry: Arc<Registry>,
     pub(super) targets: Arc<Targets>,
     pub(super) plugins: Arc<Plugins>,
+    pub(super) rules: Arc<ArcSwap<Rules>>,
+    pub(super) events: Events,
     pub(super) metrics: Arc<Metrics>,
     pub(super) abort: CancellationToken,
     pub(super) tunnels: TaskTracker,
@@ -98,4 +102,33 @@ pub(super) struct Agent {
     pub(super) admitted: Grant,
     /// The name under which it adds lanes.
     pub(super) bundle: BundleName,
+}
+
+impl Agent {
+    pub(super) fn connected(&self) -> Event {
+        Event::AgentConnected {
+            agent_id: self.id.clone(),
+            addr: self.addr,
+            tenant: self.tenant(),
+            subject: self.subject(),
+        }
+    }
+
+    pub(super) fn disconnected(&self, reason: String) -> Event {
+        Event::AgentDisconnected {
+            agent_id: self.id.clone(),
+            addr: self.addr,
+            tenant: self.tenant(),
+            subject: self.subject(),
+            reason,
+        }
+    }
+
+    fn tenant(&self) -> Option<String> {
+        self.admitted.tenant.as_ref().map(ToString::to_string)
+    }
+
+    fn subject(&self) -> Option<String> {
+        Some(self.admitted.claims()?.subject()?.to_owned())
+    }
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use piko_plugin_host::{Hook, ListenOutcome};
-use piko_tunnel::control::{ControlReceiver, ControlSender, Message, NOT_PERMITTED};
+use piko_tunnel::control::{
+    ControlReceiver, ControlSender, INVALID_POLICY, ListenerPolicy, Message, NOT_PERMITTED,
+};
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::node;
 use piko_tunnel::{SessionError, limits};
@@ -23,7 +25,8 @@ use super::shared::{Agent, Shared};
 use super::timer::sleep;
 use super::tunnels::Entry;
 use crate::config::Public;
-use crate::route::registry::Registration;
+use crate::policy::listener::ListenerGuard;
+use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::{Kind, Target, agent_key};
 
 /// Agents register listeners in a burst. The connection is logged after this long without another message.
@@ -55,6 +58,7 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
     let kind = Kind::Agent { addr: agent.addr, agent_id, key: agent_key(&agent.id), version };
     let target = shared.targets.add(kind, opener);
     let bundle = shared.options.tunnels.bundles.open(agent.bundle, &target, &shared.abort);
+    shared.events.publish(agent.connected());
     let (mut sender, mut receiver) = control.split();
     let mut listeners = Listeners {
         agent,
@@ -82,6 +86,7 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
         () = bundle.ended.cancelled() => SessionError::Closed,
     };
     target.set_leaving();
+    shared.events.publish(agent.disconnected(ended.to_string()));
     info!(agent.addr = %agent.addr, agent.id, reason = %ended, "agent disconnected");
 }
 
@@ -175,7 +180,7 @@ impl Listeners<'_> {
     /// Asks the plugins about a new listener, and returns the refusal if there is one. If a plugin fails, the tunnel is
     /// closed instead: an agent treats a refusal as final, but reconnects.
     async fn admit(&self, message: &Message) -> Result<Option<Message>, SessionError> {
-        let (Message::Listen { id, endpoint, protocol }, Some(chain)) =
+        let (Message::Listen { id, endpoint, protocol, .. }, Some(chain)) =
             (message, self.shared.plugins.current())
         else {
             return Ok(None);
@@ -196,10 +201,16 @@ impl Listeners<'_> {
 
     fn on(&mut self, message: Message) -> Option<Message> {
         match message {
-            Message::Listen { id, endpoint, protocol } => Some(match self.listen(id, endpoint, protocol) {
-                Ok(public) => Message::Listening { id, url: public.url, proxy: public.proxy },
-                Err((code, message)) => Message::Refused { id, code: code.into(), message },
-            }),
+            Message::Listen { id, endpoint, protocol, policy, priority } => {
+                let options =
+                    self.guard(policy.as_deref()).map(|policy| ListenerOptions { priority, policy });
+                Some(match options.and_then(|options| self.listen(id, endpoint, protocol, options)) {
+                    Ok(Public { url, proxy }) => {
+                        Message::Listening { id, url, proxy, policy_enforced: policy.is_some(), priority }
+                    }
+                    Err((code, message)) => Message::Refused { id, code: code.into(), message },
+                })
+            }
             Message::Unlisten { id } => {
                 if self.open.remove(&id).is_some() {
                     self.changes.count(Instant::now());
@@ -228,11 +239,24 @@ impl Listeners<'_> {
         }
     }
 
+    fn guard(
+        &self,
+        policy: Option<&ListenerPolicy>,
+    ) -> Result<Option<Arc<ListenerGuard>>, (&'static str, String)> {
+        let compile =
+            |policy| ListenerGuard::new(policy, self.shared.rules.load().policy_set().logins.as_ref());
+        policy
+            .map(|policy| compile(policy).map(Arc::new))
+            .transpose()
+            .map_err(|message| (INVALID_POLICY, message))
+    }
+
     fn listen(
         &mut self,
         id: u64,
         endpoint: EndpointId,
         protocol: Protocol,
+        options: ListenerOptions,
     ) -> Result<Public, (&'static str, String)> {
         if self.open.contains_key(&id) {
             return Err(("duplicate_listener", format!("listener {id} is already open")));
@@ -262,7 +286,7 @@ impl Listeners<'_> {
         let public = self.public(&endpoint, protocol);
         debug!(%endpoint, ?protocol, agent.addr = %self.agent.addr, "registered endpoint");
         self.changes.count(Instant::now());
-        self.open.insert(id, self.shared.registry.register(route, self.target.clone()));
+        self.open.insert(id, self.shared.registry.register(route, self.target.clone(), options));
         self.entry.set_listeners(self.open.len());
         Ok(public)
     }

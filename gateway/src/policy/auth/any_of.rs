@@ -96,7 +96,9 @@ async fn check(
         (Method::Login { .. }, _) if request.protocol != Protocol::Http => return None,
         (_, Some(assumed)) => assume(method, assumed),
         // Boxed because their slow paths would inflate every request's future.
-        (Method::Login { name, rules }, None) => Box::pin(login::check(logins?, name, rules, &auth)).await,
+        (Method::Login { name, rules }, None) => {
+            Box::pin(login::check(logins?, name, rules, &auth, request.stripped.as_str())).await
+        }
         (Method::Basic(basic), None) => Box::pin(basic.check(&auth)).await,
         (Method::Forward(forward), None) => Box::pin(forward.check(&auth, request.router?)).await,
         (Method::ClientCert(certificates), None) => certificates.check(&auth),
@@ -108,11 +110,15 @@ fn check_token(rules: &ClaimRules, request: &PolicyRequest<'_>, destination: &De
     let token = request.token;
     let claims = match (token.status, token.claims) {
         (Ok(()), Some(claims)) => claims,
-        (Err(Denied::KeysUnavailable), _) => return AuthResult::Unavailable(Failure::Denied(Denied::KeysUnavailable)),
+        (Err(Denied::KeysUnavailable), _) => {
+            return AuthResult::Unavailable(Failure::Denied(Denied::KeysUnavailable));
+        }
         _ => return AuthResult::Unauthenticated(Some(HeaderValue::from_static("Bearer"))),
     };
     // A token from another issuer lists no endpoints; the claim rules take their place, but not across tenants.
-    let by_claims = !rules.is_empty() && !claims.contains_key("piko") && token.tenant == destination.endpoint.tenant.as_ref();
+    let by_claims = !rules.is_empty()
+        && !claims.contains_key("piko")
+        && token.tenant == destination.endpoint.tenant.as_ref();
     if (by_claims || destination.all_permitted(token.permits)) && rules.allows(claims) {
         AuthResult::Allowed(claims::identity(claims))
     } else {

@@ -22,7 +22,9 @@ impl ClaimRules {
             ClaimValue::Integer(number) => WildMatch::new(&number.to_string()),
             ClaimValue::Boolean(flag) => WildMatch::new(&flag.to_string()),
         };
-        let rules = config.iter().map(|(name, values)| (name.clone(), values.iter().map(|value| compile(name, value)).collect()));
+        let rules = config
+            .iter()
+            .map(|(name, values)| (name.clone(), values.iter().map(|value| compile(name, value)).collect()));
         ClaimRules(rules.collect())
     }
 
@@ -36,7 +38,9 @@ impl ClaimRules {
             let values = lookup(claims, name).map_or(&[][..], as_list);
             values.iter().any(|value| match value {
                 // RFC 8693, section 4.2.
-                Value::String(text) if matches!(name.as_str(), "scope" | "scp") => text.split(' ').any(accepts),
+                Value::String(text) if matches!(name.as_str(), "scope" | "scp") => {
+                    text.split(' ').any(accepts)
+                }
                 Value::String(text) if name == "email" => accepts(&text.to_ascii_lowercase()),
                 Value::String(text) => accepts(text),
                 Value::Bool(_) | Value::Number(_) => accepts(&value.to_string()),

@@ -1,5 +1,7 @@
 //! The `login` method, and the node's own login paths.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use http::{Response, header};
 use piko_login::{Authentication, LoginError, LoginRequest, Logins};
@@ -9,10 +11,24 @@ use super::claims::{self, ClaimRules};
 use super::request::{AuthRequest, AuthResult, Identity};
 use crate::error::Failure;
 
-pub(crate) async fn check(logins: &Logins, name: &str, rules: &ClaimRules, request: &AuthRequest<'_>) -> AuthResult {
-    match logins.authenticate(name, login_request(request)).await {
+/// `stripped` is the prefix that routes have removed from the path, which the browser must return to.
+pub(crate) async fn check(
+    logins: &Logins,
+    name: &str,
+    rules: &ClaimRules,
+    request: &AuthRequest<'_>,
+    stripped: &str,
+) -> AuthResult {
+    let request = login_request(request);
+    let target = if stripped.is_empty() {
+        Cow::from(request.target)
+    } else {
+        format!("{stripped}{}", request.target).into()
+    };
+    match logins.authenticate(name, LoginRequest { target: &target, ..request }).await {
         Ok(Authentication::Session { claims, set_cookies }) if rules.allows(&claims) => {
-            let response_headers = set_cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect();
+            let response_headers =
+                set_cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect();
             AuthResult::Allowed(Identity { response_headers, ..claims::identity(&claims) })
         }
         Ok(Authentication::Session { .. }) => AuthResult::Forbidden,

@@ -14,7 +14,10 @@ use crate::config::AuthMethodConfig;
 use crate::policy::networks::Networks;
 
 pub(crate) enum Method {
-    Login { name: String, rules: ClaimRules },
+    Login {
+        name: String,
+        rules: ClaimRules,
+    },
     Token(ClaimRules),
     Ips(Networks),
     Basic(Arc<BasicAuth>),
@@ -58,7 +61,9 @@ impl Method {
             (AuthMethodConfig { basic_auth: Some(_), .. }, None) => Method::Unloaded("basic_auth"),
             (AuthMethodConfig { client_cert: Some(_), .. }, None) => Method::Unloaded("client_cert"),
             (AuthMethodConfig { forward_auth: Some(_), .. }, None) => Method::Unloaded("forward_auth"),
-            (AuthMethodConfig { ips, .. }, _) => Method::Ips(Networks::parse(ips.as_deref().unwrap_or_default())?),
+            (AuthMethodConfig { ips, .. }, _) => {
+                Method::Ips(Networks::parse(ips.as_deref().unwrap_or_default())?)
+            }
         })
     }
 

@@ -56,7 +56,8 @@ impl Identity {
     pub(crate) fn write(&self, method: &'static str, headers: &mut HeaderMap) {
         headers.insert(METHOD, HeaderValue::from_static(method));
         // A comma in a group's name would let it pose as two groups.
-        let groups: Vec<_> = self.groups.iter().map(|group| group.replace('%', "%25").replace(',', "%2C")).collect();
+        let groups: Vec<_> =
+            self.groups.iter().map(|group| group.replace('%', "%25").replace(',', "%2C")).collect();
         let groups = Some(groups.join(",")).filter(|groups| !groups.is_empty());
         for (name, text) in [(USER, &self.user), (EMAIL, &self.email), (GROUPS, &groups)] {
             match text.as_ref().and_then(|text| HeaderValue::from_bytes(text.as_bytes()).ok()) {

@@ -18,8 +18,13 @@ pub(crate) struct Pacer {
 
 impl Pacer {
     /// Returns `None` if there is no limit. `reserve` is [`Throttle::upload`] or [`Throttle::download`].
-    pub(crate) fn new(throttles: &[Throttle], reserve: fn(&Throttle, usize) -> Duration) -> Option<Box<Pacer>> {
-        (!throttles.is_empty()).then(|| Box::new(Pacer { throttles: throttles.to_vec(), reserve, pending: Bytes::new(), due: None }))
+    pub(crate) fn new(
+        throttles: &[Throttle],
+        reserve: fn(&Throttle, usize) -> Duration,
+    ) -> Option<Box<Pacer>> {
+        (!throttles.is_empty()).then(|| {
+            Box::new(Pacer { throttles: throttles.to_vec(), reserve, pending: Bytes::new(), due: None })
+        })
     }
 
     /// Starts on a chunk. The previous one must have been released.
@@ -34,7 +39,9 @@ impl Pacer {
     /// The next part of the chunk. Cancel safe.
     pub(crate) async fn next(&mut self) -> Bytes {
         let length = self.throttles.iter().map(Throttle::max_chunk).fold(self.pending.len(), usize::min);
-        let delay = || self.throttles.iter().map(|throttle| (self.reserve)(throttle, length)).max().unwrap_or_default();
+        let delay = || {
+            self.throttles.iter().map(|throttle| (self.reserve)(throttle, length)).max().unwrap_or_default()
+        };
         let due = self.due.unwrap_or_else(|| Instant::now() + delay());
         self.due = Some(due);
         if due > Instant::now() {

@@ -43,7 +43,11 @@ pub(crate) struct Explainer {
 
 impl Explainer {
     /// Explains how the request would be handled right now. The error describes invalid input.
-    pub(crate) fn explain(&self, endpoint: Option<&str>, request: &SimulatedRequest) -> Result<Explanation, String> {
+    pub(crate) fn explain(
+        &self,
+        endpoint: Option<&str>,
+        request: &SimulatedRequest,
+    ) -> Result<Explanation, String> {
         let protocol = if request.tcp { Protocol::Tcp } else { Protocol::Http };
         let query = ExplainRequest { endpoint, host: request.host.as_deref(), protocol };
         let (rule, tenant, found) = self.find(query);
@@ -107,7 +111,8 @@ impl Explainer {
         }
         explanation.endpoint = Some(destination.endpoint.to_string());
         let needs_token = rules.needs_token(destination.endpoint.tenant.as_ref());
-        let (verdict, destination) = simulate::run(rules.policy_set(), Some(&self.router), destination, request, needs_token)?;
+        let (verdict, destination) =
+            simulate::run(rules.policy_set(), Some(&self.router), destination, request, needs_token)?;
         let failure = Failure::ALL.iter().find(|failure| Some(failure.reply().code) == verdict.code);
         explanation.error = failure.map(|failure| ErrorView::of(*failure, None));
         explanation.policy = Some(verdict);

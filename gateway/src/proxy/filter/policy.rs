@@ -65,6 +65,7 @@ impl PolicyFilter {
                 permits: &permits,
             },
             router: Some(&self.router),
+            stripped: String::new(),
             assumed: None,
             head: session.req_header_mut(),
         };
@@ -104,7 +105,10 @@ impl PolicyFilter {
 
     async fn serve_login(&self, request: &PolicyRequest<'_>) -> Result<Option<Response<Bytes>>, Failure> {
         match &self.set.logins {
-            Some(logins) if self.stage == Stage::BeforePlugins && request.head.uri.path().starts_with(piko_login::PATH_PREFIX) => {
+            Some(logins)
+                if self.stage == Stage::BeforePlugins
+                    && request.head.uri.path().starts_with(piko_login::PATH_PREFIX) =>
+            {
                 Box::pin(login::serve(logins, &request.for_auth())).await.map(Some)
             }
             _ => Ok(None),
@@ -114,12 +118,21 @@ impl PolicyFilter {
     /// Whether the plugins have left the request as the first stage checked it.
     fn is_checked(&self, session: &Session, ctx: &RequestContext) -> bool {
         let (Some(passage), Some(destination)) = (&ctx.passage, &ctx.destination) else { return false };
-        ctx.fallbacks.is_none() && ctx.request_body.is_none() && passage.covers(&destination.endpoint, session.req_header())
+        ctx.fallbacks.is_none()
+            && ctx.request_body.is_none()
+            && passage.covers(&destination.endpoint, session.req_header())
     }
 
-    fn edit_response(&self, session: &Session, response: &mut ResponseHeader, ctx: &RequestContext) -> Result<()> {
+    fn edit_response(
+        &self,
+        session: &Session,
+        response: &mut ResponseHeader,
+        ctx: &RequestContext,
+    ) -> Result<()> {
         match &ctx.passage {
-            Some(passage) if self.stage == Stage::BeforePlugins => passage.edit_response(&session.req_header().headers, response),
+            Some(passage) if self.stage == Stage::BeforePlugins => {
+                passage.edit_response(&session.req_header().headers, response)
+            }
             _ => Ok(()),
         }
     }
@@ -142,7 +155,12 @@ impl Filter for PolicyFilter {
         Step::Ready(self.edit_response(session, response, ctx))
     }
 
-    fn local_reply_filter(&self, session: &Session, response: &mut ResponseHeader, ctx: &RequestContext) -> Result<()> {
+    fn local_reply_filter(
+        &self,
+        session: &Session,
+        response: &mut ResponseHeader,
+        ctx: &RequestContext,
+    ) -> Result<()> {
         self.edit_response(session, response, ctx)
     }
 }

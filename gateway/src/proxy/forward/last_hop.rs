@@ -13,7 +13,11 @@ use crate::proxy::local_reply::LocalReply;
 
 /// Applies the listener's policy, and adds the user to the upstream request's `headers`. Returns `false` if the client
 /// has been sent a response instead.
-pub(super) async fn admit(attempt: &mut Attempt<'_>, guard: &ListenerGuard, headers: &mut HeaderMap) -> Result<bool, AttemptError> {
+pub(super) async fn admit(
+    attempt: &mut Attempt<'_>,
+    guard: &ListenerGuard,
+    headers: &mut HeaderMap,
+) -> Result<bool, AttemptError> {
     let (ctx, head) = (&mut **attempt.ctx, attempt.session.req_header());
     let request = AuthRequest {
         head,
@@ -22,7 +26,8 @@ pub(super) async fn admit(attempt: &mut Attempt<'_>, guard: &ListenerGuard, head
         client: ctx.client_info.address(),
         tls: None,
     };
-    let stop = match last_hop::check(guard, &attempt.gateway.policy_set, &request, ctx.head.protocol()).await {
+    let stop = match last_hop::check(guard, &attempt.gateway.policy_set, &request, ctx.head.protocol()).await
+    {
         Ok(None) => return Ok(true),
         Ok(Some(identity)) => {
             identity.write("login", headers);

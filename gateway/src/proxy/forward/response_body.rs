@@ -58,7 +58,9 @@ impl ResponseBody {
 
     /// Whether the body has ended with nothing left to read. A pending error is reported by the next read.
     pub(crate) fn is_ended(&self) -> bool {
-        self.error.is_none() && self.body.is_end_stream() && self.pacer.as_ref().is_none_or(|pacer| pacer.is_empty())
+        self.error.is_none()
+            && self.body.is_end_stream()
+            && self.pacer.as_ref().is_none_or(|pacer| pacer.is_empty())
     }
 
     /// Reads the next item. Cancel safe.

@@ -123,7 +123,8 @@ fn is_forwarding_header(name: &HeaderName) -> bool {
 
 /// The client of a request that another node relays, which has appended its own peer to `X-Forwarded-For`.
 pub(crate) fn relayed_client(headers: &HeaderMap, trusted: &TrustedProxies) -> Option<IpAddr> {
-    let last = headers.get_all(FOR).into_iter().next_back()?.as_bytes().rsplit(|byte| *byte == b',').next()?;
+    let last =
+        headers.get_all(FOR).into_iter().next_back()?.as_bytes().rsplit(|byte| *byte == b',').next()?;
     Some(first_untrusted(headers, address(str::from_utf8(last).ok()?.trim())?, trusted))
 }
 

@@ -39,9 +39,9 @@ impl Domains {
         Domains::new(&config.domains, config.tenants().map(|(id, tenant)| (id, &tenant.domains[..])))
     }
 
-    /// Whether the host is within the configured domains, if there are any.
+    /// Whether the host is within the configured domains.
     pub(crate) fn serves(&self, authority: &str) -> bool {
-        !self.restricted || without_port(authority).is_some_and(|host| self.under(host).is_some())
+        without_port(authority).is_some_and(|host| self.under(host).is_some())
     }
 
     /// The domains as a comma-separated list for messages. Empty if all hosts are allowed.
