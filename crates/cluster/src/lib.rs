@@ -20,6 +20,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod time;
+mod transition;
 mod view;
 
 pub use hop::Hop;
@@ -30,4 +31,5 @@ pub use replicate::{Action, Config, Event, POLL_INTERVAL, POLL_RETRY_DELAY, Repl
 pub use state::apply::IgnoreReason;
 pub use state::{Caps, State};
 pub use time::Time;
+pub use transition::Transition;
 pub use view::{FirstTable, NodeView, Totals};

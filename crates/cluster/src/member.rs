@@ -22,6 +22,7 @@ use piko_wire::RouteKey;
 
 use crate::message::{Change, Identity, Link, Listing};
 use crate::node::{RemoteNode, Status};
+use crate::transition::Cause;
 
 /// Maximum out-of-order deltas buffered while an earlier one is missing.
 const MAX_PENDING: usize = 256;
@@ -185,6 +186,18 @@ impl Member {
         self.endpoints.clear();
         self.pending.clear();
         self.links.clear();
+    }
+
+    /// The cause of the next changes to its table. `local_epoch` is this node's epoch.
+    pub(crate) fn table_change(&self, local_epoch: u64) -> Cause {
+        let (epoch, version) = (self.identity.epoch, self.version.wrapping_add(1));
+        Cause { epoch, version, step: 1, is_baseline: !self.synced && epoch < local_epoch }
+    }
+
+    /// The cause of a change of its status. The last heartbeat distinguishes repeated outages with the same table.
+    pub(crate) fn status_change(&self) -> Cause {
+        let version = self.version ^ self.seq.wrapping_add(1).rotate_left(32);
+        Cause { epoch: self.identity.epoch, version, step: 0, is_baseline: false }
     }
 
     /// Buffers a delta that arrived out of order.

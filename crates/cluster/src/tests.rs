@@ -457,6 +457,25 @@ fn nodes_and_their_endpoints_are_capped() {
     assert_eq!(seen(&follower, "owner").len(), 3);
 }
 
+#[test]
+fn nodes_agree_on_transitions() {
+    let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
+    follower.member_up(addr(1), owner.identity());
+    let take = |node: &Node| node.0.borrow_mut().0.take_transitions();
+    assert!(take(&owner).is_empty() && take(&follower).is_empty());
+    set(&owner, "one", 1);
+    set(&owner, "one", 2);
+    set(&owner, "two", 1);
+    deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
+    let online = take(&owner);
+    assert_eq!(online.len(), 2);
+    assert_eq!(take(&follower), online);
+    set(&follower, "one", 1);
+    follower.apply(addr(1), bye(&owner)).unwrap();
+    let lost: Vec<_> = take(&follower).iter().map(|t| (t.endpoint.to_string(), t.online)).collect();
+    assert_eq!(lost, [("two".to_owned(), false)], "the other endpoint is still served");
+}
+
 /// Distinguishes an unknown endpoint from one that was lost, locally or remotely.
 #[test]
 fn lost_endpoints_are_timestamped() {

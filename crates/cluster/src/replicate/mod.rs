@@ -23,6 +23,7 @@ use crate::names::Names;
 use crate::state::State;
 use crate::state::apply::{FollowUp, IgnoreReason};
 use crate::time::Time;
+use crate::transition::Transition;
 use duplicate_id::DuplicateIds;
 
 /// Window for batching local changes.
@@ -94,6 +95,12 @@ impl Replicator {
     /// A counter that increases whenever routes, statuses or other nodes' links change.
     pub fn changes(&self) -> u64 {
         self.state.changes
+    }
+
+    /// The endpoints that went online or offline since the last call, in order. The first call starts the recording,
+    /// and the caller must then keep calling.
+    pub fn take_transitions(&mut self) -> Vec<Transition> {
+        self.state.transitions.replace(Vec::new()).unwrap_or_default()
     }
 
     /// Sets the local node's advertised gossip address, so it is never treated as a member.

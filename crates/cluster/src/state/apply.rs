@@ -7,6 +7,7 @@ use piko_wire::NodeId;
 use super::State;
 use crate::member::Member;
 use crate::message::{Change, Identity, Message};
+use crate::transition::Cause;
 
 /// The action required after a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,7 +119,7 @@ impl State {
         base: u64,
         changes: Vec<Change>,
     ) -> Result<FollowUp, IgnoreReason> {
-        let cap = self.caps.endpoints;
+        let (cap, local_epoch) = (self.caps.endpoints, self.identity.epoch);
         let member = self.sender(from, owner, epoch)?;
         if base.saturating_add(changes.len() as u64) <= member.version {
             return Ok(FollowUp::Nothing); // expected: packets and pull responses overlap
@@ -127,9 +128,10 @@ impl State {
             member.buffer(base, changes);
             return Ok(FollowUp::Pull); // an earlier delta is lost or delayed
         }
+        let cause = member.table_change(local_epoch);
         let mut changed = Vec::new();
         let dropped = member.apply(base, changes, cap, &mut changed);
-        self.reroute(changed);
+        self.reroute(cause, changed);
         if dropped > 0 { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }
     }
 
@@ -141,11 +143,12 @@ impl State {
         version: u64,
         endpoints: Vec<Change>,
     ) -> Result<FollowUp, IgnoreReason> {
-        let cap = self.caps.endpoints;
+        let (cap, local_epoch) = (self.caps.endpoints, self.identity.epoch);
         let member = self.sender(from, owner, epoch)?;
         if version <= member.version {
             return Err(IgnoreReason::Old);
         }
+        let cause = Cause { version, step: 0, ..member.table_change(local_epoch) };
         let mut dropped = endpoints.len().saturating_sub(cap);
         let table = endpoints.into_iter().filter(|change| change.listed.upstreams > 0).take(cap);
         let table = table.map(|change| (change.route, change.listed)).collect();
@@ -154,7 +157,7 @@ impl State {
         let mut changed: Vec<_> = before.into_keys().chain(member.endpoints.keys().cloned()).collect();
         // Deltas buffered before this snapshot may apply now.
         dropped += member.apply(version, Vec::new(), cap, &mut changed);
-        self.reroute(changed);
+        self.reroute(cause, changed);
         if dropped > 0 { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use piko_wire::{EndpointKey, NodeId, RouteKey};
+use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey};
 
 use crate::local::Local;
 use crate::lost_endpoints::LostEndpoints;
@@ -18,6 +18,7 @@ use crate::message::{Identity, Link, Listing};
 use crate::names::Names;
 use crate::node::{Load, RemoteRoute, Status};
 use crate::time::Time;
+use crate::transition::{Cause, Transition};
 
 /// The known members, their tables and the derived routes.
 pub struct State {
@@ -40,6 +41,8 @@ pub struct State {
     pub(crate) changes: u64,
     /// Status changes that have not been reported yet.
     pub(crate) status_changes: Vec<(SocketAddr, NodeId, Status)>,
+    /// Transitions that have not been taken yet. `None` until there is a reader.
+    pub(crate) transitions: Option<Vec<Transition>>,
 }
 
 /// Limits on the state kept for other nodes.
@@ -66,15 +69,41 @@ impl State {
             now: Time::ZERO,
             changes: 0,
             status_changes: Vec::new(),
+            transitions: None,
         }
     }
 
     /// Sets the local listing of an endpoint.
     pub(crate) fn set_local(&mut self, route: &RouteKey, listed: Listing) {
+        let was_online = self.is_online(&route.endpoint);
         match (self.local.set(route, listed), listed.upstreams > 0) {
             (false, true) => self.names.learn(&route.endpoint),
             (true, false) => self.record_loss(&route.endpoint),
             _ => {}
+        }
+        let (epoch, version) = (self.identity.epoch, self.local.version());
+        self.record_transition(
+            &route.endpoint,
+            was_online,
+            Cause { epoch, version, step: 0, is_baseline: false },
+        );
+    }
+
+    fn is_online(&self, endpoint: &EndpointKey) -> bool {
+        [Protocol::Http, Protocol::Tcp].into_iter().any(|protocol| {
+            let route = endpoint.by(protocol);
+            self.routes.contains_key(&route) || self.local.endpoints().contains_key(&route)
+        })
+    }
+
+    fn record_transition(&mut self, endpoint: &EndpointKey, was_online: bool, cause: Cause) {
+        let online = self.is_online(endpoint);
+        if online == was_online || (online && cause.is_baseline) {
+            return;
+        }
+        if let Some(transitions) = &mut self.transitions {
+            let Cause { epoch, version, .. } = cause;
+            transitions.push(Transition { endpoint: endpoint.clone(), online, epoch, version });
         }
     }
 
@@ -149,7 +178,7 @@ impl State {
     /// Forgets a node and its routes.
     pub(crate) fn forget(&mut self, addr: SocketAddr) {
         if let Some(member) = self.members.remove(&addr) {
-            self.reroute(member.endpoints.into_keys());
+            self.reroute(member.status_change(), member.endpoints.into_keys());
         }
     }
 
@@ -196,6 +225,7 @@ impl State {
         }
         self.status_changes.push((addr, id.clone(), status));
         self.changes += 1;
+        let cause = member.status_change();
         let endpoints: Vec<_> = member.endpoints.keys().cloned().collect();
         if let Some(member) = self.members.get_mut(&addr) {
             member.status = status;
@@ -203,7 +233,7 @@ impl State {
                 member.clear();
             }
         }
-        self.reroute(endpoints);
+        self.reroute(cause, endpoints);
     }
 
     pub(crate) fn is_active(&self, addr: SocketAddr) -> bool {
@@ -211,9 +241,10 @@ impl State {
     }
 
     /// Rebuilds the routes of endpoints that changed.
-    fn reroute(&mut self, endpoints: impl IntoIterator<Item = RouteKey>) {
+    fn reroute(&mut self, mut cause: Cause, endpoints: impl IntoIterator<Item = RouteKey>) {
         for endpoint in endpoints {
             self.changes += 1;
+            let was_online = self.is_online(&endpoint.endpoint);
             let active = self.members.values().filter(|member| member.status == Status::Active);
             let before = self.routes.get(&endpoint);
             // Carry over the count of in-flight requests.
@@ -234,6 +265,8 @@ impl State {
             } else if self.routes.insert(endpoint.clone(), routes).is_none() {
                 self.names.learn(&endpoint.endpoint);
             }
+            self.record_transition(&endpoint.endpoint, was_online, cause);
+            cause.version = cause.version.wrapping_add(cause.step);
         }
     }
 }
