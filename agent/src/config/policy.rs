@@ -20,7 +20,7 @@ const MAX_POLICY: usize = MAX_CONTROL_LINE / 2;
 #[serde(deny_unknown_fields)]
 pub struct LoginConfig {
     /// The name of a login in the nodes' `proxy.logins`.
-    #[schemars(example = "staff")]
+    #[schemars(example = &"staff")]
     pub name: String,
     /// Email addresses that may log in, or patterns such as `*@example.com`. If unset, every user of the provider may.
     #[serde(default, deserialize_with = "non_empty", skip_serializing_if = "Vec::is_empty")]

@@ -234,7 +234,7 @@ impl ProxyConfig {
         self.validate_tenants()?;
         self.logins.iter().try_for_each(|(name, login)| login.validate(&format!("proxy.logins.{name}")))?;
         if let Some((name, _)) =
-            self.logins.iter().find(|(_, login)| !login.callback.is_empty() && self.domains.is_empty())
+            self.logins.iter().find(|(_, login)| login.callback.is_some() && self.domains.is_empty())
         {
             let message = "needs proxy.domains, which limits the hosts that a login is handed over to";
             return Err(Invalid::new(format!("proxy.logins.{name}.callback"), message));
