@@ -89,7 +89,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         return Err(error.into());
     }
     let config = checked.config.ok_or_else(|| invalid(&"the configuration is invalid"))?;
-    let simulator = Simulator::new(&config.proxy).map_err(|e| BadConfig(format!("{}: {}", e.key, e.message)))?;
+    let simulator =
+        Simulator::new(&config.proxy).map_err(|e| BadConfig(format!("{}: {}", e.key, e.message)))?;
     let (mut out, mut failed) = (Printer, 0);
     for (at, case) in file.cases.iter().enumerate() {
         let verdict = case.run(&simulator).map_err(|e| invalid(&format!("cases[{at}]: {e}")))?;

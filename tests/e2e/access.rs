@@ -140,6 +140,7 @@ proxy:
 async fn clients_cannot_forge_an_address_or_an_identity() {
     let config = "
 proxy:
+  trusted_proxies: []
   endpoints:
     office: {access: {allow_ips: [10.0.0.0/8]}}
     local: {access: {any_of: [{ips: [127.0.0.1]}]}}

@@ -63,7 +63,7 @@ async fn all_traffic_reaches(node: &Node, name: &str) {
 
 #[tokio::test]
 async fn allow_ip_applies_through_one_node_and_two() {
-    let nodes = cluster(piko(), 2, &[]).await;
+    let nodes = cluster(piko(), 2, &["--proxy.trusted-proxies=10.0.0.1"]).await;
     let (open, closed) = (Service::start("open").await, Service::start("closed").await);
     let _agents = [
         format!("http closed {} --allow-ip 192.0.2.0/24", closed.addr),

@@ -25,7 +25,7 @@ fn from(address: &str) -> (&'static str, &str) {
 }
 
 fn bearer(subject: &str) -> String {
-    let claims = json!({ "sub": subject, "exp": jsonwebtoken::get_current_timestamp() + 3600 });
+    let claims = json!({ "sub": subject, "piko": { "endpoints": ["shop", "gone", "limited"] } });
     let key = jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes());
     format!("Bearer {}", jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap())
 }

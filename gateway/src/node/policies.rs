@@ -38,7 +38,9 @@ impl Policies {
     /// Compiles the policies and reads their files. Nothing changes until [`Policies::activate`].
     pub(super) fn load(&self, config: &ProxyConfig) -> Result<Arc<PolicySet>, StartError> {
         let loaded = self.loader.load(config, self.current.load().as_deref());
-        loaded.map(Arc::new).map_err(|invalid| StartError::Setting(format!("{}: {}", invalid.key, invalid.message)))
+        loaded
+            .map(Arc::new)
+            .map_err(|invalid| StartError::Setting(format!("{}: {}", invalid.key, invalid.message)))
     }
 
     pub(super) fn activate(&self, set: Arc<PolicySet>) {

@@ -97,7 +97,9 @@ impl Passage {
         if let Some((method, identity)) = &self.identity {
             identity.write(method, headers);
         }
-        self.request_headers.iter().for_each(|(name, value)| drop(headers.append(name, value.clone())));
+        for (name, value) in &self.request_headers {
+            headers.append(name, value.clone());
+        }
     }
 
     /// Removes consumed credentials from the upstream request, and applies `headers.request`.
