@@ -13,7 +13,8 @@ macro_rules! sdk {
 }
 
 pub(super) const GO: Files = sdk! { "sdk-go":
-    "cmd/piko-build/main.go", "cmd/piko-build/wrapper.wasm", "errors.go", "exports_wasip1.go", "fetch.go",
+    "cmd/piko-build/main.go", "cmd/piko-build/wrapper.LICENSE", "cmd/piko-build/wrapper.wasm",
+    "errors.go", "exports_wasip1.go", "fetch.go",
     "go.mod", "handle.go", "headers.go", "http.go", "internal/abi/imports_other.go",
     "internal/abi/imports_wasip1.go", "internal/abi/memory.go", "internal/abi/realloc_wasip1.go",
     "node.go", "plugin.go", "store.go"
