@@ -105,11 +105,23 @@ fn call_node(command: &[&str]) -> String {
         ["file-read-len", name, offset, len] => {
             files::read(name, number(offset), number(len) as u32).unwrap_or_default().len().to_string()
         }
-        ["log", message] => done(log::write(log::Level::Info, &format!("logged {message}"))),
-        ["count", name] => done(metrics::counter_add(name, 1)),
+        ["log", message] => {
+            log::write(log::Level::Info, &format!("logged {message}"));
+            done(())
+        }
+        ["count", name] => {
+            metrics::counter_add(name, 1);
+            done(())
+        }
         ["cache-get", key] => optional(cache::get(key)),
-        ["cache-set", key, value, ttl] => done(cache::set(key, value.as_bytes(), number(ttl))),
-        ["cache-delete", key] => done(cache::delete(key)),
+        ["cache-set", key, value, ttl] => {
+            cache::set(key, value.as_bytes(), number(ttl));
+            done(())
+        }
+        ["cache-delete", key] => {
+            cache::delete(key);
+            done(())
+        }
         ["kv-get", key] => stored(kv::get(key).map(optional)),
         ["kv-set", key, value] => stored(kv::set(key, value.as_bytes(), None).map(done)),
         ["kv-set-if-absent", key, value] => stored(kv::set_if_absent(key, value.as_bytes(), None)),
