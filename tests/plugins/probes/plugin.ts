@@ -1,6 +1,6 @@
 // A plugin for tests/plugins/templates that uses every hook and import. The probes of all languages behave alike.
 
-import { SignJWT, jwtVerify } from 'jose';
+import { SignJWT, importJWK, jwtVerify } from 'jose';
 import * as piko from './sdk/index.ts';
 
 const { cache, kv, log, text } = piko;
@@ -11,6 +11,11 @@ async function library() {
   const { payload } = await jwtVerify(await sign('1m'), key);
   const expired = await jwtVerify(await sign('-1m'), key).catch((error) => error.code);
   return [payload.sub, expired === 'ERR_JWT_EXPIRED'];
+}
+
+async function verify(request: piko.Request) {
+  const key = await importJWK(JSON.parse(request.header('x-jwk') ?? ''));
+  return jwtVerify(request.header('x-token') ?? '', key).then(({ payload }) => payload.sub, (error) => error.code ?? String(error));
 }
 
 function code(call: () => unknown) {
@@ -26,6 +31,7 @@ const probes: Record<string, (request: piko.Request) => unknown> = {
   '/random': () => [Math.random(), crypto.randomUUID()],
   '/print': () => console.log('probe output'),
   '/library': library,
+  '/verify': verify,
   '/throw': () => {
     throw new Error('probe error');
   },
