@@ -204,7 +204,8 @@ proxy:
     }
 
     // Without `any_of`, `proxy.auth` still applies.
-    site.allowed("other", &[("authorization", &sales)]).await;
+    site.allowed("other", &[("authorization", &bearer(json!({ "piko": { "endpoints": ["other"] } })))]).await;
+    site.denied("other", &[("authorization", &sales)], (403, "endpoint_not_permitted")).await;
     site.denied("other", &[], (401, "missing_authorization")).await;
 
     // The narrow entry adds to the wide one.

@@ -25,7 +25,7 @@ fn from(address: &str) -> (&'static str, &str) {
 }
 
 fn bearer(subject: &str) -> String {
-    let claims = json!({ "sub": subject, "piko": { "endpoints": ["shop", "gone", "limited"] } });
+    let claims = json!({ "sub": subject, "piko": { "endpoints": ["shop", "offline"] } });
     let key = jsonwebtoken::EncodingKey::from_secret(KEY.as_bytes());
     format!("Bearer {}", jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap())
 }
