@@ -66,7 +66,7 @@ mod tests {
 
     #[test]
     fn failures_round_trip_through_pingora_errors() {
-        for failure in Failure::ALL {
+        for failure in Failure::ALL.iter().copied() {
             assert_eq!(Failure::of(&failure.into_error()), failure);
         }
     }
