@@ -350,9 +350,9 @@ mod tests {
 
     #[test]
     fn every_code_is_in_the_catalog_with_its_status() {
-        let node = Failure::ALL.iter().map(Failure::reply).map(|reply| (reply.code, reply.status));
-        let agent = AgentFailure::ALL.iter().map(AgentFailure::row).map(|row| (row.code, row.status));
-        for (code, status) in node.into_iter().chain(agent) {
+        let node = Failure::ALL.iter().copied().map(Failure::reply).map(|reply| (reply.code, reply.status));
+        let agent = AgentFailure::ALL.map(AgentFailure::row).map(|row| (row.code, row.status));
+        for (code, status) in node.chain(agent) {
             let entry = catalog::find(code).unwrap_or_else(|| panic!("{code} is not in the catalog"));
             assert!(entry.statuses.first().is_none_or(|first| status == *first), "{code}: {status}");
         }
