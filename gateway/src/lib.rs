@@ -14,7 +14,9 @@ mod data_dir;
 mod downstream;
 mod error;
 mod events;
+mod head;
 mod ingress;
+mod matcher;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.
 pub mod node;

@@ -1,13 +1,12 @@
 //! Access rules: `proxy.endpoints.NAME.access`.
 
-use std::collections::BTreeMap;
-
 use piko_units::Invalid;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
-use crate::policy::networks::Networks;
+use crate::matcher::claims::ClaimsConfig;
+use crate::matcher::networks::Networks;
 
 /// Who may reach an endpoint. The rules of every matching pattern apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -39,19 +38,6 @@ pub struct AuthMethodConfig {
     pub ips: Option<Vec<String>>,
     /// The decision of an auth service.
     pub forward_auth: Option<ForwardAuthConfig>,
-}
-
-/// Required claims. Each must have one of its listed values, in which `*` matches any text.
-pub type ClaimsConfig = BTreeMap<String, Vec<ClaimValue>>;
-
-/// An accepted value of a claim.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(untagged, expecting = "expected text, an integer, true or false")]
-#[allow(missing_docs, reason = "named after their types")]
-pub enum ClaimValue {
-    Text(String),
-    Integer(i64),
-    Boolean(bool),
 }
 
 /// The users of a login that are allowed.

@@ -33,9 +33,8 @@ use piko_units::{ConfigSpec, HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use access::{
-    AccessConfig, AuthMethodConfig, ClaimValue, ClaimsConfig, LoginRuleConfig, TokenRuleConfig,
-};
+pub use crate::matcher::claims::{ClaimValue, ClaimsConfig};
+pub use access::{AccessConfig, AuthMethodConfig, LoginRuleConfig, TokenRuleConfig};
 pub use advertise::advertised;
 pub use affinity::{Affinity, AffinityConfig};
 pub(crate) use auth_methods::ForwardAuthSettings;

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::downstream::h1::exchange::Http1;
 
 use crate::downstream::{conn, session};
-use crate::proxy::head::{ntlm, parse};
+use crate::head::{ntlm, parse};
 use crate::proxy::snapshot::Snapshot;
 
 /// Serves a client connection until it closes. [`Conn`] enforces the header, idle and write timeouts. Each request uses

@@ -33,8 +33,8 @@ use crate::downstream::conn;
 use crate::downstream::conn::LingeringConnection;
 use crate::downstream::exchange::Exchange as _;
 use crate::downstream::session;
+use crate::head::parse;
 use crate::phase::Phase;
-use crate::proxy::head::parse;
 use crate::proxy::snapshot::Snapshot;
 
 /// Maximum concurrent streams per connection (RFC 9113, section 6.5.2). Browsers use about 100.

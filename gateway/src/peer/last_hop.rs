@@ -6,12 +6,12 @@ use http::{HeaderName, HeaderValue, Response, header, request};
 use piko_wire::{Protocol, headers};
 use pingora_http::RequestHeader;
 
+use crate::head::forwarded;
 use crate::policy::auth::request::AuthRequest;
 use crate::policy::last_hop;
-use crate::policy::listener::ListenerGuard;
 use crate::policy::request::Stop;
 use crate::policy::set::PolicySet;
-use crate::proxy::head::forwarded;
+use crate::route::listener_guard::ListenerGuard;
 
 /// Applies the listener's policy, and adds the user to `head`. Returns the headers to add to the response, or `None` if
 /// the request was denied and has had its response.

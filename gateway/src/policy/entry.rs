@@ -11,10 +11,10 @@ use super::cors::Cors;
 use super::headers::HeaderEdits;
 use super::limit::bandwidth::Bandwidth;
 use super::limit::rate::RateLimiter;
-use super::networks::Networks;
 use super::route::Route;
 use super::rule::Rule;
 use crate::config::{AccessConfig, EndpointConfig, RateLimitConfig, RateLimitKey};
+use crate::matcher::networks::Networks;
 
 pub(crate) struct Entry {
     pub(crate) pattern: String,

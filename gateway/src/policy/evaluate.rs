@@ -10,13 +10,13 @@ use smol_str::ToSmolStr as _;
 use super::entry::Entry;
 use super::limit::rate::{RateDecision, RateSubject};
 use super::passage::{Passage, Visit};
-use super::path;
 use super::request::{PolicyRequest, Stop};
 use super::route::{Action, Route};
 use super::rule::{Decision, Rule};
 use super::set::PolicySet;
 use crate::error::Failure;
-use crate::proxy::head::{edit_headers, set_target};
+use crate::head::{edit_headers, set_target};
+use crate::matcher::path;
 use crate::route::{Destination, RequestedName};
 
 const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");

@@ -8,10 +8,10 @@ use piko_wire::Protocol;
 use super::auth::any_of::Denial;
 use super::auth::login;
 use super::auth::request::{AuthRequest, Identity};
-use super::listener::ListenerGuard;
 use super::request::Stop;
 use super::set::PolicySet;
 use crate::error::Failure;
+use crate::route::listener_guard::ListenerGuard;
 
 /// Returns the user if the policy has a login.
 pub(crate) async fn check(

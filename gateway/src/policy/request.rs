@@ -10,9 +10,9 @@ use piko_plugin_host::TlsInfo;
 use piko_wire::{EndpointKey, Protocol, TenantId};
 use pingora_http::RequestHeader;
 
-use super::auth::claims::Claims;
 use super::auth::request::AuthRequest;
 use crate::error::Failure;
+use crate::matcher::claims::Claims;
 use crate::route::Router;
 
 /// A real or simulated request. Routes may rewrite its head.

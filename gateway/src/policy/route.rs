@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header};
 
-use super::path::{self, Matching, Segment};
 use super::rule::Rule;
 use crate::config::{RespondConfig, RouteConfig};
+use crate::matcher::path::{self, Matching, Segment};
 
 pub(crate) struct Route {
     pub(crate) rule: Rule,

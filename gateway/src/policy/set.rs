@@ -13,9 +13,9 @@ use smol_str::ToSmolStr as _;
 
 use super::auth::method::Loaded;
 use super::entry::Entry;
-use super::pattern::PatternMap;
 use crate::config::{ProxyConfig, TrustedProxies};
-use crate::proxy::head::host::Domains;
+use crate::head::host::Domains;
+use crate::matcher::pattern::PatternMap;
 use crate::route::Destination;
 
 pub(crate) struct PolicySet {

@@ -17,7 +17,7 @@ use super::request::{Assumed, PolicyRequest, Stop, Token};
 use super::set::{PolicyLoader, PolicySet};
 use crate::config::ProxyConfig;
 use crate::error::Failure;
-use crate::proxy::head::host::{self, Domains};
+use crate::head::host::{self, Domains};
 use crate::route::{Destination, RequestedName, Router};
 
 /// The methods that [`SimulatedRequest::via`] can name.

@@ -10,7 +10,7 @@ use piko_wire::headers;
 use pingora_proxy::Session;
 
 use super::context::RequestContext;
-use super::head::forwarded;
+use crate::head::forwarded;
 use crate::policy::rule::Decision;
 use crate::route::Kind;
 

@@ -9,11 +9,11 @@ use pingora_proxy::Session;
 
 use super::context::RequestContext;
 use super::gateway::Gateway;
-use super::head::parse::ParsedHead;
 use crate::config::UnderscoreHeaders;
 use crate::downstream::client::Client;
 use crate::downstream::session::HeadFailure;
 use crate::error::Failure;
+use crate::head::parse::ParsedHead;
 use crate::policy::auth::request::is_identity_header;
 use crate::route::Destination;
 

@@ -14,11 +14,11 @@ use smol_str::SmolStr;
 
 use super::body_buffer::BodyBuffer;
 use super::forward::response_body::ResponseBody;
-use super::head::forwarded::ClientInfo;
-use super::head::ntlm;
-use super::head::parse::{self, ParsedHead};
 use super::limiter::Permit;
 use crate::error::Failure;
+use crate::head::forwarded::ClientInfo;
+use crate::head::ntlm;
+use crate::head::parse::{self, ParsedHead};
 use crate::metrics::{EndpointRequest, GaugeGuard};
 use crate::policy::limit::bandwidth::Throttle;
 use crate::policy::passage::Passage;

@@ -4,7 +4,7 @@ use piko_wire::EndpointKey;
 use smol_str::ToSmolStr as _;
 
 use crate::config::{EndpointConfig, ProxyConfig};
-use crate::policy::pattern::PatternMap;
+use crate::matcher::pattern::PatternMap;
 
 /// The values of the entries in `proxy.endpoints` that have the setting, and whether each also applies to tenants.
 pub(super) struct EndpointMap<T>(PatternMap<(T, bool)>);

@@ -7,11 +7,11 @@ use piko_wire::framing::Framing;
 use piko_wire::headers;
 
 use super::forward::headers::upstream_request;
-use super::head::forwarded::ClientInfo;
-use super::head::host::Domains;
-use super::head::parse::{ParsedHead, Upgrade};
 use crate::config::TrustedProxies;
 use crate::downstream::h1;
+use crate::head::forwarded::ClientInfo;
+use crate::head::host::Domains;
+use crate::head::parse::{ParsedHead, Upgrade};
 use crate::route::RequestedName;
 
 /// Takes a raw request head. If our parser accepts it, httparse must accept it too and end it at the same byte.

@@ -13,12 +13,12 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::context::RequestContext;
-use super::head::host::Domains;
 use super::local_reply::LocalReply;
 use super::local_reply::pages::Pages;
 use super::policy::{EndpointPolicy, Policies};
 use crate::config::{TrustedProxies, UnderscoreHeaders};
 use crate::downstream::client::Client;
+use crate::head::host::Domains;
 use crate::metrics::Metrics;
 use crate::phase::Phase;
 use crate::policy::set::PolicySet;

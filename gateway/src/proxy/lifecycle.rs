@@ -31,11 +31,11 @@ use super::context::RequestContext;
 use super::filter::{Filter, wasm};
 use super::forward::{forward, select_upstream};
 use super::gateway::Gateway;
-use super::head::forwarded::{self, ClientInfo};
-use super::head::{edit_headers, ntlm};
 use super::{access_log, admission, local_reply, trace};
 use crate::downstream::client::Client;
 use crate::error::Failure;
+use crate::head::forwarded::{self, ClientInfo};
+use crate::head::{edit_headers, ntlm};
 use crate::route::Kind;
 
 /// Size limit of the forwarding future, which is allocated for every request. Rare paths box their own futures.

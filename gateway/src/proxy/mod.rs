@@ -1,6 +1,6 @@
 //! The request path on the node that the client reached. Start at [`lifecycle`].
 //!
-//! - [`head`] parses the request head, and [`admission`] authenticates and authorizes it.
+//! - [`crate::head`] parses the request head, and [`admission`] authenticates and authorizes it.
 //! - [`policy`] lists the [`filter`]s of an endpoint.
 //! - [`forward`] exchanges the request and response with an upstream.
 //! - [`local_reply`] builds this node's own responses.
@@ -16,7 +16,6 @@ mod forward;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 mod gateway;
-pub(crate) mod head;
 mod lifecycle;
 pub(crate) mod limiter;
 mod local_reply;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use piko_wire::TenantId;
 
-use super::head::host::Domains;
 use super::limiter::Limiter;
 use super::policy::{FilterDeps, Policies};
 use crate::config::ProxyConfig;
+use crate::head::host::Domains;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
 use crate::policy::set::PolicySet;

@@ -6,6 +6,7 @@ pub(crate) mod explain;
 mod in_flight;
 pub(crate) mod lane;
 mod links;
+pub(crate) mod listener_guard;
 pub(crate) mod outlier;
 mod p2c;
 mod pick;

@@ -12,7 +12,7 @@ use piko_wire::RouteKey;
 
 use super::outlier::{Ejection, Health};
 use super::target::Target;
-use crate::policy::listener::ListenerGuard;
+use crate::route::listener_guard::ListenerGuard;
 
 /// What an agent's listener declares besides its route.
 #[derive(Debug, Clone, Default)]

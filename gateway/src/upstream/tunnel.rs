@@ -25,7 +25,7 @@ use super::shared::{Agent, Shared};
 use super::timer::sleep;
 use super::tunnels::Entry;
 use crate::config::Public;
-use crate::policy::listener::ListenerGuard;
+use crate::route::listener_guard::ListenerGuard;
 use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::{Kind, Target, agent_key};
 

@@ -5,11 +5,11 @@ use piko_auth::Denied;
 use piko_login::Logins;
 use piko_wire::Protocol;
 
-use super::claims::{self, ClaimRules};
 use super::login;
 use super::method::Method;
 use super::request::{AuthResult, Identity};
 use crate::error::Failure;
+use crate::matcher::claims::ClaimRules;
 use crate::policy::request::{Assumed, PolicyRequest, Stop};
 use crate::policy::rule::Rule;
 use crate::route::Destination;
@@ -120,7 +120,7 @@ fn check_token(rules: &ClaimRules, request: &PolicyRequest<'_>, destination: &De
         && !claims.contains_key("piko")
         && token.tenant == destination.endpoint.tenant.as_ref();
     if (by_claims || destination.all_permitted(token.permits)) && rules.allows(claims) {
-        AuthResult::Allowed(claims::identity(claims))
+        AuthResult::Allowed(Identity::of_claims(claims))
     } else {
         AuthResult::Forbidden
     }
@@ -130,6 +130,6 @@ fn assume(method: &Method, assumed: Assumed<'_>) -> AuthResult {
     match method {
         _ if assumed.via != Some(method.name()) => AuthResult::Unauthenticated(None),
         Method::Login { rules, .. } if !rules.allows(assumed.claims) => AuthResult::Forbidden,
-        _ => AuthResult::Allowed(claims::identity(assumed.claims)),
+        _ => AuthResult::Allowed(Identity::of_claims(assumed.claims)),
     }
 }

@@ -7,9 +7,9 @@ use http::{Response, header};
 use piko_login::{Authentication, LoginError, LoginRequest, Logins};
 use tracing::debug;
 
-use super::claims::{self, ClaimRules};
 use super::request::{AuthRequest, AuthResult, Identity};
 use crate::error::Failure;
+use crate::matcher::claims::ClaimRules;
 
 /// `stripped` is the prefix that routes have removed from the path, which the browser must return to.
 pub(crate) async fn check(
@@ -29,7 +29,7 @@ pub(crate) async fn check(
         Ok(Authentication::Session { claims, set_cookies }) if rules.allows(&claims) => {
             let response_headers =
                 set_cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect();
-            AuthResult::Allowed(Identity { response_headers, ..claims::identity(&claims) })
+            AuthResult::Allowed(Identity { response_headers, ..Identity::of_claims(&claims) })
         }
         Ok(Authentication::Session { .. }) => AuthResult::Forbidden,
         Ok(Authentication::Redirect(response)) => AuthResult::Respond(Box::new(response)),

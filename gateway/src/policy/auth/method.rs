@@ -7,11 +7,11 @@ use std::sync::Arc;
 use http::HeaderName;
 
 use super::basic::BasicAuth;
-use super::claims::ClaimRules;
 use super::client_cert::ClientCert;
 use super::forward::ForwardAuth;
 use crate::config::AuthMethodConfig;
-use crate::policy::networks::Networks;
+use crate::matcher::claims::ClaimRules;
+use crate::matcher::networks::Networks;
 
 pub(crate) enum Method {
     Login {

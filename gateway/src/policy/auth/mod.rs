@@ -2,7 +2,6 @@
 
 pub(crate) mod any_of;
 pub(crate) mod basic;
-pub(crate) mod claims;
 pub(crate) mod client_cert;
 pub(crate) mod forward;
 pub(crate) mod login;

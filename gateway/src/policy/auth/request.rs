@@ -6,8 +6,10 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use piko_plugin_host::TlsInfo;
 use pingora_http::RequestHeader;
+use serde_json::Value;
 
 use crate::error::Failure;
+use crate::matcher::claims::{Claims, as_list};
 
 /// The prefix of the headers that carry a verified identity to the service. Clients and plugins cannot set them.
 const PREFIX: &str = "x-piko-auth-";
@@ -52,6 +54,17 @@ pub(crate) enum AuthResult {
 }
 
 impl Identity {
+    /// The identity in the standard claims.
+    pub(crate) fn of_claims(claims: &Claims) -> Identity {
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        Identity {
+            user: claims.get("sub").and_then(text),
+            email: claims.get("email").and_then(text),
+            groups: claims.get("groups").map_or(&[][..], as_list).iter().filter_map(text).collect(),
+            ..Identity::default()
+        }
+    }
+
     /// Sets the identity headers, replacing those of an earlier method.
     pub(crate) fn write(&self, method: &'static str, headers: &mut HeaderMap) {
         headers.insert(METHOD, HeaderValue::from_static(method));

@@ -12,9 +12,9 @@ use tokio::sync::watch;
 pub(crate) use view::Explanation;
 use view::{ErrorView, Row};
 
-use super::head::host;
 use crate::cluster::{Status, Table};
 use crate::error::Failure;
+use crate::head::host;
 use crate::phase::Phase;
 use crate::policy::set::PolicySummary;
 use crate::policy::simulate::{self, SimulatedRequest};

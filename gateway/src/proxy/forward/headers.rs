@@ -7,7 +7,7 @@ use piko_wire::{EndpointId, EndpointKey, headers};
 use pingora_http::RequestHeader;
 
 use crate::error::Failure;
-use crate::proxy::head::parse::{Framing, ParsedHead, TcpEncoding, Upgrade};
+use crate::head::parse::{Framing, ParsedHead, TcpEncoding, Upgrade};
 
 /// Builds the HTTP/2 request head (RFC 9113, section 8.3) in one pass over the client's headers.
 pub(crate) fn upstream_request(

@@ -6,10 +6,10 @@ use super::attempt::Attempt;
 use super::error::AttemptError;
 use crate::policy::auth::request::AuthRequest;
 use crate::policy::last_hop;
-use crate::policy::listener::ListenerGuard;
 use crate::policy::request::Stop;
 use crate::policy::rule::Decision;
 use crate::proxy::local_reply::LocalReply;
+use crate::route::listener_guard::ListenerGuard;
 
 /// Applies the listener's policy, and adds the user to the upstream request's `headers`. Returns `false` if the client
 /// has been sent a response instead.

@@ -24,9 +24,9 @@ use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
+use crate::head::parse::{TcpEncoding, Upgrade};
 use crate::policy::limit::bandwidth::Throttle;
 use crate::policy::limit::pacer::Pacer;
-use crate::proxy::head::parse::{TcpEncoding, Upgrade};
 use crate::route::retry::FailurePoint;
 use crate::transport::PendingResponse;
 

@@ -224,7 +224,7 @@ mod tests {
         headers.remove("host");
         client_info.set_forwarded_headers(
             &mut headers,
-            crate::proxy::head::parse::authority(&head).ok().flatten(),
+            crate::head::parse::authority(&head).ok().flatten(),
             None,
         );
         (headers, client_info.client().unwrap())

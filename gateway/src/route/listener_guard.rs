@@ -3,9 +3,9 @@
 use piko_login::Logins;
 use piko_tunnel::control::ListenerPolicy;
 
-use super::auth::claims::ClaimRules;
-use super::networks::Networks;
-use crate::config::ClaimValue;
+use crate::matcher::claims::ClaimRules;
+use crate::matcher::claims::ClaimValue;
+use crate::matcher::networks::Networks;
 
 /// Maximum logins of a listener, each of which a request may have to try.
 const MAX_LOGINS: usize = 8;
@@ -16,9 +16,9 @@ const MAX_EMAIL: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct ListenerGuard {
-    pub(super) allow_ips: Option<Networks>,
+    pub(crate) allow_ips: Option<Networks>,
     /// Names in `proxy.logins`, of which one must have an allowed user.
-    pub(super) logins: Vec<(String, ClaimRules)>,
+    pub(crate) logins: Vec<(String, ClaimRules)>,
 }
 
 impl ListenerGuard {

@@ -1,14 +1,27 @@
 //! Rules on the claims of a token or login session.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use wildmatch::WildMatch;
 
-use super::request::Identity;
-use crate::config::{ClaimValue, ClaimsConfig};
-
 pub(crate) type Claims = Map<String, Value>;
+
+/// Required claims. Each must have one of its listed values, in which `*` matches any text.
+pub type ClaimsConfig = BTreeMap<String, Vec<ClaimValue>>;
+
+/// An accepted value of a claim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "expected text, an integer, true or false")]
+#[allow(missing_docs, reason = "named after their types")]
+pub enum ClaimValue {
+    Text(String),
+    Integer(i64),
+    Boolean(bool),
+}
 
 /// Every claim must have one of its accepted values.
 #[derive(Debug, Default)]
@@ -60,17 +73,6 @@ impl fmt::Display for ClaimRules {
     }
 }
 
-/// The identity in the standard claims.
-pub(crate) fn identity(claims: &Claims) -> Identity {
-    let text = |value: &Value| value.as_str().map(str::to_owned);
-    Identity {
-        user: claims.get("sub").and_then(text),
-        email: claims.get("email").and_then(text),
-        groups: claims.get("groups").map_or(&[][..], as_list).iter().filter_map(text).collect(),
-        ..Identity::default()
-    }
-}
-
 /// A claim by its name, or else by a dotted path such as `realm_access.roles`.
 fn lookup<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
     claims.get(name).or_else(|| {
@@ -79,7 +81,8 @@ fn lookup<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
     })
 }
 
-fn as_list(value: &Value) -> &[Value] {
+/// The items of an array, or else the value itself.
+pub(crate) fn as_list(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 

@@ -1,0 +1,6 @@
+//! Matchers for names, paths, addresses and claims, shared by configuration checks and policies.
+
+pub(crate) mod claims;
+pub(crate) mod networks;
+pub(crate) mod path;
+pub(crate) mod pattern;
