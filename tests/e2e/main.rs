@@ -67,6 +67,7 @@ mod plugin_tools;
 mod plugins;
 mod policy_cluster;
 mod policy_limits;
+mod policy_tools;
 mod probe;
 mod proxy;
 mod rebalance;
