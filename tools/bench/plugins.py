@@ -166,6 +166,8 @@ def wrk(node: Node, endpoint: str, connections: int, seconds: int, script: str) 
     output = run("wrk", *options, "-H", f"x-piko-endpoint: {endpoint}", f"http://127.0.0.1:{node.proxy}/")
     if errors := re.search(r"Socket errors:.*|Non-2xx.*", output):
         sys.exit(f"requests to {endpoint} failed: {errors[0]}; logs are in {scratch}")
+    if capture(r"(\d+) requests in", output)[1] == "0":
+        sys.exit(f"no request to {endpoint} completed in {seconds} s; use a release build, or raise --seconds")
     p99 = capture(r"99%\s+([\d.]+)(us|ms|s)", output)
     return WrkResult(float(capture(r"Requests/sec:\s+([\d.]+)", output)[1]), float(p99[1]) * UNIT[p99[2]] / 1000)
 

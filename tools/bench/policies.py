@@ -75,6 +75,8 @@ function request() n = n % #requests + 1; return requests[n] end
     if errors := re.search(r"Socket errors:.*|Non-2xx.*", output):
         sys.exit(f"requests failed: {errors[0]}; logs are in {scratch}")
     count = int(capture(r"(\d+) requests in", output)[1])
+    if not count:
+        sys.exit(f"no request completed in {seconds} s; use a release build, or raise --seconds")
     return float(capture(r"Requests/sec:\s+([\d.]+)", output)[1]), used * 1e6 / count
 
 
