@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use http::{HeaderName, HeaderValue, header};
+use http::{HeaderValue, header};
 use piko_wire::{EndpointKey, Protocol};
 use smol_str::ToSmolStr as _;
 
+use super::auth::request::FORWARDED_PREFIX;
 use super::entry::Entry;
 use super::limit::rate::{RateDecision, RateSubject};
 use super::passage::{Passage, Visit};
@@ -18,8 +19,6 @@ use super::set::PolicySet;
 use crate::error::Failure;
 use crate::proxy::head::{edit_headers, set_target};
 use crate::route::{Destination, RequestedName};
-
-const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 /// Who chose an endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,8 +52,15 @@ impl<'a> Evaluation<'a, '_> {
         mut origin: Origin,
     ) -> Result<Destination, Stop> {
         loop {
-            let matched = self.admit(&destination, origin).await?;
-            let Some((visit, index, route)) = self.route(&matched)? else { break };
+            let (matched, hidden) = self.admit(&destination, origin).await?;
+            let next = self.route(&matched)?;
+            if let Some(rule) = hidden {
+                self.record(rule, Decision::Denied);
+                let failure =
+                    if self.passage.is_permitted { Failure::EndpointUnknown } else { Failure::NotPermitted };
+                return Err(failure.into());
+            }
+            let Some((visit, index, route)) = next else { break };
             self.passage.visits[visit].routes_taken.push(index);
             (destination, origin) = (self.forward(route, destination)?, Origin::Route);
         }
@@ -66,25 +72,33 @@ impl<'a> Evaluation<'a, '_> {
         Ok(destination)
     }
 
-    /// Whether a plugin's fallback endpoint would serve this request as it is.
+    /// Whether a plugin's fallback endpoint would serve this request as it is. If so, its policy is queued for
+    /// [`Passage::enter_fallback`].
     pub(crate) async fn allows_fallback(&mut self, destination: &Destination) -> bool {
         // Separate, so that the fallback's policy does not affect a request that never gets there.
-        let passage = &mut Passage { by_policy: self.passage.by_policy, ..Passage::default() };
-        let mut evaluation = Evaluation { set: self.set, request: self.request, passage };
-        let Ok(matched) = evaluation.admit(destination, Origin::Plugin).await else { return false };
+        let mut passage = self.passage.for_fallback();
+        let mut evaluation = Evaluation { set: self.set, request: self.request, passage: &mut passage };
+        let Ok((matched, _)) = evaluation.admit(destination, Origin::Plugin).await else { return false };
         let is_allowed = matches!(evaluation.route(&matched), Ok(None)) && passage.is_permitted;
         self.passage.consumed.append(&mut passage.consumed);
+        if is_allowed {
+            self.passage.fallbacks.push_back(passage);
+        }
         is_allowed
     }
 
-    /// Applies everything up to the routes.
-    async fn admit(&mut self, destination: &Destination, origin: Origin) -> Result<Vec<Matched<'a>>, Stop> {
+    /// Applies everything up to the routes. Also returns the rule that hides the endpoint from this request, if any.
+    async fn admit(
+        &mut self,
+        destination: &Destination,
+        origin: Origin,
+    ) -> Result<(Vec<Matched<'a>>, Option<&'a Rule>), Stop> {
         let mut entries = self.set.matching(destination);
-        let internal = entries.iter().find_map(|entry| entry.internal.as_ref());
+        let internal = entries.iter().copied().find_map(|entry| entry.internal.as_ref());
         let hidden = internal.filter(|_| origin == Origin::Client);
         if hidden.is_some() {
-            // The remaining rules are those that an unknown endpoint would meet.
-            entries.retain(|entry| entry.internal.is_none());
+            // Only the wider entries hold rules that an unknown endpoint would meet.
+            entries = entries.into_iter().take_while(|entry| entry.internal.is_none()).collect();
         }
         if self.passage.cors.is_none() {
             self.passage.cors =
@@ -117,17 +131,8 @@ impl<'a> Evaluation<'a, '_> {
             }
         };
         self.authenticate(&matched, destination, origin, inherits).await?;
-        if let Some(rule) = hidden {
-            self.record(rule, Decision::Denied);
-            return Err(if self.passage.is_permitted {
-                Failure::EndpointUnknown
-            } else {
-                Failure::NotPermitted
-            }
-            .into());
-        }
         self.check_rates(&matched, &destination.endpoint, false).await?;
-        Ok(matched)
+        Ok((matched, hidden))
     }
 
     fn visit(&mut self, entry: &'a Arc<Entry>, endpoint: &EndpointKey) -> Matched<'a> {
@@ -222,9 +227,15 @@ impl<'a> Evaluation<'a, '_> {
         let segments = path::segments(head.uri.path()).ok_or(Failure::AmbiguousPath)?;
         for matched in matched {
             let taken = &self.passage.visits[matched.visit].routes_taken;
-            let mut routes = matched.entry.routes.iter().enumerate();
-            matched.route =
-                routes.find(|(i, route)| route.matches(&head.method, &segments) && !taken.contains(i));
+            let entry = matched.entry;
+            let routes = move || entry.routes.iter().enumerate().filter(move |(i, _)| !taken.contains(i));
+            matched.route = routes().find(|(_, route)| route.matches(&head.method, &segments));
+            // `/ADMIN` must not slip past a route for `/admin` into a later public one.
+            if let Some((public, _)) = matched.route.filter(|(_, route)| route.public)
+                && routes().any(|(i, route)| i < public && route.may_protect(&head.method, &segments))
+            {
+                return Err(Failure::AmbiguousPath.into());
+            }
         }
         Ok(())
     }

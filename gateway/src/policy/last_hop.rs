@@ -7,7 +7,7 @@ use piko_wire::Protocol;
 
 use super::auth::any_of::Denial;
 use super::auth::login;
-use super::auth::request::{AuthRequest, Identity};
+use super::auth::request::{AuthRequest, Identity, stripped_prefix};
 use super::listener::ListenerGuard;
 use super::request::Stop;
 use super::set::PolicySet;
@@ -31,10 +31,11 @@ pub(crate) async fn check(
         return Ok(None);
     }
     let mut denial = Denial::default();
+    let stripped = stripped_prefix(&request.head.headers);
     // A reload may have removed a login, which then admits nobody.
     if let Some(logins) = set.logins.as_ref().filter(|_| protocol == Protocol::Http) {
         for (name, rules) in guard.logins.iter().filter(|(name, _)| logins.contains(name)) {
-            if let Some(identity) = denial.add(login::check(logins, name, rules, request, "").await) {
+            if let Some(identity) = denial.add(login::check(logins, name, rules, request, stripped).await) {
                 return Ok(Some(identity));
             }
         }

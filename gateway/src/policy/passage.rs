@@ -1,5 +1,6 @@
 //! The policy state of one request: what has been checked, and what remains to be applied.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
@@ -19,6 +20,10 @@ pub(crate) struct Passage {
     pub(super) visits: Vec<Visit>,
     /// The endpoints that routes led away from.
     pub(crate) via: Vec<SmolStr>,
+    /// A route forwarded the request after the plugins ran, so those of its target have yet to see it.
+    pub(crate) is_routed_after_plugins: bool,
+    /// The results for the allowed fallback endpoints, in order.
+    pub(crate) fallbacks: VecDeque<Passage>,
     /// The request as it was last checked. A plugin that changes any part causes another check.
     pub(super) checked: Option<(EndpointKey, Method, Uri)>,
     /// The last endpoint's access rules, or else the client's token, allow the request.
@@ -80,12 +85,46 @@ impl Passage {
 
     /// Takes over a method's result. A later method replaces the identity only if it knows the user.
     pub(crate) fn admit(&mut self, method: &'static str, mut identity: Identity) {
-        self.request_headers.append(&mut identity.headers);
+        self.set_request_headers(std::mem::take(&mut identity.headers));
         self.response_headers.append(&mut identity.response_headers);
         self.consumed.extend(identity.consumed.take());
         if identity.user.is_some() || self.identity.is_none() {
             self.identity = Some((method, identity));
         }
+    }
+
+    fn set_request_headers(&mut self, mut headers: Vec<(HeaderName, HeaderValue)>) {
+        self.request_headers.retain(|(name, _)| headers.iter().all(|(new, _)| new != name));
+        self.request_headers.append(&mut headers);
+    }
+
+    /// The state from which a fallback endpoint is checked. An entry that has already applied does not count or
+    /// authenticate the request again.
+    pub(super) fn for_fallback(&self) -> Passage {
+        let visits = self.visits.iter().map(|visit| Visit {
+            entry: visit.entry.clone(),
+            is_authenticated: visit.is_authenticated,
+            is_counted: visit.is_counted,
+            routes_taken: Vec::new(),
+        });
+        Passage {
+            visits: visits.collect(),
+            by_policy: self.by_policy,
+            identity: self.identity.clone(),
+            ..Passage::default()
+        }
+    }
+
+    /// Adds the policy of the next fallback endpoint, and writes its identity to the request's `headers`.
+    pub(crate) fn enter_fallback(&mut self, headers: &mut HeaderMap) {
+        let Some(mut next) = self.fallbacks.pop_front() else { return };
+        next.visits.retain(|visit| !self.visits.iter().any(|known| Arc::ptr_eq(&known.entry, &visit.entry)));
+        self.visits.append(&mut next.visits);
+        self.throttles.append(&mut next.throttles);
+        self.response_headers.append(&mut next.response_headers);
+        self.set_request_headers(next.request_headers);
+        self.identity = next.identity;
+        self.write_identity(headers);
     }
 
     /// Adds the verified identity to the request. Headers that an auth service may set are removed first, even if another

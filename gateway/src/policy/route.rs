@@ -61,12 +61,23 @@ impl Route {
     }
 
     pub(crate) fn matches(&self, method: &Method, path: &[Segment<'_>]) -> bool {
+        self.matches_as(self.matching, method, path)
+    }
+
+    /// Whether this route forwards only authenticated requests, and a lenient server would take this one for such.
+    pub(crate) fn may_protect(&self, method: &Method, path: &[Segment<'_>]) -> bool {
+        !self.public
+            && matches!(self.action, Action::Forward { .. })
+            && self.matches_as(Matching::Loose, method, path)
+    }
+
+    fn matches_as(&self, matching: Matching, method: &Method, path: &[Segment<'_>]) -> bool {
         let is_listed = |own: &Method| {
             own == method
                 || own == Method::GET && method == Method::HEAD
-                || self.matching == Matching::Loose && own.as_str().eq_ignore_ascii_case(method.as_str())
+                || matching == Matching::Loose && own.as_str().eq_ignore_ascii_case(method.as_str())
         };
-        path::starts_with(path, &self.prefix, self.matching)
+        path::starts_with(path, &self.prefix, matching)
             && (self.methods.is_empty() || self.methods.iter().any(is_listed))
     }
 

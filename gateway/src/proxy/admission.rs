@@ -2,7 +2,7 @@
 
 use http::{HeaderName, Version, header};
 use piko_auth::AdmittedRequest;
-use piko_wire::{RouteKey, headers};
+use piko_wire::{RouteKey, TENANT_ID, headers};
 use pingora_error::Result;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
@@ -102,6 +102,15 @@ pub(super) async fn authenticate(
     let identity = match gateway.auth.admit(&head.headers, tenant).await {
         Ok(identity) => identity,
         Err(denied) if gateway.policy_set.is_empty() => return Err(Failure::Denied(denied)),
+        // Only a token can select a tenant. Going on would send the request to another tenant's endpoint.
+        Err(denied)
+            if head
+                .headers
+                .get(TENANT_ID)
+                .is_some_and(|named| tenant.is_none_or(|own| named != own.as_str())) =>
+        {
+            return Err(Failure::Denied(denied));
+        }
         // The endpoint's policy decides whether it needs a token.
         Err(denied) => {
             ctx.token_error = Some(denied);

@@ -13,6 +13,7 @@ use super::forward::response_body::{Next, ResponseBody};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
+use crate::policy::auth::request::remove_identity;
 
 /// Timeout for buffering a whole body, so that a trickle cannot hold memory forever.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,6 +53,7 @@ impl BodyBuffer {
                     BodyChunk::Data(data) => self.data.extend_from_slice(&data),
                     BodyChunk::Trailers(mut trailers) => {
                         headers::strip_trailers(&mut trailers);
+                        remove_identity(&mut trailers);
                         self.end = Some(Some(trailers));
                     }
                     BodyChunk::End => self.end = Some(None),

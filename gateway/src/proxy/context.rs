@@ -156,6 +156,11 @@ impl RequestContext {
         }
     }
 
+    /// Whether a route forwarded the request after the plugins ran.
+    pub(super) fn is_routed_after_plugins(&self) -> bool {
+        self.passage.as_ref().is_some_and(|passage| passage.is_routed_after_plugins)
+    }
+
     /// The bandwidth limits of the request.
     pub(super) fn throttles(&self) -> &[Throttle] {
         self.passage.as_ref().map_or(&[], |passage| &passage.throttles)

@@ -16,7 +16,7 @@ use super::filter::concurrency::ConcurrencyFilter;
 use super::filter::policy::{PolicyFilter, Stage};
 use super::filter::request_id::RequestIdFilter;
 use super::filter::server_timing::ServerTimingFilter;
-use super::filter::wasm::WasmFilter;
+use super::filter::wasm::{TargetPluginsFilter, WasmFilter};
 use super::filter::{Filter, Flow, Report, Step};
 use super::limiter::Limiter;
 use super::local_reply::LocalReply;
@@ -90,6 +90,9 @@ impl EndpointPolicy {
             PolicyFilter::new(&deps.policy_set, &deps.router, Stage::BeforePlugins).map(boxed),
             Some(boxed(WasmFilter::new(config, deps.plugins.clone(), deps.router.clone()))),
             PolicyFilter::new(&deps.policy_set, &deps.router, Stage::AfterPlugins).map(boxed),
+            (!deps.policy_set.is_empty())
+                .then(|| boxed(TargetPluginsFilter::new(config, deps.router.clone()))),
+            PolicyFilter::new(&deps.policy_set, &deps.router, Stage::AfterTargetPlugins).map(boxed),
             RequestIdFilter::new(config.request_id).map(boxed),
             config.server_timing.then_some(ServerTimingFilter).map(boxed),
         ];

@@ -37,6 +37,8 @@ pub(crate) async fn send(
     let destination = router.resolve(&endpoint.tenant, &RequestedName::Exact(endpoint.endpoint.clone()));
     let route = destination.map_err(unreachable)?.listener().by(Protocol::Http);
     let (mut head, body) = request.into_parts();
+    // The caller may have copied the client's headers.
+    piko_login::strip_cookies(&mut head.headers);
     let uri = Uri::builder().scheme(Scheme::HTTP).authority(endpoint.endpoint.as_str());
     let uri = uri.path_and_query(head.uri.path_and_query().map_or("/", |target| target.as_str())).build();
     (head.uri, head.version) = (uri.map_err(|_| unreachable(Failure::InvalidEndpoint))?, Version::HTTP_2);

@@ -67,35 +67,55 @@ struct Pass<'a> {
 }
 
 impl Chain {
-    /// Runs the request hooks in order. Each sees the changes of those before it.
-    pub async fn on_request(
-        self: Arc<Self>,
-        head: RequestHead,
-        body: &mut impl ReadBody,
-    ) -> (Outcome, Exchange) {
-        let mut exchange = Exchange {
+    /// Starts a request that no plugin has seen yet.
+    pub fn start(self: Arc<Self>) -> Exchange {
+        Exchange {
             chain: self,
             visited: 0,
+            last: 0,
             head: None,
             response_edits: Vec::new(),
             observer: None,
             started: None,
             completion: None,
-        };
-        let head = exchange.head.insert(Arc::new(head));
-        let response_edits = &mut exchange.response_edits;
+        }
+    }
+
+    /// Starts a request and runs its request hooks.
+    pub async fn on_request(
+        self: Arc<Self>,
+        head: RequestHead,
+        body: &mut impl ReadBody,
+    ) -> (Outcome, Exchange) {
+        let mut exchange = self.start();
+        let outcome = exchange.on_request(head, body).await;
+        (outcome, exchange)
+    }
+}
+
+impl Exchange {
+    /// Runs the request hooks in order. Each sees the changes of those before it. A further call, after the endpoint has
+    /// changed, runs only the plugins that have not seen the request.
+    pub async fn on_request(&mut self, mut head: RequestHead, body: &mut impl ReadBody) -> Outcome {
+        let mut read_later = self.head.is_some();
+        if let Some(earlier) = &self.head {
+            head.state.clone_from(&earlier.state);
+        }
+        let head = self.head.insert(Arc::new(head));
+        let response_edits = &mut self.response_edits;
         let mut pass = Pass { head, response_edits, edits: Vec::new(), applied: 0, rewrite: None };
-        let (mut stopped, mut read_later) = (None, false);
-        for (i, plugin) in exchange.chain.plugins.iter().enumerate() {
-            if !plugin.matches(pass.head.endpoint.as_deref())
-                && !pass.head.via.iter().any(|via| plugin.matches(Some(via)))
-            {
+        let mut stopped = None;
+        for (i, plugin) in self.chain.plugins.iter().enumerate() {
+            let matches = plugin.matches(pass.head.endpoint.as_deref())
+                || pass.head.via.iter().any(|via| plugin.matches(Some(via)));
+            if !matches || self.visited & (1 << i) != 0 {
                 continue;
             }
             // Mark plugins without a request hook too, so their later hooks run.
-            exchange.visited |= 1 << i;
+            self.visited |= 1 << i;
+            self.last = i;
             if plugin.hooks.has(Hook::Complete) {
-                exchange.started.get_or_insert_with(Instant::now);
+                self.started.get_or_insert_with(Instant::now);
             }
             read_later |= plugin.contract == Contract::V2 && plugin.hooks.sees_response();
             stopped = match pass.run(plugin, body).await {
@@ -105,7 +125,7 @@ impl Chain {
             };
             break;
         }
-        let keep = read_later || exchange.started.is_some() || pass.head.state.is_some();
+        let keep = read_later || self.started.is_some() || pass.head.state.is_some();
         if keep {
             pass.apply_edits();
         }
@@ -113,9 +133,9 @@ impl Chain {
         let outcome =
             stopped.unwrap_or_else(|| Outcome::Next { edits, endpoint: head.endpoint.clone(), rewrite });
         if !keep {
-            exchange.head = None;
+            self.head = None;
         }
-        (outcome, exchange)
+        outcome
     }
 }
 

@@ -16,6 +16,8 @@ pub struct Exchange {
     pub(super) chain: Arc<Chain>,
     /// Bit set of the plugins that saw the request.
     pub(super) visited: u64,
+    /// The index of the last of them.
+    pub(super) last: usize,
     /// The request as the plugins left it. Dropped after the request hooks unless something needs it later.
     pub(super) head: Option<Arc<RequestHead>>,
     pub(super) response_edits: Vec<Edit>,
@@ -28,8 +30,18 @@ pub struct Exchange {
 impl Exchange {
     /// The last plugin that saw the request. If the chain stopped early, this is the one that responded or failed.
     pub fn last(&self) -> Option<&str> {
-        let last = self.visited.checked_ilog2()?;
-        Some(&self.chain.plugins[last as usize].config.name)
+        (self.visited != 0).then(|| self.chain.plugins[self.last].config.name.as_str())
+    }
+
+    /// Whether a plugin that could deny requests for `endpoint` has not seen this one.
+    pub fn skips_guard_of(&self, endpoint: &str) -> bool {
+        self.chain.plugins.iter().enumerate().any(|(i, plugin)| {
+            self.visited & (1 << i) == 0
+                && [Hook::Request, Hook::RequestBody, Hook::Connect]
+                    .into_iter()
+                    .any(|hook| plugin.hooks.has(hook))
+                && plugin.matches(Some(endpoint))
+        })
     }
 
     /// Whether the caller must keep this until the request ends.

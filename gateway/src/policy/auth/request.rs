@@ -15,6 +15,7 @@ const METHOD: HeaderName = HeaderName::from_static("x-piko-auth-method");
 const USER: HeaderName = HeaderName::from_static("x-piko-auth-user");
 const EMAIL: HeaderName = HeaderName::from_static("x-piko-auth-email");
 const GROUPS: HeaderName = HeaderName::from_static("x-piko-auth-groups");
+pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 /// The request that a method checks.
 pub(crate) struct AuthRequest<'a> {
@@ -73,4 +74,21 @@ pub(crate) fn is_identity_header(name: &HeaderName) -> bool {
     let name = name.as_str().as_bytes();
     let is_equal = |(byte, wanted): (&u8, u8)| *byte == wanted || *byte == b'_' && wanted == b'-';
     name.len() > PREFIX.len() && name.iter().zip(PREFIX.bytes()).all(is_equal)
+}
+
+/// Removes identity headers from a client's trailers, which some servers merge into the headers.
+pub(crate) fn remove_identity(trailers: &mut HeaderMap) {
+    let names: Vec<_> = trailers.keys().filter(|name| is_identity_header(name)).cloned().collect();
+    for name in names {
+        trailers.remove(name);
+    }
+}
+
+/// The prefix that routes or a plugin have removed from the path.
+pub(crate) fn stripped_prefix(headers: &HeaderMap) -> &str {
+    let prefix = headers.get(FORWARDED_PREFIX).and_then(|prefix| prefix.to_str().ok());
+    // A trusted proxy may have passed on a client's value, which must not name another host.
+    let is_path =
+        |prefix: &&str| prefix.starts_with('/') && !prefix.contains("//") && !prefix.contains(['\\', '\t']);
+    prefix.filter(is_path).map_or("", |prefix| prefix.trim_end_matches('/'))
 }

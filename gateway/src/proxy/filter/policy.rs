@@ -10,11 +10,13 @@ use piko_wire::framing::Framing;
 use pingora_error::Result;
 use pingora_http::ResponseHeader;
 use pingora_proxy::Session;
+use smol_str::ToSmolStr as _;
 
 use super::{Filter, Flow, Step};
 use crate::downstream::exchange;
 use crate::error::Failure;
 use crate::policy::auth::login;
+use crate::policy::auth::request::stripped_prefix;
 use crate::policy::evaluate::{Evaluation, Origin};
 use crate::policy::request::{PolicyRequest, Stop, Token};
 use crate::policy::rule::Decision;
@@ -28,6 +30,8 @@ use crate::route::Router;
 pub(crate) enum Stage {
     BeforePlugins,
     AfterPlugins,
+    /// After the plugins of an endpoint that a route chose in the previous stage.
+    AfterTargetPlugins,
 }
 
 pub(crate) struct PolicyFilter {
@@ -65,7 +69,10 @@ impl PolicyFilter {
                 permits: &permits,
             },
             router: Some(&self.router),
-            stripped: String::new(),
+            stripped: match self.stage {
+                Stage::BeforePlugins => String::new(),
+                _ => stripped_prefix(&session.req_header().headers).to_owned(),
+            },
             assumed: None,
             head: session.req_header_mut(),
         };
@@ -83,9 +90,21 @@ impl PolicyFilter {
         if self.stage == Stage::BeforePlugins {
             destination = evaluation.run(destination, Origin::Client).await?;
         } else if !evaluation.passage.covers(&destination.endpoint, evaluation.request.head) {
+            let routed = evaluation.passage.via.len();
             destination = Box::pin(evaluation.run(destination, Origin::Plugin)).await?;
+            let via = &evaluation.passage.via[routed..];
+            if self.stage == Stage::AfterPlugins {
+                evaluation.passage.is_routed_after_plugins = !via.is_empty();
+            } else if let Some(plugins) = ctx.plugins.as_ref().filter(|_| !via.is_empty()) {
+                // Plugins get no third turn.
+                let target = destination.endpoint.to_smolstr();
+                if via.iter().chain([&target]).any(|name| plugins.skips_guard_of(name)) {
+                    return Err(Failure::NotPermitted.into());
+                }
+            }
         }
         if let Some(fallbacks) = &mut ctx.fallbacks {
+            evaluation.passage.fallbacks.clear();
             for fallback in std::mem::take(&mut fallbacks.destinations) {
                 if Box::pin(evaluation.allows_fallback(&fallback)).await {
                     fallbacks.destinations.push_back(fallback);
@@ -115,8 +134,11 @@ impl PolicyFilter {
         }
     }
 
-    /// Whether the plugins have left the request as the first stage checked it.
+    /// Whether the plugins have left the request as an earlier stage checked it.
     fn is_checked(&self, session: &Session, ctx: &RequestContext) -> bool {
+        if self.stage == Stage::AfterTargetPlugins && !ctx.is_routed_after_plugins() {
+            return true;
+        }
         let (Some(passage), Some(destination)) = (&ctx.passage, &ctx.destination) else { return false };
         ctx.fallbacks.is_none()
             && ctx.request_body.is_none()

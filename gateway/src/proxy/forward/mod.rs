@@ -23,6 +23,7 @@ use pingora_proxy::{ProxyHttp as _, Session};
 
 use super::context::RequestContext;
 use super::gateway::Gateway;
+use super::head::edit_headers;
 use super::trace;
 use crate::downstream::client::Client;
 use crate::error::Failure;
@@ -160,6 +161,12 @@ impl Forward<'_> {
         else {
             return false;
         };
+        if let Some(passage) = &mut ctx.passage {
+            edit_headers(self.session.req_header_mut(), |headers| passage.enter_fallback(headers));
+            if self.body.limit(passage).is_err() {
+                return false;
+            }
+        }
         self.route.endpoint = next.listener();
         (ctx.route, ctx.endpoint) = (Some(self.route.clone()), Some(next.endpoint));
         (ctx.attempts, ctx.endpoint_metrics, ctx.gone) = (Attempts::default(), None, None);

@@ -16,6 +16,7 @@ use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::error::Failure;
+use crate::policy::auth::request::remove_identity;
 use crate::policy::limit::bandwidth::Throttle;
 use crate::policy::limit::pacer::Pacer;
 use crate::policy::passage::Passage;
@@ -215,6 +216,7 @@ impl RequestBody {
             BodyChunk::Data(data) => return Some(data),
             BodyChunk::Trailers(mut trailers) => {
                 headers::strip_trailers(&mut trailers);
+                remove_identity(&mut trailers);
                 self.ended = Some(Some(trailers));
             }
             BodyChunk::End => self.ended = Some(None),

@@ -35,7 +35,7 @@ impl WasmFilter {
 impl Filter for WasmFilter {
     fn request_filter<'a>(&'a self, session: &'a mut Session, ctx: &'a mut RequestContext) -> Step<'a, Flow> {
         match self.plugins.current() {
-            Some(chain) => Step::Pending(boxed(|| self.request.run(chain, session, ctx))),
+            Some(chain) => Step::Pending(boxed(|| self.request.run(chain.start(), session, ctx))),
             None => Step::Ready(Ok(Flow::Continue)),
         }
     }
@@ -61,6 +61,25 @@ impl Filter for WasmFilter {
         let endpoint = report.endpoint.map(EndpointKey::to_smolstr);
         report.plugins =
             self.plugins.current().map(|chain| chain.seeing(endpoint.as_deref())).unwrap_or_default();
+    }
+}
+
+/// Runs the plugins of an endpoint that a route chose after [`WasmFilter`], which also runs their later hooks.
+pub(crate) struct TargetPluginsFilter(RequestHooks);
+
+impl TargetPluginsFilter {
+    pub(crate) fn new(config: &ProxyConfig, router: Arc<Router>) -> TargetPluginsFilter {
+        TargetPluginsFilter(RequestHooks::new(&config.http, router))
+    }
+}
+
+impl Filter for TargetPluginsFilter {
+    fn request_filter<'a>(&'a self, session: &'a mut Session, ctx: &'a mut RequestContext) -> Step<'a, Flow> {
+        let is_routed = ctx.is_routed_after_plugins();
+        match ctx.plugins.take_if(|_| is_routed) {
+            Some(exchange) => Step::Pending(boxed(|| self.0.run(*exchange, session, ctx))),
+            None => Step::Ready(Ok(Flow::Continue)),
+        }
     }
 }
 

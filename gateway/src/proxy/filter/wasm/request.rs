@@ -6,9 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderValue, Response};
 use piko_auth::Claims;
-use piko_plugin_host::{
-    Answer, BodyError, Chain, Exchange, Outcome, Protocol, ReadBody, RequestHead, Rewrite,
-};
+use piko_plugin_host::{Answer, BodyError, Exchange, Outcome, Protocol, ReadBody, RequestHead, Rewrite};
 use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
 use pingora_error::{Error, Result};
@@ -54,18 +52,27 @@ impl RequestHooks {
 
     pub(super) async fn run(
         &self,
-        chain: Arc<Chain>,
+        mut exchange: Exchange,
         session: &mut Session,
         ctx: &mut RequestContext,
     ) -> Result<Flow> {
         let requested = ctx.destination.take();
         let name = requested.as_ref().map(|destination| destination.endpoint.to_smolstr());
-        let (outcome, exchange, body_error) = self.call(chain, session, ctx, name.clone()).await;
+        let (mut outcome, body_error) = self.call(&mut exchange, session, ctx, name.clone()).await;
         trace::plugins(ctx);
         if !matches!(outcome, Outcome::Next { .. }) {
             ctx.plugin = exchange.last().map(SmolStr::from);
         }
-        ctx.plugins = exchange.is_needed().then(|| Box::new(exchange));
+        let mut is_changed = false;
+        if let Outcome::Next { endpoint, rewrite, .. } = &mut outcome {
+            is_changed = *endpoint != name || rewrite.is_some();
+            if let Some(fallbacks) = rewrite.as_mut().and_then(|rewrite| rewrite.fallbacks.as_mut()) {
+                // No request hook runs when a request falls back.
+                fallbacks.endpoints.retain(|name| !exchange.skips_guard_of(name));
+            }
+        }
+        // A changed request may match a route, whose target may have further plugins.
+        ctx.plugins = (is_changed || exchange.is_needed()).then(|| Box::new(exchange));
         let (endpoint, rewrite) = match outcome {
             Outcome::Next { endpoint, rewrite, .. } => (endpoint, rewrite),
             Outcome::Answer(response) => {
@@ -91,11 +98,11 @@ impl RequestHooks {
     /// Runs the hooks and applies their header edits. Also returns the error from reading the body, if any.
     async fn call(
         &self,
-        chain: Arc<Chain>,
+        exchange: &mut Exchange,
         session: &mut Session,
         ctx: &mut RequestContext,
         endpoint: Option<SmolStr>,
-    ) -> (Outcome, Exchange, Option<Box<Error>>) {
+    ) -> (Outcome, Option<Box<Error>>) {
         let (identity, scheme) = (ctx.identity.as_ref(), SmolStr::new_static(scheme(session)));
         // The session has no headers while the plugins borrow them. Do not return before they are put back.
         let borrowed = Arc::new(edit_headers(session.req_header_mut(), std::mem::take));
@@ -117,7 +124,7 @@ impl RequestHooks {
             state: None,
         };
         let mut body = ClientBody { hooks: self, session, ctx, error: None };
-        let (mut outcome, exchange) = chain.on_request(head, &mut body).await;
+        let mut outcome = exchange.on_request(head, &mut body).await;
         let body_error = body.error;
         edit_headers(session.req_header_mut(), |headers| {
             // Copies only if a later hook or a failed call still holds them.
@@ -126,7 +133,7 @@ impl RequestHooks {
                 edits.drain(..).for_each(|edit| edit.apply(headers));
             }
         });
-        (outcome, exchange, body_error)
+        (outcome, body_error)
     }
 
     fn apply(
