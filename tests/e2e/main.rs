@@ -66,6 +66,7 @@ mod plugin_setup;
 mod plugin_tools;
 mod plugins;
 mod policy_cluster;
+mod policy_edges;
 mod policy_limits;
 mod probe;
 mod proxy;
