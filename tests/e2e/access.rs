@@ -302,3 +302,12 @@ async fn reload_reads_the_htpasswd_file_unless_it_is_invalid() {
     .await;
     site.allowed("shop", &[("authorization", &bob)]).await;
 }
+
+#[tokio::test]
+async fn a_public_route_withholds_only_the_passwords_of_known_users() {
+    let config = "proxy: {endpoints: {shop: {access: {any_of: [{basic_auth: {file: USERS}}]}, routes: [{path: /, public: true}]}}}";
+    let site = Site::start(1, &["shop"], config).await;
+    let (known, other) = (basic("alice:wonderland"), basic("webhook:secret"));
+    assert!(site.allowed("shop", &[("authorization", &known)]).await["authorization"].is_null());
+    assert_eq!(site.allowed("shop", &[("authorization", &other)]).await["authorization"], json!([other]));
+}

@@ -90,7 +90,11 @@ fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Po
         all.extend(world_readable(Path::new(path)).map(|hint| format!("{key}: {hint}")));
     }
     if let Some(positions) = positions {
-        for (key, _) in &keys::strings(json, &|_, text| text == Secret::SHOWN) {
+        // Header values are redacted in case they are secret, but most are not.
+        let is_secret = |key: &str, text: &str| {
+            text == Secret::SHOWN && !(key.starts_with("proxy.endpoints.") && key.contains(".headers."))
+        };
+        for (key, _) in &keys::strings(json, &is_secret) {
             let Some(resolved) = positions.find(key).filter(|resolved| resolved.is_present) else { continue };
             let value =
                 keys::lookup(&resolved.source.root, &resolved.key).and_then(serde_yaml::Value::as_str);
@@ -99,7 +103,11 @@ fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Po
             }
         }
     }
-    all.extend(config.warnings());
+    all.extend(config.warnings().into_iter().map(|warning| {
+        let at =
+            warning.split_once(": ").zip(positions).and_then(|((key, _), positions)| positions.show(key));
+        at.map_or(warning.clone(), |at| format!("{warning} ({at})"))
+    }));
     all
 }
 

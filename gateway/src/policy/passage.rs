@@ -143,6 +143,15 @@ impl Passage {
 
     /// Removes consumed credentials from the upstream request, and applies `headers.request`.
     pub(crate) fn edit_request(&self, headers: &mut HeaderMap) {
+        // Browsers also send a password to public routes, and when another method admits the request.
+        let mut methods =
+            self.visits.iter().flat_map(|visit| &visit.entry.any_of).flat_map(|any_of| &any_of.methods);
+        if headers
+            .get(header::AUTHORIZATION)
+            .is_some_and(|value| methods.any(|(_, method)| method.owns(value)))
+        {
+            headers.remove(header::AUTHORIZATION);
+        }
         // An auth service may have replaced the credential with one for the service.
         let consumed =
             self.consumed.iter().filter(|name| self.request_headers.iter().all(|(set, _)| set != *name));

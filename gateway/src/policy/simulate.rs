@@ -45,6 +45,15 @@ pub struct SimulatedRequest {
     pub claims: Map<String, Value>,
 }
 
+impl SimulatedRequest {
+    /// The value of `x-piko-endpoint`, which overrides the host.
+    pub(crate) fn named_endpoint(&self) -> Option<&str> {
+        let is_endpoint = |name: &str| name.eq_ignore_ascii_case(piko_wire::headers::ENDPOINT.as_str());
+        let (_, value) = self.headers.iter().find(|(name, _)| is_endpoint(name))?;
+        Some(value.trim()).filter(|value| !value.is_empty())
+    }
+}
+
 /// The decision of the policies.
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
@@ -87,6 +96,7 @@ impl Simulator {
 
     /// Evaluates a request for `endpoint`, or else for the one that its host names. The error describes invalid input.
     pub fn check(&self, endpoint: Option<&str>, request: &SimulatedRequest) -> Result<Verdict, String> {
+        let endpoint = endpoint.or(request.named_endpoint());
         let (domains, host) = (Domains::of(&self.config), request.host.as_deref());
         let tenant = host.and_then(|host| domains.tenant(host));
         let name = match endpoint.ok_or(()).map_err(|()| host::find(&http::HeaderMap::new(), host, &domains))

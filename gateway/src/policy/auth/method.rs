@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use http::HeaderName;
+use http::{HeaderName, HeaderValue};
 
 use super::basic::BasicAuth;
 use super::client_cert::ClientCert;
@@ -87,6 +87,11 @@ impl Method {
             Method::Ips(networks) => format!("ips: {networks}"),
             _ => self.name().to_owned(),
         }
+    }
+
+    /// Whether this `Authorization` value is meant for this method, and so not for the service.
+    pub(crate) fn owns(&self, authorization: &HeaderValue) -> bool {
+        matches!(self, Method::Basic(basic) if basic.owns(authorization))
     }
 
     /// Headers that only this method may set.

@@ -49,6 +49,7 @@ impl Explainer {
         request: &SimulatedRequest,
     ) -> Result<Explanation, String> {
         let protocol = if request.tcp { Protocol::Tcp } else { Protocol::Http };
+        let endpoint = endpoint.or(request.named_endpoint());
         let query = ExplainRequest { endpoint, host: request.host.as_deref(), protocol };
         let (rule, tenant, found) = self.find(query);
         let mut explanation = Explanation {

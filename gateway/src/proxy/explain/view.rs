@@ -66,7 +66,7 @@ pub(super) struct Row {
     pub(super) priority: u8,
     /// Whether the listener has access rules of its own. Known only for agents of this node.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) has_policy: Option<bool>,
+    pub(super) listener_policy: Option<bool>,
     /// Its share of new requests, from 0 to 1.
     pub(super) share: f64,
     pub(super) inflight: usize,
@@ -85,13 +85,13 @@ impl ErrorView {
 impl Row {
     pub(super) fn of(candidate: CandidateView, local: &NodeId) -> Row {
         let (state, share, inflight) = (candidate.state.as_str(), round(candidate.share), candidate.inflight);
-        let (priority, has_policy) = (candidate.priority, candidate.has_policy);
+        let (priority, listener_policy) = (candidate.priority, candidate.has_policy);
         match candidate.to {
             CandidateTarget::Local { agent, addr, down, ejection } => {
                 let ejection = ejection.filter(|_| !down);
                 let why = match candidate.state {
                     CandidateState::Standby => standby(priority),
-                    CandidateState::Good if has_policy == Some(true) => {
+                    CandidateState::Good if listener_policy == Some(true) => {
                         "agent connected to this node; its listener also restricts access".to_owned()
                     }
                     CandidateState::Good => "agent connected to this node".to_owned(),
@@ -121,7 +121,7 @@ impl Row {
                     upstreams: 1,
                     state,
                     priority,
-                    has_policy,
+                    listener_policy,
                     share,
                     inflight,
                     why,
@@ -149,7 +149,7 @@ impl Row {
                     upstreams,
                     state,
                     priority,
-                    has_policy,
+                    listener_policy,
                     share,
                     inflight,
                     why,

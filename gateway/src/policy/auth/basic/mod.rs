@@ -35,6 +35,11 @@ impl BasicAuth {
         Ok(BasicAuth { verifier: Arc::new(Verifier::new(users)), challenge: config.challenge()? })
     }
 
+    /// Whether this `Authorization` value has the password of a user in the file.
+    pub(crate) fn owns(&self, authorization: &HeaderValue) -> bool {
+        credentials(authorization).is_some_and(|(user, _)| self.verifier.knows(&user))
+    }
+
     pub(crate) async fn check(&self, request: &AuthRequest<'_>) -> AuthResult {
         let challenge = || AuthResult::Unauthenticated(Some(self.challenge.clone()));
         let Some((user, password)) = request.head.headers.get(AUTHORIZATION).and_then(credentials) else {

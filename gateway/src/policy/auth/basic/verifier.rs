@@ -46,6 +46,10 @@ struct State {
 }
 
 impl Verifier {
+    pub(super) fn knows(&self, user: &str) -> bool {
+        self.users.binary_search_by(|(name, _)| name.as_str().cmp(user)).is_ok()
+    }
+
     pub(super) fn new(users: BTreeMap<String, Hash>) -> Verifier {
         Verifier {
             users: users.into_iter().collect(),

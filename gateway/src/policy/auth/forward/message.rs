@@ -23,6 +23,7 @@ const WITHHELD: [&str; 6] = ["host", "forwarded", "x-real-ip", "proxy-authorizat
 pub(super) fn request(original: &AuthRequest<'_>, settings: &ForwardAuthSettings) -> Option<Request<Bytes>> {
     let mut fields = original.head.headers.clone();
     headers::strip(&mut fields);
+    piko_login::strip_cookies(&mut fields);
     headers::join_cookies(&mut fields);
     remove_if(&mut fields, |name| is_withheld(name, &settings.copy_headers));
     let target = original.head.uri.path_and_query().map_or("/", |target| target.as_str());
