@@ -39,17 +39,21 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(Command::Status(args)) => return status::run(args),
         None => args.flags,
     };
-    let config = process::load(&flags)?;
+    let (config, seen) = process::load_with_keys(&flags)?;
     process::init(&config.log, &flags, &config);
     let workers = Workers::start(process::threads()?).context("failed to start threads")?;
-    process::block_on(serve(config, workers, &flags))?
+    process::block_on(serve(config, workers, &flags, seen))?
 }
 
-async fn serve(config: Config, workers: Arc<Workers>, flags: &Flags<Config>) -> anyhow::Result<ExitCode> {
+/// `seen` is the file at startup, so that a reload can report changed keys that need a restart.
+async fn serve(
+    config: Config,
+    workers: Arc<Workers>,
+    flags: &Flags<Config>,
+    seen: FileKeys,
+) -> anyhow::Result<ExitCode> {
     let signals = signal::shutdown();
     let mut hangup = signal::hangup().context("listen for SIGHUP")?;
-    // Kept so that a reload can report changed keys that need a restart.
-    let seen = piko_config::snapshot(flags)?;
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
     // Startup may wait for plugins to compile.
@@ -120,8 +124,7 @@ async fn reload(
     flags: &Flags<Config>,
     started_with: &FileKeys,
 ) -> ReloadResult {
-    let read = process::load(flags).and_then(|config| Ok((config, piko_config::snapshot(flags)?)));
-    let (config, now) = read.map_err(|e| process::error_chain(&e))?;
+    let (config, now) = process::load_with_keys(flags).map_err(|e| process::error_chain(&e))?;
     // An empty file may be due to a full disk or a write in progress, and the defaults disable authentication.
     if now.is_empty() && !started_with.is_empty() {
         return Err("the configuration file is now empty; if that is intended, restart the node".to_owned());

@@ -1,32 +1,21 @@
 //! Detection of keys that changed in the file while the process was running.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use piko_units::ConfigSpec;
 use serde_yaml::Value;
 
-use crate::document;
-use crate::error::ConfigError;
-use crate::flags::Flags;
 use crate::keys::below;
 
 /// A snapshot of a file's keys and values. It contains secrets, so values are never exposed.
 pub struct FileKeys(BTreeMap<String, Value>);
 
-/// Takes a snapshot of the command's configuration file. It is empty if there is no file.
-///
-/// # Errors
-/// If the file cannot be read, or a value has the wrong type.
-pub fn snapshot<T: ConfigSpec>(flags: &Flags<T>) -> Result<FileKeys, ConfigError> {
-    let mut all = BTreeMap::new();
-    if let Some(path) = flags.path() {
-        leaves("", &document::read::<T>(Path::new(&path), flags.expands())?.0, &mut all);
-    }
-    Ok(FileKeys(all))
-}
-
 impl FileKeys {
+    pub(crate) fn of(root: &Value) -> FileKeys {
+        let mut all = BTreeMap::new();
+        leaves("", root, &mut all);
+        FileKeys(all)
+    }
+
     /// Whether the file was empty or absent.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

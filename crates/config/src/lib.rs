@@ -33,12 +33,12 @@ pub mod text;
 mod typed;
 mod warnings;
 
-pub use changes::{FileKeys, snapshot};
+pub use changes::FileKeys;
 pub use check::{CheckResult, check_all};
 pub use effective::{effective, redacted};
 pub use error::ConfigError;
 pub use flags::Flags;
-pub use load::{check_file, load};
+pub use load::{check_file, load, load_with_keys};
 pub use migrate::{MigratedFile, migrated};
 pub use positions::Positions;
 pub use print::{commented, schema};

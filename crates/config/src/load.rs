@@ -6,6 +6,7 @@ use std::path::Path;
 use piko_units::{ConfigSpec, Invalid};
 use serde_yaml::{Mapping, Value};
 
+use crate::changes::FileKeys;
 use crate::compat::{aliases, switches};
 use crate::error::ConfigError;
 use crate::flags::Flags;
@@ -19,11 +20,16 @@ use crate::{document, messages};
 
 /// The configuration of a command: file, then environment, then flags; validated.
 pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
+    Ok(load_with_keys(flags)?.0)
+}
+
+/// Like [`load`], but also returns a snapshot of the file, which is empty if there is none.
+pub fn load_with_keys<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys), ConfigError> {
     let (mut root, positions) = match flags.path() {
         Some(path) => document::read::<T>(Path::new(&path), flags.expands())?,
         None => (Value::Mapping(Mapping::new()), Positions::default()),
     };
-    let mut overridden = Vec::new();
+    let (file_keys, mut overridden) = (FileKeys::of(&root), Vec::new());
     for key in keys::of::<T>() {
         let mut below = in_file(&root, &positions, &key);
         for layer in [from_env::<T>(&key), from_flags(flags, &key)] {
@@ -41,7 +47,7 @@ pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
         }
     }
     let file_of = |key: &str| positions.file_of(key).filter(|_| !overridden.iter().any(|other| other == key));
-    Ok(finish(&root, file_of).map_err(|e| located(e, &positions))?.0)
+    Ok((finish(&root, file_of).map_err(|e| located(e, &positions))?.0, file_keys))
 }
 
 /// Checks one file as a command would, ignoring flags and environment overrides.

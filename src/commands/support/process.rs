@@ -90,7 +90,14 @@ pub(crate) fn error_chain(error: &anyhow::Error) -> String {
 
 /// Loads and validates a command's configuration.
 pub(crate) fn load<T: ConfigSpec + 'static>(flags: &Flags<T>) -> anyhow::Result<T> {
-    settings::load(flags).map_err(|error| {
+    Ok(load_with_keys(flags)?.0)
+}
+
+/// Like [`load`], but also returns a snapshot of the file.
+pub(crate) fn load_with_keys<T: ConfigSpec + 'static>(
+    flags: &Flags<T>,
+) -> anyhow::Result<(T, settings::FileKeys)> {
+    settings::load_with_keys(flags).map_err(|error| {
         let path = flags.path().unwrap_or_default();
         match Kind::other_command::<T>(Path::new(&path)) {
             Some(command) => anyhow::Error::from(error).context(format!("{path} is for `{command}`")),

@@ -23,10 +23,10 @@ use pingora_proxy::{ProxyHttp as _, Session};
 
 use super::context::RequestContext;
 use super::gateway::Gateway;
-use super::head::edit_headers;
 use super::trace;
 use crate::downstream::client::Client;
 use crate::error::Failure;
+use crate::head::edit_headers;
 use crate::metrics::ShedReason;
 use crate::route::InFlight;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
