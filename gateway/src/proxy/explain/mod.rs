@@ -230,7 +230,7 @@ impl Explainer {
                 upstreams: listed.upstreams,
                 state: "unreachable",
                 priority: listed.priority,
-                has_policy: None,
+                listener_policy: None,
                 share: 0.0,
                 inflight: 0,
                 why: "the node is unreachable; these are its last known upstreams".to_owned(),
