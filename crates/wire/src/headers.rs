@@ -35,6 +35,8 @@ pub const FINAL_ATTEMPT: HeaderName = HeaderName::from_static("x-piko-last-try")
 
 /// The `Upgrade` protocol for a raw TCP connection. WebSocket can carry one too.
 pub const TCP_UPGRADE_TOKEN: &str = "piko-tcp";
+/// The `Upgrade` protocol for a UDP flow, whose datagrams each follow their length as two bytes, big-endian.
+pub const UDP_UPGRADE_TOKEN: &str = "piko-udp";
 /// The request ID in node, agent and service logs. Not private: the service and plugins see it.
 pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 

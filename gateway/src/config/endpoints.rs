@@ -28,6 +28,15 @@ pub struct EndpointConfig {
     pub in_flight: Option<u32>,
     /// Route all requests of a client to the same agent: `{cookie: NAME}`, `{header: NAME}` or `{client_ip: true}`.
     pub affinity: Option<AffinityConfig>,
+    /// Custom domains of the endpoint, such as `shop.example.org` or `*.example.org`.
+    pub hosts: Vec<String>,
+    /// For a TCP endpoint with `hosts`: accept TLS connections for them on the proxy port, and `terminate` TLS or pass it
+    /// through (`passthrough`).
+    pub tls: Option<TlsMode>,
+    /// A public port of the endpoint on every node.
+    pub port: Option<u16>,
+    /// `port` is a UDP port.
+    pub udp: bool,
     /// IP lists and authentication.
     pub access: Option<AccessConfig>,
     /// Hide the endpoint from clients. Only routes, plugins and `forward_auth` reach it.
@@ -44,6 +53,16 @@ pub struct EndpointConfig {
     pub cors: Option<CorsConfig>,
     /// Edits of request and response headers.
     pub headers: Option<HeadersConfig>,
+}
+
+/// The handling of TLS for a TCP endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TlsMode {
+    /// The service receives the encrypted connection, and has its own certificate.
+    Passthrough,
+    /// The node decrypts the connection.
+    Terminate,
 }
 
 type Endpoints = BTreeMap<String, EndpointConfig>;

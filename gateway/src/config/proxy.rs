@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::access::AuthProviders;
 use super::endpoints::{self, EndpointConfig};
 use super::values::{TrustedProxies, bind, check_domain, normal_domain};
-use super::{ConnectionsConfig, LimitsConfig, PublicUrl};
+use super::{ConnectionsConfig, LimitsConfig, PublicPortsConfig, PublicUrl};
 
 /// Loopback, private, link-local, carrier-grade NAT and unique local networks (RFC 1918, 3927, 6598, 4193, 4291).
 const TRUSTED: [&str; 9] = [
@@ -68,6 +68,10 @@ pub struct ProxyConfig {
     /// How long a request waits for an upstream if its endpoint has just lost its last one, or if the node has not
     /// joined the cluster yet. 0: do not wait.
     pub endpoint_grace: HumanDuration,
+    /// Host name under which agents may also connect through this port, such as `agents.example.com`. Needs TLS.
+    pub agent_host: String,
+    /// Public TCP and UDP ports of endpoints.
+    pub ports: PublicPortsConfig,
     /// Concurrency limits.
     pub limits: LimitsConfig,
     /// Limits on client connections.
@@ -179,6 +183,8 @@ impl Default for ProxyConfig {
             domains: Vec::new(),
             public_url: String::new(),
             endpoint_grace: HumanDuration::secs(1),
+            agent_host: String::new(),
+            ports: PublicPortsConfig::default(),
             limits: LimitsConfig::default(),
             connections: ConnectionsConfig::default(),
             http: HttpConfig::default(),
@@ -252,6 +258,7 @@ impl ProxyConfig {
             return Err(Invalid::new("proxy.proxy_protocol", message));
         }
         PublicUrl::parse(&self.public_url)?;
+        self.ports.validate()?;
         self.limits.validate()?;
         self.connections.validate("proxy.connections")?;
         if self.http.header_limit() < 1 << 10 {
