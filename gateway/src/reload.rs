@@ -27,6 +27,8 @@ pub(crate) const RELOADABLE: &[&str] = &[
     "proxy.access_log",
     "proxy.auth",
     "proxy.domains",
+    "proxy.agent_host",
+    "proxy.ports",
     "proxy.endpoints",
     "proxy.error_pages",
     "proxy.http",

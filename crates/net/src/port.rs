@@ -126,6 +126,15 @@ impl Port {
         Ok(())
     }
 
+    /// Takes over a connection from another port, and serves it on the runtime `on` under this port's limits.
+    pub fn adopt<S, F>(&self, accepted: AcceptedConnection, on: &Handle, serve: S)
+    where
+        S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.admit(accepted.stream, accepted.from, &|_| on.clone().into(), &Arc::new(serve));
+    }
+
     /// The port's connection counters.
     pub fn counts(&self) -> &Arc<Counts> {
         self.limiter.counts()

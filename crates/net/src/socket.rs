@@ -44,6 +44,21 @@ pub fn limit_unsent(socket: &TcpStream) {
 }
 
 #[cfg(target_os = "linux")]
+/// Binds a nonblocking listener whose connections use TCP keepalive.
+///
+/// # Errors
+/// Fails if the address is in use or not permitted.
+pub fn listen(addr: std::net::SocketAddr) -> std::io::Result<std::net::TcpListener> {
+    let socket = socket2::Socket::new(socket2::Domain::for_address(addr), socket2::Type::STREAM, None)?;
+    // Otherwise connections in TIME_WAIT would block the port after a restart.
+    socket.set_reuse_address(true)?;
+    socket.set_nonblocking(true)?;
+    set_keepalive(&socket, SILENCE)?;
+    socket.bind(&addr.into())?;
+    socket.listen(4096)?;
+    Ok(socket.into())
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {

@@ -15,6 +15,7 @@ use pingora_core::protocols::l4::socket::SocketAddr;
 use pingora_core::protocols::tls::SslDigest;
 use pingora_core::protocols::{Digest, SocketDigest};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
@@ -29,6 +30,19 @@ pub(crate) struct ConnInfo {
 impl ConnInfo {
     pub(crate) fn of(conn: &Conn) -> ConnInfo {
         ConnInfo { digest: digest(conn), tls: tls_info::of(conn).map(Arc::new) }
+    }
+
+    /// The metadata of a UDP flow.
+    pub(crate) fn of_datagrams(socket: &UdpSocket, from: std::net::SocketAddr) -> ConnInfo {
+        #[cfg(unix)]
+        let socket = SocketDigest::from_raw_fd(socket.as_raw_fd());
+        #[cfg(windows)]
+        let socket = SocketDigest::from_raw_socket(socket.as_raw_socket());
+        let _ = socket.peer_addr.set(Some(SocketAddr::Inet(from)));
+        ConnInfo {
+            digest: Arc::new(Digest { socket_digest: Some(Arc::new(socket)), ..Digest::default() }),
+            tls: None,
+        }
     }
 }
 

@@ -2,8 +2,10 @@
 
 pub(crate) mod client;
 pub(crate) mod conn;
+pub(crate) mod datagrams;
 pub(crate) mod exchange;
 pub(crate) mod h1;
 pub(crate) mod h2;
+pub(crate) mod raw;
 pub(crate) mod session;
 mod tls_info;

@@ -45,6 +45,8 @@ pub(crate) enum TcpEncoding {
     Raw,
     /// Binary WebSocket messages, which Piko's clients and most load balancers support.
     WebSocket,
+    /// Length-prefixed UDP datagrams, after `Upgrade: piko-udp`.
+    Datagrams,
 }
 
 impl ParsedHead {
@@ -206,6 +208,8 @@ fn upgrade(
     let offers = |protocol| protocols.as_ref().is_some_and(|all| headers::has_token(all, protocol));
     let encoding = if offers(TCP_UPGRADE_TOKEN) {
         TcpEncoding::Raw
+    } else if offers(headers::UDP_UPGRADE_TOKEN) {
+        TcpEncoding::Datagrams
     } else if offers("websocket") && head.headers.contains_key(header::SEC_WEBSOCKET_KEY) {
         if origin::is_cross_origin(&head.headers, authority.map(uri::Authority::as_str)) {
             return Err(Failure::NotPermitted);

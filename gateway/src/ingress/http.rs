@@ -1,4 +1,4 @@
-//! The proxy port: accept loops, protocol detection, reload and graceful shutdown.
+//! The proxy port: accept loops, reload and graceful shutdown.
 
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -6,27 +6,32 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use piko_net::{AcceptedConnection, Port};
+use piko_net::Port;
 use piko_telemetry::traces::Traces;
-use pingora_core::server::ShutdownWatch;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::app::App;
+use super::public_ports::PublicPorts;
 use super::worker_balance::WorkerLoads;
-use super::{h1, h2};
-use crate::downstream::conn;
+use crate::claims::Claims;
 use crate::metrics::Metrics;
 use crate::phase::Phase;
 use crate::proxy::rules::Rules;
-use crate::proxy::snapshot::{Parts, PreparedConfig, SharedSnapshot, Snapshot};
+use crate::proxy::snapshot::{Parts, PreparedConfig, SharedSnapshot};
 use crate::route::Router;
 use crate::tls::Acceptor;
+use crate::upstream::AgentHandoff;
 use crate::workers::{self, Workers};
 
 /// Node components that the proxy port depends on.
 pub(crate) struct ProxyParts {
     pub(crate) tls: Acceptor,
+    /// The same certificates without ALPN.
+    pub(crate) raw_tls: Acceptor,
+    pub(crate) claims: Arc<Claims>,
+    pub(crate) agents: AgentHandoff,
     pub(crate) router: Arc<Router>,
     /// Routing rules, shared with the explainer.
     pub(crate) rules: Arc<ArcSwap<Rules>>,
@@ -46,6 +51,7 @@ const ABORT_GRACE: Duration = Duration::from_millis(250);
 
 pub(crate) struct Proxy {
     port: Port,
+    public_ports: Arc<PublicPorts>,
     /// Closes idle connections.
     close_idle: CancellationToken,
     /// Closes WebSockets, with a close frame where possible.
@@ -56,7 +62,7 @@ pub(crate) struct Proxy {
     parts: Parts,
     shared: Mutex<SharedSnapshot>,
     /// One per worker.
-    apps: Arc<[App]>,
+    apps: Arc<[Arc<App>]>,
 }
 
 impl Proxy {
@@ -66,12 +72,13 @@ impl Proxy {
         port: Port,
         prepared: PreparedConfig,
         parts: ProxyParts,
-        workers: &Workers,
+        workers: &Arc<Workers>,
     ) -> std::io::Result<Proxy> {
-        let ProxyParts { tls, router, rules, metrics, traces, phase } = parts;
+        let ProxyParts { tls, raw_tls, claims, agents, router, rules, metrics, traces, phase } = parts;
         let (close_websockets, abort_requests) = (CancellationToken::new(), CancellationToken::new());
         let parts = Parts {
             rules,
+            claims: claims.clone(),
             router,
             metrics,
             traces,
@@ -89,11 +96,22 @@ impl Proxy {
             // A child token per worker avoids contention on the waiter list.
             close_idle: close_idle.child_token(),
             tls: tls.clone(),
+            raw_tls: raw_tls.clone(),
+            claims: claims.clone(),
+            agents: agents.clone(),
             stopping: stopping.clone(),
             phase: parts.phase.clone(),
             port: port.clone(),
         };
-        let apps: Arc<[App]> = workers.all().map(app).collect();
+        let apps: Arc<[Arc<App>]> = workers.all().map(app).map(Arc::new).collect();
+        let public_ports = PublicPorts::start(
+            shared.config(),
+            &claims,
+            apps.clone(),
+            loads.clone(),
+            workers.clone(),
+            parts.metrics.clone(),
+        )?;
         for (index, worker) in workers.all().enumerate() {
             let (loads, apps) = (loads.clone(), apps.clone());
             port.accept(
@@ -112,7 +130,17 @@ impl Proxy {
             )?;
         }
         let shared = Mutex::new(shared);
-        Ok(Proxy { port, close_idle, close_websockets, abort_requests, stop, parts, shared, apps })
+        Ok(Proxy {
+            port,
+            public_ports,
+            close_idle,
+            close_websockets,
+            abort_requests,
+            stop,
+            parts,
+            shared,
+            apps,
+        })
     }
 
     /// Applies a new configuration from the next request on, including on open connections. Those keep their original
@@ -121,6 +149,7 @@ impl Proxy {
         let mut shared = self.shared.lock();
         *shared = shared.reloaded(prepared, &self.parts);
         self.apps.iter().for_each(|app| app.snapshot.store(Arc::new(shared.snapshot(&self.parts))));
+        self.public_ports.reload(shared.config());
     }
 
     /// Stops accepting, waits up to `grace` for in-flight requests, then aborts the rest. Returns the number of aborted
@@ -130,6 +159,7 @@ impl Proxy {
     /// shortly before the deadline.
     pub(crate) async fn stop(self, grace: Duration) -> usize {
         let deadline = Instant::now() + grace;
+        self.public_ports.close();
         self.port.close();
         self.stop.send_replace(true);
         let idle_deadline = deadline.min(Instant::now() + IDLE_GRACE);
@@ -147,45 +177,5 @@ impl Proxy {
         let aborted = self.port.tasks().len();
         self.abort_requests.cancel();
         self.port.drain(Instant::now() + ABORT_GRACE).await.max(aborted)
-    }
-}
-
-/// Per-worker connection handler: detects the HTTP version and runs the matching connection loop.
-struct App {
-    /// This worker's current configuration.
-    snapshot: ArcSwap<Snapshot>,
-    close_idle: CancellationToken,
-    tls: Acceptor,
-    stopping: ShutdownWatch,
-    phase: watch::Receiver<Phase>,
-    port: Port,
-}
-
-impl App {
-    async fn serve(&self, accepted: AcceptedConnection) {
-        let (limits, expects_proxy_header) = {
-            let snapshot = self.snapshot.load();
-            (snapshot.connections, snapshot.proxy_protocol_sources.contains(accepted.from.ip()))
-        };
-        // Boxed to keep this future small.
-        let accepted =
-            if expects_proxy_header { Box::pin(accepted.read_proxy_header()).await } else { Some(accepted) };
-        let Some(accepted) = accepted else { return };
-        let Some(mut conn) = self.tls.open(accepted, limits).await else { return };
-        let http2 = match conn::negotiated_http2(&conn) {
-            Some(negotiated) => negotiated,
-            None => tokio::select! {
-                biased;
-                detected = conn.speaks_http2() => detected,
-                () = self.close_idle.cancelled() => return,
-            },
-        };
-        // Boxed so that a connection only pays for the protocol it uses, and a silent client for neither.
-        if http2 {
-            let tasks = self.port.tasks().clone();
-            Box::pin(h2::serve(conn, tasks, &self.snapshot, &self.stopping, self.phase.clone())).await;
-        } else {
-            Box::pin(h1::serve(conn, &self.snapshot, &self.stopping, &self.close_idle)).await;
-        }
     }
 }

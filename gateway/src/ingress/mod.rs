@@ -1,8 +1,13 @@
 //! Ingress: accepts client connections and hands each request to the proxy lifecycle.
 
+mod app;
+mod client_hello;
 mod h1;
 mod h2;
 mod http;
+mod public_ports;
+mod raw;
+mod udp;
 mod worker_balance;
 
 pub(crate) use self::http::{Proxy, ProxyParts};

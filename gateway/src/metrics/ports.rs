@@ -12,6 +12,11 @@ pub(crate) struct PortCounts {
     pub upstream: Arc<Counts>,
     pub admin: Arc<Counts>,
     pub peer: Arc<Counts>,
+    /// All public TCP ports.
+    pub tcp: Arc<Counts>,
+    /// The flows of all public UDP ports.
+    pub udp: Arc<Counts>,
+    pub dropped_datagrams: prometheus::IntCounter,
     open: IntGaugeVec,
     accepted: IntCounterVec,
     closed: IntCounterVec,
@@ -25,6 +30,13 @@ impl PortCounts {
             upstream: counts("upstream"),
             admin: counts("admin"),
             peer: counts("peer"),
+            tcp: counts("tcp"),
+            udp: counts("udp"),
+            dropped_datagrams: super::counter(
+                r,
+                "piko_udp_dropped_datagrams_total",
+                "Datagrams dropped by public UDP ports: over a limit, or of a refused flow",
+            ),
             open: gauges(r, "piko_port_connections", "Open connections", &["port"]),
             accepted: counters(r, "piko_port_accepted_total", "Connections accepted", &["port"]),
             closed: counters(
@@ -37,7 +49,7 @@ impl PortCounts {
     }
 
     pub(super) fn read(&self) {
-        for counts in [&self.proxy, &self.upstream, &self.admin, &self.peer] {
+        for counts in [&self.proxy, &self.upstream, &self.admin, &self.peer, &self.tcp, &self.udp] {
             let port = counts.port();
             self.open.with_label_values(&[port]).set(counts.open() as i64);
             raise(&self.accepted.with_label_values(&[port]), counts.accepted());

@@ -155,13 +155,8 @@ impl Node {
             traces: shared.traces.is_on(),
         };
         let upstream = shared.upstream(sockets.upstream, ports.upstream, options)?;
-        let proxy = shared.proxy(
-            sockets.proxy,
-            ports.proxy,
-            proxy_config,
-            Acceptor::http(tls.proxy.as_ref())?,
-            lifecycle.watch(),
-        )?;
+        let proxy =
+            shared.proxy(sockets.proxy, ports.proxy, proxy_config, &tls, &upstream, lifecycle.watch())?;
 
         let node = Node {
             id: cluster.table().local_id(),

@@ -105,6 +105,7 @@ impl Shared {
     pub(super) fn explainer(&self, phase: watch::Receiver<Phase>) -> Explainer {
         Explainer {
             rules: self.rules.clone(),
+            claims: self.claims.clone(),
             router: self.routing.router.clone(),
             table: self.routing.table.clone(),
             phase,
@@ -168,11 +169,15 @@ impl Shared {
         listener: TcpListener,
         port: Port,
         proxy_config: PreparedConfig,
-        tls: Acceptor,
+        tls: &NodeTls,
+        upstream: &UpstreamPort,
         phase: watch::Receiver<Phase>,
     ) -> std::io::Result<Proxy> {
         let parts = ProxyParts {
-            tls,
+            tls: Acceptor::http(tls.proxy.as_ref())?,
+            raw_tls: Acceptor::new(tls.proxy.as_ref())?,
+            claims: self.claims.clone(),
+            agents: upstream.handoff(),
             router: self.routing.router.clone(),
             rules: self.rules.clone(),
             metrics: self.metrics.clone(),

@@ -2,7 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 
-use piko_net::socket::{SILENCE, set_keepalive};
+use piko_net::socket::listen;
 use piko_units::BindAddr;
 
 use super::error::StartError;
@@ -61,17 +61,5 @@ impl Sockets {
 }
 
 fn bind(key: &'static str, addr: &BindAddr) -> Result<TcpListener, StartError> {
-    let listen = || {
-        let addr = addr.socket();
-        let domain = socket2::Domain::for_address(addr);
-        let socket = socket2::Socket::new(domain, socket2::Type::STREAM, None)?;
-        // Otherwise connections in TIME_WAIT would block the port after a restart.
-        socket.set_reuse_address(true)?;
-        socket.set_nonblocking(true)?;
-        set_keepalive(&socket, SILENCE)?;
-        socket.bind(&addr.into())?;
-        socket.listen(4096)?;
-        Ok(socket.into())
-    };
-    listen().map_err(|source| StartError::Bind { key, addr: addr.to_string(), source })
+    listen(addr.socket()).map_err(|source| StartError::Bind { key, addr: addr.to_string(), source })
 }

@@ -2,7 +2,7 @@
 
 use http::{HeaderName, Version, header};
 use piko_auth::AdmittedRequest;
-use piko_wire::{RouteKey, TENANT_ID, headers};
+use piko_wire::{Protocol, RouteKey, TENANT_ID, headers};
 use pingora_error::Result;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
@@ -11,11 +11,12 @@ use super::context::RequestContext;
 use super::gateway::Gateway;
 use crate::config::UnderscoreHeaders;
 use crate::downstream::client::Client;
+use crate::downstream::raw::PublicEndpoint;
 use crate::downstream::session::HeadFailure;
 use crate::error::Failure;
-use crate::head::parse::ParsedHead;
+use crate::head::parse::{ParsedHead, Upgrade};
 use crate::policy::auth::request::is_identity_header;
-use crate::route::Destination;
+use crate::route::{Destination, RequestedName};
 
 /// Most headers in one request. Each costs about 300 bytes of memory but as little as one byte of HPACK, so thousands per
 /// request could exhaust the node. Browsers send up to about 200, nearly all of them cookies.
@@ -98,7 +99,19 @@ pub(super) async fn authenticate(
     ctx: &mut RequestContext,
 ) -> Result<(), Failure> {
     let head = session.req_header_mut();
-    let tenant = ctx.head.host().and_then(|host| gateway.domains.tenant(host));
+    if let Some(Upgrade::Tcp(..)) = ctx.head.upgrade
+        && let Some(PublicEndpoint(endpoint)) = head.extensions.get()
+    {
+        // The operator has opened it to clients without a token. Its policy still applies.
+        ctx.identity =
+            Some(AdmittedRequest { tenant: endpoint.tenant.clone(), claims: None, consumed_header: None });
+        return Ok(());
+    }
+    let claimed = ctx.head.host().and_then(|host| Some(gateway.claims.table().host(host)?.endpoint.clone()));
+    let tenant = match &claimed {
+        Some(endpoint) => endpoint.tenant.as_ref(),
+        None => ctx.head.host().and_then(|host| gateway.domains.tenant(host)),
+    };
     let identity = match gateway.auth.admit(&head.headers, tenant).await {
         Ok(identity) => identity,
         Err(denied) if gateway.policy_set.is_empty() => return Err(Failure::Denied(denied)),
@@ -120,6 +133,14 @@ pub(super) async fn authenticate(
     if let Some(name) = &identity.consumed_header {
         head.remove_header(name);
     }
+    // A token of another tenant must not redirect the host to that tenant's endpoint of the same name.
+    if claimed.as_ref().is_some_and(|endpoint| endpoint.tenant != identity.tenant)
+        && !head.headers.contains_key(headers::ENDPOINT)
+        && ctx.head.protocol() == Protocol::Http
+    {
+        return Err(Failure::NotPermitted);
+    }
+    ctx.claimed = claimed.map(|key| key.endpoint);
     ctx.identity = Some(identity);
     Ok(())
 }
@@ -131,7 +152,14 @@ pub(super) fn resolve_endpoint(
     ctx: &mut RequestContext,
 ) -> Result<(), Failure> {
     let tenant = &ctx.identity.as_ref().ok_or(Failure::Internal)?.tenant;
-    let name = ctx.head.requested_name(session.req_header(), &gateway.domains);
+    let name = match (ctx.head.requested_name(session.req_header(), &gateway.domains), ctx.claimed.take()) {
+        // A custom domain takes precedence over the name in the host, but not over an explicit one.
+        (
+            Ok(RequestedName::Subdomain(_) | RequestedName::Host(_)) | Err(Failure::MissingEndpoint),
+            Some(id),
+        ) => Ok(RequestedName::Exact(id)),
+        (name, _) => name,
+    };
     match name.and_then(|name| gateway.router.resolve(tenant, &name)) {
         Ok(destination) => {
             ctx.policy = gateway.policies.id(&destination.endpoint);

@@ -8,7 +8,7 @@ use http::{Extensions, HeaderValue};
 use piko_auth::{AdmittedRequest, Denied};
 use piko_plugin_host::Exchange;
 use piko_telemetry::traces::Recording;
-use piko_wire::{EndpointKey, RouteKey};
+use piko_wire::{EndpointId, EndpointKey, RouteKey};
 use pingora_http::RequestHeader;
 use smol_str::SmolStr;
 
@@ -67,6 +67,8 @@ pub(crate) struct RequestContext {
     pub(super) identity: Option<AdmittedRequest>,
     /// Why the token was not accepted, if a policy may still admit the request. `identity` is then anonymous.
     pub(super) token_error: Option<Denied>,
+    /// The endpoint of the request's custom domain, until it is resolved.
+    pub(super) claimed: Option<EndpointId>,
     /// Set if any policy is configured.
     pub(super) passage: Option<Box<Passage>>,
     /// The destination so far, which a filter may replace. Present only during `request_filter`.
@@ -127,6 +129,7 @@ impl RequestContext {
             trace: None,
             identity: None,
             token_error: None,
+            claimed: None,
             passage: None,
             timeout: None,
             destination: None,

@@ -16,6 +16,7 @@ use super::context::RequestContext;
 use super::local_reply::LocalReply;
 use super::local_reply::pages::Pages;
 use super::policy::{EndpointPolicy, Policies};
+use crate::claims::Claims;
 use crate::config::{TrustedProxies, UnderscoreHeaders};
 use crate::downstream::client::Client;
 use crate::head::host::Domains;
@@ -40,6 +41,7 @@ pub(crate) struct Gateway {
     pub(super) metrics: Arc<Metrics>,
     pub(super) auth: Arc<Guard>,
     pub(super) domains: Domains,
+    pub(super) claims: Arc<Claims>,
     pub(super) policies: Arc<Policies>,
     pub(super) policy_set: Arc<PolicySet>,
     pub(super) trusted_proxies: TrustedProxies,

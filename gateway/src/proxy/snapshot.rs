@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::gateway::{Gateway, Timeouts};
 use super::local_reply::pages::Pages;
 use super::rules::Rules;
+use crate::claims::Claims;
 use crate::config::{ProxyConfig, TrustedProxies};
 use crate::metrics::Metrics;
 use crate::phase::Phase;
@@ -26,6 +27,7 @@ use crate::route::Router;
 /// Components that survive a reload.
 pub(crate) struct Parts {
     pub(crate) rules: Arc<ArcSwap<Rules>>,
+    pub(crate) claims: Arc<Claims>,
     pub(crate) router: Arc<Router>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) traces: Traces,
@@ -59,12 +61,18 @@ pub(crate) struct Snapshot {
     pub(crate) connections: ConnLimits,
     /// Peers that must start each connection with a PROXY protocol header.
     pub(crate) proxy_protocol_sources: TrustedProxies,
+    /// The TLS server name under which agents connect.
+    pub(crate) agent_host: Option<String>,
 }
 
 impl SharedSnapshot {
     pub(crate) fn new(prepared: PreparedConfig, rules: Rules) -> SharedSnapshot {
         let PreparedConfig { config, auth, pages, .. } = prepared;
         SharedSnapshot { config, auth, pages: Arc::new(pages), rules }
+    }
+
+    pub(crate) fn config(&self) -> &ProxyConfig {
+        &self.config
     }
 
     /// Builds the successor. In-flight requests keep counting toward the concurrency limits, unless the limits changed.
@@ -89,6 +97,7 @@ impl SharedSnapshot {
             auth: self.auth.clone(),
             pages: self.pages.clone(),
             domains,
+            claims: parts.claims.clone(),
             policies,
             policy_set: self.rules.policy_set().clone(),
             // Already validated with the configuration.
@@ -119,6 +128,7 @@ impl SharedSnapshot {
         };
         let proxy_protocol_sources = if config.proxy_protocol { &config.trusted_proxies[..] } else { &[] };
         let proxy_protocol_sources = TrustedProxies::parse(proxy_protocol_sources).unwrap_or_default();
-        Snapshot { proxy: Arc::new(proxy), max_header_bytes, connections, proxy_protocol_sources }
+        let agent_host = Some(config.agent_host.clone()).filter(|host| !host.is_empty());
+        Snapshot { proxy: Arc::new(proxy), max_header_bytes, connections, proxy_protocol_sources, agent_host }
     }
 }

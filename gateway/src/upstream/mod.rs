@@ -14,6 +14,6 @@ mod timer;
 mod tunnel;
 mod tunnels;
 
-pub(crate) use serve::{UpstreamParts, UpstreamPort};
+pub(crate) use serve::{AgentHandoff, UpstreamParts, UpstreamPort};
 pub(crate) use shared::{Admission, UpstreamOptions};
 pub(crate) use tunnels::Tunnels;

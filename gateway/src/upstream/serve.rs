@@ -40,6 +40,7 @@ use crate::proxy::Rules;
 use crate::route::Links;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
+use crate::tls::Acceptor;
 
 /// Maximum size in bytes of a tunnel's future, which stays allocated while the tunnel is idle. With tokio's overhead,
 /// the task fits the allocator's 1,792-byte size class.
@@ -120,6 +121,10 @@ impl UpstreamPort {
         Ok(upstream)
     }
 
+    pub(crate) fn handoff(&self) -> AgentHandoff {
+        AgentHandoff { shared: self.shared.clone(), port: self.port.clone() }
+    }
+
     /// Applies new admission settings to future handshakes.
     pub(crate) fn reload(&self, admission: Admission) {
         self.shared.options.admission.store(Arc::new(admission));
@@ -150,12 +155,37 @@ impl UpstreamPort {
     }
 }
 
-/// Serves HTTP/1.1 until the connection is upgraded or rejected.
+/// Takes over agents that connect through the proxy port.
+#[derive(Clone)]
+pub(crate) struct AgentHandoff {
+    shared: Arc<Shared>,
+    port: Port,
+}
+
+impl AgentHandoff {
+    /// Moves a connection whose TLS handshake has not started to the upstream port, and under its limits.
+    pub(crate) fn adopt(&self, accepted: AcceptedConnection, tls: Acceptor) {
+        let (shared, worker) = (self.shared.clone(), self.shared.options.workers.next().clone());
+        self.port.adopt(accepted, &worker, move |accepted| {
+            let (shared, tls) = (shared.clone(), tls.clone());
+            async move {
+                let abort = shared.abort.clone();
+                abort.run_until_cancelled(serve_handshake(accepted, &tls, shared)).await;
+            }
+        });
+    }
+}
+
 async fn serve_connection(accepted: AcceptedConnection, shared: Arc<Shared>) {
     let is_load_balancer = shared.options.admission.load().load_balancers.contains(accepted.from.ip());
     let accepted = if is_load_balancer { accepted.read_proxy_header().await } else { Some(accepted) };
     let Some(accepted) = accepted else { return };
-    let Some(conn) = shared.options.tls.clone().open(accepted, LIMITS).await else { return };
+    serve_handshake(accepted, &shared.options.tls.clone(), shared).await;
+}
+
+/// Serves HTTP/1.1 until the connection is upgraded or rejected.
+async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: Arc<Shared>) {
+    let Some(conn) = tls.open(accepted, LIMITS).await else { return };
     limit_unsent(conn.io().tcp());
     let (addr, watch) = (conn.from(), conn.watch());
     let service = service_fn(move |request| {

@@ -117,8 +117,11 @@ impl Limiter {
         let _ = timeout(MAX_EVICTION_WAIT, few_are_closing).await;
     }
 
-    /// Acquires a permit for a client, or returns the reason for rejecting it.
-    pub(crate) fn enter(self: &Arc<Limiter>, from: SocketAddr) -> Result<Permit, Reason> {
+    /// Acquires a permit for a client.
+    ///
+    /// # Errors
+    /// Returns the reason for rejecting it.
+    pub fn enter(self: &Arc<Limiter>, from: SocketAddr) -> Result<Permit, Reason> {
         let address = self.per_address.take(from.ip()).map_err(|()| Reason::AddressShare)?;
         // Increment before comparing, so that two concurrent callers cannot both take the last permit.
         let taken = self.open.fetch_add(1, Relaxed);

@@ -104,6 +104,11 @@ impl Http1 {
         state.keep_alive && state.body.is_done() && response.ended && response.is_flushed()
     }
 
+    /// Switches to unframed bytes, as a 101 response does, without sending one.
+    pub(crate) fn start_byte_stream(&self) {
+        self.state.lock().start_byte_stream();
+    }
+
     /// Whether part of the next request has been received.
     pub(crate) fn has_buffered_input(&mut self) -> bool {
         !self.state.get_mut().io.read.is_empty()
@@ -131,6 +136,13 @@ fn wants_keep_alive(head: &RequestHeader) -> bool {
 }
 
 impl State {
+    fn start_byte_stream(&mut self) {
+        self.body = Body::Raw;
+        self.keep_alive = false;
+        self.io.conn.extend_timeout(BYTE_STREAM_TIMEOUT_FACTOR);
+        self.io.conn.set_unframed();
+    }
+
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
         loop {
             match self.body.take(&mut self.io.read) {
@@ -203,10 +215,7 @@ impl Exchange for Http1 {
         let state = &mut *self.state.lock();
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
             state.response.queue_interim(&head);
-            state.body = Body::Raw;
-            state.keep_alive = false;
-            state.io.conn.extend_timeout(BYTE_STREAM_TIMEOUT_FACTOR);
-            state.io.conn.set_unframed();
+            state.start_byte_stream();
         } else if head.status.is_informational() {
             state.response.queue_interim(&head);
             return Ok(());

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 pub(crate) use view::Explanation;
 use view::{ErrorView, Row};
 
+use crate::claims::Claims;
 use crate::cluster::{Status, Table};
 use crate::error::Failure;
 use crate::head::host;
@@ -36,6 +37,7 @@ struct ExplainRequest<'q> {
 /// Explains requests using this node's rules and routing state.
 pub(crate) struct Explainer {
     pub(crate) rules: Arc<ArcSwap<Rules>>,
+    pub(crate) claims: Arc<Claims>,
     pub(crate) router: Arc<Router>,
     pub(crate) table: Arc<Table>,
     pub(crate) phase: watch::Receiver<Phase>,
@@ -124,7 +126,12 @@ impl Explainer {
     fn find(&self, query: ExplainRequest<'_>) -> (String, Option<TenantId>, Result<Destination, Failure>) {
         let ExplainRequest { endpoint, host, .. } = query;
         let rules = self.rules.load();
-        let domain = host.and_then(|host| rules.domains.tenant(host)).cloned();
+        let claimed = host.and_then(|host| Some(self.claims.table().host(host)?.endpoint.clone()));
+        if let (Some(EndpointKey { tenant, endpoint: id }), Some(host), None) = (&claimed, host, endpoint) {
+            let found = self.router.resolve(tenant, &RequestedName::Exact(id.clone()));
+            return (format!("the host {host} is a custom domain of {id}"), tenant.clone(), found);
+        }
+        let domain = claimed.map_or_else(|| rules.domains.tenant(host?).cloned(), |key| key.tenant);
         let mut head = HeaderMap::new();
         let mut tenant = domain;
         if let Some(name) = endpoint {

@@ -37,9 +37,12 @@ pub(crate) fn upstream_request(
     let mut request = Request::new(());
     match &parsed.upgrade {
         Some(Upgrade::Tcp(_, encoding)) => {
-            if *encoding == TcpEncoding::WebSocket {
-                headers.insert(headers::UPGRADE, HeaderValue::from_static("websocket"));
-            }
+            let framing = match encoding {
+                TcpEncoding::Raw => None,
+                TcpEncoding::WebSocket => Some("websocket"),
+                TcpEncoding::Datagrams => Some("udp"),
+            };
+            headers.extend(framing.map(|framing| (headers::UPGRADE, HeaderValue::from_static(framing))));
             *request.method_mut() = Method::CONNECT;
             *request.uri_mut() = connect_target(&listener.endpoint)?;
         }

@@ -97,6 +97,9 @@ fn accepted_protocol(
     match upgrade {
         Upgrade::Service(_) => Some((upstream_response.headers().get(headers::UPGRADED)?.clone(), None)),
         Upgrade::Tcp(_, TcpEncoding::Raw) => Some((HeaderValue::from_static(TCP_UPGRADE_TOKEN), None)),
+        Upgrade::Tcp(_, TcpEncoding::Datagrams) => {
+            Some((HeaderValue::from_static(headers::UDP_UPGRADE_TOKEN), None))
+        }
         Upgrade::Tcp(_, TcpEncoding::WebSocket) => {
             let key = attempt.session.req_header().headers.get(header::SEC_WEBSOCKET_KEY);
             Some((HeaderValue::from_static("websocket"), key.and_then(handshake::websocket_accept)))

@@ -1,0 +1,112 @@
+//! Connections without HTTP, presented to the lifecycle as the upgrade request that `piko forward` would send.
+//!
+//! Policies, plugins, limits, logs and metrics then apply to both alike. No response head reaches the client: a 101
+//! starts the byte stream, and any other response closes the connection.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use h2::Reason;
+use http::{HeaderMap, Method, StatusCode, header};
+use piko_net::Conn;
+use piko_wire::EndpointKey;
+use piko_wire::headers::TCP_PATH;
+use pingora_error::{Error, Result};
+use pingora_http::{RequestHeader, ResponseHeader};
+
+use super::exchange::{BodyChunk, Exchange, ExchangeStats};
+use super::h1::exchange::Http1;
+
+/// Request extension: the port or the server name selected this endpoint, and the client cannot send a token.
+#[derive(Clone)]
+pub(crate) struct PublicEndpoint(pub(crate) EndpointKey);
+
+/// The request for a connection to `endpoint`. `host` is the server name from TLS, or empty.
+pub(crate) fn request(endpoint: &EndpointKey, host: &str, protocol: &'static str) -> Result<RequestHeader> {
+    let path = format!("{TCP_PATH}{}", endpoint.endpoint);
+    let mut head = RequestHeader::build_no_case(Method::GET, path.as_bytes(), Some(4))?;
+    head.insert_header(header::HOST, host)?;
+    head.insert_header(header::CONNECTION, http::HeaderValue::from_static("upgrade"))?;
+    head.insert_header(header::UPGRADE, http::HeaderValue::from_static(protocol))?;
+    head.extensions_mut().insert(PublicEndpoint(endpoint.clone()));
+    Ok(head)
+}
+
+/// The exchange of a TCP connection.
+pub(crate) struct RawTcp {
+    inner: Http1,
+    is_established: AtomicBool,
+}
+
+impl RawTcp {
+    pub(crate) fn new(conn: Conn, head: &RequestHeader) -> RawTcp {
+        let mut inner = Http1::new(conn);
+        inner.begin(head, None);
+        RawTcp { inner, is_established: AtomicBool::new(false) }
+    }
+
+    pub(crate) async fn close(self) {
+        if self.is_established.into_inner() {
+            self.inner.close().await;
+        }
+    }
+}
+
+impl Exchange for RawTcp {
+    fn stats(&self) -> &ExchangeStats {
+        self.inner.stats()
+    }
+
+    fn request_done(&self) -> bool {
+        self.inner.request_done()
+    }
+
+    fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
+        self.inner.poll_read(cx)
+    }
+
+    fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
+        self.inner.poll_disconnect(cx)
+    }
+
+    fn send_head(&self, head: ResponseHeader, _: bool) -> Result<()> {
+        self.stats().check_no_response()?;
+        if head.status == StatusCode::SWITCHING_PROTOCOLS {
+            self.inner.start_byte_stream();
+            self.is_established.store(true, Relaxed);
+        }
+        self.stats().set_response_head(head);
+        Ok(())
+    }
+
+    fn queue(&self, data: Bytes, end: bool) -> Result<()> {
+        if self.is_established.load(Relaxed) { self.inner.queue(data, end) } else { Ok(()) }
+    }
+
+    fn has_room(&self) -> bool {
+        self.inner.has_room()
+    }
+
+    fn send_end(&self, _: Option<HeaderMap>) -> Result<()> {
+        Ok(())
+    }
+
+    fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
+        self.inner.poll_flush(cx)
+    }
+
+    fn abort(&self, reason: Reason) {
+        self.inner.abort(reason);
+    }
+
+    fn is_multiplexed(&self) -> bool {
+        false
+    }
+
+    fn set_keep_alive(&self, _: bool) {}
+
+    fn poll_close_write(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.inner.poll_close_write(cx)
+    }
+}

@@ -1,0 +1,118 @@
+//! A worker's connection handler: dispatches by port, TLS server name and HTTP version.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use piko_net::stats::Reason;
+use piko_net::{AcceptedConnection, Conn, ConnLimits, Port};
+use piko_wire::EndpointKey;
+use pingora_core::server::ShutdownWatch;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use super::{client_hello, h1, h2, raw};
+use crate::claims::Claims;
+use crate::config::TlsMode;
+use crate::downstream::conn;
+use crate::phase::Phase;
+use crate::proxy::snapshot::Snapshot;
+use crate::tls::Acceptor;
+use crate::upstream::AgentHandoff;
+
+pub(super) struct App {
+    /// This worker's current configuration.
+    pub(super) snapshot: ArcSwap<Snapshot>,
+    pub(super) close_idle: CancellationToken,
+    pub(super) tls: Acceptor,
+    /// The same certificates without ALPN, for protocols other than HTTP.
+    pub(super) raw_tls: Acceptor,
+    pub(super) claims: Arc<Claims>,
+    pub(super) agents: AgentHandoff,
+    pub(super) stopping: ShutdownWatch,
+    pub(super) phase: watch::Receiver<Phase>,
+    pub(super) port: Port,
+}
+
+impl App {
+    /// Serves a connection to the proxy port.
+    pub(super) async fn serve(&self, accepted: AcceptedConnection) {
+        let Some((mut accepted, limits)) = self.prepare(accepted).await else { return };
+        if self.snapshot.load().agent_host.is_some() || self.claims.table().has_tls_hosts() {
+            let Some(http) = Box::pin(self.dispatch_by_name(accepted, limits)).await else { return };
+            accepted = http;
+        }
+        let Some(mut conn) = self.tls.open(accepted, limits).await else { return };
+        let http2 = match conn::negotiated_http2(&conn) {
+            Some(negotiated) => negotiated,
+            None => tokio::select! {
+                biased;
+                detected = conn.speaks_http2() => detected,
+                () = self.close_idle.cancelled() => return,
+            },
+        };
+        // Boxed so that a connection only pays for the protocol it uses, and a silent client for neither.
+        if http2 {
+            let tasks = self.port.tasks().clone();
+            Box::pin(h2::serve(conn, tasks, &self.snapshot, &self.stopping, self.phase.clone())).await;
+        } else {
+            Box::pin(h1::serve(conn, &self.snapshot, &self.stopping, &self.close_idle)).await;
+        }
+    }
+
+    /// Serves a connection to a public TCP port.
+    pub(super) async fn serve_tcp(&self, accepted: AcceptedConnection, endpoint: &EndpointKey) {
+        // Shutdown waits for it as for a connection to the proxy port.
+        let _tracked = self.port.tasks().token();
+        let Some((accepted, limits)) = self.prepare(accepted).await else { return };
+        let Some(conn) = Conn::open(accepted, None, ConnLimits { http: false, ..limits }).await else {
+            return;
+        };
+        raw::serve(conn, endpoint, "", &self.snapshot, &self.stopping).await;
+    }
+
+    /// Reads the PROXY protocol header, if one is expected.
+    async fn prepare(&self, accepted: AcceptedConnection) -> Option<(AcceptedConnection, ConnLimits)> {
+        let (limits, expects_proxy_header) = {
+            let snapshot = self.snapshot.load();
+            (snapshot.connections, snapshot.proxy_protocol_sources.contains(accepted.from.ip()))
+        };
+        // Boxed to keep this future small.
+        let accepted =
+            if expects_proxy_header { Box::pin(accepted.read_proxy_header()).await? } else { accepted };
+        Some((accepted, limits))
+    }
+
+    /// Serves the connection if its server name is that of the agents or of a TCP endpoint. Returns it if it is for
+    /// HTTP.
+    async fn dispatch_by_name(
+        &self,
+        accepted: AcceptedConnection,
+        limits: ConnLimits,
+    ) -> Option<AcceptedConnection> {
+        let peeking = timeout(limits.tls, client_hello::peek(&accepted.stream));
+        let Ok(hello) = self.close_idle.run_until_cancelled(peeking).await? else {
+            accepted.permit.counts().record(Reason::TlsTimeout, &accepted.from.ip());
+            return None;
+        };
+        let Some(hello) = hello else { return Some(accepted) };
+        let name = hello.server_name.as_str();
+        let is_agent = self.snapshot.load().agent_host.as_ref().is_some_and(|h| h.eq_ignore_ascii_case(name));
+        if is_agent && !hello.is_acme_challenge {
+            self.agents.adopt(accepted, self.raw_tls.clone());
+            return None;
+        }
+        let claim =
+            self.claims.table().host(name).and_then(|claim| Some((claim.endpoint.clone(), claim.tls?)));
+        let limits = ConnLimits { http: false, ..limits };
+        let (endpoint, conn) = match claim {
+            Some((endpoint, TlsMode::Passthrough)) => (endpoint, Conn::open(accepted, None, limits).await?),
+            Some((endpoint, TlsMode::Terminate)) if !hello.is_acme_challenge => {
+                (endpoint, self.raw_tls.open(accepted, limits).await?)
+            }
+            _ => return Some(accepted),
+        };
+        Box::pin(raw::serve(conn, &endpoint, name, &self.snapshot, &self.stopping)).await;
+        None
+    }
+}

@@ -1,0 +1,244 @@
+//! Public TCP and UDP ports, opened and closed to match the cluster's claims.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use piko_net::{Limiter, LimiterConfig, Port, Rejections};
+use piko_units::BindAddr;
+use piko_wire::EndpointKey;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+use super::app::App;
+use super::udp::UdpPort;
+use super::worker_balance::WorkerLoads;
+use crate::claims::{ClaimTable, Claims, PublicPort};
+use crate::config::{ProxyConfig, PublicPortsConfig};
+use crate::metrics::Metrics;
+use crate::workers::{self, Workers};
+
+/// Delay before another attempt to bind a port that is in use.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Socket buffer size that absorbs a burst of datagrams. The kernel caps it at `net.core.rmem_max`.
+const UDP_BUFFER: usize = 4 << 20;
+
+/// The keys whose change reopens the ports.
+#[derive(Clone, PartialEq)]
+struct Settings {
+    ports: PublicPortsConfig,
+    bind_addr: BindAddr,
+    address_share: f64,
+}
+
+impl Settings {
+    fn of(config: &ProxyConfig) -> Settings {
+        Settings {
+            ports: PublicPortsConfig { range: String::new(), ..config.ports.clone() },
+            bind_addr: config.bind_addr.clone(),
+            address_share: config.connections.address_share,
+        }
+    }
+
+    fn addr(&self, port: PublicPort) -> SocketAddr {
+        self.ports.addr(&self.bind_addr, port.number)
+    }
+
+    fn limits(&self, max: u32) -> LimiterConfig {
+        LimiterConfig { max: max as usize, address_share: self.address_share, reserve: 0 }
+    }
+}
+
+/// Stops accepting when dropped. Open TCP connections continue.
+struct OpenPort {
+    endpoint: Arc<ArcSwap<EndpointKey>>,
+    tcp: Option<Port>,
+    closed: CancellationToken,
+}
+
+impl Drop for OpenPort {
+    fn drop(&mut self) {
+        self.closed.cancel();
+        self.tcp.iter().for_each(Port::close);
+    }
+}
+
+struct State {
+    settings: Settings,
+    open: HashMap<PublicPort, OpenPort>,
+    /// Ports whose last bind failed, which has been logged.
+    failed: Vec<PublicPort>,
+    is_closed: bool,
+}
+
+pub(super) struct PublicPorts {
+    apps: Arc<[Arc<App>]>,
+    loads: Arc<WorkerLoads>,
+    workers: Arc<Workers>,
+    metrics: Arc<Metrics>,
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+impl PublicPorts {
+    /// Opens the ports of the configuration file, and follows the claims until [`PublicPorts::close`].
+    pub(super) fn start(
+        config: &ProxyConfig,
+        claims: &Claims,
+        apps: Arc<[Arc<App>]>,
+        loads: Arc<WorkerLoads>,
+        workers: Arc<Workers>,
+        metrics: Arc<Metrics>,
+    ) -> io::Result<Arc<PublicPorts>> {
+        let state = State {
+            settings: Settings::of(config),
+            open: HashMap::new(),
+            failed: Vec::new(),
+            is_closed: false,
+        };
+        let ports =
+            PublicPorts { apps, loads, workers, metrics, state: Mutex::new(state), changed: Notify::new() };
+        let ports = Arc::new(ports);
+        let mut table = claims.subscribe();
+        if let Some(error) = ports.reconcile(&table.borrow_and_update()) {
+            return Err(error);
+        }
+        let probed = Arc::downgrade(&ports);
+        claims
+            .set_port_probe(Box::new(move |port| probed.upgrade().map_or(Ok(()), |ports| ports.probe(port))));
+        let this = ports.clone();
+        tokio::spawn(async move {
+            let mut is_incomplete = false;
+            while !this.state.lock().is_closed {
+                tokio::select! {
+                    changed = table.changed() => if changed.is_err() { return },
+                    () = this.changed.notified() => {}
+                    () = sleep(RETRY_INTERVAL), if is_incomplete => {}
+                }
+                let current = table.borrow_and_update().clone();
+                is_incomplete = this.reconcile(&current).is_some();
+            }
+        });
+        Ok(ports)
+    }
+
+    pub(super) fn reload(&self, config: &ProxyConfig) {
+        let state = &mut *self.state.lock();
+        let settings = Settings { bind_addr: state.settings.bind_addr.clone(), ..Settings::of(config) };
+        if settings != state.settings {
+            state.settings = settings;
+            state.open.clear();
+            self.changed.notify_one();
+        }
+    }
+
+    /// Stops accepting on every port, and ends the UDP flows.
+    pub(super) fn close(&self) {
+        let state = &mut *self.state.lock();
+        state.is_closed = true;
+        state.open.clear();
+        self.changed.notify_one();
+    }
+
+    /// Whether this node could serve the port.
+    fn probe(&self, port: PublicPort) -> Result<(), String> {
+        let state = self.state.lock();
+        if state.open.contains_key(&port) {
+            return Ok(());
+        }
+        let addr = state.settings.addr(port);
+        let bound =
+            if port.udp { UdpSocket::bind(addr).map(drop) } else { TcpListener::bind(addr).map(drop) };
+        bound.map_err(|error| match error.kind() {
+            io::ErrorKind::AddrInUse => format!("port {} is in use on the server", port.number),
+            _ => format!("the server cannot listen on port {}: {error}", port.number),
+        })
+    }
+
+    /// Returns the error of a port that could not be opened.
+    fn reconcile(&self, table: &ClaimTable) -> Option<io::Error> {
+        let state = &mut *self.state.lock();
+        if state.is_closed {
+            return None;
+        }
+        let claimed: HashMap<PublicPort, &EndpointKey> = table.ports().collect();
+        state.open.retain(|port, _| claimed.contains_key(port));
+        let (mut last_error, logged) = (None, std::mem::take(&mut state.failed));
+        for (port, endpoint) in claimed {
+            if let Some(open) = state.open.get(&port) {
+                open.endpoint.store(Arc::new(endpoint.clone()));
+                continue;
+            }
+            let (addr, protocol) = (state.settings.addr(port), if port.udp { "udp" } else { "tcp" });
+            match self.open(port, endpoint, &state.settings) {
+                Ok(open) => {
+                    info!(%addr, protocol, %endpoint, "public port opened");
+                    state.open.insert(port, open);
+                }
+                Err(error) => {
+                    if !logged.contains(&port) {
+                        warn!(%addr, protocol, %endpoint, %error, "cannot open a public port; retrying");
+                    }
+                    state.failed.push(port);
+                    let message =
+                        format!("proxy.endpoints.{endpoint}.port: cannot listen on {addr}: {error}");
+                    last_error = Some(io::Error::new(error.kind(), message));
+                }
+            }
+        }
+        last_error
+    }
+
+    fn open(&self, port: PublicPort, endpoint: &EndpointKey, settings: &Settings) -> io::Result<OpenPort> {
+        let endpoint = Arc::new(ArcSwap::from_pointee(endpoint.clone()));
+        let mut open = OpenPort { endpoint, tcp: None, closed: CancellationToken::new() };
+        if port.udp {
+            self.open_udp(port, &open, settings)?;
+            return Ok(open);
+        }
+        let listener = piko_net::socket::listen(settings.addr(port))?;
+        let limits = settings.limits(settings.ports.max_connections);
+        let tcp = open.tcp.insert(Port::new(limits, self.metrics.ports.tcp.clone(), Rejections::default()));
+        for (index, worker) in self.workers.all().enumerate() {
+            let (loads, apps, endpoint) = (self.loads.clone(), self.apps.clone(), open.endpoint.clone());
+            let serve = move |accepted| {
+                let (apps, endpoint) = (apps.clone(), endpoint.load_full());
+                async move {
+                    if let Some(app) = workers::current().and_then(|worker| apps.get(worker)) {
+                        app.serve_tcp(accepted, &endpoint).await;
+                    }
+                }
+            };
+            tcp.accept(listener.try_clone()?, worker, move |_| loads.assign(index), serve)?;
+        }
+        Ok(open)
+    }
+
+    /// One worker serves all flows of a port, so a flood on it cannot occupy the others.
+    fn open_udp(&self, port: PublicPort, open: &OpenPort, settings: &Settings) -> io::Result<()> {
+        let socket = UdpSocket::bind(settings.addr(port))?;
+        socket.set_nonblocking(true)?;
+        let options = socket2::SockRef::from(&socket);
+        let _ = (options.set_recv_buffer_size(UDP_BUFFER), options.set_send_buffer_size(UDP_BUFFER));
+        let index = usize::from(port.number) % self.apps.len();
+        let worker = self.workers.all().nth(index).ok_or(io::ErrorKind::NotFound)?;
+        let _entered = worker.enter();
+        let counts = &self.metrics.ports;
+        let udp = UdpPort {
+            app: self.apps[index].clone(),
+            endpoint: open.endpoint.clone(),
+            limiter: Limiter::new(settings.limits(settings.ports.udp_max_flows), counts.udp.clone()),
+            idle_timeout: settings.ports.udp_idle_timeout.get(),
+            dropped: counts.dropped_datagrams.clone(),
+            closed: open.closed.clone(),
+        };
+        worker.spawn(udp.run(tokio::net::UdpSocket::from_std(socket)?));
+        Ok(())
+    }
+}

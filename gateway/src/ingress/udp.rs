@@ -1,0 +1,125 @@
+//! A public UDP port. Each client address is a flow, which passes the lifecycle like a TCP connection.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use piko_net::limiter::ConnState;
+use piko_net::stats::Reason;
+use piko_net::{Limiter, Permit};
+use piko_wire::EndpointKey;
+use piko_wire::headers::UDP_UPGRADE_TOKEN;
+use pingora_core::apps::HttpServerApp as _;
+use prometheus::IntCounter;
+use tokio::net::UdpSocket;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::app::App;
+use crate::downstream::conn::ConnInfo;
+use crate::downstream::datagrams::Datagrams;
+use crate::downstream::{raw, session};
+
+/// How long a refused client's datagrams are dropped, so that a flood is not evaluated and logged per datagram.
+const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
+/// Time for the upstream to end the stream of a flow that has ended.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct UdpPort {
+    pub(super) app: Arc<App>,
+    pub(super) endpoint: Arc<ArcSwap<EndpointKey>>,
+    pub(super) limiter: Arc<Limiter>,
+    pub(super) idle_timeout: Duration,
+    pub(super) dropped: IntCounter,
+    pub(super) closed: CancellationToken,
+}
+
+impl UdpPort {
+    /// Serves until `closed` is cancelled.
+    pub(super) async fn run(self, socket: UdpSocket) {
+        let socket = Arc::new(socket);
+        let mut flows: HashMap<SocketAddr, Arc<Datagrams>> = HashMap::new();
+        let mut tasks = JoinSet::new();
+        let mut buffer = vec![0; usize::from(u16::MAX)];
+        loop {
+            let (length, from) = tokio::select! {
+                biased;
+                () = self.closed.cancelled() => break,
+                Some(ended) = tasks.join_next() => {
+                    if let Ok(from) = ended {
+                        flows.remove(&from);
+                    }
+                    continue;
+                }
+                received = socket.recv_from(&mut buffer) => match received {
+                    Ok(received) => received,
+                    // Some systems report an ICMP error for an earlier datagram here.
+                    Err(_) => continue,
+                },
+            };
+            let flow = match flows.entry(from) {
+                Entry::Occupied(flow) => Some(flow.into_mut()),
+                Entry::Vacant(vacant) => self.admit(from).map(|permit| {
+                    let flow = Arc::new(Datagrams::new(socket.clone(), from));
+                    tasks.spawn(self.serve(
+                        flow.clone(),
+                        ConnInfo::of_datagrams(&socket, from),
+                        from,
+                        permit,
+                    ));
+                    vacant.insert(flow)
+                }),
+            };
+            if !flow.is_some_and(|flow| flow.push(&buffer[..length])) {
+                self.dropped.inc();
+            }
+        }
+        flows.values().for_each(|flow| flow.end());
+        tasks.detach_all();
+    }
+
+    fn admit(&self, from: SocketAddr) -> Option<Permit> {
+        let from = SocketAddr::new(from.ip().to_canonical(), from.port());
+        let record = |reason: &Reason| self.limiter.counts().record(*reason, &from.ip());
+        let permit = self.limiter.enter(from).inspect_err(record).ok()?;
+        permit.set(ConnState::Busy);
+        Some(permit)
+    }
+
+    /// Runs a flow, and returns its client's address once the next datagram may start another.
+    fn serve(
+        &self,
+        flow: Arc<Datagrams>,
+        info: ConnInfo,
+        from: SocketAddr,
+        permit: Permit,
+    ) -> impl Future<Output = SocketAddr> + use<> {
+        let (app, idle_timeout, closed) = (self.app.clone(), self.idle_timeout, self.closed.clone());
+        let head = raw::request(&self.endpoint.load(), "", UDP_UPGRADE_TOKEN);
+        async move {
+            let Ok(head) = head else { return from };
+            let session = session::new(head, None, flow.clone(), &info);
+            let (proxy, stopping) = (app.snapshot.load().proxy.clone(), app.stopping.clone());
+            let mut lifecycle = Box::pin(async move {
+                proxy.process_new_http(session, &stopping).await;
+            });
+            tokio::select! {
+                () = &mut lifecycle => {}
+                () = flow.ended(idle_timeout) => {
+                    // The client's next datagram starts a new flow, without waiting for this one's stream.
+                    app.port.tasks().spawn(timeout(CLOSE_TIMEOUT, lifecycle));
+                }
+            }
+            flow.end();
+            if !flow.is_established() {
+                closed.run_until_cancelled(sleep(REFUSAL_BACKOFF)).await;
+            }
+            drop(permit);
+            from
+        }
+    }
+}
