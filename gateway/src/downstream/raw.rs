@@ -10,8 +10,8 @@ use bytes::Bytes;
 use h2::Reason;
 use http::{HeaderMap, Method, StatusCode, header};
 use piko_net::Conn;
+use piko_tunnel::handshake::TCP_PATH;
 use piko_wire::EndpointKey;
-use piko_wire::headers::TCP_PATH;
 use pingora_error::{Error, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use piko_net::stats::Reason;
+use piko_net::Reason;
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Port};
 use piko_wire::EndpointKey;
 use pingora_core::server::ShutdownWatch;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use piko_net::{Limiter, LimiterConfig, Port, Rejections};
+use piko_net::{AcceptedConnection, Limiter, LimiterConfig, Port, Reason, Rejections};
 use piko_units::BindAddr;
 use piko_wire::EndpointKey;
 use tokio::sync::Notify;
@@ -207,10 +207,15 @@ impl PublicPorts {
         let tcp = open.tcp.insert(Port::new(limits, self.metrics.ports.tcp.clone(), Rejections::default()));
         for (index, worker) in self.workers.all().enumerate() {
             let (loads, apps, endpoint) = (self.loads.clone(), self.apps.clone(), open.endpoint.clone());
-            let serve = move |accepted| {
+            let (port, max) = (tcp.clone(), settings.ports.max_connections as usize);
+            let serve = move |accepted: AcceptedConnection| {
+                // The limiter admits a few more, in place of idle connections. Here none is idle.
+                let is_full = port.open() > max;
                 let (apps, endpoint) = (apps.clone(), endpoint.load_full());
                 async move {
-                    if let Some(app) = workers::current().and_then(|worker| apps.get(worker)) {
+                    if is_full {
+                        accepted.permit.counts().record(Reason::Full, &accepted.from.ip());
+                    } else if let Some(app) = workers::current().and_then(|worker| apps.get(worker)) {
                         app.serve_tcp(accepted, &endpoint).await;
                     }
                 }
@@ -234,6 +239,7 @@ impl PublicPorts {
             app: self.apps[index].clone(),
             endpoint: open.endpoint.clone(),
             limiter: Limiter::new(settings.limits(settings.ports.udp_max_flows), counts.udp.clone()),
+            max_flows: settings.ports.udp_max_flows as usize,
             idle_timeout: settings.ports.udp_idle_timeout.get(),
             dropped: counts.dropped_datagrams.clone(),
             closed: open.closed.clone(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use piko_net::limiter::ConnState;
-use piko_net::stats::Reason;
+use piko_net::Reason;
 use piko_net::{Limiter, Permit};
 use piko_wire::EndpointKey;
 use piko_wire::headers::UDP_UPGRADE_TOKEN;
@@ -33,6 +33,7 @@ pub(super) struct UdpPort {
     pub(super) app: Arc<App>,
     pub(super) endpoint: Arc<ArcSwap<EndpointKey>>,
     pub(super) limiter: Arc<Limiter>,
+    pub(super) max_flows: usize,
     pub(super) idle_timeout: Duration,
     pub(super) dropped: IntCounter,
     pub(super) closed: CancellationToken,
@@ -61,9 +62,10 @@ impl UdpPort {
                     Err(_) => continue,
                 },
             };
+            let is_full = flows.len() >= self.max_flows;
             let flow = match flows.entry(from) {
                 Entry::Occupied(flow) => Some(flow.into_mut()),
-                Entry::Vacant(vacant) => self.admit(from).map(|permit| {
+                Entry::Vacant(vacant) => self.admit(from, is_full).map(|permit| {
                     let flow = Arc::new(Datagrams::new(socket.clone(), from));
                     tasks.spawn(self.serve(
                         flow.clone(),
@@ -82,10 +84,11 @@ impl UdpPort {
         tasks.detach_all();
     }
 
-    fn admit(&self, from: SocketAddr) -> Option<Permit> {
+    fn admit(&self, from: SocketAddr, is_full: bool) -> Option<Permit> {
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         let record = |reason: &Reason| self.limiter.counts().record(*reason, &from.ip());
-        let permit = self.limiter.enter(from).inspect_err(record).ok()?;
+        let entered = if is_full { Err(Reason::Full) } else { self.limiter.enter(from) };
+        let permit = entered.inspect_err(record).ok()?;
         permit.set(ConnState::Busy);
         Some(permit)
     }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use piko_net::{Counts, Reason};
-use piko_telemetry::metrics::{counters, gauges, raise};
-use prometheus::{IntCounterVec, IntGaugeVec, Registry};
+use piko_telemetry::metrics::{counter, counters, gauges, raise};
+use prometheus::{IntCounter, IntCounterVec, IntGaugeVec, Registry};
 
 /// Connection counts of each TCP port. The accept loops update them, and each scrape copies them to the metrics.
 pub(crate) struct PortCounts {
@@ -16,7 +16,7 @@ pub(crate) struct PortCounts {
     pub tcp: Arc<Counts>,
     /// The flows of all public UDP ports.
     pub udp: Arc<Counts>,
-    pub dropped_datagrams: prometheus::IntCounter,
+    pub dropped_datagrams: IntCounter,
     open: IntGaugeVec,
     accepted: IntCounterVec,
     closed: IntCounterVec,
@@ -32,7 +32,7 @@ impl PortCounts {
             peer: counts("peer"),
             tcp: counts("tcp"),
             udp: counts("udp"),
-            dropped_datagrams: super::counter(
+            dropped_datagrams: counter(
                 r,
                 "piko_udp_dropped_datagrams_total",
                 "Datagrams dropped by public UDP ports: over a limit, or of a refused flow",

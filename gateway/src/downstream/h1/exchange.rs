@@ -106,7 +106,9 @@ impl Http1 {
 
     /// Switches to unframed bytes, as a 101 response does, without sending one.
     pub(crate) fn start_byte_stream(&self) {
-        self.state.lock().start_byte_stream();
+        let state = &mut *self.state.lock();
+        state.response.begun = true;
+        state.start_byte_stream();
     }
 
     /// Whether part of the next request has been received.

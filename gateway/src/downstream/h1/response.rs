@@ -55,7 +55,7 @@ pub(crate) struct ResponseWriter {
     /// Bytes written so far, across all three buffers.
     written: usize,
     /// The final head or a 101 has been queued.
-    begun: bool,
+    pub(super) begun: bool,
     /// The end of the response has been queued.
     pub(crate) ended: bool,
 }
