@@ -8,6 +8,8 @@ use serde_json::{Map, Value};
 
 use piko_wire::{EndpointKey, TenantId};
 
+use crate::ports::PortGrant;
+
 /// The claims of a verified token. Anything they do not grant is denied.
 #[derive(Debug, Clone, Default)]
 pub struct Claims {
@@ -16,6 +18,8 @@ pub struct Claims {
     tenant: Option<TenantId>,
     /// Additional tenants that its requests may select.
     tenants: Vec<TenantId>,
+    hosts: Vec<String>,
+    ports: Vec<PortGrant>,
     expires: Option<SystemTime>,
     all: Map<String, Value>,
     /// Set for a token without an ID, if a revocation may have to be matched against it.
@@ -55,6 +59,11 @@ struct Piko {
     tenant: Option<TenantId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     tenants: Vec<TenantId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    hosts: Vec<String>,
+    /// Strings or numbers. An invalid entry grants nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    ports: Vec<Value>,
     /// Misspelled or newer claims. They may be restrictions that this node does not understand.
     #[serde(flatten)]
     unknown: Map<String, Value>,
@@ -75,7 +84,12 @@ impl Payload {
         if let Some(piko) = piko.as_ref().and_then(|piko| serde_json::to_value(piko).ok()) {
             all.insert("piko".into(), piko);
         }
-        let Piko { endpoints, tenant, tenants, unknown } = piko.unwrap_or_default();
+        let Piko { endpoints, tenant, tenants, hosts, ports, unknown } = piko.unwrap_or_default();
+        let grant = |port: &Value| match port {
+            Value::String(text) => PortGrant::parse(text),
+            number => PortGrant::parse(&number.to_string()),
+        };
+        let ports = ports.iter().filter_map(grant).collect();
         let endpoints = match (endpoints.is_empty(), allow_all) {
             (true, true) => Endpoints::All,
             (false, _) if unknown.is_empty() || allow_all => {
@@ -85,7 +99,7 @@ impl Payload {
             _ => Endpoints::default(),
         };
         let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds.saturating_add(leeway)));
-        Claims { endpoints, tenant, tenants, expires, all, fingerprint: None }
+        Claims { endpoints, tenant, tenants, hosts, ports, expires, all, fingerprint: None }
     }
 }
 
@@ -100,6 +114,19 @@ impl Claims {
             Endpoints::All => true,
         };
         named && self.allows_tenant(key.tenant.as_ref())
+    }
+
+    /// The custom domains that the token grants (`piko.hosts`), as signed.
+    pub fn hosts(&self) -> &[String] {
+        &self.hosts
+    }
+
+    /// Whether the token grants a public port (`piko.ports`). `automatic` is true if the node chooses the port.
+    pub fn permits_port(&self, port: u16, automatic: bool) -> bool {
+        self.ports.iter().any(|grant| match grant {
+            PortGrant::Auto => automatic,
+            PortGrant::Range(range) => range.contains(&port),
+        })
     }
 
     /// Whether the token may act for `tenant`.

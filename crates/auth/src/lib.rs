@@ -11,6 +11,7 @@ mod denied;
 pub mod fuzz;
 mod guard;
 mod jwks;
+mod ports;
 mod revocation;
 pub mod sign;
 mod token;
@@ -22,6 +23,7 @@ pub use denied::Denied;
 pub use guard::{AdmittedRequest, Guard};
 pub use jwks::Jwks;
 pub use jwks::key_set::KeySetError;
+pub use ports::PortGrant;
 pub use revocation::{Revocation, RevocationKind, RevocationList, fingerprint};
 pub use verifier::{Verifier, VerifyError};
 

@@ -19,6 +19,10 @@ use crate::stream::send::{SendError, Sender};
 pub const NOT_PERMITTED: &str = "endpoint_not_permitted";
 /// The code of [`Message::Refused`] for a [`ListenerPolicy`] that the node cannot enforce.
 pub const INVALID_POLICY: &str = "invalid_policy";
+/// The code of [`Message::Refused`] for a custom domain that the listener cannot have.
+pub const HOST_UNAVAILABLE: &str = "host_unavailable";
+/// The code of [`Message::Refused`] for a public port that the listener cannot have.
+pub const PORT_UNAVAILABLE: &str = "port_unavailable";
 
 /// Access rules that a listener asks its node to enforce, in addition to the node's own.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +73,18 @@ pub enum Message {
         /// 0 is preferred; higher numbers are standbys.
         #[serde(default, skip_serializing_if = "is_default")]
         priority: u8,
+        /// Custom domains to claim for the endpoint.
+        #[serde(default, skip_serializing_if = "is_default")]
+        hosts: Vec<String>,
+        /// The public port to claim. 0 lets the node choose.
+        #[serde(default, skip_serializing_if = "is_default")]
+        port: Option<u16>,
+        /// The port that a node last chose, which the agent would like to keep.
+        #[serde(default, skip_serializing_if = "is_default")]
+        previous_port: Option<u16>,
+        /// The service receives datagrams. `protocol` is then TCP.
+        #[serde(default, skip_serializing_if = "is_default")]
+        udp: bool,
     },
     /// Node: the listener is registered and routable on this node.
     Listening {
@@ -86,6 +102,15 @@ pub enum Message {
         /// The priority that the node registered. Earlier nodes omit it, and treat every listener as 0.
         #[serde(default, skip_serializing_if = "is_default")]
         priority: u8,
+        /// The granted custom domains, in lowercase ASCII. Earlier nodes grant none.
+        #[serde(default, skip_serializing_if = "is_default")]
+        hosts: Vec<String>,
+        /// The granted public port. Earlier nodes grant none.
+        #[serde(default, skip_serializing_if = "is_default")]
+        port: Option<u16>,
+        /// The public `HOST:PORT` of that port, if the node knows its own name. For display only.
+        #[serde(default, skip_serializing_if = "is_default")]
+        address: Option<String>,
     },
     /// Node: the listener is refused.
     Refused {
@@ -281,6 +306,10 @@ mod tests {
             protocol: Protocol::Http,
             policy: None,
             priority: 0,
+            hosts: Vec::new(),
+            port: None,
+            previous_port: None,
+            udp: false,
         };
         let json = r#"{"type":"listen","id":1,"endpoint":"my-endpoint","protocol":"http"}"#;
         assert_eq!(serde_json::to_string(&listen).unwrap(), json);
@@ -289,7 +318,16 @@ mod tests {
 
     #[test]
     fn listening_omits_unknown_urls() {
-        let bare = Message::Listening { id: 1, url: None, proxy: None, policy_enforced: false, priority: 0 };
+        let bare = Message::Listening {
+            id: 1,
+            url: None,
+            proxy: None,
+            policy_enforced: false,
+            priority: 0,
+            hosts: Vec::new(),
+            port: None,
+            address: None,
+        };
         let json = r#"{"type":"listening","id":1}"#;
         assert_eq!(serde_json::to_string(&bare).unwrap(), json, "same as in earlier versions");
         assert_eq!(serde_json::from_str::<Message>(json).unwrap(), bare);

@@ -15,8 +15,21 @@ fn messages_of_the_last_release_round_trip() {
         protocol,
         policy: None,
         priority: 0,
+        hosts: Vec::new(),
+        port: None,
+        previous_port: None,
+        udp: false,
     };
-    let listening = |url| Message::Listening { id: 1, url, proxy: None, policy_enforced: false, priority: 0 };
+    let listening = |url| Message::Listening {
+        id: 1,
+        url,
+        proxy: None,
+        policy_enforced: false,
+        priority: 0,
+        hosts: Vec::new(),
+        port: None,
+        address: None,
+    };
     let cases = [
         (
             r#"{"type":"listen","id":1,"endpoint":"my-endpoint","protocol":"http"}"#,

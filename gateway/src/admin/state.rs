@@ -11,6 +11,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use super::command::Order;
 use super::hosts::Hosts;
 use super::rates::History;
+use crate::claims::ClaimReplicator;
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
@@ -46,6 +47,8 @@ pub(crate) struct State {
     pub(crate) tunnels: Arc<Tunnels>,
     /// The revoked tokens.
     pub(crate) revocations: Arc<Replicator>,
+    /// The custom domains and public ports.
+    pub(crate) claims: Arc<ClaimReplicator>,
     /// Whether peer links are encrypted and authenticated with the cluster secret, as forwarded commands require.
     pub(crate) links_authenticated: bool,
     /// Reports stalled threads.

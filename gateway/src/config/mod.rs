@@ -7,12 +7,14 @@ mod auth_methods;
 mod cluster;
 mod connections;
 mod cors;
+mod endpoint_addresses;
 mod endpoints;
 mod events;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod headers;
 mod health;
+mod hosts;
 mod limits;
 mod metrics;
 mod ports;
@@ -47,6 +49,8 @@ pub use endpoints::{EndpointConfig, TlsMode};
 pub use events::{EventType, EventsConfig, WebhookConfig};
 pub use headers::{HeaderEditsConfig, HeadersConfig};
 pub use health::HealthConfig;
+pub(crate) use hosts::parent_domains;
+pub use hosts::parse_host;
 pub use limits::LimitsConfig;
 pub use metrics::MetricsConfig;
 pub use piko_login::LoginConfig;
@@ -173,6 +177,14 @@ impl ConfigSpec for Config {
             return Err(Invalid::new(key, "must be more than 0"));
         }
         self.proxy.validate()?;
+        let node_ports = [
+            ("proxy.bind_addr", self.proxy.bind_addr.socket().port(), false),
+            ("upstream.bind_addr", self.upstream.bind_addr.socket().port(), false),
+            ("admin.bind_addr", self.admin.bind_addr.socket().port(), false),
+            ("cluster.gossip.bind_addr", self.cluster.gossip_bind().socket().port(), true),
+            ("cluster.peer.bind_addr", self.cluster.peer_bind().socket().port(), false),
+        ];
+        endpoint_addresses::validate(&self.proxy, &node_ports)?;
         self.upstream.validate()?;
         if self.upstream.proxy_protocol && self.proxy.trusted_proxies.is_empty() {
             let message =

@@ -61,6 +61,13 @@ impl PublicUrl {
         Ok(Some(PublicUrl { url, domain }))
     }
 
+    /// The URL of a custom domain, which has the same scheme and port.
+    pub(crate) fn with_host(&self, host: &str) -> Option<String> {
+        let mut url = self.url.clone();
+        url.set_host(Some(host)).ok()?;
+        Some(shown(&url))
+    }
+
     /// The URLs of an endpoint. `own` is its tenant's first domain, if any.
     pub fn of(&self, key: &EndpointKey, own: Option<&str>) -> Public {
         let name = key.endpoint.as_str();

@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, mpsc};
 use tracing::info;
 
 use crate::admin::{self, Admin};
+use crate::claims::{ClaimReplicator, Claims};
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -99,8 +100,9 @@ impl Node {
         let rules = Rules::new(&config.proxy, &metrics, plugins.clone(), routing.router.clone(), policy_set);
         let rules = Arc::new(ArcSwap::from_pointee(rules));
         let events = Events::new(cluster.table().local_id(), webhooks, &metrics.registry());
+        let claims = Claims::new(&config.proxy);
         let shared =
-            Shared { routing, plugins, metrics, rules, link_auth, settings, workers, traces, events };
+            Shared { routing, plugins, metrics, rules, link_auth, settings, workers, traces, events, claims };
         let background = shared.spawn_background(&tls, &guards);
         let replicator = Arc::new(Replicator {
             local: revocations.clone(),
@@ -109,6 +111,9 @@ impl Node {
             links_authenticated: key.is_some(),
         });
         background.spawn(replicator.clone().run(background.stop.clone()));
+        let claims =
+            ClaimReplicator::new(shared.claims.clone(), cluster.table(), shared.routing.links.clone());
+        background.spawn(claims.clone().run(background.stop.clone()));
 
         let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
         let (command_sender, commands) = admin::channel();
@@ -124,6 +129,7 @@ impl Node {
             lifecycle: lifecycle.clone(),
             tunnels: tunnels.clone(),
             revocations: replicator,
+            claims,
             links_authenticated: key.is_some(),
             watchdog,
             hosts,
@@ -149,6 +155,7 @@ impl Node {
             tls: Acceptor::new(tls.upstream.as_ref())?,
             tunnels,
             revocations,
+            claims: shared.claims.clone(),
             rebalance: config.upstream.rebalance.clone(),
             workers: shared.workers.clone(),
             per_tenant: config.cluster.max_endpoints_per_tenant(),
@@ -203,7 +210,7 @@ impl Node {
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
         self.router.joined();
-        self.admin.revocations.catch_up().await;
+        tokio::join!(self.admin.revocations.catch_up(), self.admin.claims.catch_up());
         Ok(joined)
     }
 
@@ -247,6 +254,7 @@ impl Node {
         self.parts.upstream.reload(reload::admission(&config, &guards));
         self.policies.activate(policy_set);
         self.parts.proxy.reload(proxy_config);
+        self.admin.claims.local.reload(&config.proxy);
         self.admin.events.reload(webhooks);
         self.admin.auth.store(guards.operators.clone());
         guards.key_sets().iter().for_each(|keys| keys.renew());

@@ -10,6 +10,7 @@ use piko_tunnel::Settings;
 use tokio::sync::watch;
 
 use crate::admin;
+use crate::claims::Claims;
 use crate::cluster::Table;
 use crate::config::Config;
 use crate::events::{EndpointWatcher, Events};
@@ -62,6 +63,7 @@ pub(super) struct Shared {
     pub(super) workers: Arc<Workers>,
     pub(super) traces: Traces,
     pub(super) events: Events,
+    pub(super) claims: Arc<Claims>,
 }
 
 impl Shared {
@@ -131,7 +133,8 @@ impl Shared {
                         return response;
                     }
                     let internal = peer::sync::respond(&method, &path, query, &state.table)
-                        .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels));
+                        .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels))
+                        .or_else(|| state.claims.handle_peer_request(&method, &path, query));
                     match internal {
                         Some(response) => response,
                         None => admin::handle_peer_request(&method, &path, query, &state).await,

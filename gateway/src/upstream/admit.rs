@@ -7,37 +7,37 @@ use piko_plugin_host::{Chain, ListenOutcome, Listener};
 use piko_wire::{EndpointKey, Protocol};
 
 use super::shared::Agent;
+use crate::claims::ClaimRequest;
 
+/// What a listener asks for.
+#[derive(Clone)]
+pub(super) struct Listen {
+    pub(super) endpoint: EndpointKey,
+    pub(super) protocol: Protocol,
+    pub(super) request: ClaimRequest,
+}
+
+/// `claims` are those of the agent's token, or of one that it does not hold yet.
 pub(super) async fn on_listen(
     chain: Arc<Chain>,
     agent: &Agent,
-    endpoint: &EndpointKey,
-    protocol: Protocol,
-) -> ListenOutcome {
-    let claims = agent.admitted.claims();
-    on_listen_with(chain, agent, claims.as_deref(), endpoint, protocol).await
-}
-
-/// Like [`on_listen`], with the claims of a token that the agent does not hold yet.
-pub(super) async fn on_listen_with(
-    chain: Arc<Chain>,
-    agent: &Agent,
     claims: Option<&Claims>,
-    endpoint: &EndpointKey,
-    protocol: Protocol,
+    listen: &Listen,
 ) -> ListenOutcome {
+    let Listen { endpoint, protocol, request } = listen;
     let listener = Listener {
         endpoint: endpoint.to_string(),
         protocol: match protocol {
             Protocol::Http => piko_plugin_host::Protocol::Http,
+            Protocol::Tcp if request.udp => piko_plugin_host::Protocol::Udp,
             Protocol::Tcp => piko_plugin_host::Protocol::Tcp,
         },
         tenant: endpoint.tenant.as_ref().map(|tenant| tenant.as_str().to_owned()),
         agent_id: agent.id.clone(),
         agent_ip: agent.addr.ip().to_canonical().to_string(),
         claims: claims.and_then(|claims| serde_json::to_string(claims.json()).ok()),
-        hosts: Vec::new(),
-        port: None,
+        hosts: request.hosts.clone(),
+        port: request.port,
     };
     chain.on_listen(&listener).await
 }

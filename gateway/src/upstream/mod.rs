@@ -1,5 +1,6 @@
 //! The upstream port, where agents open tunnels and register listeners.
 
+mod addresses;
 mod admit;
 mod changes;
 mod grant;

@@ -3,19 +3,23 @@
 use piko_auth::{Claims, Denied};
 use piko_plugin_host::{Hook, ListenOutcome};
 use piko_tunnel::control::{Message, NOT_PERMITTED};
-use piko_wire::{EndpointKey, Protocol};
 use tracing::{debug, info};
 
-use super::admit;
+use super::admit::{self, Listen};
 use super::shared::{Agent, Shared};
+use crate::claims::Permissions;
+
+/// An open listener, which the new token must permit.
+pub(super) struct Admitted {
+    pub(super) listen: Listen,
+    /// The granted port.
+    pub(super) port: Option<u16>,
+    /// Whether a plugin allowed the listener.
+    pub(super) plugin_allowed: bool,
+}
 
 /// Replaces the agent's token if the new one could have opened the same tunnel, and returns the reply.
-pub(super) async fn renew(
-    agent: &Agent,
-    shared: &Shared,
-    token: &str,
-    listeners: Vec<(EndpointKey, Protocol)>,
-) -> Message {
+pub(super) async fn renew(agent: &Agent, shared: &Shared, token: &str, listeners: Vec<Admitted>) -> Message {
     // The port was open when the tunnel was admitted.
     let Some(current) = agent.admitted.claims() else { return Message::Renewed };
     match check(agent, shared, token, &current, listeners).await {
@@ -37,25 +41,32 @@ async fn check(
     shared: &Shared,
     token: &str,
     current: &Claims,
-    listeners: Vec<(EndpointKey, Protocol)>,
+    listeners: Vec<Admitted>,
 ) -> Result<Claims, (&'static str, String)> {
     let guard = shared.options.admission.load().auth.clone();
     let claims = agent.admitted.verify(&guard, token).await.map_err(|denied| match denied {
         Denied::UnknownTenant => (denied.code(), "the token is not for this tunnel's tenant".to_owned()),
         _ => (denied.code(), denied.message().to_owned()),
     })?;
-    if let Some((endpoint, _)) = listeners.iter().find(|(endpoint, _)| !claims.permits(endpoint)) {
+    if let Some(endpoint) =
+        listeners.iter().map(|open| &open.listen.endpoint).find(|key| !claims.permits(key))
+    {
         return Err((NOT_PERMITTED, format!("the token does not permit {endpoint}")));
     }
     // Plugins admitted the listeners on the strength of the previous claims.
     let chain = shared.plugins.current().filter(|chain| chain.has(Hook::Listen));
-    let Some(chain) = chain.filter(|_| claims.json() != current.json()) else { return Ok(claims) };
-    for (endpoint, protocol) in listeners {
-        match admit::on_listen_with(chain.clone(), agent, Some(&claims), &endpoint, protocol).await {
-            ListenOutcome::Unchecked | ListenOutcome::Allowed => {}
-            ListenOutcome::Denied(message) => return Err(("listener_denied", message)),
-            ListenOutcome::Failed => return Err(("plugin_failed", "a plugin failed".to_owned())),
+    let chain = chain.filter(|_| claims.json() != current.json());
+    for Admitted { listen, port, mut plugin_allowed } in listeners {
+        if let Some(chain) = &chain {
+            plugin_allowed = match admit::on_listen(chain.clone(), agent, Some(&claims), &listen).await {
+                ListenOutcome::Unchecked => false,
+                ListenOutcome::Allowed => true,
+                ListenOutcome::Denied(message) => return Err(("listener_denied", message)),
+                ListenOutcome::Failed => return Err(("plugin_failed", "a plugin failed".to_owned())),
+            };
         }
+        let permissions = Permissions { token: Some(&claims), plugin_allowed };
+        listen.request.authorize(&shared.options.claims.table(), &listen.endpoint, port, permissions)?;
     }
     Ok(claims)
 }

@@ -1,21 +1,22 @@
 //! Options and shared state of the upstream port.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use piko_auth::Guard;
 use piko_tunnel::Settings;
-use piko_wire::{NodeId, TenantId};
+use piko_wire::NodeId;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::addresses::Addresses;
 use super::grant::Grant;
 use super::lanes::BundleName;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
-use crate::config::{Config, ProxyTenantConfig, PublicUrl, RebalanceConfig, TrustedProxies};
+use crate::claims::Claims;
+use crate::config::{Config, RebalanceConfig, TrustedProxies};
 use crate::events::{Event, Events};
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
@@ -40,6 +41,8 @@ pub(crate) struct UpstreamOptions {
     pub(crate) tunnels: Arc<Tunnels>,
     /// The revoked tokens, whose tunnels close.
     pub(crate) revocations: Arc<Revocations>,
+    /// The custom domains and public ports.
+    pub(crate) claims: Arc<Claims>,
     /// Rebalancing settings.
     pub rebalance: RebalanceConfig,
     /// The workers that tunnels are assigned to.
@@ -54,10 +57,8 @@ pub(crate) struct UpstreamOptions {
 pub(crate) struct Admission {
     /// Verifies agents' tokens and determines which endpoints they may listen on.
     pub auth: Arc<Guard>,
-    /// The public URL (`proxy.public_url`, or derived from `proxy.domains`), for agents to display.
-    pub public: Option<PublicUrl>,
-    /// The first domain of each tenant that has one.
-    pub domains: HashMap<TenantId, String>,
+    /// The public addresses of listeners, for agents to display.
+    pub addresses: Addresses,
     /// Load balancers whose connections start with a PROXY protocol header.
     pub load_balancers: TrustedProxies,
 }
@@ -67,14 +68,7 @@ impl Admission {
         let Config { proxy, upstream, .. } = config;
         let load_balancers = if upstream.proxy_protocol { &proxy.trusted_proxies[..] } else { &[] };
         let load_balancers = TrustedProxies::parse(load_balancers).unwrap_or_default();
-        let domain =
-            |(id, tenant): (TenantId, &ProxyTenantConfig)| Some((id, tenant.domains.first()?.clone()));
-        Admission {
-            auth,
-            public: proxy.public(),
-            domains: proxy.tenants().filter_map(domain).collect(),
-            load_balancers,
-        }
+        Admission { auth, addresses: Addresses::new(proxy), load_balancers }
     }
 }
 

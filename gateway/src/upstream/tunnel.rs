@@ -12,18 +12,19 @@ use piko_tunnel::control::{
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::node;
 use piko_tunnel::{SessionError, limits};
-use piko_wire::{EndpointId, EndpointKey, Protocol};
+use piko_wire::EndpointKey;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use super::admit;
+use super::admit::{self, Listen};
 use super::changes::Changes;
 use super::grant::TokenEnd;
-use super::renew::renew;
+use super::renew::{Admitted, renew};
 use super::reports::Reports;
 use super::shared::{Agent, Shared};
 use super::timer::sleep;
 use super::tunnels::Entry;
+use crate::claims::{ClaimRequest, Lease, Permissions, Refusal};
 use crate::config::Public;
 use crate::route::listener_guard::ListenerGuard;
 use crate::route::registry::{ListenerOptions, Registration};
@@ -65,6 +66,7 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
         shared,
         target: target.clone(),
         open: HashMap::new(),
+        claimed: HashMap::new(),
         reports: Reports::default(),
         changes: Changes::default(),
         entry: shared.options.tunnels.enter(target.id()),
@@ -96,9 +98,17 @@ struct Listeners<'a> {
     shared: &'a Shared,
     target: Arc<Target>,
     open: HashMap<u64, Registration>,
+    /// The listeners with hosts, a port or UDP. Separate, so that the others need no memory for it.
+    claimed: HashMap<u64, Claimed>,
     reports: Reports,
     changes: Changes,
     entry: Entry<'a>,
+}
+
+struct Claimed {
+    request: ClaimRequest,
+    lease: Option<Lease>,
+    plugin_allowed: bool,
 }
 
 impl Listeners<'_> {
@@ -148,6 +158,7 @@ impl Listeners<'_> {
         }
         // The agent closed its side. Unregister its listeners and let in-flight streams finish.
         self.open.clear();
+        self.claimed.clear();
         self.target.set_leaving();
         sender.finish();
         std::future::pending().await
@@ -169,64 +180,87 @@ impl Listeners<'_> {
     }
 
     async fn handle(&mut self, message: Box<Message>) -> Result<Option<Message>, SessionError> {
-        if let Message::Renew { token } = &*message {
-            let routes = self.open.values().map(Registration::route);
-            let listeners = routes.map(|route| (route.endpoint.clone(), route.protocol)).collect();
-            return Ok(Some(renew(self.agent, self.shared, &token.0, listeners).await));
+        match *message {
+            Message::Renew { token } => {
+                let listeners = self.admitted();
+                Ok(Some(renew(self.agent, self.shared, &token.0, listeners).await))
+            }
+            Message::Listen { id, endpoint, protocol, policy, priority, hosts, port, previous_port, udp } => {
+                let endpoint = EndpointKey { tenant: self.agent.admitted.tenant.clone(), endpoint };
+                let request = ClaimRequest { hosts, port, previous_port, udp };
+                let reply = match request.checked(&endpoint, protocol) {
+                    Ok(request) => {
+                        let listen = Listen { endpoint, protocol, request };
+                        let admitted = self.admit(&listen).await?;
+                        admitted
+                            .and_then(|allowed| self.listen(id, listen, policy.as_deref(), priority, allowed))
+                    }
+                    Err(refusal) => Err(refusal),
+                };
+                Ok(Some(reply.unwrap_or_else(|(code, message)| Message::Refused {
+                    id,
+                    code: code.into(),
+                    message,
+                })))
+            }
+            other => {
+                self.on(&other);
+                Ok(None)
+            }
         }
-        Ok(self.admit(&message).await?.or_else(|| self.on(*message)))
     }
 
-    /// Asks the plugins about a new listener, and returns the refusal if there is one. If a plugin fails, the tunnel is
-    /// closed instead: an agent treats a refusal as final, but reconnects.
-    async fn admit(&self, message: &Message) -> Result<Option<Message>, SessionError> {
-        let (Message::Listen { id, endpoint, protocol, .. }, Some(chain)) =
-            (message, self.shared.plugins.current())
-        else {
-            return Ok(None);
+    fn admitted(&self) -> Vec<Admitted> {
+        let describe = |(id, registration): (&u64, &Registration)| {
+            let (route, claimed) = (registration.route(), self.claimed.get(id));
+            let request = claimed.map(|claimed| claimed.request.clone()).unwrap_or_default();
+            Admitted {
+                listen: Listen { endpoint: route.endpoint.clone(), protocol: route.protocol, request },
+                port: claimed.and_then(|claimed| claimed.lease.as_ref()?.port),
+                plugin_allowed: claimed.is_some_and(|claimed| claimed.plugin_allowed),
+            }
         };
-        let endpoint = EndpointKey { tenant: self.agent.admitted.tenant.clone(), endpoint: endpoint.clone() };
-        if !self.agent.admitted.permits(&endpoint) || !chain.has(Hook::Listen) {
-            return Ok(None);
-        }
-        match admit::on_listen(chain, self.agent, &endpoint, *protocol).await {
-            ListenOutcome::Unchecked | ListenOutcome::Allowed => Ok(None),
+        self.open.iter().map(describe).collect()
+    }
+
+    /// Asks the plugins about a new listener, and returns whether one allowed it, or the refusal. If a plugin fails, the
+    /// tunnel is closed instead: an agent treats a refusal as final, but reconnects.
+    async fn admit(&self, listen: &Listen) -> Result<Result<bool, Refusal>, SessionError> {
+        let endpoint = &listen.endpoint;
+        let chain = self.shared.plugins.current().filter(|chain| chain.has(Hook::Listen));
+        let Some(chain) = chain.filter(|_| self.agent.admitted.permits(endpoint)) else {
+            return Ok(Ok(false));
+        };
+        let claims = self.agent.admitted.claims();
+        match admit::on_listen(chain, self.agent, claims.as_deref(), listen).await {
+            ListenOutcome::Unchecked => Ok(Ok(false)),
+            ListenOutcome::Allowed => Ok(Ok(true)),
             ListenOutcome::Denied(message) => {
                 info!(%endpoint, agent.addr = %self.agent.addr, reason = message, "listener denied by a plugin");
-                Ok(Some(Message::Refused { id: *id, code: "listener_denied".into(), message }))
+                Ok(Err(("listener_denied", message)))
             }
             ListenOutcome::Failed => Err(SessionError::Closed),
         }
     }
 
-    fn on(&mut self, message: Message) -> Option<Message> {
-        match message {
-            Message::Listen { id, endpoint, protocol, policy, priority } => {
-                let options =
-                    self.guard(policy.as_deref()).map(|policy| ListenerOptions { priority, policy });
-                Some(match options.and_then(|options| self.listen(id, endpoint, protocol, options)) {
-                    Ok(Public { url, proxy }) => {
-                        Message::Listening { id, url, proxy, policy_enforced: policy.is_some(), priority }
-                    }
-                    Err((code, message)) => Message::Refused { id, code: code.into(), message },
-                })
-            }
+    fn on(&mut self, message: &Message) {
+        match *message {
             Message::Unlisten { id } => {
                 if self.open.remove(&id).is_some() {
                     self.changes.count(Instant::now());
                 }
+                self.claimed.remove(&id);
                 self.reports.forget(id);
                 self.entry.set_listeners(self.open.len());
-                None
             }
             Message::Health { id: Some(id), healthy: Some(healthy), .. } => {
-                if !self.reports.defer(id, healthy) {
+                let is_deferred = self.reports.defer(id, healthy);
+                if !is_deferred {
                     self.report(id, healthy);
                 }
-                None
             }
             // Load reports, and messages from newer agents.
-            _ => None,
+            _ => {}
         }
     }
 
@@ -239,10 +273,7 @@ impl Listeners<'_> {
         }
     }
 
-    fn guard(
-        &self,
-        policy: Option<&ListenerPolicy>,
-    ) -> Result<Option<Arc<ListenerGuard>>, (&'static str, String)> {
+    fn guard(&self, policy: Option<&ListenerPolicy>) -> Result<Option<Arc<ListenerGuard>>, Refusal> {
         let compile =
             |policy| ListenerGuard::new(policy, self.shared.rules.load().policy_set().logins.as_ref());
         policy
@@ -254,14 +285,16 @@ impl Listeners<'_> {
     fn listen(
         &mut self,
         id: u64,
-        endpoint: EndpointId,
-        protocol: Protocol,
-        options: ListenerOptions,
-    ) -> Result<Public, (&'static str, String)> {
+        listen: Listen,
+        policy: Option<&ListenerPolicy>,
+        priority: u8,
+        plugin_allowed: bool,
+    ) -> Result<Message, Refusal> {
+        let Listen { endpoint, protocol, request } = listen;
+        let options = ListenerOptions { priority, policy: self.guard(policy)? };
         if self.open.contains_key(&id) {
             return Err(("duplicate_listener", format!("listener {id} is already open")));
         }
-        let endpoint = EndpointKey { tenant: self.agent.admitted.tenant.clone(), endpoint };
         if !self.agent.admitted.permits(&endpoint) {
             return Err((NOT_PERMITTED, "endpoint not permitted".into()));
         }
@@ -283,25 +316,46 @@ impl Listeners<'_> {
                 format!("this tunnel already has {MAX_PER_ENDPOINT} listeners on {endpoint}"),
             ));
         }
-        let public = self.public(&endpoint, protocol);
+        let lease = self.claim(&endpoint, &request, plugin_allowed)?;
+        let (hosts, port) = (request.hosts.clone(), lease.as_ref().and_then(|lease| lease.port));
+        if lease.is_some() || request.udp {
+            self.claimed.insert(id, Claimed { request, lease, plugin_allowed });
+        }
+        let admission = self.shared.options.admission.load();
+        let Public { url, proxy } = admission.addresses.urls(&endpoint, protocol, &hosts);
+        let address = port.and_then(|port| admission.addresses.port(&endpoint, port));
         debug!(%endpoint, ?protocol, agent.addr = %self.agent.addr, "registered endpoint");
         self.changes.count(Instant::now());
         self.open.insert(id, self.shared.registry.register(route, self.target.clone(), options));
         self.entry.set_listeners(self.open.len());
-        Ok(public)
+        Ok(Message::Listening {
+            id,
+            url,
+            proxy,
+            policy_enforced: policy.is_some(),
+            priority,
+            hosts,
+            port,
+            address,
+        })
     }
 
-    /// The public URLs of an endpoint. TCP endpoints are reached through `piko forward`, which can use any host of the
-    /// port.
-    fn public(&self, endpoint: &EndpointKey, protocol: Protocol) -> Public {
-        let admission = self.shared.options.admission.load();
-        let own = endpoint.tenant.as_ref().and_then(|tenant| admission.domains.get(tenant));
-        let public = admission.public.as_ref().map(|public| public.of(endpoint, own.map(String::as_str)));
-        let public = public.unwrap_or_default();
-        match protocol {
-            Protocol::Http => public,
-            Protocol::Tcp => Public { proxy: public.proxy.or(public.url), url: None },
+    fn claim(
+        &self,
+        endpoint: &EndpointKey,
+        request: &ClaimRequest,
+        plugin_allowed: bool,
+    ) -> Result<Option<Lease>, Refusal> {
+        if request.is_empty() {
+            return Ok(None);
         }
+        let token = self.agent.admitted.claims();
+        let permissions = Permissions { token: token.as_deref(), plugin_allowed };
+        let lease = self.shared.options.claims.acquire(endpoint, request, permissions);
+        if let Err((code, reason)) = &lease {
+            info!(%endpoint, agent.addr = %self.agent.addr, code, reason, "claim refused");
+        }
+        lease.map(Some)
     }
 }
 

@@ -5,7 +5,9 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, bail};
+use piko_auth::PortGrant;
 use piko_auth::sign::{ALGORITHMS, Signer};
+use piko_gateway::config::parse_host;
 use piko_wire::{EndpointId, TenantId};
 use serde_json::{Map, Value, json};
 
@@ -24,6 +26,12 @@ pub(crate) struct Args {
     /// Endpoints that the token permits; *.name permits all names under it. By default it permits none.
     #[arg(long, short, value_name = "NAME,...", value_delimiter = ',')]
     endpoints: Vec<String>,
+    /// Custom domains that the agent may claim (piko.hosts); *.name grants all names under it.
+    #[arg(long, value_name = "HOST,...", value_delimiter = ',', value_parser = parse_host, requires = "endpoints")]
+    hosts: Vec<String>,
+    /// Public ports that the agent may request (piko.ports): 15432, 15000-15099, or auto for one that the node chooses.
+    #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = parse_ports, requires = "endpoints")]
+    ports: Vec<String>,
     /// Tenant that the token belongs to (piko.tenant).
     #[arg(long, value_name = "TEXT")]
     tenant: Option<String>,
@@ -81,6 +89,10 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+fn parse_ports(text: &str) -> Result<String, &'static str> {
+    PortGrant::parse(text).map(|_| text.to_owned()).ok_or("expected a value like 15432, 15000-15099 or auto")
+}
+
 fn claims(args: &Args) -> anyhow::Result<Map<String, Value>> {
     let mut claims: Map<String, Value> = match &args.claims_file {
         Some(file) => serde_json::from_str(&secrets::read(file)?)
@@ -105,6 +117,11 @@ fn claims(args: &Args) -> anyhow::Result<Map<String, Value>> {
         }
         if !tenants.is_empty() {
             piko.insert("tenants".into(), json!(tenants));
+        }
+        for (claim, values) in [("hosts", &args.hosts), ("ports", &args.ports)] {
+            if !values.is_empty() {
+                piko.insert(claim.into(), json!(values));
+            }
         }
         claims.insert("piko".into(), piko.into());
     }

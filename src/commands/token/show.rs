@@ -43,7 +43,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 /// Formats one line for each claim that a node uses, followed by all claims as JSON.
 pub(super) fn describe(read: &Read, now: SystemTime) -> String {
     let list = |value: &Value| {
-        let names = value.as_array().map(|names| names.iter().filter_map(Value::as_str).collect::<Vec<_>>());
+        let name = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        let names = value.as_array().map(|names| names.iter().map(name).collect::<Vec<_>>());
         names.filter(|names| !names.is_empty()).map(|names| names.join(", "))
     };
     let piko = read.claims.get("piko").unwrap_or(&Value::Null);
@@ -62,6 +63,8 @@ pub(super) fn describe(read: &Read, now: SystemTime) -> String {
             "endpoints",
             Some(list(&piko["endpoints"]).unwrap_or_else(|| "none: not valid for any endpoint".into())),
         ),
+        ("hosts", list(&piko["hosts"])),
+        ("ports", list(&piko["ports"])),
         ("tenant", piko["tenant"].as_str().map(str::to_owned)),
         ("tenants", list(&piko["tenants"])),
         ("issuer", text("iss")),

@@ -1,0 +1,105 @@
+//! One agent's claim, as nodes exchange it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use piko_wire::EndpointKey;
+use serde::{Deserialize, Serialize};
+
+use crate::config::parse_host;
+
+/// A TCP or UDP port that every node opens for an endpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) struct PublicPort {
+    pub(crate) number: u16,
+    pub(crate) udp: bool,
+}
+
+/// What an endpoint can claim.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(super) enum Resource {
+    /// Lowercase ASCII. A wildcard is `*.name`.
+    Host(Arc<str>),
+    Port(PublicPort),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Claim {
+    pub(super) resource: Resource,
+    pub(super) endpoint: EndpointKey,
+    /// When the tenant first claimed the resource on any node, in Unix milliseconds.
+    pub(super) since: u64,
+    /// Whether a listener holds the claim. Otherwise it is a reservation for a reconnecting agent.
+    pub(super) active: bool,
+}
+
+/// The JSON form of a claim, between nodes and in `/status/claims`.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port: Option<u16>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    udp: bool,
+    endpoint: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    since_ms: Option<u64>,
+    state: ClaimState,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum ClaimState {
+    Configured,
+    Active,
+    Reserved,
+    /// Another claim has won.
+    #[default]
+    #[serde(other)]
+    Conflict,
+}
+
+impl Claim {
+    pub(super) fn record(&self) -> Record {
+        let state = if self.active { ClaimState::Active } else { ClaimState::Reserved };
+        Record::new(&self.resource, &self.endpoint, Some(self.since), state)
+    }
+}
+
+impl Record {
+    pub(super) fn new(
+        resource: &Resource,
+        endpoint: &EndpointKey,
+        since_ms: Option<u64>,
+        state: ClaimState,
+    ) -> Record {
+        let (host, port, udp) = match resource {
+            Resource::Host(host) => (Some(host.to_string()), None, false),
+            Resource::Port(port) => (None, Some(port.number), port.udp),
+        };
+        Record { host, port, udp, endpoint: endpoint.to_string(), since_ms, state }
+    }
+
+    /// Returns `None` for an invalid record, or for a kind of claim from a later version.
+    pub(super) fn parse(self) -> Option<Claim> {
+        let resource = match self.host {
+            Some(host) => Resource::Host(parse_host(&host).ok()?.into()),
+            None => Resource::Port(PublicPort { number: self.port?, udp: self.udp }),
+        };
+        let active = self.state == ClaimState::Active;
+        Some(Claim { resource, endpoint: self.endpoint.parse().ok()?, since: self.since_ms?, active })
+    }
+}
+
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Resource::Host(host) => f.write_str(host),
+            Resource::Port(port) => {
+                write!(f, "{} port {}", if port.udp { "UDP" } else { "TCP" }, port.number)
+            }
+        }
+    }
+}

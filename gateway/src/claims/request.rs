@@ -1,0 +1,184 @@
+//! A listener's request for hosts and a port: authorization, and the choice of an automatic port.
+
+use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
+use piko_wire::{EndpointKey, Protocol};
+use sha2::{Digest as _, Sha256};
+
+use super::claim::{PublicPort, Resource};
+use super::table::ClaimTable;
+use crate::config::{parent_domains, parse_host};
+
+/// Maximum hosts of one listener. They must fit in one control message.
+const MAX_HOSTS: usize = 100;
+/// Maximum ports to probe for one request. Each probe binds a socket on a worker thread.
+const MAX_PROBES: usize = 64;
+
+/// The code and message of a refusal.
+pub(crate) type Refusal = (&'static str, String);
+pub(super) type Probe<'a> = &'a dyn Fn(PublicPort) -> Result<(), String>;
+
+/// What a listener asks for.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClaimRequest {
+    /// Lowercase ASCII, without duplicates.
+    pub(crate) hosts: Vec<String>,
+    /// 0 asks the node to choose.
+    pub(crate) port: Option<u16>,
+    pub(crate) previous_port: Option<u16>,
+    pub(crate) udp: bool,
+}
+
+/// What an agent may claim.
+#[derive(Clone, Copy)]
+pub(crate) struct Permissions<'a> {
+    /// `None` on an open upstream port.
+    pub(crate) token: Option<&'a piko_auth::Claims>,
+    /// Whether an `on-listen` plugin has allowed the listener.
+    pub(crate) plugin_allowed: bool,
+}
+
+impl ClaimRequest {
+    /// Validates the request and normalizes its hosts.
+    pub(crate) fn checked(mut self, endpoint: &EndpointKey, protocol: Protocol) -> Result<Self, Refusal> {
+        if endpoint.endpoint.is_wildcard() && !self.is_empty() {
+            let code = if self.hosts.is_empty() { PORT_UNAVAILABLE } else { HOST_UNAVAILABLE };
+            return Err((code, "a wildcard listener cannot have hosts or a port".into()));
+        }
+        if protocol == Protocol::Http && (self.port.is_some() || self.udp) {
+            return Err((PORT_UNAVAILABLE, "only TCP and UDP listeners can have a port".into()));
+        }
+        if self.hosts.len() > MAX_HOSTS {
+            return Err((HOST_UNAVAILABLE, format!("a listener has at most {MAX_HOSTS} hosts")));
+        }
+        for host in std::mem::take(&mut self.hosts) {
+            let host = parse_host(&host).map_err(|message| (HOST_UNAVAILABLE, message))?;
+            if !self.hosts.contains(&host) {
+                self.hosts.push(host);
+            }
+        }
+        Ok(self)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.hosts.is_empty() && self.port.is_none()
+    }
+
+    /// Checks the hosts, and the port that the request resolved to. What the configuration already gives to the endpoint
+    /// needs no permission.
+    pub(crate) fn authorize(
+        &self,
+        table: &ClaimTable,
+        endpoint: &EndpointKey,
+        port: Option<u16>,
+        permissions: Permissions<'_>,
+    ) -> Result<(), Refusal> {
+        if !permissions.plugin_allowed && !self.hosts.is_empty() {
+            let granted = permissions.token.map(piko_auth::Claims::hosts).unwrap_or_default();
+            let granted: Vec<_> = granted.iter().filter_map(|host| parse_host(host).ok()).collect();
+            let denied = self.hosts.iter().find(|host| {
+                !granted.iter().any(|grant| covers(grant, host))
+                    && !table.is_configured(&Resource::Host(host.as_str().into()), endpoint)
+            });
+            if let Some(host) = denied {
+                let message = match permissions.token {
+                    Some(_) => format!("the token does not grant {host}; see `piko token new --hosts`"),
+                    None => format!("claiming {host} needs a token that grants it, or an on-listen plugin"),
+                };
+                return Err((HOST_UNAVAILABLE, message));
+            }
+        }
+        match port {
+            Some(port)
+                if !self.permits(port, permissions)
+                    && !table.is_configured(&self.resource(port), endpoint) =>
+            {
+                let message = format!("the token does not grant port {port}; see `piko token new --ports`");
+                Err((PORT_UNAVAILABLE, message))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn permits(&self, port: u16, permissions: Permissions<'_>) -> bool {
+        permissions.token.is_none_or(|token| token.permits_port(port, self.port == Some(0)))
+    }
+
+    pub(super) fn resource(&self, number: u16) -> Resource {
+        Resource::Port(PublicPort { number, udp: self.udp })
+    }
+
+    /// Decides the request without changing anything. Returns the port, if one was requested.
+    pub(super) fn decide(
+        &self,
+        table: &ClaimTable,
+        endpoint: &EndpointKey,
+        permissions: Permissions<'_>,
+        probe: Probe<'_>,
+    ) -> Result<Option<u16>, Refusal> {
+        // First, so that an agent learns nothing about names that it may not claim.
+        self.authorize(table, endpoint, self.port.filter(|port| *port != 0), permissions)?;
+        for host in &self.hosts {
+            let host = Resource::Host(host.as_str().into());
+            table.check(&host, endpoint).map_err(|message| (HOST_UNAVAILABLE, message))?;
+        }
+        let port = self.port.map(|port| match port {
+            0 => self.choose(table, endpoint, permissions, probe),
+            number => {
+                let resource = self.resource(number);
+                table.check(&resource, endpoint)?;
+                // A port in the table is open already, so probing it would fail.
+                if table.owner(&resource).is_none() {
+                    probe(PublicPort { number, udp: self.udp })?;
+                }
+                Ok(number)
+            }
+        });
+        port.transpose().map_err(|message| (PORT_UNAVAILABLE, message))
+    }
+
+    /// Prefers a port that the endpoint has, then the agent's previous one. Otherwise the search starts at a hash of the
+    /// endpoint, so that two nodes that are asked at once make the same choice.
+    fn choose(
+        &self,
+        table: &ClaimTable,
+        endpoint: &EndpointKey,
+        permissions: Permissions<'_>,
+        probe: Probe<'_>,
+    ) -> Result<u16, String> {
+        let held = table.ports().filter(|(port, owner)| port.udp == self.udp && *owner == endpoint);
+        let held = held.map(|(port, _)| port.number).filter(|number| {
+            self.permits(*number, permissions) || table.is_configured(&self.resource(*number), endpoint)
+        });
+        if let Some(number) = held.min_by_key(|number| Some(*number) != self.previous_port) {
+            return Ok(number);
+        }
+        let range = table.range().ok_or("the node offers no ports to agents; set proxy.ports.range")?;
+        let shown = format!("proxy.ports.range ({}-{})", range.start(), range.end());
+        let mut candidates: Vec<_> = range.filter(|number| self.permits(*number, permissions)).collect();
+        if candidates.is_empty() {
+            return Err(format!("the token grants no port in {shown}; see `piko token new --ports`"));
+        }
+        let hash = Sha256::digest(endpoint.to_string().as_bytes());
+        let start = u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]]) as usize % candidates.len();
+        candidates.rotate_left(start);
+        let previous = self.previous_port.filter(|number| candidates.contains(number));
+        let free = previous
+            .into_iter()
+            .chain(candidates)
+            .filter(|number| table.owner(&self.resource(*number)).is_none());
+        let mut reason = String::new();
+        for number in free.take(MAX_PROBES) {
+            match probe(PublicPort { number, udp: self.udp }) {
+                Ok(()) => return Ok(number),
+                Err(error) => reason = format!(": {error}"),
+            }
+        }
+        Err(format!("no port is free in {shown}{reason}"))
+    }
+}
+
+/// Whether a token's host grants `host`. A wildcard grants every name and wildcard below it.
+fn covers(grant: &str, host: &str) -> bool {
+    grant == host
+        || grant.strip_prefix("*.").is_some_and(|domain| parent_domains(host).any(|name| name == domain))
+}

@@ -1,0 +1,274 @@
+//! The claims of this node's agents and of other nodes, and the table that results from them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, UNIX_EPOCH};
+
+use arc_swap::{ArcSwap, Guard};
+use parking_lot::Mutex;
+use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
+use piko_wire::{EndpointKey, NodeId};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::claim::{Claim, ClaimState, PublicPort, Record, Resource};
+use super::request::{ClaimRequest, Permissions, Refusal};
+use super::table::ClaimTable;
+use crate::config::ProxyConfig;
+
+/// How long a claim outlives its listener or its node, so that an agent gets it back after a reconnect or a restart.
+pub(super) const RESERVATION: Duration = Duration::from_secs(300);
+/// Maximum claims of one node's agents, including reservations. Every node stores them.
+const MAX_CLAIMS: usize = 10_000;
+/// Maximum of those for one named tenant, so that it cannot use them all.
+const MAX_TENANT_CLAIMS: usize = 1_000;
+
+type PortProbe = Box<dyn Fn(PublicPort) -> Result<(), String> + Send + Sync>;
+
+/// All claims that this node knows.
+pub(crate) struct Claims {
+    state: Mutex<State>,
+    table: ArcSwap<ClaimTable>,
+    updates: watch::Sender<Arc<ClaimTable>>,
+    probe: OnceLock<PortProbe>,
+    /// Signals that this node's own claims have changed.
+    pub(super) changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    configured: ClaimTable,
+    local: BTreeMap<(EndpointKey, Resource), Local>,
+    /// Identifies the contents of `local`. Random, so that it also differs after a restart; 0 before the first claim.
+    version: u64,
+    remote: HashMap<NodeId, Remote>,
+    /// Whether the table must be rebuilt. Deferred, because a closing tunnel may release thousands of claims.
+    stale: bool,
+}
+
+struct Local {
+    claim: Claim,
+    listeners: usize,
+    released: Option<Instant>,
+    /// Whether another claim has won, which is logged once.
+    lost: bool,
+}
+
+struct Remote {
+    version: u64,
+    claims: Vec<Claim>,
+    /// When the node left the cluster.
+    left: Option<Instant>,
+}
+
+/// A listener's hold on its claims. Dropping it turns them into reservations.
+pub(crate) struct Lease {
+    claims: Arc<Claims>,
+    endpoint: EndpointKey,
+    resources: Vec<Resource>,
+    /// The granted port.
+    pub(crate) port: Option<u16>,
+}
+
+impl Claims {
+    pub(crate) fn new(proxy: &ProxyConfig) -> Arc<Claims> {
+        let configured = ClaimTable::configured(proxy);
+        let table = Arc::new(configured.clone());
+        Arc::new(Claims {
+            state: Mutex::new(State { configured, ..State::default() }),
+            table: ArcSwap::new(table.clone()),
+            updates: watch::Sender::new(table),
+            probe: OnceLock::new(),
+            changed: Notify::new(),
+        })
+    }
+
+    pub(crate) fn table(&self) -> Guard<Arc<ClaimTable>> {
+        self.table.load()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<ClaimTable>> {
+        self.updates.subscribe()
+    }
+
+    /// Installs the check that a port not yet in the table can be opened. Its error is the reason for the agent.
+    pub(crate) fn set_port_probe(&self, probe: PortProbe) {
+        self.probe.get_or_init(|| probe);
+    }
+
+    /// Replaces the configured claims, which displace those of agents.
+    pub(crate) fn reload(&self, proxy: &ProxyConfig) {
+        let configured = ClaimTable::configured(proxy);
+        let mut state = self.state.lock();
+        state.configured = configured;
+        self.rebuild(&mut state);
+    }
+
+    /// Grants all of a request or nothing.
+    pub(crate) fn acquire(
+        self: &Arc<Self>,
+        endpoint: &EndpointKey,
+        request: &ClaimRequest,
+        permissions: Permissions<'_>,
+    ) -> Result<Lease, Refusal> {
+        let mut state = self.state.lock();
+        if state.stale {
+            self.rebuild(&mut state);
+        }
+        let table = self.table.load_full();
+        let probe = |port: PublicPort| self.probe.get().map_or(Ok(()), |probe| probe(port));
+        let port = request.decide(&table, endpoint, permissions, &probe)?;
+        let hosts = request.hosts.iter().map(|host| Resource::Host(host.as_str().into()));
+        let resources = hosts.chain(port.map(|number| request.resource(number)));
+        let resources: Vec<_> =
+            resources.filter(|resource| !table.is_configured(resource, endpoint)).collect();
+        let code = if request.hosts.is_empty() { PORT_UNAVAILABLE } else { HOST_UNAVAILABLE };
+        state.check_capacity(endpoint, &resources).map_err(|message| (code, message))?;
+
+        let now = u64::try_from(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        let mut updated: Option<ClaimTable> = None;
+        for resource in &resources {
+            let held = table.claim(resource);
+            // A claim keeps its age when it moves to another node.
+            let since = held.map_or(now, |held| held.since);
+            let claim = Claim { resource: resource.clone(), endpoint: endpoint.clone(), since, active: true };
+            if held != Some(&claim) {
+                updated.get_or_insert_with(|| ClaimTable::clone(&table)).insert(claim.clone());
+            }
+            let key = (endpoint.clone(), resource.clone());
+            let listeners = state.local.get(&key).map_or(0, |local| local.listeners) + 1;
+            state.local.insert(key, Local { claim, listeners, released: None, lost: false });
+        }
+        if let Some(table) = updated {
+            self.publish(table);
+        }
+        self.announce(&mut state);
+        Ok(Lease { claims: self.clone(), endpoint: endpoint.clone(), resources, port })
+    }
+
+    /// The claims in effect, followed by those of this node's listeners that have lost a conflict.
+    pub(crate) fn status(&self) -> Vec<Record> {
+        self.refresh();
+        let mut records = self.table().records();
+        let state = self.state.lock();
+        let lost = state.local.values().filter(|local| local.lost).map(|local| &local.claim);
+        records.extend(lost.map(|claim| {
+            Record::new(&claim.resource, &claim.endpoint, Some(claim.since), ClaimState::Conflict)
+        }));
+        records
+    }
+
+    /// This node's own claims and their version, unless that is `known`.
+    pub(super) fn export(&self, known: Option<u64>) -> Option<(u64, Vec<Record>)> {
+        let state = self.state.lock();
+        (known != Some(state.version))
+            .then(|| (state.version, state.local.values().map(|local| local.claim.record()).collect()))
+    }
+
+    /// The version of a node's claims that this node has.
+    pub(super) fn version_of(&self, node: &NodeId) -> u64 {
+        self.state.lock().remote.get(node).map_or(0, |remote| remote.version)
+    }
+
+    /// Replaces a node's claims. They take effect with [`Claims::refresh`].
+    pub(super) fn import(&self, node: NodeId, version: u64, records: Vec<Record>) {
+        let claims = records.into_iter().take(MAX_CLAIMS).filter_map(Record::parse).collect();
+        let mut state = self.state.lock();
+        state.remote.insert(node, Remote { version, claims, left: None });
+        state.stale = true;
+    }
+
+    /// Turns the claims of nodes that have left into reservations, and removes expired reservations. Returns the
+    /// `members` that had left, whose claims must be fetched again.
+    pub(super) fn expire(&self, members: &[NodeId], now: Instant) -> Vec<NodeId> {
+        let is_live = |since: Option<Instant>| since.is_none_or(|since| now < since + RESERVATION);
+        let mut state = self.state.lock();
+        let before = (state.local.len(), state.remote.len());
+        state.local.retain(|_, local| is_live(local.released));
+        state.remote.retain(|_, remote| is_live(remote.left));
+        let mut stale = before != (state.local.len(), state.remote.len());
+        let mut returned = Vec::new();
+        for (id, remote) in &mut state.remote {
+            match (members.contains(id), remote.left) {
+                (true, Some(_)) => returned.push(id.clone()),
+                (false, None) => {
+                    remote.claims.iter_mut().for_each(|claim| claim.active = false);
+                    (remote.left, remote.version, stale) = (Some(now), 0, true);
+                }
+                _ => {}
+            }
+        }
+        state.stale |= stale;
+        if before.0 != state.local.len() {
+            self.announce(&mut state);
+        }
+        returned
+    }
+
+    /// Applies deferred changes to the table.
+    pub(super) fn refresh(&self) {
+        let mut state = self.state.lock();
+        if state.stale {
+            self.rebuild(&mut state);
+        }
+    }
+
+    fn rebuild(&self, state: &mut State) {
+        let local = state.local.values().map(|local| &local.claim);
+        let remote = state.remote.values().flat_map(|remote| &remote.claims);
+        let table = state.configured.resolve(local.chain(remote).collect());
+        for ((endpoint, resource), local) in &mut state.local {
+            let lost = local.claim.active && table.owner(resource) != Some(endpoint);
+            if lost && !local.lost {
+                let reason = table.check(resource, endpoint).err();
+                warn!(%endpoint, claim = %resource, reason, "a listener's claim is no longer in effect");
+            }
+            local.lost = lost;
+        }
+        state.stale = false;
+        self.publish(table);
+    }
+
+    fn publish(&self, table: ClaimTable) {
+        let table = Arc::new(table);
+        self.table.store(table.clone());
+        self.updates.send_replace(table);
+    }
+
+    fn announce(&self, state: &mut State) {
+        state.version = rand::random();
+        self.changed.notify_one();
+    }
+}
+
+impl State {
+    fn check_capacity(&self, endpoint: &EndpointKey, resources: &[Resource]) -> Result<(), String> {
+        let is_new =
+            |resource: &&Resource| !self.local.contains_key(&(endpoint.clone(), (*resource).clone()));
+        let new = resources.iter().filter(is_new).count();
+        if self.local.len() + new > MAX_CLAIMS {
+            return Err(format!("the agents of a node have at most {MAX_CLAIMS} hosts and ports"));
+        }
+        let of_tenant = || self.local.keys().filter(|(owner, _)| owner.tenant == endpoint.tenant).count();
+        if new > 0 && endpoint.tenant.is_some() && of_tenant() + new > MAX_TENANT_CLAIMS {
+            return Err(format!("a tenant has at most {MAX_TENANT_CLAIMS} hosts and ports on a node"));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let mut state = self.claims.state.lock();
+        for resource in self.resources.drain(..) {
+            let Some(local) = state.local.get_mut(&(self.endpoint.clone(), resource)) else { continue };
+            local.listeners -= 1;
+            if local.listeners == 0 {
+                (local.claim.active, local.released) = (false, Some(Instant::now()));
+                state.stale = true;
+                self.claims.announce(&mut state);
+            }
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! The owner of each host and port, and the rules that resolve conflicts between claims.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use piko_wire::{EndpointKey, TenantId};
+
+use super::claim::{Claim, ClaimState, PublicPort, Record, Resource};
+use crate::config::{ProxyConfig, TlsMode, normal_domain, parent_domains, parse_host};
+
+/// The endpoint that a host selects.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct HostClaim {
+    pub(crate) endpoint: EndpointKey,
+    pub(crate) tls: Option<TlsMode>,
+}
+
+/// The settings that constrain agents' claims.
+#[derive(Debug, Default)]
+struct Settings {
+    /// `proxy.domains`, which have no tenant, and the tenants' domains.
+    domains: HashMap<String, Option<TenantId>>,
+    agent_host: String,
+    range: Option<RangeInclusive<u16>>,
+    tls: HashMap<EndpointKey, TlsMode>,
+}
+
+/// An immutable snapshot of the claims in effect.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ClaimTable {
+    settings: Arc<Settings>,
+    hosts: HashMap<Arc<str>, HostClaim>,
+    /// The wildcards of `hosts` without their `*.`, so that a lookup need not allocate.
+    wildcards: HashMap<Arc<str>, HostClaim>,
+    ports: BTreeMap<PublicPort, EndpointKey>,
+    /// The entries that come from agents. All others are configured.
+    agents: HashMap<Resource, Claim>,
+    has_tls_hosts: bool,
+}
+
+impl ClaimTable {
+    /// The claims of the configuration. Validation has already rejected invalid entries.
+    pub(super) fn configured(proxy: &ProxyConfig) -> ClaimTable {
+        let endpoints: Vec<_> = proxy
+            .endpoints
+            .iter()
+            .filter_map(|(name, config)| Some((name.parse::<EndpointKey>().ok()?, config)))
+            .collect();
+        let mut domains: HashMap<_, _> =
+            proxy.domains.iter().map(|domain| (normal_domain(domain), None)).collect();
+        for (id, tenant) in proxy.tenants() {
+            domains.extend(tenant.domains.iter().map(|domain| (normal_domain(domain), Some(id.clone()))));
+        }
+        let settings = Settings {
+            domains,
+            agent_host: normal_domain(&proxy.agent_host),
+            range: proxy.ports.range(),
+            tls: endpoints.iter().filter_map(|(key, config)| Some((key.clone(), config.tls?))).collect(),
+        };
+        let mut table = ClaimTable { settings: Arc::new(settings), ..ClaimTable::default() };
+        for (key, config) in &endpoints {
+            for host in config.hosts.iter().filter_map(|host| parse_host(host).ok()) {
+                table.assign(&Resource::Host(host.into()), key);
+            }
+            if let Some(number) = config.port {
+                table.assign(&Resource::Port(PublicPort { number, udp: config.udp }), key);
+            }
+        }
+        table
+    }
+
+    /// Adds agents' claims to the configured ones. The result does not depend on their order.
+    pub(super) fn resolve(&self, mut claims: Vec<&Claim>) -> ClaimTable {
+        claims.sort_by(|a, b| {
+            (a.since, &a.endpoint, &a.resource, !a.active).cmp(&(
+                b.since,
+                &b.endpoint,
+                &b.resource,
+                !b.active,
+            ))
+        });
+        let mut table = self.clone();
+        for claim in claims {
+            let improves = table.agents.get(&claim.resource).is_none_or(|held| claim.active && !held.active);
+            if improves
+                && !table.is_configured(&claim.resource, &claim.endpoint)
+                && table.check(&claim.resource, &claim.endpoint).is_ok()
+            {
+                table.insert(claim.clone());
+            }
+        }
+        table
+    }
+
+    /// Looks up a host, which may have any case, a port and a trailing dot. An exact name wins over wildcards, and a
+    /// longer wildcard over a shorter one.
+    pub(crate) fn host(&self, host: &str) -> Option<&HostClaim> {
+        if self.hosts.is_empty() {
+            return None;
+        }
+        let host = host.split_once(':').map_or(host, |(name, _)| name);
+        let host = host.strip_suffix('.').unwrap_or(host);
+        if host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            return self.lookup(&host.to_ascii_lowercase());
+        }
+        self.lookup(host)
+    }
+
+    fn lookup(&self, host: &str) -> Option<&HostClaim> {
+        self.hosts.get(host).or_else(|| self.wildcard(host).map(|(_, claim)| claim))
+    }
+
+    /// The wildcard that covers a host. Wildcards do not reach into the node's or a tenant's domains from above.
+    fn wildcard<'a>(&self, host: &'a str) -> Option<(&'a str, &HostClaim)> {
+        let Settings { domains, agent_host, .. } = &*self.settings;
+        if self.wildcards.is_empty() || host == agent_host || domains.contains_key(host) {
+            return None;
+        }
+        let domain = parent_domains(host)
+            .find(|name| self.wildcards.contains_key(*name) || domains.contains_key(*name))?;
+        Some((domain, self.wildcards.get(domain)?))
+    }
+
+    /// All hosts, in lowercase ASCII. Wildcards are `*.name`.
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = (&str, &HostClaim)> {
+        self.hosts.iter().map(|(host, claim)| (&**host, claim))
+    }
+
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (PublicPort, &EndpointKey)> {
+        self.ports.iter().map(|(port, endpoint)| (*port, endpoint))
+    }
+
+    /// Whether any host has a [`TlsMode`].
+    pub(crate) fn has_tls_hosts(&self) -> bool {
+        self.has_tls_hosts
+    }
+
+    /// The ports that agents may request.
+    pub(super) fn range(&self) -> Option<RangeInclusive<u16>> {
+        self.settings.range.clone()
+    }
+
+    pub(super) fn owner(&self, resource: &Resource) -> Option<&EndpointKey> {
+        match resource {
+            Resource::Host(host) => self.hosts.get(host).map(|claim| &claim.endpoint),
+            Resource::Port(port) => self.ports.get(port),
+        }
+    }
+
+    /// The winning claim, if it is an agent's.
+    pub(super) fn claim(&self, resource: &Resource) -> Option<&Claim> {
+        self.agents.get(resource)
+    }
+
+    /// Whether the configuration gives the resource to this endpoint.
+    pub(super) fn is_configured(&self, resource: &Resource, endpoint: &EndpointKey) -> bool {
+        self.owner(resource) == Some(endpoint) && !self.agents.contains_key(resource)
+    }
+
+    /// Whether an agent's endpoint may have the resource. The reason does not name another tenant or its endpoints.
+    pub(super) fn check(&self, resource: &Resource, endpoint: &EndpointKey) -> Result<(), String> {
+        let Some(owner) = self.owner(resource) else {
+            return match resource {
+                Resource::Host(host) => self.check_free_host(host, endpoint),
+                Resource::Port(port) => self.check_range(port.number),
+            };
+        };
+        match self.agents.get(resource) {
+            _ if owner == endpoint => Ok(()),
+            None => Err(format!("{resource} is configured for another endpoint on the node")),
+            Some(_) if owner.tenant != endpoint.tenant => {
+                Err(format!("{resource} belongs to another tenant"))
+            }
+            Some(held) if held.active => Err(format!("{resource} is in use by endpoint {owner}")),
+            // A tenant may move its own reservation to another endpoint.
+            Some(_) => Ok(()),
+        }
+    }
+
+    fn check_range(&self, number: u16) -> Result<(), String> {
+        match &self.settings.range {
+            Some(range) if range.contains(&number) => Ok(()),
+            Some(range) => {
+                Err(format!("port {number} is outside proxy.ports.range ({}-{})", range.start(), range.end()))
+            }
+            None => Err("the node offers no ports to agents; set proxy.ports.range".into()),
+        }
+    }
+
+    fn check_free_host(&self, host: &str, endpoint: &EndpointKey) -> Result<(), String> {
+        let Settings { domains, agent_host, .. } = &*self.settings;
+        if host == agent_host {
+            return Err(format!("{host} is reserved for agents' connections"));
+        }
+        match std::iter::once(host).chain(parent_domains(host)).find_map(|domain| domains.get(domain)) {
+            Some(None) => return Err(format!("{host} is under proxy.domains, where names select endpoints")),
+            Some(tenant) if *tenant != endpoint.tenant => {
+                return Err(format!("{host} belongs to another tenant"));
+            }
+            _ => {}
+        }
+        let Some((domain, above)) = self.wildcard(host) else { return Ok(()) };
+        if above.endpoint.tenant != endpoint.tenant {
+            return Err(format!("{host} belongs to another tenant"));
+        }
+        let wildcard = Resource::Host(format!("*.{domain}").into());
+        if above.endpoint != *endpoint && !self.agents.contains_key(&wildcard) {
+            return Err(format!("{wildcard} is configured for another endpoint on the node"));
+        }
+        Ok(())
+    }
+
+    /// Adds a claim that has passed [`ClaimTable::check`].
+    pub(super) fn insert(&mut self, claim: Claim) {
+        self.assign(&claim.resource, &claim.endpoint);
+        self.agents.insert(claim.resource.clone(), claim);
+    }
+
+    fn assign(&mut self, resource: &Resource, endpoint: &EndpointKey) {
+        match resource {
+            Resource::Host(host) => {
+                let claim =
+                    HostClaim { endpoint: endpoint.clone(), tls: self.settings.tls.get(endpoint).copied() };
+                self.has_tls_hosts |= claim.tls.is_some();
+                if let Some(domain) = host.strip_prefix("*.") {
+                    self.wildcards.insert(domain.into(), claim.clone());
+                }
+                self.hosts.insert(host.clone(), claim);
+            }
+            Resource::Port(port) => {
+                self.ports.insert(*port, endpoint.clone());
+            }
+        }
+    }
+
+    /// The entries in order: hosts, then ports.
+    pub(super) fn records(&self) -> Vec<Record> {
+        let hosts = self.hosts().map(|(host, claim)| (Resource::Host(host.into()), &claim.endpoint));
+        let ports = self.ports().map(|(port, endpoint)| (Resource::Port(port), endpoint));
+        let entries: BTreeMap<_, _> = hosts.chain(ports).collect();
+        let record = |(resource, endpoint): (Resource, &EndpointKey)| match self.agents.get(&resource) {
+            Some(claim) => claim.record(),
+            None => Record::new(&resource, endpoint, None, ClaimState::Configured),
+        };
+        entries.into_iter().map(record).collect()
+    }
+}

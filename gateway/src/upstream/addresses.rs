@@ -1,0 +1,62 @@
+//! The public addresses of a listener, which its agent displays.
+
+use std::collections::HashMap;
+
+use piko_wire::{EndpointKey, Protocol, TenantId};
+use url::Url;
+
+use crate::config::{ProxyConfig, ProxyTenantConfig, Public, PublicUrl};
+
+/// The settings that determine public addresses.
+pub(crate) struct Addresses {
+    /// `proxy.public_url`, or derived from `proxy.domains`.
+    public: Option<PublicUrl>,
+    /// The first domain of each tenant that has one.
+    domains: HashMap<TenantId, String>,
+    /// Supplies the scheme and port for a custom domain.
+    template: Option<PublicUrl>,
+}
+
+impl Addresses {
+    pub(super) fn new(proxy: &ProxyConfig) -> Addresses {
+        let domain =
+            |(id, tenant): (TenantId, &ProxyTenantConfig)| Some((id, tenant.domains.first()?.clone()));
+        let bound = || {
+            let scheme = if proxy.tls.cert.is_some() { "https" } else { "http" };
+            let port = Some(proxy.bind_addr.socket().port()).filter(|port| *port != 0);
+            let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+            PublicUrl::parse(&format!("{scheme}://localhost{port}")).ok().flatten()
+        };
+        Addresses {
+            public: proxy.public(),
+            domains: proxy.tenants().filter_map(domain).collect(),
+            template: proxy.public().or_else(bound),
+        }
+    }
+
+    /// The URLs of a listener with these custom domains. TCP endpoints are reached through `piko forward`, which can use
+    /// any host of the port.
+    pub(super) fn urls(&self, endpoint: &EndpointKey, protocol: Protocol, hosts: &[String]) -> Public {
+        let public = self.by_name(endpoint);
+        if protocol == Protocol::Tcp {
+            return Public { proxy: public.proxy.or(public.url), url: None };
+        }
+        let host = hosts.iter().find(|host| !host.starts_with('*'));
+        match host.and_then(|host| self.template.as_ref()?.with_host(host)) {
+            Some(url) => Public { url: Some(url), proxy: None },
+            None => public,
+        }
+    }
+
+    /// `HOST:PORT` of a public port, if a public name of the node is known.
+    pub(super) fn port(&self, endpoint: &EndpointKey, port: u16) -> Option<String> {
+        let public = self.by_name(endpoint);
+        let url = Url::parse(&public.url.or(public.proxy)?).ok()?;
+        Some(format!("{}:{port}", url.host_str()?))
+    }
+
+    fn by_name(&self, endpoint: &EndpointKey) -> Public {
+        let own = endpoint.tenant.as_ref().and_then(|tenant| self.domains.get(tenant));
+        self.public.as_ref().map(|public| public.of(endpoint, own.map(String::as_str))).unwrap_or_default()
+    }
+}
