@@ -19,6 +19,7 @@ NODE_ROUTES = (
     "/ready",
     "/metrics",
     "/ui",
+    "/status/claims",
     "/status/cluster/endpoints",
     "/status/cluster/nodes",
     "/status/cluster/nodes/local",

@@ -20,6 +20,7 @@ mod commands;
 mod config;
 mod config_input;
 mod connection_limits;
+mod custom_domains;
 mod dependency_pitfalls;
 mod doctor;
 mod edge;

@@ -302,3 +302,18 @@ async fn leeway_tolerates_clock_skew() {
     let within_leeway = verify(Some(600), json!({ "exp": now() - 10 })).await.unwrap();
     assert!(within_leeway.remaining().unwrap() > Duration::ZERO, "its tunnel would close at once");
 }
+
+#[test]
+fn token_grants_hosts_and_ports() {
+    let claims = |ports: Value| {
+        let payload = json!({ "piko": { "endpoints": ["db"], "hosts": ["a.test"], "ports": ports } });
+        serde_json::from_value::<crate::claims::Payload>(payload).unwrap().claims(false, Duration::ZERO)
+    };
+    let listed = claims(json!([15432, "15000-15099", "junk"]));
+    assert!(listed.permits(&endpoint("db")));
+    assert_eq!(listed.hosts(), ["a.test"]);
+    assert!(listed.permits_port(15432, false) && listed.permits_port(15099, true));
+    assert!(!listed.permits_port(15100, true));
+    let automatic = claims(json!(["auto"]));
+    assert!(automatic.permits_port(15100, true) && !automatic.permits_port(15100, false));
+}

@@ -1,1 +1,160 @@
-//! Tests of conflicts between claims.
+//! Tests of conflicts, reservations and automatic ports.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use std::sync::Arc;
+
+use piko_wire::{NodeId, Protocol};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::claim::{Claim, Resource};
+use super::request::{ClaimRequest, Permissions};
+use super::store::{Claims, Lease, RESERVATION};
+use super::table::ClaimTable;
+use crate::config::ProxyConfig;
+
+fn config(proxy: Value) -> ProxyConfig {
+    serde_json::from_value(proxy).unwrap()
+}
+
+fn acquire(claims: &Arc<Claims>, endpoint: &str, request: ClaimRequest) -> Result<Lease, String> {
+    let endpoint = endpoint.parse().unwrap();
+    let request = request.checked(&endpoint, Protocol::Tcp).map_err(|(_, message)| message)?;
+    let permissions = Permissions { token: None, plugin_allowed: true };
+    claims.acquire(&endpoint, &request, permissions).map_err(|(_, message)| message)
+}
+
+fn host(name: &str) -> ClaimRequest {
+    ClaimRequest { hosts: vec![name.to_owned()], ..ClaimRequest::default() }
+}
+
+fn port(number: u16) -> ClaimRequest {
+    ClaimRequest { port: Some(number), ..ClaimRequest::default() }
+}
+
+fn owner(table: &ClaimTable, host: &str) -> String {
+    table.host(host).map(|claim| claim.endpoint.to_string()).unwrap_or_default()
+}
+
+#[test]
+fn the_most_specific_host_wins() {
+    let table = ClaimTable::configured(&config(json!({
+        "domains": ["tunnel.example.org"],
+        "agent_host": "agents.example.org",
+        "endpoints": {
+            "wide": { "hosts": ["*.example.org"] },
+            "narrow": { "hosts": ["*.shop.example.org"] },
+            "exact": { "hosts": ["a.shop.example.org"] },
+        },
+    })));
+    for (name, expected) in [
+        ("A.Shop.example.org.:443", "exact"),
+        ("x.a.shop.example.org", "narrow"),
+        ("shop.example.org", "wide"),
+        ("example.org", ""),
+        ("web.tunnel.example.org", ""),
+        ("agents.example.org", ""),
+        ("[::1]:80", ""),
+    ] {
+        assert_eq!(owner(&table, name), expected, "{name}");
+    }
+}
+
+#[test]
+fn conflicts_resolve_alike_in_any_order() {
+    let claim = |host: &str, endpoint: &str, since: u64, active: bool| Claim {
+        resource: Resource::Host(host.into()),
+        endpoint: endpoint.parse().unwrap(),
+        since,
+        active,
+    };
+    let mut claims = [
+        claim("old.test", "z/web", 1, false),
+        claim("old.test", "a/web", 2, true),
+        claim("tie.test", "b", 3, true),
+        claim("tie.test", "a", 3, true),
+        claim("moved.test", "a", 4, false),
+        claim("moved.test", "b", 4, true),
+        claim("*.wild.test", "z/web", 5, true),
+        claim("x.wild.test", "a/web", 6, true),
+    ];
+    for _ in 0..claims.len() {
+        claims.rotate_left(1);
+        let table = ClaimTable::default().resolve(claims.iter().collect());
+        let owners = ["old.test", "tie.test", "moved.test", "x.wild.test"].map(|name| owner(&table, name));
+        assert_eq!(owners, ["z/web", "a", "b", "z/web"]);
+    }
+}
+
+#[test]
+fn agents_cannot_claim_what_belongs_to_others() {
+    let claims = Claims::new(&config(json!({
+        "domains": ["example.com"],
+        "agent_host": "agents.test",
+        "tenants": { "acme": { "domains": ["acme.example.com"] } },
+        "endpoints": { "shop": { "hosts": ["shop.test", "*.shop.test"], "port": 5432 } },
+    })));
+    let _held = acquire(&claims, "acme/web", host("www.acme.example.com")).unwrap();
+    for (request, reason) in [
+        (host("a.example.com"), "proxy.domains"),
+        (host("agents.test"), "reserved"),
+        (host("a.acme.example.com"), "another tenant"),
+        (host("www.acme.example.com"), "another tenant"),
+        (host("shop.test"), "configured"),
+        (host("a.shop.test"), "configured"),
+        (port(5432), "configured"),
+        (port(0), "proxy.ports.range"),
+    ] {
+        let message = acquire(&claims, "web", request).err().unwrap();
+        assert!(message.contains(reason), "{message}");
+    }
+    assert_eq!(acquire(&claims, "shop", port(0)).unwrap().port, Some(5432));
+}
+
+#[test]
+fn a_reload_displaces_an_agent() {
+    let claims = Claims::new(&ProxyConfig::default());
+    let _held = acquire(&claims, "web", host("a.test")).unwrap();
+    claims.reload(&config(json!({ "endpoints": { "shop": { "hosts": ["a.test"] } } })));
+    assert_eq!(owner(&claims.table(), "a.test"), "shop");
+    assert_eq!(serde_json::to_value(claims.status()).unwrap()[1]["state"], "conflict");
+    claims.reload(&ProxyConfig::default());
+    assert_eq!(owner(&claims.table(), "a.test"), "web");
+}
+
+#[test]
+fn automatic_ports_are_stable_and_reserved() {
+    let proxy = config(json!({ "ports": { "range": "15000-15001" } }));
+    let (one, two) = (Claims::new(&proxy), Claims::new(&proxy));
+    let first = acquire(&one, "db", port(0)).unwrap().port;
+    assert_eq!(acquire(&two, "db", port(0)).unwrap().port, first);
+    let second = acquire(&one, "cache", port(0)).unwrap();
+    assert_ne!(second.port, first);
+    assert!(acquire(&one, "third", port(0)).err().unwrap().contains("no port is free"));
+    assert_eq!(acquire(&one, "db", port(0)).unwrap().port, first);
+    one.expire(&[], Instant::now() + RESERVATION);
+    assert_eq!(acquire(&one, "third", port(0)).unwrap().port, first);
+}
+
+#[test]
+fn a_port_that_cannot_be_opened_is_skipped_or_refused() {
+    let claims = Claims::new(&config(json!({ "ports": { "range": "15000-15009" } })));
+    claims.set_port_probe(Box::new(|port| if port.number == 15007 { Ok(()) } else { Err("in use".into()) }));
+    assert_eq!(acquire(&claims, "db", port(15000)).err().unwrap(), "in use");
+    assert_eq!(acquire(&claims, "db", port(0)).unwrap().port, Some(15007));
+}
+
+#[test]
+fn claims_of_a_dead_node_expire() {
+    let (one, two) = (Claims::new(&ProxyConfig::default()), Claims::new(&ProxyConfig::default()));
+    let _held = acquire(&one, "acme/web", host("a.test")).unwrap();
+    let (version, records) = one.export(None).unwrap();
+    assert!(one.export(Some(version)).is_none());
+    two.import("one".parse::<NodeId>().unwrap(), version, records);
+    let now = Instant::now();
+    two.expire(&[], now);
+    assert!(acquire(&two, "other/web", host("a.test")).is_err());
+    two.expire(&[], now + RESERVATION);
+    assert!(acquire(&two, "other/web", host("a.test")).is_ok());
+}

@@ -1,0 +1,97 @@
+//! Custom domains from the node's file and from agents, through one node and two.
+
+use std::path::Path;
+
+use piko_test_support::client::get;
+use piko_test_support::eventually;
+use piko_test_support::program::{Node, Program, cluster, run};
+use piko_test_support::service::Service;
+use serde_json::{Value, json};
+
+use crate::piko;
+
+const SECRET: &str = "the-agents-secret-of-32-bytes-000";
+
+fn write(dir: &Path, name: &str, contents: &str) -> String {
+    let file = dir.join(name);
+    std::fs::write(&file, contents).unwrap();
+    file.display().to_string()
+}
+
+/// Starts an agent with a token from `piko token new GRANTS`.
+fn agent(dir: &Path, name: &str, node: &Node, grants: &str, listeners: Value) -> Program {
+    let key = write(dir, "agents.key", SECRET);
+    let args: Vec<_> =
+        ["token", "new", "--key-file", key.as_str()].into_iter().chain(grants.split(' ')).collect();
+    let token = String::from_utf8(run(piko(), &args).stdout).unwrap();
+    let connect = json!({ "url": format!("http://{}", node.upstream), "token": token.trim() });
+    let file = write(dir, name, &json!({ "connect": connect, "listeners": listeners }).to_string());
+    let args = ["agent", "start", "--inspect.disable", "--config.path", file.as_str()];
+    Program::start(piko(), &args.map(str::to_owned))
+}
+
+/// The name of the service that responds for a host, if any.
+async fn service(node: &Node, host: &str) -> Option<String> {
+    let response = get(node.proxy, "/", &[("host", host)]).await.ok()?;
+    Some(serde_json::from_slice::<Value>(&response.body).ok()?["name"].as_str()?.to_owned())
+}
+
+async fn reaches(node: &Node, host: &str, name: &str) {
+    eventually(&format!("{host} reaches {name}"), || async {
+        service(node, host).await.filter(|found| found == name)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn hosts_select_endpoints_on_every_node() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = json!({
+        "upstream": { "auth": { "hmac_secret_key": SECRET } },
+        "proxy": {
+            "domains": ["example.com"],
+            "tenants": { "other": { "domains": ["other.example.com"] } },
+            "endpoints": { "shop": { "hosts": ["example.org", "*.shop.example.org", "bücher.example"] } },
+        },
+    });
+    let config = format!("--config.path={}", write(dir.path(), "piko.yaml", &config.to_string()));
+    let nodes = cluster(piko(), 2, &[&config]).await;
+    let (shop, blog) = (Service::start("shop").await, Service::start("blog").await);
+    let listeners = json!([
+        { "endpoint_id": "shop", "addr": shop.addr.to_string() },
+        { "endpoint_id": "blog", "addr": blog.addr.to_string(), "hosts": ["Blog.example.net"] },
+    ]);
+    let grants = "--endpoints shop,blog --hosts *.example.net";
+    let _owner = agent(dir.path(), "owner.yaml", &nodes[0], grants, listeners);
+    for node in &nodes {
+        for host in ["example.org", "EXAMPLE.org:8000", "a.b.shop.example.org", "xn--bcher-kva.example"] {
+            reaches(node, host, "shop").await;
+        }
+        reaches(node, "blog.example.net", "blog").await;
+        assert_eq!(service(node, "www.example.org").await, None);
+    }
+    let claims = nodes[1].status("/status/claims").await;
+    let claim = claims.as_array().unwrap().iter().find(|claim| claim["host"] == "blog.example.net").unwrap();
+    assert_eq!((&claim["endpoint"], &claim["state"]), (&json!("blog"), &json!("active")));
+
+    // Another tenant, on the other node: one host is taken, one is not granted, and one is free.
+    let other = Service::start("other").await;
+    let listener = |name: &str, host: &str| json!({ "endpoint_id": name, "addr": other.addr.to_string(), "hosts": [host] });
+    let listeners = json!([
+        listener("a", "blog.example.net"),
+        listener("b", "b.test"),
+        listener("c", "free.example.net")
+    ]);
+    let grants = "--tenant other --endpoints a,b,c --hosts *.example.net";
+    let rival = agent(dir.path(), "rival.yaml", &nodes[1], grants, listeners);
+    eventually("the agent logs both reasons", || async {
+        let log = rival.log();
+        (log.contains("belongs to another tenant") && log.contains("does not grant b.test")).then_some(())
+    })
+    .await;
+    for node in &nodes {
+        reaches(node, "free.example.net", "other").await;
+        assert_eq!(service(node, "blog.example.net").await.as_deref(), Some("blog"));
+        assert_eq!(service(node, "b.test").await, None);
+    }
+}
