@@ -1,6 +1,7 @@
 //! Node configuration. The doc comments of fields are user documentation, shown by `piko config print`.
 
 mod access;
+mod acme;
 mod advertise;
 mod affinity;
 mod auth_methods;
@@ -36,6 +37,8 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::matcher::claims::{ClaimValue, ClaimsConfig};
 pub use access::{AccessConfig, AuthMethodConfig, LoginRuleConfig, TokenRuleConfig};
+pub(crate) use acme::certificate_name;
+pub use acme::{AcmeChallenge, AcmeConfig, CertificateConfig};
 pub use advertise::advertised;
 pub use affinity::{Affinity, AffinityConfig};
 pub(crate) use auth_methods::ForwardAuthSettings;
@@ -173,6 +176,11 @@ impl ConfigSpec for Config {
             return Err(Invalid::new(key, "must be more than 0"));
         }
         self.proxy.validate()?;
+        if self.proxy.acme.is_enabled() && self.data_dir.as_ref().is_none_or(|dir| dir.as_os_str().is_empty())
+        {
+            let message = "needs data_dir, such as /var/lib/piko, to keep certificates across restarts";
+            return Err(Invalid::new("proxy.acme.email", message));
+        }
         self.upstream.validate()?;
         if self.upstream.proxy_protocol && self.proxy.trusted_proxies.is_empty() {
             let message =

@@ -14,6 +14,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::access::AuthProviders;
+use super::acme::{AcmeConfig, CertificateConfig};
 use super::endpoints::{self, EndpointConfig};
 use super::values::{TrustedProxies, bind, check_domain, normal_domain};
 use super::{ConnectionsConfig, LimitsConfig, PublicPortsConfig, PublicUrl};
@@ -96,6 +97,14 @@ pub struct ProxyConfig {
     pub tenants: BTreeMap<String, ProxyTenantConfig>,
     /// TLS on this port. HTTP/2 is negotiated with ALPN.
     pub tls: ServerTlsConfig,
+    /// More certificates, selected by the name that the client requests (SNI): `[{cert: a.pem, key: a.key}]`. Other
+    /// clients get `tls.cert`, or else the first of these. Configuration file only.
+    pub certificates: Vec<CertificateConfig>,
+    /// Automatic certificates, for names that no certificate file covers.
+    pub acme: AcmeConfig,
+    /// Listen address of a plain HTTP port, such as `:80`, that redirects to HTTPS and serves `http-01` challenges.
+    /// Redirects use the port of `public_url`, or else of `bind_addr`. Default: none.
+    pub redirect_bind_addr: Option<BindAddr>,
 }
 
 /// Pages shown to browsers (`Accept: text/html`) for errors that nodes and agents generate.
@@ -195,6 +204,9 @@ impl Default for ProxyConfig {
             auth: AuthConfig::default(),
             tenants: BTreeMap::new(),
             tls: ServerTlsConfig::default(),
+            certificates: Vec::new(),
+            acme: AcmeConfig::default(),
+            redirect_bind_addr: None,
         }
     }
 }
@@ -235,7 +247,7 @@ impl Default for HttpConfig {
 impl ProxyConfig {
     pub(super) fn validate(&self) -> Result<(), Invalid> {
         self.auth.validate("proxy.auth")?;
-        self.tls.validate("proxy.tls")?;
+        self.validate_tls()?;
         self.access_log.validate("proxy.access_log", Side::Node)?;
         self.validate_tenants()?;
         self.logins.iter().try_for_each(|(name, login)| login.validate(&format!("proxy.logins.{name}")))?;
@@ -249,7 +261,7 @@ impl ProxyConfig {
         let providers = AuthProviders {
             logins: &logins,
             has_token_keys: self.requires_tokens(),
-            has_tls: self.tls.cert.is_some(),
+            has_tls: self.has_tls(),
         };
         endpoints::validate(&self.endpoints, &providers, self.http.passes_underscores())?;
         TrustedProxies::parse(&self.trusted_proxies)?;
@@ -267,9 +279,29 @@ impl ProxyConfig {
         Ok(())
     }
 
+    /// Whether this port uses TLS.
+    pub fn has_tls(&self) -> bool {
+        self.tls.cert.is_some() || !self.certificates.is_empty() || self.acme.is_enabled()
+    }
+
+    fn validate_tls(&self) -> Result<(), Invalid> {
+        // `client_cas` needs a certificate, but from any source.
+        let only_client_cas = self.tls.cert.is_none()
+            && self.tls.key.is_none()
+            && self.tls.client_cas.as_ref().is_some_and(|path| !path.as_os_str().is_empty());
+        if !(only_client_cas && self.has_tls()) {
+            self.tls.validate("proxy.tls")?;
+        }
+        if self.redirect_bind_addr.is_some() && !self.has_tls() {
+            let message = "redirects to HTTPS, so it needs proxy.tls, proxy.certificates or proxy.acme";
+            return Err(Invalid::new("proxy.redirect_bind_addr", message));
+        }
+        self.acme.validate(self.redirect_bind_addr.is_some())
+    }
+
     /// The public URL of this port. A URL derived from `domains` has no port, because the load balancer's is unknown.
     pub(crate) fn public(&self) -> Option<PublicUrl> {
-        let scheme = if self.tls.cert.is_some() { "https" } else { "http" };
+        let scheme = if self.has_tls() { "https" } else { "http" };
         let by_domain = || {
             let domain = normal_domain(self.domains.first()?);
             PublicUrl::parse(&format!("{scheme}://*.{domain}")).ok().flatten()

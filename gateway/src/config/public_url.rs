@@ -61,6 +61,11 @@ impl PublicUrl {
         Ok(Some(PublicUrl { url, domain }))
     }
 
+    /// The port, if the scheme is `https`.
+    pub(crate) fn https_port(&self) -> Option<u16> {
+        self.url.port_or_known_default().filter(|_| self.url.scheme() == "https")
+    }
+
     /// The URLs of an endpoint. `own` is its tenant's first domain, if any.
     pub fn of(&self, key: &EndpointKey, own: Option<&str>) -> Public {
         let name = key.endpoint.as_str();
