@@ -50,18 +50,48 @@ impl DataDir {
     /// Creates the directory if necessary, and checks that it is writable.
     pub(crate) fn open(path: &Path) -> Result<DataDir, DataDirError> {
         let failed = |action, error| DataDirError::Io { action, path: path.to_owned(), error };
-        let mut builder = DirBuilder::new();
-        #[cfg(unix)]
-        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
-        builder.recursive(true).create(path).map_err(|error| failed("create", error))?;
+        DataDir(path.to_owned()).create()?;
         let probe = path.join("probe.tmp");
         match create_private(&probe).map(drop).and_then(|()| fs::remove_file(&probe)) {
             // A full disk must not keep the node down: what is stored can still be read.
-            Err(error) if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
-                Err(failed("write to", error))
-            }
+            Err(error) if !is_full(&error) => Err(failed("write to", error)),
             _ => Ok(DataDir(path.to_owned())),
         }
+    }
+
+    /// Creates the directory, unless it exists.
+    pub(crate) fn create(&self) -> Result<(), DataDirError> {
+        let mut builder = DirBuilder::new();
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+        let created = builder.recursive(true).create(&self.0);
+        created.map_err(|error| DataDirError::Io { action: "create", path: self.0.clone(), error })
+    }
+
+    /// Opens a directory within this one. On a full disk it may not exist until [`DataDir::create`] succeeds.
+    pub(crate) fn subdirectory(&self, name: &str) -> Result<DataDir, DataDirError> {
+        let path = self.0.join(name);
+        match DataDir::open(&path) {
+            Err(DataDirError::Io { error, .. }) if is_full(&error) => Ok(DataDir(path)),
+            result => result,
+        }
+    }
+
+    /// All `.json` files of the directory.
+    pub(crate) fn files<T>(&self, format: u32) -> Result<Vec<DataFile<T>>, DataDirError> {
+        let failed = |error| DataDirError::Io { action: "list", path: self.0.clone(), error };
+        let entries = match fs::read_dir(&self.0) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.map_err(failed)?,
+        };
+        let mut files = Vec::new();
+        for entry in entries {
+            let path = entry.map_err(failed)?.path();
+            if path.extension().is_some_and(|extension| extension == "json") {
+                files.push(DataFile { path, format, contents: PhantomData });
+            }
+        }
+        Ok(files)
     }
 
     /// Names a file. Increase `format` whenever an earlier version would misread a `T`.
@@ -71,6 +101,20 @@ impl DataDir {
 }
 
 impl<T: Serialize + DeserializeOwned> DataFile<T> {
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Deletes the file, if it exists.
+    pub(crate) fn remove(&self) -> Result<(), DataDirError> {
+        match fs::remove_file(&self.path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(DataDirError::Io { action: "delete", path: self.path.clone(), error })
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Reads the file. Returns `None` if it does not exist.
     pub(crate) fn read(&self) -> Result<Option<T>, DataDirError> {
         let path = || self.path.clone();
@@ -111,6 +155,10 @@ impl<T: Serialize + DeserializeOwned> DataFile<T> {
             _ => Ok(()),
         }
     }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 fn create_private(path: &Path) -> io::Result<File> {

@@ -7,6 +7,7 @@
 //! stops them in order.
 
 mod admin;
+mod certificates;
 mod cluster;
 mod compat;
 pub mod config;

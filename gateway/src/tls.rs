@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 
 use piko_net::tls::{
-    ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, ServerAcceptor, ServerTls, ServerTlsConfig,
-    TlsError,
+    ACME_TLS_ALPN, ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, ServerAcceptor, ServerTls,
+    ServerTlsConfig, TlsError,
 };
-use piko_net::{AcceptedConnection, Conn, ConnLimits};
+use piko_net::{AcceptedConnection, Conn, ConnLimits, Io};
 use piko_tunnel::io::BoxIo;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -66,7 +66,14 @@ impl NodeTls {
             _ => config.proxy.tls.clone(),
         };
         // Loaded first, so that an error in a file shared with the peer port names the key that the user set.
-        let proxy = server("proxy.tls", &config.proxy.tls)?;
+        let mut proxy = server("proxy.tls", &config.proxy.tls)?;
+        let (more, has_acme) = (&config.proxy.certificates, config.proxy.acme.is_enabled());
+        if has_acme || !more.is_empty() {
+            let key = if more.is_empty() { "proxy.tls" } else { "proxy.certificates" };
+            let more = more.iter().map(|files| (files.cert.clone(), files.key.clone())).collect();
+            proxy = ServerTls::load_all(&config.proxy.tls, more, has_acme)
+                .map_err(|source| PortTlsError { key, source })?;
+        }
         let peer = server("cluster.peer.tls", &peer)?;
         let admin = server("admin.tls", &config.admin.tls)?;
         Ok(NodeTls {
@@ -98,7 +105,7 @@ impl NodeTls {
 
 /// The earliest expiry in the certificate chain, including intermediates, in Unix seconds.
 pub(crate) fn expires(tls: &ServerTls) -> Option<i64> {
-    let chain = tls.chain();
+    let chain = tls.chain()?;
     let not_after = |der: &[u8]| {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         Some(certificate.validity().not_after.timestamp())
@@ -121,8 +128,12 @@ impl Acceptor {
     }
 
     /// Opens the connection. Returns `None`, after recording the failure, if the client sends nothing or TLS fails.
+    /// Also returns `None` for an ACME validation, which ends with the handshake (RFC 8737, section 3).
     pub(crate) async fn open(&self, accepted: AcceptedConnection, limits: ConnLimits) -> Option<Conn> {
         let mut conn = Conn::open(accepted, self.0.as_ref().map(ServerAcceptor::current), limits).await?;
+        if matches!(conn.io(), Io::Tls(tls) if tls.get_ref().1.alpn_protocol() == Some(ACME_TLS_ALPN)) {
+            return None;
+        }
         if self.0.as_ref().is_some_and(ServerAcceptor::verifies_clients) {
             conn.set_client_verified();
         }

@@ -13,10 +13,12 @@ pub(super) fn metrics(state: &State) -> prometheus::Result<Vec<u8>> {
     tunnels(state);
     links(state);
     for (port, certificate) in &state.certificates {
-        // rustls would already have rejected an unparsable certificate.
-        let expires = tls::expires(certificate).unwrap_or_default();
-        state.metrics.gauges.certificates.with_label_values(&[port]).set(expires);
+        // A port that has only ACME certificates has no default one.
+        if let Some(expires) = tls::expires(certificate) {
+            state.metrics.gauges.certificates.with_label_values(&[port]).set(expires);
+        }
     }
+    state.proxy_certificates.update_metrics();
     state.metrics.render(state.workers.all())
 }
 

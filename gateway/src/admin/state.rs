@@ -11,6 +11,7 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use super::command::Order;
 use super::hosts::Hosts;
 use super::rates::History;
+use crate::certificates::Certificates;
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
@@ -38,6 +39,8 @@ pub(crate) struct State {
     pub workers: Arc<Workers>,
     /// The certificates of the ports that have one, for their expiry.
     pub certificates: Vec<(&'static str, ServerTls)>,
+    /// The proxy port's certificates, for `/status/certificates`.
+    pub(crate) proxy_certificates: Arc<Certificates>,
     /// The plugins, for `/status/plugins`.
     pub plugins: Arc<Plugins>,
     /// The node's phase, for readiness and draining.

@@ -58,15 +58,23 @@ pub enum EventType {
     /// A token or a subject has been revoked.
     #[serde(rename = "token.revoked")]
     TokenRevoked,
+    /// A certificate has been obtained or renewed by ACME.
+    #[serde(rename = "certificate.issued")]
+    CertificateIssued,
+    /// An ACME order has failed and will be retried.
+    #[serde(rename = "certificate.failed")]
+    CertificateFailed,
 }
 
 impl EventType {
-    pub(crate) const ALL: [EventType; 5] = [
+    pub(crate) const ALL: [EventType; 7] = [
         EventType::EndpointOnline,
         EventType::EndpointOffline,
         EventType::AgentConnected,
         EventType::AgentDisconnected,
         EventType::TokenRevoked,
+        EventType::CertificateIssued,
+        EventType::CertificateFailed,
     ];
 
     pub(crate) fn as_str(self) -> &'static str {
@@ -76,6 +84,8 @@ impl EventType {
             EventType::AgentConnected => "agent.connected",
             EventType::AgentDisconnected => "agent.disconnected",
             EventType::TokenRevoked => "token.revoked",
+            EventType::CertificateIssued => "certificate.issued",
+            EventType::CertificateFailed => "certificate.failed",
         }
     }
 

@@ -1,4 +1,4 @@
-//! Events: what happened to endpoints, agents and tokens.
+//! Events: what happened to endpoints, agents, tokens and certificates.
 //!
 //! Exactly one node publishes each event. It appends the event to its `log`, which the admin API reads across the
 //! cluster, and queues it for its `webhooks`. `endpoints` decides which node publishes an endpoint's transitions.

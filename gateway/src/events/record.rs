@@ -32,6 +32,15 @@ pub(crate) enum Event {
         subject: Option<String>,
         tenant: Option<String>,
     },
+    CertificateIssued {
+        name: String,
+        expires_at: String,
+    },
+    CertificateFailed {
+        name: String,
+        error: String,
+        retry_at: String,
+    },
 }
 
 /// An event as webhooks and the admin API present it.
@@ -63,6 +72,12 @@ impl Record {
             Event::TokenRevoked { id, subject, tenant } => {
                 (EventType::TokenRevoked, json!({ "token_id": id, "subject": subject, "tenant": tenant }))
             }
+            Event::CertificateIssued { name, expires_at } => {
+                (EventType::CertificateIssued, json!({ "name": name, "expires_at": expires_at }))
+            }
+            Event::CertificateFailed { name, error, retry_at } => {
+                (EventType::CertificateFailed, json!({ "name": name, "error": error, "retry_at": retry_at }))
+            }
         };
         Record::new(&rand::random::<[u8; 16]>(), kind, node, data)
     }
@@ -86,9 +101,12 @@ impl Record {
         }
     }
 
-    /// The endpoint or agent that the event is about. Events with the same key are delivered in order.
+    /// The endpoint, agent or certificate that the event is about. Events with the same key are delivered in order.
     pub(super) fn ordering_key(&self) -> &str {
-        self.data["endpoint"].as_str().or(self.data["agent_id"].as_str()).unwrap_or_default()
+        ["endpoint", "agent_id", "name"]
+            .into_iter()
+            .find_map(|field| self.data[field].as_str())
+            .unwrap_or_default()
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! `make docs` generates `docs/reference/metrics.md` from the declarations, so names and help must be string literals.
 
+mod certificates;
 mod endpoints;
 mod events;
 mod gauge_guard;
@@ -16,6 +17,7 @@ use piko_telemetry::process::ProcessMetrics;
 use prometheus::{Encoder as _, IntCounter, IntGauge, IntGaugeVec, Registry, TextEncoder};
 use tokio::runtime::Handle;
 
+pub(crate) use certificates::CertificateMetrics;
 pub(crate) use endpoints::{EndpointMetrics, EndpointRequest, Totals};
 pub(crate) use events::EventMetrics;
 pub(crate) use gauge_guard::GaugeGuard;

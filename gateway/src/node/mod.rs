@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, mpsc};
 use tracing::info;
 
 use crate::admin::{self, Admin};
+use crate::certificates::{CertificateParts, PreparedCertificates};
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -72,6 +73,9 @@ impl Node {
         let guards = Guards::new(&config, &[], &revocations)?;
         let key = membership::key(&config).await?;
         let tls = NodeTls::load(&config)?;
+        let certificates =
+            PreparedCertificates::load(&config.proxy, tls.proxy.clone(), data_dir.as_ref(), key.as_ref())
+                .map_err(StartError::Setting)?;
         let webhooks = PreparedWebhooks::load(&config.events).map_err(StartError::Setting)?;
         let metrics = Arc::new(Metrics::new(config.metrics.max_endpoints as usize));
         let directory = Arc::new(ClusterDirectory::default());
@@ -109,6 +113,20 @@ impl Node {
             links_authenticated: key.is_some(),
         });
         background.spawn(replicator.clone().run(background.stop.clone()));
+        if let Some(listener) = &sockets.redirect {
+            let addr = listener.local_addr()?;
+            info!(redirect.addr = %addr, "redirecting to HTTPS");
+        }
+        let certificate_parts = CertificateParts {
+            claims: shared.claims.clone(),
+            table: cluster.table(),
+            links: shared.routing.links.clone(),
+            events: shared.events.clone(),
+            registry: shared.metrics.registry(),
+            redirect: sockets.redirect,
+            proxy_port: bound.proxy.port(),
+        };
+        let proxy_certificates = certificates.start(&config.proxy, certificate_parts, &background)?;
 
         let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
         let (command_sender, commands) = admin::channel();
@@ -120,6 +138,7 @@ impl Node {
             metrics: shared.metrics.clone(),
             workers: shared.workers.clone(),
             certificates: tls.certificates(),
+            proxy_certificates,
             plugins: shared.plugins.clone(),
             lifecycle: lifecycle.clone(),
             tunnels: tunnels.clone(),
@@ -203,7 +222,7 @@ impl Node {
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
         self.router.joined();
-        self.admin.revocations.catch_up().await;
+        tokio::join!(self.admin.revocations.catch_up(), self.admin.proxy_certificates.catch_up());
         Ok(joined)
     }
 
@@ -248,6 +267,7 @@ impl Node {
         self.policies.activate(policy_set);
         self.parts.proxy.reload(proxy_config);
         self.admin.events.reload(webhooks);
+        self.admin.proxy_certificates.reload(&config.proxy);
         self.admin.auth.store(guards.operators.clone());
         guards.key_sets().iter().for_each(|keys| keys.renew());
         *running = guards;

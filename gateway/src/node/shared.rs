@@ -130,6 +130,11 @@ impl Shared {
                     {
                         return response;
                     }
+                    if let Some(response) =
+                        state.proxy_certificates.handle_peer_request(&method, &path, query).await
+                    {
+                        return response;
+                    }
                     let internal = peer::sync::respond(&method, &path, query, &state.table)
                         .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels));
                     match internal {

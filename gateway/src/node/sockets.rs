@@ -29,6 +29,7 @@ pub(super) struct Sockets {
     pub(super) upstream: TcpListener,
     pub(super) admin: TcpListener,
     pub(super) peer: TcpListener,
+    pub(super) redirect: Option<TcpListener>,
 }
 
 impl Sockets {
@@ -38,6 +39,8 @@ impl Sockets {
         let upstream = bind("upstream.bind_addr", &config.upstream.bind_addr)?;
         let admin = bind("admin.bind_addr", &config.admin.bind_addr)?;
         let peer = bind("cluster.peer.bind_addr", &config.cluster.peer_bind())?;
+        let redirect = config.proxy.redirect_bind_addr.as_ref();
+        let redirect = redirect.map(|addr| bind("proxy.redirect_bind_addr", addr)).transpose()?;
         let gossip = &config.cluster.gossip_bind();
         // Gossip binds its own sockets later. Probe them here for a better error message.
         bind("cluster.gossip.bind_addr", gossip)?;
@@ -46,7 +49,7 @@ impl Sockets {
             addr: format!("{gossip} (UDP)"),
             source,
         })?;
-        Ok(Sockets { proxy, upstream, admin, peer })
+        Ok(Sockets { proxy, upstream, admin, peer, redirect })
     }
 
     pub(super) fn addrs(&self, gossip: SocketAddr) -> std::io::Result<LocalAddrs> {

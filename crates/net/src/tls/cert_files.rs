@@ -1,6 +1,7 @@
 //! A port's certificate and key files, as the source of its [`CertStore`].
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tracing::{info, warn};
@@ -9,40 +10,49 @@ use super::cert_store::{CertSet, CertStore};
 use super::files::{TlsError, certified_key};
 use super::reload::FileWatcher;
 
-/// The files of the default certificate.
+/// The files of a port's certificates, in the order of [`CertSet::all`].
 #[derive(Debug)]
-pub(super) struct CertFiles {
+pub(super) struct CertFiles(Vec<Pair>);
+
+#[derive(Debug)]
+struct Pair {
     cert: PathBuf,
     key: PathBuf,
     watcher: Mutex<FileWatcher>,
 }
 
 impl CertFiles {
-    /// Returns the source and its initial certificates.
-    pub(super) fn load(cert: PathBuf, key: PathBuf) -> Result<(CertFiles, CertSet), TlsError> {
-        let watcher = Mutex::new(FileWatcher::new([&cert, &key]));
-        let files = CertFiles { cert, key, watcher };
-        let certs = files.read()?;
-        Ok((files, certs))
+    /// Loads pairs of certificate and key files. Returns the source and its initial certificates.
+    pub(super) fn load(paths: Vec<(PathBuf, PathBuf)>) -> Result<(CertFiles, CertSet), TlsError> {
+        let (mut pairs, mut certs) = (Vec::new(), Vec::new());
+        for (cert, key) in paths {
+            let watcher = Mutex::new(FileWatcher::new([&cert, &key]));
+            certs.push(Arc::new(certified_key(&cert, &key)?));
+            pairs.push(Pair { cert, key, watcher });
+        }
+        Ok((CertFiles(pairs), CertSet::new(certs)))
     }
 
-    /// Updates `store` if the files changed. Invalid files are logged and ignored.
+    /// Updates `store` if any files changed. Invalid files are logged and ignored.
     pub(super) fn reload(&self, store: &CertStore) {
-        let cert = self.cert.display();
-        match self.watcher.lock().reload_if_changed(|| self.read()) {
-            None => {}
-            Some(Ok(certs)) => {
-                store.replace(certs);
-                info!(%cert, "certificate renewed");
-            }
-            Some(Err(error)) => {
-                warn!(%cert, %error, "renewed certificate is invalid; keeping the previous one")
+        let (mut certs, mut changed) = (store.files.load().all.clone(), false);
+        for (pair, current) in self.0.iter().zip(&mut certs) {
+            let cert = pair.cert.display();
+            match pair.watcher.lock().reload_if_changed(|| certified_key(&pair.cert, &pair.key)) {
+                None => {}
+                Some(Ok(renewed)) => {
+                    *current = Arc::new(renewed);
+                    changed = true;
+                    info!(%cert, "certificate renewed");
+                }
+                Some(Err(error)) => {
+                    warn!(%cert, %error, "renewed certificate is invalid; keeping the previous one")
+                }
             }
         }
-    }
-
-    fn read(&self) -> Result<CertSet, TlsError> {
-        certified_key(&self.cert, &self.key).map(CertSet::new)
+        if changed {
+            store.replace(CertSet::new(certs));
+        }
     }
 }
 
@@ -63,10 +73,12 @@ mod tests {
             rewrite(&key, &pair.signing_key.serialize_pem());
         };
         write(&first.cert.pem(), &first);
-        let (files, certs) = CertFiles::load(cert.clone(), key.clone()).unwrap();
+        let (files, certs) = CertFiles::load(vec![(cert.clone(), key.clone())]).unwrap();
         let store = CertStore::new(certs);
         let serves = |pair: &rcgen::CertifiedKey<_>| {
-            [None, Some("localhost")].iter().all(|name| store.select(*name).cert[0] == *pair.cert.der())
+            [None, Some("localhost")]
+                .iter()
+                .all(|name| store.select(*name).unwrap().cert[0] == *pair.cert.der())
         };
         assert!(serves(&first));
         write(&second.cert.pem(), &second);

@@ -1,75 +1,111 @@
 //! Server certificates, selected by the SNI name in the ClientHello.
 //!
-//! A source, such as a port's [certificate files](super::cert_files), builds a [`CertSet`] and publishes it to the
-//! [`CertStore`]. Handshakes read the store without locking.
+//! A port's [certificate files](super::cert_files) are published to the [`CertStore`] as one [`CertSet`], which
+//! handshakes read without locking. Managed certificates are added one by one. Each lookup is by hash, so its cost does
+//! not depend on the number of certificates.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use parking_lot::RwLock;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
+/// The ALPN protocol of ACME's `tls-alpn-01` challenge (RFC 8737).
+pub const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
+
 /// The current certificates of a port.
 #[derive(Debug)]
-pub(super) struct CertStore(ArcSwap<CertSet>);
+pub(super) struct CertStore {
+    pub(super) files: ArcSwap<CertSet>,
+    pub(super) managed: RwLock<CertIndex>,
+    /// Served only to validations of `tls-alpn-01`.
+    pub(super) challenges: RwLock<CertIndex>,
+}
 
 impl CertStore {
     pub(super) fn new(certs: CertSet) -> CertStore {
-        CertStore(ArcSwap::from_pointee(certs))
+        CertStore {
+            files: ArcSwap::from_pointee(certs),
+            managed: RwLock::default(),
+            challenges: RwLock::default(),
+        }
     }
 
-    /// Replaces all certificates for future handshakes.
+    /// Replaces the certificates from files for future handshakes.
     pub(super) fn replace(&self, certs: CertSet) {
-        self.0.store(Arc::new(certs));
+        self.files.store(Arc::new(certs));
     }
 
-    /// Selects by exact name, then by wildcard, then the default. `server_name` is lowercase, as rustls provides it.
-    pub(super) fn select(&self, server_name: Option<&str>) -> Arc<CertifiedKey> {
-        let certs = self.0.load();
-        server_name.and_then(|name| certs.find(name)).unwrap_or(&certs.default).clone()
+    /// Selects a file for the name, then a managed certificate, then the default. `server_name` is lowercase, as rustls
+    /// provides it.
+    pub(super) fn select(&self, server_name: Option<&str>) -> Option<Arc<CertifiedKey>> {
+        let files = self.files.load();
+        let by_name = |name: &str| files.index.find(name).or_else(|| self.managed.read().find(name));
+        server_name.and_then(by_name).or_else(|| files.all.first().cloned())
     }
 }
 
 impl ResolvesServerCert for CertStore {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.select(hello.server_name()))
+        if hello.alpn().is_some_and(|mut protocols| protocols.any(|protocol| protocol == ACME_TLS_ALPN))
+            && let Some(challenge) = hello.server_name().and_then(|name| self.challenges.read().find(name))
+        {
+            return Some(challenge);
+        }
+        self.select(hello.server_name())
+    }
+}
+
+/// Certificates by lowercase name.
+#[derive(Debug, Default)]
+pub(super) struct CertIndex {
+    exact: HashMap<String, Arc<CertifiedKey>>,
+    /// Keyed by the parent domain: `example.com` for `*.example.com`.
+    wildcard: HashMap<String, Arc<CertifiedKey>>,
+}
+
+impl CertIndex {
+    /// Sets or removes the certificate of a name or wildcard.
+    pub(super) fn set(&mut self, name: &str, cert: Option<Arc<CertifiedKey>>) {
+        let (map, key) = match name.strip_prefix("*.") {
+            Some(parent) => (&mut self.wildcard, parent),
+            None => (&mut self.exact, name),
+        };
+        match cert {
+            Some(cert) => map.insert(key.to_owned(), cert),
+            None => map.remove(key),
+        };
+    }
+
+    /// Finds the exact name, then a wildcard, which matches exactly one label (RFC 6125, section 6.4.3).
+    pub(super) fn find(&self, name: &str) -> Option<Arc<CertifiedKey>> {
+        let name = name.strip_suffix('.').unwrap_or(name);
+        self.exact.get(name).or_else(|| self.wildcard.get(name.split_once('.')?.1)).cloned()
     }
 }
 
 /// Certificates indexed by their DNS subject alternative names.
 #[derive(Debug)]
 pub(super) struct CertSet {
-    exact: HashMap<String, Arc<CertifiedKey>>,
-    /// Keyed by the parent domain: `example.com` for `*.example.com`.
-    wildcard: HashMap<String, Arc<CertifiedKey>>,
-    /// For clients that send no name, or one that does not match.
-    default: Arc<CertifiedKey>,
+    pub(super) index: CertIndex,
+    /// The first is the default, for clients that send no name or one that does not match.
+    pub(super) all: Vec<Arc<CertifiedKey>>,
 }
 
 impl CertSet {
-    pub(super) fn new(default: CertifiedKey) -> CertSet {
-        let default = Arc::new(default);
-        let mut certs = CertSet { exact: HashMap::new(), wildcard: HashMap::new(), default: default.clone() };
-        certs.insert(&default);
-        certs
-    }
-
-    /// Serves `cert` for each of its names, replacing any earlier certificate for them.
-    fn insert(&mut self, cert: &Arc<CertifiedKey>) {
-        // webpki does not parse version 1 certificates. They have no alternative names, and work only as the default.
-        let Some(Ok(leaf)) = cert.cert.first().map(webpki::EndEntityCert::try_from) else { return };
-        for name in leaf.valid_dns_names().map(str::to_ascii_lowercase) {
-            match name.strip_prefix("*.") {
-                Some(parent) => self.wildcard.insert(parent.to_owned(), cert.clone()),
-                None => self.exact.insert(name, cert.clone()),
-            };
+    /// If several certificates have the same name, the first is served.
+    pub(super) fn new(all: Vec<Arc<CertifiedKey>>) -> CertSet {
+        let mut index = CertIndex::default();
+        for cert in all.iter().rev() {
+            // webpki does not parse version 1 certificates. They have no alternative names, and work only as the default.
+            let Some(Ok(leaf)) = cert.cert.first().map(webpki::EndEntityCert::try_from) else { continue };
+            for name in leaf.valid_dns_names() {
+                index.set(&name.to_ascii_lowercase(), Some(cert.clone()));
+            }
         }
-    }
-
-    /// A wildcard matches exactly one label (RFC 6125, section 6.4.3).
-    fn find(&self, name: &str) -> Option<&Arc<CertifiedKey>> {
-        self.exact.get(name).or_else(|| self.wildcard.get(name.split_once('.')?.1))
+        CertSet { index, all }
     }
 }
 
@@ -86,6 +122,10 @@ mod tests {
         let pair = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
         let key = PrivatePkcs8KeyDer::from(pair.signing_key.serialize_der());
         CertifiedKey::from_der(vec![pair.cert.der().clone()], key.into(), &provider()).unwrap()
+    }
+
+    fn set(names: &[&str]) -> CertSet {
+        CertSet::new(names.iter().map(|name| Arc::new(certificate(name))).collect())
     }
 
     /// Runs a handshake in memory and returns the first name in the certificate that the client received.
@@ -111,10 +151,12 @@ mod tests {
 
     #[test]
     fn selection_is_exact_then_wildcard_then_default() {
-        let mut certs = CertSet::new(certificate("default.example.com"));
-        certs.insert(&Arc::new(certificate("API.example.com")));
-        certs.insert(&Arc::new(certificate("*.example.com")));
-        let store = Arc::new(CertStore::new(certs));
+        let store =
+            Arc::new(CertStore::new(set(&["default.example.com", "API.example.com", "*.example.com"])));
+        for name in ["www.example.com", "example.org"] {
+            store.managed.write().set(name, Some(Arc::new(certificate(name))));
+        }
+        store.challenges.write().set("example.org", Some(Arc::new(certificate("challenge"))));
         for (host, expected) in [
             ("api.example.com", "API.example.com"),
             ("Api.Example.COM", "API.example.com"),
@@ -122,6 +164,7 @@ mod tests {
             ("www.example.com", "*.example.com"),
             ("a.b.example.com", "default.example.com"),
             ("example.com", "default.example.com"),
+            ("example.org", "example.org"),
             ("localhost", "default.example.com"),
             // A client sends no SNI for an IP address.
             ("127.0.0.1", "default.example.com"),
@@ -132,8 +175,8 @@ mod tests {
 
     #[test]
     fn replacing_the_set_removes_its_names() {
-        let store = Arc::new(CertStore::new(CertSet::new(certificate("old.example.com"))));
-        store.replace(CertSet::new(certificate("new.example.com")));
+        let store = Arc::new(CertStore::new(set(&["old.example.com"])));
+        store.replace(set(&["new.example.com"]));
         assert_eq!(served(&store, "old.example.com"), "new.example.com");
     }
 }

@@ -16,7 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::cert_files::CertFiles;
-use super::cert_store::CertStore;
+use super::cert_store::{ACME_TLS_ALPN, CertStore};
 use super::client_auth::LiveClientVerifier;
 use super::files::{TlsError, provider, reject_empty_paths};
 use super::optional_client_auth::ProofOfPossession;
@@ -61,6 +61,8 @@ impl ServerTlsConfig {
 pub struct ServerTls {
     store: Arc<CertStore>,
     files: Arc<CertFiles>,
+    /// Whether certificates are added at run time, by ACME.
+    is_managed: bool,
     clients: Option<Arc<LiveClientVerifier>>,
     requests_client_certs: Arc<AtomicBool>,
 }
@@ -96,12 +98,29 @@ impl ServerTls {
     /// # Errors
     /// If a file is missing or is not PEM, or the key does not match the certificate.
     pub fn load(config: &ServerTlsConfig) -> Result<Option<ServerTls>, TlsError> {
-        let Some((cert, key)) = config.cert.clone().zip(config.key.clone()) else { return Ok(None) };
-        let (files, certs) = CertFiles::load(cert, key)?;
+        ServerTls::load_all(config, Vec::new(), false)
+    }
+
+    /// Like [`ServerTls::load`], with `more` pairs of certificate and key files. If `is_managed`, the port has TLS even
+    /// without a file, and accepts `tls-alpn-01` validations.
+    ///
+    /// # Errors
+    /// See [`ServerTls::load`].
+    pub fn load_all(
+        config: &ServerTlsConfig,
+        more: Vec<(PathBuf, PathBuf)>,
+        is_managed: bool,
+    ) -> Result<Option<ServerTls>, TlsError> {
+        let paths: Vec<_> = config.cert.clone().zip(config.key.clone()).into_iter().chain(more).collect();
+        if paths.is_empty() && !is_managed {
+            return Ok(None);
+        }
+        let (files, certs) = CertFiles::load(paths)?;
         let clients = config.client_cas.clone().map(LiveClientVerifier::load).transpose()?;
         Ok(Some(ServerTls {
             store: Arc::new(CertStore::new(certs)),
             files: Arc::new(files),
+            is_managed,
             clients: clients.map(Arc::new),
             requests_client_certs: Arc::default(),
         }))
@@ -132,6 +151,7 @@ impl ServerTls {
     pub fn acceptor(&self, protocols: &[&str]) -> Result<ServerAcceptor, TlsError> {
         let acceptor = |mut config: ServerConfig| {
             config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+            config.alpn_protocols.extend(self.is_managed.then(|| ACME_TLS_ALPN.to_vec()));
             TlsAcceptor::from(Arc::new(config))
         };
         let optional = match self.clients {
@@ -151,15 +171,37 @@ impl ServerTls {
         self.requests_client_certs.store(on, Relaxed);
     }
 
-    /// The current default certificate, with its chain.
-    pub fn chain(&self) -> Arc<CertifiedKey> {
+    /// The current default certificate, with its chain. A port without certificate files has none.
+    pub fn chain(&self) -> Option<Arc<CertifiedKey>> {
         self.store.select(None)
+    }
+
+    /// The current certificates from files.
+    pub fn file_certificates(&self) -> Vec<Arc<CertifiedKey>> {
+        self.store.files.load().all.clone()
+    }
+
+    /// Whether a certificate file covers a lowercase name or wildcard.
+    pub fn has_file_for(&self, name: &str) -> bool {
+        self.store.files.load().index.find(name).is_some()
+    }
+
+    /// Sets or removes the managed certificate of a lowercase name or wildcard. Files take precedence.
+    pub fn set_managed(&self, name: &str, cert: Option<Arc<CertifiedKey>>) {
+        self.store.managed.write().set(name, cert);
+    }
+
+    /// Sets or removes the certificate for `tls-alpn-01` validations of a lowercase name.
+    pub fn set_challenge(&self, name: &str, cert: Option<Arc<CertifiedKey>>) {
+        self.store.challenges.write().set(name, cert);
     }
 
     /// Reloads changed files until `stop` is canceled. Invalid files are logged and ignored.
     pub async fn watch(self, stop: CancellationToken) {
         while stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_some() {
-            self.files.reload(&self.store);
+            // There may be thousands of files. This fails only if the runtime is shutting down.
+            let (files, store) = (self.files.clone(), self.store.clone());
+            let _ = tokio::task::spawn_blocking(move || files.reload(&store)).await;
             self.clients.iter().for_each(|clients| clients.reload());
         }
     }

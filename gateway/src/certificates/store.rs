@@ -1,0 +1,299 @@
+//! This node's ACME certificates and account: in memory, on the proxy port and in `data_dir`, one file each.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use piko_net::tls::ServerTls;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use tracing::error;
+
+use super::record::{ACCOUNT, Record, is_obsolete, now};
+use super::seal::Sealer;
+use crate::data_dir::{DataDir, DataDirError, DataFile};
+
+const DIRECTORY: &str = "certificates";
+const FILE_FORMAT: u32 = 1;
+/// Bounds memory and disk, since agents choose names. A record takes about 5 KiB.
+const MAX_RECORDS: usize = 50_000;
+/// Longer names are shortened, to fit the file system's limit of 255 bytes.
+const MAX_FILE_STEM: usize = 200;
+
+/// The directory URL and the version of each record.
+pub(super) type Versions = BTreeMap<String, (String, i64)>;
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    /// Whether the record's key is sealed with the cluster secret.
+    encrypted: bool,
+    record: Record,
+}
+
+pub(super) struct Store {
+    tls: ServerTls,
+    dir: DataDir,
+    sealer: Option<Sealer>,
+    /// The configured directory URL.
+    directory: String,
+    state: Mutex<State>,
+    /// Serializes writes.
+    saving: Mutex<()>,
+}
+
+#[derive(Default)]
+struct State {
+    records: HashMap<String, Arc<Record>>,
+    /// The XOR of the records' digests.
+    digest: u64,
+    /// Records that are not on disk yet, with the last error.
+    unsaved: HashMap<String, Option<String>>,
+}
+
+impl Store {
+    /// Serves the stored certificates. An unreadable file is logged and skipped, so that the others keep working.
+    pub(super) fn load(
+        data_dir: &DataDir,
+        tls: ServerTls,
+        sealer: Option<Sealer>,
+        directory: String,
+    ) -> Result<Store, DataDirError> {
+        let dir = data_dir.subdirectory(DIRECTORY)?;
+        let store = Store { tls, dir, sealer, directory, state: Mutex::default(), saving: Mutex::default() };
+        for file in store.dir.files::<Stored>(FILE_FORMAT)? {
+            match store.read(&file) {
+                Ok(None) => {}
+                Ok(Some(Stored { encrypted, record })) => {
+                    let name = record.name.clone();
+                    // A key from before the cluster had a secret is written again, encrypted.
+                    if store.insert(record) == Ok(true) && encrypted == store.sealer.is_some() {
+                        store.state.lock().unsaved.remove(&name);
+                    }
+                }
+                Err(error) => error!(%error, "ignoring a stored certificate"),
+            }
+        }
+        Ok(store)
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<Arc<Record>> {
+        self.state.lock().records.get(name).cloned()
+    }
+
+    /// The version of a record, or 0 if there is none.
+    pub(super) fn version(&self, name: &str) -> i64 {
+        self.get(name).map_or(0, |record| record.version)
+    }
+
+    pub(super) fn versions(&self) -> Versions {
+        let state = self.state.lock();
+        state
+            .records
+            .iter()
+            .map(|(name, record)| (name.clone(), (record.directory.clone(), record.version)))
+            .collect()
+    }
+
+    /// Equal on nodes that have the same records.
+    pub(super) fn digest(&self) -> u64 {
+        self.state.lock().digest
+    }
+
+    /// Why a record could not be written.
+    pub(super) fn save_error(&self, name: &str) -> Option<String> {
+        self.state.lock().unsaved.get(name).cloned().flatten()
+    }
+
+    /// Whether there is room for a record of this name.
+    pub(super) fn has_room(&self, name: &str) -> bool {
+        let state = self.state.lock();
+        state.records.len() < MAX_RECORDS || state.records.contains_key(name)
+    }
+
+    /// Whether [`Store::insert`] would take such a record.
+    pub(super) fn wants(&self, name: &str, directory: &str, version: i64) -> bool {
+        !is_obsolete(name, version, now())
+            && self.has_room(name)
+            && self.get(name).is_none_or(|current| self.supersedes(directory, version, &current))
+    }
+
+    /// The configured certificate authority wins, so that moving from a staging directory replaces its certificates.
+    fn supersedes(&self, directory: &str, version: i64, current: &Record) -> bool {
+        (directory == self.directory, version) > (current.directory == self.directory, current.version)
+    }
+
+    /// Starts to use a record. Returns `false` if the current one is at least as good.
+    pub(super) fn insert(&self, record: Record) -> Result<bool, String> {
+        let certified = (record.name != ACCOUNT).then(|| record.certified_key()).transpose()?;
+        let mut state = self.state.lock();
+        if let Some(current) = state.records.get(&record.name).cloned() {
+            if !self.supersedes(&record.directory, record.version, &current) {
+                return Ok(false);
+            }
+            state.digest ^= digest(&current);
+        }
+        if let Some(certified) = certified {
+            self.tls.set_managed(&record.name, Some(Arc::new(certified)));
+        }
+        state.digest ^= digest(&record);
+        state.unsaved.entry(record.name.clone()).or_default();
+        state.records.insert(record.name.clone(), Arc::new(record));
+        Ok(true)
+    }
+
+    /// Writes new records and deletes obsolete ones. A record that cannot be written stays in use, and the next call
+    /// tries again.
+    pub(super) async fn save(self: &Arc<Self>) {
+        let store = self.clone();
+        // Fails only if the runtime is shutting down.
+        let _ = tokio::task::spawn_blocking(move || store.save_blocking()).await;
+    }
+
+    fn save_blocking(&self) {
+        let _saving = self.saving.lock();
+        self.remove_obsolete();
+        let unsaved = self.state.lock().unsaved.clone();
+        for (name, previous_error) in unsaved {
+            let Some(record) = self.get(&name) else { continue };
+            let result = self.write(&record);
+            let mut state = self.state.lock();
+            match result {
+                Ok(()) if state.records.get(&name).is_some_and(|current| Arc::ptr_eq(current, &record)) => {
+                    state.unsaved.remove(&name);
+                }
+                // Replaced in the meantime.
+                Ok(()) => {}
+                Err(error) => {
+                    if previous_error.as_ref() != Some(&error) {
+                        error!(%name, %error, "cannot store a certificate; keeping it in memory");
+                    }
+                    state.unsaved.insert(name, Some(error));
+                }
+            }
+        }
+    }
+
+    fn remove_obsolete(&self) {
+        let (now, mut removed) = (now(), Vec::new());
+        {
+            let mut state = self.state.lock();
+            removed.extend(state.records.values().filter(|r| is_obsolete(&r.name, r.version, now)).cloned());
+            for record in &removed {
+                state.records.remove(&record.name);
+                state.unsaved.remove(&record.name);
+                state.digest ^= digest(record);
+                self.tls.set_managed(&record.name, None);
+            }
+        }
+        for record in removed {
+            let file = self.file(&record.name);
+            if self.read(&file).is_ok()
+                && let Err(error) = file.remove()
+            {
+                error!(%error, "cannot delete an expired certificate");
+            }
+        }
+    }
+
+    /// Reads a file, and decrypts and checks its key.
+    fn read(&self, file: &DataFile<Stored>) -> Result<Option<Stored>, String> {
+        let Some(mut stored) = file.read().map_err(|error| error.to_string())? else { return Ok(None) };
+        let (path, record) = (file.path().display(), &mut stored.record);
+        if stored.encrypted {
+            let key =
+                self.sealer.as_ref().and_then(|sealer| sealer.open(&record.name, record.key.as_bytes()));
+            record.key = key.and_then(|key| String::from_utf8(key).ok()).ok_or_else(|| {
+                format!(
+                    "data_dir: {path} is corrupt or encrypted with another cluster secret; restore the secret, or \
+                     move the file away"
+                )
+            })?;
+        }
+        if record.name != ACCOUNT {
+            let corrupt =
+                |error| format!("data_dir: {path} is corrupt: {error}; restore it, or move it away");
+            record.certified_key().map_err(corrupt)?;
+        }
+        Ok(Some(stored))
+    }
+
+    fn write(&self, record: &Record) -> Result<(), String> {
+        let file = self.file(&record.name);
+        // What this node cannot read, it must not replace.
+        self.read(&file)?;
+        self.dir.create().map_err(|error| error.to_string())?;
+        let mut record = record.clone();
+        if let Some(sealer) = &self.sealer {
+            record.key = sealer.seal(&record.name, record.key.as_bytes());
+        }
+        file.write(&Stored { encrypted: self.sealer.is_some(), record }).map_err(|error| error.to_string())
+    }
+
+    fn file(&self, name: &str) -> DataFile<Stored> {
+        let safe = |c: char| if c.is_ascii_alphanumeric() || matches!(c, '-' | '.') { c } else { '_' };
+        let mut stem: String = name.chars().map(safe).collect();
+        if stem.len() > MAX_FILE_STEM {
+            stem.truncate(MAX_FILE_STEM);
+            stem.push_str(&hex::encode(&Sha256::digest(name)[..16]));
+        }
+        self.dir.file(&format!("{stem}.json"), FILE_FORMAT)
+    }
+}
+
+fn digest(record: &Record) -> u64 {
+    let digest = Sha256::digest(format!("{} {} {}", record.name, record.directory, record.version));
+    digest.iter().take(8).fold(0, |value, byte| (value << 8) | u64::from(*byte))
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use std::fs;
+
+    use piko_net::tls::ServerTlsConfig;
+
+    use super::*;
+
+    const NAME: &str = "app.example.com";
+
+    fn open(root: &tempfile::TempDir) -> Store {
+        let tls = ServerTls::load_all(&ServerTlsConfig::default(), Vec::new(), true).unwrap().unwrap();
+        Store::load(&DataDir::open(root.path()).unwrap(), tls, None, "ca".into()).unwrap()
+    }
+
+    fn record(directory: &str, year: i32) -> Record {
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new([NAME.to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        Record::certificate(NAME, directory, params.self_signed(&key).unwrap().pem(), key.serialize_pem())
+            .unwrap()
+    }
+
+    #[test]
+    fn the_latest_expiry_of_the_configured_authority_wins_and_survives_a_restart() {
+        let root = tempfile::tempdir().unwrap();
+        let store = open(&root);
+        assert_eq!(store.insert(record("staging", 2300)), Ok(true));
+        assert_eq!(store.insert(record("ca", 2200)), Ok(true));
+        assert_eq!(store.insert(record("ca", 2100)), Ok(false));
+        store.save_blocking();
+        let restarted = open(&root);
+        assert_eq!(restarted.version(NAME), record("ca", 2200).version);
+        assert_eq!(restarted.digest(), store.digest());
+    }
+
+    #[test]
+    fn an_unreadable_file_is_reported_and_kept() {
+        let root = tempfile::tempdir().unwrap();
+        let path = open(&root).file(NAME).path().to_owned();
+        fs::write(&path, "garbage").unwrap();
+        let store = open(&root);
+        assert_eq!(store.insert(record("ca", 2200)), Ok(true));
+        store.save_blocking();
+        assert!(store.save_error(NAME).unwrap().contains("is corrupt"));
+        assert_eq!(fs::read_to_string(&path).unwrap(), "garbage");
+        fs::remove_file(&path).unwrap();
+        store.save_blocking();
+        assert_eq!(store.save_error(NAME), None);
+    }
+}
