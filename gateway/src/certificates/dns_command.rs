@@ -31,7 +31,8 @@ pub(super) async fn run(command: &[String], action: &str, name: &str, value: &st
     Err(format!("proxy.acme.dns_command: `{action} {record}` {problem}"))
 }
 
-#[cfg(all(test, unix))]
+#[cfg(unix)]
+#[cfg(test)]
 mod tests {
     use super::*;
 

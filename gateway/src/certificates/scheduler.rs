@@ -106,16 +106,15 @@ impl Scheduler {
     async fn order(self: Arc<Self>, name: String) {
         let version = self.cluster.store.version(&name);
         match self.obtain(&name, version).await {
-            Ok(expires) => {
-                let expires_at = rfc3339(expires);
-                info!(%name, %expires_at, "certificate issued");
+            Ok(expires_at) => {
+                info!(%name, expires_at = %rfc3339(expires_at), "certificate issued");
                 self.results.with_label_values(&["issued"]).inc();
                 self.events.publish(Event::CertificateIssued { name: name.clone(), expires_at });
             }
             Err(OrderError { message, retry_after }) => {
                 let failure = self.cluster.orders.fail(&name, version, &message, retry_after);
-                let (error, retry_at) = (failure.error, rfc3339(failure.retry_at));
-                warn!(%name, %error, %retry_at, "cannot obtain a certificate");
+                let (error, retry_at) = (failure.error, failure.retry_at);
+                warn!(%name, %error, retry_at = %rfc3339(retry_at), "cannot obtain a certificate");
                 self.results.with_label_values(&["failed"]).inc();
                 self.events.publish(Event::CertificateFailed { name: name.clone(), error, retry_at });
             }

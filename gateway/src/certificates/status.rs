@@ -6,7 +6,7 @@ use piko_net::tls::ServerTls;
 use serde::Serialize;
 use x509_parser::extensions::GeneralName;
 
-use super::record::{ACCOUNT, now, rfc3339};
+use super::record::{ACCOUNT, now};
 use super::scheduler::Scheduler;
 
 #[derive(Serialize)]
@@ -30,7 +30,8 @@ pub(crate) struct CertificateStatus {
     name: String,
     source: Source,
     state: State,
-    expires_at: Option<String>,
+    /// Unix seconds.
+    expires_at: Option<i64>,
     /// Also set for a valid certificate that could not be renewed or stored.
     error: Option<String>,
     /// The expiry in Unix seconds, unless the certificate is no longer needed and is left to expire.
@@ -62,7 +63,7 @@ pub(super) fn of_files(tls: &ServerTls) -> Vec<CertificateStatus> {
             name,
             source: Source::File,
             state: if expires > now { State::Valid } else { State::Failed },
-            expires_at: Some(rfc3339(expires)),
+            expires_at: Some(expires),
             error: (expires <= now).then(|| "the certificate has expired; replace its file".to_owned()),
             needed_until: Some(expires),
         }));
@@ -87,7 +88,7 @@ pub(super) fn of_acme(scheduler: &Scheduler) -> Vec<CertificateStatus> {
         CertificateStatus {
             source: Source::Acme,
             state,
-            expires_at: expires.map(rfc3339),
+            expires_at: expires,
             error: failure.map(|failure| failure.error).or_else(|| store.save_error(&name)),
             needed_until: expires.filter(|_| wanted.contains(&name)),
             name,

@@ -174,7 +174,7 @@ impl Store {
     }
 
     fn remove_obsolete(&self) {
-        let (now, mut removed) = (now(), Vec::new());
+        let (now, mut removed) = (now(), Vec::<Arc<Record>>::new());
         {
             let mut state = self.state.lock();
             removed.extend(state.records.values().filter(|r| is_obsolete(&r.name, r.version, now)).cloned());

@@ -34,12 +34,12 @@ pub(crate) enum Event {
     },
     CertificateIssued {
         name: String,
-        expires_at: String,
+        expires_at: i64,
     },
     CertificateFailed {
         name: String,
         error: String,
-        retry_at: String,
+        retry_at: i64,
     },
 }
 
