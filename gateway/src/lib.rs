@@ -8,6 +8,7 @@
 
 mod admin;
 mod claims;
+mod certificates;
 mod cluster;
 mod compat;
 pub mod config;
