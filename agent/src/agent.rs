@@ -27,7 +27,8 @@ use crate::tunnel::session::{DialResult, Tunnel};
 /// An event that an agent reports to the embedding program.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// All listeners are registered on this node.
+    /// The listeners are registered on this node, except those with [`Public::refused`]. Reported again when a retry of
+    /// one of those succeeds.
     Connected {
         /// The node.
         node_id: NodeId,

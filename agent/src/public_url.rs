@@ -12,6 +12,12 @@ pub struct Public {
     pub url: Option<String>,
     /// A URL that also needs the endpoint ID in `x-piko-endpoint`.
     pub proxy: Option<String>,
+    /// The public TCP or UDP port, as `HOST:PORT`. The host is empty if the node does not know its name.
+    pub address: Option<String>,
+    /// The host names that the node granted.
+    pub hosts: Vec<String>,
+    /// Why the node did not grant the listener's hosts or port.
+    pub refused: Option<String>,
 }
 
 impl Public {
@@ -22,8 +28,19 @@ impl Public {
             let is_web = matches!(url.scheme(), "http" | "https");
             is_web.then(|| url.to_string().trim_end_matches('/').to_owned())
         };
-        Public { url: url.and_then(checked), proxy: proxy.and_then(checked) }
+        Public { url: url.and_then(checked), proxy: proxy.and_then(checked), ..Public::default() }
     }
+
+    /// Adds the hosts and the port that the node granted.
+    pub(crate) fn with_grants(self, hosts: &[String], port: Option<u16>, address: Option<&str>) -> Public {
+        let address = address.map(printable).or_else(|| port.map(|port| format!(":{port}")));
+        Public { address, hosts: hosts.iter().map(|host| printable(host)).collect(), ..self }
+    }
+}
+
+/// Makes a node's text safe for a terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(MAX_URL).collect()
 }
 
 #[cfg(test)]

@@ -98,7 +98,12 @@ impl Agent {
         for attempts in 1_u32.. {
             let left = deadline.saturating_duration_since(Instant::now());
             match timeout(left, self.open(threads.first(), Vec::new())).await {
-                Ok(Ok((DialResult::Tunnel(tunnel), slot))) => return Ok((*tunnel, slot)),
+                Ok(Ok((DialResult::Tunnel(tunnel), slot))) => {
+                    return match tunnel.registrations.all_refused() {
+                        Some(refusal) => Err(refusal),
+                        None => Ok((*tunnel, slot)),
+                    };
+                }
                 Ok(Err(e)) if e.is_retryable() => last = Some(e),
                 Ok(Err(e)) => return Err(e),
                 // `Known` cannot occur, since no node is excluded yet. `Err` is the deadline.
@@ -122,6 +127,7 @@ impl Agent {
     ) {
         info!("shutting down: draining requests");
         drain_tokens.for_each(|drain| drain.cancel());
+        self.streams.end_flows.cancel();
         self.streams.tasks.close();
         let done = async {
             while tunnels.join_next().await.is_some() {}

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU16;
 use std::time::Duration;
 
 use http::uri::{Authority, Scheme};
@@ -45,6 +46,14 @@ pub(crate) struct Service {
     /// The rules that a node must confirm before it may send requests.
     pub(crate) policy: Option<Box<ListenerPolicy>>,
     pub(crate) priority: u8,
+    /// `target` receives datagrams.
+    pub(crate) udp: bool,
+    /// The host names to claim.
+    pub(crate) hosts: Vec<String>,
+    /// The public port to request; 0 for any.
+    pub(crate) remote_port: Option<u16>,
+    /// The public port that a node last granted, or 0. Later tunnels ask for the same one.
+    pub(crate) granted_port: AtomicU16,
     /// Paths that go to other services than `target`.
     pub(crate) routes: Vec<ServiceRoute>,
     pub(crate) target: Target,
@@ -121,6 +130,10 @@ fn service(
         basic_auth: listener.basic_auth.as_ref().map(|basic_auth| BasicAuth::new(basic_auth.expose())),
         policy: policy_for_nodes(&listener.allow_ips, &listener.logins).map(Box::new),
         priority: listener.priority,
+        udp: listener.udp,
+        hosts: listener.hosts.clone(),
+        remote_port: listener.remote_port,
+        granted_port: AtomicU16::new(0),
         routes,
         target,
         health: listener.health.clone(),

@@ -19,10 +19,13 @@ use crate::threads::{ThreadSlot, Threads};
 use crate::tunnel::lanes::Lanes;
 use crate::tunnel::plan::{Next, Plan};
 use crate::tunnel::renewal::Renewal;
-use crate::tunnel::session::{DialResult, SupervisorChannels, Tunnel};
+use crate::tunnel::session::{DialResult, Granted, SupervisorChannels, Tunnel};
 
 /// Capacity of the channel for drain requests. Each tunnel sends at most one.
 const MAX_DRAINS: usize = 16;
+
+/// Capacity of the channel for listeners that are registered on a retry.
+const MAX_GRANTS: usize = 16;
 
 /// The tasks of the tunnels and of their lanes.
 type Serving = JoinSet<SessionError>;
@@ -40,6 +43,7 @@ pub(crate) async fn run(
     shutdown: CancellationToken,
 ) -> (Serving, DrainTokens) {
     let (drains, drained) = mpsc::channel(MAX_DRAINS);
+    let (grants, granted) = mpsc::channel(MAX_GRANTS);
     let mut running = Supervisor {
         agent,
         threads,
@@ -48,11 +52,12 @@ pub(crate) async fn run(
         ids: HashMap::new(),
         drain_tokens: HashMap::new(),
         drains,
+        grants,
         unhealthy,
         on_event,
     };
     running.opened(first, slot);
-    running.until(shutdown, drained).await;
+    running.until(shutdown, drained, granted).await;
     (running.serving, running.drain_tokens)
 }
 
@@ -66,13 +71,19 @@ struct Supervisor<'a, T> {
     drain_tokens: DrainTokens,
     /// Carries the IDs of tunnels that their nodes asked to drain.
     drains: mpsc::Sender<u64>,
+    grants: mpsc::Sender<Granted>,
     unhealthy: watch::Receiver<UnhealthyEndpoints>,
     on_event: &'a T,
 }
 
 impl<T: Fn(Event)> Supervisor<'_, T> {
     /// Executes the plan until `shutdown`.
-    async fn until(&mut self, shutdown: CancellationToken, mut drained: mpsc::Receiver<u64>) {
+    async fn until(
+        &mut self,
+        shutdown: CancellationToken,
+        mut drained: mpsc::Receiver<u64>,
+        mut granted: mpsc::Receiver<Granted>,
+    ) {
         let agent = self.agent;
         let mut dial = None;
         loop {
@@ -98,6 +109,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 () = shutdown.cancelled() => return,
                 Some(ended) = self.serving.join_next_with_id() => self.ended(ended),
                 Some(id) = drained.recv() => self.plan.drain(id, Instant::now()),
+                Some((node_id, public)) = granted.recv() => (self.on_event)(Event::Connected { node_id, public }),
                 opened = async { dial.as_mut().expect("polled only while a dial is in progress").await },
                     if dial.is_some() =>
                 {
@@ -123,7 +135,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
     /// Serves a tunnel whose listeners are registered.
     fn opened(&mut self, tunnel: Tunnel, slot: ThreadSlot) {
         let agent = self.agent;
-        let (node_id, public) = (tunnel.node_id.clone(), tunnel.public.clone());
+        let (node_id, public) = (tunnel.node_id.clone(), tunnel.registrations.public.clone());
         // Drop the tunnel if its node was excluded during the dial.
         let Some(id) = self.plan.opened(&node_id, Instant::now()) else { return };
         info!(node.id = %node_id, listeners = agent.listeners.len(), "connected");
@@ -145,6 +157,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let channels = SupervisorChannels {
             id,
             drains: self.drains.clone(),
+            grants: self.grants.clone(),
             unhealthy: self.unhealthy.clone(),
             renewal,
         };

@@ -1,4 +1,4 @@
-//! The `piko forward` command: forwarding of local TCP ports, or of standard input and output, to endpoints.
+//! The `piko forward` command: forwarding of local TCP and UDP ports, or of standard input and output, to endpoints.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -16,11 +16,11 @@ use crate::commands::support::exit::BadConfig;
 use crate::commands::support::process;
 use crate::signal;
 
-/// Forward local TCP ports to endpoints.
+/// Forward local TCP and UDP ports to endpoints.
 #[derive(Subcommand)]
 #[command(after_help = "Example: piko forward tcp 5432 my-database")]
 pub(crate) enum Command {
-    /// Forward one local port.
+    /// Forward one local TCP port.
     #[command(
         after_help = "Examples: piko forward tcp 5432 my-database --connect.url https://gateway.example.com\n          \
                       ssh -o ProxyCommand='piko forward tcp - %h' me@my-machine"
@@ -32,6 +32,16 @@ pub(crate) enum Command {
         #[command(flatten)]
         flags: Flags<ForwardConfig>,
     },
+    /// Forward one local UDP port.
+    #[command(after_help = "Example: piko forward udp 5353 my-dns --connect.url https://gateway.example.com")]
+    Udp {
+        /// Address to listen on: 5353, 127.0.0.1:5353 or :5353.
+        addr: String,
+        /// The endpoint of a UDP service.
+        endpoint: String,
+        #[command(flatten)]
+        flags: Flags<ForwardConfig>,
+    },
     /// Forward all ports in the configuration file.
     #[command(after_help = "Example: piko forward start --config.path forward.yaml")]
     Start(Flags<ForwardConfig>),
@@ -39,19 +49,26 @@ pub(crate) enum Command {
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (flags, port) = match command {
-        Command::Tcp { addr, endpoint, flags } => (flags, Some(PortConfig { addr, endpoint_id: endpoint })),
+        Command::Tcp { addr, endpoint, flags } => {
+            (flags, Some(PortConfig { addr, endpoint_id: endpoint, udp: false }))
+        }
+        Command::Udp { addr, endpoint, flags } => {
+            (flags, Some(PortConfig { addr, endpoint_id: endpoint, udp: true }))
+        }
         Command::Start(flags) => (flags, None),
     };
     let mut config = process::load(&flags)?;
-    let piped = port.as_ref().is_some_and(|port| port.addr == "-");
+    let piped = port.as_ref().is_some_and(|port| port.addr == "-" && !port.udp);
     if let Some(mut port) = port {
         if piped {
             // A placeholder that is never bound, so that the endpoint name can be validated.
             port.addr = "0".into();
         }
-        let (PortConfig { addr, endpoint_id }, is_port) = (&port, |text: &str| text.parse::<u16>().is_ok());
+        let (PortConfig { addr, endpoint_id, udp }, is_port) =
+            (&port, |text: &str| text.parse::<u16>().is_ok());
         if is_port(endpoint_id) && !is_port(addr) && !addr.contains(':') {
-            let message = format!("the port comes first: piko forward tcp {endpoint_id} {addr}");
+            let protocol = if *udp { "udp" } else { "tcp" };
+            let message = format!("the port comes first: piko forward {protocol} {endpoint_id} {addr}");
             return Err(BadConfig(message).into());
         }
         config.ports = vec![port];

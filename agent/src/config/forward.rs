@@ -33,6 +33,9 @@ pub struct PortConfig {
     pub addr: String,
     /// The endpoint to forward connections to.
     pub endpoint_id: String,
+    /// Forward UDP datagrams instead of TCP connections.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub udp: bool,
 }
 
 impl PortConfig {
@@ -74,6 +77,8 @@ pub struct Port {
     pub addr: BindAddr,
     /// The endpoint to forward connections to.
     pub endpoint: EndpointId,
+    /// See [`PortConfig::udp`].
+    pub udp: bool,
 }
 
 impl Default for ForwardConnectConfig {
@@ -104,7 +109,13 @@ impl ForwardConfig {
             let endpoint = port.endpoint_id.parse();
             let endpoint = endpoint
                 .map_err(|e| Invalid::new(key("endpoint_id"), format!("{:?}: {e}", port.endpoint_id)))?;
-            Ok(Port { addr, endpoint })
+            if port.udp && self.connect.transport == Transport::Websocket {
+                return Err(Invalid::new(
+                    "connect.transport",
+                    "UDP cannot use websocket; set auto or upgrade",
+                ));
+            }
+            Ok(Port { addr, endpoint, udp: port.udp })
         };
         self.ports.iter().enumerate().map(port).collect()
     }

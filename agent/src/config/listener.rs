@@ -7,12 +7,13 @@ use piko_telemetry::access_log::AccessLogConfig;
 use piko_units::{HumanDuration, Invalid, Secret, text_or_number};
 use piko_wire::EndpointId;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::address::{HttpAddr, Protocol, ServiceAddr};
 use super::health::{Health, HealthConfig};
 use super::policy::{LoginConfig, credentials, non_empty};
 use super::route::{Route, RouteConfig};
+use super::udp_protocol::{ListenerProtocol, WithUdp};
 
 /// One listener.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,9 +28,22 @@ pub struct ListenerConfig {
     #[serde(deserialize_with = "text_or_number")]
     #[schemars(example = "localhost:4000", extend("type" = ["string", "integer"]))]
     pub addr: String,
-    /// `http` or `tcp`.
+    /// `http`, `tcp` or `udp`.
     #[serde(default)]
+    #[schemars(with = "ListenerProtocol")]
     pub protocol: Protocol,
+    /// With `protocol: tcp`, the same as `protocol: udp`: the service receives datagrams.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub udp: bool,
+    /// Host names to claim for the endpoint, such as `shop.example.org` or `*.shop.example.org`. The token
+    /// (`piko.hosts`) or a plugin must grant them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
+    /// Public port to open on every node for a TCP or UDP service: a number from the nodes' `proxy.ports.range`, or
+    /// `auto` for any. If unset, none is opened.
+    #[serde(default, deserialize_with = "text_or_number", skip_serializing_if = "String::is_empty")]
+    #[schemars(extend("type" = ["string", "integer"]))]
+    pub remote_port: String,
     /// Send the client's address to a TCP service with the PROXY protocol: `v1` or `v2`. The service must expect the
     /// header. If unset, the service sees the agent's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -81,6 +95,15 @@ pub struct ListenerConfig {
     /// Active health check. While the service is unhealthy, nodes prefer other agents. If unset, no checks run.
     #[serde(default)]
     pub health: Option<HealthConfig>,
+}
+
+/// Deserializes `listeners`, where `protocol` may be `udp`.
+pub(super) fn listeners<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<ListenerConfig>, D::Error> {
+    let all = Vec::<WithUdp<ListenerConfig>>::deserialize(deserializer)?;
+    Ok(all
+        .into_iter()
+        .map(|WithUdp(config, udp)| ListenerConfig { udp: udp || config.udp, ..config })
+        .collect())
 }
 
 fn any_upgrade() -> Vec<String> {
@@ -146,6 +169,9 @@ impl ListenerConfig {
             endpoint_id: endpoint_id.into(),
             addr: addr.into(),
             protocol,
+            udp: false,
+            hosts: Vec::new(),
+            remote_port: String::new(),
             proxy_protocol: None,
             timeout: None,
             access_log: None,
@@ -215,6 +241,12 @@ pub struct Listener {
     pub endpoint: EndpointId,
     /// The service.
     pub service: ServiceAddr,
+    /// Whether `service` is a UDP address.
+    pub udp: bool,
+    /// See [`ListenerConfig::hosts`].
+    pub hosts: Vec<String>,
+    /// See [`ListenerConfig::remote_port`]. 0 stands for `auto`.
+    pub remote_port: Option<u16>,
     /// See [`ListenerConfig::proxy_protocol`].
     pub proxy_protocol: Option<ProxyProtocol>,
     /// See [`ListenerConfig::timeout`].

@@ -2,6 +2,7 @@
 
 mod address;
 mod connect;
+mod exposure;
 mod forward;
 mod headers;
 mod health;
@@ -10,6 +11,7 @@ mod listener;
 mod policy;
 mod resolve;
 mod route;
+mod udp_protocol;
 mod url;
 
 pub use piko_net::ProxyProtocol;
@@ -41,6 +43,7 @@ pub(crate) use url::is_loopback;
 #[serde(deny_unknown_fields, default)]
 pub struct AgentConfig {
     /// The endpoints to register, and the services behind them.
+    #[serde(deserialize_with = "listener::listeners")]
     pub listeners: Vec<ListenerConfig>,
     /// Shorthand for HTTP listeners: `my-endpoint/localhost:4000`.
     pub endpoints: Vec<String>,

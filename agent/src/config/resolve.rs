@@ -10,7 +10,7 @@ use piko_wire::EndpointId;
 use super::address::{Protocol, ServiceAddr, parse_addr};
 use super::listener::{HostHeader, Listener, ListenerConfig};
 use super::policy::{self, check_basic_auth};
-use super::{AgentConfig, route};
+use super::{AgentConfig, exposure, route};
 
 impl AgentConfig {
     /// Validates and returns the listeners from both `listeners` and `endpoints`.
@@ -36,6 +36,7 @@ impl AgentConfig {
             })?;
             let service = parse_addr(&config.addr, config.protocol)
                 .map_err(|e| Invalid::new(format!("{key}.addr"), e.to_string()))?;
+            let remote_port = exposure::resolve(&key, &config, &service)?;
             let access_log = config.access_log.unwrap_or_else(|| self.access_log.clone());
             access_log.validate(&format!("{key}.access_log"), Side::Agent)?;
             let http_client = config.http_client.unwrap_or_else(|| self.http_client.clone());
@@ -66,6 +67,9 @@ impl AgentConfig {
             let listener = Listener {
                 endpoint,
                 service,
+                udp: config.udp,
+                hosts: config.hosts,
+                remote_port,
                 proxy_protocol: config.proxy_protocol,
                 timeout: config.timeout.unwrap_or(self.timeout),
                 access_log,
@@ -193,6 +197,28 @@ mod tests {
             (r#""routes": [{"path": "/a", "addr": 1}, {"path": "/a/b", "addr": 2}]"#, "is unreachable"),
             (r#""basic_auth": []"#, "is empty"),
             (r#""basic_auth": ["a:1", "b"]"#, "must be USER:PASSWORD"),
+        ] {
+            let refused = with(more).unwrap_err();
+            assert!(refused.contains(expected), "{expected}: {refused}");
+        }
+    }
+
+    #[test]
+    fn udp_hosts_and_remote_port() {
+        let with = |more: &str| {
+            listeners(&format!(r#"{{"listeners": [{{"endpoint_id": "a", "addr": 4000, {more}}}]}}"#))
+        };
+        let udp = with(r#""protocol": "udp", "remote_port": "auto""#).unwrap().remove(0);
+        assert_eq!((udp.udp, udp.remote_port), (true, Some(0)));
+        let tcp = with(r#""protocol": "tcp", "remote_port": 15432"#).unwrap().remove(0);
+        assert_eq!((tcp.udp, tcp.remote_port), (false, Some(15432)));
+        with(r#""hosts": ["example.org", "*.example.org", "bücher.example"]"#).unwrap();
+        for (more, expected) in [
+            (r#""hosts": ["https://example.org"]"#, "hosts[0]: "),
+            (r#""remote_port": 15432"#, "remote_port: requires protocol"),
+            (r#""protocol": "tcp", "remote_port": 0"#, "remote_port: must be a port"),
+            (r#""udp": true"#, "udp: does not apply to HTTP"),
+            (r#""protocol": "udp", "proxy_protocol": "v2""#, "proxy_protocol: does not apply to UDP"),
         ] {
             let refused = with(more).unwrap_err();
             assert!(refused.contains(expected), "{expected}: {refused}");

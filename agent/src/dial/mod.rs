@@ -89,6 +89,8 @@ pub(crate) struct NodeConnection {
 /// Connects to a node and performs the handshake for `purpose`, falling back to the other transport where allowed.
 pub(crate) async fn dial(options: &DialOptions, purpose: &Purpose) -> Result<NodeConnection, DialError> {
     match options.transport {
+        // Only the upgrade token tells a flow from a TCP connection.
+        _ if matches!(purpose, Purpose::Udp(_)) => handshake(options, purpose, false).await,
         Transport::Upgrade => handshake(options, purpose, false).await,
         Transport::Websocket => handshake(options, purpose, true).await,
         Transport::Auto if options.prefer_websocket => match handshake(options, purpose, true).await {
@@ -117,7 +119,7 @@ async fn handshake(
     websocket: bool,
 ) -> Result<NodeConnection, DialError> {
     let limit = purpose.timeout();
-    let forwards = matches!(purpose, Purpose::Tcp(_));
+    let forwards = matches!(purpose, Purpose::Tcp(_) | Purpose::Udp(_));
     let (io, addr) = connect(options, purpose).await?;
     let name = options.url.to_string();
     let exchange = async {

@@ -8,7 +8,7 @@ use piko_tunnel::handshake::{
     BUNDLE, LANES, TCP_PATH, TUNNEL_PATH, UPGRADE_TOKEN, WS_PROTOCOL, WS_TCP_PROTOCOL,
 };
 use piko_tunnel::limits::MAX_LANES;
-use piko_wire::headers::TCP_UPGRADE_TOKEN;
+use piko_wire::headers::{TCP_UPGRADE_TOKEN, UDP_UPGRADE_TOKEN};
 use piko_wire::{EndpointId, NodeId};
 use rand::seq::SliceRandom as _;
 
@@ -28,6 +28,8 @@ pub(crate) enum Purpose {
     Lane(Bundle),
     /// One TCP connection to an endpoint, on the proxy port.
     Tcp(EndpointId),
+    /// One UDP flow to an endpoint, on the proxy port.
+    Udp(EndpointId),
 }
 
 impl Purpose {
@@ -36,7 +38,7 @@ impl Purpose {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => TUNNEL_TIMEOUT,
             // The caller applies `connect.timeout` to the whole dial. A node may wait for an agent to reconnect.
-            Purpose::Tcp(_) => Duration::MAX,
+            Purpose::Tcp(_) | Purpose::Udp(_) => Duration::MAX,
         }
     }
 
@@ -54,7 +56,7 @@ impl Purpose {
     pub(super) fn path(&self) -> String {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => TUNNEL_PATH.to_owned(),
-            Purpose::Tcp(endpoint) => format!("{TCP_PATH}{endpoint}"),
+            Purpose::Tcp(endpoint) | Purpose::Udp(endpoint) => format!("{TCP_PATH}{endpoint}"),
         }
     }
 
@@ -62,6 +64,7 @@ impl Purpose {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => UPGRADE_TOKEN,
             Purpose::Tcp(_) => TCP_UPGRADE_TOKEN,
+            Purpose::Udp(_) => UDP_UPGRADE_TOKEN,
         }
     }
 
@@ -69,7 +72,7 @@ impl Purpose {
     pub(super) fn subprotocol(&self) -> &'static str {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(_) => WS_PROTOCOL,
-            Purpose::Tcp(_) => WS_TCP_PROTOCOL,
+            Purpose::Tcp(_) | Purpose::Udp(_) => WS_TCP_PROTOCOL,
         }
     }
 }

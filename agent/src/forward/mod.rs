@@ -1,4 +1,7 @@
-//! TCP forwarding to endpoints: [`Forwarder`] for `piko forward`, and [`Dialer`] for programs.
+//! TCP and UDP forwarding to endpoints: [`Forwarder`] for `piko forward`, and [`Dialer`] for programs.
+
+mod dialer;
+mod udp;
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
@@ -8,20 +11,19 @@ use std::time::Duration;
 use piko_net::limiter::ConnState;
 use piko_net::socket::{SILENCE, set_keepalive};
 use piko_net::{AcceptedConnection, Counts, LimiterConfig, Placement, Port as NetPort, Rejections};
-use piko_tunnel::io::BoxIo;
 use piko_wire::EndpointId;
+use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-use crate::config::{ConnectConfig, ForwardConfig};
-use crate::dial::Purpose;
-use crate::dial::cluster::Cluster;
-use crate::error::{AgentError, DialError};
+use crate::config::ForwardConfig;
+use crate::error::AgentError;
 use crate::io::abort::AbortOnDrop;
 use crate::io::copy::copy_bidirectional;
+pub use dialer::Dialer;
 
 /// Concurrent connections per port; further ones are closed. Bounds the resources that a runaway local program can
 /// consume here and on the node.
@@ -29,47 +31,18 @@ const LIMITS: LimiterConfig = LimiterConfig { max: 10_000, address_share: 1.0, r
 /// Time to wait for aborted connections to close.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Opens TCP connections to endpoints, through the proxy port of the cluster.
-pub struct Dialer {
-    cluster: Cluster,
-    timeout: Duration,
-}
-
-impl Dialer {
-    /// Creates a dialer without connecting. `connect.url` is the proxy port, usually behind a load balancer.
-    ///
-    /// # Errors
-    /// If the configuration is invalid, or a file that it names cannot be read.
-    pub fn new(connect: &ConnectConfig) -> Result<Dialer, AgentError> {
-        Ok(Dialer { cluster: Cluster::new(connect)?, timeout: connect.timeout.into() })
-    }
-
-    /// Makes `connect.transport: auto` prefer WebSocket, whose pings keep idle connections open through load balancers.
-    /// Such a connection buffers writes until they are flushed, and sends pings only while a read is pending.
-    #[must_use]
-    pub fn keep_alive(mut self) -> Dialer {
-        self.cluster.prefer_websocket();
-        self
-    }
-
-    /// Opens a connection to an endpoint. Shutting down its write side half-closes it. Dropping it without a shutdown
-    /// aborts the service's connection too.
-    ///
-    /// # Errors
-    /// If the cluster or the endpoint is unreachable, or access is denied.
-    pub async fn dial(&self, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
-        let purpose = Purpose::Tcp(endpoint.clone());
-        match tokio::time::timeout(self.timeout, self.cluster.dial(&purpose)).await {
-            Ok(dialed) => Ok(dialed?.io),
-            Err(_) => Err(DialError::Late(endpoint.to_string(), self.timeout).into()),
-        }
-    }
-}
-
 /// Bound local ports, which forward once [`Forwarder::run`] is called.
 pub struct Forwarder {
     dialer: Arc<Dialer>,
     ports: Vec<BoundPort>,
+    udp_ports: Vec<BoundUdpPort>,
+}
+
+struct BoundUdpPort {
+    endpoint: EndpointId,
+    socket: UdpSocket,
+    /// The same port on `::1`, for a port on `localhost`.
+    ipv6: Option<UdpSocket>,
 }
 
 struct BoundPort {
@@ -90,26 +63,38 @@ impl Forwarder {
             return Err(AgentError::NoPorts);
         }
         let dialer = Arc::new(Dialer::new(&config.connect())?.keep_alive());
-        let mut ports = Vec::with_capacity(wanted.len());
+        let (mut ports, mut udp_ports) = (Vec::new(), Vec::new());
         for (i, port) in wanted.into_iter().enumerate() {
-            let listener = listen(port.addr.socket()).await.map_err(|source| AgentError::Bind {
-                key: format!("ports[{i}].addr"),
-                addr: port.addr.to_string(),
-                source,
-            })?;
-            ports.push(BoundPort { endpoint: port.endpoint, listener, ipv6: None });
+            let (key, addr) = (format!("ports[{i}].addr"), port.addr.to_string());
+            let failed = move |source| AgentError::Bind { key, addr, source };
+            if port.udp {
+                let socket = UdpSocket::bind(port.addr.socket()).await.map_err(failed)?;
+                udp_ports.push(BoundUdpPort { endpoint: port.endpoint, socket, ipv6: None });
+            } else {
+                let listener = listen(port.addr.socket()).await.map_err(failed)?;
+                ports.push(BoundPort { endpoint: port.endpoint, listener, ipv6: None });
+            }
         }
         // Last, so that a port that is configured on `[::1]` takes precedence.
-        for (port, _) in ports.iter_mut().zip(&config.ports).filter(|(_, config)| config.is_localhost()) {
-            port.ipv6 = listen_on_ipv6_loopback(&port.listener).await;
+        let (udp_configs, tcp_configs): (Vec<_>, Vec<_>) = config.ports.iter().partition(|port| port.udp);
+        for (port, config) in ports.iter_mut().zip(tcp_configs) {
+            if config.is_localhost() {
+                port.ipv6 = listen_on_ipv6_loopback(&port.listener).await;
+            }
         }
-        Ok(Forwarder { dialer, ports })
+        for (port, config) in udp_ports.iter_mut().zip(udp_configs) {
+            if let (true, Ok(ipv4)) = (config.is_localhost(), port.socket.local_addr()) {
+                port.ipv6 = UdpSocket::bind(SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.port()))).await.ok();
+            }
+        }
+        Ok(Forwarder { dialer, ports, udp_ports })
     }
 
-    /// The bound address and endpoint of each port. A port on `localhost` is listed once, as 127.0.0.1.
+    /// The bound address and endpoint of each port, TCP before UDP. A port on `localhost` is listed once, as 127.0.0.1.
     pub fn ports(&self) -> Vec<(SocketAddr, EndpointId)> {
-        let bound = |port: &BoundPort| Some((port.listener.local_addr().ok()?, port.endpoint.clone()));
-        self.ports.iter().filter_map(bound).collect()
+        let tcp = |port: &BoundPort| Some((port.listener.local_addr().ok()?, port.endpoint.clone()));
+        let udp = |port: &BoundUdpPort| Some((port.socket.local_addr().ok()?, port.endpoint.clone()));
+        self.ports.iter().filter_map(tcp).chain(self.udp_ports.iter().filter_map(udp)).collect()
     }
 
     /// Forwards until `stop` is canceled, then aborts open connections, since raw TCP has no request boundary to drain
@@ -118,6 +103,11 @@ impl Forwarder {
         let mut ports = JoinSet::new();
         for port in self.ports {
             ports.spawn(accept(port, self.dialer.clone(), stop.clone()));
+        }
+        for port in self.udp_ports {
+            for socket in std::iter::once(port.socket).chain(port.ipv6) {
+                ports.spawn(udp::serve(socket, port.endpoint.clone(), self.dialer.clone(), stop.clone()));
+            }
         }
         while ports.join_next().await.is_some() {}
     }
@@ -185,7 +175,8 @@ mod tests {
     use tokio_util::task::AbortOnDropHandle;
 
     use super::*;
-    use crate::config::PortConfig;
+    use crate::config::{ConnectConfig, PortConfig};
+    use crate::error::DialError;
 
     /// Needed to pass a plugin that requires an API key.
     #[tokio::test]
@@ -279,7 +270,7 @@ mod tests {
         let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
         for (addr, both) in [("0", true), ("localhost:0", true), ("127.0.0.1:0", false)] {
             let node = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let ports = vec![PortConfig { addr: addr.into(), endpoint_id: "db".into() }];
+            let ports = vec![PortConfig { addr: addr.into(), endpoint_id: "db".into(), udp: false }];
             let mut config = ForwardConfig { ports, ..ForwardConfig::default() };
             config.connect.url = format!("http://{}", node.local_addr().unwrap());
             let forwarder = Forwarder::bind(&config).await.unwrap();

@@ -2,6 +2,7 @@
 
 pub(crate) mod abort;
 pub(crate) mod copy;
+pub(crate) mod datagram;
 pub(crate) mod deferred_write_error;
 pub(crate) mod dns;
 pub(crate) mod quickack;

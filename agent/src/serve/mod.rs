@@ -1,4 +1,4 @@
-//! Handlers for the streams of a tunnel (HTTP and TCP), listener policies, and active health checks.
+//! Handlers for the streams of a tunnel (HTTP, TCP and UDP), listener policies, and active health checks.
 
 pub(crate) mod basic_auth;
 pub(crate) mod health;
@@ -6,3 +6,4 @@ pub(crate) mod http;
 pub(crate) mod rewrite;
 pub(crate) mod routes;
 pub(crate) mod tcp;
+pub(crate) mod udp;

@@ -13,6 +13,7 @@ use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::rate::RateDetector;
@@ -35,6 +36,8 @@ pub(crate) struct Streams {
     pub(crate) tasks: TaskTracker,
     /// Notified when the load justifies another lane.
     pub(crate) busy: Arc<Notify>,
+    /// Canceled at shutdown. A UDP flow has no end to wait for.
+    pub(crate) end_flows: CancellationToken,
     rate: Arc<RateDetector>,
     /// The inspector's recordings, if nodes may query them.
     recordings: Option<Arc<Ring>>,
@@ -45,7 +48,14 @@ pub(crate) struct Streams {
 impl Streams {
     pub(crate) fn new(recordings: Option<Arc<Ring>>) -> Streams {
         let rate = Arc::new(RateDetector::new(Instant::now()));
-        Streams { tasks: TaskTracker::new(), busy: Arc::default(), rate, recordings, traced_by_nodes: false }
+        Streams {
+            tasks: TaskTracker::new(),
+            busy: Arc::default(),
+            end_flows: CancellationToken::new(),
+            rate,
+            recordings,
+            traced_by_nodes: false,
+        }
     }
 
     /// Returns the handle for one tunnel.
@@ -81,11 +91,18 @@ pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) 
         return;
     }
     let traced_by_nodes = streams.traced_by_nodes;
+    let end_flows = service.udp.then(|| streams.end_flows.clone());
     // Boxed because a task's future is moved several times before it runs, and once after.
     let serving = boxed(|| async move {
         let connect = request.method() == Method::CONNECT;
         match &service.target {
-            Target::Tcp(addr) if connect => serve::tcp::serve(request, respond, &service, addr).await,
+            Target::Tcp(addr) if connect => match (end_flows, serve::udp::is_flow(&request)) {
+                (None, false) => serve::tcp::serve(request, respond, &service, addr).await,
+                (Some(stop), true) => {
+                    Box::pin(serve::udp::serve(request, respond, (&*service, addr), stop)).await
+                }
+                (Some(_), false) | (None, true) => refuse(&request, respond, &service, Failure::NotTcp),
+            },
             Target::Http(pool) if !connect => {
                 serve::http::serve(request, respond, &service, pool, traced_by_nodes).await;
             }

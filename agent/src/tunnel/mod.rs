@@ -5,5 +5,6 @@ pub(crate) mod lanes;
 pub(crate) mod plan;
 mod rate;
 mod register;
+mod registrations;
 pub(crate) mod renewal;
 pub(crate) mod session;

@@ -1,63 +1,29 @@
 //! Listener registration: the `listen` messages of a new tunnel, and the node's confirmations.
 
-use std::collections::{BTreeMap, HashMap};
-
 use h2::Reason;
 use piko_tunnel::SessionError;
-use piko_tunnel::control::{ControlReceiver, ControlSender, INVALID_POLICY, Message};
+use piko_tunnel::control::{ControlReceiver, ControlSender};
 use piko_tunnel::io::BoxIo;
 use piko_tunnel::session::agent::{AgentSession, Incoming};
-use piko_wire::{NodeId, Protocol};
-use tracing::warn;
 
+use super::registrations::Registrations;
 use crate::error::AgentError;
 use crate::limits::MAX_ACTIVE_STREAMS;
-use crate::public_url::Public;
-use crate::service::{Services, Target};
+use crate::service::Services;
 
-/// Registers every listener and waits for its confirmation. Returns the public URLs by endpoint.
+/// Registers every listener and waits for the node's responses.
 pub(super) async fn listen(
-    node_id: &NodeId,
+    registrations: &mut Registrations,
     (sender, receiver): (&mut ControlSender, &mut ControlReceiver),
     services: &Services,
-) -> Result<BTreeMap<String, Public>, AgentError> {
-    let mut pending = HashMap::new();
-    for (id, service) in (0_u64..).zip(services.values()) {
-        let protocol = match service.target {
-            Target::Http(_) => Protocol::Http,
-            Target::Tcp(_) => Protocol::Tcp,
-        };
-        let (endpoint, policy) = (service.endpoint.clone(), service.policy.clone());
-        sender.send(&Message::Listen { id, endpoint, protocol, policy, priority: service.priority }).await?;
-        pending.insert(id, service);
+) -> Result<(), AgentError> {
+    for message in registrations.start(services) {
+        sender.send(&message).await?;
     }
-    let mut public = BTreeMap::new();
-    while !pending.is_empty() {
-        match receiver.recv().await?.ok_or(SessionError::Closed)? {
-            Message::Listening { id, url, proxy, policy_enforced, priority } => {
-                let Some(service) = pending.remove(&id) else { continue };
-                let endpoint = &service.endpoint;
-                if service.policy.is_some() && !policy_enforced {
-                    let message = format!(
-                        "node {node_id} did not confirm allow_ips and logins of {endpoint}, so the service would \
-                         be unprotected; upgrade the node"
-                    );
-                    return Err(AgentError::Refused { code: INVALID_POLICY.into(), message });
-                }
-                if priority != service.priority {
-                    warn!(
-                        node.id = %node_id,
-                        %endpoint,
-                        "node did not confirm the priority, so this standby gets traffic; upgrade the node"
-                    );
-                }
-                public.insert(endpoint.to_string(), Public::from_node(url.as_deref(), proxy.as_deref()));
-            }
-            Message::Refused { code, message, .. } => return Err(AgentError::Refused { code, message }),
-            _ => {}
-        }
+    while registrations.is_pending() {
+        registrations.on_message(receiver.recv().await?.ok_or(SessionError::Closed)?)?;
     }
-    Ok(public)
+    Ok(())
 }
 
 /// Accepts streams into `held`, without serving them, until the tunnel ends. Cancel safe.

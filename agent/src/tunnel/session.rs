@@ -13,10 +13,11 @@ use piko_tunnel::{SessionError, Settings};
 use piko_wire::NodeId;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use super::accept::{Streams, spawn};
 use super::register;
+use super::registrations::Registrations;
 use super::renewal::Renewal;
 use crate::dial::cluster::Cluster;
 use crate::dial::{Bundle, NodeConnection, Purpose};
@@ -35,11 +36,16 @@ pub(crate) enum DialResult {
     Known,
 }
 
+/// A node, and where it makes each endpoint reachable.
+pub(crate) type Granted = (NodeId, BTreeMap<String, Public>);
+
 /// The channels between a tunnel and the supervisor.
 pub(crate) struct SupervisorChannels {
     pub(crate) id: u64,
     /// Receives the tunnel's ID, once, when its node asks it to drain.
     pub(crate) drains: mpsc::Sender<u64>,
+    /// Receives the new state when a refused listener is registered after all.
+    pub(crate) grants: mpsc::Sender<Granted>,
     pub(crate) unhealthy: watch::Receiver<UnhealthyEndpoints>,
     pub(crate) renewal: Renewal,
 }
@@ -54,8 +60,7 @@ pub(crate) struct Tunnel {
     receiver: ControlReceiver,
     streams: Streams,
     listeners: usize,
-    /// The public URLs of the endpoints, if the node reports them.
-    pub(crate) public: BTreeMap<String, Public>,
+    pub(crate) registrations: Registrations,
 }
 
 impl Tunnel {
@@ -108,8 +113,8 @@ impl Tunnel {
         let NodeConnection { io, node_id, bundle, traces, .. } = connection;
         let (session, control) = AgentSession::handshake(io, settings).await?;
         let (sender, receiver) = control.split();
-        let (streams, public) = (streams.of_tunnel(traces), BTreeMap::new());
-        Ok(Tunnel { node_id, bundle, session, sender, receiver, streams, listeners: 0, public })
+        let (streams, registrations) = (streams.of_tunnel(traces), Registrations::new(node_id.clone()));
+        Ok(Tunnel { node_id, bundle, session, sender, receiver, streams, listeners: 0, registrations })
     }
 
     /// A handle to the tunnel's PING round-trip time.
@@ -118,20 +123,20 @@ impl Tunnel {
     }
 
     async fn register(&mut self, services: &Services) -> Result<(), AgentError> {
-        let Tunnel { node_id, session, sender, receiver, streams, listeners, public, .. } = self;
+        let Tunnel { session, sender, receiver, streams, listeners, registrations, .. } = self;
         // The control stream makes progress only while the session is polled. The node may also send requests for
         // listeners that are already registered. Those wait until it has confirmed every policy.
         let has_policy = services.values().any(|service| service.policy.is_some());
         let mut held = Vec::new();
-        *public = tokio::select! {
-            done = register::listen(node_id, (sender, receiver), services) => done?,
+        tokio::select! {
+            done = register::listen(registrations, (sender, receiver), services) => done?,
             ended = async {
                 match has_policy {
                     true => register::hold_streams(session, &mut held).await,
                     false => accept_all(session, services, streams).await,
                 }
             } => return Err(ended.into()),
-        };
+        }
         *listeners = services.len();
         for incoming in held {
             spawn(incoming, services, streams);
@@ -147,10 +152,20 @@ impl Tunnel {
         supervisor: Option<SupervisorChannels>,
         drain: CancellationToken,
     ) -> SessionError {
-        let Tunnel { mut session, mut sender, mut receiver, streams, listeners, .. } = self;
+        let Tunnel {
+            node_id,
+            mut session,
+            mut sender,
+            mut receiver,
+            streams,
+            listeners,
+            mut registrations,
+            ..
+        } = self;
+        let grants = supervisor.as_ref().map(|supervisor| supervisor.grants.clone());
         let (mut draining, mut control_open, mut reported) = (false, true, UnhealthyEndpoints::new());
         let (mut drains, mut unhealthy, mut renewal) = match supervisor {
-            Some(SupervisorChannels { id, drains, mut unhealthy, renewal }) => {
+            Some(SupervisorChannels { id, drains, mut unhealthy, renewal, .. }) => {
                 // A node assumes every listener is healthy, so report the current state first.
                 unhealthy.mark_changed();
                 (Some((id, drains)), Some(unhealthy), renewal)
@@ -169,7 +184,26 @@ impl Tunnel {
                     }
                     Ok(Some(Message::Renewed)) => renewal.accepted(),
                     Ok(Some(Message::RenewalRefused { code, message })) => renewal.refused(&code, &message),
-                    Ok(Some(_)) => {}
+                    Ok(Some(_)) if draining => {}
+                    Ok(Some(message)) => match registrations.on_message(message) {
+                        Ok(Some((id, service))) => {
+                            if let Some(grants) = &grants {
+                                // Only for display, so it may be dropped.
+                                let _ = grants.try_send((node_id.clone(), registrations.public.clone()));
+                            }
+                            // The node ignored health reports while the listener was refused.
+                            let healthy = Some(!reported.contains(service.endpoint.as_str()));
+                            let health = [Message::Health { inflight: 0, id: Some(id), healthy }];
+                            if let Err(e) = send_all(&mut session, &mut sender, &health, (&services, &streams)).await {
+                                return e;
+                            }
+                        }
+                        Ok(None) => {}
+                        Err(error) => {
+                            warn!(node.id = %node_id, %error, "closing the tunnel");
+                            return SessionError::Closed;
+                        }
+                    },
                     Ok(None) => control_open = false,
                     Err(e) if draining => { debug!(error = %e, "control stream ended"); control_open = false }
                     Err(e) => return e,
@@ -180,6 +214,11 @@ impl Tunnel {
                         return e;
                     }
                     reported = now;
+                }
+                retries = registrations.retries(), if !draining => {
+                    if let Err(e) = send_all(&mut session, &mut sender, &retries, (&services, &streams)).await {
+                        return e;
+                    }
                 }
                 renew = renewal.next(), if !draining => {
                     if let Err(e) = send_all(&mut session, &mut sender, &[renew], (&services, &streams)).await {
@@ -290,7 +329,7 @@ mod tests {
                     receiver,
                     streams: Streams::new(None),
                     listeners: LISTENERS as usize,
-                    public: BTreeMap::new(),
+                    registrations: Registrations::new("node".parse().unwrap()),
                 };
                 tunnel.serve(Services::default(), None, drain).await
             }

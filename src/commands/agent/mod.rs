@@ -12,10 +12,10 @@ mod screen;
 #[cfg(unix)]
 mod validators;
 
+use std::cell::RefCell;
 use std::io::Write as _;
 use std::num::NonZero;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use anyhow::{Context as _, bail};
 use clap::ArgAction;
@@ -44,6 +44,14 @@ const DIRECTORY_ADDR: &str = "http://localhost";
 const TARGET_HELP: &str = "Endpoint name (generated if omitted) and service address: 4000, host:port, \
     unix:/run/app.sock or, for http, a URL";
 
+/// Help for `--host`.
+const HOST_HELP: &str = "Claim a host name, such as shop.example.org or '*.example.org'. The token or a plugin must \
+    grant it. Repeatable";
+
+/// Help for `--remote-port`.
+const REMOTE_PORT_HELP: &str =
+    "Open this public port on every node, or with auto any in their proxy.ports.range";
+
 /// Register endpoints and forward their traffic to local services.
 #[derive(clap::Args)]
 #[command(
@@ -70,6 +78,23 @@ enum Command {
         /// Send the client's address to the service with the PROXY protocol. The service must expect it.
         #[arg(long, value_name = "v1|v2")]
         proxy_protocol: Option<ProxyProtocol>,
+        #[arg(long, value_name = "PORT|auto", help = REMOTE_PORT_HELP)]
+        remote_port: Option<String>,
+        #[arg(long, value_name = "HOST", value_delimiter = ',', help = HOST_HELP)]
+        host: Vec<String>,
+        #[command(flatten)]
+        listener: ListenerArgs,
+        #[command(flatten)]
+        flags: Flags<AgentConfig>,
+    },
+    /// Expose a UDP service.
+    #[command(after_help = "Example: piko agent udp my-dns 53 --remote-port auto")]
+    Udp {
+        /// Endpoint name (generated if omitted) and service address: 53 or host:port.
+        #[arg(value_name = "[ENDPOINT] ADDR", num_args = 1..=2, action = ArgAction::Set, required = true)]
+        what: Vec<String>,
+        #[arg(long, value_name = "PORT|auto", help = REMOTE_PORT_HELP)]
+        remote_port: Option<String>,
         #[command(flatten)]
         listener: ListenerArgs,
         #[command(flatten)]
@@ -80,7 +105,7 @@ enum Command {
     Start(Flags<AgentConfig>),
 }
 
-// The flags that HTTP and TCP listeners share. A doc comment would replace the description of the subcommands.
+// The flags that all listeners share. A doc comment would replace the description of the subcommands.
 #[derive(clap::Args)]
 struct ListenerArgs {
     /// Allow only clients from this IP address or CIDR range. Repeatable.
@@ -118,6 +143,8 @@ struct HttpArgs {
     /// Send a path to another service, as in /api=4000. Repeatable; the first match wins.
     #[arg(long, value_name = "PATH=ADDR")]
     route: Vec<String>,
+    #[arg(long, value_name = "HOST", value_delimiter = ',', help = HOST_HELP)]
+    host: Vec<String>,
     #[command(flatten)]
     listener: ListenerArgs,
     /// Host header to send to the service, for servers that reject unknown host names.
@@ -137,18 +164,31 @@ struct HttpArgs {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let flags = match &args.command {
         None => args.flags,
-        Some(Command::Http(HttpArgs { flags, .. }) | Command::Tcp { flags, .. } | Command::Start(flags)) => {
-            flags.with_parent(&args.flags)
-        }
+        Some(
+            Command::Http(HttpArgs { flags, .. })
+            | Command::Tcp { flags, .. }
+            | Command::Udp { flags, .. }
+            | Command::Start(flags),
+        ) => flags.with_parent(&args.flags),
     };
     let mut config = process::load(&flags)?;
     let mut directory = None;
     let listener = match &args.command {
         None | Some(Command::Start(_)) => None,
-        Some(Command::Tcp { what, proxy_protocol, listener, .. }) => {
+        Some(Command::Tcp { what, proxy_protocol, remote_port, host, listener, .. }) => {
             let (endpoint, addr) = endpoint_and_addr(what, None)?;
             let listener = listener.config(endpoint, addr, Protocol::Tcp);
-            Some(ListenerConfig { proxy_protocol: *proxy_protocol, ..listener })
+            let (remote_port, hosts) = (remote_port.clone().unwrap_or_default(), host.clone());
+            Some(ListenerConfig { proxy_protocol: *proxy_protocol, remote_port, hosts, ..listener })
+        }
+        Some(Command::Udp { what, remote_port, listener, .. }) => {
+            let (endpoint, addr) = endpoint_and_addr(what, None)?;
+            let listener = listener.config(endpoint, addr, Protocol::Tcp);
+            Some(ListenerConfig {
+                udp: true,
+                remote_port: remote_port.clone().unwrap_or_default(),
+                ..listener
+            })
         }
         Some(Command::Http(http)) => {
             directory = http.serve.as_deref().map(Directory::new).transpose()?;
@@ -222,6 +262,7 @@ impl HttpArgs {
             |name: &String| LoginConfig { name: name.clone(), allow_emails: self.allow_email.clone() };
         listener.logins = self.login.iter().map(login).collect();
         listener.routes = self.route.iter().map(|text| parse_route(text)).collect::<Result<_, _>>()?;
+        listener.hosts.clone_from(&self.host);
         listener.basic_auth = self.basic_auth()?;
         listener.host_header = HostHeader::from(self.host_header.clone().unwrap_or_default());
         listener.rewrite_responses = self.rewrite_responses;
@@ -269,10 +310,16 @@ async fn serve(
     let shown = directory.as_ref().map(|directory| directory.path().display().to_string());
     let lines = agent.listeners().iter().map(|listener| Line::new(listener, shown.as_deref())).collect();
     let screen = Screen::new(lines, url, agent.inspector(), qr);
-    let announced = AtomicBool::new(false);
+    let announced = RefCell::new(None);
     let on_event = move |event: Event| {
         if process::on_terminal() {
-            let is_repeat = matches!(event, Event::Connected { .. }) && announced.swap(true, Relaxed);
+            let is_repeat = match &event {
+                Event::Connected { public, .. } => {
+                    let grants = Some(screen::grants(public));
+                    announced.replace(grants.clone()) == grants
+                }
+                Event::Failed { .. } | Event::Disconnected { .. } => false,
+            };
             // There is nowhere to report a failed write to stderr.
             let _ = std::io::stderr().write_all(screen.render(&event, is_repeat).as_bytes());
         }

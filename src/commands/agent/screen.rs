@@ -30,13 +30,14 @@ pub(super) struct Line {
     endpoint: String,
     service: String,
     tcp: bool,
+    udp: bool,
 }
 
 impl Line {
     pub(super) fn new(listener: &Listener, shown: Option<&str>) -> Line {
         let tcp = matches!(listener.service, ServiceAddr::Tcp(_));
         let service = shown.map_or_else(|| listener.service.to_string(), str::to_owned);
-        Line { endpoint: listener.endpoint.to_string(), service, tcp }
+        Line { endpoint: listener.endpoint.to_string(), service, tcp, udp: listener.udp }
     }
 }
 
@@ -53,9 +54,10 @@ impl Screen {
             Event::Connected { node_id, public } => {
                 let served: String = self.lines.iter().map(|line| self.served(line, public)).collect();
                 let first = self.lines.first();
-                let example_command = first.map_or_else(String::new, |line| {
-                    format!("\nTry: {}\n\n", self.example_command(line, public))
-                });
+                let example_command =
+                    first.filter(|line| needs_example(line, public)).map_or_else(String::new, |line| {
+                        format!("\nTry: {}\n\n", self.example_command(line, public))
+                    });
                 let inspector = self.inspector.map(|addr| format!("\nInspector: http://{addr}\n"));
                 let inspector = inspector.unwrap_or_default();
                 let qr_code =
@@ -76,35 +78,58 @@ impl Screen {
 
     fn served(&self, line: &Line, public: &BTreeMap<String, Public>) -> String {
         let Line { endpoint, service, .. } = line;
-        match public.get(endpoint).and_then(|public| public.url.as_ref()) {
-            Some(url) => format!("  {url} → {service}\n"),
-            None => format!("  {endpoint} → {service}\n"),
+        let Public { url, address, hosts, refused, .. } = public.get(endpoint).cloned().unwrap_or_default();
+        if let Some(reason) = refused {
+            return format!("  {endpoint} refused: {reason}\n");
         }
+        let scheme = if line.udp { "udp" } else { "tcp" };
+        let address = address.map(|address| match address.starts_with(':') {
+            true => format!("{scheme}://{}{address}", self.host()),
+            false => format!("{scheme}://{address}"),
+        });
+        let names = std::iter::once(url.unwrap_or_else(|| endpoint.clone())).chain(hosts).chain(address);
+        names.fold(String::new(), |all, name| format!("{all}  {name} → {service}\n"))
+    }
+
+    /// The host of the connect URL.
+    fn host(&self) -> String {
+        let host = Url::parse(&self.url).ok().and_then(|url| url.host().map(|host| host.to_string()));
+        host.unwrap_or_else(|| "localhost".to_owned())
     }
 
     /// An example command to reach a listener. Assumes the default proxy port if the node advertises no URL.
     fn example_command(
         &self,
-        Line { endpoint, tcp, .. }: &Line,
+        Line { endpoint, tcp, udp, .. }: &Line,
         public: &BTreeMap<String, Public>,
     ) -> String {
         let advertised = public.get(endpoint).cloned().unwrap_or_default();
         if let Some(url) = advertised.url {
             return format!("curl {url}");
         }
-        let host = Url::parse(&self.url).ok().and_then(|url| url.host().map(|host| host.to_string()));
         let (proxy, caveat) = match advertised.proxy {
             Some(proxy) => (proxy, ""),
-            None => (
-                format!("http://{}:8000", host.as_deref().unwrap_or("localhost")),
-                "   (if the cluster's proxy port is 8000)",
-            ),
+            None => (format!("http://{}:8000", self.host()), "   (if the cluster's proxy port is 8000)"),
         };
         match tcp {
+            true if *udp => {
+                format!("piko forward udp 127.0.0.1:9000 {endpoint} --connect.url {proxy}{caveat}")
+            }
             true => format!("piko forward tcp 127.0.0.1:9000 {endpoint} --connect.url {proxy}{caveat}"),
             false => format!("curl {proxy} -H \"x-piko-endpoint: {endpoint}\"{caveat}"),
         }
     }
+}
+
+/// The part of a node's response that all nodes agree on. The listeners are printed again when it changes.
+pub(super) fn grants(public: &BTreeMap<String, Public>) -> Vec<(Option<String>, bool)> {
+    let port = |public: &Public| Some(public.address.as_ref()?.rsplit(':').next()?.to_owned());
+    public.values().map(|public| (port(public), public.refused.is_some())).collect()
+}
+
+/// A public port needs no `piko forward`, and a refused listener has nothing to try.
+fn needs_example(line: &Line, public: &BTreeMap<String, Public>) -> bool {
+    public.get(&line.endpoint).is_none_or(|public| public.address.is_none() && public.refused.is_none())
 }
 
 /// The public URL of a listener as a QR code.
@@ -138,7 +163,7 @@ mod tests {
     use super::*;
 
     fn screen(tcp: bool, url: &str) -> Screen {
-        let line = Line { endpoint: "db".into(), service: "localhost:1".into(), tcp };
+        let line = Line { endpoint: "db".into(), service: "localhost:1".into(), tcp, udp: false };
         Screen::new(vec![line], url.into(), None, false)
     }
 
@@ -156,6 +181,18 @@ mod tests {
     }
 
     #[test]
+    fn shows_public_address_or_refusal() {
+        let output = |public| screen(true, "http://gateway:8001").render(&connected(public), false);
+        let granted = output(Public { address: Some(":15432".into()), ..Public::default() });
+        assert!(
+            granted.contains("  tcp://gateway:15432 → localhost:1\n") && !granted.contains("Try: "),
+            "{granted}"
+        );
+        let refused = output(Public { refused: Some("port 1 is in use".into()), ..Public::default() });
+        assert!(refused.contains("  db refused: port 1 is in use\n"), "{refused}");
+    }
+
+    #[test]
     fn shows_inspector_address() {
         let mut screen = screen(false, "http://localhost:8001");
         screen.inspector = Some(([127, 0, 0, 1], 4041).into());
@@ -165,7 +202,8 @@ mod tests {
 
     #[test]
     fn shows_qr_code_for_public_url() {
-        let public = |url: Option<&str>| connected(Public { url: url.map(str::to_owned), proxy: None });
+        let public =
+            |url: Option<&str>| connected(Public { url: url.map(str::to_owned), ..Public::default() });
         let mut screen = screen(false, "http://localhost:8001");
         let url = public(Some("https://db.example.com"));
         assert!(!screen.render(&url, false).contains('\u{2588}'));
@@ -188,12 +226,12 @@ mod tests {
         );
         let tcp = output(true, "http://[::1]:8001", nothing());
         assert!(tcp.contains("piko forward tcp 127.0.0.1:9000 db --connect.url http://[::1]:8000"), "{tcp}");
-        let public = Public { url: Some("https://db.example.com".into()), proxy: None };
+        let public = Public { url: Some("https://db.example.com".into()), ..Public::default() };
         let by_name = output(false, "http://x:8001", public);
         assert!(
             by_name.contains("  https://db.example.com → localhost:1\n\nTry: curl https://db.example.com\n")
         );
-        let public = Public { url: None, proxy: Some("https://gateway".into()) };
+        let public = Public { proxy: Some("https://gateway".into()), ..Public::default() };
         let by_header = output(true, "http://x:8001", public);
         assert!(by_header.contains("--connect.url https://gateway\n"), "{by_header}");
     }

@@ -1,5 +1,5 @@
-# line 5: unknown value `udp`; expected one of: http, tcp
+# line 5: unknown value `sctp`; expected one of: http, tcp, udp
 listeners:
   - endpoint_id: a
     addr: "4000"
-    protocol: udp
+    protocol: sctp

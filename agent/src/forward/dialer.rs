@@ -1,0 +1,56 @@
+//! Connections to endpoints through the proxy port.
+
+use std::time::Duration;
+
+use piko_tunnel::io::BoxIo;
+use piko_wire::EndpointId;
+
+use crate::config::ConnectConfig;
+use crate::dial::Purpose;
+use crate::dial::cluster::Cluster;
+use crate::error::{AgentError, DialError};
+
+/// Opens TCP connections to endpoints, through the proxy port of the cluster.
+pub struct Dialer {
+    cluster: Cluster,
+    timeout: Duration,
+}
+
+impl Dialer {
+    /// Creates a dialer without connecting. `connect.url` is the proxy port, usually behind a load balancer.
+    ///
+    /// # Errors
+    /// If the configuration is invalid, or a file that it names cannot be read.
+    pub fn new(connect: &ConnectConfig) -> Result<Dialer, AgentError> {
+        Ok(Dialer { cluster: Cluster::new(connect)?, timeout: connect.timeout.into() })
+    }
+
+    /// Makes `connect.transport: auto` prefer WebSocket, whose pings keep idle connections open through load balancers.
+    /// Such a connection buffers writes until they are flushed, and sends pings only while a read is pending.
+    #[must_use]
+    pub fn keep_alive(mut self) -> Dialer {
+        self.cluster.prefer_websocket();
+        self
+    }
+
+    /// Opens a connection to an endpoint. Shutting down its write side half-closes it. Dropping it without a shutdown
+    /// aborts the service's connection too.
+    ///
+    /// # Errors
+    /// If the cluster or the endpoint is unreachable, or access is denied.
+    pub async fn dial(&self, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
+        self.open(Purpose::Tcp(endpoint.clone()), endpoint).await
+    }
+
+    /// Opens a stream for the framed datagrams of one UDP flow.
+    pub(super) async fn dial_udp(&self, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
+        self.open(Purpose::Udp(endpoint.clone()), endpoint).await
+    }
+
+    async fn open(&self, purpose: Purpose, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
+        match tokio::time::timeout(self.timeout, self.cluster.dial(&purpose)).await {
+            Ok(dialed) => Ok(dialed?.io),
+            Err(_) => Err(DialError::Late(endpoint.to_string(), self.timeout).into()),
+        }
+    }
+}
