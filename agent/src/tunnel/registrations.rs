@@ -27,6 +27,8 @@ pub(crate) struct Registrations {
     node_id: NodeId,
     /// Listeners that await the node's response, by ID.
     pending: HashMap<u64, Arc<Service>>,
+    /// Listeners with hosts or a port, which the node may withdraw after a conflict in the cluster.
+    claiming: HashMap<u64, Arc<Service>>,
     /// Refused listeners that await `retry_at`.
     refused: Vec<(u64, Arc<Service>)>,
     retry_at: Option<Instant>,
@@ -42,6 +44,7 @@ impl Registrations {
         Registrations {
             node_id,
             pending: HashMap::new(),
+            claiming: HashMap::new(),
             refused: Vec::new(),
             retry_at: None,
             backoff: Backoff::new(MIN_RETRY_DELAY, Duration::from_secs(15)),
@@ -103,11 +106,14 @@ impl Registrations {
                 self.check_policy(&service, policy_enforced, priority)?;
                 let public = Public::from_node(url.as_deref(), proxy.as_deref());
                 self.granted(&service, public.with_grants(&hosts, port, address.as_deref()), port);
+                if port.is_some() || !hosts.is_empty() {
+                    self.claiming.insert(id, service.clone());
+                }
                 Ok(Some((id, service)))
             }
             Message::Refused { id, code, message } => {
-                let Some(service) = self.pending.remove(&id) else {
-                    return Err(AgentError::Refused { code, message });
+                let Some(service) = self.pending.remove(&id).or_else(|| self.claiming.remove(&id)) else {
+                    return Ok(None);
                 };
                 // Whatever the code, a failed retry must not cost the other listeners their tunnel.
                 let is_retry = self.public.contains_key(service.endpoint.as_str());
