@@ -1,0 +1,132 @@
+//! UDP: `piko agent udp`, public UDP ports and `piko forward udp`.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use piko_test_support::program::Program;
+use piko_test_support::{eventually, free_addr, free_ports, within};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::piko;
+use crate::public_ports::{PortNode, granted_ports};
+use crate::tcp::forward;
+
+/// The service responds to this with the address that it came from.
+const WHO: &[u8] = b"who";
+/// Time after which a datagram is sent again.
+const RESEND: Duration = Duration::from_millis(200);
+
+/// Starts a service that echoes every datagram but [`WHO`].
+async fn echo(addr: SocketAddr) -> AbortOnDropHandle<()> {
+    let socket = UdpSocket::bind(addr).await.unwrap();
+    AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut buffer = vec![0; 65_536];
+        while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
+            let (received, name) = (&buffer[..length], format!("from {from}"));
+            let _ = socket.send_to(if received == WHO { name.as_bytes() } else { received }, from).await;
+        }
+    }))
+}
+
+async fn client(addr: SocketAddr) -> UdpSocket {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    socket.connect(addr).await.unwrap();
+    socket
+}
+
+/// Sends until a response is `expected`. Late responses to earlier datagrams are skipped.
+async fn exchange(socket: &UdpSocket, payload: &[u8], expected: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+    eventually(&format!("a response to {} bytes", payload.len()), || async {
+        socket.send(payload).await.ok()?;
+        let mut buffer = vec![0; 65_536];
+        loop {
+            let length = timeout(RESEND, socket.recv(&mut buffer)).await.ok()?.ok()?;
+            if expected(&buffer[..length]) {
+                return Some(buffer[..length].to_vec());
+            }
+        }
+    })
+    .await
+}
+
+/// The address from which the service sees a client's flow.
+async fn source(socket: &UdpSocket) -> Vec<u8> {
+    exchange(socket, WHO, |response| response.starts_with(b"from ")).await
+}
+
+/// Datagrams keep their boundaries, and each client keeps a flow of its own.
+async fn assert_relays(addr: SocketAddr) {
+    let (one, other) = (client(addr).await, client(addr).await);
+    let flow = source(&one).await;
+    for length in [0_usize, 1, 1_400, 60_000] {
+        let payload: Vec<u8> = (0..length).map(|i| (i % 251) as u8).collect();
+        exchange(&one, &payload, |response| response == payload).await;
+    }
+    assert_ne!(source(&other).await, flow);
+    assert_eq!(source(&one).await, flow);
+}
+
+#[tokio::test]
+async fn datagrams_pass_public_ports_and_forward() {
+    let (first, service, local) = (free_ports(2), free_addr(), free_addr());
+    let range = format!("range: {first}-{}", first + 1);
+    let near = PortNode::start(2, &[], &range, "").await;
+    let far = PortNode::start(3, &[near.node.gossip], &range, "").await;
+    let _echo = echo(service).await;
+    let mut agent = near.agent(&format!("udp dns {} --remote-port=auto", service.port()));
+    let port = granted_ports(&agent, 1).await[0];
+    assert_relays(near.addr(port)).await;
+    assert_relays(far.addr(port)).await;
+
+    let args = format!("forward udp {local} dns --connect.url=http://{}", far.node.proxy);
+    let _forward = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    assert_relays(local).await;
+
+    let (tcp, forwarder) = forward(near.node.proxy, "dns", &[]).await;
+    if let Ok(mut stream) = TcpStream::connect(tcp).await {
+        within("a TCP connection is refused", stream.read_u8()).await.unwrap_err();
+    }
+    eventually("the forwarder logs the refusal", || async { forwarder.log().contains("400").then_some(()) })
+        .await;
+
+    // The open flows would otherwise last longer than this waits.
+    agent.signal("TERM");
+    assert!(agent.ended("the agent").await.success());
+}
+
+#[tokio::test]
+async fn flow_on_a_fixed_port_outlasts_icmp_errors() {
+    let (port, service) = (free_ports(1), free_addr());
+    let node = PortNode::start(2, &[], "", &format!("dns: {{port: {port}, udp: true}}")).await;
+    let (agent, _file) =
+        node.agent_with(&[format!("{{endpoint_id: dns, addr: '{service}', protocol: udp}}")]);
+    let (running, socket) = (echo(service).await, client(node.addr(port)).await);
+    let flow = source(&socket).await;
+
+    running.abort();
+    running.await.unwrap_err();
+    eventually("the agent logs that the service is down", || async {
+        socket.send(b"lost").await.ok()?;
+        let is_failure = |line: &str| line.contains("WARN") && line.contains(&service.to_string());
+        agent.log().lines().any(is_failure).then_some(())
+    })
+    .await;
+    let _echo = echo(service).await;
+    assert_eq!(source(&socket).await, flow);
+}
+
+#[tokio::test]
+async fn idle_flow_expires_and_the_next_datagram_starts_another() {
+    let (port, service) = (free_ports(1), free_addr());
+    let endpoints = format!("dns: {{port: {port}, udp: true}}");
+    let node = PortNode::start(2, &[], "udp_idle_timeout: 500ms", &endpoints).await;
+    let _echo = echo(service).await;
+    let agent = node.agent(&format!("udp dns {service}"));
+    let socket = client(node.addr(port)).await;
+    source(&socket).await;
+    eventually("the flow expires", || async { agent.log().contains("flow closed").then_some(()) }).await;
+    exchange(&socket, b"again", |response| response == b"again").await;
+}
