@@ -12,6 +12,7 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 use parking_lot::Mutex;
 use piko_net::fd_limit;
 pub(crate) use piko_wire::failure::Failure;
+use piko_wire::failure::Row;
 use piko_wire::framing::BadFraming;
 use piko_wire::headers;
 use piko_wire::{EndpointId, failure, grpc};
@@ -139,10 +140,19 @@ impl FailureLog {
 pub(crate) fn reply(
     respond: &mut SendResponse<Bytes>,
     method: &Method,
-    (grpc, request_id): (Option<&HeaderValue>, Option<&HeaderValue>),
+    about: (Option<&HeaderValue>, Option<&HeaderValue>),
     failure: Failure,
 ) -> StatusCode {
-    let row = failure.row();
+    reply_with(respond, method, about, failure.row())
+}
+
+/// Like [`reply`], for a row with a more specific message.
+pub(crate) fn reply_with(
+    respond: &mut SendResponse<Bytes>,
+    method: &Method,
+    (grpc, request_id): (Option<&HeaderValue>, Option<&HeaderValue>),
+    row: Row,
+) -> StatusCode {
     if let Some(content_type) = grpc {
         let response = grpc::error_response(content_type, grpc::Code::of(row.status), row.message, row.code);
         // The stream may already be reset.

@@ -11,6 +11,7 @@ use piko_tunnel::boxed::boxed;
 use piko_tunnel::limits::BUSY;
 use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::receive::Receiver;
+use piko_wire::failure::Row;
 use piko_wire::{grpc, headers};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -18,7 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use super::rate::RateDetector;
 use crate::client::connect;
-use crate::client::error::{Failure, reply};
+use crate::client::error::{Failure, reply_with};
 use crate::inspect::query;
 use crate::inspect::ring::Ring;
 use crate::limits::MAX_ACTIVE_STREAMS;
@@ -124,5 +125,11 @@ fn refuse(
 ) {
     let counted = service.metrics.begin(service.endpoint.as_str(), request.method());
     let about = (grpc::content_type(request.headers()), request.headers().get(headers::REQUEST_ID));
-    counted.done(reply(&mut respond, request.method(), about, failure));
+    let row = failure.row();
+    let message = match (&service.target, failure) {
+        (Target::Tcp(_), _) if service.udp => "endpoint serves only UDP datagrams",
+        (Target::Tcp(_), Failure::NotTcp) => "endpoint serves TCP connections, not UDP datagrams",
+        _ => row.message,
+    };
+    counted.done(reply_with(&mut respond, request.method(), about, Row { message, ..row }));
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use piko_tunnel::backoff::Backoff;
-use piko_tunnel::control::{INVALID_POLICY, Message};
+use piko_tunnel::control::{HOST_UNAVAILABLE, INVALID_POLICY, Message, PORT_UNAVAILABLE};
 use piko_wire::{NodeId, Protocol};
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
@@ -14,10 +14,6 @@ use tracing::{info, warn};
 use crate::error::AgentError;
 use crate::public_url::{Public, printable};
 use crate::service::{Service, Services, Target};
-
-/// The refusals that affect only one listener, and may pass.
-const HOST_UNAVAILABLE: &str = "host_unavailable";
-const PORT_UNAVAILABLE: &str = "port_unavailable";
 
 /// Minimum delay before a retry, since a node limits how often listeners change.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -87,6 +87,9 @@ impl Screen {
             true => format!("{scheme}://{}{address}", self.host()),
             false => format!("{scheme}://{address}"),
         });
+        // The node builds the URL from one of the hosts.
+        let in_url = url.as_deref().and_then(|url| Url::parse(url).ok()?.host_str().map(str::to_owned));
+        let hosts = hosts.into_iter().filter(|host| Some(host) != in_url.as_ref());
         let names = std::iter::once(url.unwrap_or_else(|| endpoint.clone())).chain(hosts).chain(address);
         names.fold(String::new(), |all, name| format!("{all}  {name} → {service}\n"))
     }
