@@ -14,6 +14,7 @@ mod drain;
 mod events;
 mod explain;
 mod forward;
+mod init;
 mod migrate;
 mod plugin;
 mod policy_cases;
@@ -83,6 +84,7 @@ enum Command {
     Demo(demo::Args),
     #[command(subcommand)]
     Config(config::Command),
+    Init(init::Args),
     Reload(reload::Args),
     Drain(drain::Args),
     Tunnels(tunnels::Args),
@@ -135,6 +137,7 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         #[cfg(unix)]
         Command::Demo(args) => demo::run(&args),
         Command::Config(command) => config::run(command),
+        Command::Init(args) => init::run(args),
         Command::Reload(args) => reload::run(args),
         Command::Drain(args) => drain::run(args),
         Command::Tunnels(args) => tunnels::run(args),

@@ -53,6 +53,8 @@ enum Subject {
     Upstream(UpstreamSubject),
     /// List a node's plugins with their versions, state, calls and errors.
     Plugins,
+    /// List a node's certificates with their source, state and expiry.
+    Certificates,
     /// Inspect gossip membership.
     #[command(subcommand)]
     Gossip(GossipSubject),
@@ -131,6 +133,7 @@ impl Subject {
             }
             Subject::Upstream(UpstreamSubject::Agents) => of("upstream agents", "upstream/agents", None),
             Subject::Upstream(UpstreamSubject::Health) => of("upstream health", "upstream/health", None),
+            Subject::Certificates => of("certificates", "certificates", Some("certificates")),
             Subject::Plugins => of("plugins", "plugins", Some("plugins")),
             Subject::Gossip(GossipSubject::Nodes) => of("gossip nodes", "gossip/nodes", Some("nodes")),
             Subject::Gossip(GossipSubject::Node { id }) => {

@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["server", "agent", "forward", "demo"]),
     ("Inspect", &["status", "top", "explain", "events", "requests", "replay", "doctor"]),
     ("Operate", &["reload", "drain", "tunnels"]),
-    ("Set up", &["config", "token", "cert", "cluster", "service", "plugin", "migrate"]),
+    ("Set up", &["init", "config", "token", "cert", "cluster", "service", "plugin", "migrate"]),
     ("Shell", &["completions", "man"]),
 ];
 

@@ -1,0 +1,116 @@
+//! The generated configuration, keys and token.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, bail};
+use piko_auth::sign::{self, Signer};
+use serde_json::{Map, Value, json};
+
+use super::site::{AGENT_LABEL, Site};
+use crate::commands::support::secrets;
+
+pub(super) const CONFIG: &str = "server.yaml";
+pub(super) const KEY: &str = "agents.key";
+pub(super) const TOKEN: &str = "agent.token";
+const SECRET: &str = "cluster.secret";
+
+/// Lifetime of the first token.
+pub(super) const TOKEN_DAYS: u64 = 365;
+/// The upstream, admin, gossip and peer ports.
+pub(super) const PRIVATE_PORTS: RangeInclusive<u16> = 8001..=8004;
+
+/// Fails if `dir` has one of the files.
+pub(super) fn check_absent(dir: &Path) -> anyhow::Result<()> {
+    let mut paths = [CONFIG, KEY, TOKEN, SECRET].into_iter().map(|name| dir.join(name));
+    if let Some(path) = paths.find(|path| path.symlink_metadata().is_ok()) {
+        bail!("{} already exists and may be in use: choose another directory with --dir", path.display());
+    }
+    Ok(())
+}
+
+/// Writes all files or none, and returns the token.
+pub(super) fn write(site: &Site) -> anyhow::Result<String> {
+    // With a key pair, the configuration holds no secret and the signing key can leave the server.
+    let pair = sign::new_pair("ES256")?;
+    let token = Signer::from_text(&pair.private)?.sign(&claims(site)?, None)?;
+    let (config, secret) = (config(site, &pair.public), secrets::random()? + "\n");
+    let token_line = format!("{token}\n");
+    std::fs::create_dir_all(&site.dir).with_context(|| format!("create {}", site.dir.display()))?;
+    let [key_file, token_file, secret_file, config_file] =
+        [KEY, TOKEN, SECRET, CONFIG].map(|name| site.dir.join(name));
+    secrets::write_all_new(&[
+        (key_file.as_path(), pair.private.as_str(), true),
+        (token_file.as_path(), token_line.as_str(), true),
+        (secret_file.as_path(), secret.as_str(), true),
+        (config_file.as_path(), config.as_str(), false),
+    ])?;
+    Ok(token)
+}
+
+fn claims(site: &Site) -> anyhow::Result<Map<String, Value>> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).context("the clock is before 1970")?.as_secs();
+    let mut claims = Map::new();
+    claims.insert("piko".into(), json!({ "endpoints": [site.endpoint.to_string()] }));
+    claims.insert("jti".into(), format!("{:032x}", rand::random::<u128>()).into());
+    claims.insert("iat".into(), now.into());
+    claims.insert("exp".into(), (now + TOKEN_DAYS * 24 * 3600).into());
+    Ok(claims)
+}
+
+/// A YAML scalar. JSON strings are valid YAML.
+fn quoted(text: &str) -> String {
+    Value::from(text).to_string()
+}
+
+fn config(site: &Site, public_key: &str) -> String {
+    let Site { domain, https_port, http_port, .. } = site;
+    let (url, email) = (quoted(&site.url("*")), quoted(&site.email));
+    let (data_dir, secret_file) = (quoted(&site.path("data")), quoted(&site.path(SECRET)));
+    let mut authority = String::new();
+    if let Some(directory) = &site.acme_directory {
+        authority += &format!("\n    directory: {}", quoted(directory));
+    }
+    if let Some(path) = &site.acme_ca {
+        authority += &format!("\n    tls: {{root_cas: {}}}", quoted(&path.to_string_lossy()));
+    }
+    let public_key = public_key.lines().collect::<Vec<_>>().join("\n      ");
+    format!(
+        r#"# A public Piko server. See docs/start/public-server.md.
+
+# Certificates, the ACME account and revoked tokens.
+data_dir: {data_dir}
+
+proxy:
+  bind_addr: ":{https_port}"
+  redirect_bind_addr: ":{http_port}"
+  domains: ["{domain}"]
+  public_url: {url}
+  agent_host: "{AGENT_LABEL}.{domain}"
+  # Clients connect directly, so their forwarding headers are not trusted.
+  trusted_proxies: []
+  acme:
+    email: {email}{authority}
+
+upstream:
+  # Agents on other machines connect through proxy.agent_host.
+  bind_addr: 127.0.0.1:8001
+  auth:
+    # Verifies the tokens that {KEY} signs.
+    ecdsa_public_key: |
+      {public_key}
+
+admin:
+  bind_addr: 127.0.0.1:8002
+
+cluster:
+  secret_file: {secret_file}
+  # To add nodes, listen on a private network instead. See docs/guides/cluster.md.
+  gossip:
+    bind_addr: 127.0.0.1:8003
+  peer:
+    bind_addr: 127.0.0.1:8004
+"#
+    )
+}

@@ -1,0 +1,59 @@
+//! The steps that remain once the files are written.
+
+use super::files::{CONFIG, KEY, TOKEN, TOKEN_DAYS};
+use super::site::{AGENT_LABEL, Site};
+
+/// The agent's token is passed in its environment, because other users can read a process's arguments.
+pub(super) fn render(site: &Site, token: &str) -> String {
+    let Site { domain, endpoint, https_port, http_port, .. } = site;
+    let (config, key) = (shell_word(&site.path(CONFIG)), shell_word(&site.path(KEY)));
+    let (agent_url, url) = (site.url(AGENT_LABEL), site.url(&endpoint.to_string()));
+    let dir = site.dir.display();
+    let privileges = match *https_port.min(http_port) < 1024 {
+        true => " (ports below 1024 need root or CAP_NET_BIND_SERVICE)",
+        false => "",
+    };
+    format!(
+        "Wrote {CONFIG} and its keys to {dir}.
+
+1. Create these DNS records, and open TCP ports {http_port} and {https_port}:
+
+   *.{domain}.  A     <this server's public IPv4 address>
+   *.{domain}.  AAAA  <its IPv6 address, if it has one>
+
+2. Start the server{privileges}.
+   Doing so accepts the certificate authority's terms of service.
+
+   piko server --config.path {config}
+
+3. Next to your service, start an agent. Replace 3000 with the service's port:
+
+   PIKO_CONNECT_TOKEN={token} piko agent http {endpoint} 3000 --connect.url {agent_url}
+
+The service is then public at {url}
+
+The token is a secret, and is also in {TOKEN}. It permits only `{endpoint}` and expires in {TOKEN_DAYS} days.
+More tokens:      piko token new --key-file {key} --endpoints NAME
+Troubleshooting:  piko doctor server --config.path {config}
+"
+    )
+}
+
+/// Quotes `text` for a POSIX shell, if necessary.
+fn shell_word(text: &str) -> String {
+    match text.chars().all(|char| char.is_ascii_alphanumeric() || "/._-".contains(char)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::shell_word;
+
+    #[test]
+    fn paths_are_single_words() {
+        assert_eq!(shell_word("/etc/piko/server.yaml"), "/etc/piko/server.yaml");
+        assert_eq!(shell_word("/it's $HOME"), r"'/it'\''s $HOME'");
+    }
+}
