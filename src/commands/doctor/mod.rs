@@ -2,6 +2,7 @@
 
 mod agent;
 mod common;
+mod hosts;
 mod idle;
 mod net;
 mod public;

@@ -27,6 +27,10 @@ pub(super) async fn check(report: &mut Report, config: &Config, idle_time: Optio
     if config.proxy.public_url.is_empty() {
         return report.skip("public url", "proxy.public_url is not set".to_owned());
     }
+    let acme = &config.proxy.acme;
+    if acme.is_enabled() && acme.dns_command.is_empty() && config.proxy.public_url.contains('*') {
+        return report.skip("public url", "only registered endpoints have a certificate".to_owned());
+    }
     let url = config.proxy.public_url.replacen('*', UNKNOWN_ENDPOINT, 1);
     let url = url.trim_end_matches('/');
     let get = |path: &str| Request::get(format!("{url}{path}")).header(headers::ENDPOINT, UNKNOWN_ENDPOINT);

@@ -9,10 +9,11 @@ mod finding;
 mod net;
 mod plugins;
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use piko_agent::config::{AgentConfig, ForwardConfig};
-use piko_gateway::config::Config;
+use piko_gateway::config::{Config, ProxyConfig};
 use piko_net::tls::{ClientTlsConfig, ServerTlsConfig};
 use piko_plugin_host::PluginConfig;
 use piko_units::{BindAddr, Invalid};
@@ -26,6 +27,8 @@ pub(crate) struct Preflight {
     files: Vec<(String, PathBuf)>,
     /// Addresses to bind. The flag is set if UDP is bound too.
     ports: Vec<(String, BindAddr, bool)>,
+    /// Addresses to bind for UDP only.
+    udp_ports: Vec<(String, SocketAddr)>,
     server_tls: Vec<(String, ServerTlsConfig)>,
     client_tls: Vec<(String, ClientTlsConfig)>,
     /// Host names, with or without a port.
@@ -45,6 +48,7 @@ impl Preflight {
         all.extend(self.policies.iter().map(|invalid| Finding::new(&invalid.key, invalid.message.clone())));
         if live {
             all.extend(self.ports.iter().filter_map(|(key, addr, udp)| net::free(key, addr, *udp)));
+            all.extend(self.udp_ports.iter().filter_map(|(key, addr)| net::free_udp(key, *addr)));
             all.extend(self.hosts.iter().filter_map(|(key, host)| net::resolves(key, host)));
             // Skip plugins that are already reported as unreadable.
             let is_readable = |(key, _): &&(String, _)| all.iter().all(|finding| finding.key != *key);
@@ -63,6 +67,37 @@ impl Preflight {
         self.file(format!("{key}.jwks.endpoint"), path);
     }
 
+    fn certificates(&mut self, proxy: &ProxyConfig) {
+        match proxy.tls.cert {
+            Some(_) => self.server_tls.insert(0, ("proxy.tls".into(), proxy.tls.clone())),
+            None => self.file("proxy.tls.client_cas", proxy.tls.client_cas.clone()),
+        }
+        for (i, files) in proxy.certificates.iter().enumerate() {
+            let (cert, key) = (Some(files.cert.clone()), Some(files.key.clone()));
+            let tls = ServerTlsConfig { cert, key, client_cas: None };
+            self.server_tls.push((format!("proxy.certificates[{i}]"), tls));
+        }
+        self.client_tls.push(("proxy.acme.tls".into(), proxy.acme.tls.clone()));
+        // A bare name is looked up in the node's `PATH`, which may differ from this process's.
+        let program = proxy.acme.dns_command.first().filter(|program| program.contains('/'));
+        self.file("proxy.acme.dns_command", program.map(PathBuf::from));
+    }
+
+    fn public_ports(&mut self, proxy: &ProxyConfig) {
+        let redirect = proxy.redirect_bind_addr.clone();
+        self.ports.extend(redirect.map(|addr| ("proxy.redirect_bind_addr".to_owned(), addr, false)));
+        let ip = proxy.ports.bind_ip.parse().unwrap_or_else(|_| proxy.bind_addr.socket().ip());
+        for (name, endpoint) in &proxy.endpoints {
+            let Some(port) = endpoint.port else { continue };
+            let (key, addr) = (format!("proxy.endpoints.{name}.port"), SocketAddr::new(ip, port));
+            if endpoint.udp {
+                self.udp_ports.push((key, addr));
+            } else if let Ok(addr) = addr.to_string().parse::<BindAddr>() {
+                self.ports.push((key, addr, false));
+            }
+        }
+    }
+
     pub(crate) fn for_server(config: &Config) -> Preflight {
         let mut preflight = Preflight::default();
         let cluster = &config.cluster;
@@ -75,12 +110,13 @@ impl Preflight {
             ("cluster.peer.bind_addr".into(), cluster.peer_bind(), false),
         ];
         preflight.server_tls = vec![
-            ("proxy.tls".into(), config.proxy.tls.clone()),
             ("upstream.tls".into(), config.upstream.tls.clone()),
             ("admin.tls".into(), config.admin.tls.clone()),
             ("cluster.peer.tls".into(), cluster.peer.tls.server()),
         ];
         preflight.client_tls = vec![("cluster.peer.tls.client".into(), cluster.peer.tls.client.clone())];
+        preflight.certificates(&config.proxy);
+        preflight.public_ports(&config.proxy);
         preflight.file("cluster.secret_file", cluster.secret_file.clone());
         preflight.file("proxy.error_pages.dir", config.proxy.error_pages.dir.clone());
         for (i, plugin) in config.plugins.iter().enumerate() {

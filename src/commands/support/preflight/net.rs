@@ -1,6 +1,6 @@
 //! Checks of the ports and host names that a configuration refers to.
 
-use std::net::{IpAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
 
 use piko_units::BindAddr;
 
@@ -35,6 +35,11 @@ pub(super) fn free(key: &str, addr: &BindAddr, udp: bool) -> Option<Finding> {
     let tcp = TcpListener::bind(socket).map(drop);
     let opened = tcp.and_then(|()| if udp { UdpSocket::bind(socket).map(drop) } else { Ok(()) });
     opened.err().map(|e| Finding::new(key, format!("cannot listen on {addr}: {e}")))
+}
+
+/// Checks that `addr` can be bound for UDP.
+pub(super) fn free_udp(key: &str, addr: SocketAddr) -> Option<Finding> {
+    UdpSocket::bind(addr).err().map(|e| Finding::new(key, format!("cannot listen on {addr} (UDP): {e}")))
 }
 
 /// Checks that `host` resolves.
