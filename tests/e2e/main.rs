@@ -7,6 +7,7 @@
 mod access;
 mod access_client_cert;
 mod access_forward_auth;
+mod acme;
 mod admin;
 mod admin_commands;
 mod affinity;
@@ -79,6 +80,7 @@ mod service_connect;
 mod services;
 mod shutdown;
 mod small_chunks;
+mod sni;
 mod stalls;
 mod store;
 mod stream_close;

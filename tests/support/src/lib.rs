@@ -7,6 +7,7 @@ pub mod client;
 pub mod http2;
 pub mod lan;
 pub mod nginx;
+pub mod pebble;
 pub mod program;
 pub mod redis;
 pub mod service;
