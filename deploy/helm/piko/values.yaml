@@ -36,9 +36,16 @@ server:
   shutdownDelaySeconds: 5
   # Seconds that a stopping node waits for requests to finish and agents to move.
   gracePeriodSeconds: 50
-  # The Service for the proxy (8000) and upstream (8001) ports.
+  # The Service for the proxy and upstream (8001) ports. It also gets the ports of config.proxy: redirect_bind_addr,
+  # endpoints.NAME.port and ports.range.
   service:
     type: ClusterIP
+    # The Service's port for the proxy. ACME's TLS-ALPN-01 challenge needs 443.
+    proxyPort: 8000
+    # The Service's port for config.proxy.redirect_bind_addr. ACME's HTTP-01 challenge needs 80.
+    redirectPort: 80
+    # Protocols of config.proxy.ports.range: TCP, UDP or both. Some load balancers cannot mix them.
+    rangeProtocols: [TCP]
     annotations: {}
     # For LoadBalancer and NodePort. Local preserves the client's address; Cluster (Kubernetes' default) replaces it with that
     # of a Kubernetes node.
@@ -83,6 +90,7 @@ server:
   cacheSize: 512Mi
   # A PersistentVolumeClaim per node for data_dir. Without it, revocations survive a rolling update but not the loss of all
   # pods at once. Kubernetes cannot change this on an existing StatefulSet: see docs/guides/kubernetes.md.
+  # Required with config.proxy.acme.
   persistence:
     enabled: false
     size: 1Gi

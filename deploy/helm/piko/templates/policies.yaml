@@ -43,6 +43,9 @@ spec:
         - {port: proxy, protocol: TCP}
         - {port: upstream, protocol: TCP}
         - {port: admin, protocol: TCP}
+        {{- range (include "piko.publicPorts" . | fromYaml).ports }}
+        - {port: {{ .port }}, protocol: {{ .protocol }}}
+        {{- end }}
 ---
 {{- end }}
 {{- with .Values.server.autoscaling }}

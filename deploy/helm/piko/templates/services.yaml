@@ -41,8 +41,11 @@ spec:
   selector:
     {{- include "piko.selector" . | nindent 4 }}
   ports:
-    - {name: proxy, port: 8000, targetPort: proxy, protocol: TCP}
+    - {name: proxy, port: {{ .Values.server.service.proxyPort | default 8000 }}, targetPort: proxy, protocol: TCP}
     - {name: upstream, port: 8001, targetPort: upstream, protocol: TCP}
+    {{- range (include "piko.publicPorts" . | fromYaml).ports }}
+    - {name: {{ .name }}, port: {{ .servicePort }}, targetPort: {{ .name }}, protocol: {{ .protocol }}}
+    {{- end }}
 ---
 # For operators, and for Prometheus, which scrapes each pod behind it.
 apiVersion: v1

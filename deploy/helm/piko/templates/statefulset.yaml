@@ -2,6 +2,12 @@
 {{- $server := .Values.server }}
 {{- /* Absent after `helm upgrade --reuse-values` from an earlier chart. */}}
 {{- $persistence := $server.persistence | default dict }}
+{{- if and (($server.config.proxy | default dict).acme | default dict).email (not $persistence.enabled) }}
+{{- fail "server.config.proxy.acme requires server.persistence.enabled, or new pods would order certificates again and hit rate limits" }}
+{{- end }}
+{{- $publicPorts := (include "piko.publicPorts" . | fromYaml).ports }}
+{{- $hasLowPort := false }}
+{{- range $publicPorts }}{{ if lt (int .port) 1024 }}{{ $hasLowPort = true }}{{ end }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -44,6 +50,11 @@ spec:
       {{- end }}
       securityContext:
         {{- include "piko.podSecurity" . | nindent 8 }}
+        {{- if $hasLowPort }}
+        # Kubernetes gives no capabilities to a process that is not root. This sysctl only affects the pod.
+        sysctls:
+          - {name: net.ipv4.ip_unprivileged_port_start, value: "0"}
+        {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -79,6 +90,9 @@ spec:
             - {name: gossip-tcp, containerPort: 8003, protocol: TCP}
             - {name: gossip-udp, containerPort: 8003, protocol: UDP}
             - {name: peer, containerPort: 8004, protocol: TCP}
+            {{- range $publicPorts }}
+            - {name: {{ .name }}, containerPort: {{ .port }}, protocol: {{ .protocol }}}
+            {{- end }}
           {{- $more := dict }}
           {{- if ne $server.probes.scheme "HTTP" }}{{ $_ := set $more "scheme" $server.probes.scheme }}{{ end }}
           {{- with $server.probes.httpHeaders }}{{ $_ := set $more "httpHeaders" . }}{{ end }}
