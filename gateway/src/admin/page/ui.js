@@ -15,6 +15,7 @@ let token = "";
 // Whether the port requires a token. Null until it has responded.
 let guarded = null;
 let overview = null;
+let certificates = [];
 // Sequence number of the latest refresh, used to discard stale responses.
 let turn = 0;
 // The filter that the overview was fetched with, and when it arrived.
@@ -40,6 +41,8 @@ function parse(text) {
 
 const rate = (value) => value === 0 ? "0" : value < 0.1 ? "< 0.1" : value < 10 ? value.toFixed(1) : Math.round(value).toString();
 const ms = (value) => value === null ? "–" : `${value < 10 ? value.toFixed(1) : Math.round(value)} ms`;
+const utc = (seconds) => seconds ? `${new Date(1000 * seconds).toISOString().slice(0, 16).replace("T", " ")} UTC` : "–";
+const isExpired = (certificate) => Boolean(certificate.expires_at) && 1000 * certificate.expires_at < Date.now();
 const known = (value) => value ?? "no response";
 const number = (title, text, look) => ({ title, text, look, class: "number" });
 
@@ -114,6 +117,17 @@ const PARTS = {
     ],
     none: "No plugin is configured.",
   },
+  certificates: {
+    key: (one) => `${one.source} ${one.name} ${one.index}`,
+    columns: [
+      { title: "Name", text: (one) => one.name },
+      { title: "Source", text: (one) => one.source === "acme" ? "ACME" : one.source },
+      { title: "State", text: (one) => one.state, look: (one) => ({ valid: "good", pending: "bad" })[one.state] ?? "worst" },
+      { title: "Expires", text: (one) => utc(one.expires_at), look: (one) => isExpired(one) ? "worst" : "" },
+      { title: "Error", text: (one) => one.error ?? "" },
+    ],
+    none: "",
+  },
 };
 
 const DRAIN = {
@@ -152,10 +166,12 @@ function row(part) {
   return made;
 }
 
+const matches = (part, one, wanted) => part.columns.some((column) => String(column.text(one)).toLowerCase().includes(wanted));
+
 /** Updates only changed cells, to preserve focus and selection. */
 function draw(id, more) {
   const part = PARTS[id], wanted = filter();
-  const shown = overview[id].filter((one) => part.columns.some((column) => String(column.text(one)).toLowerCase().includes(wanted)));
+  const shown = overview[id].filter((one) => matches(part, one, wanted));
   fill($(id).querySelector("tbody"), shown, part.key, () => row(part), (made, one) => {
     part.columns.forEach((column, at) => {
       const cell = made.cells[at], text = String(column.text(one));
@@ -200,12 +216,35 @@ function makeSure(order, one) {
   $("sure").showModal();
 }
 
+/** A node may have thousands of certificates. Those that need attention come first, then those that expire soonest. */
+function showCertificates() {
+  const wanted = filter(), isFine = (one) => Number(one.state === "valid" && !one.error);
+  const matching = certificates.filter((one) => matches(PARTS.certificates, one, wanted))
+    .sort((a, b) => isFine(a) - isFine(b) || (a.expires_at ?? 0) - (b.expires_at ?? 0));
+  overview.certificates = matching.slice(0, MANY);
+  draw("certificates");
+  const more = matching.length > MANY ? ` ${matching.length - MANY} more hidden.` : "";
+  $("certificates").querySelector(".hint").textContent = matching.length ? `On this node.${more}` : "No rows match the filter.";
+  $("certificates").hidden = $("certificates-link").hidden = certificates.length === 0;
+}
+
+/** Behind a load balancer, an older node without this route may respond. */
+async function fetchCertificates() {
+  try {
+    return (await ask("status/certificates")).map((one, index) => ({ ...one, index }));
+  } catch (error) {
+    if (error.status === 404) return [];
+    throw error;
+  }
+}
+
 function show() {
   draw("nodes");
   draw("errors");
   draw("endpoints", overview.more_endpoints);
   draw("tunnels", overview.more_tunnels);
   draw("plugins");
+  showCertificates();
   const all = overview.nodes.reduce((sum, node) => sum + node.per_s, 0);
   const orders = overview.takes_orders ? "" : "; read-only (set admin.auth to enable actions)";
   $("state").textContent = `${overview.nodes.length} nodes, ${rate(all)} requests/s${orders}`;
@@ -229,10 +268,10 @@ async function refresh(wait) {
       return;
     }
     const wanted = filter();
-    const told = await ask(`status/overview?find=${encodeURIComponent(wanted)}`);
+    const [told, listed] = await Promise.all([ask(`status/overview?find=${encodeURIComponent(wanted)}`), fetchCertificates()]);
     await wait?.();
     if (mine !== turn) return;
-    [overview, found, came] = [told, wanted, new Date()];
+    [overview, certificates, found, came] = [told, listed, wanted, new Date()];
     $("login").hidden = true;
     show();
   } catch (error) {
