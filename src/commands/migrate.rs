@@ -38,8 +38,9 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let path = Path::new(&args.file);
     let out = args.out.as_deref();
-    if let Some((tool, translation)) = foreign::translated::<AgentConfig>(path)? {
-        let text = format!("agent configuration converted from {}:\n", tool.name());
+    if let Some((tool, translation)) = foreign::translated::<AgentConfig, Config>(path)? {
+        let kind = if translation.is_node { "server" } else { "agent" };
+        let text = format!("{kind} configuration converted from {}:\n", tool.name());
         let mut report = Report { text, failed: false };
         report.add("not converted", &translation.omitted);
         report.add_errors("must be fixed, affects access control", &translation.kept);

@@ -53,8 +53,8 @@ proxies = [
 ]
 "#;
     let expected = "- {endpoint_id: nas.shell, addr: '[::1]:22', protocol: tcp, proxy_protocol: v2}\n\
-                    - {endpoint_id: nas.files, addr: '127.0.0.1:445', protocol: tcp}\n\
-                    - {endpoint_id: shop, addr: '127.0.0.1:80', basic_auth: 'me:hunter2'}\n";
+                    - {endpoint_id: nas.files, addr: '127.0.0.1:445', protocol: tcp, remote_port: 6000}\n\
+                    - {endpoint_id: shop, addr: '127.0.0.1:80', basic_auth: 'me:hunter2', hosts: [shop.example.com, shop.lan]}\n";
     let outcome = assert_listeners("frpc.toml", file, expected);
     assert_eq!(yaml(&outcome.stdout)["connect"]["url"], "https://[::1]:8001");
     for name in ["off", "unlisted", "dns"] {
@@ -73,6 +73,58 @@ fn frp_ini_has_ranges_a_default_type_and_merged_sections() {
     assert_listeners("frpc.ini", file, expected);
     let (outcome, _) = migrate("frpc.ini", "[common]\n[range:all]\nlocal_port = 1-65535\n");
     assert!(outcome.code == Some(78) && outcome.stderr.contains("limit of 10000 listeners"), "{outcome:?}");
+}
+
+#[test]
+fn ports_and_custom_domains_carry_over() {
+    let file = "proxies:\n\
+                - {name: dns, type: udp, localPort: 53, remotePort: 5353}\n\
+                - {name: any, localPort: 22, remotePort: 0}\n\
+                - {name: vault, type: https, localPort: 8200, customDomains: [Vault.example.org]}\n\
+                - {name: all, type: http, localPort: 80, customDomains: ['*.example.org']}\n";
+    let expected = "- {endpoint_id: dns, addr: '127.0.0.1:53', protocol: udp, remote_port: 5353}\n\
+                    - {endpoint_id: any, addr: '127.0.0.1:22', protocol: tcp, remote_port: auto}\n\
+                    - {endpoint_id: vault, addr: '127.0.0.1:8200', protocol: tcp}\n\
+                    - {endpoint_id: wildcard-example-org, addr: '127.0.0.1:80', hosts: ['*.example.org']}\n";
+    let outcome = assert_listeners("frpc.yaml", file, expected);
+    let (_, snippet) = outcome.stderr.split_once("configuration of every node:\n").unwrap();
+    assert_eq!(
+        yaml(snippet)["proxy"],
+        yaml("endpoints: {vault: {hosts: [vault.example.org], tls: passthrough}}")
+    );
+
+    let file = "[common]\n[range:game]\ntype = udp\nlocal_port = 6000-6001\nremote_port = 7000,7005\n";
+    let expected = "- {endpoint_id: game_0, addr: '127.0.0.1:6000', protocol: udp, remote_port: 7000}\n\
+                    - {endpoint_id: game_1, addr: '127.0.0.1:6001', protocol: udp, remote_port: 7005}\n";
+    assert_listeners("frpc.ini", file, expected);
+
+    let file = "tunnels: {ssh: {proto: tcp, addr: 22, remote_addr: '1.tcp.ngrok.io:20022'}, \
+                web: {addr: 80, domain: www.example.org}}";
+    let expected = "- {endpoint_id: ssh, addr: '22', protocol: tcp, remote_port: 20022}\n\
+                    - {endpoint_id: www, addr: '80', hosts: [www.example.org]}\n";
+    assert_listeners("ngrok.yml", file, expected);
+}
+
+#[test]
+fn frps_becomes_a_node_that_keeps_its_restrictions() {
+    let file = "bindPort = 7000\nproxyBindAddr = \"127.0.0.1\"\nvhostHTTPPort = 8080\n\
+                subDomainHost = \"example.com\"\nallowPorts = [{ start = 2000, end = 3000 }, { single = 22 }]\n";
+    let (outcome, checked) = migrate("frps.toml", file);
+    assert_eq!((outcome.code, checked), (Some(0), Some(0)), "{outcome:?}");
+    let expected = "{upstream: {bind_addr: ':7000'}, admin: {bind_addr: '127.0.0.1:8002'}, \
+                    proxy: {bind_addr: '127.0.0.1:8080', domains: [example.com], ports: {range: 2000-3000}}}";
+    assert_eq!(yaml(&outcome.stdout), yaml(expected));
+    for (line, protection) in [
+        ("auth.token = \"hunter2\"", "auth"),
+        ("maxPortsPerClient = 2", "maxPortsPerClient"),
+        ("transport.tls.force = true", "transport.tls.force"),
+        ("transport.tls.trustedCaFile = \"ca.pem\"", "transport.tls.trustedCaFile"),
+        ("webServer.password = \"hunter2\"", "webServer.password"),
+        ("httpPlugins = [{ name = \"users\" }]", "httpPlugins"),
+    ] {
+        assert_guarded("frps.toml", &format!("{file}{line}\n"), protection);
+    }
+    assert_guarded("frps.ini", "[common]\nbind_port = 7000\ntoken = hunter2\n", "token");
 }
 
 #[test]
@@ -121,8 +173,8 @@ fn cloudflared_rules_become_listeners_in_order() {
                 - {hostname: '*.old.example.com', service: 'http_status:404'}\n\
                 - {hostname: blocked.old.example.com, service: 'http://localhost:9001'}\n\
                 - {service: 'http_status:404'}\n";
-    let expected = "- {endpoint_id: app, addr: 'http://localhost:8000'}\n\
-                    - {endpoint_id: tls, addr: 'https://localhost:8443', tls: {insecure_skip_verify: true}}\n\
+    let expected = "- {endpoint_id: app, addr: 'http://localhost:8000', hosts: [app.example.com]}\n\
+                    - {endpoint_id: tls, addr: 'https://localhost:8443', tls: {insecure_skip_verify: true}, hosts: [tls.example.com]}\n\
                     - {endpoint_id: ssh, addr: '[::1]:22', protocol: tcp}\n";
     assert_listeners("config.yml", file, expected);
     for only in ["url: localhost:1", "ingress: [{service: 'http://localhost:1'}]"] {

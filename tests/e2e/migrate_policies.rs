@@ -36,8 +36,7 @@ fn assert_migrates(file: &str, listeners: &str, proxy: &str, guards: &[&str]) {
 fn cloudflared_path_rules_become_routes() {
     let api = "{hostname: a.example.com, path: '^/api(/|$)', service: 'http://localhost:2'}";
     let rest = "{hostname: a.example.com, service: 'http://localhost:1'}";
-    let routed =
-        "[{endpoint_id: a, addr: 'http://localhost:1', routes: [{path: /api, addr: 'http://localhost:2'}]}]";
+    let routed = "[{endpoint_id: a, addr: 'http://localhost:1', hosts: [a.example.com], routes: [{path: /api, addr: 'http://localhost:2'}]}]";
     assert_migrates(&format!("ingress: [{api}, {rest}]"), routed, "null", &[]);
 
     let blocked = "{hostname: a.example.com, path: ^/admin, service: 'http_status:403'}";
@@ -49,7 +48,7 @@ fn cloudflared_path_rules_become_routes() {
 
     assert_migrates(
         &format!("ingress: [{api}, {{service: 'http_status:404'}}]"),
-        "[{endpoint_id: a, addr: 'http://localhost:2'}]",
+        "[{endpoint_id: a, addr: 'http://localhost:2', hosts: [a.example.com]}]",
         "endpoints: {a: {routes: [{path: /api}, {path: /, respond: {status: 404}}]}}",
         &["ingress[1]"],
     );

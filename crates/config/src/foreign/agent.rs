@@ -1,6 +1,6 @@
 //! The agent configuration that a translator builds.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
 
 use piko_units::ConfigSpec;
@@ -25,6 +25,8 @@ pub(super) const MAX_LISTENERS: usize = 10_000;
 pub struct Translation {
     /// The agent's file. It includes the secrets that were translated.
     pub yaml: String,
+    /// `yaml` is a node's file instead.
+    pub is_node: bool,
     /// Keys for the nodes' file, if they need any. It has no secrets.
     pub node_yaml: Option<String>,
     /// Harmless differences, and services that are not published.
@@ -41,6 +43,8 @@ pub(super) struct Agent {
     listeners: Vec<(String, Service)>,
     /// The index in `listeners` of each endpoint.
     endpoints: HashMap<String, usize>,
+    /// Custom domains, by the index in `listeners`.
+    hosts: HashMap<usize, BTreeSet<String>>,
     /// An estimate of the output's size.
     bytes: usize,
     /// Endpoints of hosts whose route was dropped, each with the name of that route.
@@ -48,11 +52,22 @@ pub(super) struct Agent {
     node: NodeSnippet,
     notes: Vec<String>,
     protections: Vec<(String, String)>,
+    errors: Vec<String>,
 }
 
 impl Agent {
     pub(super) fn note(&mut self, message: impl Into<String>) {
         self.notes.push(message.into());
+    }
+
+    /// Records a reason why the file cannot be used as it is.
+    pub(super) fn error(&mut self, message: &str) {
+        self.errors.push(message.to_owned());
+    }
+
+    /// Records a lost protection, with a reason that says what replaces it.
+    pub(super) fn guard(&mut self, key: &str, reason: &str) {
+        self.protections.push((key.to_owned(), reason.to_owned()));
     }
 
     /// Records something that a published service loses and that may have protected it.
@@ -87,7 +102,7 @@ impl Agent {
 
     /// Records a dropped route of a host. If its endpoint is published, the route's requests reach that service.
     pub(super) fn drop_route(&mut self, host: &str, route: &str) {
-        self.dropped_routes.push((endpoint_id(&first_label(host)), route.to_owned()));
+        self.dropped_routes.push((endpoint_id(&host_endpoint(host)), route.to_owned()));
     }
 
     /// Whether the output exceeds a limit. Nothing more is added then.
@@ -95,8 +110,24 @@ impl Agent {
         self.listeners.len() > MAX_LISTENERS || self.bytes > MAX_BYTES
     }
 
-    /// Publishes a service under the first label of a host.
+    /// Publishes a service under the first label of a host. An HTTP service also gets the host as a custom domain.
     pub(super) fn listen_on_host(&mut self, host: &str, service: &Service) {
+        let domain = host.split(':').next().unwrap_or_default().trim_end_matches('.');
+        if service.has("protocol") || !domain.contains('.') || is_ip(domain) {
+            return self.listen_on_label(host, service);
+        }
+        let name = host_endpoint(host);
+        if name.is_empty() || name.contains('*') {
+            return self.listen_on_label(host, service);
+        }
+        if let Some(index) = self.add(host, &name, service) {
+            self.bytes += domain.len();
+            self.hosts.entry(index).or_default().insert(lowercase(domain));
+        }
+    }
+
+    /// Publishes a service under the first label of a host that does not move to the nodes.
+    pub(super) fn listen_on_label(&mut self, host: &str, service: &Service) {
         let (label, shown) = (first_label(host), clip(host));
         if label.is_empty() || label.contains('*') {
             let hint = "an endpoint needs a name; `*.NAME` listens on every name below that one";
@@ -114,9 +145,10 @@ impl Agent {
         self.add(name, name, service);
     }
 
-    fn add(&mut self, source: &str, name: &str, service: &Service) {
+    /// Returns the index of the listener, unless the output is full.
+    fn add(&mut self, source: &str, name: &str, service: &Service) -> Option<usize> {
         if self.is_full() {
-            return;
+            return None;
         }
         self.bytes += name.len() + service.size();
         let mut endpoint = endpoint_id(name);
@@ -127,7 +159,7 @@ impl Agent {
         match self.endpoints.get(&endpoint) {
             None => {}
             // Two hosts of one service may begin alike.
-            Some(&at) if self.listeners[at].1 == *service => return,
+            Some(&at) if self.listeners[at].1 == *service => return Some(at),
             Some(_) => {
                 let taken = clip(&endpoint);
                 endpoint = format!("{endpoint}-{}", self.listeners.len() + 1);
@@ -138,9 +170,16 @@ impl Agent {
                 self.protection(clip(source), reason);
             }
         }
-        if service.has("protocol") {
+        if service.node.contains_key("tls") {
+            self.note(format!(
+                "{}: its hosts are not served until the nodes have the snippet",
+                clip(&endpoint)
+            ));
+        } else if service.has("protocol") && !service.has("remote_port") {
             let name = clip(&endpoint);
-            self.note(format!("{name}: clients reach TCP by `piko forward tcp PORT {name}`, not by a port"));
+            self.note(format!(
+                "{name}: has no public port; set `remote_port`, or use `piko forward tcp PORT {name}`"
+            ));
         }
         if service.node.contains_key("bandwidth") {
             self.note(format!(
@@ -151,6 +190,7 @@ impl Agent {
         self.node.add_endpoint(&endpoint, &service.node);
         self.endpoints.insert(endpoint.clone(), self.listeners.len());
         self.listeners.push((endpoint, service.clone()));
+        Some(self.listeners.len() - 1)
     }
 
     /// Writes the file and checks it as a configuration of type `T`.
@@ -162,22 +202,39 @@ impl Agent {
                 self.protection(route, reason);
             }
         }
-        let mut errors = Vec::new();
         if self.listeners.is_empty() {
-            errors.push("no service could be translated, so the file has no listeners".to_owned());
+            self.error("no service could be translated, so the file has no listeners");
             let unused = std::mem::take(&mut self.protections);
             self.notes.extend(unused.iter().map(|(key, _)| format!("{key}: is not translated")));
         }
-        let listener = |(endpoint, service): (String, Service)| {
-            Value::Mapping(
-                [("endpoint_id".into(), endpoint.into())].into_iter().chain(service.listener).collect(),
-            )
-        };
-        let url = self.url.unwrap_or_else(|| "http://localhost:8001".into());
-        let mut root = Value::from(Mapping::from_iter([
+        if !self.hosts.is_empty() {
+            self.note("hosts: the agent's token must grant them (`piko token new --hosts`)");
+        }
+        if self.listeners.iter().any(|(_, service)| service.has("remote_port")) {
+            self.note(
+                "remote_port: must be in `proxy.ports.range` of the nodes, and granted by the agent's token \
+                 (`piko token new --ports`)",
+            );
+        }
+        self.note("connect.url: set this to the URL of the nodes' upstream port");
+        let mut listeners = Vec::new();
+        for (index, (endpoint, service)) in std::mem::take(&mut self.listeners).into_iter().enumerate() {
+            let hosts = self.hosts.remove(&index).map(Vec::from_iter);
+            let mut listener = Mapping::from_iter([("endpoint_id".into(), endpoint.into())]);
+            listener.extend(service.with("hosts", hosts).listener);
+            listeners.push(listener);
+        }
+        let url = self.url.take().unwrap_or_else(|| "http://localhost:8001".into());
+        let root = Value::from(Mapping::from_iter([
             ("connect".into(), Mapping::from_iter([("url".into(), url.into())]).into()),
-            ("listeners".into(), self.listeners.into_iter().map(listener).collect()),
+            ("listeners".into(), listeners.into()),
         ]));
+        self.report::<T>(root)
+    }
+
+    /// Checks `root` as a configuration of type `T`, and adds the lost protections to it.
+    pub(super) fn report<T: ConfigSpec>(self, mut root: Value) -> Translation {
+        let mut errors = self.errors;
         if frp_template::is_in(&serde_json::to_string(&root).unwrap_or_default()) {
             let hint = "check it with `piko config check --expand-env`, and start with --config.expand-env";
             errors.push(format!("the file refers to environment variables as ${{NAME}}; {hint}"));
@@ -193,9 +250,9 @@ impl Agent {
             root[GUARDED] = keys.into();
         }
         let hint = format!("then remove `{GUARDED}`");
-        self.notes.push("connect.url: set this to the URL of the nodes' upstream port".into());
         Translation {
             yaml: frp_template::to_references(serde_yaml::to_string(&root).unwrap_or_default()),
+            is_node: false,
             node_yaml: self.node.into_yaml().map(frp_template::to_references),
             omitted: self.notes.iter().map(shown).collect(),
             kept: self.protections.iter().map(|(key, why)| shown(&format!("{key} {why}, {hint}"))).collect(),
@@ -205,8 +262,20 @@ impl Agent {
 }
 
 fn first_label(host: &str) -> String {
-    let label = host.split(['.', ':']).next().unwrap_or_default();
-    if frp_template::is_in(label) { label.to_owned() } else { label.to_ascii_lowercase() }
+    lowercase(host.split(['.', ':']).next().unwrap_or_default())
+}
+
+/// The endpoint of a custom domain.
+fn host_endpoint(host: &str) -> String {
+    match host.strip_prefix("*.") {
+        Some(domain) => format!("wildcard-{}", lowercase(domain).replace('.', "-")),
+        None => first_label(host),
+    }
+}
+
+/// The name of a variable keeps its case.
+pub(super) fn lowercase(host: &str) -> String {
+    if frp_template::is_in(host) { host.to_owned() } else { host.to_ascii_lowercase() }
 }
 
 fn endpoint_id(name: &str) -> String {

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use piko_units::ByteSize;
 use serde_yaml::Value;
 
-use super::agent::{Agent, clip, host_port, is_ip};
+use super::agent::{Agent, clip, host_port, is_ip, lowercase};
 use super::frp_ini;
 use super::paths::{self, PathRule, ROOT, Sites, Target, WHOLE_SEGMENTS};
 use super::section::{self, Harmless, NO_EQUIVALENT, Section, TCP_ONLY, USE_TOKEN};
@@ -51,13 +51,19 @@ pub(super) fn translate(root: &Value, agent: &mut Agent) {
     client.ignore(&["serverPort"]);
     let started: HashSet<String> = client.texts("start").into_iter().collect();
     let mut sites = Sites::default();
+    let mut tls_hosts = HashSet::new();
     for (index, proxy) in client.list("proxies").iter().enumerate() {
         let proxy = Section::item(proxy, "proxies", index, "name");
-        translate_proxy(&proxy, &started, &mut sites, agent);
+        translate_proxy(&proxy, &started, &mut sites, &mut tls_hosts, agent);
     }
     for (host, rules) in sites.into_hosts() {
         for service in services(rules, agent) {
-            agent.listen_on_host(&host, &service);
+            if tls_hosts.contains(&lowercase(&host)) {
+                agent.note(format!("{}: a host has one endpoint, and its https proxy keeps it", clip(&host)));
+                agent.listen_on_label(&host, &service);
+            } else {
+                agent.listen_on_host(&host, &service);
+            }
         }
     }
     client.finish(agent, &CLIENT);
@@ -79,7 +85,13 @@ fn asks_for_encryption(root: &Value) -> bool {
         || root["proxies"].as_sequence().into_iter().flatten().any(encrypts)
 }
 
-fn translate_proxy(proxy: &Section, started: &HashSet<String>, sites: &mut Sites, agent: &mut Agent) {
+fn translate_proxy(
+    proxy: &Section,
+    started: &HashSet<String>,
+    sites: &mut Sites,
+    tls_hosts: &mut HashSet<String>,
+    agent: &mut Agent,
+) {
     let name = proxy.text("name").unwrap_or_default();
     let is_started = |name: &str| started.is_empty() || started.contains(name);
     let range = name.strip_prefix("range:");
@@ -109,25 +121,36 @@ fn translate_proxy(proxy: &Section, started: &HashSet<String>, sites: &mut Sites
     let transport = proxy.section("transport");
     let limit =
         transport.take("bandwidthLimit", bandwidth).or_else(|| proxy.take("bandwidth_limit", bandwidth));
+    let proxy_protocol = || transport.text(PROXY_PROTOCOL).or_else(|| proxy.text(PROXY_PROTOCOL));
     match kind.as_str() {
-        "tcp" => {
-            let version = transport.text(PROXY_PROTOCOL).or_else(|| proxy.text(PROXY_PROTOCOL));
-            let service = |port: &str| {
-                Service::tcp(host_port(&ip, port))
+        "tcp" | "udp" => {
+            let remote = proxy.text("remotePort");
+            let version = (kind == "tcp").then(proxy_protocol).flatten();
+            let service = |port: &str, remote: Option<&str>| {
+                let addr = host_port(&ip, port);
+                let service = if kind == "tcp" { Service::tcp(addr) } else { Service::udp(addr) };
+                service
+                    .with_remote_port(remote)
                     .with("proxy_protocol", version.clone())
                     .with_node_key("bandwidth", limit.clone())
             };
-            match range.map(|name| (name, frp_ini::ports(&port))) {
-                None => agent.listen(&name, &service(&port)),
-                Some((_, None)) => return skip(agent, "its local_port is not a list like 6000-6002,6010"),
-                // frp makes a proxy of each port and numbers them.
-                Some((name, Some(ports))) => {
+            match range {
+                _ if kind == "udp" && remote.is_none() => {
+                    return skip(agent, "it has no remotePort; set one, or 0 for any port");
+                }
+                None => agent.listen(&name, &service(&port, remote.as_deref())),
+                Some(name) => {
+                    let Some(pairs) = frp_ini::port_pairs(&port, remote.as_deref()) else {
+                        return skip(agent, "its ports are not lists of equal length, like 6000-6002,6010");
+                    };
                     let mut is_left_out = false;
-                    for (number, port) in ports.take(usize::from(u16::MAX)).enumerate() {
+                    // frp makes a proxy of each port and numbers them.
+                    for (number, (port, remote)) in pairs.iter().enumerate() {
                         let name = format!("{}_{number}", clip(name));
+                        let remote = remote.map(|port| port.to_string());
                         match is_started(&name) {
                             _ if agent.is_full() => break,
-                            true => agent.listen(&name, &service(&port.to_string())),
+                            true => agent.listen(&name, &service(&port.to_string(), remote.as_deref())),
                             false => is_left_out = true,
                         }
                     }
@@ -140,6 +163,27 @@ fn translate_proxy(proxy: &Section, started: &HashSet<String>, sites: &mut Sites
                 }
             }
         }
+        // frp routes by SNI, and leaves TLS to the service.
+        "https" => {
+            let hosts: Vec<String> =
+                proxy.texts("customDomains").iter().map(|host| lowercase(host)).collect();
+            if hosts.is_empty() {
+                return skip(agent, "TLS passthrough needs whole host names; list them in customDomains");
+            }
+            if proxy.text("subdomain").is_some() {
+                agent.note(format!(
+                    "{}: add the whole name to `hosts` in the snippet",
+                    proxy.key("subdomain")
+                ));
+            }
+            tls_hosts.extend(hosts.iter().cloned());
+            let service = Service::tcp(host_port(&ip, &port))
+                .with("proxy_protocol", proxy_protocol())
+                .with_node_key("hosts", Some(hosts))
+                .with_node_key("tls", Some("passthrough"))
+                .with_node_key("bandwidth", limit);
+            agent.listen(&name, &service);
+        }
         "http" => {
             // frp asks for a login if either half is set. Here half a login is an error, which keeps the service closed.
             let login = ["httpUser", "httpPassword"].map(|key| proxy.text(key).unwrap_or_default()).join(":");
@@ -149,12 +193,14 @@ fn translate_proxy(proxy: &Section, started: &HashSet<String>, sites: &mut Sites
                 .with_node_key("bandwidth", limit);
             publish_http(proxy, &name, &hosts, &service, sites, agent);
         }
-        "stcp" | "xtcp" => {
-            let hint = "write a listener of protocol tcp, and `piko forward tcp PORT NAME` for its visitors; \
+        "stcp" | "xtcp" | "sudp" => {
+            let hint = "write a listener of protocol tcp or udp, and `piko forward` for its visitors; \
                         tokens (`proxy.auth`) replace secretKey";
             return skip(agent, hint);
         }
-        other => return skip(agent, &format!("type {other:?} has no equivalent; use http or tcp")),
+        other => {
+            return skip(agent, &format!("type {other:?} has no equivalent; use http, https, tcp or udp"));
+        }
     }
     proxy.ignore(&["remotePort"]);
     transport.finish(agent, &PROXY);

@@ -66,8 +66,19 @@ pub(super) fn read(text: &str) -> Result<Value, String> {
     Ok(root.into())
 }
 
+/// Each local port of a `range:` proxy with its remote port. `None` if a list is malformed, or their lengths differ.
+pub(super) fn port_pairs(local: &str, remote: Option<&str>) -> Option<Vec<(u16, Option<u16>)>> {
+    let list = |text: &str| ports(text).map(|all| all.take(usize::from(u16::MAX)).collect::<Vec<_>>());
+    let local = list(local)?;
+    let remote: Vec<Option<u16>> = match remote {
+        Some(remote) => list(remote)?.into_iter().map(Some).collect(),
+        None => vec![None; local.len()],
+    };
+    (local.len() == remote.len()).then(|| local.into_iter().zip(remote).collect())
+}
+
 /// The ports of `6000-6002,6010`. `None` if a part is not a port or a range.
-pub(super) fn ports(text: &str) -> Option<impl Iterator<Item = u16>> {
+fn ports(text: &str) -> Option<impl Iterator<Item = u16>> {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         Some(first.trim().parse::<u16>().ok()?..=last.trim().parse::<u16>().ok()?)

@@ -1,9 +1,10 @@
-//! Detection of frp's, ngrok's and cloudflared's files, and their translation to an agent's configuration.
+//! Detection of frp's, ngrok's and cloudflared's files, and their translation to an agent's or a node's configuration.
 
 mod agent;
 mod cloudflared;
 mod frp;
 mod frp_ini;
+mod frp_server;
 mod frp_template;
 mod ngrok;
 mod ngrok_expression;
@@ -25,13 +26,13 @@ use crate::text;
 pub use agent::Translation;
 use agent::{Agent, MAX_LISTENERS};
 
-/// Top-level keys that only frp has.
-const FRP_KEYS: [&str; 6] = ["serverAddr", "serverPort", "visitors", "proxies", "bindPort", "bind_port"];
+/// Top-level keys that only frp's client has.
+const FRP_KEYS: [&str; 4] = ["serverAddr", "serverPort", "visitors", "proxies"];
 
 /// A tool whose files can be translated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tool {
-    /// `frpc.toml`, or the same as YAML or JSON, or `frpc.ini`.
+    /// `frpc.toml`, or the same as YAML or JSON, or `frpc.ini`; also the files of frps.
     Frp,
     /// `ngrok.yml`.
     Ngrok,
@@ -48,7 +49,7 @@ impl Tool {
         let has_endpoints = ["upstream", "url"].iter().any(|key| root["endpoints"][0].get(key).is_some());
         if ["connect", "listeners", "proxy"].iter().any(|key| has(key)) {
             None
-        } else if FRP_KEYS.iter().any(|key| has(key)) {
+        } else if FRP_KEYS.iter().chain(&frp_server::KEYS).any(|key| has(key)) {
             Some(Tool::Frp)
         } else if has("ingress") || names_tunnel || has("url") {
             Some(Tool::Cloudflared)
@@ -76,27 +77,28 @@ impl Tool {
 
 /// Whether a line sets a top-level key of frp. This works on templates, which no parser accepts.
 fn has_frp_key(text: &str, separator: char) -> bool {
-    let sets =
-        |line: &str| line.split_once(separator).is_some_and(|(key, _)| FRP_KEYS.contains(&key.trim_end()));
+    let is_frp = |key: &str| FRP_KEYS.contains(&key) || frp_server::KEYS.contains(&key);
+    let sets = |line: &str| line.split_once(separator).is_some_and(|(key, _)| is_frp(key.trim_end()));
     text.lines().any(|line| sets(line) || separator == '=' && line.trim() == "[[proxies]]")
 }
 
-/// Translates a file of another tool to a configuration of type `T`. Returns `None` for any other YAML file.
+/// Translates a file of another tool to an agent's configuration `T`, or that of frps to a node's configuration `N`.
+/// Returns `None` for any other YAML file.
 ///
 /// # Errors
-/// If it cannot be read or parsed, exceeds a limit, or configures frp's server.
-pub fn translated<T: ConfigSpec>(path: &Path) -> Result<Option<(Tool, Translation)>, ConfigError> {
+/// If it cannot be read or parsed, or exceeds a limit.
+pub fn translated<T: ConfigSpec, N: ConfigSpec>(
+    path: &Path,
+) -> Result<Option<(Tool, Translation)>, ConfigError> {
     let file_error =
         |message: &str| ConfigError::File { path: path.to_owned(), at: None, message: message.into() };
     let root = parse(path)?;
     let Some(tool) = Tool::of(&root) else { return Ok(None) };
-    if ["bindPort", "bind_port"].iter().any(|key| root.get(key).is_some()) {
-        return Err(file_error(
-            "this is the configuration of frps. `piko server` takes its place and needs no file to begin with; \
-             docs/guides/migrate-from-others.md has the keys",
-        ));
-    }
     let mut agent = Agent::default();
+    if frp_server::KEYS.iter().any(|key| root.get(key).is_some()) {
+        let node = frp_server::translate(&root, &mut agent);
+        return Ok(Some((tool, Translation { is_node: true, ..agent.report::<N>(node) })));
+    }
     match tool {
         Tool::Frp => frp::translate(&root, &mut agent),
         Tool::Ngrok => ngrok::translate(&root, &mut agent),

@@ -62,8 +62,9 @@ fn translate_tunnel(name: &str, tunnel: &Section, agent: &mut Agent) {
         Some("tcp") => tcp_service(&addr, tunnel, "proxy_proto"),
         Some(other) => return unsupported(tunnel, other, agent),
     };
-    publish(tunnel, name, host.as_deref().unwrap_or_default(), service, agent);
-    tunnel.ignore(&["remote_addr", "inspect", "description", "metadata"]);
+    let remote_addr = tunnel.text("remote_addr").unwrap_or_default();
+    publish(tunnel, name, host.as_deref().unwrap_or_default(), &remote_addr, service, agent);
+    tunnel.ignore(&["inspect", "description", "metadata"]);
     tunnel.finish(agent, &ENDPOINT);
 }
 
@@ -81,7 +82,7 @@ fn translate_endpoint(endpoint: &Section, agent: &mut Agent) {
     };
     // The host of a public TCP address is ngrok's own.
     let host = if service.has("protocol") && !is_internal(host) { "" } else { host };
-    publish(endpoint, &name, host, service, agent);
+    publish(endpoint, &name, host, rest, service, agent);
     endpoint.ignore(&["description", "metadata"]);
     upstream.finish(agent, &ENDPOINT);
     endpoint.finish(agent, &ENDPOINT);
@@ -106,23 +107,44 @@ fn unsupported(section: &Section, protocol: &str, agent: &mut Agent) {
     agent.note(format!("{name}: is not published: {protocol:?} has no equivalent; use http or tcp"));
 }
 
-/// Publishes a service with its access rules, under its host or, if that is empty, its name.
-fn publish(section: &Section, name: &str, host: &str, service: Service, agent: &mut Agent) {
+/// Publishes a service with its access rules, under its host or, if that is empty, its name. A public TCP service
+/// keeps the port of `remote_addr`.
+fn publish(
+    section: &Section,
+    name: &str,
+    host: &str,
+    remote_addr: &str,
+    service: Service,
+    agent: &mut Agent,
+) {
     let mut service = Policy::of(section, agent).apply(section.name(), service, agent);
     // Any other binding, such as `kubernetes`, is left over as a protection.
     let binding = section.take("bindings", |all| {
         let all = section::texts(all)?;
         ["public", "internal"].into_iter().find(|known| all.iter().any(|one| one.as_str() == *known))
     });
-    if is_internal(host) || binding == Some("internal") {
+    let is_hidden = is_internal(host) || binding == Some("internal");
+    let is_public = !is_hidden && (binding.is_some() || !section.has("bindings"));
+    if is_hidden {
         agent.node_protection(section.name(), "is an internal endpoint");
         service = service.with_node_key("internal", Some(true));
+    }
+    if is_public && service.has("protocol") {
+        service = service
+            .with_remote_port(remote_addr.rsplit_once(':').map(|(_, port)| port.trim_end_matches('/')));
     }
     match internal_endpoint(host) {
         Some(endpoint) => agent.listen(&endpoint, &service),
         None if host.is_empty() => agent.listen(name, &service),
-        None => agent.listen_on_host(host, &service),
+        None if is_public && !belongs_to_ngrok(host) => agent.listen_on_host(host, &service),
+        None => agent.listen_on_label(host, &service),
     }
+}
+
+/// Whether a host is below a domain such as `ngrok.app` or `ngrok-free.dev`.
+fn belongs_to_ngrok(host: &str) -> bool {
+    let host = host.to_ascii_lowercase();
+    matches!(host.trim_end_matches('.').rsplit('.').nth(1), Some("ngrok" | "ngrok-free"))
 }
 
 fn is_internal(host: &str) -> bool {

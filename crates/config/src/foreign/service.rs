@@ -20,6 +20,20 @@ impl Service {
         Service::http(addr).with("protocol", Some("tcp"))
     }
 
+    pub(super) fn udp(addr: impl Into<String>) -> Service {
+        Service::http(addr).with("protocol", Some("udp"))
+    }
+
+    /// Requests a public port. 0 is any port.
+    pub(super) fn with_remote_port(self, port: Option<&str>) -> Service {
+        let value = |port: &str| match port.parse::<u16>() {
+            Ok(0) => Value::from("auto"),
+            Ok(number) => Value::from(number),
+            Err(_) => Value::from(port),
+        };
+        self.with("remote_port", port.map(value))
+    }
+
     pub(super) fn with(mut self, key: &str, value: Option<impl Into<Value>>) -> Service {
         if let Some(value) = value {
             self.listener.insert(key.into(), value.into());
