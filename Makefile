@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -63,6 +63,12 @@ test-templates: piko
 test-forward-auth:
 	cargo build --workspace --bin piko
 	python3 tests/forward-auth target/debug/piko
+
+# Runs psql, pgbench, redis-benchmark, ssh, iperf3 and dig through public ports. Under a minute.
+test-ports:
+	tools/setup build ports
+	cargo build --workspace --bin piko
+	python3 tests/ports target/debug/piko
 
 # Runs earlier releases, built from Git history, in one cluster with the current build. Takes minutes the first time.
 versions:
@@ -130,6 +136,11 @@ bench-plugins: piko
 bench-policies: piko
 	tools/setup bench
 	python3 tools/bench/policies.py
+
+# Public ports and SNI against their targets; RATHOLE=path/to/rathole adds that comparison. About 90 seconds.
+bench-ports: piko
+	tools/setup bench-ports
+	python3 tools/bench/ports.py
 
 # Builds piko:latest in the local container engine.
 image:
