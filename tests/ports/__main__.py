@@ -42,7 +42,9 @@ class Processes(contextlib.ExitStack):
 
     def start(self, name, command):
         with open(self.work / f"{name}.log", "w") as log:
-            child = subprocess.Popen([str(part) for part in command], stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.work)
+            child = subprocess.Popen(
+                [str(part) for part in command], stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.work
+            )
         self.running[name] = child
         self.callback(self.stop, child)
 
@@ -80,7 +82,9 @@ def is_listening(port):
 
 
 def get(address, path):
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://{address}{path}", timeout=5) as response:
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
+        f"http://{address}{path}", timeout=5
+    ) as response:
         return response.read().decode()
 
 

@@ -90,9 +90,18 @@ TEXT = "x" * 250
 
 
 def start_dns(work, port):
-    return [shutil.which("dnsmasq") or "/usr/sbin/dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts",
-            "--bind-interfaces", "--listen-address=127.0.0.1", f"--port={port}", "--host-record=db.example.com,192.0.2.7",
-            f"--txt-record=long.example.com,{TEXT},{TEXT},{TEXT}"]
+    return [
+        shutil.which("dnsmasq") or "/usr/sbin/dnsmasq",
+        "--no-daemon",
+        "--conf-file=/dev/null",
+        "--no-resolv",
+        "--no-hosts",
+        "--bind-interfaces",
+        "--listen-address=127.0.0.1",
+        f"--port={port}",
+        "--host-record=db.example.com,192.0.2.7",
+        f"--txt-record=long.example.com,{TEXT},{TEXT},{TEXT}",
+    ]
 
 
 def check_dns(host, port):

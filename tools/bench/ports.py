@@ -20,7 +20,7 @@ from functools import partial
 from pathlib import Path
 
 from many_certificates import write_certificates
-from parts import PIKO, Node, certificate, free_port, get, scratch, start, stop_all, wait_for
+from parts import PIKO, Node, certificate, cpu, free_port, get, scratch, start, stop_all, wait_for
 from plugins import Row, capture, compare, run
 from report import Rounds, table
 
@@ -56,7 +56,9 @@ frontend origin
 
 
 def start_agent(node: Node, services: dict[str, int]) -> None:
-    listeners = [{"endpoint_id": name, "protocol": "tcp", "addr": f"127.0.0.1:{port}"} for name, port in services.items()]
+    listeners = [
+        {"endpoint_id": name, "protocol": "tcp", "addr": f"127.0.0.1:{port}"} for name, port in services.items()
+    ]
     config = scratch / "agent.yaml"
     config.write_text(json.dumps({"connect": {"url": f"http://127.0.0.1:{node.upstream}"}, "listeners": listeners}))
     start("agent", PIKO, "agent", "start", f"--config.path={config}", "--access-log.disable=true", "--log.level=warn")
@@ -145,7 +147,9 @@ def measure_tcp(count: int, seconds: int) -> Iterator[Row]:
         loads = {name: partial(wrk, url, seconds, reconnect) for name, url in urls.items()}
         yield measure(f"{what}, against rathole", loads, count, ",.0f", "≥ 1.0")
     for what, flags in (("Upload", []), ("Download", ["--reverse"])):
-        loads = {name: partial(iperf3, services["bulk"], ports["bulk"], seconds, *flags) for name, ports in tunnels.items()}
+        loads = {
+            name: partial(iperf3, services["bulk"], ports["bulk"], seconds, *flags) for name, ports in tunnels.items()
+        }
         yield measure(f"{what}, against rathole (Gbit/s)", loads, count, ".2f", "≥ 1.2")
 
 
@@ -165,19 +169,22 @@ def measure_certificates(count: int, seconds: int) -> Iterator[Row]:
     loads: dict[str, Load] = {}
     for name, certificates in (("many", files), ("one", files[-1:])):
         node = Node(name, config={"proxy": {"certificates": certificates}})
-        loads[name] = partial(handshakes, node.proxy, seconds)
+        loads[name] = partial(handshakes, node, seconds)
     yield measure(f"{CERTIFICATES:,} certificates, against one (handshakes/s)", loads, count, ",.0f", "≥ 0.95")
 
 
-def handshakes(port: int, seconds: int) -> float:
-    """Return full handshakes per second. wrk would resume sessions, which selects no certificate."""
+def handshakes(node: Node, seconds: int) -> float:
+    """Return full handshakes per second of the node's CPU time, since this client would limit the rate itself.
+
+    wrk resumes sessions, which selects no certificate.
+    """
     context = ssl.create_default_context(cafile=scratch / "ca.pem")
-    count, began = 0, time.monotonic()
-    while (elapsed := time.monotonic() - began) < seconds:
-        with socket.create_connection(("127.0.0.1", port), 10) as connection:
+    count, end, before = 0, time.monotonic() + seconds, cpu(node.process)
+    while time.monotonic() < end:
+        with socket.create_connection(("127.0.0.1", node.proxy), 10) as connection:
             context.wrap_socket(connection, server_hostname=f"site-{CERTIFICATES - 1:05}.example.com").close()
         count += 1
-    return count / elapsed
+    return count / float(cpu(node.process) - before)
 
 
 PARTS = {"tcp": measure_tcp, "passthrough": measure_passthrough, "certificates": measure_certificates}
