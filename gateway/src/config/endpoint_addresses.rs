@@ -34,6 +34,9 @@ pub(super) fn validate(proxy: &ProxyConfig, node_ports: &[NodePort]) -> Result<(
         if endpoint.udp && endpoint.tls.is_some() {
             return Err(invalid("tls", "does not apply to UDP; remove tls or udp".into()));
         }
+        if endpoint.tls == Some(super::TlsMode::Terminate) && !proxy.has_tls() {
+            return Err(invalid("tls", "terminate needs a certificate; set proxy.tls, proxy.certificates or proxy.acme".into()));
+        }
         let port = match endpoint.port {
             None if endpoint.udp => return Err(invalid("udp", "needs port".into())),
             None => continue,

@@ -188,6 +188,16 @@ impl ConfigSpec for Config {
             ("cluster.peer.bind_addr", self.cluster.peer_bind().socket().port(), false),
         ];
         endpoint_addresses::validate(&self.proxy, &node_ports)?;
+        if !self.proxy.agent_host.is_empty() {
+            let invalid = |message| Err(Invalid::new("proxy.agent_host", message));
+            if !self.proxy.has_tls() {
+                return invalid("needs a certificate; set proxy.tls, proxy.certificates or proxy.acme");
+            }
+            // Agents on the proxy port get its TLS settings, which would bypass this requirement.
+            if self.upstream.tls.client_cas.is_some() && self.upstream.tls.client_cas != self.proxy.tls.client_cas {
+                return invalid("cannot enforce upstream.tls.client_cas; remove one of them");
+            }
+        }
         if self.proxy.acme.is_enabled() && self.data_dir.as_ref().is_none_or(|dir| dir.as_os_str().is_empty())
         {
             let message = "needs data_dir, such as /var/lib/piko, to keep certificates across restarts";

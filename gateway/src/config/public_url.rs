@@ -66,6 +66,8 @@ impl PublicUrl {
         let mut url = self.url.clone();
         url.set_host(Some(host)).ok()?;
         Some(shown(&url))
+    }
+
     /// The port, if the scheme is `https`.
     pub(crate) fn https_port(&self) -> Option<u16> {
         self.url.port_or_known_default().filter(|_| self.url.scheme() == "https")

@@ -224,8 +224,7 @@ impl Node {
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
         self.router.joined();
-        tokio::join!(self.admin.revocations.catch_up(), self.admin.claims.catch_up());
-        tokio::join!(self.admin.revocations.catch_up(), self.admin.proxy_certificates.catch_up());
+        tokio::join!(self.admin.revocations.catch_up(), self.admin.claims.catch_up(), self.admin.proxy_certificates.catch_up());
         Ok(joined)
     }
 

@@ -22,7 +22,7 @@ impl Addresses {
         let domain =
             |(id, tenant): (TenantId, &ProxyTenantConfig)| Some((id, tenant.domains.first()?.clone()));
         let bound = || {
-            let scheme = if proxy.tls.cert.is_some() { "https" } else { "http" };
+            let scheme = if proxy.has_tls() { "https" } else { "http" };
             let port = Some(proxy.bind_addr.socket().port()).filter(|port| *port != 0);
             let port = port.map(|port| format!(":{port}")).unwrap_or_default();
             PublicUrl::parse(&format!("{scheme}://localhost{port}")).ok().flatten()

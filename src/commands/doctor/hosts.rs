@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::{Duration, UNIX_EPOCH};
 
 use piko_gateway::config::{ProxyConfig, normal_domain};
 use serde_json::Value;
@@ -100,7 +101,9 @@ fn certificate(report: &mut Report, entry: &Value) {
         other => other.to_string(),
     };
     let (name, error) = (format!("certificate {}", field("name")), field("error"));
-    let valid = format!("from {}, valid until {}", field("source"), field("expires_at"));
+    let seconds = entry["expires_at"].as_u64().unwrap_or_default().min(u32::MAX.into());
+    let expiry = UNIX_EPOCH + Duration::from_secs(seconds);
+    let valid = format!("from {}, valid until {}", field("source"), humantime::format_rfc3339_seconds(expiry));
     let hint = "check the name's DNS record and the ports; see docs/guides/certificates.md";
     match field("state").as_str() {
         "valid" if error.is_empty() => report.good(&name, valid),
