@@ -15,9 +15,10 @@ if (!source || !output) {
 }
 const sdk = fileURLToPath(new URL('.', import.meta.url));
 
+// The SDK loads first, so that the plugin's top-level code sees its `crypto.subtle`.
 const entry = `
-  import plugin from ${JSON.stringify(resolve(source))};
   import { bind } from ${JSON.stringify(join(sdk, 'component.ts'))};
+  import plugin from ${JSON.stringify(resolve(source))};
   export const {
     lifecycle, requestHook, requestBodyHook, responseHook, responseBodyHook, responseChunkHook, completeHook,
     listenHook, connectHook, tickHook,

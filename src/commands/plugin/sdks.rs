@@ -21,7 +21,8 @@ pub(super) const GO: Files = sdk! { "sdk-go":
 };
 
 pub(super) const TYPESCRIPT: Files = sdk! { "sdk-typescript":
-    "build.mjs", "component.ts", "crypto.ts",
+    "build.mjs", "component.ts", "crypto.ts", "crypto/curves.ts", "crypto/encoding.ts",
+    "crypto/no-random.ts", "crypto/public-key.ts", "crypto/rsa.ts",
     "errors.ts", "host.d.ts", "http.ts", "index.ts", "node.ts", "plugin.ts",
     "values.ts"
 };

@@ -1,6 +1,6 @@
 // A plugin for tests/plugins/templates that uses every hook and import. The probes of all languages behave alike.
 
-import { SignJWT, importJWK, jwtVerify } from 'jose';
+import { SignJWT, createLocalJWKSet, importJWK, importSPKI, jwtVerify } from 'jose';
 import * as piko from './sdk/index.ts';
 
 const { cache, kv, log, text } = piko;
@@ -14,8 +14,13 @@ async function library() {
 }
 
 async function verify(request: piko.Request) {
-  const key = await importJWK(JSON.parse(request.header('x-jwk') ?? ''));
-  return jwtVerify(request.header('x-token') ?? '', key).then(({ payload }) => payload.sub, (error) => error.code ?? String(error));
+  const { alg, jwk, spki, token } = JSON.parse(request.header('x-case') ?? '');
+  const ways = [
+    async () => jwtVerify(token, await importJWK(jwk, alg)),
+    async () => jwtVerify(token, await importSPKI(spki, alg)),
+    async () => jwtVerify(token, createLocalJWKSet({ keys: [jwk] })),
+  ];
+  return ways[Number(request.header('x-way'))]().then(({ payload }) => payload.sub, (error) => error.message);
 }
 
 function code(call: () => unknown) {
