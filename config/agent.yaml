@@ -8,7 +8,7 @@ connect:
   url: "http://localhost:8001"
   # Bearer token.
   token: ""
-  # File that contains the token. Reread for each connection.
+  # File that contains the token. When it changes, open tunnels switch to the new token.
   token_file: null
   # The tenant whose keys verify the token.
   tenant_id: ""

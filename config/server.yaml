@@ -7,9 +7,12 @@ proxy:
   # Timeout for response headers, measured from the last request byte transferred. It does not apply to requests
   # that accept `text/event-stream`, or to gRPC calls, which use `grpc-timeout` if present. 0: no limit.
   timeout: 1m
-  # Per-endpoint overrides, such as `my-endpoint: {timeout: 10m}`. Name a tenant's endpoint `acme/my-endpoint`.
-  # Configuration file only.
+  # Policies and overrides by endpoint name or pattern, such as `my-endpoint: {timeout: 10m}` or `"acme/*": {…}`.
+  # Configuration file only. See docs/reference/policies/README.md.
   endpoints: {}
+  # OpenID Connect providers by name, for `access.any_of` and agents' listeners. Configuration file only. See
+  # docs/guides/login.md.
+  logins: {}
   # Addresses or networks (`10.0.0.0/8`) of proxies whose `X-Forwarded-…`, `X-Real-IP` and `Forwarded` headers are
   # trusted. For all other clients, the node overwrites these headers. `[]`: trust none. Default: loopback and
   # private networks.
@@ -421,6 +424,25 @@ plugins: []
 # Cache directory for compiled plugins. It must be accessible only to this user. Default: `piko/plugins` in the
 # user's cache directory.
 plugin_cache_dir: null
+# Directory for state that outlives the node, such as revoked tokens. Each node needs its own. Default: none, so
+# the state is lost when all nodes restart. See docs/operate/data-directory.md.
+data_dir: null
+
+store:
+  # A Redis or Valkey server: `redis://[USER:PASSWORD@]HOST[:PORT][/DB]`, or `rediss://` for TLS. Empty: each node
+  # keeps this state in its own memory.
+  url: ""
+  # Timeout for one operation, including connecting.
+  timeout: 1s
+  # Action while the store is unavailable: `deny` (requests that need it get 503) or `allow` (each node uses its own
+  # memory meanwhile).
+  on_error: deny
+  # Prefix of all keys, so that clusters can share a server.
+  prefix: piko
+
+events:
+  # Receivers of signed events: `{url, secret_file}`. Use the same list on every node. Configuration file only.
+  webhooks: []
 
 metrics:
   # Maximum number of endpoints with their own metrics (`piko_endpoint_…`), about 30 time series each. Slots go to

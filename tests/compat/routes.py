@@ -23,6 +23,8 @@ NODE_ROUTES = (
     "/status/cluster/nodes",
     "/status/cluster/nodes/local",
     "/status/cluster/nodes/{peer}",
+    "/status/endpoint?name=web",
+    "/status/events",
     "/status/explain",
     "/status/explain?endpoint=branch.preview",
     "/status/explain?endpoint=database&protocol=tcp",

@@ -222,9 +222,7 @@ async fn webhook_is_retried_across_a_reload_and_flushed_at_shutdown() {
     let mut node = Node::start(piko(), &[], &["--config.path", file.to_str().unwrap()]);
     node.ready().await;
     let _agent = listen(&node, "shop");
-    let is_online = |one: &Delivery| summary(&one.event()) == "endpoint.online shop";
-    let failed =
-        eventually("a failed attempt", || async { receiver.all().into_iter().find(is_online) }).await;
+    let failed = eventually("a failed attempt", || async { receiver.all().into_iter().next() }).await;
     assert!(failed.is_signed_with(&key()));
     assert_eq!(failed.header("authorization"), format!("Basic {}", STANDARD.encode("user:hunter2")));
 
@@ -236,7 +234,8 @@ async fn webhook_is_retried_across_a_reload_and_flushed_at_shutdown() {
     })
     .await;
     receiver.status.store(200, Ordering::SeqCst);
-    assert_eq!(receiver.wait_for("endpoint.online shop").await.body, failed.body);
+    assert_eq!(receiver.wait_for(&summary(&failed.event())).await.body, failed.body);
+    receiver.wait_for("endpoint.online shop").await;
     let connected = receiver.wait_for("agent.connected").await.event();
     assert!(node.metric("piko_events_webhook_retries_total").await >= 1.0);
 

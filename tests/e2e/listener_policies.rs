@@ -84,8 +84,7 @@ async fn allow_ip_applies_through_one_node_and_two() {
         let (port, denied) = forward(node.proxy, "closed-db", &[]).await;
         eventually("the other client is denied", || async {
             assert!(!responds(port).await);
-            let log = denied.log();
-            (log.contains("access_denied") || log.contains("Forbidden")).then_some(())
+            denied.log().contains("403: access denied").then_some(())
         })
         .await;
     }

@@ -250,7 +250,7 @@ fn invalid_plugins_are_reported_at_startup() {
     };
     let wat = |name: &str, text: &str| file(name, &wat::parse_str(text).unwrap());
     let wasi = r#"(component (import "wasi:http/types@0.2.0" (instance)))"#;
-    let newer = r#"(component (import "piko:plugin/kv@0.2.0" (instance)))"#;
+    let newer = r#"(component (import "piko:plugin/kv@0.9.0" (instance)))"#;
     let other = r#"(component (import "acme:host/api" (instance)))"#;
     let mismatched = r#"(component (import "piko:plugin/kv@0.1.0" (instance (export "get" (func)))))"#;
     let chaos = |more: Value| {

@@ -26,7 +26,7 @@ A wildcard listener such as `*.s3` counts as one endpoint. Requests for names th
 clients cannot create series.";
 
 /// Title, introduction and name prefixes of each section.
-const SECTIONS: [(&str, &str, &[&str]); 9] = [
+const SECTIONS: [(&str, &str, &[&str]); 11] = [
     ("Requests", "The values of `code` are listed under [Error codes](errors.md).", &["piko_proxy_"]),
     ("Endpoints", ENDPOINTS, &["piko_endpoint_"]),
     ("Upstreams and tunnels", "", &["piko_upstream_", "piko_upstreams_"]),
@@ -34,6 +34,8 @@ const SECTIONS: [(&str, &str, &[&str]); 9] = [
     ("Cluster", "", &["piko_cluster_"]),
     ("Gossip", "Traffic counters cover table replication, not membership probes.", &["piko_gossip_"]),
     ("Plugins", "", &["piko_plugin_"]),
+    ("Policies and store", "", &["piko_policy_", "piko_store_"]),
+    ("Events", "", &["piko_events_"]),
     ("Agent", "Exported by agents. All sections above apply to nodes.", &["piko_agent_"]),
     (
         "Process",
@@ -43,8 +45,14 @@ const SECTIONS: [(&str, &str, &[&str]); 9] = [
 ];
 
 /// For a metric that is declared in several of these directories, the first declaration is used.
-const SOURCES: [&str; 4] =
-    ["gateway/src/metrics", "crates/plugin-host/src", "crates/telemetry/src", "agent/src"];
+const SOURCES: [&str; 6] = [
+    "gateway/src/metrics",
+    "gateway/src/policy/set.rs",
+    "crates/store/src/handle.rs",
+    "crates/plugin-host/src",
+    "crates/telemetry/src",
+    "agent/src",
+];
 
 #[derive(Clone)]
 struct Metric {

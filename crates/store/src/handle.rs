@@ -19,8 +19,12 @@ pub struct StoreHandle {
 impl StoreHandle {
     /// Creates a handle without a store.
     pub fn new(registry: &Registry) -> StoreHandle {
-        let help = "Operations on the shared store by result: ok, error";
-        let operations = counters(registry, "piko_store_operations_total", help, &["result"]);
+        let operations = counters(
+            registry,
+            "piko_store_operations_total",
+            "Operations on the shared store by result: ok, error",
+            &["result"],
+        );
         StoreHandle { current: ArcSwapOption::empty(), operations }
     }
 

@@ -51,8 +51,12 @@ struct RuleSummary {
 
 impl PolicyLoader {
     pub(crate) fn new(session_key: [u8; 32], store: Arc<StoreHandle>, registry: &Registry) -> PolicyLoader {
-        let help = "Decisions of policy rules by result: allowed, denied, not_enforced";
-        let decisions = counters(registry, "piko_policy_decisions_total", help, &["rule", "result"]);
+        let decisions = counters(
+            registry,
+            "piko_policy_decisions_total",
+            "Decisions of policy rules by result: allowed, denied, not_enforced",
+            &["rule", "result"],
+        );
         PolicyLoader { session_key, store, decisions }
     }
 

@@ -118,6 +118,9 @@ tunnel:
   ping_timeout: 3s
 plugin_cache_dir: /var/cache/piko
 data_dir: /var/lib/piko
+store: {url: "redis://store.internal:6379", timeout: 500ms, on_error: allow, prefix: gateway}
+events:
+  webhooks: [{url: "https://hooks.internal/piko", secret: a secret of sufficient length}]
 metrics: {max_endpoints: 20}
 traces:
   endpoint: https://collector.internal:4318

@@ -27,6 +27,7 @@ use crate::route::Router;
 
 /// The position of a [`PolicyFilter`] in the pipeline.
 #[derive(Clone, Copy, PartialEq, Eq)]
+#[allow(clippy::enum_variant_names, reason = "each position is relative to the plugins")]
 pub(crate) enum Stage {
     BeforePlugins,
     AfterPlugins,
