@@ -7,8 +7,8 @@
 //! stops them in order.
 
 mod admin;
-mod claims;
 mod certificates;
+mod claims;
 mod cluster;
 mod compat;
 pub mod config;

@@ -35,7 +35,10 @@ pub(super) fn validate(proxy: &ProxyConfig, node_ports: &[NodePort]) -> Result<(
             return Err(invalid("tls", "does not apply to UDP; remove tls or udp".into()));
         }
         if endpoint.tls == Some(super::TlsMode::Terminate) && !proxy.has_tls() {
-            return Err(invalid("tls", "terminate needs a certificate; set proxy.tls, proxy.certificates or proxy.acme".into()));
+            return Err(invalid(
+                "tls",
+                "terminate needs a certificate; set proxy.tls, proxy.certificates or proxy.acme".into(),
+            ));
         }
         let port = match endpoint.port {
             None if endpoint.udp => return Err(invalid("udp", "needs port".into())),

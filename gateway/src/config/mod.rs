@@ -194,7 +194,9 @@ impl ConfigSpec for Config {
                 return invalid("needs a certificate; set proxy.tls, proxy.certificates or proxy.acme");
             }
             // Agents on the proxy port get its TLS settings, which would bypass this requirement.
-            if self.upstream.tls.client_cas.is_some() && self.upstream.tls.client_cas != self.proxy.tls.client_cas {
+            if self.upstream.tls.client_cas.is_some()
+                && self.upstream.tls.client_cas != self.proxy.tls.client_cas
+            {
                 return invalid("cannot enforce upstream.tls.client_cas; remove one of them");
             }
         }

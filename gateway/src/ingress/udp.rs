@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use piko_net::limiter::ConnState;
 use piko_net::Reason;
+use piko_net::limiter::ConnState;
 use piko_net::{Limiter, Permit};
 use piko_wire::EndpointKey;
 use piko_wire::headers::UDP_UPGRADE_TOKEN;

@@ -20,8 +20,8 @@ use tokio::sync::{Mutex, mpsc};
 use tracing::info;
 
 use crate::admin::{self, Admin};
-use crate::claims::{ClaimReplicator, Claims};
 use crate::certificates::{CertificateParts, PreparedCertificates};
+use crate::claims::{ClaimReplicator, Claims};
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::data_dir::DataDir;
@@ -224,7 +224,11 @@ impl Node {
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
         self.router.joined();
-        tokio::join!(self.admin.revocations.catch_up(), self.admin.claims.catch_up(), self.admin.proxy_certificates.catch_up());
+        tokio::join!(
+            self.admin.revocations.catch_up(),
+            self.admin.claims.catch_up(),
+            self.admin.proxy_certificates.catch_up()
+        );
         Ok(joined)
     }
 

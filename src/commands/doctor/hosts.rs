@@ -103,7 +103,8 @@ fn certificate(report: &mut Report, entry: &Value) {
     let (name, error) = (format!("certificate {}", field("name")), field("error"));
     let seconds = entry["expires_at"].as_u64().unwrap_or_default().min(u32::MAX.into());
     let expiry = UNIX_EPOCH + Duration::from_secs(seconds);
-    let valid = format!("from {}, valid until {}", field("source"), humantime::format_rfc3339_seconds(expiry));
+    let valid =
+        format!("from {}, valid until {}", field("source"), humantime::format_rfc3339_seconds(expiry));
     let hint = "check the name's DNS record and the ports; see docs/guides/certificates.md";
     match field("state").as_str() {
         "valid" if error.is_empty() => report.good(&name, valid),
