@@ -15,7 +15,7 @@ use super::evaluate::{Evaluation, Origin};
 use super::passage::{Passage, Step};
 use super::request::{Assumed, PolicyRequest, Stop, Token};
 use super::set::{PolicyLoader, PolicySet};
-use crate::config::ProxyConfig;
+use crate::config::{FileHosts, ProxyConfig};
 use crate::error::Failure;
 use crate::head::host::{self, Domains};
 use crate::route::{Destination, RequestedName, Router};
@@ -98,7 +98,10 @@ impl Simulator {
     pub fn check(&self, endpoint: Option<&str>, request: &SimulatedRequest) -> Result<Verdict, String> {
         let endpoint = endpoint.or(request.named_endpoint());
         let (domains, host) = (Domains::of(&self.config), request.host.as_deref());
-        let tenant = host.and_then(|host| domains.tenant(host));
+        let hosts = FileHosts::of(&self.config);
+        let custom = host.and_then(|host| hosts.endpoint(host)).filter(|_| endpoint.is_none());
+        let tenant = host.and_then(|host| domains.tenant(host)).filter(|_| custom.is_none());
+        let endpoint = endpoint.or(custom);
         let name = match endpoint.ok_or(()).map_err(|()| host::find(&http::HeaderMap::new(), host, &domains))
         {
             Ok(name) => name.to_owned(),

@@ -9,6 +9,17 @@ proxy:
   proxy_protocol: true
   domains: [tunnel.example.com]
   public_url: https://*.tunnel.example.com
+  agent_host: agents.example.com
+  redirect_bind_addr: 10.15.104.25:80
+  certificates: [{cert: /piko/shop.pem, key: /piko/shop.key}]
+  acme:
+    email: ops@example.com
+    directory: https://ca.internal/directory
+    challenges: [http-01, dns-01]
+    dns_command: [/piko/dns-hook]
+    names: [example.com]
+    renew_before: 100h
+  ports: {bind_ip: 10.15.104.26, range: 15000-15999, max_connections: 100, udp_idle_timeout: 30s, udp_max_flows: 50}
   endpoint_grace: 2s
   limits: {in_flight: 2000, per_endpoint: 500, per_tunnel: 1000, queue: 100, queue_timeout: 250ms}
   connections: {max: 1000, address_share: 0.5}
