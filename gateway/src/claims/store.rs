@@ -33,7 +33,7 @@ pub(crate) struct Claims {
     updates: watch::Sender<Arc<ClaimTable>>,
     probe: OnceLock<PortProbe>,
     /// Signals that this node's own claims have changed.
-    pub(super) changed: Notify,
+    pub(crate) changed: Notify,
 }
 
 #[derive(Default)]
@@ -160,19 +160,19 @@ impl Claims {
     }
 
     /// This node's own claims and their version, unless that is `known`.
-    pub(super) fn export(&self, known: Option<u64>) -> Option<(u64, Vec<Record>)> {
+    pub(crate) fn export(&self, known: Option<u64>) -> Option<(u64, Vec<Record>)> {
         let state = self.state.lock();
         (known != Some(state.version))
             .then(|| (state.version, state.local.values().map(|local| local.claim.record()).collect()))
     }
 
     /// The version of a node's claims that this node has.
-    pub(super) fn version_of(&self, node: &NodeId) -> u64 {
+    pub(crate) fn version_of(&self, node: &NodeId) -> u64 {
         self.state.lock().remote.get(node).map_or(0, |remote| remote.version)
     }
 
     /// Replaces a node's claims. They take effect with [`Claims::refresh`].
-    pub(super) fn import(&self, node: NodeId, version: u64, records: Vec<Record>) {
+    pub(crate) fn import(&self, node: NodeId, version: u64, records: Vec<Record>) {
         let claims = records.into_iter().take(MAX_CLAIMS).filter_map(Record::parse).collect();
         let mut state = self.state.lock();
         state.remote.insert(node, Remote { version, claims, left: None });
@@ -181,7 +181,7 @@ impl Claims {
 
     /// Turns the claims of nodes that have left into reservations, and removes expired reservations. Returns the
     /// `members` that had left, whose claims must be fetched again.
-    pub(super) fn expire(&self, members: &[NodeId], now: Instant) -> Vec<NodeId> {
+    pub(crate) fn expire(&self, members: &[NodeId], now: Instant) -> Vec<NodeId> {
         let is_live = |since: Option<Instant>| since.is_none_or(|since| now < since + RESERVATION);
         let mut state = self.state.lock();
         let before = (state.local.len(), state.remote.len());
@@ -207,7 +207,7 @@ impl Claims {
     }
 
     /// Applies deferred changes to the table.
-    pub(super) fn refresh(&self) {
+    pub(crate) fn refresh(&self) {
         let mut state = self.state.lock();
         if state.stale {
             self.rebuild(&mut state);

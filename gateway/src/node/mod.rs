@@ -21,12 +21,13 @@ use tracing::info;
 
 use crate::admin::{self, Admin};
 use crate::certificates::{CertificateParts, PreparedCertificates};
-use crate::claims::{ClaimReplicator, Claims};
+use crate::claims::Claims;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::events::{Events, PreparedWebhooks};
 use crate::metrics::Metrics;
+use crate::peer::ClaimReplicator;
 use crate::phase::Lifecycle;
 use crate::plugins::{ClusterDirectory, Plugins};
 use crate::ports::Ports;

@@ -5,6 +5,7 @@
 //! explicit detour.
 
 mod attempt;
+mod claims;
 mod connect;
 mod dial;
 mod lanes;
@@ -16,6 +17,7 @@ mod serve;
 pub(crate) mod sync;
 mod worker_balance;
 
+pub(crate) use claims::ClaimReplicator;
 pub(crate) use connect::Connector;
 pub(crate) use dial::Dialer;
 pub(crate) use serve::{PeerParts, PeerPort};
