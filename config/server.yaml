@@ -31,6 +31,19 @@ proxy:
   # How long a request waits for an upstream if its endpoint has just lost its last one, or if the node has not
   # joined the cluster yet. 0: do not wait.
   endpoint_grace: 1s
+  # Host name under which agents may also connect through this port, such as `agents.example.com`. Needs TLS.
+  agent_host: ""
+  ports:
+    # IP address that the ports listen on. Default: that of `proxy.bind_addr`.
+    bind_ip: ""
+    # Ports that agents may request, such as `15000-15999`. Empty: none.
+    range: ""
+    # Maximum open connections of each TCP port.
+    max_connections: 10000
+    # Time after which a UDP flow without datagrams in either direction ends.
+    udp_idle_timeout: 1m
+    # Maximum flows of each UDP port. Datagrams from further clients are dropped.
+    udp_max_flows: 1000
   limits:
     # Maximum in-flight client requests on this node, across all endpoints. WebSockets, TCP connections, event streams
     # and gRPC calls count only until they are established, the last two for at most `proxy.timeout`. 0: no limit.
@@ -164,6 +177,41 @@ proxy:
     # PEM file with CA certificates. If set, clients must present a certificate issued by one of them. Reloaded when
     # it changes.
     client_cas: null
+  # More certificates, selected by the name that the client requests (SNI): `[{cert: a.pem, key: a.key}]`. Other
+  # clients get `tls.cert`, or else the first of these. Configuration file only.
+  certificates: []
+  acme:
+    # Contact address of the account. Setting it enables ACME and accepts the certificate authority's terms of
+    # service. Requires `data_dir`.
+    email: ""
+    # Directory URL of the certificate authority. Default: Let's Encrypt.
+    directory: "https://acme-v02.api.letsencrypt.org/directory"
+    tls:
+      # PEM file of certificates to trust instead of the system's: CAs, or the server's own certificate.
+      root_cas: null
+      # PEM file with a client certificate, for servers that require one.
+      cert: null
+      # PEM file with the client certificate's private key.
+      key: null
+      # The name that the server's certificate must match. If empty, the host being connected to.
+      server_name: ""
+      # Accept any server certificate. For testing only: anyone on the network path can read and modify the traffic.
+      insecure_skip_verify: false
+    # Challenge types, in order of preference: `tls-alpn-01`, `http-01` or `dns-01`. After a failure, the next one is
+    # tried. Default: `tls-alpn-01`, then `http-01` with `redirect_bind_addr`, then `dns-01` with `dns_command`.
+    challenges: []
+    # Program and arguments that manage the TXT records of `dns-01`, which wildcards need. It runs without a shell,
+    # with `present` or `cleanup`, the record's name and its value appended. It must exit within five minutes, once
+    # the record is visible.
+    dns_command: []
+    # Names to obtain certificates for, in addition to `agent_host`, the hosts of endpoints and the subdomains of
+    # `domains`.
+    names: []
+    # How long before its expiry a certificate is renewed. 0: a third of its lifetime.
+    renew_before: 0s
+  # Listen address of a plain HTTP port, such as `:80`, that redirects to HTTPS and serves `http-01` challenges.
+  # Redirects use the port of `public_url`, or else of `bind_addr`. Default: none.
+  redirect_bind_addr: null
 
 upstream:
   # Listen address.

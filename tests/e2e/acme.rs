@@ -46,7 +46,9 @@ async fn start(pebble: &Pebble, dir: &Path, join: &[SocketAddr], mut proxy: Valu
     proxy["acme"]["directory"] = pebble.directory().into();
     proxy["acme"]["tls"] = json!({"root_cas": pebble.api_ca()});
     let file = dir.join("server.yaml");
-    std::fs::write(&file, json!({"data_dir": dir.join("data"), "proxy": proxy}).to_string()).unwrap();
+    let cluster = json!({"secret": "nodes share certificates only with a secret"});
+    let config = json!({"data_dir": dir.join("data"), "cluster": cluster, "proxy": proxy});
+    std::fs::write(&file, config.to_string()).unwrap();
     let node = Node::start(piko(), join, &[&format!("--config.path={}", file.display())]);
     node.ready().await;
     node

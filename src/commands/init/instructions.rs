@@ -7,7 +7,7 @@ use super::site::{AGENT_LABEL, Site};
 pub(super) fn render(site: &Site, token: &str) -> String {
     let Site { domain, endpoint, https_port, http_port, .. } = site;
     let (config, key) = (shell_word(&site.path(CONFIG)), shell_word(&site.path(KEY)));
-    let (agent_url, url) = (site.url(AGENT_LABEL), site.url(&endpoint.to_string()));
+    let (agent_url, url) = (site.url(AGENT_LABEL), site.url(endpoint.as_ref()));
     let dir = site.dir.display();
     let privileges = match *https_port.min(http_port) < 1024 {
         true => " (ports below 1024 need root or CAP_NET_BIND_SERVICE)",
