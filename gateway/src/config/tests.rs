@@ -76,6 +76,8 @@ fn every_key_has_an_equivalent_flag() {
     config.upstream.tenants.clear();
     config.proxy.tenants.clear();
     config.proxy.endpoints.clear();
+    config.proxy.certificates.clear();
+    config.events.webhooks.clear();
     config.traces.headers.clear();
     let wanted = serde_json::to_value(&config).unwrap();
     let mut args = vec!["server".to_owned()];
@@ -84,6 +86,7 @@ fn every_key_has_an_equivalent_flag() {
             Value::Array(items) if items.iter().any(Value::is_object) => continue,
             Value::Array(items) => items.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
             // Secrets serialize redacted, and the placeholder is not a valid secret.
+            Value::String(_) if path == "store.url" => "redis://store.internal".into(),
             Value::String(text) if text == "********" => "a-secret-key-of-at-least-32-bytes".into(),
             Value::String(text) => text.clone(),
             Value::Null => continue,
