@@ -151,4 +151,10 @@ async fn one_port_serves_https_tcp_endpoints_and_agents() {
         assert!(response.contains(expected), "{host}: {response}");
     }
     assert!(https(node.proxy, "shop.test", &wildcard).await.is_err(), "each name has its own certificate");
+
+    let url = format!("--server.url=http://{}", node.admin);
+    for target in ["https://vault.test", "tcp://db.test"] {
+        let output = piko_test_support::program::run(piko(), &["explain", &url, target]);
+        assert!(output.status.success(), "{target}: {}", String::from_utf8_lossy(&output.stdout));
+    }
 }

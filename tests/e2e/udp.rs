@@ -130,3 +130,24 @@ async fn idle_flow_expires_and_the_next_datagram_starts_another() {
     eventually("the flow expires", || async { agent.log().contains("flow closed").then_some(()) }).await;
     exchange(&socket, b"again", |response| response == b"again").await;
 }
+
+#[tokio::test]
+async fn denied_clients_do_not_use_up_the_flows() {
+    let (port, service) = (free_ports(1), free_addr());
+    let endpoints = format!("dns: {{port: {port}, udp: true, access: {{deny_ips: [127.0.0.9]}}}}");
+    let node = PortNode::start(2, &[], "udp_max_flows: 2", &endpoints).await;
+    let _echo = echo(service).await;
+    let _agent = node.agent(&format!("udp dns {service}"));
+    node.node.upstreams(1).await;
+    for denied in 1..=5 {
+        let socket = UdpSocket::bind("127.0.0.9:0").await.unwrap();
+        socket.send_to(b"denied", node.addr(port)).await.unwrap();
+        eventually("the flow is denied, not dropped", || async {
+            let log = node.node.program.log();
+            let lines = log.lines().filter(|line| line.contains("access_denied") && line.contains("UDP"));
+            (lines.count() >= denied).then_some(())
+        })
+        .await;
+    }
+    source(&client(node.addr(port)).await).await;
+}

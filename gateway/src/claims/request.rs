@@ -26,6 +26,8 @@ pub(crate) struct ClaimRequest {
     pub(crate) port: Option<u16>,
     pub(crate) previous_port: Option<u16>,
     pub(crate) udp: bool,
+    /// The hosts are TLS server names of a TCP listener.
+    pub(crate) needs_tls_mode: bool,
 }
 
 /// What an agent may claim.
@@ -56,6 +58,7 @@ impl ClaimRequest {
                 self.hosts.push(host);
             }
         }
+        self.needs_tls_mode = protocol == Protocol::Tcp && !self.hosts.is_empty();
         Ok(self)
     }
 
@@ -117,6 +120,11 @@ impl ClaimRequest {
     ) -> Result<Option<u16>, Refusal> {
         // First, so that an agent learns nothing about names that it may not claim.
         self.authorize(table, endpoint, self.port.filter(|port| *port != 0), permissions)?;
+        if self.needs_tls_mode && !table.has_tls_mode(endpoint) {
+            let message =
+                format!("the hosts of a TCP listener need proxy.endpoints.{endpoint}.tls on the node");
+            return Err((HOST_UNAVAILABLE, message));
+        }
         for host in &self.hosts {
             let host = Resource::Host(host.as_str().into());
             table.check(&host, endpoint).map_err(|message| (HOST_UNAVAILABLE, message))?;

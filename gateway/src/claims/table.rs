@@ -136,6 +136,10 @@ impl ClaimTable {
         self.has_tls_hosts
     }
 
+    pub(super) fn has_tls_mode(&self, endpoint: &EndpointKey) -> bool {
+        self.settings.tls.contains_key(endpoint)
+    }
+
     /// The ports that agents may request.
     pub(super) fn range(&self) -> Option<RangeInclusive<u16>> {
         self.settings.range.clone()

@@ -20,7 +20,8 @@ fn config(proxy: Value) -> ProxyConfig {
 
 fn acquire(claims: &Arc<Claims>, endpoint: &str, request: ClaimRequest) -> Result<Lease, String> {
     let endpoint = endpoint.parse().unwrap();
-    let request = request.checked(&endpoint, Protocol::Tcp).map_err(|(_, message)| message)?;
+    let protocol = if request.port.is_some() { Protocol::Tcp } else { Protocol::Http };
+    let request = request.checked(&endpoint, protocol).map_err(|(_, message)| message)?;
     let permissions = Permissions { token: None, plugin_allowed: true };
     claims.acquire(&endpoint, &request, permissions).map_err(|(_, message)| message)
 }
@@ -157,4 +158,15 @@ fn claims_of_a_dead_node_expire() {
     assert!(acquire(&two, "other/web", host("a.test")).is_err());
     two.expire(&[], now + RESERVATION);
     assert!(acquire(&two, "other/web", host("a.test")).is_ok());
+}
+
+#[test]
+fn hosts_of_a_tcp_listener_need_a_tls_mode() {
+    let claims = Claims::new(&config(json!({
+        "ports": { "range": "15000-15009" },
+        "endpoints": { "vault": { "tls": "passthrough" } },
+    })));
+    let request = |name| ClaimRequest { port: Some(0), ..host(name) };
+    assert!(acquire(&claims, "vault", request("vault.test")).is_ok());
+    assert!(acquire(&claims, "db", request("db.test")).err().unwrap().contains("proxy.endpoints.db.tls"));
 }

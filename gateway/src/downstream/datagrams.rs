@@ -1,6 +1,5 @@
 //! The exchange of a UDP flow. On the stream, each datagram is a two-byte big-endian length and the payload.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -15,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::exchange::{BodyChunk, Exchange, ExchangeStats};
+use super::udp_socket::{self, FlowAddrs};
 
 /// Bytes that a flow may have waiting for the tunnel. Further datagrams are dropped.
 const MAX_QUEUED: usize = 128 << 10;
@@ -22,7 +22,7 @@ const MAX_QUEUED: usize = 128 << 10;
 /// The datagrams between one client address and a public port.
 pub(crate) struct Datagrams {
     socket: Arc<UdpSocket>,
-    client: SocketAddr,
+    addrs: FlowAddrs,
     state: Mutex<State>,
     stats: ExchangeStats,
     /// Signals that the flow has ended.
@@ -41,7 +41,7 @@ struct State {
 }
 
 impl Datagrams {
-    pub(crate) fn new(socket: Arc<UdpSocket>, client: SocketAddr) -> Datagrams {
+    pub(crate) fn new(socket: Arc<UdpSocket>, addrs: FlowAddrs) -> Datagrams {
         let state = State {
             inbound: BytesMut::new(),
             reader: None,
@@ -51,7 +51,7 @@ impl Datagrams {
             is_ended: false,
         };
         let (state, stats) = (Mutex::new(state), ExchangeStats::default());
-        Datagrams { socket, client, state, stats, ended: Notify::new() }
+        Datagrams { socket, addrs, state, stats, ended: Notify::new() }
     }
 
     /// Queues a datagram from the client. Returns false if it was dropped.
@@ -162,7 +162,7 @@ impl Exchange for Datagrams {
         state.outbound.put(data);
         while let Some(datagram) = next_datagram(&mut state.outbound) {
             // Dropped if the socket's buffer is full, as on any network.
-            let _ = socket2::SockRef::from(&*self.socket).send_to(&datagram, &self.client.into());
+            let _ = udp_socket::try_send(&self.socket, &datagram, self.addrs);
         }
         Ok(())
     }

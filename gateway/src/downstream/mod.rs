@@ -9,3 +9,4 @@ pub(crate) mod h2;
 pub(crate) mod raw;
 pub(crate) mod session;
 mod tls_info;
+pub(crate) mod udp_socket;

@@ -8,7 +8,7 @@ use piko_net::{AcceptedConnection, Conn, ConnLimits, Port};
 use piko_wire::EndpointKey;
 use pingora_core::server::ShutdownWatch;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{client_hello, h1, h2, raw};
@@ -37,9 +37,9 @@ pub(super) struct App {
 impl App {
     /// Serves a connection to the proxy port.
     pub(super) async fn serve(&self, accepted: AcceptedConnection) {
-        let Some((mut accepted, limits)) = self.prepare(accepted).await else { return };
+        let Some((mut accepted, mut limits)) = self.prepare(accepted).await else { return };
         if self.snapshot.load().agent_host.is_some() || self.claims.table().has_tls_hosts() {
-            let Some(http) = Box::pin(self.dispatch_by_name(accepted, limits)).await else { return };
+            let Some(http) = Box::pin(self.dispatch_by_name(accepted, &mut limits)).await else { return };
             accepted = http;
         }
         let Some(mut conn) = self.tls.open(accepted, limits).await else { return };
@@ -88,13 +88,15 @@ impl App {
     async fn dispatch_by_name(
         &self,
         accepted: AcceptedConnection,
-        limits: ConnLimits,
+        limits: &mut ConnLimits,
     ) -> Option<AcceptedConnection> {
+        let started = Instant::now();
         let peeking = timeout(limits.tls, client_hello::peek(&accepted.stream));
         let Ok(hello) = self.close_idle.run_until_cancelled(peeking).await? else {
             accepted.permit.counts().record(Reason::TlsTimeout, &accepted.from.ip());
             return None;
         };
+        limits.tls = limits.tls.saturating_sub(started.elapsed());
         let Some(hello) = hello else { return Some(accepted) };
         let name = hello.server_name.as_str();
         let is_agent = self.snapshot.load().agent_host.as_ref().is_some_and(|h| h.eq_ignore_ascii_case(name));
@@ -104,7 +106,7 @@ impl App {
         }
         let claim =
             self.claims.table().host(name).and_then(|claim| Some((claim.endpoint.clone(), claim.tls?)));
-        let limits = ConnLimits { http: false, ..limits };
+        let limits = ConnLimits { http: false, ..*limits };
         let (endpoint, conn) = match claim {
             Some((endpoint, TlsMode::Passthrough)) => (endpoint, Conn::open(accepted, None, limits).await?),
             Some((endpoint, TlsMode::Terminate)) if !hello.is_acme_challenge => {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use piko_net::limiter::ConnState;
 use piko_net::{AcceptedConnection, Limiter, LimiterConfig, Port, Reason, Rejections};
 use piko_units::BindAddr;
 use piko_wire::EndpointKey;
@@ -21,6 +22,7 @@ use super::udp::UdpPort;
 use super::worker_balance::WorkerLoads;
 use crate::claims::{ClaimTable, Claims, PublicPort};
 use crate::config::{ProxyConfig, PublicPortsConfig};
+use crate::downstream::udp_socket;
 use crate::metrics::Metrics;
 use crate::workers::{self, Workers};
 
@@ -211,6 +213,7 @@ impl PublicPorts {
             let serve = move |accepted: AcceptedConnection| {
                 // The limiter admits a few more, in place of idle connections. Here none is idle.
                 let is_full = port.open() > max;
+                accepted.permit.set(ConnState::Busy);
                 let (apps, endpoint) = (apps.clone(), endpoint.load_full());
                 async move {
                     if is_full {
@@ -244,7 +247,9 @@ impl PublicPorts {
             dropped: counts.dropped_datagrams.clone(),
             closed: open.closed.clone(),
         };
-        worker.spawn(udp.run(tokio::net::UdpSocket::from_std(socket)?));
+        let socket = tokio::net::UdpSocket::from_std(socket)?;
+        udp_socket::prepare(&socket)?;
+        worker.spawn(udp.run(socket));
         Ok(())
     }
 }

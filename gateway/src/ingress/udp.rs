@@ -22,10 +22,13 @@ use tokio_util::sync::CancellationToken;
 use super::app::App;
 use crate::downstream::conn::ConnInfo;
 use crate::downstream::datagrams::Datagrams;
+use crate::downstream::udp_socket::{self, FlowAddrs};
 use crate::downstream::{raw, session};
 
 /// How long a refused client's datagrams are dropped, so that a flood is not evaluated and logged per datagram.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
+/// Refused flows that are remembered for [`REFUSAL_BACKOFF`].
+const MAX_REFUSED: usize = 10_000;
 /// Time for the upstream to end the stream of a flow that has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -43,7 +46,7 @@ impl UdpPort {
     /// Serves until `closed` is cancelled.
     pub(super) async fn run(self, socket: UdpSocket) {
         let socket = Arc::new(socket);
-        let mut flows: HashMap<SocketAddr, Arc<Datagrams>> = HashMap::new();
+        let mut flows: HashMap<FlowAddrs, Arc<Datagrams>> = HashMap::new();
         let mut tasks = JoinSet::new();
         let mut buffer = vec![0; usize::from(u16::MAX)];
         loop {
@@ -56,23 +59,21 @@ impl UdpPort {
                     }
                     continue;
                 }
-                received = socket.recv_from(&mut buffer) => match received {
+                received = udp_socket::receive(&socket, &mut buffer) => match received {
                     Ok(received) => received,
                     // Some systems report an ICMP error for an earlier datagram here.
                     Err(_) => continue,
                 },
             };
-            let is_full = flows.len() >= self.max_flows;
+            // Refused flows hold no permit, so they cannot lock others out. This bounds their number instead.
+            let backoff =
+                if flows.len() < self.max_flows + MAX_REFUSED { REFUSAL_BACKOFF } else { Duration::ZERO };
             let flow = match flows.entry(from) {
                 Entry::Occupied(flow) => Some(flow.into_mut()),
-                Entry::Vacant(vacant) => self.admit(from, is_full).map(|permit| {
+                Entry::Vacant(vacant) => self.admit(from.client).map(|permit| {
                     let flow = Arc::new(Datagrams::new(socket.clone(), from));
-                    tasks.spawn(self.serve(
-                        flow.clone(),
-                        ConnInfo::of_datagrams(&socket, from),
-                        from,
-                        permit,
-                    ));
+                    let info = ConnInfo::of_datagrams(&socket, from.client);
+                    tasks.spawn(self.serve(flow.clone(), info, from, permit, backoff));
                     vacant.insert(flow)
                 }),
             };
@@ -84,9 +85,10 @@ impl UdpPort {
         tasks.detach_all();
     }
 
-    fn admit(&self, from: SocketAddr, is_full: bool) -> Option<Permit> {
+    fn admit(&self, from: SocketAddr) -> Option<Permit> {
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         let record = |reason: &Reason| self.limiter.counts().record(*reason, &from.ip());
+        let is_full = self.limiter.open() >= self.max_flows;
         let entered = if is_full { Err(Reason::Full) } else { self.limiter.enter(from) };
         let permit = entered.inspect_err(record).ok()?;
         permit.set(ConnState::Busy);
@@ -98,9 +100,10 @@ impl UdpPort {
         &self,
         flow: Arc<Datagrams>,
         info: ConnInfo,
-        from: SocketAddr,
+        from: FlowAddrs,
         permit: Permit,
-    ) -> impl Future<Output = SocketAddr> + use<> {
+        backoff: Duration,
+    ) -> impl Future<Output = FlowAddrs> + use<> {
         let (app, idle_timeout, closed) = (self.app.clone(), self.idle_timeout, self.closed.clone());
         let head = raw::request(&self.endpoint.load(), "", UDP_UPGRADE_TOKEN);
         async move {
@@ -118,10 +121,10 @@ impl UdpPort {
                 }
             }
             flow.end();
-            if !flow.is_established() {
-                closed.run_until_cancelled(sleep(REFUSAL_BACKOFF)).await;
-            }
             drop(permit);
+            if !flow.is_established() {
+                closed.run_until_cancelled(sleep(backoff)).await;
+            }
             from
         }
     }

@@ -10,7 +10,9 @@ use piko_wire::headers;
 use pingora_proxy::Session;
 
 use super::context::RequestContext;
+use crate::downstream::raw::PublicEndpoint;
 use crate::head::forwarded;
+use crate::head::parse::{TcpEncoding, Upgrade};
 use crate::policy::rule::Decision;
 use crate::route::Kind;
 
@@ -37,7 +39,11 @@ pub(crate) fn log(
     let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok());
     let request_id = log.show(Field::RequestId, || request_id.and_then(|id| id.to_str().ok())).flatten();
     let trace_id = log.show(Field::TraceId, || Context::trace_id(&request.headers)).flatten();
-    let method = log.show(Field::Method, || request.method.as_str());
+    let method = log.show(Field::Method, || match ctx.head.upgrade {
+        Some(Upgrade::Tcp(_, TcpEncoding::Datagrams)) => "UDP",
+        Some(Upgrade::Tcp(..)) if request.extensions.get::<PublicEndpoint>().is_some() => "TCP",
+        _ => request.method.as_str(),
+    });
     let host = log.show(Field::Host, || ctx.logged_host(request)).flatten();
     let path = log.show(Field::Path, || request.uri.path());
     let status = log.show(Field::Status, || status);

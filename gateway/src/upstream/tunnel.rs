@@ -187,7 +187,7 @@ impl Listeners<'_> {
             }
             Message::Listen { id, endpoint, protocol, policy, priority, hosts, port, previous_port, udp } => {
                 let endpoint = EndpointKey { tenant: self.agent.admitted.tenant.clone(), endpoint };
-                let request = ClaimRequest { hosts, port, previous_port, udp };
+                let request = ClaimRequest { hosts, port, previous_port, udp, ..ClaimRequest::default() };
                 let reply = match request.checked(&endpoint, protocol) {
                     Ok(request) => {
                         let listen = Listen { endpoint, protocol, request };

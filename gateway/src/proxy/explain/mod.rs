@@ -50,8 +50,20 @@ impl Explainer {
         endpoint: Option<&str>,
         request: &SimulatedRequest,
     ) -> Result<Explanation, String> {
-        let protocol = if request.tcp { Protocol::Tcp } else { Protocol::Http };
         let endpoint = endpoint.or(request.named_endpoint());
+        let name = endpoint.filter(|_| request.tcp).or(request.host.as_deref());
+        let server_name =
+            name.filter(|name| self.claims.table().host(name).is_some_and(|claim| claim.tls.is_some()));
+        let by_server_name = server_name.map(|name| SimulatedRequest {
+            tcp: true,
+            host: Some(name.to_owned()),
+            ..request.clone()
+        });
+        let (endpoint, request) =
+            by_server_name.as_ref().map_or((endpoint, request), |request| (None, request));
+        // A client that selects the endpoint by server name cannot send a token.
+        let takes_token = by_server_name.is_none();
+        let protocol = if request.tcp { Protocol::Tcp } else { Protocol::Http };
         let query = ExplainRequest { endpoint, host: request.host.as_deref(), protocol };
         let (rule, tenant, found) = self.find(query);
         let mut explanation = Explanation {
@@ -75,7 +87,9 @@ impl Explainer {
         }
         match found {
             Ok(destination) => {
-                if let Some(destination) = self.explain_policy(&mut explanation, destination, request)? {
+                if let Some(destination) =
+                    self.explain_policy(&mut explanation, destination, request, takes_token)?
+                {
                     self.explain_route(&mut explanation, &destination, query.protocol);
                 }
             }
@@ -84,7 +98,7 @@ impl Explainer {
                 explanation.error = Some(ErrorView::of(failure, None));
             }
         }
-        if !self.rules.load().keyed.is_empty() && explanation.policy.is_none() {
+        if takes_token && !self.rules.load().keyed.is_empty() && explanation.policy.is_none() {
             let note = "clients need a token that permits the endpoint; check one with `piko token verify`";
             explanation.notes.push(note.to_owned());
         }
@@ -107,13 +121,14 @@ impl Explainer {
         explanation: &mut Explanation,
         destination: Destination,
         request: &SimulatedRequest,
+        takes_token: bool,
     ) -> Result<Option<Destination>, String> {
         let rules = self.rules.load();
         if rules.policy_set().matching(&destination).is_empty() {
             return Ok(Some(destination));
         }
         explanation.endpoint = Some(destination.endpoint.to_string());
-        let needs_token = rules.needs_token(destination.endpoint.tenant.as_ref());
+        let needs_token = takes_token && rules.needs_token(destination.endpoint.tenant.as_ref());
         let (verdict, destination) =
             simulate::run(rules.policy_set(), Some(&self.router), destination, request, needs_token)?;
         let failure = Failure::ALL.iter().find(|failure| Some(failure.reply().code) == verdict.code);

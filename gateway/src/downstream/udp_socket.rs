@@ -1,0 +1,118 @@
+//! A UDP socket that replies from the address that a datagram was sent to.
+//!
+//! On a wildcard socket the kernel would choose the source by route, and a client of a secondary or floating address
+//! would discard the reply. Only Linux is supported; elsewhere the kernel chooses.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use tokio::net::UdpSocket;
+
+/// The two ends of a flow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct FlowAddrs {
+    pub(crate) client: SocketAddr,
+    local: Option<IpAddr>,
+}
+
+#[cfg(target_os = "linux")]
+pub(crate) use linux::{prepare, receive, try_send};
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::io::{IoSlice, IoSliceMut};
+    use std::net::Ipv4Addr;
+    use std::os::fd::AsRawFd as _;
+
+    use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
+    use nix::sys::socket::{
+        ControlMessage, ControlMessageOwned, MsgFlags, SockaddrStorage, recvmsg, sendmsg, setsockopt, sockopt,
+    };
+    use tokio::io::Interest;
+
+    use super::{FlowAddrs, IpAddr, SocketAddr, UdpSocket, io};
+
+    /// Asks for the destination address of each datagram.
+    pub(crate) fn prepare(socket: &UdpSocket) -> io::Result<()> {
+        Ok(match socket.local_addr()? {
+            SocketAddr::V4(_) => setsockopt(socket, sockopt::Ipv4PacketInfo, &true),
+            SocketAddr::V6(_) => setsockopt(socket, sockopt::Ipv6RecvPacketInfo, &true),
+        }?)
+    }
+
+    pub(crate) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
+        let receive = || {
+            let (mut buffers, mut control) = ([IoSliceMut::new(buffer)], [0; 64]);
+            let message: nix::sys::socket::RecvMsg<'_, '_, SockaddrStorage> =
+                recvmsg(socket.as_raw_fd(), &mut buffers, Some(&mut control), MsgFlags::empty())?;
+            let from = message.address.ok_or(io::ErrorKind::InvalidData)?;
+            let v4 = from.as_sockaddr_in().map(|addr| SocketAddr::V4((*addr).into()));
+            let client = v4.or_else(|| from.as_sockaddr_in6().map(|addr| SocketAddr::V6((*addr).into())));
+            let local = message.cmsgs()?.find_map(|control| match control {
+                ControlMessageOwned::Ipv4PacketInfo(info) => {
+                    Some(IpAddr::V4(Ipv4Addr::from(info.ipi_spec_dst.s_addr.to_ne_bytes())))
+                }
+                ControlMessageOwned::Ipv6PacketInfo(info) => Some(IpAddr::from(info.ipi6_addr.s6_addr)),
+                _ => None,
+            });
+            Ok((message.bytes, FlowAddrs { client: client.ok_or(io::ErrorKind::InvalidData)?, local }))
+        };
+        socket.async_io(Interest::READABLE, receive).await
+    }
+
+    pub(crate) fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Result<usize> {
+        let send = |control: &[ControlMessage<'_>]| {
+            let to = SockaddrStorage::from(flow.client);
+            sendmsg(socket.as_raw_fd(), &[IoSlice::new(datagram)], control, MsgFlags::empty(), Some(&to))
+        };
+        Ok(match flow.local {
+            Some(IpAddr::V4(local)) => send(&[ControlMessage::Ipv4PacketInfo(&in_pktinfo {
+                ipi_ifindex: 0,
+                ipi_spec_dst: in_addr { s_addr: u32::from_ne_bytes(local.octets()) },
+                ipi_addr: in_addr { s_addr: 0 },
+            })]),
+            Some(IpAddr::V6(local)) => send(&[ControlMessage::Ipv6PacketInfo(&in6_pktinfo {
+                ipi6_addr: in6_addr { s6_addr: local.octets() },
+                ipi6_ifindex: 0,
+            })]),
+            None => send(&[]),
+        }?)
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn prepare(_: &UdpSocket) -> io::Result<()> {
+    Ok(())
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
+    let (length, client) = socket.recv_from(buffer).await?;
+    Ok((length, FlowAddrs { client, local: None }))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn try_send(socket: &UdpSocket, datagram: &[u8], flow: FlowAddrs) -> io::Result<usize> {
+    socket2::SockRef::from(socket).send_to(datagram, &flow.client.into())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn replies_come_from_the_address_that_the_client_used() {
+        for wildcard in ["0.0.0.0:0", "[::]:0"] {
+            // IPv6 may be disabled.
+            let Ok(server) = UdpSocket::bind(wildcard).await else { continue };
+            prepare(&server).unwrap();
+            let secondary = SocketAddr::from(([127, 0, 0, 2], server.local_addr().unwrap().port()));
+            let (client, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 8]);
+            client.send_to(b"ping", secondary).await.unwrap();
+            let (_, flow) = receive(&server, &mut buffer).await.unwrap();
+            try_send(&server, b"pong", flow).unwrap();
+            assert_eq!(client.recv_from(&mut buffer).await.unwrap(), (4, secondary), "{wildcard}");
+        }
+    }
+}
