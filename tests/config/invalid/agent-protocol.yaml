@@ -1,5 +1,5 @@
-# line 5: unknown value `sctp`; expected one of: http, tcp, udp
+# line 5: unknown value `carrier`; expected one of: http, tcp, udp
 listeners:
   - endpoint_id: a
     addr: "4000"
-    protocol: sctp
+    protocol: carrier
