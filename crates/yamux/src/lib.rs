@@ -1,0 +1,1 @@
+//! The node's end of the wire protocol of Go Piko's agents.
