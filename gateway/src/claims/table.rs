@@ -41,7 +41,7 @@ pub(crate) struct ClaimTable {
 
 impl ClaimTable {
     /// The claims of the configuration. Validation has already rejected invalid entries.
-    pub(super) fn configured(proxy: &ProxyConfig) -> ClaimTable {
+    pub(crate) fn configured(proxy: &ProxyConfig) -> ClaimTable {
         let endpoints: Vec<_> = proxy
             .endpoints
             .iter()

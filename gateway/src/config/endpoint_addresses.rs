@@ -58,25 +58,6 @@ pub(super) fn validate(proxy: &ProxyConfig, node_ports: &[NodePort]) -> Result<(
     Ok(())
 }
 
-/// The custom domains of the configuration file, without those that agents claim.
-pub(crate) struct FileHosts(HashMap<String, String>);
-
-impl FileHosts {
-    pub(crate) fn of(proxy: &ProxyConfig) -> FileHosts {
-        let hosts = proxy.endpoints.iter().flat_map(|(name, endpoint)| {
-            endpoint.hosts.iter().filter_map(|host| Some((parse_host(host).ok()?, name.clone())))
-        });
-        FileHosts(hosts.collect())
-    }
-
-    /// The key in `proxy.endpoints` that has the host. The most specific entry wins.
-    pub(crate) fn endpoint(&self, authority: &str) -> Option<&str> {
-        let host = normal_domain(authority.split(':').next()?);
-        let wildcard = |(dot, _)| self.0.get(&format!("*{}", &host[dot..]));
-        self.0.get(&host).or_else(|| host.match_indices('.').find_map(wildcard)).map(String::as_str)
-    }
-}
-
 fn first_key(endpoint: &EndpointConfig) -> Option<&'static str> {
     let keys = [
         ("hosts", !endpoint.hosts.is_empty()),

@@ -48,7 +48,6 @@ pub use auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
 pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
 pub use cors::CorsConfig;
-pub(crate) use endpoint_addresses::FileHosts;
 pub use endpoints::{EndpointConfig, TlsMode};
 pub use events::{EventType, EventsConfig, WebhookConfig};
 pub use headers::{HeaderEditsConfig, HeadersConfig};

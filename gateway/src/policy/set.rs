@@ -13,7 +13,8 @@ use smol_str::ToSmolStr as _;
 
 use super::auth::method::Loaded;
 use super::entry::Entry;
-use crate::config::{FileHosts, ProxyConfig, TrustedProxies};
+use crate::claims::ClaimTable;
+use crate::config::{ProxyConfig, TrustedProxies};
 use crate::head::host::Domains;
 use crate::matcher::pattern::PatternMap;
 use crate::route::Destination;
@@ -79,13 +80,13 @@ impl PolicyLoader {
             let logins =
                 Logins::new(&config.logins, self.session_key, previous.and_then(|set| set.logins.as_ref()));
             // Not the hosts that agents claim: their DNS records could lead a handover elsewhere.
-            let (domains, hosts) = (Domains::of(config), FileHosts::of(config));
+            let (domains, hosts) = (Domains::of(config), ClaimTable::configured(config));
             let logins = logins.map_err(|message| Invalid::new("proxy.logins", message))?;
             // Without domains, any host would pass. Logins with a `callback` need them.
             set.logins = Some(match config.domains.is_empty() {
                 true => logins,
                 false => logins
-                    .with_hosts(Arc::new(move |host| domains.serves(host) || hosts.endpoint(host).is_some())),
+                    .with_hosts(Arc::new(move |host| domains.serves(host) || hosts.host(host).is_some())),
             });
         }
         Ok(set)

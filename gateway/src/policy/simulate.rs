@@ -15,7 +15,8 @@ use super::evaluate::{Evaluation, Origin};
 use super::passage::{Passage, Step};
 use super::request::{Assumed, PolicyRequest, Stop, Token};
 use super::set::{PolicyLoader, PolicySet};
-use crate::config::{FileHosts, ProxyConfig};
+use crate::claims::ClaimTable;
+use crate::config::ProxyConfig;
 use crate::error::Failure;
 use crate::head::host::{self, Domains};
 use crate::route::{Destination, RequestedName, Router};
@@ -96,26 +97,27 @@ impl Simulator {
 
     /// Evaluates a request for `endpoint`, or else for the one that its host names. The error describes invalid input.
     pub fn check(&self, endpoint: Option<&str>, request: &SimulatedRequest) -> Result<Verdict, String> {
-        let endpoint = endpoint.or(request.named_endpoint());
-        let (domains, host) = (Domains::of(&self.config), request.host.as_deref());
-        let hosts = FileHosts::of(&self.config);
-        let custom = host.and_then(|host| hosts.endpoint(host)).filter(|_| endpoint.is_none());
-        let tenant = host.and_then(|host| domains.tenant(host)).filter(|_| custom.is_none());
-        let endpoint = endpoint.or(custom);
-        let name = match endpoint.ok_or(()).map_err(|()| host::find(&http::HeaderMap::new(), host, &domains))
-        {
-            Ok(name) => name.to_owned(),
-            Err(Ok(RequestedName::Subdomain(name))) => name.to_ascii_lowercase(),
-            Err(Ok(RequestedName::Host(host))) => {
-                host.split('.').next().unwrap_or_default().to_ascii_lowercase()
-            }
-            Err(_) => return Err("the host names no endpoint; check proxy.domains, or set endpoint".into()),
-        };
-        let endpoint = EndpointKey::within(tenant, &name).map_err(|e| e.to_string())?;
+        let endpoint = self.endpoint(endpoint.or(request.named_endpoint()), request.host.as_deref())?;
         let own_keys = endpoint.tenant.as_ref().and_then(|tenant| self.config.tenants.get(tenant.as_str()));
         let needs_token =
             self.config.auth.is_enabled() || own_keys.is_some_and(|tenant| tenant.auth.is_enabled());
         Ok(run(&self.set, None, Destination::exact(endpoint), request, needs_token)?.0)
+    }
+
+    fn endpoint(&self, named: Option<&str>, host: Option<&str>) -> Result<EndpointKey, String> {
+        let (domains, claims) = (Domains::of(&self.config), ClaimTable::configured(&self.config));
+        let claimed = host.and_then(|host| claims.host(host)).map(|claim| &claim.endpoint);
+        let tenant = claimed.map_or_else(|| domains.tenant(host?), |endpoint| endpoint.tenant.as_ref());
+        let name = match (named, claimed, host::find(&http::HeaderMap::new(), host, &domains)) {
+            (Some(name), ..) => name.to_owned(),
+            (_, Some(endpoint), _) => return Ok(endpoint.clone()),
+            (.., Ok(RequestedName::Subdomain(name))) => name.to_ascii_lowercase(),
+            (.., Ok(RequestedName::Host(host))) => {
+                host.split('.').next().unwrap_or_default().to_ascii_lowercase()
+            }
+            _ => return Err("the host names no endpoint; check proxy.domains, or set endpoint".into()),
+        };
+        EndpointKey::within(tenant, &name).map_err(|e| e.to_string())
     }
 }
 
@@ -210,4 +212,19 @@ fn head(request: &SimulatedRequest) -> Result<RequestHeader, String> {
         head.append_header(name.clone(), value).map_err(|_| format!("header {name:?} is not valid"))?;
     }
     Ok(head)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcard_host_does_not_reach_into_proxy_domains() {
+        let config = "{domains: [tunnel.example.com], endpoints: {shop: {hosts: ['*.example.com']}}}";
+        let simulator = Simulator::new(&serde_yaml::from_str(config).unwrap()).unwrap();
+        let endpoint = |host| simulator.endpoint(None, Some(host)).unwrap().to_string();
+        assert_eq!(endpoint("www.example.com"), "shop");
+        assert_eq!(endpoint("blog.tunnel.example.com"), "blog");
+    }
 }
