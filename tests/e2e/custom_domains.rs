@@ -95,3 +95,23 @@ async fn hosts_select_endpoints_on_every_node() {
         assert_eq!(service(node, "b.test").await, None);
     }
 }
+
+#[tokio::test]
+async fn another_tenants_token_is_forbidden_on_a_custom_domain() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = json!({ "proxy": {
+        "auth": { "hmac_secret_key": SECRET },
+        "endpoints": { "shop": { "hosts": ["example.org"] } },
+    } });
+    let config = format!("--config.path={}", write(dir.path(), "piko.yaml", &config.to_string()));
+    let nodes = cluster(piko(), 1, &[&config]).await;
+    let key = write(dir.path(), "clients.key", SECRET);
+    let token =
+        run(piko(), &["token", "new", "--key-file", &key, "--tenant", "other", "--endpoints", "shop"]);
+    let bearer = format!("Bearer {}", String::from_utf8(token.stdout).unwrap().trim());
+    // An empty header names no endpoint, so the host still does.
+    let headers = [("host", "example.org"), ("authorization", bearer.as_str()), ("x-piko-endpoint", "")];
+    for headers in [&headers[..2], &headers] {
+        assert_eq!(get(nodes[0].proxy, "/", headers).await.unwrap().status, 403);
+    }
+}

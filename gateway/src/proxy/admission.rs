@@ -133,14 +133,7 @@ pub(super) async fn authenticate(
     if let Some(name) = &identity.consumed_header {
         head.remove_header(name);
     }
-    // A token of another tenant must not redirect the host to that tenant's endpoint of the same name.
-    if claimed.as_ref().is_some_and(|endpoint| endpoint.tenant != identity.tenant)
-        && !head.headers.contains_key(headers::ENDPOINT)
-        && ctx.head.protocol() == Protocol::Http
-    {
-        return Err(Failure::NotPermitted);
-    }
-    ctx.claimed = claimed.map(|key| key.endpoint);
+    ctx.claimed = claimed;
     ctx.identity = Some(identity);
     Ok(())
 }
@@ -156,8 +149,14 @@ pub(super) fn resolve_endpoint(
         // A custom domain takes precedence over the name in the host, but not over an explicit one.
         (
             Ok(RequestedName::Subdomain(_) | RequestedName::Host(_)) | Err(Failure::MissingEndpoint),
-            Some(id),
-        ) => Ok(RequestedName::Exact(id)),
+            Some(claimed),
+        ) => {
+            // A token of another tenant must not redirect the host to that tenant's endpoint of the same name.
+            if claimed.tenant != *tenant {
+                return Err(Failure::NotPermitted);
+            }
+            Ok(RequestedName::Exact(claimed.endpoint))
+        }
         (name, _) => name,
     };
     match name.and_then(|name| gateway.router.resolve(tenant, &name)) {

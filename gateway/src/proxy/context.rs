@@ -8,7 +8,7 @@ use http::{Extensions, HeaderValue};
 use piko_auth::{AdmittedRequest, Denied};
 use piko_plugin_host::Exchange;
 use piko_telemetry::traces::Recording;
-use piko_wire::{EndpointId, EndpointKey, RouteKey};
+use piko_wire::{EndpointKey, RouteKey};
 use pingora_http::RequestHeader;
 use smol_str::SmolStr;
 
@@ -68,7 +68,7 @@ pub(crate) struct RequestContext {
     /// Why the token was not accepted, if a policy may still admit the request. `identity` is then anonymous.
     pub(super) token_error: Option<Denied>,
     /// The endpoint of the request's custom domain, until it is resolved.
-    pub(super) claimed: Option<EndpointId>,
+    pub(super) claimed: Option<EndpointKey>,
     /// Set if any policy is configured.
     pub(super) passage: Option<Box<Passage>>,
     /// The destination so far, which a filter may replace. Present only during `request_filter`.
