@@ -120,7 +120,7 @@ func (r *Request) RemoveHeader(name string) error { return r.edit(abi.RequestRem
 // SetBody replaces the body. Only in OnRequestBody.
 func (r *Request) SetBody(body []byte) error { return r.edit(abi.RequestSetBody, string(body)) }
 
-// SetResponseHeader sets a header of the eventual response, whoever generates it.
+// SetResponseHeader sets a header of the eventual response, proxied or local.
 func (r *Request) SetResponseHeader(name, value string) error {
 	return r.put(abi.RequestSetResponseHeader, name, value)
 }

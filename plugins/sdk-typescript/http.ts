@@ -133,7 +133,7 @@ export class Request extends Message<host.Request> {
     attempt('set fallbacks', () => this.raw.setFallbacks(ids, anyMethod));
   }
 
-  /** Sets a header of the eventual response, whoever generates it. */
+  /** Sets a header of the eventual response, proxied or local. */
   setResponseHeader(name: string, value: Bytes): void {
     attempt(`set response header ${name}`, () => this.raw.setResponseHeader(name, bytes(value)));
   }

@@ -88,7 +88,7 @@ impl Logins {
 
     /// Restricts logins to the hosts that `allowed` accepts. It receives them in lowercase, without a port.
     ///
-    /// Clients choose the Host header, and whoever receives a handover can turn it into a session. `allowed` must
+    /// Clients choose the Host header, and the recipient of a handover can turn it into a session. `allowed` must
     /// therefore accept only hosts that resolve to the cluster. Without it, a login with a `callback` serves no host;
     /// for the others, the provider's list of redirect URIs has this role.
     #[must_use]

@@ -59,7 +59,7 @@ impl Redirect {
 
     async fn serve(self: Arc<Self>, accepted: AcceptedConnection) {
         // A load balancer may send a PROXY protocol header to all ports. Responses do not depend on the client's
-        // address, so the header is skipped whoever sent it.
+        // address, so the header is skipped regardless of its source.
         let mut start = [0; 5];
         let has_header =
             accepted.stream.peek(&mut start).await.is_ok() && matches!(&start, b"PROXY" | b"\r\n\r\n\0");

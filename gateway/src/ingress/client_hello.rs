@@ -3,6 +3,7 @@
 use std::io;
 
 use futures_util::FutureExt as _;
+use piko_net::tls::ACME_TLS_ALPN;
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::task::unconstrained;
@@ -54,6 +55,6 @@ pub(super) async fn peek(stream: &TcpStream) -> Option<ClientHello> {
 fn describe(hello: &tokio_rustls::rustls::server::ClientHello<'_>) -> Option<ClientHello> {
     Some(ClientHello {
         server_name: hello.server_name()?.to_owned(),
-        is_acme_challenge: hello.alpn().is_some_and(|mut protocols| protocols.any(|p| p == b"acme-tls/1")),
+        is_acme_challenge: hello.alpn().is_some_and(|mut protocols| protocols.any(|p| p == ACME_TLS_ALPN)),
     })
 }

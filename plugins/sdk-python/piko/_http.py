@@ -150,7 +150,7 @@ class Request(Message[http.Request]):
         attempt("set fallbacks", self._raw.set_fallbacks, [string(name) for name in endpoints], any_method)
 
     def set_response_header(self, name: str, value: Data) -> None:
-        """Set a header of the eventual response, whoever generates it."""
+        """Set a header of the eventual response, proxied or local."""
         attempt(f"set response header {name}", self._raw.set_response_header, string(name), encode(value))
 
     def append_response_header(self, name: str, value: Data) -> None:

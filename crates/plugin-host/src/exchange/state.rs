@@ -54,7 +54,7 @@ impl Exchange {
         self.visited().any(|plugin| plugin.hooks.sees_response())
     }
 
-    /// Header edits that request hooks made for the response, whoever generates it.
+    /// Header edits that request hooks made for the response, proxied or local.
     pub fn response_edits(&self) -> &[Edit] {
         &self.response_edits
     }

@@ -32,7 +32,7 @@ pub(super) struct Expect {
     path: Option<String>,
     request_body: Option<Body>,
     fallbacks: Option<Vec<String>>,
-    /// Headers of the response that the client receives, whoever generates it.
+    /// Headers of the response that the client receives, proxied or local.
     response_headers: Fields,
     state: Fields,
     log_fields: Fields,
