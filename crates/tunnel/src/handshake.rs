@@ -8,6 +8,8 @@ use ring::digest;
 
 /// The path on the upstream port where agents request a tunnel.
 pub const TUNNEL_PATH: &str = "/piko/v1/tunnel";
+/// The path prefix on the upstream port where Go Piko's agents connect. The endpoint follows.
+pub const YAMUX_PATH: &str = "/piko/v1/upstream/";
 /// The path of the control stream, inside a tunnel.
 pub const CONTROL_PATH: &str = "/piko/v1/control";
 /// The path prefix of inspector queries for an agent's captured requests, inside a tunnel.

@@ -15,6 +15,7 @@ use http::header::SEC_WEBSOCKET_PROTOCOL;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{Error, Message};
@@ -28,6 +29,8 @@ const MAX_MESSAGE: usize = 1 << 20;
 const READ_BUFFER: usize = 16 << 10;
 /// Write buffer size, in bytes. tungstenite's default of 128 KiB would add queueing delay on a slow link.
 const WRITE_BUFFER: usize = 4 << 10;
+/// Maximum buffered output, in bytes. Only pongs for a peer that pings without reading can reach it.
+const MAX_WRITE_BUFFER: usize = 4 * MAX_MESSAGE;
 /// The text message that ends its sender's direction.
 const END: &str = "end";
 /// Well below the idle timeouts of load balancers, which start at 30 s.
@@ -63,6 +66,7 @@ async fn wrap<S: Io>(io: S, role: Role) -> WebSocketIo<S> {
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER)
         .write_buffer_size(WRITE_BUFFER)
+        .max_write_buffer_size(MAX_WRITE_BUFFER)
         .max_message_size(Some(MAX_MESSAGE))
         .max_frame_size(Some(MAX_MESSAGE));
     let messages = WebSocketStream::from_raw_socket(io, role, Some(config)).await;
@@ -199,6 +203,7 @@ fn to_io(error: Error) -> io::Error {
     match error {
         Error::Io(e) => e,
         Error::ConnectionClosed | Error::AlreadyClosed => io::ErrorKind::BrokenPipe.into(),
+        Error::Protocol(ProtocolError::ResetWithoutClosingHandshake) => io::ErrorKind::ConnectionReset.into(),
         other => io::Error::other(other),
     }
 }

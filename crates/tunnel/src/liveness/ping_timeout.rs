@@ -1,7 +1,7 @@
 //! PING timeout: the peer is dead once a PING is outstanding and no data has moved for `ping_timeout`.
 //!
 //! On a slow link the acknowledgment queues behind earlier data and can take much longer. Received bytes, or a full
-//! socket becoming writable, also show that the peer is alive. They extend the deadline up to [`MAX_TIMEOUT_FACTOR`]
+//! socket becoming writable, also show that the peer is alive. They extend the deadline up to `MAX_TIMEOUT_FACTOR`
 //! times the timeout.
 
 use std::time::Duration;
@@ -14,26 +14,32 @@ const MAX_TIMEOUT_FACTOR: u32 = 12;
 
 /// Tracks the last activity on a tunnel to compute the PING deadline.
 #[derive(Debug)]
-pub(crate) struct PingTimeout {
+pub struct PingTimeout {
     since: Instant,
     activity: u64,
-    pub(crate) timeout: Duration,
+    timeout: Duration,
 }
 
 impl PingTimeout {
-    pub(crate) fn new(timeout: Duration, now: Instant) -> PingTimeout {
+    /// Starts with activity at `now`.
+    pub fn new(timeout: Duration, now: Instant) -> PingTimeout {
         PingTimeout { since: now, activity: 0, timeout }
     }
 
+    /// The configured `ping_timeout`.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     /// Records activity. `activity` is a counter that increases with every sign of life.
-    pub(crate) fn observe(&mut self, activity: u64, now: Instant) {
+    pub fn observe(&mut self, activity: u64, now: Instant) {
         if activity != self.activity {
             (self.activity, self.since) = (activity, now);
         }
     }
 
     /// Returns the deadline for a PING sent at `pinged`, assuming no further activity.
-    pub(crate) fn deadline(&self, pinged: Instant) -> Instant {
+    pub fn deadline(&self, pinged: Instant) -> Instant {
         let quiet = self.since.max(pinged) + self.timeout;
         quiet.min(pinged + self.timeout * MAX_TIMEOUT_FACTOR)
     }

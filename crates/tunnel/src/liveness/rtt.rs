@@ -19,7 +19,8 @@ impl RoundTrip {
         (micros > 0).then(|| Duration::from_micros(micros))
     }
 
-    pub(crate) fn record(&self, rtt: Duration) {
+    /// Stores a measurement.
+    pub fn record(&self, rtt: Duration) {
         // On loopback it can be under a microsecond, and 0 means unmeasured.
         let micros = u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX).max(1);
         self.micros.store(micros, Relaxed);

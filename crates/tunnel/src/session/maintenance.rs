@@ -136,7 +136,7 @@ impl Maintenance {
                 }
                 Poll::Ready(Err(e)) => return Poll::Ready(SessionError::Http2(e)),
                 Poll::Pending if now >= self.ping_timeout.deadline(sent.at) => {
-                    return Poll::Ready(SessionError::Dead(self.ping_timeout.timeout));
+                    return Poll::Ready(SessionError::Dead(self.ping_timeout.timeout()));
                 }
                 Poll::Pending => {}
             }
