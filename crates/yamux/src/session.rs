@@ -1,0 +1,104 @@
+//! The shared handle to one connection's streams, and each stream as a byte stream.
+
+use std::future::poll_fn;
+use std::io::{self, ErrorKind, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+
+use crate::limits::{ACCEPT_WAIT, BACKLOG_TIMEOUT, MAX_UNACKNOWLEDGED};
+use crate::mux::Mux;
+
+pub(crate) struct Session {
+    pub(crate) mux: Mutex<Mux>,
+    /// Cancelled once no more streams can be opened.
+    pub(crate) going_away: CancellationToken,
+    backlog: Arc<Semaphore>,
+    streams: TaskTracker,
+}
+
+/// A stream that the node opened. Dropping it before both directions have ended resets it.
+pub(crate) struct Stream {
+    session: Arc<Session>,
+    id: u32,
+    _tracked: TaskTrackerToken,
+}
+
+impl Session {
+    /// `budget` is for the unread data of all streams, in bytes.
+    pub(crate) fn new(budget: usize) -> Arc<Session> {
+        let going_away = CancellationToken::new();
+        Arc::new(Session {
+            mux: Mutex::new(Mux::new(budget, going_away.clone())),
+            going_away,
+            backlog: Arc::new(Semaphore::new(MAX_UNACKNOWLEDGED)),
+            streams: TaskTracker::new(),
+        })
+    }
+
+    /// Opens a stream. Every error is `ConnectionRefused`, because the agent has received no data.
+    pub(crate) async fn open(self: Arc<Self>) -> io::Result<Stream> {
+        let refused = || io::Error::from(ErrorKind::ConnectionRefused);
+        // After GoAway the backlog is emptied, so this does not wait then.
+        let backlog = timeout(BACKLOG_TIMEOUT, self.backlog.clone().acquire_owned()).await;
+        let backlog = backlog.ok().and_then(Result::ok).ok_or_else(refused)?;
+        let id = self.mux.lock().open(backlog).ok_or_else(refused)?;
+        let stream = Stream { session: self.clone(), id, _tracked: self.streams.token() };
+        let accepted = poll_fn(|cx| self.mux.lock().poll_accepted(id, cx));
+        let is_usable = timeout(ACCEPT_WAIT, accepted).await.unwrap_or(true);
+        if is_usable { Ok(stream) } else { Err(refused()) }
+    }
+
+    /// Waits until all streams have been dropped.
+    pub(crate) async fn idle(&self) {
+        self.streams.close();
+        self.streams.wait().await;
+    }
+}
+
+impl AsyncRead for Stream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.session.mux.lock().poll_read(self.id, cx, out)
+    }
+}
+
+impl AsyncWrite for Stream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(data)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.session.mux.lock().poll_write(self.id, cx, data)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    /// The connection's task sends written data without being asked.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.session.mux.lock().poll_shutdown(self.id, cx)
+    }
+}
+
+impl Drop for Stream {
+    fn drop(&mut self) {
+        self.session.mux.lock().remove(self.id);
+    }
+}
