@@ -1,6 +1,7 @@
 //! Wire encoding of messages and identities: a version byte, then postcard. Decoding validates the input.
 //!
-//! If a message has a listing with a priority, one byte per listing follows it. Earlier releases ignore trailing bytes.
+//! If a message has a listing with a priority, one byte per listing follows it. If one has duplicates, two more
+//! bytes per listing follow those. Earlier releases ignore trailing bytes.
 
 use crate::message::{Identity, MAX_CHANGES, MAX_LINKS, Message};
 
@@ -18,8 +19,12 @@ pub fn encode(message: &Message) -> Vec<u8> {
     let bytes = postcard::to_extend(message, vec![FORMAT]);
     let mut bytes = bytes.expect("these types always serialize");
     let changes = message.changes();
-    if changes.iter().any(|change| change.listed.priority > 0) {
+    let has_duplicates = changes.iter().any(|change| change.listed.duplicates > 0);
+    if has_duplicates || changes.iter().any(|change| change.listed.priority > 0) {
         bytes.extend(changes.iter().map(|change| change.listed.priority));
+    }
+    if has_duplicates {
+        bytes.extend(changes.iter().flat_map(|change| change.listed.duplicates.to_be_bytes()));
     }
     bytes
 }
@@ -30,9 +35,13 @@ pub fn decode(bytes: &[u8]) -> Option<Message> {
     if body.len() > MAX_MESSAGE {
         return None;
     }
-    let (mut message, priorities) = postcard::take_from_bytes::<Message>(body).ok()?;
+    let (mut message, trailer) = postcard::take_from_bytes::<Message>(body).ok()?;
+    let (priorities, duplicates) = trailer.split_at(message.changes().len().min(trailer.len()));
     for (change, priority) in message.changes_mut().iter_mut().zip(priorities) {
         change.listed.priority = *priority;
+    }
+    for (change, duplicates) in message.changes_mut().iter_mut().zip(duplicates.as_chunks::<2>().0) {
+        change.listed.duplicates = u16::from_be_bytes(*duplicates);
     }
     let valid = match &message {
         Message::Delta { changes, .. } | Message::Missed { changes, .. } => changes.len() <= MAX_CHANGES,
@@ -105,4 +114,22 @@ pub fn encode_identity(identity: &Identity) -> Result<Vec<u8>, IdentityError> {
 pub fn decode_identity(bytes: &[u8]) -> Option<Identity> {
     let (&FORMAT, body) = bytes.split_first()? else { return None };
     postcard::from_bytes::<Identity>(body).ok().filter(Identity::is_valid)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+    use crate::message::{Change, Listing};
+
+    #[test]
+    fn duplicates_follow_what_earlier_releases_read() {
+        let delta = |duplicates| {
+            let listed = Listing { upstreams: 300, duplicates, ..Listing::default() };
+            let changes = vec![Change { route: "tcp:a".parse().unwrap(), listed }];
+            Message::Delta { owner: "node".parse().unwrap(), epoch: 1, base: 0, changes }
+        };
+        assert_eq!(encode(&delta(258)), [encode(&delta(0)), vec![0, 1, 2]].concat());
+        assert_eq!(decode(&encode(&delta(258))), Some(delta(258)));
+    }
 }

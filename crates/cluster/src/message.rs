@@ -42,12 +42,20 @@ pub struct Listing {
     /// after the message: see [`crate::encoding`].
     #[serde(skip)]
     pub priority: u8,
+    /// How many upstreams of a TCP listing are listeners that the HTTP listing has too. It is encoded after the message.
+    #[serde(skip)]
+    pub duplicates: u16,
 }
 
 impl Listing {
     /// The keys of the listed agents.
     pub fn agents(&self) -> impl Iterator<Item = u32> {
         self.agents.into_iter().filter(|key| *key != 0)
+    }
+
+    /// The number of upstreams to count in totals across protocols.
+    pub fn distinct(self) -> u32 {
+        self.upstreams.saturating_sub(self.duplicates.into())
     }
 
     /// The number of upstreams that are not ejected.
@@ -191,7 +199,7 @@ pub(crate) fn deltas(
     while !rest.is_empty() {
         let mut size = identity.id.as_str().len() + 32;
         let fits = rest.iter().take(MAX_CHANGES).take_while(|change| {
-            // An agent key takes five bytes, an empty slot one. The 12 cover a length, two counts and a priority.
+            // An agent key takes five bytes, an empty slot one. The 12 cover a length, three counts and a priority.
             let agents = change.listed.agents.iter().map(|key| if *key == 0 { 1 } else { 5 });
             size += change.route.text_len() + 12 + agents.sum::<usize>();
             size <= max_delta

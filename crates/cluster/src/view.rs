@@ -89,7 +89,7 @@ impl State {
             let remote = self.routes.get(&route).into_iter().flat_map(|routes| routes.iter());
             let remote = remote.map(|route| route.listed);
             let all = remote.chain(self.local.endpoints().get(&route).copied());
-            all.map(|listed| listed.upstreams).fold(0, u32::saturating_add)
+            all.map(Listing::distinct).fold(0, u32::saturating_add)
         };
         by(Protocol::Http).saturating_add(by(Protocol::Tcp))
     }
@@ -99,7 +99,7 @@ impl State {
         self.tables().fold(Totals::default(), |totals, table| Totals {
             nodes: totals.nodes + 1,
             upstreams: totals.upstreams
-                + table.values().map(|listed| u64::from(listed.upstreams)).sum::<u64>(),
+                + table.values().map(|listed| u64::from(listed.distinct())).sum::<u64>(),
         })
     }
 
