@@ -96,12 +96,14 @@ impl EndpointView {
         let rate = report.endpoints.remove(&self.endpoint).unwrap_or_default();
         let mut traffic = Traffic { rate, ..Traffic::default() };
         for (_, listed) in node.endpoints.iter().filter(|(route, _)| route.endpoint == *endpoint) {
-            traffic.upstreams += u64::from(listed.upstreams);
+            traffic.upstreams += u64::from(listed.distinct());
             traffic.ejected += u64::from(listed.out);
         }
         let mut unlisted = traffic.upstreams;
-        for agent in report.tunnels.iter().filter_map(|tunnel| agent_row(endpoint, id, tunnel)) {
+        for tunnel in &report.tunnels {
+            let Some(mut agent) = agent_row(endpoint, id, tunnel) else { continue };
             unlisted = unlisted.saturating_sub(agent.protocols.len() as u64);
+            agent.protocols.extend((tunnel["also_tcp"] == true).then_some(Protocol::Tcp));
             self.agents.push(agent);
         }
         self.more_upstreams += unlisted;

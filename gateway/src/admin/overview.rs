@@ -123,7 +123,7 @@ fn merge(
         if node.status == Status::Active {
             for (route, listed) in &node.endpoints {
                 let row = endpoints.entry(route.endpoint.to_string()).or_default();
-                *row.upstreams.get_or_insert_default() += u64::from(listed.upstreams);
+                *row.upstreams.get_or_insert_default() += u64::from(listed.distinct());
                 row.aside += u64::from(listed.out);
                 row.nodes.insert(id.clone());
             }
@@ -217,14 +217,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::cluster::{Identity, Listing, MAX_AGENTS};
+    use crate::cluster::{Identity, Listing};
 
     fn node(id: &str, status: Status, endpoints: &[(&str, u32, u32)]) -> NodeView {
         let at = |port: u16| format!("127.0.0.1:{port}");
         let (proxy_addr, admin_addr, peer_addr) = (at(1), at(2), at(3));
         let listed = |(name, upstreams, out): &(&str, u32, u32)| {
             let route: RouteKey = name.parse().unwrap();
-            (route, Listing { upstreams: *upstreams, out: *out, agents: [0; MAX_AGENTS], priority: 0 })
+            (route, Listing { upstreams: *upstreams, out: *out, ..Listing::default() })
         };
         NodeView {
             identity: Identity { id: id.parse().unwrap(), epoch: 1, proxy_addr, admin_addr, peer_addr },

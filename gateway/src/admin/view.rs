@@ -62,7 +62,7 @@ pub(super) fn nodes(nodes: &[NodeView]) -> Vec<NodeRow> {
         proxy_addr: node.identity.proxy_addr.clone(),
         admin_addr: node.identity.admin_addr.clone(),
         endpoints: count(node),
-        upstreams: node.endpoints.values().map(|listed| u64::from(listed.upstreams)).sum(),
+        upstreams: node.endpoints.values().map(|listed| u64::from(listed.distinct())).sum(),
         links: node.links.clone(),
     };
     nodes.iter().map(row).collect()
@@ -87,6 +87,9 @@ pub(super) struct EndpointRow {
     endpoint: String,
     protocol: Protocol,
     upstreams: u64,
+    /// How many of them are Go agents that serve TCP connections too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    also_tcp: Option<u64>,
     /// The nodes that its agents are connected to.
     nodes: BTreeSet<NodeId>,
 }
@@ -97,9 +100,19 @@ pub(super) fn cluster_endpoints(nodes: &[NodeView]) -> Vec<EndpointRow> {
     for node in nodes.iter().filter(|node| node.status == Status::Active) {
         for (route, listed) in &node.endpoints {
             let (endpoint, protocol) = (route.endpoint.to_string(), route.protocol);
+            // The HTTP route sorts first, so its row exists.
+            if listed.duplicates > 0
+                && let Some(http) = rows.get_mut(&(endpoint.clone(), Protocol::Http))
+            {
+                *http.also_tcp.get_or_insert_default() += u64::from(listed.duplicates);
+            }
+            if listed.distinct() == 0 {
+                continue;
+            }
             let row = rows.entry((endpoint.clone(), protocol));
-            let row = row.or_insert(EndpointRow { endpoint, protocol, upstreams: 0, nodes: BTreeSet::new() });
-            row.upstreams += u64::from(listed.upstreams);
+            let nodes = BTreeSet::new();
+            let row = row.or_insert(EndpointRow { endpoint, protocol, upstreams: 0, also_tcp: None, nodes });
+            row.upstreams += u64::from(listed.distinct());
             row.nodes.insert(node.identity.id.clone());
         }
     }
@@ -108,14 +121,18 @@ pub(super) fn cluster_endpoints(nodes: &[NodeView]) -> Vec<EndpointRow> {
 
 /// `GET /status/upstream/endpoints`: endpoint to number of upstreams on this node.
 pub(super) fn endpoint_counts(registry: &Registry) -> BTreeMap<String, usize> {
-    let endpoints = registry.endpoints().into_iter();
-    endpoints.map(|(endpoint, upstreams)| (endpoint.to_string(), upstreams.len())).collect()
+    let endpoints = endpoint_addresses(registry).into_iter();
+    endpoints.map(|(endpoint, addresses)| (endpoint, addresses.len())).collect()
 }
 
 /// `GET /status/proxy/endpoints`: endpoint to addresses of agents' connections to this node.
 pub(super) fn endpoint_addresses(registry: &Registry) -> BTreeMap<String, Vec<String>> {
     let addresses = |upstreams: Vec<crate::route::UpstreamView>| {
-        upstreams.iter().map(|upstream| upstream.addr.to_string()).collect()
+        upstreams
+            .iter()
+            .filter(|upstream| !upstream.is_duplicate)
+            .map(|upstream| upstream.addr.to_string())
+            .collect()
     };
     let endpoints = registry.endpoints().into_iter();
     endpoints.map(|(endpoint, upstreams)| (endpoint.to_string(), addresses(upstreams))).collect()
@@ -150,7 +167,7 @@ pub(super) fn agents(state: &State) -> Vec<AgentRow> {
         let rtt_ms = upstream.round_trip.map(ms);
         let row = TunnelRow { addr, listeners: 0, inflight, rtt_ms };
         let tunnel = tunnels.entry(upstream.tunnel).or_insert(row);
-        tunnel.listeners += 1;
+        tunnel.listeners += usize::from(!upstream.is_duplicate);
     }
     let local = state.table.local_id();
     let mut nodes = BTreeMap::<u32, BTreeSet<NodeId>>::new();
@@ -176,6 +193,12 @@ pub(super) struct TunnelDetails {
     version: Option<String>,
     pub(super) addr: String,
     pub(super) endpoints: BTreeSet<String>,
+    /// `yamux` for a Go agent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transport: Option<&'static str>,
+    /// A Go agent serves TCP connections too on its HTTP endpoint.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    also_tcp: bool,
     /// The priority of each endpoint for which the agent is a standby.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     priorities: BTreeMap<String, u8>,
@@ -197,11 +220,17 @@ pub(super) fn tunnels(registry: &Registry) -> Vec<TunnelDetails> {
             version: upstream.version,
             addr: upstream.addr.to_string(),
             endpoints: BTreeSet::new(),
+            transport: upstream.is_yamux.then_some("yamux"),
+            also_tcp: false,
             priorities: BTreeMap::new(),
             with_policy: BTreeSet::new(),
             inflight: upstream.inflight,
             rtt_ms: upstream.round_trip.map(ms),
         });
+        if upstream.is_duplicate {
+            row.also_tcp = true;
+            continue;
+        }
         row.endpoints.insert(upstream.route.to_string());
         if upstream.priority > 0 {
             row.priorities.insert(upstream.route.to_string(), upstream.priority);
@@ -286,7 +315,7 @@ fn gossip_meta(state: &State, node: &NodeView) -> Value {
 fn endpoints(node: &NodeView) -> BTreeMap<String, u32> {
     let mut shown = BTreeMap::new();
     for (route, listed) in &node.endpoints {
-        *shown.entry(route.endpoint.to_string()).or_default() += listed.upstreams;
+        *shown.entry(route.endpoint.to_string()).or_default() += listed.distinct();
     }
     shown
 }

@@ -16,8 +16,8 @@ use super::routes::RouteConfig;
 use crate::matcher::path;
 use crate::matcher::pattern::PatternMap;
 
-/// The policy of an endpoint, or of all endpoints that match a pattern. For `timeout`, `in_flight`, `affinity` and
-/// `cors`, the most specific entry wins. All other keys apply from every matching entry.
+/// The policy of an endpoint, or of all endpoints that match a pattern. For `timeout`, `in_flight`, `affinity`,
+/// `protocol` and `cors`, the most specific entry wins. All other keys apply from every matching entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct EndpointConfig {
@@ -37,6 +37,9 @@ pub struct EndpointConfig {
     pub port: Option<u16>,
     /// `port` is a UDP port.
     pub udp: bool,
+    /// What the endpoint's Go Piko agents serve, since they do not declare it: `http`, `tcp` or `any`. Default: both,
+    /// but not TCP if it would bypass a policy or plugin, and not HTTP if the endpoint has `port` or `tls`.
+    pub protocol: Option<EndpointProtocol>,
     /// IP lists and authentication.
     pub access: Option<AccessConfig>,
     /// Hide the endpoint from clients. Only routes, plugins and `forward_auth` reach it.
@@ -63,6 +66,18 @@ pub enum TlsMode {
     Passthrough,
     /// The node decrypts the connection.
     Terminate,
+}
+
+/// The traffic that is sent to Go Piko's agents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum EndpointProtocol {
+    /// Only HTTP requests.
+    Http,
+    /// Only TCP connections.
+    Tcp,
+    /// Both, even if a TCP client can then bypass HTTP policies and plugins.
+    Any,
 }
 
 type Endpoints = BTreeMap<String, EndpointConfig>;

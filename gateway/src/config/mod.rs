@@ -49,7 +49,7 @@ pub use cluster::{ClusterConfig, GossipConfig};
 pub use connections::ConnectionsConfig;
 pub use cors::CorsConfig;
 pub(crate) use endpoint_addresses::FileHosts;
-pub use endpoints::{EndpointConfig, TlsMode};
+pub use endpoints::{EndpointConfig, EndpointProtocol, TlsMode};
 pub use events::{EventType, EventsConfig, WebhookConfig};
 pub use headers::{HeaderEditsConfig, HeadersConfig};
 pub use health::HealthConfig;

@@ -24,6 +24,7 @@ fn file_with_every_key_parses() {
     assert_eq!(config.upstream.tenants[1].auth.audience, "two");
     assert_eq!(config.proxy.tenants["tenant-1"].domains, ["tenant-1.example.com"]);
     assert_eq!(config.proxy.endpoints["reports"].timeout, Some(HumanDuration::secs(600)));
+    assert_eq!(config.proxy.endpoints["reports"].protocol, Some(EndpointProtocol::Http));
     // Set through the original Piko's alias, `proxy.tls.client`.
     assert_eq!(config.cluster.peer.tls.client.server_name, "piko.internal");
     assert_eq!(config.cluster.join, ["10.26.104.14", "10.26.104.75:8003"]);

@@ -3,7 +3,7 @@
 pub(crate) mod forwarded;
 pub(crate) mod host;
 pub(crate) mod ntlm;
-mod origin;
+pub(crate) mod origin;
 pub(crate) mod parse;
 
 use http::uri::PathAndQuery;

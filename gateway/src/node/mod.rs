@@ -180,6 +180,7 @@ impl Node {
             workers: shared.workers.clone(),
             per_tenant: config.cluster.max_endpoints_per_tenant(),
             traces: shared.traces.is_on(),
+            grace_period: config.grace_period.into(),
         };
         let upstream = shared.upstream(sockets.upstream, ports.upstream, options)?;
         let proxy =

@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 use piko_cluster::Load;
+use piko_tunnel::liveness::rtt::RoundTrip;
 use piko_wire::RouteKey;
 
 use super::outlier::{Ejection, Health};
@@ -21,6 +22,10 @@ pub(crate) struct ListenerOptions {
     pub(crate) priority: u8,
     /// The listener's own access rules.
     pub(crate) policy: Option<Arc<ListenerGuard>>,
+    /// For a Go agent, the round-trip time to it. That of its tunnel session is only in memory.
+    pub(crate) yamux: Option<RoundTrip>,
+    /// This TCP upstream is a listener that is also registered for HTTP, and is counted there.
+    pub(crate) is_duplicate: bool,
 }
 
 /// A tunnel in its role as an upstream of one endpoint.
@@ -29,6 +34,8 @@ pub(crate) struct Upstream {
     pub(super) route: RouteKey,
     pub(super) priority: u8,
     pub(super) policy: Option<Arc<ListenerGuard>>,
+    pub(super) yamux: Option<RoundTrip>,
+    pub(super) is_duplicate: bool,
     pub(super) load: Load,
     /// Successful responses so far. Failures are consecutive if this did not change between them.
     pub(super) successes: AtomicU64,
@@ -60,6 +67,8 @@ impl Upstream {
             route,
             priority: options.priority,
             policy: options.policy,
+            yamux: options.yamux,
+            is_duplicate: options.is_duplicate,
             load,
             successes,
             status,

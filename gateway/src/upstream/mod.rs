@@ -4,7 +4,9 @@ mod addresses;
 mod admit;
 mod changes;
 mod grant;
+mod handshake;
 mod lanes;
+mod protocols;
 mod rebalance;
 mod renew;
 pub(crate) mod replaced;
@@ -14,6 +16,7 @@ mod shared;
 mod timer;
 mod tunnel;
 mod tunnels;
+mod yamux;
 
 pub(crate) use serve::{AgentHandoff, UpstreamParts, UpstreamPort};
 pub(crate) use shared::{Admission, UpstreamOptions};

@@ -10,28 +10,27 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, he
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::limiter::{ConnState, StateHandle};
 use piko_net::socket::limit_unsent;
-use piko_net::{AcceptedConnection, Conn, ConnLimits, Port};
-use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, TRACES, Upgrade};
-use piko_tunnel::io::websocket;
-use piko_tunnel::io::{BoxIo, rewind};
+use piko_net::{AcceptedConnection, ConnLimits, Port};
+use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, TRACES, YAMUX_PATH};
 use piko_tunnel::limits;
 use piko_wire::headers;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
-use super::grant::Grant;
+use super::handshake::{Rejection, authenticate, raw};
 use super::lanes::BundleName;
+use super::protocols::watch_plugins;
 use super::rebalance;
 use super::replaced::Reporter;
 use super::shared::{Admission, Agent, Shared, UpstreamOptions};
-use super::tunnel;
+use super::{tunnel, yamux};
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
@@ -63,7 +62,8 @@ const LIMITS: ConnLimits = ConnLimits {
 pub(crate) struct UpstreamPort {
     shared: Arc<Shared>,
     port: Port,
-    rebalance: TaskTracker,
+    /// Rebalancing and the plugin watcher, which run while the port is accepting.
+    background: TaskTracker,
     accepting: CancellationToken,
 }
 
@@ -99,14 +99,20 @@ impl UpstreamPort {
             abort: CancellationToken::new(),
             tunnels: TaskTracker::new(),
             replaced: Reporter::new(links),
+            reloads: watch::Sender::new(()),
         });
         let accepting = CancellationToken::new();
-        let upstream = UpstreamPort { shared, port, rebalance: TaskTracker::new(), accepting };
-        let Shared { options, registry, .. } = &*upstream.shared;
+        let upstream = UpstreamPort { shared, port, background: TaskTracker::new(), accepting };
+        let Shared { options, registry, plugins, reloads, .. } = &*upstream.shared;
+        upstream.background.spawn(watch_plugins(
+            plugins.clone(),
+            reloads.clone(),
+            upstream.accepting.clone(),
+        ));
         if options.rebalance.threshold > 0.0 {
             let (config, stop) = (options.rebalance.clone(), upstream.accepting.clone());
             let (tunnels, registry) = (options.tunnels.clone(), registry.clone());
-            upstream.rebalance.spawn(rebalance::run(config, tunnels, registry, table, stop));
+            upstream.background.spawn(rebalance::run(config, tunnels, registry, table, stop));
         }
         // Tunnels are few and long-lived, so assign them to workers round-robin.
         let (workers, shared) = (options.workers.clone(), upstream.shared.clone());
@@ -125,9 +131,10 @@ impl UpstreamPort {
         AgentHandoff { shared: self.shared.clone(), port: self.port.clone() }
     }
 
-    /// Applies new admission settings to future handshakes.
+    /// Applies new admission settings to future handshakes, and to the protocols of Go agents.
     pub(crate) fn reload(&self, admission: Admission) {
         self.shared.options.admission.store(Arc::new(admission));
+        self.shared.reloads.send_replace(());
     }
 
     /// Stops accepting agents and tells connected ones to move to another node.
@@ -147,8 +154,8 @@ impl UpstreamPort {
     pub(crate) async fn stop(self) {
         self.accepting.cancel();
         self.shared.abort.cancel();
-        self.rebalance.close();
-        self.rebalance.wait().await;
+        self.background.close();
+        self.background.wait().await;
         let deadline = Instant::now() + STOP_TIMEOUT;
         self.port.drain(deadline).await;
         let _ = tokio::time::timeout_at(deadline, self.drained()).await;
@@ -210,23 +217,22 @@ async fn handle_handshake(
     watch: StateHandle,
     shared: Arc<Shared>,
 ) -> Response<Full<Bytes>> {
+    let reject = |Rejection { status, code, message }: Rejection| {
+        shared.metrics.upstream.handshake_refused(code);
+        refuse(status, code, &message)
+    };
+    if request.uri().path().starts_with(YAMUX_PATH) {
+        // Boxed to keep the future of other handshakes small.
+        let accepted = Box::pin(yamux::accept(request, addr, watch, shared.clone())).await;
+        return accepted.map_or_else(reject, switch_protocols);
+    }
     let kind = match handshake::requested(&request) {
         Ok(kind) => kind,
-        Err(refusal) => {
-            shared.metrics.upstream.handshake_refused(refusal.code());
-            return refuse(refusal.status(), refusal.code(), &refusal.to_string());
-        }
+        Err(refusal) => return reject(Rejection::new(refusal.status(), refusal.code(), refusal.to_string())),
     };
-    if shared.options.tunnels.draining().borrow().is_some() {
-        shared.metrics.upstream.handshake_refused("draining");
-        return refuse(StatusCode::SERVICE_UNAVAILABLE, "draining", "this node is shutting down or drained");
-    }
-    let admitted = match shared.options.admission.load().auth.clone().admit(request.headers(), None).await {
-        Ok(admitted) => Grant::new(admitted, request.headers()),
-        Err(denied) => {
-            shared.metrics.upstream.handshake_refused(denied.code());
-            return refuse(denied.status(), denied.code(), denied.message());
-        }
+    let admitted = match authenticate(request.headers(), &shared).await {
+        Ok(admitted) => admitted,
+        Err(rejection) => return reject(rejection),
     };
     shared.replaced.report(
         request.headers(),
@@ -261,9 +267,6 @@ async fn handle_handshake(
         headers.insert(LANES, HeaderValue::from(shared.options.workers.count()));
         headers.insert(BUNDLE, agent.bundle.write());
     }
-    let mut response = Response::new(Full::default());
-    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    *response.headers_mut() = headers;
     // A separate task, because this one ends as soon as hyper has sent the 101.
     let tunnels = shared.tunnels.clone();
     let tunnel = async move {
@@ -279,24 +282,14 @@ async fn handle_handshake(
     };
     debug_assert!(size_of_val(&tunnel) <= MAX_TUNNEL, "{} bytes", size_of_val(&tunnel));
     watch.set_task(tunnels.spawn(tunnel).abort_handle());
-    response
+    switch_protocols(headers)
 }
 
-/// Unwraps the upgraded connection into the tunnel's byte stream.
-async fn raw(upgraded: Upgraded, kind: Upgrade) -> BoxIo {
-    let io: BoxIo = match upgraded.downcast::<TokioIo<Conn>>() {
-        Ok(parts) => {
-            let mut conn = parts.io.into_inner();
-            conn.drop_timers();
-            // hyper may have read past the request. Those bytes are the start of the tunnel.
-            rewind(parts.read_buf, Box::new(conn))
-        }
-        Err(upgraded) => Box::new(TokioIo::new(upgraded)),
-    };
-    match kind {
-        Upgrade::Tunnel => io,
-        Upgrade::WebSocket => Box::new(websocket::server(io).await),
-    }
+fn switch_protocols(headers: HeaderMap) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::default());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    *response.headers_mut() = headers;
+    response
 }
 
 /// Reads a header in which the agent describes itself. The length is limited because the value is stored and logged.

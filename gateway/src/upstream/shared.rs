@@ -2,20 +2,23 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use piko_auth::Guard;
 use piko_tunnel::Settings;
-use piko_wire::NodeId;
+use piko_wire::{EndpointKey, NodeId};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::addresses::Addresses;
 use super::grant::Grant;
 use super::lanes::BundleName;
+use super::protocols::ProtocolRules;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
-use crate::claims::Claims;
+use crate::claims::{Claims, Refusal};
 use crate::config::{Config, RebalanceConfig, TrustedProxies};
 use crate::events::{Event, Events};
 use crate::metrics::Metrics;
@@ -23,7 +26,7 @@ use crate::plugins::Plugins;
 use crate::proxy::Rules;
 use crate::revocation::Revocations;
 use crate::route::registry::Registry;
-use crate::route::target::Targets;
+use crate::route::target::{Kind, Targets, agent_key};
 use crate::tls::Acceptor;
 use crate::workers::Workers;
 
@@ -51,9 +54,11 @@ pub(crate) struct UpstreamOptions {
     pub per_tenant: usize,
     /// Whether this node makes the trace sampling decision.
     pub traces: bool,
+    /// How long the requests on a drained Go agent's tunnel may take to finish.
+    pub grace_period: Duration,
 }
 
-/// The upstream port's reloadable settings. A reload replaces them as a whole and does not affect open tunnels.
+/// The upstream port's reloadable settings. A reload replaces them as a whole and closes no tunnel.
 pub(crate) struct Admission {
     /// Verifies agents' tokens and determines which endpoints they may listen on.
     pub auth: Arc<Guard>,
@@ -61,6 +66,8 @@ pub(crate) struct Admission {
     pub addresses: Addresses,
     /// Load balancers whose connections start with a PROXY protocol header.
     pub load_balancers: TrustedProxies,
+    /// The protocols that Go agents are served for.
+    pub protocols: ProtocolRules,
 }
 
 impl Admission {
@@ -68,7 +75,12 @@ impl Admission {
         let Config { proxy, upstream, .. } = config;
         let load_balancers = if upstream.proxy_protocol { &proxy.trusted_proxies[..] } else { &[] };
         let load_balancers = TrustedProxies::parse(load_balancers).unwrap_or_default();
-        Admission { auth, addresses: Addresses::new(proxy), load_balancers }
+        Admission {
+            auth,
+            addresses: Addresses::new(proxy),
+            load_balancers,
+            protocols: ProtocolRules::new(proxy),
+        }
     }
 }
 
@@ -84,6 +96,19 @@ pub(super) struct Shared {
     pub(super) abort: CancellationToken,
     pub(super) tunnels: TaskTracker,
     pub(super) replaced: Reporter,
+    /// Notified when the configuration or the plugins have changed.
+    pub(super) reloads: watch::Sender<()>,
+}
+
+impl Shared {
+    /// Checks that the endpoint's tenant may have another endpoint on this node.
+    pub(super) fn check_tenant_limit(&self, endpoint: &EndpointKey) -> Result<(), Refusal> {
+        let max = self.options.per_tenant;
+        if endpoint.tenant.as_ref().is_some_and(|tenant| self.registry.tenant_endpoints(tenant) >= max) {
+            return Err(("too_many_listeners", format!("a tenant has at most {max} endpoints on a node")));
+        }
+        Ok(())
+    }
 }
 
 /// An authenticated agent.
@@ -99,6 +124,11 @@ pub(super) struct Agent {
 }
 
 impl Agent {
+    pub(super) fn kind(&self) -> Kind {
+        let (agent_id, version) = (self.id.clone(), self.version.clone());
+        Kind::Agent { addr: self.addr, agent_id, key: agent_key(&self.id), version }
+    }
+
     pub(super) fn connected(&self) -> Event {
         Event::AgentConnected {
             agent_id: self.id.clone(),

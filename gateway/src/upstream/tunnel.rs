@@ -28,7 +28,7 @@ use crate::claims::{ClaimRequest, Lease, Permissions, Refusal};
 use crate::config::Public;
 use crate::route::listener_guard::ListenerGuard;
 use crate::route::registry::{ListenerOptions, Registration};
-use crate::route::target::{Kind, Target, agent_key};
+use crate::route::target::Target;
 
 /// Agents register listeners in a burst. The connection is logged after this long without another message.
 const LOG_DELAY: Duration = Duration::from_millis(100);
@@ -55,9 +55,7 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
     };
     shared.metrics.upstream.handshake_accepted();
     let _open = shared.metrics.upstream.tunnel_opened();
-    let (agent_id, version) = (agent.id.clone(), agent.version.clone());
-    let kind = Kind::Agent { addr: agent.addr, agent_id, key: agent_key(&agent.id), version };
-    let target = shared.targets.add(kind, opener);
+    let target = shared.targets.add(agent.kind(), opener);
     let bundle = shared.options.tunnels.bundles.open(agent.bundle, &target, &shared.abort);
     shared.events.publish(agent.connected());
     let (mut sender, mut receiver) = control.split();
@@ -291,7 +289,7 @@ impl Listeners<'_> {
         plugin_allowed: bool,
     ) -> Result<Message, Refusal> {
         let Listen { endpoint, protocol, request } = listen;
-        let options = ListenerOptions { priority, policy: self.guard(policy)? };
+        let options = ListenerOptions { priority, policy: self.guard(policy)?, ..ListenerOptions::default() };
         if self.open.contains_key(&id) {
             return Err(("duplicate_listener", format!("listener {id} is already open")));
         }
@@ -304,11 +302,7 @@ impl Listeners<'_> {
                 format!("a tunnel has at most {} listeners", limits::MAX_LISTENERS),
             ));
         }
-        let max = self.shared.options.per_tenant;
-        if endpoint.tenant.as_ref().is_some_and(|tenant| self.shared.registry.tenant_endpoints(tenant) >= max)
-        {
-            return Err(("too_many_listeners", format!("a tenant has at most {max} endpoints on a node")));
-        }
+        self.shared.check_tenant_limit(&endpoint)?;
         let route = endpoint.by(protocol);
         if self.shared.registry.count(&route, &self.target) >= MAX_PER_ENDPOINT {
             return Err((
@@ -360,7 +354,7 @@ impl Listeners<'_> {
 }
 
 /// Waits until the node starts draining, and returns the grace period.
-async fn draining(drain: &mut tokio::sync::watch::Receiver<Option<Duration>>) -> Duration {
+pub(super) async fn draining(drain: &mut tokio::sync::watch::Receiver<Option<Duration>>) -> Duration {
     match drain.wait_for(Option::is_some).await.ok().and_then(|grace| *grace) {
         Some(grace) => grace,
         None => std::future::pending().await,

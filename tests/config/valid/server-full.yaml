@@ -4,7 +4,7 @@ proxy:
   advertise_addr: 1.2.3.4:8000
   timeout: 20s
   endpoints:
-    reports: {timeout: 10m, in_flight: 50, affinity: {cookie: at}}
+    reports: {timeout: 10m, in_flight: 50, affinity: {cookie: at}, protocol: http}
   trusted_proxies: [203.0.113.0/24, "2001:db8::7"]
   proxy_protocol: true
   domains: [tunnel.example.com]

@@ -249,14 +249,14 @@ impl Registry {
         // Hold the lock throughout, so that the table sees changes in order.
         let mut endpoints = self.endpoints.write();
         let mut all = endpoints.get(route).map(|all| all.to_vec()).unwrap_or_default();
-        let before = all.len();
+        let (before, was_counted) = (all.len(), is_counted(&all));
         edit(&mut all);
         if before == 0 && all.is_empty() {
             return; // a health update for an upstream that is already unregistered
         }
         self.table.set_local(route, listed(&all));
-        if (before == 0) != all.is_empty() {
-            self.update_tenant_count(route, before == 0);
+        if was_counted != is_counted(&all) {
+            self.update_tenant_count(route, !was_counted);
         }
         if all.is_empty() {
             endpoints.remove(route);
@@ -268,6 +268,11 @@ impl Registry {
     }
 }
 
+/// Whether a route with these upstreams counts as an endpoint of its own.
+fn is_counted(all: &[Arc<Upstream>]) -> bool {
+    all.iter().any(|upstream| !upstream.is_duplicate)
+}
+
 /// The summary of an endpoint's upstreams that is advertised to other nodes.
 pub(super) fn listed(all: &[Arc<Upstream>]) -> Listing {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
@@ -276,7 +281,9 @@ pub(super) fn listed(all: &[Arc<Upstream>]) -> Listing {
     let lowest = remaining().map(|upstream| upstream.priority).min();
     let priority = lowest.or_else(|| all.iter().map(|upstream| upstream.priority).min()).unwrap_or_default();
     let agents = agents(remaining().filter(|upstream| upstream.priority == priority));
-    Listing { upstreams: count(all.len()), out: count(ejected), agents, priority }
+    let duplicates = all.iter().filter(|upstream| upstream.is_duplicate).count();
+    let duplicates = u16::try_from(duplicates).unwrap_or(u16::MAX);
+    Listing { upstreams: count(all.len()), out: count(ejected), agents, priority, duplicates }
 }
 
 /// The distinct agent keys of these upstreams, or all zeros if there are too many to list.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use piko_wire::{EndpointKey, RouteKey};
 
-use super::Registry;
+use super::{Registry, is_counted};
 use crate::route::outlier::Ejection;
 use crate::route::target::{Kind, Target, TargetId};
 use crate::route::upstream::UpstreamStatus;
@@ -48,6 +48,10 @@ pub(crate) struct UpstreamView {
     pub priority: u8,
     /// The listener has access rules of its own.
     pub has_policy: bool,
+    /// The agent speaks Go Piko's protocol.
+    pub is_yamux: bool,
+    /// The same listener is also an HTTP upstream, and is counted there.
+    pub is_duplicate: bool,
 }
 
 impl Registry {
@@ -65,11 +69,16 @@ impl Registry {
                     inflight: upstream.target.inflight(),
                     tunnel: upstream.target.id(),
                     key: upstream.target.kind().agent_key(),
-                    round_trip: upstream.target.round_trip(),
+                    round_trip: match &upstream.yamux {
+                        Some(round_trip) => round_trip.last(),
+                        None => upstream.target.round_trip(),
+                    },
                     ejection: upstream.ejection(),
                     down: upstream.is_down(),
                     priority: upstream.priority,
                     has_policy: upstream.policy.is_some(),
+                    is_yamux: upstream.yamux.is_some(),
+                    is_duplicate: upstream.is_duplicate,
                 });
             }
         }
@@ -93,8 +102,9 @@ impl Registry {
 
     pub(crate) fn counts(&self) -> RegistryCounts {
         let endpoints = self.endpoints.read();
-        let all = || endpoints.values().flat_map(|all| all.iter());
+        let all = || endpoints.values().flat_map(|all| all.iter()).filter(|upstream| !upstream.is_duplicate);
         let ejected = all().filter(|upstream| upstream.status() != UpstreamStatus::Healthy).count();
-        RegistryCounts { endpoints: endpoints.len(), upstreams: all().count(), ejected }
+        let counted = endpoints.values().filter(|all| is_counted(all)).count();
+        RegistryCounts { endpoints: counted, upstreams: all().count(), ejected }
     }
 }

@@ -52,7 +52,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         statuses: &[403],
         owner: Owner::TokenIssuer,
         meaning: "The token does not list the endpoint or belongs to another tenant. Also returned when a web page \
-            requests a TCP connection over WebSocket and its `Origin` is not the requested host.",
+            requests a TCP connection over WebSocket and its `Origin` is not the requested host. Go Piko's \
+            agents get it with status 401, as from Piko's server.",
         hint: "Add the endpoint to the `piko.endpoints` claim, and check `piko.tenant` and the host. A token with \
             unknown keys under `piko` permits nothing.",
     },

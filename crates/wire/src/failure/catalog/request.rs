@@ -57,14 +57,16 @@ pub(super) const ENTRIES: &[Entry] = &[
         statuses: &[400],
         owner: Owner::Service,
         meaning: "The client requested a TCP connection, but the endpoint's agents serve only HTTP.",
-        hint: "Serve the endpoint with `piko agent tcp`.",
+        hint: "Serve the endpoint with `piko agent tcp`. Go Piko's agents get no TCP connections where those would \
+            bypass an HTTP policy or plugin; for them, set `proxy.endpoints.NAME.protocol` to `tcp` or `any`.",
     },
     Entry {
         code: "endpoint_not_http",
         statuses: &[400],
         owner: Owner::Service,
         meaning: "The client sent an HTTP request, but the endpoint's agents serve only TCP.",
-        hint: "Serve the endpoint with `piko agent http`.",
+        hint: "Serve the endpoint with `piko agent http`. For Go Piko's agents, set \
+            `proxy.endpoints.NAME.protocol` to `http` or `any`.",
     },
     Entry {
         code: "upgrade_with_body",

@@ -1,0 +1,54 @@
+//! The handshake steps that both tunnel protocols share.
+
+use http::{HeaderMap, StatusCode};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use piko_net::Conn;
+use piko_tunnel::handshake::Upgrade;
+use piko_tunnel::io::{BoxIo, rewind, websocket};
+
+use super::grant::Grant;
+use super::shared::Shared;
+
+/// An HTTP error in place of the 101.
+pub(super) struct Rejection {
+    pub(super) status: StatusCode,
+    pub(super) code: &'static str,
+    pub(super) message: String,
+}
+
+impl Rejection {
+    pub(super) fn new(status: StatusCode, code: &'static str, message: impl Into<String>) -> Rejection {
+        Rejection { status, code, message: message.into() }
+    }
+}
+
+/// Verifies the agent's token, unless the node is draining.
+pub(super) async fn authenticate(headers: &HeaderMap, shared: &Shared) -> Result<Grant, Rejection> {
+    if shared.options.tunnels.draining().borrow().is_some() {
+        let message = "this node is shutting down or drained";
+        return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message));
+    }
+    let guard = shared.options.admission.load().auth.clone();
+    match guard.admit(headers, None).await {
+        Ok(admitted) => Ok(Grant::new(admitted, headers)),
+        Err(denied) => Err(Rejection::new(denied.status(), denied.code(), denied.message())),
+    }
+}
+
+/// Unwraps the upgraded connection into the tunnel's byte stream.
+pub(super) async fn raw(upgraded: Upgraded, kind: Upgrade) -> BoxIo {
+    let io: BoxIo = match upgraded.downcast::<TokioIo<Conn>>() {
+        Ok(parts) => {
+            let mut conn = parts.io.into_inner();
+            conn.drop_timers();
+            // hyper may have read past the request. Those bytes are the start of the tunnel.
+            rewind(parts.read_buf, Box::new(conn))
+        }
+        Err(upgraded) => Box::new(TokioIo::new(upgraded)),
+    };
+    match kind {
+        Upgrade::Tunnel => io,
+        Upgrade::WebSocket => Box::new(websocket::server(io).await),
+    }
+}

@@ -1,0 +1,99 @@
+//! The handshake of a Go agent. Its protocol has no later way to refuse a listener, so all checks precede the 101.
+//!
+//! Go's client retries 408, 429 and most 5xx, and gives up on any other status.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::{HeaderMap, Method, Request, StatusCode, header};
+use hyper::body::Incoming;
+use percent_encoding::percent_decode_str;
+use piko_net::limiter::{ConnState, StateHandle};
+use piko_tunnel::control::NOT_PERMITTED;
+use piko_tunnel::handshake::{Refusal, Upgrade, YAMUX_PATH, accepted, lists};
+use piko_tunnel::session::node;
+use piko_wire::{EndpointId, EndpointKey};
+use piko_yamux::Bridge;
+
+use super::listener::{self, Listener};
+use super::tunnel::Tunnel;
+use crate::head::origin::is_cross_origin;
+use crate::upstream::handshake::{Rejection, authenticate, raw};
+use crate::upstream::lanes::BundleName;
+use crate::upstream::shared::{Agent, Shared};
+
+/// Registers the listener, starts its tunnel and returns the headers of the 101.
+pub(in crate::upstream) async fn accept(
+    mut request: Request<Incoming>,
+    addr: SocketAddr,
+    watch: StateHandle,
+    shared: Arc<Shared>,
+) -> Result<HeaderMap, Rejection> {
+    let name = requested(&request)?;
+    let admitted = authenticate(request.headers(), &shared).await?;
+    let endpoint = EndpointKey { tenant: admitted.tenant.clone(), endpoint: name.clone() };
+    if !admitted.permits(&endpoint) {
+        // The status that Piko's server responds with.
+        return Err(Rejection::new(StatusCode::UNAUTHORIZED, NOT_PERMITTED, "endpoint not permitted"));
+    }
+    // An admitted connection must not be evicted.
+    watch.set(ConnState::Busy);
+    let agent = Agent { addr, id: addr.to_string(), version: None, admitted, bundle: BundleName::random() };
+    // Subscribe first, so that no reload during the handshake is missed.
+    let reloads = shared.reloads.subscribe();
+    let served = listener::served(&endpoint, &shared);
+    if served.protocols.is_empty() {
+        // Retried, so that the agent connects once the operator has chosen.
+        let message = served.hint(&endpoint).unwrap_or_default();
+        return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "protocol_required", message));
+    }
+    let protocols = listener::admit(&endpoint, &served.protocols, &agent, &shared).await?;
+
+    let (bridge, pipe) = Bridge::new(name, &shared.options.tunnel);
+    let (round_trip, upgrade) = (bridge.round_trip(), hyper::upgrade::on(&mut request));
+    // It ends by itself when the other end of the pipe is dropped.
+    let bridge = shared.tunnels.spawn(bridge.run(async move {
+        let upgraded = upgrade.await.map_err(io::Error::other)?;
+        io::Result::Ok(raw(upgraded, Upgrade::WebSocket).await)
+    }));
+    let (opener, driver, control) = node::handshake(pipe, &shared.options.tunnel)
+        .await
+        .map_err(|e| Rejection::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", e.to_string()))?;
+    // No await lies between this check and the registration.
+    shared
+        .check_tenant_limit(&endpoint)
+        .map_err(|(code, message)| Rejection::new(StatusCode::TOO_MANY_REQUESTS, code, message))?;
+    let mut listener = Listener::new(endpoint, shared.targets.add(agent.kind(), opener), round_trip);
+    listener.register(&protocols, &shared);
+    shared.metrics.upstream.handshake_accepted();
+    watch.set_task(bridge.abort_handle());
+
+    let mut headers = accepted(Upgrade::WebSocket, request.headers(), shared.options.node_id.as_str());
+    headers.remove(header::SEC_WEBSOCKET_PROTOCOL);
+    let tunnel = Tunnel { agent, listener, reloads, driver, control, bridge };
+    shared.tunnels.spawn(tunnel.run(shared.clone()));
+    Ok(headers)
+}
+
+/// Validates the request and returns its endpoint. The query is ignored.
+fn requested<B>(request: &Request<B>) -> Result<EndpointId, Rejection> {
+    let refuse = |refusal: Refusal, message: &str| Rejection::new(refusal.status(), refusal.code(), message);
+    if request.method() != Method::GET {
+        return Err(refuse(Refusal::Method, "agents connect with GET"));
+    }
+    let headers = request.headers();
+    let is_websocket = lists(headers, header::CONNECTION, "upgrade")
+        && lists(headers, header::UPGRADE, "websocket")
+        && headers.contains_key(header::SEC_WEBSOCKET_KEY);
+    if !is_websocket {
+        return Err(refuse(Refusal::NoUpgrade, "expected a WebSocket"));
+    }
+    // Any web page could otherwise listen on an open port that its visitor can reach.
+    if is_cross_origin(headers, headers.get(header::HOST).and_then(|host| host.to_str().ok())) {
+        return Err(Rejection::new(StatusCode::FORBIDDEN, NOT_PERMITTED, "origin not permitted"));
+    }
+    let name = request.uri().path().strip_prefix(YAMUX_PATH).unwrap_or_default();
+    let name = percent_decode_str(name).decode_utf8_lossy().parse::<EndpointId>();
+    name.map_err(|e| Rejection::new(StatusCode::BAD_REQUEST, "invalid_endpoint", e.to_string()))
+}

@@ -1,0 +1,149 @@
+//! The one listener of a Go agent, registered for each protocol that its endpoint and the plugins allow.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::StatusCode;
+use piko_plugin_host::{Hook, ListenOutcome};
+use piko_tunnel::liveness::rtt::RoundTrip;
+use piko_wire::{EndpointKey, Protocol};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::{info, warn};
+
+use crate::claims::ClaimRequest;
+use crate::route::registry::{ListenerOptions, Registration};
+use crate::route::target::Target;
+use crate::upstream::admit::{Listen, on_listen};
+use crate::upstream::handshake::Rejection;
+use crate::upstream::protocols::Served;
+use crate::upstream::shared::{Agent, Shared};
+
+/// Delay before a failed `on-listen` is called again for an open tunnel.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Go's client reads only the first KiB of a refusal.
+const MAX_REASON_CHARS: usize = 200;
+
+pub(super) struct Listener {
+    pub(super) endpoint: EndpointKey,
+    pub(super) target: Arc<Target>,
+    round_trip: RoundTrip,
+    /// While both exist, `tcp` is marked as a duplicate, so that the listener counts once.
+    tcp: Option<Registration>,
+    http: Option<Registration>,
+}
+
+impl Listener {
+    pub(super) fn new(endpoint: EndpointKey, target: Arc<Target>, round_trip: RoundTrip) -> Listener {
+        Listener { endpoint, target, round_trip, tcp: None, http: None }
+    }
+
+    /// Makes the listener routable for exactly these protocols.
+    pub(super) fn register(&mut self, protocols: &[Protocol], shared: &Shared) {
+        let register = |protocol, is_duplicate| {
+            let yamux = Some(self.round_trip.clone());
+            let options = ListenerOptions { yamux, is_duplicate, ..ListenerOptions::default() };
+            shared.registry.register(self.endpoint.by(protocol), self.target.clone(), options)
+        };
+        let (has_http, had_http) = (protocols.contains(&Protocol::Http), self.http.is_some());
+        // Add before removing, so that the endpoint stays online.
+        if has_http && !had_http {
+            self.http = Some(register(Protocol::Http, false));
+        }
+        if !protocols.contains(&Protocol::Tcp) {
+            self.tcp = None;
+        } else if self.tcp.is_none() || has_http != had_http {
+            self.tcp = Some(register(Protocol::Tcp, has_http));
+        }
+        if !has_http {
+            self.http = None;
+        }
+    }
+
+    /// Stops routing to the listener for good. Requests in flight continue.
+    pub(super) fn close(&mut self) {
+        self.target.set_leaving();
+        (self.tcp, self.http) = (None, None);
+    }
+
+    pub(super) fn protocols(&self) -> Vec<Protocol> {
+        self.http.iter().chain(&self.tcp).map(|registration| registration.route().protocol).collect()
+    }
+
+    /// Keeps the registrations in step with the configuration and the plugins. Never returns.
+    pub(super) async fn follow(&mut self, mut reloads: watch::Receiver<()>, agent: &Agent, shared: &Shared) {
+        // `shared` holds the sender.
+        while reloads.changed().await.is_ok() {
+            while !self.update(agent, shared).await {
+                let _ = timeout(RETRY_DELAY, reloads.changed()).await;
+            }
+        }
+    }
+
+    /// Returns `false` if a plugin failed.
+    async fn update(&mut self, agent: &Agent, shared: &Shared) -> bool {
+        let before = self.protocols();
+        let (mut protocols, added): (Vec<_>, Vec<_>) = served(&self.endpoint, shared)
+            .protocols
+            .into_iter()
+            .partition(|protocol| before.contains(protocol));
+        // Withdraw first, since a plugin may be slow.
+        self.register(&protocols, shared);
+        let admitted = admit(&self.endpoint, &added, agent, shared).await;
+        let has_failed = admitted.as_ref().is_err_and(|rejection| rejection.status.is_server_error());
+        protocols.extend(admitted.unwrap_or_default());
+        // Another reload may have happened meanwhile.
+        let now = served(&self.endpoint, shared);
+        protocols.retain(|protocol| now.protocols.contains(protocol));
+        self.register(&protocols, shared);
+        let (endpoint, protocols) = (&self.endpoint, self.protocols());
+        if protocols != before {
+            let hint = now.hint(endpoint);
+            warn!(%endpoint, agent.addr = %agent.addr, ?protocols, hint, "protocols of a Go agent changed");
+        }
+        !has_failed
+    }
+}
+
+/// The protocols that the current configuration and plugins leave for Go agents of the endpoint.
+pub(super) fn served(endpoint: &EndpointKey, shared: &Shared) -> Served {
+    let hooks = shared.plugins.current().map(|chain| chain.hooks_for(&endpoint.to_string()));
+    shared.options.admission.load().protocols.served(endpoint, hooks.unwrap_or_default())
+}
+
+/// Asks the plugins about each protocol, and returns those that they allow. It is an error if they deny all.
+pub(super) async fn admit(
+    endpoint: &EndpointKey,
+    protocols: &[Protocol],
+    agent: &Agent,
+    shared: &Shared,
+) -> Result<Vec<Protocol>, Rejection> {
+    let Some(chain) = shared.plugins.current().filter(|chain| chain.has(Hook::Listen)) else {
+        return Ok(protocols.to_vec());
+    };
+    let claims = agent.admitted.claims();
+    let (mut allowed, mut denial) = (Vec::new(), None);
+    for &protocol in protocols {
+        let listen = Listen { endpoint: endpoint.clone(), protocol, request: ClaimRequest::default() };
+        match on_listen(chain.clone(), agent, claims.as_deref(), &listen).await {
+            ListenOutcome::Unchecked | ListenOutcome::Allowed => allowed.push(protocol),
+            ListenOutcome::Denied(reason) => {
+                info!(%endpoint, ?protocol, agent.addr = %agent.addr, reason, "listener denied by a plugin");
+                denial.get_or_insert_with(|| reason.chars().take(MAX_REASON_CHARS).collect::<String>());
+            }
+            ListenOutcome::Failed => {
+                return Err(Rejection::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    "plugin_failed",
+                    "a plugin failed",
+                ));
+            }
+        }
+    }
+    match denial {
+        Some(reason) if allowed.is_empty() => {
+            Err(Rejection::new(StatusCode::FORBIDDEN, "listener_denied", reason))
+        }
+        _ => Ok(allowed),
+    }
+}

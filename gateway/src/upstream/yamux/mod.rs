@@ -1,0 +1,7 @@
+//! Go Piko's agents, which open one WebSocket per listener. `piko_yamux` makes it an ordinary tunnel session.
+
+mod accept;
+mod listener;
+mod tunnel;
+
+pub(super) use accept::accept;

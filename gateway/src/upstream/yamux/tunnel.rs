@@ -1,0 +1,90 @@
+//! A Go agent's tunnel, from its 101 to its end.
+
+use std::sync::Arc;
+
+use piko_tunnel::control::ControlStream;
+use piko_tunnel::session::node::Driver;
+use tokio::io::DuplexStream;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tracing::info;
+
+use super::listener::{self, Listener};
+use crate::upstream::grant::TokenEnd;
+use crate::upstream::shared::{Agent, Shared};
+use crate::upstream::timer::sleep;
+use crate::upstream::tunnel::draining;
+
+/// The node's end of the in-memory session, and the task at its other end.
+pub(super) struct Tunnel {
+    pub(super) agent: Agent,
+    pub(super) listener: Listener,
+    pub(super) reloads: watch::Receiver<()>,
+    pub(super) driver: Driver<DuplexStream>,
+    pub(super) control: ControlStream,
+    pub(super) bridge: JoinHandle<Result<(), piko_yamux::Error>>,
+}
+
+impl Tunnel {
+    pub(super) async fn run(self, shared: Arc<Shared>) {
+        let Tunnel { agent, mut listener, reloads, driver, control, bridge } = self;
+        let _open = shared.metrics.upstream.tunnel_opened();
+        let entry = shared.options.tunnels.enter(listener.target.id());
+        entry.set_listeners(1);
+        shared.events.publish(agent.connected());
+        log_connected(&listener, &agent, &shared);
+        let (mut sender, mut receiver) = control.split();
+        let serve = async {
+            tokio::select! {
+                () = listener.follow(reloads, &agent, &shared) => {}
+                // The bridge sends no messages. It finishes its side when the agent leaves.
+                _ = receiver.recv() => {}
+                () = must_leave(&entry.leave, &shared) => {}
+            }
+            listener.close();
+            entry.set_listeners(0);
+            sender.finish();
+            // A Go agent connects again only after this tunnel has closed, so a WebSocket must not hold it forever.
+            must_leave(&entry.leave, &shared).await;
+            sleep(shared.options.grace_period).await;
+        };
+        // A Go agent cannot renew its token, so it is not asked to leave before the token expires.
+        let token_end = agent.admitted.ended(&shared.options.revocations, CancellationToken::new());
+        let reason = tokio::select! {
+            _ = driver.run() => None,
+            () = serve => Some("requests did not finish within the grace period"),
+            end = token_end => Some(match end {
+                TokenEnd::Expired => "token expired",
+                TokenEnd::Revoked => "token revoked",
+            }),
+            () = shared.abort.cancelled() => Some("node stopped"),
+        };
+        listener.close();
+        let reason = match reason {
+            Some(reason) => reason.to_owned(),
+            None => match bridge.await {
+                Ok(Err(error)) => error.to_string(),
+                _ => "tunnel drained".to_owned(),
+            },
+        };
+        info!(agent.addr = %agent.addr, agent.id, reason, "agent disconnected");
+        shared.events.publish(agent.disconnected(reason));
+    }
+}
+
+/// Waits until the node drains this tunnel, or all of them. Once it has, it returns at once.
+async fn must_leave(leave: &CancellationToken, shared: &Shared) {
+    let mut drain = shared.options.tunnels.draining();
+    leave.run_until_cancelled(draining(&mut drain)).await;
+    leave.cancel();
+}
+
+fn log_connected(listener: &Listener, agent: &Agent, shared: &Shared) {
+    let (endpoint, protocols) = (&listener.endpoint, listener.protocols());
+    let hint = listener::served(endpoint, shared).hint(endpoint);
+    info!(
+        agent.addr = %agent.addr, agent.id, endpoints = %endpoint, transport = "yamux", ?protocols, hint,
+        "agent connected"
+    );
+}
