@@ -33,6 +33,8 @@ mod events;
 mod explain;
 mod forwarding;
 mod full_sockets;
+mod go_access;
+mod go_tunnels;
 mod grpc;
 mod grpc_interop;
 mod h2_conformance;

@@ -13,7 +13,7 @@ const RECORDED: &str = include_str!("0.2.0.txt");
 
 fn messages() -> Vec<(&'static str, Message)> {
     let owner = || "node-1".parse().unwrap();
-    let listed = Listing { upstreams: 3, out: 1, agents: [7, 300, 0, 0, 0, 0, 0, 0], priority: 0 };
+    let listed = Listing { upstreams: 3, out: 1, agents: [7, 300, 0, 0, 0, 0, 0, 0], ..Listing::default() };
     let change = |route: &str, listed| Change { route: route.parse().unwrap(), listed };
     let changes = || vec![change("shop", listed), change("tcp:acme/db", Listing::default())];
     let (epoch, seq) = (1_767_225_600_000, 5);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::bindings::api::types::Admission;
 use crate::failure::PluginError;
 use crate::head::Listener;
-use crate::hooks::Hook;
+use crate::hooks::{Hook, Hooks};
 use crate::log_limit::truncate;
 use crate::subject::Subject;
 use crate::version::Version;
@@ -38,6 +38,12 @@ impl Chain {
     /// Whether any plugin has this hook.
     pub fn has(&self, hook: Hook) -> bool {
         self.plugins.iter().any(|plugin| plugin.hooks.has(hook))
+    }
+
+    /// The hooks of the plugins that match this endpoint.
+    pub fn hooks_for(&self, endpoint: &str) -> Hooks {
+        let matching = || self.plugins.iter().filter(|plugin| plugin.matches(Some(endpoint)));
+        Hook::all().filter(|hook| matching().any(|plugin| plugin.hooks.has(*hook))).collect()
     }
 
     /// The names of the plugins that match this endpoint, in order. Ignores rerouting by earlier plugins.
