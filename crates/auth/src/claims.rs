@@ -53,7 +53,8 @@ pub(super) struct Payload {
 
 #[derive(Default, Deserialize, Serialize)]
 struct Piko {
-    #[serde(default)]
+    /// Go encodes an unset slice as `null`, so tokens made with Piko's claims type have that for "no list".
+    #[serde(default, deserialize_with = "null_as_empty")]
     endpoints: Vec<String>,
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     tenant: Option<TenantId>,
@@ -71,6 +72,10 @@ struct Piko {
 
 fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
+}
+
+fn null_as_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    Option::<Vec<String>>::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
 impl Payload {

@@ -128,6 +128,7 @@ async fn endpoints_are_denied_by_default() {
         json!({}),
         json!({ "piko": {} }),
         json!({ "piko": { "endpoints": [] } }),
+        json!({ "piko": { "endpoints": null } }),
         json!({ "piko": { "endpoint": ["a"] } }),
         json!({ "piko": { "endpoints": ["*"] } }),
         json!({ "piko": { "endpoints": ["A"] } }),
@@ -140,7 +141,6 @@ async fn endpoints_are_denied_by_default() {
     for malformed in [
         json!({ "piko": null }),
         json!({ "piko": ["a"] }),
-        json!({ "piko": { "endpoints": null } }),
         json!({ "piko": { "endpoints": "a" } }),
         json!({ "piko": { "endpoints": ["a"], "tenant": null } }),
         json!({ "piko": { "endpoints": ["a"], "tenant": "a/b" } }),
@@ -148,7 +148,12 @@ async fn endpoints_are_denied_by_default() {
         assert_eq!(check(malformed.clone(), true).await, Err(Denied::Invalid), "{malformed}");
     }
     // `allow_all_endpoints` matches Piko's behavior. An explicit list still restricts the token.
-    for all in [json!({}), json!({ "piko": {} }), json!({ "piko": { "endpoint": ["a"] } })] {
+    for all in [
+        json!({}),
+        json!({ "piko": {} }),
+        json!({ "piko": { "endpoints": null } }),
+        json!({ "piko": { "endpoint": ["a"] } }),
+    ] {
         assert_eq!(check(all.clone(), true).await, Ok([true, true]), "{all}");
     }
     assert_eq!(check(json!({ "piko": { "endpoints": ["a"] } }), true).await, Ok([true, false]));
