@@ -17,6 +17,9 @@ pub struct AuthConfig {
     pub rsa_public_key: String,
     /// PEM-encoded public key for ES256 and ES384 tokens.
     pub ecdsa_public_key: String,
+    /// Accept an HMAC secret of any length and RSA keys from 1024 bits, also in a JWKS, and log a warning. Tokens for
+    /// such keys can be forged, so use this only until the tokens in the field are replaced.
+    pub allow_weak_keys: bool,
     /// Value that `aud` must contain. Empty: not checked.
     pub audience: String,
     /// Value that `iss` must equal. Empty: not checked.

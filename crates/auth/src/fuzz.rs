@@ -48,7 +48,7 @@ pub fn token(input: &[u8]) {
 
 /// Checks that a parsed set holds only public keys of sufficient size.
 pub fn key_set(input: &[u8]) {
-    let Ok(keys) = key_set::parse(input) else { return };
+    let Ok(keys) = key_set::parse(input, MIN_RSA_BITS) else { return };
     assert!(!keys.0.is_empty(), "an empty set is an error");
     for key in keys.0 {
         for symmetric in [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512] {

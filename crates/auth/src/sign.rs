@@ -229,7 +229,11 @@ mod tests {
                 let auth = AuthConfig { ecdsa_public_key: pair.public, ..AuthConfig::default() };
                 assert!(Verifier::new(&auth).unwrap().unwrap().verify(&token).await.is_ok(), "{algorithm}");
             }
-            let keys = crate::jwks::key_set::parse(signer.key_set().unwrap().to_string().as_bytes()).unwrap();
+            let keys = crate::jwks::key_set::parse(
+                signer.key_set().unwrap().to_string().as_bytes(),
+                crate::jwks::key_set::MIN_RSA_BITS,
+            )
+            .unwrap();
             let kid = read(&token).unwrap().header["kid"].as_str().unwrap().to_owned();
             let header = jsonwebtoken::decode_header(&token).unwrap();
             assert!(keys.find(Some(&kid)).unwrap()[0].supports(header.alg), "{algorithm}");

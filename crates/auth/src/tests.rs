@@ -294,6 +294,23 @@ fn invalid_key_errors_name_the_config_key() {
 }
 
 #[tokio::test]
+async fn weak_keys_need_an_explicit_opt_in() {
+    let secret = AuthConfig { hmac_secret_key: "short".to_owned().into(), ..AuthConfig::default() };
+    let rsa_public_key = include_str!("testdata/rsa-1024-public.pem").to_owned();
+    for config in [secret.clone(), AuthConfig { rsa_public_key, ..AuthConfig::default() }] {
+        let refused = config.validate("auth").unwrap_err();
+        assert!(refused.message.contains("allow_weak_keys: true"), "{refused:?}");
+        assert_eq!(AuthConfig { allow_weak_keys: true, ..config }.validate("auth"), Ok(()));
+    }
+    let verifier = verifier(AuthConfig { allow_weak_keys: true, ..secret });
+    assert!(verifier.verify(&token(Algorithm::HS256, "short", json!({}))).await.is_ok());
+    for wrong in ["other", ""] {
+        let forged = verifier.verify(&token(Algorithm::HS256, wrong, json!({}))).await;
+        assert_eq!(forged.unwrap_err(), Denied::Invalid);
+    }
+}
+
+#[tokio::test]
 async fn leeway_tolerates_clock_skew() {
     let verify = async |leeway: Option<u64>, claims| {
         let config = AuthConfig { leeway: leeway.map(piko_units::HumanDuration::secs), ..hmac() };

@@ -11,7 +11,9 @@ use super::claims::{Claims, Payload};
 use super::config::{AuthConfig, KeyError};
 use super::denied::Denied;
 use super::jwks::Jwks;
-use super::jwks::key_set::{JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, parse, rsa_bits};
+use super::jwks::key_set::{
+    JwksKey, KeySetError, Keys as KeySet, MIN_RSA_BITS, MIN_WEAK_RSA_BITS, parse, rsa_bits,
+};
 use super::jwks::source::parse_endpoint;
 use super::token::{Header, Token, Validation};
 
@@ -27,6 +29,10 @@ const MAX_TOKEN_LEN: usize = 16 << 10;
 /// Minimum HMAC secret length in bytes: the output size of SHA-256 (RFC 7518, section 3.2). Shorter secrets can be
 /// brute-forced offline from a single token.
 pub(super) const MIN_SECRET_LEN: usize = 32;
+
+/// Ends the error about a key that `allow_weak_keys` would accept.
+const WEAK_KEY_HINT: &str =
+    "to accept existing tokens until they are replaced, set `allow_weak_keys: true` next to it";
 
 /// Verifies the tokens of one port or tenant.
 pub struct Verifier {
@@ -104,12 +110,18 @@ impl AuthConfig {
         self.jwks.tls.validate(&format!("{key}.jwks.tls"))?;
         Keys::inline(self).map(drop).map_err(|e| Invalid::new(format!("{key}.{}", e.key), e.to_string()))
     }
+
+    fn min_rsa_bits(&self) -> usize {
+        if self.allow_weak_keys { MIN_WEAK_RSA_BITS } else { MIN_RSA_BITS }
+    }
 }
 
 impl Keys {
     fn new(config: &AuthConfig) -> Result<Option<Keys>, KeyError> {
         match Keys::inline(config)? {
-            None if !config.jwks.endpoint.is_empty() => Ok(Some(Keys::Jwks(Jwks::new(&config.jwks)?))),
+            None if !config.jwks.endpoint.is_empty() => {
+                Ok(Some(Keys::Jwks(Jwks::new(&config.jwks, config.min_rsa_bits())?)))
+            }
             keys => Ok(keys),
         }
     }
@@ -124,17 +136,21 @@ impl Keys {
             })
         };
         let secret = config.hmac_secret_key.expose();
-        if !secret.is_empty() && secret.len() < MIN_SECRET_LEN {
+        if !secret.is_empty() && secret.len() < MIN_SECRET_LEN && !config.allow_weak_keys {
             let message = format!(
-                "has {} bytes, at least {MIN_SECRET_LEN} are needed; generate one with `openssl rand -base64 32`",
+                "has {} bytes, at least {MIN_SECRET_LEN} are needed; generate one with `openssl rand -base64 32`, \
+                 or, {WEAK_KEY_HINT}",
                 secret.len()
             );
             return Err(KeyError::new("hmac_secret_key", message));
         }
         let hmac = (!secret.is_empty()).then(|| DecodingKey::from_secret(secret.as_bytes()));
         let rsa = pem("rsa_public_key", &config.rsa_public_key, DecodingKey::from_rsa_pem)?;
-        if let Some(bits) = rsa.as_ref().map(rsa_bits).filter(|bits| *bits < MIN_RSA_BITS) {
-            let message = format!("is a public key of {bits} bits, at least {MIN_RSA_BITS} are needed");
+        if let Some(bits) = rsa.as_ref().map(rsa_bits).filter(|bits| *bits < config.min_rsa_bits()) {
+            let mut message = format!("is a public key of {bits} bits, at least {MIN_RSA_BITS} are needed");
+            if bits >= MIN_WEAK_RSA_BITS {
+                message = format!("{message}; {WEAK_KEY_HINT}");
+            }
             return Err(KeyError::new("rsa_public_key", message));
         }
         let ecdsa = pem("ecdsa_public_key", &config.ecdsa_public_key, DecodingKey::from_ec_pem)?;
@@ -166,7 +182,7 @@ impl Verifier {
     /// # Errors
     /// If the input is not a key set or has no usable key.
     pub fn from_key_set(set: &[u8], config: &AuthConfig) -> Result<Verifier, KeySetError> {
-        Ok(Verifier::with(Keys::Set(parse(set)?), config))
+        Ok(Verifier::with(Keys::Set(parse(set, config.min_rsa_bits())?), config))
     }
 
     fn with(keys: Keys, config: &AuthConfig) -> Verifier {

@@ -207,6 +207,11 @@ pub(crate) fn take_pruning(root: &mut Value, path: &str) -> Option<Value> {
 
 /// Returns the strings that `wanted` accepts, with their keys in the form `upstream.tenants[0].id`.
 pub(crate) fn strings<'v>(root: &'v Json, wanted: &dyn Fn(&str, &str) -> bool) -> Vec<(String, &'v str)> {
+    scalars(root, |key, value| value.as_str().filter(|text| wanted(key, text)))
+}
+
+/// Like [`strings`], for whatever `pick` returns for a scalar.
+pub(crate) fn scalars<'v, T>(root: &'v Json, pick: impl Fn(&str, &'v Json) -> Option<T>) -> Vec<(String, T)> {
     let (mut found, mut pending) = (Vec::new(), vec![(String::new(), root)]);
     while let Some((key, value)) = pending.pop() {
         match value {
@@ -217,8 +222,7 @@ pub(crate) fn strings<'v>(root: &'v Json, wanted: &dyn Fn(&str, &str) -> bool) -
                 pending
                     .extend(items.iter().enumerate().rev().map(|(at, item)| (format!("{key}[{at}]"), item)));
             }
-            Json::String(text) if wanted(&key, text) => found.push((key, text.as_str())),
-            _ => {}
+            _ => found.extend(pick(&key, value).map(|picked| (key, picked))),
         }
     }
     found

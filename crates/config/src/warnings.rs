@@ -18,7 +18,8 @@ const ALWAYS_KNOWN: [&str; 3] = ["PIKO_CONFIG_PATH", "PIKO_CONFIG_EXPAND_ENV", D
 /// The variable that allows debuggers and core dumps (see the binary's `src/memory.rs`).
 pub const DUMPABLE: &str = "PIKO_DUMPABLE";
 /// Keys under `PORT.auth` that enable token authentication.
-const AUTH_KEYS: [&str; 4] = ["hmac_secret_key", "rsa_public_key", "ecdsa_public_key", "jwks.endpoint"];
+pub(crate) const AUTH_KEYS: [&str; 4] =
+    ["hmac_secret_key", "rsa_public_key", "ecdsa_public_key", "jwks.endpoint"];
 /// Suffixes of keys that name a file containing a secret.
 const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.client.key"];
 
@@ -103,12 +104,23 @@ fn config_warnings<T: ConfigSpec>(config: &T, json: &Json, positions: Option<&Po
             }
         }
     }
-    all.extend(config.warnings().into_iter().map(|warning| {
+    all.extend(config.warnings().into_iter().chain(weak_keys(json)).map(|warning| {
         let at =
             warning.split_once(": ").zip(positions).and_then(|((key, _), positions)| positions.show(key));
         at.map_or(warning.clone(), |at| format!("{warning} ({at})"))
     }));
     all
+}
+
+/// Warns about every `auth` section that accepts weak keys.
+fn weak_keys(json: &Json) -> Vec<String> {
+    let enabled = keys::scalars(json, |key, value| {
+        let is_switch = key.ends_with(".auth.allow_weak_keys") && !key.starts_with("plugins[");
+        value.as_bool().filter(|is_set| *is_set && is_switch)
+    });
+    let message = "tokens for a short HMAC secret or a small RSA key can be forged; replace the key and its tokens, \
+                   then remove this setting";
+    enabled.into_iter().map(|(key, _)| format!("{key}: {message}")).collect()
 }
 
 /// Warns about secrets on the command line, which every local user can read.

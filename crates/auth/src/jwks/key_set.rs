@@ -8,6 +8,9 @@ use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
 /// Minimum RSA key size in bits (RFC 7518, sections 3.3 and 3.5).
 pub(crate) const MIN_RSA_BITS: usize = 2048;
 
+/// Minimum RSA key size with `allow_weak_keys`. Go, and so Piko in Go, refuses smaller keys too.
+pub(crate) const MIN_WEAK_RSA_BITS: usize = 1024;
+
 /// A public key, and the algorithms it may be used with (RFC 8725, section 3.1).
 pub(crate) struct JwksKey {
     pub(crate) key: DecodingKey,
@@ -54,7 +57,7 @@ pub enum KeySetError {
 ///
 /// # Errors
 /// If the input is not a key set or has no usable key.
-pub(crate) fn parse(text: &[u8]) -> Result<Keys, KeySetError> {
+pub(crate) fn parse(text: &[u8], min_rsa_bits: usize) -> Result<Keys, KeySetError> {
     #[derive(serde::Deserialize)]
     struct Set {
         keys: Vec<serde_json::Value>,
@@ -62,7 +65,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<Keys, KeySetError> {
     let set: Set = serde_json::from_slice(text)?;
     let published = set.keys.len();
     let keys = set.keys.into_iter().map(normalize).filter_map(|key| serde_json::from_value::<Jwk>(key).ok());
-    let keys: Vec<_> = keys.filter_map(|jwk| JwksKey::new(&jwk).map(Arc::new)).collect();
+    let keys: Vec<_> = keys.filter_map(|jwk| JwksKey::new(&jwk, min_rsa_bits).map(Arc::new)).collect();
     if keys.is_empty() {
         return Err(KeySetError::NoUsableKey { published });
     }
@@ -80,7 +83,7 @@ fn normalize(mut jwk: serde_json::Value) -> serde_json::Value {
 }
 
 impl JwksKey {
-    fn new(jwk: &Jwk) -> Option<JwksKey> {
+    fn new(jwk: &Jwk, min_rsa_bits: usize) -> Option<JwksKey> {
         use Algorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
         let operations = jwk.common.key_operations.as_ref();
         let verifies = operations.is_none_or(|operations| operations.contains(&KeyOperations::Verify));
@@ -105,7 +108,7 @@ impl JwksKey {
             algorithms.retain(|algorithm| same_algorithm(only, *algorithm));
         }
         let key = DecodingKey::from_jwk(jwk).ok()?;
-        let short = matches!(jwk.algorithm, AlgorithmParameters::RSA(_)) && rsa_bits(&key) < MIN_RSA_BITS;
+        let short = matches!(jwk.algorithm, AlgorithmParameters::RSA(_)) && rsa_bits(&key) < min_rsa_bits;
         let kid = jwk.common.key_id.clone().filter(|kid| !kid.is_empty());
         (!short && !algorithms.is_empty()).then_some(JwksKey { key, kid, algorithms })
     }

@@ -52,6 +52,7 @@ struct FetchedKeys {
 /// A cached key set and the state of its refresh task.
 pub struct Jwks {
     config: JwksConfig,
+    min_rsa_bits: usize,
     source: Source,
     /// The source's name in logs, without the parts of a URL that may be secret.
     name: String,
@@ -72,10 +73,11 @@ impl FetchState {
 
 impl Jwks {
     /// Nothing is fetched until [`Jwks::keep`] runs.
-    pub(super) fn new(config: &JwksConfig) -> Result<Arc<Jwks>, KeyError> {
+    pub(super) fn new(config: &JwksConfig, min_rsa_bits: usize) -> Result<Arc<Jwks>, KeyError> {
         let (source, name) = Source::new(config)?;
         Ok(Arc::new(Jwks {
             config: config.clone(),
+            min_rsa_bits,
             source,
             name,
             ttl: config.cache_ttl.limit().unwrap_or(JwksConfig::default().cache_ttl.get()),
@@ -90,7 +92,10 @@ impl Jwks {
     /// Returns the known set with an identical configuration, or else `self`. If a known set has the same endpoint,
     /// `self` inherits its keys, so raising `stale_ttl` helps during an outage.
     pub(super) fn reuse_from(self: Arc<Self>, known: &[Arc<Jwks>]) -> Arc<Jwks> {
-        let mut same = known.iter().filter(|known| known.config.endpoint == self.config.endpoint);
+        // Keys that were fetched with `allow_weak_keys` must not outlive that setting.
+        let mut same = known.iter().filter(|known| {
+            known.config.endpoint == self.config.endpoint && known.min_rsa_bits == self.min_rsa_bits
+        });
         if let Some(known) = same.clone().find(|known| known.config == self.config) {
             return known.clone();
         }
@@ -232,7 +237,7 @@ impl Jwks {
             Ok(text) => text,
             Err(_) => Err(format!("no complete response within {:?}", self.timeout)),
         };
-        let keys = parse(&text?).map_err(|e| e.to_string())?;
+        let keys = parse(&text?, self.min_rsa_bits).map_err(|e| e.to_string())?;
         let count = keys.len();
         self.fetched.store(Some(Arc::new(FetchedKeys { keys, at: Instant::now() })));
         Ok(count)

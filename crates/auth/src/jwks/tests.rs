@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::key_set;
+use super::key_set::{self, MIN_RSA_BITS};
 use crate::*;
 
 const EC: &[u8] = include_bytes!("../testdata/ec-private.pem");
@@ -100,7 +100,7 @@ fn only_strong_public_keys_are_accepted() {
     let oct = |k: &str| json!({ "kty": "oct", "kid": "oct", "k": k });
     let accepted_in_set = |key: Value| {
         let set = json!({ "keys": [jwk("ec", "always", json!({})), key] }).to_string();
-        key_set::parse(set.as_bytes()).unwrap().len() == 2
+        key_set::parse(set.as_bytes(), MIN_RSA_BITS).unwrap().len() == 2
     };
     for good in [
         jwk("rsa", "k", json!({})),
@@ -134,9 +134,9 @@ fn set_without_usable_keys_is_an_error() {
     for set in
         [json!({ "keys": [] }), json!({ "keys": [jwk("rsa-1024", "k", json!({}))] }), json!({}), json!([])]
     {
-        assert!(key_set::parse(set.to_string().as_bytes()).is_err(), "{set}");
+        assert!(key_set::parse(set.to_string().as_bytes(), MIN_RSA_BITS).is_err(), "{set}");
     }
-    assert!(key_set::parse(b"<html>").is_err());
+    assert!(key_set::parse(b"<html>", MIN_RSA_BITS).is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -249,7 +249,7 @@ async fn fetches_respect_min_interval() {
 fn url_credentials_are_not_logged() {
     let endpoint = "https://user:password@keys.example.com/set.json?token=secret".to_owned();
     let config = JwksConfig { endpoint, ..JwksConfig::default() };
-    assert_eq!(jwks::Jwks::new(&config).unwrap().name(), "https://keys.example.com/set.json");
+    assert_eq!(jwks::Jwks::new(&config, MIN_RSA_BITS).unwrap().name(), "https://keys.example.com/set.json");
 }
 
 /// Signs with the RSA test key under any header, including those that jsonwebtoken's `Header` cannot hold.
@@ -304,4 +304,18 @@ async fn padded_key_material_is_accepted() {
     let mut key = jwk("rsa", "k", json!({}));
     key["n"] = format!("{}==", key["n"].as_str().unwrap().replace('-', "+").replace('_', "/")).into();
     assert!(accepts(json!([key]), json!({ "alg": "RS256", "kid": "k" })).await);
+}
+
+#[test]
+fn small_rsa_keys_last_only_as_long_as_allow_weak_keys() {
+    let strict = config(&std::env::temp_dir().join("jwks.json"));
+    let weak = AuthConfig { allow_weak_keys: true, ..strict.clone() };
+    let set = json!({ "keys": [jwk("rsa-1024", "old", json!({}))] }).to_string();
+    assert!(Verifier::from_key_set(set.as_bytes(), &strict).is_err());
+    assert!(Verifier::from_key_set(set.as_bytes(), &weak).is_ok());
+
+    let key_set = |config: &AuthConfig| Verifier::new(config).unwrap().unwrap().key_set().unwrap();
+    let known = [key_set(&weak)];
+    assert!(Arc::ptr_eq(&key_set(&weak).reuse_from(&known), &known[0]));
+    assert!(!Arc::ptr_eq(&key_set(&strict).reuse_from(&known), &known[0]));
 }
