@@ -5,9 +5,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use piko_agent::config::{AgentConfig, ForwardConfig};
-use piko_config::{escape, foreign, migrated};
+use piko_config::{MigratedFile, escape, foreign, migrated};
 use piko_gateway::config::Config;
-use piko_units::ConfigSpec;
 
 use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BAD_CONFIG;
@@ -51,17 +50,20 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         return report.finish(&translation.yaml, out);
     }
     match args.kind.unwrap_or_else(|| Kind::of(path)) {
-        Kind::Server => write::<Config>(path, out),
-        Kind::Agent => write::<AgentConfig>(path, out),
-        Kind::Forward => write::<ForwardConfig>(path, out),
+        Kind::Server => {
+            let file = migrated::<Config>(path)?;
+            write(&file, &file.server_advice(), out)
+        }
+        Kind::Agent => write(&migrated::<AgentConfig>(path)?, &[], out),
+        Kind::Forward => write(&migrated::<ForwardConfig>(path)?, &[], out),
     }
 }
 
-fn write<T: ConfigSpec>(path: &Path, out: Option<&str>) -> anyhow::Result<ExitCode> {
-    let migrated = migrated::<T>(path)?;
+fn write(migrated: &MigratedFile, advice: &[String], out: Option<&str>) -> anyhow::Result<ExitCode> {
     let mut report = Report::default();
     report.add("renamed", migrated.renamed.iter().map(|(old, now)| format!("{old} is now {now}")));
     report.add("left out", &migrated.omitted);
+    report.add("review", advice);
     report.add_errors("must be fixed, may affect access control", &migrated.kept);
     report.finish(&migrated.yaml, out)
 }

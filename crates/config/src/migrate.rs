@@ -14,7 +14,7 @@ use crate::document::Document;
 use crate::error::ConfigError;
 use crate::file::{Context, File};
 use crate::messages::UNKNOWN;
-use crate::{expand, include, keys};
+use crate::{advice, expand, include, keys};
 
 /// Sections, at any depth, that only tune performance or diagnostics.
 const HARMLESS_SECTIONS: [&str; 5] = ["http_client", "log", "metrics", "rebalance", "tunnel"];
@@ -31,6 +31,14 @@ pub struct MigratedFile {
     pub omitted: Vec<String>,
     /// Invalid settings that are still in it.
     pub kept: Vec<ConfigError>,
+    root: Value,
+}
+
+impl MigratedFile {
+    /// For a node's file, the settings that unchanged agents and clients may need. Each line starts with the key.
+    pub fn server_advice(&self) -> Vec<String> {
+        advice::for_server(&self.root)
+    }
 }
 
 /// Rewrites a file in current spellings. References (`${VAR}`) stay as they are.
@@ -58,7 +66,7 @@ pub fn migrated<T: ConfigSpec>(path: &Path) -> Result<MigratedFile, ConfigError>
         true => serde_yaml::to_string(&root).map_err(|e| positions.error("", &e.to_string()))?,
         false => String::new(),
     };
-    Ok(MigratedFile { yaml, renamed, omitted, kept })
+    Ok(MigratedFile { yaml, renamed, omitted, kept, root })
 }
 
 /// Removes the invalid settings that are harmless. Returns their errors, and the errors of those that stay.
