@@ -128,6 +128,7 @@ async fn endpoints_are_denied_by_default() {
         json!({}),
         json!({ "piko": {} }),
         json!({ "piko": { "endpoints": [] } }),
+        json!({ "piko": { "endpoints": null } }),
         json!({ "piko": { "endpoint": ["a"] } }),
         json!({ "piko": { "endpoints": ["*"] } }),
         json!({ "piko": { "endpoints": ["A"] } }),
@@ -140,7 +141,6 @@ async fn endpoints_are_denied_by_default() {
     for malformed in [
         json!({ "piko": null }),
         json!({ "piko": ["a"] }),
-        json!({ "piko": { "endpoints": null } }),
         json!({ "piko": { "endpoints": "a" } }),
         json!({ "piko": { "endpoints": ["a"], "tenant": null } }),
         json!({ "piko": { "endpoints": ["a"], "tenant": "a/b" } }),
@@ -148,7 +148,12 @@ async fn endpoints_are_denied_by_default() {
         assert_eq!(check(malformed.clone(), true).await, Err(Denied::Invalid), "{malformed}");
     }
     // `allow_all_endpoints` matches Piko's behavior. An explicit list still restricts the token.
-    for all in [json!({}), json!({ "piko": {} }), json!({ "piko": { "endpoint": ["a"] } })] {
+    for all in [
+        json!({}),
+        json!({ "piko": {} }),
+        json!({ "piko": { "endpoints": null } }),
+        json!({ "piko": { "endpoint": ["a"] } }),
+    ] {
         assert_eq!(check(all.clone(), true).await, Ok([true, true]), "{all}");
     }
     assert_eq!(check(json!({ "piko": { "endpoints": ["a"] } }), true).await, Ok([true, false]));
@@ -286,6 +291,23 @@ fn invalid_key_errors_name_the_config_key() {
     let short = check(rsa(include_str!("testdata/rsa-1024-public.pem")));
     assert!(short.key.ends_with("rsa_public_key") && short.message.contains("1024 bits"), "{short:?}");
     assert_eq!(rsa(include_str!("testdata/rsa-public.pem")).validate("x"), Ok(()));
+}
+
+#[tokio::test]
+async fn weak_keys_need_an_explicit_opt_in() {
+    let secret = AuthConfig { hmac_secret_key: "short".to_owned().into(), ..AuthConfig::default() };
+    let rsa_public_key = include_str!("testdata/rsa-1024-public.pem").to_owned();
+    for config in [secret.clone(), AuthConfig { rsa_public_key, ..AuthConfig::default() }] {
+        let refused = config.validate("auth").unwrap_err();
+        assert!(refused.message.contains("allow_weak_keys: true"), "{refused:?}");
+        assert_eq!(AuthConfig { allow_weak_keys: true, ..config }.validate("auth"), Ok(()));
+    }
+    let verifier = verifier(AuthConfig { allow_weak_keys: true, ..secret });
+    assert!(verifier.verify(&token(Algorithm::HS256, "short", json!({}))).await.is_ok());
+    for wrong in ["other", ""] {
+        let forged = verifier.verify(&token(Algorithm::HS256, wrong, json!({}))).await;
+        assert_eq!(forged.unwrap_err(), Denied::Invalid);
+    }
 }
 
 #[tokio::test]
