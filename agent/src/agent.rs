@@ -8,18 +8,23 @@ use std::time::Duration;
 
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
+use piko_tunnel::io::BoxIo;
+use piko_units::ConfigSpec as _;
 use piko_wire::NodeId;
+use tokio::io::duplex;
 use tracing::{info, warn};
 
-use crate::client::connect::InProcess;
+use crate::client::connect::Connect;
 use crate::config::{AgentConfig, InspectConfig, Listener, ServerConfig};
 use crate::dial::cluster::Cluster;
 use crate::error::AgentError;
 use crate::inspect::api;
 use crate::inspect::ring::Ring;
+use crate::limits::IN_PROCESS_BUFFER;
 use crate::metrics::Metrics;
 use crate::public_url::Public;
-use crate::service::{self, Services};
+use crate::registry::Registry;
+use crate::service_factory::ServiceFactory;
 use crate::threads::ThreadSlot;
 use crate::tunnel::accept::Streams;
 use crate::tunnel::session::{DialResult, Tunnel};
@@ -51,10 +56,11 @@ pub enum Event {
     },
 }
 
-/// An agent, not yet connected.
+/// An agent with a fixed set of listeners, not yet connected. See [`Agent::builder`] for one that a program controls.
 pub struct Agent {
     pub(crate) listeners: Vec<Listener>,
-    pub(crate) services: Services,
+    pub(crate) registry: Registry,
+    pub(crate) factory: ServiceFactory,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) settings: Settings,
     pub(crate) first_connect: Duration,
@@ -76,7 +82,7 @@ pub struct Agent {
 impl Agent {
     /// Validates the configuration without connecting. Traffic runs on the runtime that calls [`Agent::run`].
     pub fn new(config: AgentConfig) -> Result<Agent, AgentError> {
-        Agent::build(config, None, &Traces::default(), None)
+        Agent::build(&config, None, &Traces::default(), None)?.with_listeners()
     }
 
     /// Like [`Agent::new`], but traffic runs on dedicated threads; one per core gives the highest throughput. Request
@@ -86,7 +92,7 @@ impl Agent {
         threads: NonZero<usize>,
         traces: &Traces,
     ) -> Result<Agent, AgentError> {
-        Agent::build(config, Some(threads), traces, None)
+        Agent::build(&config, Some(threads), traces, None)?.with_listeners()
     }
 
     /// Like [`Agent::with_threads`], but HTTP listeners connect to an HTTP/1.1 server in this process, which accepts its
@@ -98,28 +104,43 @@ impl Agent {
         traces: &Traces,
         server: tokio::sync::mpsc::Sender<tokio::io::DuplexStream>,
     ) -> Result<Agent, AgentError> {
-        Agent::build(config, Some(threads), traces, Some(server))
+        let connect: Connect = Arc::new(move || {
+            let server = server.clone();
+            Box::pin(async move {
+                let (near, far) = duplex(IN_PROCESS_BUFFER);
+                server.send(far).await.map_err(|_| std::io::ErrorKind::ConnectionRefused)?;
+                Ok(Box::new(near) as BoxIo)
+            })
+        });
+        Agent::build(&config, Some(threads), traces, Some(&connect))?.with_listeners()
     }
 
-    fn build(
-        config: AgentConfig,
+    /// Without a handle, an agent cannot get listeners later.
+    fn with_listeners(self) -> Result<Agent, AgentError> {
+        if self.listeners.is_empty() { Err(AgentError::NoListeners) } else { Ok(self) }
+    }
+
+    pub(crate) fn build(
+        config: &AgentConfig,
         threads: Option<NonZero<usize>>,
         traces: &Traces,
-        in_process: Option<InProcess>,
+        connect: Option<&Connect>,
     ) -> Result<Agent, AgentError> {
+        config.validate().map_err(AgentError::Config)?;
         let listeners = config.resolve().map_err(AgentError::Config)?;
-        if listeners.is_empty() {
-            return Err(AgentError::NoListeners);
-        }
         let metrics = Arc::new(Metrics::new());
         let inspector = inspector(&config.inspect)?;
         let ring = config.inspect.is_recording().then(|| Arc::new(Ring::new(&config.inspect)));
-        let shared = (&metrics, traces, ring.as_ref());
-        let services = service::all(&listeners, shared, threads.map_or(1, NonZero::get), in_process)?;
-        let services = services.into_iter().map(|s| (s.endpoint.to_string(), s)).collect();
+        let factory = ServiceFactory {
+            metrics: metrics.clone(),
+            traces: traces.clone(),
+            ring: ring.clone(),
+            threads: threads.map_or(1, NonZero::get),
+        };
         Ok(Agent {
+            registry: Registry::new(factory.all(&listeners, connect)?),
+            factory,
             listeners,
-            services: Arc::new(services),
             cluster: Arc::new(Cluster::new(&config.connect)?),
             settings: Settings {
                 stalled: metrics.stalled.clone(),
@@ -132,7 +153,7 @@ impl Agent {
             grace: config.grace_period.into(),
             streams: Streams::new(ring.clone().filter(|_| config.inspect.nodes)),
             metrics,
-            server: config.server,
+            server: config.server.clone(),
             ring,
             inspector,
         })
@@ -154,8 +175,8 @@ impl Agent {
         slot: ThreadSlot,
         known: Vec<NodeId>,
     ) -> Result<(DialResult, ThreadSlot), AgentError> {
-        let (services, streams) = (self.services.clone(), self.streams.clone());
-        let opening = Tunnel::open(self.cluster.clone(), self.settings.clone(), services, streams, known);
+        let (listeners, streams) = (self.registry.follow(), self.streams.clone());
+        let opening = Tunnel::open(self.cluster.clone(), self.settings.clone(), listeners, streams, known);
         Ok((slot.run(opening).await?, slot))
     }
 }
@@ -183,5 +204,19 @@ pub(crate) fn report_dial_failure(
 ) {
     let pause = Duration::from_millis(pause.as_millis() as u64);
     on_event(Event::Failed { reason: error.to_string(), tries, pause });
-    warn!(%error, tries, "failed to connect; retrying in {pause:?}");
+    warn!(%error, tries, "failed to connect; retrying {}", when(pause));
+}
+
+fn when(pause: Duration) -> String {
+    if pause.is_zero() { "now".into() } else { format!("in {pause:?}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_immediate_retry_is_not_logged_as_0ns() {
+        assert_eq!([Duration::ZERO, Duration::from_millis(75)].map(when), ["now", "in 75ms"]);
+    }
 }

@@ -51,3 +51,5 @@ pub(crate) const IDLE_CLOSE_WAIT: Duration = Duration::from_millis(50);
 /// Idle timeout of a pinned (authenticated) connection: long enough to read a page. The node does not report when a
 /// client leaves, and the service challenges again if the connection is lost.
 pub(crate) const PINNED_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Bytes buffered in each direction of an in-process connection.
+pub(crate) const IN_PROCESS_BUFFER: usize = 128 << 10;

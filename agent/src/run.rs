@@ -10,16 +10,17 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
 use crate::agent::{Agent, Event, report_dial_failure};
 use crate::error::AgentError;
 use crate::inspect::api;
 use crate::local_server::LocalServer;
-use crate::serve::health::{self, UnhealthyEndpoints};
+use crate::serve::health::UnhealthyEndpoints;
 use crate::threads::{ThreadSlot, Threads};
 use crate::tunnel::session::{DialResult, Tunnel};
-use crate::{metrics, supervisor};
+use crate::{maintenance, metrics, supervisor};
 
 /// No new attempt at the first connection starts with less than this left of `connect.timeout`.
 const MIN_ATTEMPT: Duration = Duration::from_millis(200);
@@ -31,15 +32,17 @@ impl Agent {
         let threads = Threads::start(self.threads).map_err(AgentError::Threads)?;
         let _server = self.serve_metrics(&threads).await?;
         let _inspector = self.serve_inspector(&threads)?;
-        let _eviction = self.spawn_idle_eviction();
-        let unhealthy = Arc::new(watch::Sender::new(UnhealthyEndpoints::new()));
-        let _probing = health::probe_all(&self.services, &unhealthy);
+        let (reports, unhealthy) = watch::channel(UnhealthyEndpoints::new());
+        let _maintenance =
+            AbortOnDropHandle::new(tokio::spawn(maintenance::run(self.registry.follow(), reports)));
+        let cluster = self.cluster.clone();
+        let _refresh = AbortOnDropHandle::new(tokio::spawn(async move { cluster.tokens.refresh().await }));
         let first = tokio::select! {
             first = self.first(&threads, &on_event) => first?,
             () = shutdown.cancelled() => return Ok(()),
         };
         let (serving, drain_tokens) =
-            supervisor::run(&self, threads, first, unhealthy.subscribe(), &on_event, shutdown).await;
+            supervisor::run(&self, threads, first, unhealthy, &on_event, shutdown).await;
         self.drain(serving, drain_tokens.into_values()).await;
         Ok(())
     }
@@ -66,24 +69,13 @@ impl Agent {
         let (Some(listener), Some(ring)) = (&self.inspector, &self.ring) else { return Ok(None) };
         let listener = listener.try_clone();
         let serving = listener
-            .and_then(|listener| api::serve(listener, ring.clone(), self.services.clone(), threads.clone()));
+            .and_then(|listener| api::serve(listener, ring.clone(), self.registry.clone(), threads.clone()));
         let serving = serving.map_err(|source| AgentError::Bind {
             key: "inspect.bind_addr".into(),
             addr: self.inspector().map(|addr| addr.to_string()).unwrap_or_default(),
             source,
         })?;
         Ok(Some(serving))
-    }
-
-    /// Evicts expired idle connections until the result is dropped.
-    fn spawn_idle_eviction(&self) -> JoinSet<()> {
-        let mut eviction = JoinSet::new();
-        // Listeners may share a pool; a second eviction task is harmless.
-        for pool in self.services.values().flat_map(|service| service.pools()) {
-            let pool = pool.clone();
-            eviction.spawn(async move { pool.evict_idle().await });
-        }
-        eviction
     }
 
     /// Opens the first tunnel, retrying retryable errors until `connect.timeout`.

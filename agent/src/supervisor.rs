@@ -138,22 +138,22 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let (node_id, public) = (tunnel.node_id.clone(), tunnel.registrations.public.clone());
         // Drop the tunnel if its node was excluded during the dial.
         let Some(id) = self.plan.opened(&node_id, Instant::now()) else { return };
-        info!(node.id = %node_id, listeners = agent.listeners.len(), "connected");
+        info!(node.id = %node_id, listeners = public.len(), "connected");
         agent.metrics.opened(id, &node_id, tunnel.round_trip());
-        let drain = CancellationToken::new();
+        let (drain, services) = (CancellationToken::new(), tunnel.registrations.services.clone());
         self.drain_tokens.insert(id, drain.clone());
         if let Some(bundle) = tunnel.bundle.clone() {
             let lanes = Lanes {
                 cluster: agent.cluster.clone(),
                 settings: agent.settings.clone(),
-                services: agent.services.clone(),
+                services: services.clone(),
                 streams: agent.streams.clone(),
                 threads: self.threads.clone(),
                 drain: drain.clone(),
             };
             self.serving.spawn(lanes.run(bundle));
         }
-        let renewal = Renewal::new(Some(agent.cluster.clone()));
+        let renewal = Renewal::new(agent.cluster.renewable_token());
         let channels = SupervisorChannels {
             id,
             drains: self.drains.clone(),
@@ -162,7 +162,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             renewal,
         };
         let bundle = tunnel.bundle.clone();
-        let serving = tunnel.serve(agent.services.clone(), Some(channels), drain);
+        let serving = tunnel.serve(services, Some(channels), drain);
         self.ids.insert(slot.spawn(&mut self.serving, serving).id(), (id, node_id.clone(), bundle));
         self.count();
         (self.on_event)(Event::Connected { node_id, public });

@@ -1,9 +1,10 @@
-//! New connections to a service, over TCP or a Unix socket, with TLS for `https` addresses.
+//! New connections to a service, over TCP, a Unix socket or a custom transport, with TLS for `https` addresses.
 
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,11 +17,10 @@ use piko_net::socket::SILENCE;
 use piko_net::tls::LiveClientTls;
 use piko_tunnel::io::BoxIo;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncWriteExt as _, DuplexStream, duplex};
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 #[cfg(unix)]
 use tokio::net::UnixStream;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tracing::debug;
@@ -34,11 +34,15 @@ use crate::limits::CONNECT_TIMEOUT;
 /// ALPN protocol IDs (RFC 7301).
 const H2: &[u8] = b"h2";
 const HTTP1: &[u8] = b"http/1.1";
-/// Bytes buffered in each direction of an in-process connection.
-const IN_PROCESS_BUFFER: usize = 128 << 10;
 
-/// The accept queue of an HTTP/1.1 server in the same process.
-pub(crate) type InProcess = mpsc::Sender<DuplexStream>;
+/// A connection that is being opened.
+pub type Connecting = Pin<Box<dyn Future<Output = io::Result<BoxIo>> + Send>>;
+/// Opens a connection to a service. [`io::ErrorKind::ConnectionRefused`] means that the service takes no new work. The
+/// request was not sent, so its stream is reset with `REFUSED_STREAM` and the node retries elsewhere, whatever the
+/// method.
+pub type Connect = Arc<dyn Fn() -> Connecting + Send + Sync>;
+/// Like [`Connect`], on behalf of a client.
+pub(crate) type ConnectFor = Arc<dyn Fn(Option<SocketAddr>) -> Connecting + Send + Sync>;
 
 tokio::task_local! {
     /// Connection attempts of the request that the current task serves.
@@ -73,9 +77,9 @@ pub(crate) fn timed_out() -> Failure {
 }
 
 /// Records the connect time on drop, so that canceled attempts count too.
-struct Connecting(Instant);
+struct ConnectTimer(Instant);
 
-impl Drop for Connecting {
+impl Drop for ConnectTimer {
     fn drop(&mut self) {
         let more = self.0.elapsed();
         // Health checks run outside any request scope.
@@ -102,7 +106,7 @@ enum Destination {
         keepalive: Option<Duration>,
     },
     Unix(PathBuf),
-    InProcess(InProcess),
+    Custom(Connect),
 }
 
 struct Tls {
@@ -140,9 +144,13 @@ impl Connector {
         Some(Connector { destination, tls, prior_knowledge, http1_required: AtomicBool::new(false) })
     }
 
-    pub(crate) fn in_process(server: InProcess) -> Connector {
-        let destination = Destination::InProcess(server);
+    pub(crate) fn custom(connect: Connect) -> Connector {
+        let destination = Destination::Custom(connect);
         Connector { destination, tls: None, prior_knowledge: false, http1_required: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn is_custom(&self) -> bool {
+        matches!(self.destination, Destination::Custom(_))
     }
 
     /// Connects within [`CONNECT_TIMEOUT`] and lets the service choose the protocol.
@@ -161,7 +169,7 @@ impl Connector {
     }
 
     async fn connect_with_timeout(&self, http1: bool) -> Result<ServiceConnection, Failure> {
-        let _connecting = Connecting(Instant::now());
+        let _timer = ConnectTimer(Instant::now());
         let connected = timeout(CONNECT_TIMEOUT, self.connect_inner(http1)).await;
         connected.unwrap_or(Err(Failure::Timeout))
     }
@@ -184,10 +192,9 @@ impl Connector {
                 })?;
                 return Ok(ServiceConnection { io, http2: false });
             }
-            Destination::InProcess(server) => {
-                let (near, far) = duplex(IN_PROCESS_BUFFER);
-                server.send(far).await.map_err(|_| Failure::Refused)?;
-                return Ok(ServiceConnection { io: Box::new(near), http2: false });
+            Destination::Custom(connect) => {
+                let io = connect().await.map_err(|e| classify_connect(&e))?;
+                return Ok(ServiceConnection { io, http2: false });
             }
         };
         let Some(tls) = &self.tls else {
@@ -247,7 +254,7 @@ pub(crate) async fn raw(
     proxy_protocol: Option<ProxyProtocol>,
     client: Option<SocketAddr>,
 ) -> Result<BoxIo, Failure> {
-    let _connecting = Connecting(Instant::now());
+    let _timer = ConnectTimer(Instant::now());
     let mut io: BoxIo = match place {
         Place::Unix(path) => unix(path).await.map_err(|e| classify_connect(&e))?,
         Place::Tcp { host, port } => Box::new(dial(host, *port, Some(SILENCE)).await?),

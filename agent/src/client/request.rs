@@ -197,6 +197,26 @@ impl ServiceRequest {
         request
     }
 
+    /// Builds the request for a service in this process: a path and `Host` as for HTTP/1.1, but no transfer coding.
+    pub(crate) fn in_process<B>(self, body: B) -> Request<B> {
+        let mut request = Request::new(body);
+        *request.method_mut() = self.method;
+        *request.version_mut() = Version::HTTP_2;
+        *request.uri_mut() = Uri::from(self.path);
+        let headers = request.headers_mut();
+        *headers = self.headers;
+        if let Some(host) = self.authority.and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
+            headers.insert(header::HOST, host);
+        }
+        if let Framing::Length(length) = self.framing {
+            headers.insert(header::CONTENT_LENGTH, length.into());
+        }
+        if let Some(names) = self.trailers {
+            headers.insert(header::TRAILER, names);
+        }
+        request
+    }
+
     /// Encodes the request for HTTP/2. `:authority` is the client's host, as `Host` is for HTTP/1.1.
     pub(crate) fn http2<B>(self, scheme: &http::uri::Scheme, service: &Authority, body: B) -> Request<B> {
         let mut headers = self.headers;

@@ -130,7 +130,7 @@ impl ConnectConfig {
         if PROXY_SCHEMES.contains(&url.scheme()) { Ok(Some(url)) } else { Err(invalid()) }
     }
 
-    pub(super) fn validate(&self) -> Result<(), Invalid> {
+    pub(crate) fn validate(&self) -> Result<(), Invalid> {
         self.parsed_url()?;
         if self.timeout.get().is_zero() {
             return Err(Invalid::new("connect.timeout", "must be more than 0"));

@@ -15,11 +15,15 @@ mod udp_protocol;
 mod url;
 
 pub use piko_net::ProxyProtocol;
-use piko_telemetry::access_log::{AccessLogConfig, Side};
-use piko_telemetry::log::LogConfig;
-use piko_telemetry::traces::TracesConfig;
-use piko_tunnel::TunnelConfig;
-use piko_units::{BindAddr, ConfigSpec, HumanDuration, Invalid};
+pub use piko_net::tls::ClientTlsConfig;
+use piko_telemetry::access_log::Side;
+pub use piko_telemetry::access_log::{AccessLogConfig, HeaderLists};
+pub use piko_telemetry::log::{LogConfig, LogFormat};
+pub use piko_telemetry::traces::{TracesConfig, TracesProtocol};
+pub use piko_tunnel::TunnelConfig;
+pub use piko_units::{
+    BindAddr, ByteSize, ConfigSpec, HumanDuration, Invalid, InvalidValue, Secret, UnexpandedSecret,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

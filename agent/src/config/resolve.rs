@@ -31,60 +31,7 @@ impl AgentConfig {
         });
         for listener in long.map(Ok).chain(short) {
             let (key, config) = listener?;
-            let endpoint: EndpointId = config.endpoint_id.parse().map_err(|e| {
-                Invalid::new(format!("{key}.endpoint_id"), format!("{:?}: {e}", config.endpoint_id))
-            })?;
-            let service = parse_addr(&config.addr, config.protocol)
-                .map_err(|e| Invalid::new(format!("{key}.addr"), e.to_string()))?;
-            let remote_port = exposure::resolve(&key, &config, &service)?;
-            let access_log = config.access_log.unwrap_or_else(|| self.access_log.clone());
-            access_log.validate(&format!("{key}.access_log"), Side::Agent)?;
-            let http_client = config.http_client.unwrap_or_else(|| self.http_client.clone());
-            http_client.validate(&format!("{key}.http_client"))?;
-            config.tls.validate(&format!("{key}.tls"))?;
-            let host = match &service {
-                ServiceAddr::Http(http) => config.host_header.resolve(http),
-                ServiceAddr::Tcp(_) if config.host_header == HostHeader::Keep => Ok(None),
-                ServiceAddr::Tcp(_) => Err("applies only to HTTP; a TCP service receives raw bytes".into()),
-            };
-            let host = host.map_err(|e| Invalid::new(format!("{key}.host_header"), e))?;
-            if config.proxy_protocol.is_some() && matches!(service, ServiceAddr::Http(_)) {
-                let message = "requires protocol: tcp; an HTTP service reads X-Forwarded-For";
-                return Err(Invalid::new(format!("{key}.proxy_protocol"), message));
-            }
-            let login = config.basic_auth.as_ref().map(|login| check_basic_auth(login, &service)).transpose();
-            login.map_err(|e| Invalid::new(format!("{key}.basic_auth"), e))?;
-            policy::validate(&key, &config.allow_ips, &config.logins, &service)?;
-            if !config.routes.is_empty() && matches!(service, ServiceAddr::Tcp(_)) {
-                let message = "applies only to HTTP; a TCP service receives raw bytes";
-                return Err(Invalid::new(format!("{key}.routes"), message));
-            }
-            let routes = route::resolve(&key, &config.routes, |http| config.host_header.resolve(http))?;
-            let health = config.health.as_ref();
-            let health =
-                health.map(|health| health.resolve(&format!("{key}.health"), &service, host.as_ref()));
-            let health = health.transpose()?;
-            let listener = Listener {
-                endpoint,
-                service,
-                udp: config.udp,
-                hosts: config.hosts,
-                remote_port,
-                proxy_protocol: config.proxy_protocol,
-                timeout: config.timeout.unwrap_or(self.timeout),
-                access_log,
-                http_client,
-                tls: config.tls,
-                host,
-                rewrite_responses: config.rewrite_responses,
-                upgrades: config.upgrades,
-                basic_auth: config.basic_auth,
-                allow_ips: config.allow_ips,
-                logins: config.logins,
-                routes,
-                priority: config.priority,
-                health,
-            };
+            let listener = self.resolve_listener(&key, config)?;
             match positions.get(&listener.endpoint).map(|at| &listeners[*at]) {
                 None if listeners.len() == MAX_LISTENERS => {
                     let list = key.split('[').next().unwrap_or_default();
@@ -102,6 +49,63 @@ impl AgentConfig {
             }
         }
         Ok(listeners)
+    }
+
+    /// Validates the listener at `key`, and fills in the agent's defaults.
+    pub(crate) fn resolve_listener(&self, key: &str, config: ListenerConfig) -> Result<Listener, Invalid> {
+        let endpoint: EndpointId = config.endpoint_id.parse().map_err(|e| {
+            Invalid::new(format!("{key}.endpoint_id"), format!("{:?}: {e}", config.endpoint_id))
+        })?;
+        let service = parse_addr(&config.addr, config.protocol)
+            .map_err(|e| Invalid::new(format!("{key}.addr"), e.to_string()))?;
+        let remote_port = exposure::resolve(key, &config, &service)?;
+        let access_log = config.access_log.unwrap_or_else(|| self.access_log.clone());
+        access_log.validate(&format!("{key}.access_log"), Side::Agent)?;
+        let http_client = config.http_client.unwrap_or_else(|| self.http_client.clone());
+        http_client.validate(&format!("{key}.http_client"))?;
+        config.tls.validate(&format!("{key}.tls"))?;
+        let host = match &service {
+            ServiceAddr::Http(http) => config.host_header.resolve(http),
+            ServiceAddr::Tcp(_) if config.host_header == HostHeader::Keep => Ok(None),
+            ServiceAddr::Tcp(_) => Err("applies only to HTTP; a TCP service receives raw bytes".into()),
+        };
+        let host = host.map_err(|e| Invalid::new(format!("{key}.host_header"), e))?;
+        if config.proxy_protocol.is_some() && matches!(service, ServiceAddr::Http(_)) {
+            let message = "requires protocol: tcp; an HTTP service reads X-Forwarded-For";
+            return Err(Invalid::new(format!("{key}.proxy_protocol"), message));
+        }
+        let login = config.basic_auth.as_ref().map(|login| check_basic_auth(login, &service)).transpose();
+        login.map_err(|e| Invalid::new(format!("{key}.basic_auth"), e))?;
+        policy::validate(key, &config.allow_ips, &config.logins, &service)?;
+        if !config.routes.is_empty() && matches!(service, ServiceAddr::Tcp(_)) {
+            let message = "applies only to HTTP; a TCP service receives raw bytes";
+            return Err(Invalid::new(format!("{key}.routes"), message));
+        }
+        let routes = route::resolve(key, &config.routes, |http| config.host_header.resolve(http))?;
+        let health = config.health.as_ref();
+        let health = health.map(|health| health.resolve(&format!("{key}.health"), &service, host.as_ref()));
+        let health = health.transpose()?;
+        Ok(Listener {
+            endpoint,
+            service,
+            udp: config.udp,
+            hosts: config.hosts,
+            remote_port,
+            proxy_protocol: config.proxy_protocol,
+            timeout: config.timeout.unwrap_or(self.timeout),
+            access_log,
+            http_client,
+            tls: config.tls,
+            host,
+            rewrite_responses: config.rewrite_responses,
+            upgrades: config.upgrades,
+            basic_auth: config.basic_auth,
+            allow_ips: config.allow_ips,
+            logins: config.logins,
+            routes,
+            priority: config.priority,
+            health,
+        })
     }
 }
 

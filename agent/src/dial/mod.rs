@@ -5,6 +5,7 @@ mod lost;
 pub(crate) mod proxy;
 pub(crate) mod proxy_env;
 mod purpose;
+pub(crate) mod token;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

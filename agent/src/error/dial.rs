@@ -1,5 +1,6 @@
 //! Errors from dialing a node, and their retry classification.
 
+use std::io;
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode};
@@ -16,13 +17,13 @@ pub enum DialError {
     Url(String),
     /// The connection failed: DNS failure, connection refused, aborted TLS handshake, or rejection by the proxy.
     #[error("connect to {0}: {1}{hint}", hint = for_connect(.1))]
-    Connect(String, #[source] std::io::Error),
+    Connect(String, #[source] io::Error),
     /// Connecting, or waiting for the response, timed out.
     #[error("connect to {0}: no response within {1:?}")]
     Late(String, Duration),
     /// The server or client certificate was rejected. Not retryable.
     #[error("connect to {0}: certificate not accepted: {1}{hint}", hint = for_certificate(.1))]
-    Certificate(String, #[source] std::io::Error),
+    Certificate(String, #[source] io::Error),
     /// The response was not HTTP, or the connection closed before it was complete.
     #[error("connect to {0}: {1}{hint}", hint = if .0.starts_with("https:") { for_https(.1) } else { for_http(.1) })]
     Http(String, #[source] hyper::Error),
@@ -37,12 +38,46 @@ pub enum DialError {
         by_node: bool,
         /// Whether the request was for a connection to an endpoint rather than for a tunnel.
         forwards: bool,
+        /// The node's error code (`x-piko-error`), if it sent one.
+        code: Option<String>,
     },
 }
 
 impl DialError {
+    /// A stable code for programs: the node's own, such as `invalid_token`, or `invalid_config`, `connect_failed`,
+    /// `connect_timeout`, `certificate_rejected`, or `handshake_refused` for a response without a code.
+    pub fn code(&self) -> &str {
+        match self {
+            DialError::Url(_) => "invalid_config",
+            DialError::Connect(..) | DialError::Http(..) => "connect_failed",
+            DialError::Late(..) => "connect_timeout",
+            DialError::Certificate(..) => "certificate_rejected",
+            DialError::Refused { code, .. } => code.as_deref().unwrap_or("handshake_refused"),
+        }
+    }
+
+    /// Copies the error. That of hyper cannot be copied, and keeps only its message.
+    pub(super) fn duplicate(&self) -> DialError {
+        match self {
+            DialError::Url(url) => DialError::Url(url.clone()),
+            DialError::Connect(name, error) => DialError::Connect(name.clone(), duplicate_io(error)),
+            DialError::Late(name, limit) => DialError::Late(name.clone(), *limit),
+            DialError::Certificate(name, error) => DialError::Certificate(name.clone(), duplicate_io(error)),
+            DialError::Http(name, error) => {
+                DialError::Connect(name.clone(), io::Error::other(error.to_string()))
+            }
+            DialError::Refused { status, message, by_node, forwards, code } => DialError::Refused {
+                status: *status,
+                message: message.clone(),
+                by_node: *by_node,
+                forwards: *forwards,
+                code: code.clone(),
+            },
+        }
+    }
+
     /// Classifies a failed TLS handshake.
-    pub(crate) fn tls(name: String, error: std::io::Error) -> DialError {
+    pub(crate) fn tls(name: String, error: io::Error) -> DialError {
         // A server sends these while it is overloaded, is shutting down, or has no certificate for the name yet.
         let transient = matches!(
             error.get_ref().and_then(|inner| inner.downcast_ref()),
@@ -89,7 +124,17 @@ pub(crate) fn refused(status: StatusCode, headers: &HeaderMap, body: &[u8], forw
     let plain = || std::str::from_utf8(body).ok().filter(|text| is_one_line(text)).map(str::to_owned);
     let message = message.or_else(plain);
     let message = message.unwrap_or_else(|| status.canonical_reason().unwrap_or("refused").to_lowercase());
-    DialError::Refused { status, message, by_node: headers.contains_key(headers::ERROR), forwards }
+    let code = headers.get(headers::ERROR).and_then(|code| code.to_str().ok()).map(str::to_owned);
+    DialError::Refused { status, message, by_node: headers.contains_key(headers::ERROR), forwards, code }
+}
+
+/// Copies an error with what its hint depends on: its kind, and the TLS error within.
+pub(super) fn duplicate_io(error: &io::Error) -> io::Error {
+    match (error.raw_os_error(), error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>())) {
+        (Some(code), _) => io::Error::from_raw_os_error(code),
+        (None, Some(tls)) => io::Error::new(error.kind(), tls.clone()),
+        (None, None) => io::Error::new(error.kind(), error.to_string()),
+    }
 }
 
 /// Whether a body is a short line of plain text, as other Piko ports send, rather than a load balancer's error page.
@@ -128,7 +173,7 @@ mod tests {
     #[test]
     fn transient_tls_alerts_are_retried() {
         let retried = |alert| {
-            DialError::tls("node".into(), std::io::Error::other(rustls::Error::AlertReceived(alert)))
+            DialError::tls("node".into(), io::Error::other(rustls::Error::AlertReceived(alert)))
                 .is_retryable()
         };
         assert!(retried(AlertDescription::InternalError) && retried(AlertDescription::UnrecognisedName));

@@ -10,8 +10,10 @@ use piko_net::tls::TlsError;
 use piko_tunnel::SessionError;
 use piko_tunnel::control::NOT_PERMITTED;
 use piko_units::Invalid;
+use piko_wire::EndpointId;
 
 pub use dial::DialError;
+use dial::duplicate_io;
 
 /// The reason an agent or a forwarder cannot run.
 #[derive(Debug, thiserror::Error)]
@@ -79,9 +81,61 @@ pub enum AgentError {
         /// The error of the last attempt.
         last: String,
     },
+    /// The token provider failed.
+    #[error("token provider: {0}")]
+    TokenProvider(String),
+    /// The agent already has a listener on the endpoint.
+    #[error("already listening on {0}; close that listener first")]
+    DuplicateListener(EndpointId),
+    /// The agent was shut down, or the listener was removed before a node confirmed it.
+    #[error("the agent or the listener is closed")]
+    Closed,
 }
 
 impl AgentError {
+    /// A stable code for programs: the node's own, such as `invalid_token` or `endpoint_not_permitted`, one of
+    /// [`DialError::code`], or `invalid_config`, `bind_failed`, `thread_failed`, `tunnel_failed`, `connect_timeout`,
+    /// `token_provider_failed`, `duplicate_listener` or `closed`.
+    pub fn code(&self) -> &str {
+        match self {
+            AgentError::NoListeners
+            | AgentError::NoPorts
+            | AgentError::Config(_)
+            | AgentError::Service(_)
+            | AgentError::TokenFile(_)
+            | AgentError::Tls(_)
+            | AgentError::ServiceTls { .. } => "invalid_config",
+            AgentError::Bind { .. } => "bind_failed",
+            AgentError::Threads(_) => "thread_failed",
+            AgentError::Dial(error) => error.code(),
+            AgentError::Session(_) => "tunnel_failed",
+            AgentError::Refused { code, .. } => code,
+            AgentError::ConnectTimeout { .. } => "connect_timeout",
+            AgentError::TokenProvider(_) => "token_provider_failed",
+            AgentError::DuplicateListener(_) => "duplicate_listener",
+            AgentError::Closed => "closed",
+        }
+    }
+
+    /// Copies an error that stopped the agent, for each handle that awaits it.
+    pub(crate) fn duplicate(&self) -> AgentError {
+        match self {
+            AgentError::Bind { key, addr, source } => {
+                AgentError::Bind { key: key.clone(), addr: addr.clone(), source: duplicate_io(source) }
+            }
+            AgentError::Threads(source) => AgentError::Threads(duplicate_io(source)),
+            AgentError::Dial(error) => AgentError::Dial(error.duplicate()),
+            AgentError::Refused { code, message } => {
+                AgentError::Refused { code: code.clone(), message: message.clone() }
+            }
+            AgentError::ConnectTimeout { within, last } => {
+                AgentError::ConnectTimeout { within: *within, last: last.clone() }
+            }
+            // The others are reported before the agent starts, or are retried.
+            _ => AgentError::Closed,
+        }
+    }
+
     /// Whether the configuration is at fault, so that a retry cannot succeed.
     pub fn is_config(&self) -> bool {
         match self {
@@ -91,13 +145,16 @@ impl AgentError {
             | AgentError::Service(_)
             | AgentError::TokenFile(_)
             | AgentError::Tls(_)
-            | AgentError::ServiceTls { .. } => true,
+            | AgentError::ServiceTls { .. }
+            | AgentError::DuplicateListener(_) => true,
             AgentError::Bind { source, .. } => !is_transient(source),
             AgentError::Threads(_)
             | AgentError::Dial(_)
             | AgentError::Session(_)
             | AgentError::Refused { .. }
-            | AgentError::ConnectTimeout { .. } => false,
+            | AgentError::ConnectTimeout { .. }
+            | AgentError::TokenProvider(_)
+            | AgentError::Closed => false,
         }
     }
 
@@ -119,7 +176,7 @@ impl AgentError {
         match self {
             AgentError::Dial(e) => e.is_retryable(),
             // The token file was readable at startup, so it is probably being replaced.
-            AgentError::Session(_) | AgentError::TokenFile(_) => true,
+            AgentError::Session(_) | AgentError::TokenFile(_) | AgentError::TokenProvider(_) => true,
             _ => false,
         }
     }

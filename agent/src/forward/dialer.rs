@@ -22,6 +22,7 @@ impl Dialer {
     /// # Errors
     /// If the configuration is invalid, or a file that it names cannot be read.
     pub fn new(connect: &ConnectConfig) -> Result<Dialer, AgentError> {
+        connect.validate().map_err(AgentError::Config)?;
         Ok(Dialer { cluster: Cluster::new(connect)?, timeout: connect.timeout.into() })
     }
 

@@ -34,7 +34,7 @@ use super::ring::Ring;
 use super::{guard, view};
 use crate::local_server;
 use crate::local_server::LocalServer;
-use crate::service::Services;
+use crate::registry::Registry;
 use crate::threads::Threads;
 
 /// The page is static. Its script fetches the data and the token.
@@ -56,7 +56,7 @@ const ENCODINGS: [&str; 5] = ["gzip", "x-gzip", "deflate", "br", "zstd"];
 /// State shared by the request handlers.
 pub(crate) struct ApiState {
     ring: Arc<Ring>,
-    services: Services,
+    registry: Registry,
     threads: Arc<Threads>,
     replays: Replays,
     token: String,
@@ -82,11 +82,11 @@ pub(crate) fn bind(wanted: SocketAddr) -> std::io::Result<TcpListener> {
 pub(crate) fn serve(
     listener: TcpListener,
     ring: Arc<Ring>,
-    services: Services,
+    registry: Registry,
     threads: Arc<Threads>,
 ) -> std::io::Result<LocalServer> {
     let token = format!("{:032x}", rand::random::<u128>());
-    let state = Arc::new(ApiState { ring, services, threads, replays: Replays::new(), token });
+    let state = Arc::new(ApiState { ring, registry, threads, replays: Replays::new(), token });
     local_server::serve(listener, "inspect", move |request| {
         let state = state.clone();
         async move { state.handle(request).await }
@@ -141,7 +141,7 @@ impl ApiState {
 
     fn replay(&self, exchange: &Exchange, edit: Edit) -> Result<u64, (StatusCode, String)> {
         let gone = || (StatusCode::NOT_FOUND, "the request's endpoint is no longer served".to_owned());
-        let service = self.services.get(&exchange.endpoint).cloned().ok_or_else(gone)?;
+        let service = self.registry.get(&exchange.endpoint).ok_or_else(gone)?.service.clone();
         // Run on the thread where tunnels start, to reuse its pooled connections.
         self.replays.begin(&self.ring, service, (exchange, edit), self.threads.first())
     }

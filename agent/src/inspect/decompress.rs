@@ -86,7 +86,7 @@ fn reader(_: &str, _: &[u8]) -> Option<std::io::Empty> {
 /// Stub for builds without the decompression crates.
 #[cfg(not(feature = "unpack"))]
 #[derive(Default)]
-pub(super) struct Messages;
+pub(super) struct Messages {}
 
 #[cfg(not(feature = "unpack"))]
 impl Messages {

@@ -28,7 +28,7 @@ use crate::client::pool::Pool;
 use crate::client::request::ServiceRequest;
 use crate::client::response;
 use crate::client::response::LimitedBody;
-use crate::service::{Service, Target};
+use crate::service::Service;
 use crate::threads::ThreadSlot;
 
 /// Maximum concurrent replays. A user normally runs one at a time.
@@ -76,10 +76,10 @@ impl Replays {
         let id = recorded.id();
         let on = place.handle().clone();
         on.spawn(async move {
-            if let Target::Http(pool) = &service.target {
+            if let Some(pool) = service.target.pool(&service_request.headers) {
                 let failure = match timeout(
                     REPLAY_TIMEOUT,
-                    send_request(&service, pool, &recorded, (service_request, body)),
+                    send_request(&service, &pool, &recorded, (service_request, body)),
                 )
                 .await
                 {
@@ -165,8 +165,11 @@ async fn send_request(
 ) -> Result<(), NoResponse> {
     recorded.tap(Direction::Up).take(&body);
     let route = service.route(service_request.path.path())?;
-    let (pool, rewriter) = route.map_or((pool, &service.rewriter), |route| (&*route.pool, &route.rewriter));
-    let response_rewrite = rewriter.apply(&mut service_request)?;
+    let pool = route.map_or(pool, |route| &route.pool);
+    let response_rewrite = match route.map(|route| &route.rewriter).or(service.rewriter.as_ref()) {
+        Some(rewriter) => rewriter.apply(&mut service_request)?,
+        None => None,
+    };
     let (method, timeout) =
         (service_request.method.clone(), service_request.response_timeout(service.timeout));
     let exchange = Box::pin(pool.send(Box::new(service_request), body.into()));
@@ -197,14 +200,11 @@ async fn send_request(
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
-    use piko_telemetry::traces::Traces;
     use piko_units::HumanDuration;
 
     use super::super::exchange::RequestHead;
     use super::*;
     use crate::config::{AgentConfig, InspectConfig};
-    use crate::metrics::Metrics;
-    use crate::service;
     use crate::threads::Threads;
 
     fn exchange(body: &[u8]) -> Arc<Exchange> {
@@ -256,8 +256,7 @@ mod tests {
             timeout: HumanDuration::secs(300),
             ..AgentConfig::default()
         };
-        let shared = (&Arc::new(Metrics::new()), &Traces::default(), None);
-        let service = service::all(&config.resolve().unwrap(), shared, 1, None).unwrap().remove(0);
+        let service = crate::tests::services(&config).remove(0);
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let place = Threads::start(None).unwrap().first();
         let edit = (&*exchange(b""), Edit::default());

@@ -6,13 +6,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::client::connect;
 use crate::config::{Health, Question};
-use crate::service::{Service, Services, Target};
+use crate::service::{Service, Target};
 
 /// Endpoints whose services are failing their health checks.
 pub(crate) type UnhealthyEndpoints = BTreeSet<String>;
@@ -49,21 +48,12 @@ impl HealthState {
     }
 }
 
-/// Checks every service that has a health check, until the returned set is dropped.
-pub(crate) fn probe_all(
-    services: &Services,
-    unhealthy: &Arc<watch::Sender<UnhealthyEndpoints>>,
-) -> JoinSet<()> {
-    let mut probing = JoinSet::new();
-    for service in services.values() {
-        if let Some(config) = service.health.clone() {
-            probing.spawn(probe(service.clone(), config, unhealthy.clone()));
-        }
-    }
-    probing
-}
-
-async fn probe(service: Arc<Service>, config: Health, unhealthy: Arc<watch::Sender<UnhealthyEndpoints>>) {
+/// Checks a service periodically. Never returns.
+pub(crate) async fn probe(
+    service: Arc<Service>,
+    config: Health,
+    unhealthy: watch::Sender<UnhealthyEndpoints>,
+) {
     let (mut state, endpoint) = (HealthState::new(), service.endpoint.to_string());
     loop {
         let outcome = timeout(config.timeout, check(&service, &config.question)).await;
@@ -94,6 +84,8 @@ async fn check(service: &Service, question: &Question) -> Result<(), String> {
             .await
             .map(drop)
             .map_err(|failure| failure.row().message.to_owned()),
+        // Validation rejects health checks for services in this process.
+        (_, Target::HttpStreams(_) | Target::TcpStreams(_) | Target::Handler(_)) => Ok(()),
     }
 }
 

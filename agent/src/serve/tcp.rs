@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 use bytes::Bytes;
+use h2::Reason;
 use h2::server::SendResponse;
 use http::header::SEC_WEBSOCKET_PROTOCOL;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
@@ -22,33 +23,49 @@ use tokio_util::io::{InspectReader, InspectWriter};
 use tracing::debug;
 
 use super::http::{CLIENT_GONE, count};
-use crate::client::connect;
-use crate::client::error::reply;
+use crate::client::connect::{self, ConnectFor};
+use crate::client::error::{Failure, classify_connect, reply};
 use crate::config::Place;
 use crate::io::abort::AbortOnDrop;
 use crate::io::copy::copy_bidirectional;
 use crate::limits::CONNECT_TIMEOUT;
 use crate::service::Service;
 
+/// Where a TCP connection goes.
+#[derive(Clone, Copy)]
+pub(crate) enum Destination<'a> {
+    Socket(&'a Place),
+    Custom(&'a ConnectFor),
+}
+
 /// Connects to the service and copies in both directions; see [`copy_bidirectional`].
 pub(crate) async fn serve(
     request: Request<Receiver>,
     mut respond: SendResponse<Bytes>,
     service: &Service,
-    place: &Place,
+    destination: Destination<'_>,
 ) {
     let started = Instant::now();
-    let counted = service.metrics.begin(service.endpoint.as_str(), request.method());
+    let counted = service.count(request.method());
     let limit = service.timeout.unwrap_or(CONNECT_TIMEOUT);
     let client = client(request.headers());
+    let connecting = async {
+        match destination {
+            Destination::Socket(place) => connect::raw(place, service.proxy_protocol, client).await,
+            Destination::Custom(connect) => connect(client).await.map_err(|e| classify_connect(&e)),
+        }
+    };
     let connected = tokio::select! {
-        connected = tokio::time::timeout(limit, connect::raw(place, service.proxy_protocol, client)) => connected,
+        connected = tokio::time::timeout(limit, connecting) => connected,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return counted.done(CLIENT_GONE),
     };
     let service_io = match connected.unwrap_or_else(|_| Err(connect::timed_out())) {
         Ok(stream) => stream,
+        Err(Failure::Refused) if matches!(destination, Destination::Custom(_)) => {
+            return respond.send_reset(Reason::REFUSED_STREAM);
+        }
         Err(failure) => {
-            service.failure_log.log(failure, &service.endpoint, &service.addr);
+            service.log_failure(failure, &service.addr);
             counted.done(reply(
                 &mut respond,
                 request.method(),

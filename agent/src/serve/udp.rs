@@ -38,7 +38,7 @@ pub(crate) async fn serve(
     stop: CancellationToken,
 ) {
     let started = Instant::now();
-    let counted = service.metrics.begin(service.endpoint.as_str(), request.method());
+    let counted = service.count(request.method());
     let connected = tokio::select! {
         connected = connect(place) => connected,
         _ = poll_fn(|cx| respond.poll_reset(cx)) => return counted.done(CLIENT_GONE),
@@ -48,7 +48,7 @@ pub(crate) async fn serve(
     let socket = match connected {
         Ok(socket) => socket,
         Err(failure) => {
-            service.failure_log.log(failure, &service.endpoint, &service.addr);
+            service.log_failure(failure, &service.addr);
             return counted.done(reply(&mut respond, &head.method, (None, request_id), failure));
         }
     };
@@ -143,6 +143,6 @@ async fn to_client(
 /// Logs an ICMP port unreachable. The flow continues, since the service may be restarting.
 fn report(error: &io::Error, service: &Service) {
     if error.kind() == io::ErrorKind::ConnectionRefused {
-        service.failure_log.log(Failure::Refused, &service.endpoint, &service.addr);
+        service.log_failure(Failure::Refused, &service.addr);
     }
 }

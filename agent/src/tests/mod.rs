@@ -9,7 +9,6 @@ mod pool;
 mod recorder;
 mod tls;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,8 +25,21 @@ use tokio::time::timeout;
 
 use crate::config::AgentConfig;
 use crate::metrics::Metrics;
-use crate::service::{self, Services, Target};
+use crate::service::{Service, Target};
+use crate::service_factory::ServiceFactory;
 use crate::tunnel::accept::{self, Streams};
+use crate::tunnel::services::Services;
+
+/// The services of a configuration.
+pub(crate) fn services(config: &AgentConfig) -> Vec<Arc<Service>> {
+    let factory = ServiceFactory {
+        metrics: Arc::new(Metrics::new()),
+        traces: Traces::default(),
+        ring: None,
+        threads: 1,
+    };
+    factory.all(&config.resolve().unwrap(), None).unwrap()
+}
 
 /// A tunnel to an in-process agent.
 struct Tunnel {
@@ -63,8 +75,7 @@ impl Tunnel {
     }
 
     async fn with(config: AgentConfig) -> Tunnel {
-        let (metrics, traces) = (Arc::new(Metrics::new()), Traces::default());
-        let all = service::all(&config.resolve().unwrap(), (&metrics, &traces, None), 1, None).unwrap();
+        let all = services(&config);
         let mut tasks = JoinSet::new();
         for service in &all {
             if let Target::Http(pool) = &service.target {
@@ -72,8 +83,8 @@ impl Tunnel {
                 tasks.spawn(async move { pool.evict_idle().await });
             }
         }
-        let all: HashMap<_, _> = all.into_iter().map(|s| (s.endpoint.to_string(), s)).collect();
-        let services: Services = Arc::new(all);
+        let services = Services::default();
+        all.into_iter().for_each(|service| services.insert(service));
         let settings = piko_tunnel::Settings::from(&config.tunnel);
         let (near, far) = duplex(1 << 20);
         let streams = Streams::new(None);

@@ -12,19 +12,22 @@ use piko_tunnel::limits::BUSY;
 use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::failure::Row;
-use piko_wire::{grpc, headers};
+use piko_wire::{Protocol, grpc, headers};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::rate::RateDetector;
+use super::services::Services;
 use crate::client::connect;
 use crate::client::error::{Failure, reply_with};
 use crate::inspect::query;
 use crate::inspect::ring::Ring;
 use crate::limits::MAX_ACTIVE_STREAMS;
 use crate::serve;
-use crate::service::{Service, Services, Target};
+use crate::serve::http::Backend;
+use crate::serve::tcp::Destination;
+use crate::service::{Service, Target};
 
 /// Size budget, in bytes, for the future that serves a stream, which is allocated and moved per stream. To stay within
 /// it, box futures that connect or upgrade, and pin futures before wrapping them.
@@ -76,44 +79,67 @@ impl Streams {
 
 /// Serves one stream in a task tracked by `streams`.
 pub(crate) fn spawn(incoming: Incoming, services: &Services, streams: &Streams) {
-    let Incoming { request, mut respond } = incoming;
-    let endpoint = request.headers().get(headers::LISTENER).and_then(|value| value.to_str().ok());
-    let Some(service) = endpoint.and_then(|endpoint| services.get(endpoint)).cloned() else {
-        if let (Some(ring), Some(query)) = (&streams.recordings, query::parse_query(&request)) {
-            return streams.spawn(query::respond(query, ring.clone(), respond));
-        }
-        // The stream was not processed, so the node may retry it elsewhere.
-        respond.send_reset(Reason::REFUSED_STREAM);
-        return;
-    };
+    let endpoint = incoming.request.headers().get(headers::LISTENER).and_then(|value| value.to_str().ok());
+    if let Some(service) = endpoint.and_then(|endpoint| services.get(endpoint)) {
+        return spawn_for(incoming, service, streams);
+    }
+    match (&streams.recordings, query::parse_query(&incoming.request)) {
+        (Some(ring), Some(query)) => streams.spawn(query::respond(query, ring.clone(), incoming.respond)),
+        _ => refuse_stream(incoming.respond),
+    }
+}
+
+/// Resets a stream that was not processed, so that the node may retry it elsewhere.
+pub(crate) fn refuse_stream(mut respond: SendResponse<Bytes>) {
+    respond.send_reset(Reason::REFUSED_STREAM);
+}
+
+/// Like [`spawn`], for a known service.
+#[inline]
+pub(crate) fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, streams: &Streams) {
     // Refuse rather than respond, since another agent may have capacity.
     if streams.tasks.len() >= MAX_ACTIVE_STREAMS {
-        respond.send_reset(Reason::REFUSED_STREAM);
-        return;
+        return refuse_stream(respond);
     }
     let traced_by_nodes = streams.traced_by_nodes;
     let end_flows = service.udp.then(|| streams.end_flows.clone());
     // Boxed because a task's future is moved several times before it runs, and once after.
     let serving = boxed(|| async move {
         let connect = request.method() == Method::CONNECT;
-        match &service.target {
-            Target::Tcp(addr) if connect => match (end_flows, serve::udp::is_flow(&request)) {
-                (None, false) => serve::tcp::serve(request, respond, &service, addr).await,
-                (Some(stop), true) => {
-                    Box::pin(serve::udp::serve(request, respond, (&*service, addr), stop)).await
-                }
-                (Some(_), false) | (None, true) => refuse(&request, respond, &service, Failure::NotTcp),
-            },
-            Target::Http(pool) if !connect => {
-                serve::http::serve(request, respond, &service, pool, traced_by_nodes).await;
+        let client_pool;
+        let backend = match &service.target {
+            Target::Http(pool) if !connect => Backend::Pool(pool),
+            Target::Handler(handler) if !connect => Backend::Handler(handler),
+            Target::HttpStreams(pools) if !connect => {
+                client_pool = pools.get(request.headers());
+                Backend::Pool(&client_pool)
             }
-            // Raw bytes to an HTTP service would bypass the request rules. The node rejects both mismatches too.
-            Target::Http(_) => refuse(&request, respond, &service, Failure::NotTcp),
-            Target::Tcp(_) => refuse(&request, respond, &service, Failure::NotHttp),
-        }
+            _ if connect => return boxed(|| serve_connect(request, respond, &service, end_flows)).await,
+            _ => return refuse(&request, respond, &service, Failure::NotHttp),
+        };
+        serve::http::serve(request, respond, &service, backend, traced_by_nodes).await;
     });
     debug_assert!(size_of_val(&*serving) <= MAX_FUTURE, "{} bytes", size_of_val(&*serving));
     streams.spawn(connect::timed(serving));
+}
+
+/// Serves a TCP connection or a UDP flow. `end_flows` is set for a UDP listener.
+async fn serve_connect(
+    request: Request<Receiver>,
+    respond: SendResponse<Bytes>,
+    service: &Service,
+    end_flows: Option<CancellationToken>,
+) {
+    let destination = match (&service.target, end_flows, serve::udp::is_flow(&request)) {
+        (Target::Tcp(place), None, false) => Destination::Socket(place),
+        (Target::TcpStreams(connect), None, false) => Destination::Custom(connect),
+        (Target::Tcp(place), Some(stop), true) => {
+            return Box::pin(serve::udp::serve(request, respond, (service, place), stop)).await;
+        }
+        // Raw bytes to an HTTP service would bypass the request rules. The node rejects these mismatches too.
+        _ => return refuse(&request, respond, service, Failure::NotTcp),
+    };
+    serve::tcp::serve(request, respond, service, destination).await;
 }
 
 /// Responds with an error to a stream that does not match the listener's protocol.
@@ -123,12 +149,12 @@ fn refuse(
     service: &Service,
     failure: Failure,
 ) {
-    let counted = service.metrics.begin(service.endpoint.as_str(), request.method());
+    let counted = service.count(request.method());
     let about = (grpc::content_type(request.headers()), request.headers().get(headers::REQUEST_ID));
     let row = failure.row();
-    let message = match (&service.target, failure) {
-        (Target::Tcp(_), _) if service.udp => "endpoint serves only UDP datagrams",
-        (Target::Tcp(_), Failure::NotTcp) => "endpoint serves TCP connections, not UDP datagrams",
+    let message = match (service.target.protocol(), failure) {
+        (Protocol::Tcp, _) if service.udp => "endpoint serves only UDP datagrams",
+        (Protocol::Tcp, Failure::NotTcp) => "endpoint serves TCP connections, not UDP datagrams",
         _ => row.message,
     };
     counted.done(reply_with(&mut respond, request.method(), about, Row { message, ..row }));

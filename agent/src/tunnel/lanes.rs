@@ -14,10 +14,10 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::accept::Streams;
+use super::services::Services;
 use super::session::Tunnel;
 use crate::dial::Bundle;
 use crate::dial::cluster::Cluster;
-use crate::service::Services;
 use crate::threads::{ThreadSlot, Threads};
 
 /// Attempts per lane. An attempt may reach a thread that already has a lane, or another node behind the load balancer.

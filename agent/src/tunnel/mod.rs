@@ -7,4 +7,5 @@ mod rate;
 mod register;
 mod registrations;
 pub(crate) mod renewal;
+pub(crate) mod services;
 pub(crate) mod session;

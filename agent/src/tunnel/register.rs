@@ -9,15 +9,13 @@ use piko_tunnel::session::agent::{AgentSession, Incoming};
 use super::registrations::Registrations;
 use crate::error::AgentError;
 use crate::limits::MAX_ACTIVE_STREAMS;
-use crate::service::Services;
 
 /// Registers every listener and waits for the node's responses.
 pub(super) async fn listen(
     registrations: &mut Registrations,
     (sender, receiver): (&mut ControlSender, &mut ControlReceiver),
-    services: &Services,
 ) -> Result<(), AgentError> {
-    for message in registrations.start(services) {
+    for message in registrations.start() {
         sender.send(&message).await?;
     }
     while registrations.is_pending() {

@@ -1,4 +1,4 @@
-//! The state of a tunnel's listeners: what the node granted, and the retries of those whose host or port it refused.
+//! The state of a tunnel's listeners: which ones the node knows, what it granted, and the retries of those it refused.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use piko_tunnel::backoff::Backoff;
 use piko_tunnel::control::{HOST_UNAVAILABLE, INVALID_POLICY, Message, PORT_UNAVAILABLE};
-use piko_wire::{NodeId, Protocol};
+use piko_wire::NodeId;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
+use super::services::Services;
 use crate::error::AgentError;
 use crate::public_url::{Public, printable};
-use crate::service::{Service, Services, Target};
+use crate::registry::{Changes, Entry, Follower};
+use crate::service::Service;
 
 /// Minimum delay before a retry, since a node limits how often listeners change.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -21,24 +23,32 @@ const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The listeners of one tunnel.
 pub(crate) struct Registrations {
     node_id: NodeId,
+    pub(super) listeners: Follower,
+    /// The listeners that may receive streams.
+    pub(crate) services: Services,
+    /// Listeners to unregister, because the node would not protect them.
+    unprotected: Vec<u64>,
     /// Listeners that await the node's response, by ID.
-    pending: HashMap<u64, Arc<Service>>,
+    pending: HashMap<u64, Arc<Entry>>,
     /// Listeners with hosts or a port, which the node may withdraw after a conflict in the cluster.
-    claiming: HashMap<u64, Arc<Service>>,
+    claiming: HashMap<u64, Arc<Entry>>,
     /// Refused listeners that await `retry_at`.
-    refused: Vec<(u64, Arc<Service>)>,
+    refused: Vec<Arc<Entry>>,
     retry_at: Option<Instant>,
     backoff: Backoff,
-    /// The code and message of the first refusal.
+    /// The code and message of the first refusal of a listener from the configuration.
     first_refusal: Option<(String, String)>,
     /// Where each endpoint is reachable, or why it is not.
     pub(crate) public: BTreeMap<String, Public>,
 }
 
 impl Registrations {
-    pub(super) fn new(node_id: NodeId) -> Registrations {
+    pub(super) fn new(node_id: NodeId, listeners: Follower) -> Registrations {
         Registrations {
             node_id,
+            listeners,
+            services: Services::default(),
+            unprotected: Vec::new(),
             pending: HashMap::new(),
             claiming: HashMap::new(),
             refused: Vec::new(),
@@ -49,9 +59,10 @@ impl Registrations {
         }
     }
 
-    /// Returns the `listen` message of every listener.
-    pub(super) fn start(&mut self, services: &Services) -> Vec<Message> {
-        (0_u64..).zip(services.values()).map(|(id, service)| self.request(id, service.clone())).collect()
+    /// Returns the `listen` message of every listener that the follower knows.
+    pub(super) fn start(&mut self) -> Vec<Message> {
+        let added = self.listeners.known().cloned().collect();
+        self.apply(Changes { removed: Vec::new(), added })
     }
 
     pub(super) fn is_pending(&self) -> bool {
@@ -65,24 +76,47 @@ impl Registrations {
         none_left.then_some(AgentError::Refused { code, message })
     }
 
-    /// Waits until refused listeners are due, and returns their `listen` messages. Cancel safe.
-    pub(super) async fn retries(&mut self) -> Vec<Message> {
-        match self.retry_at {
-            Some(at) => sleep_until(at).await,
-            None => std::future::pending::<()>().await,
+    /// Waits until listeners have changed or refused ones are due, and returns the messages for the node. Cancel safe.
+    pub(super) async fn updates(&mut self) -> Vec<Message> {
+        if !self.unprotected.is_empty() {
+            return self.unprotected.drain(..).map(|id| Message::Unlisten { id }).collect();
         }
-        self.retry_at = None;
-        std::mem::take(&mut self.refused).into_iter().map(|(id, service)| self.request(id, service)).collect()
+        tokio::select! {
+            changes = self.listeners.changed() => self.apply(changes),
+            () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => {
+                self.retry_at = None;
+                std::mem::take(&mut self.refused).into_iter().map(|entry| self.request(entry)).collect()
+            }
+        }
     }
 
-    fn request(&mut self, id: u64, service: Arc<Service>) -> Message {
+    fn apply(&mut self, Changes { removed, added }: Changes) -> Vec<Message> {
+        let mut messages = Vec::with_capacity(removed.len() + added.len());
+        for entry in removed {
+            let (id, endpoint) = (entry.id, entry.service.endpoint.as_str());
+            self.pending.remove(&id);
+            self.claiming.remove(&id);
+            self.refused.retain(|refused| refused.id != id);
+            self.public.remove(endpoint);
+            self.services.remove(endpoint);
+            messages.push(Message::Unlisten { id });
+        }
+        for entry in added {
+            // A node routes to a listener before its confirmation arrives.
+            if entry.service.policy.is_none() {
+                self.services.insert(entry.service.clone());
+            }
+            messages.push(self.request(entry));
+        }
+        messages
+    }
+
+    fn request(&mut self, entry: Arc<Entry>) -> Message {
+        let service = &entry.service;
         let message = Message::Listen {
-            id,
+            id: entry.id,
             endpoint: service.endpoint.clone(),
-            protocol: match service.target {
-                Target::Http(_) => Protocol::Http,
-                Target::Tcp(_) => Protocol::Tcp,
-            },
+            protocol: service.target.protocol(),
             policy: service.policy.clone(),
             priority: service.priority,
             hosts: service.hosts.clone(),
@@ -90,34 +124,47 @@ impl Registrations {
             previous_port: Some(service.granted_port.load(Relaxed)).filter(|port| *port != 0),
             udp: service.udp,
         };
-        self.pending.insert(id, service);
+        self.pending.insert(entry.id, entry);
         message
     }
 
-    /// Handles the node's response to a `listen`. Returns the listener and its ID if it is now registered.
-    pub(super) fn on_message(&mut self, message: Message) -> Result<Option<(u64, Arc<Service>)>, AgentError> {
+    /// Handles the node's response to a `listen`. Returns the listener if it is now registered, and whether the node
+    /// had refused it before.
+    pub(super) fn on_message(&mut self, message: Message) -> Result<Option<(Arc<Entry>, bool)>, AgentError> {
         match message {
             Message::Listening { id, url, proxy, policy_enforced, priority, hosts, port, address } => {
-                let Some(service) = self.pending.remove(&id) else { return Ok(None) };
-                self.check_policy(&service, policy_enforced, priority)?;
-                let public = Public::from_node(url.as_deref(), proxy.as_deref());
-                self.granted(&service, public.with_grants(&hosts, port, address.as_deref()), port);
-                if port.is_some() || !hosts.is_empty() {
-                    self.claiming.insert(id, service.clone());
+                let Some(entry) = self.pending.remove(&id) else { return Ok(None) };
+                if let Err(message) = self.check_policy(&entry.service, policy_enforced, priority) {
+                    if entry.required {
+                        return Err(AgentError::Refused { code: INVALID_POLICY.into(), message });
+                    }
+                    self.unprotected.push(id);
+                    self.report(&entry, Public::default(), INVALID_POLICY, &message);
+                    return Ok(None);
                 }
-                Ok(Some((id, service)))
+                if entry.service.policy.is_some() {
+                    self.services.insert(entry.service.clone());
+                }
+                let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
+                let public = Public::from_node(url.as_deref(), proxy.as_deref());
+                self.granted(&entry, public.with_grants(&hosts, port, address.as_deref()), port);
+                if port.is_some() || !hosts.is_empty() {
+                    self.claiming.insert(id, entry.clone());
+                }
+                Ok(Some((entry, is_retry)))
             }
             Message::Refused { id, code, message } => {
-                let Some(service) = self.pending.remove(&id).or_else(|| self.claiming.remove(&id)) else {
+                let Some(entry) = self.pending.remove(&id).or_else(|| self.claiming.remove(&id)) else {
                     return Ok(None);
                 };
-                // Whatever the code, a failed retry must not cost the other listeners their tunnel.
-                let is_retry = self.public.contains_key(service.endpoint.as_str());
-                if !is_retry && code != HOST_UNAVAILABLE && code != PORT_UNAVAILABLE {
+                // Whatever the code, a failed retry or a listener added at run time must not cost the others their
+                // tunnel.
+                let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
+                if entry.required && !is_retry && code != HOST_UNAVAILABLE && code != PORT_UNAVAILABLE {
                     return Err(AgentError::Refused { code, message });
                 }
-                self.report(&service, Public::default(), &code, &message);
-                self.refused.push((id, service));
+                self.report(&entry, Public::default(), &code, &message);
+                self.refused.push(entry);
                 if self.retry_at.is_none() {
                     self.retry_at = Some(Instant::now() + MIN_RETRY_DELAY + self.backoff.pause());
                 }
@@ -127,14 +174,13 @@ impl Registrations {
         }
     }
 
-    fn check_policy(&self, service: &Service, policy_enforced: bool, priority: u8) -> Result<(), AgentError> {
+    fn check_policy(&self, service: &Service, policy_enforced: bool, priority: u8) -> Result<(), String> {
         let (node_id, endpoint) = (&self.node_id, &service.endpoint);
         if service.policy.is_some() && !policy_enforced {
-            let message = format!(
+            return Err(format!(
                 "node {node_id} did not confirm allow_ips and logins of {endpoint}, so the service would be \
                  unprotected; upgrade the node"
-            );
-            return Err(AgentError::Refused { code: INVALID_POLICY.into(), message });
+            ));
         }
         if priority != service.priority {
             warn!(
@@ -146,7 +192,8 @@ impl Registrations {
         Ok(())
     }
 
-    fn granted(&mut self, service: &Service, public: Public, port: Option<u16>) {
+    fn granted(&mut self, entry: &Entry, public: Public, port: Option<u16>) {
+        let service = &entry.service;
         let (node_id, endpoint) = (&self.node_id, &service.endpoint);
         let wants_port = service.remote_port.is_some();
         if port.is_none() && public.hosts.is_empty() && (wants_port || !service.hosts.is_empty()) {
@@ -154,7 +201,7 @@ impl Registrations {
                 if wants_port { (PORT_UNAVAILABLE, "remote_port") } else { (HOST_UNAVAILABLE, "hosts") };
             let message =
                 format!("node {node_id} is too old to grant the {key} of {endpoint}; upgrade the node");
-            return self.report(service, public, code, &message);
+            return self.report(entry, public, code, &message);
         }
         if let Some(port) = port {
             service.granted_port.store(port, Relaxed);
@@ -165,16 +212,27 @@ impl Registrations {
         if !public.hosts.is_empty() {
             info!(node.id = %node_id, %endpoint, hosts = public.hosts.join(", "), "hosts granted");
         }
+        entry.status.send_modify(|status| {
+            status.first_response.get_or_insert(Ok(()));
+            status.public = public.clone();
+        });
         self.public.insert(endpoint.to_string(), public);
     }
 
     /// Records a refusal, and logs it unless it repeats the last one.
-    fn report(&mut self, service: &Service, public: Public, code: &str, message: &str) {
-        let (endpoint, reason) = (service.endpoint.as_str(), printable(message));
+    fn report(&mut self, entry: &Entry, public: Public, code: &str, message: &str) {
+        let (endpoint, reason) = (entry.service.endpoint.as_str(), printable(message));
         if self.public.get(endpoint).and_then(|last| last.refused.as_ref()) != Some(&reason) {
             warn!(node.id = %self.node_id, endpoint, code, reason = reason.as_str(), "listener refused");
         }
-        self.first_refusal.get_or_insert_with(|| (code.to_owned(), reason.clone()));
+        let refusal = || (code.to_owned(), reason.clone());
+        if entry.required {
+            self.first_refusal.get_or_insert_with(refusal);
+        }
+        entry.status.send_modify(|status| {
+            status.first_response.get_or_insert_with(|| Err(refusal()));
+            status.public.refused = Some(reason.clone());
+        });
         self.public.insert(endpoint.to_owned(), Public { refused: Some(reason), ..public });
     }
 }

@@ -1,16 +1,16 @@
-//! In-place token renewal: a tunnel sends the token file's contents to its node whenever they change.
+//! In-place token renewal: a tunnel sends the token to its node whenever its file or the embedding program changes it.
 //!
 //! The first message repeats the handshake's token. It tells the node not to ask for a reconnect before expiry, and
 //! covers a file that changed during the handshake. Nodes of earlier releases ignore these messages.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use piko_tunnel::control::{BearerToken, Message};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
-use crate::dial::cluster::Cluster;
+use crate::dial::token::Source;
 
 /// Interval between reads of the token file. Polling also works for Kubernetes volumes, which swap symbolic links.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The renewal state of one tunnel.
 pub(crate) struct Renewal {
     /// `None` if the token cannot change.
-    cluster: Option<Arc<Cluster>>,
+    source: Option<watch::Receiver<Source>>,
     next_poll: Instant,
     sent: Option<String>,
     /// Whether `sent` replaced an earlier token.
@@ -31,10 +31,10 @@ pub(crate) struct Renewal {
 }
 
 impl Renewal {
-    pub(crate) fn new(cluster: Option<Arc<Cluster>>) -> Renewal {
-        let cluster = cluster.filter(|cluster| cluster.has_renewable_token());
+    pub(crate) fn new(mut source: Option<watch::Receiver<Source>>) -> Renewal {
+        source.iter_mut().for_each(watch::Receiver::mark_changed);
         Renewal {
-            cluster,
+            source,
             next_poll: Instant::now(),
             sent: None,
             changed: false,
@@ -45,22 +45,40 @@ impl Renewal {
 
     /// Waits until there is a token to send. Cancel safe.
     pub(super) async fn next(&mut self) -> Message {
-        let Some(cluster) = &self.cluster else { return std::future::pending().await };
         loop {
-            sleep_until(self.next_poll).await;
-            let now = Instant::now();
-            self.next_poll = now + POLL_INTERVAL;
-            // A missing or empty file is probably being replaced.
-            let Some(token) = cluster.current_token() else { continue };
-            if self.sent.as_ref() != Some(&token) {
-                self.changed = self.sent.replace(token.clone()).is_some();
-                self.reported = false;
-            } else if self.retry_at.is_none_or(|at| at > now) {
-                continue;
+            let Some(source) = &mut self.source else { return std::future::pending().await };
+            let polls = self.retry_at.is_some() || matches!(*source.borrow(), Source::File(_));
+            tokio::select! {
+                changed = source.changed() => if changed.is_err() {
+                    self.source = None;
+                },
+                () = sleep_until(self.next_poll), if polls => {}
             }
-            self.retry_at = None;
-            return Message::Renew { token: BearerToken(token) };
+            if let Some(message) = self.poll() {
+                return message;
+            }
         }
+    }
+
+    /// Returns the token if the program has just replaced it. Listeners that it adds next may need the new one.
+    pub(super) fn pending(&mut self) -> Option<Message> {
+        let changed = self.source.as_ref()?.has_changed().ok()?;
+        changed.then(|| self.poll())?
+    }
+
+    fn poll(&mut self) -> Option<Message> {
+        let now = Instant::now();
+        self.next_poll = now + POLL_INTERVAL;
+        let source = self.source.as_mut()?.borrow_and_update().clone();
+        let token = source.renewal()?;
+        if self.sent.as_ref() != Some(&token) {
+            self.changed = self.sent.replace(token.clone()).is_some();
+            self.reported = false;
+        } else if self.retry_at.is_none_or(|at| at > now) {
+            return None;
+        }
+        self.retry_at = None;
+        Some(Message::Renew { token: BearerToken(token) })
     }
 
     pub(super) fn accepted(&self) {

@@ -19,12 +19,13 @@ use super::accept::{Streams, spawn};
 use super::register;
 use super::registrations::Registrations;
 use super::renewal::Renewal;
+use super::services::Services;
 use crate::dial::cluster::Cluster;
 use crate::dial::{Bundle, NodeConnection, Purpose};
 use crate::error::{AgentError, DialError};
 use crate::public_url::Public;
+use crate::registry::{Follower, Registry};
 use crate::serve::health::UnhealthyEndpoints;
-use crate::service::Services;
 
 /// Time to register all listeners. A node responds immediately unless it is stuck.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,7 +60,6 @@ pub(crate) struct Tunnel {
     sender: ControlSender,
     receiver: ControlReceiver,
     streams: Streams,
-    listeners: usize,
     pub(crate) registrations: Registrations,
 }
 
@@ -68,10 +68,12 @@ impl Tunnel {
     pub(crate) async fn open(
         cluster: Arc<Cluster>,
         settings: Settings,
-        services: Services,
+        mut listeners: Follower,
         streams: Streams,
         known: Vec<NodeId>,
     ) -> Result<DialResult, AgentError> {
+        // Listeners added during the dial are registered later, since they may need a newer token than the handshake's.
+        listeners.update();
         let purpose = Purpose::Tunnel { known };
         let connection = match cluster.dial(&purpose).await {
             Err(AgentError::Dial(DialError::Refused {
@@ -85,9 +87,8 @@ impl Tunnel {
         if matches!(&purpose, Purpose::Tunnel { known } if known.contains(&connection.node_id)) {
             return Ok(DialResult::Known);
         }
-        let mut tunnel = Tunnel::begin(connection, &settings, streams).await?;
-        let register = tunnel.register(&services);
-        match tokio::time::timeout(LISTEN_TIMEOUT, register).await {
+        let mut tunnel = Tunnel::begin(connection, &settings, streams, listeners).await?;
+        match tokio::time::timeout(LISTEN_TIMEOUT, tunnel.register()).await {
             Ok(done) => done.map(|()| DialResult::Tunnel(Box::new(tunnel))),
             Err(_) => Err(SessionError::HandshakeTimeout(LISTEN_TIMEOUT).into()),
         }
@@ -101,7 +102,7 @@ impl Tunnel {
         bundle: Bundle,
     ) -> Result<Tunnel, AgentError> {
         let connection = cluster.dial(&Purpose::Lane(bundle)).await?;
-        Tunnel::begin(connection, &settings, streams).await
+        Tunnel::begin(connection, &settings, streams, Registry::default().follow()).await
     }
 
     /// Performs the HTTP/2 handshake.
@@ -109,12 +110,14 @@ impl Tunnel {
         connection: NodeConnection,
         settings: &Settings,
         streams: Streams,
+        listeners: Follower,
     ) -> Result<Tunnel, AgentError> {
         let NodeConnection { io, node_id, bundle, traces, .. } = connection;
         let (session, control) = AgentSession::handshake(io, settings).await?;
         let (sender, receiver) = control.split();
-        let (streams, registrations) = (streams.of_tunnel(traces), Registrations::new(node_id.clone()));
-        Ok(Tunnel { node_id, bundle, session, sender, receiver, streams, listeners: 0, registrations })
+        let (streams, registrations) =
+            (streams.of_tunnel(traces), Registrations::new(node_id.clone(), listeners));
+        Ok(Tunnel { node_id, bundle, session, sender, receiver, streams, registrations })
     }
 
     /// A handle to the tunnel's PING round-trip time.
@@ -122,14 +125,15 @@ impl Tunnel {
         self.session.round_trip()
     }
 
-    async fn register(&mut self, services: &Services) -> Result<(), AgentError> {
-        let Tunnel { session, sender, receiver, streams, listeners, registrations, .. } = self;
+    async fn register(&mut self) -> Result<(), AgentError> {
+        let Tunnel { session, sender, receiver, streams, registrations, .. } = self;
+        let services = &registrations.services.clone();
         // The control stream makes progress only while the session is polled. The node may also send requests for
         // listeners that are already registered. Those wait until it has confirmed every policy.
-        let has_policy = services.values().any(|service| service.policy.is_some());
+        let has_policy = registrations.listeners.known().any(|entry| entry.service.policy.is_some());
         let mut held = Vec::new();
         tokio::select! {
-            done = register::listen(registrations, (sender, receiver), services) => done?,
+            done = register::listen(registrations, (sender, receiver)) => done?,
             ended = async {
                 match has_policy {
                     true => register::hold_streams(session, &mut held).await,
@@ -137,7 +141,6 @@ impl Tunnel {
                 }
             } => return Err(ended.into()),
         }
-        *listeners = services.len();
         for incoming in held {
             spawn(incoming, services, streams);
         }
@@ -152,16 +155,7 @@ impl Tunnel {
         supervisor: Option<SupervisorChannels>,
         drain: CancellationToken,
     ) -> SessionError {
-        let Tunnel {
-            node_id,
-            mut session,
-            mut sender,
-            mut receiver,
-            streams,
-            listeners,
-            mut registrations,
-            ..
-        } = self;
+        let Tunnel { node_id, mut session, mut sender, mut receiver, streams, mut registrations, .. } = self;
         let grants = supervisor.as_ref().map(|supervisor| supervisor.grants.clone());
         let (mut draining, mut control_open, mut reported) = (false, true, UnhealthyEndpoints::new());
         let (mut drains, mut unhealthy, mut renewal) = match supervisor {
@@ -186,14 +180,14 @@ impl Tunnel {
                     Ok(Some(Message::RenewalRefused { code, message })) => renewal.refused(&code, &message),
                     Ok(Some(_)) if draining => {}
                     Ok(Some(message)) => match registrations.on_message(message) {
-                        Ok(Some((id, service))) => {
-                            if let Some(grants) = &grants {
+                        Ok(Some((entry, is_retry))) => {
+                            if let Some(grants) = grants.as_ref().filter(|_| is_retry) {
                                 // Only for display, so it may be dropped.
                                 let _ = grants.try_send((node_id.clone(), registrations.public.clone()));
                             }
                             // The node ignored health reports while the listener was refused.
-                            let healthy = Some(!reported.contains(service.endpoint.as_str()));
-                            let health = [Message::Health { inflight: 0, id: Some(id), healthy }];
+                            let healthy = Some(!reported.contains(entry.service.endpoint.as_str()));
+                            let health = [Message::Health { inflight: 0, id: Some(entry.id), healthy }];
                             if let Err(e) = send_all(&mut session, &mut sender, &health, (&services, &streams)).await {
                                 return e;
                             }
@@ -209,14 +203,15 @@ impl Tunnel {
                     Err(e) => return e,
                 },
                 now = changed(&mut unhealthy), if !draining => {
-                    let updates = health_updates(&services, &reported, &now);
+                    let updates = health_updates(&registrations.listeners, &reported, &now);
                     if let Err(e) = send_all(&mut session, &mut sender, &updates, (&services, &streams)).await {
                         return e;
                     }
                     reported = now;
                 }
-                retries = registrations.retries(), if !draining => {
-                    if let Err(e) = send_all(&mut session, &mut sender, &retries, (&services, &streams)).await {
+                updates = registrations.updates(), if !draining => {
+                    let updates: Vec<_> = renewal.pending().into_iter().chain(updates).collect();
+                    if let Err(e) = send_all(&mut session, &mut sender, &updates, (&services, &streams)).await {
                         return e;
                     }
                 }
@@ -228,7 +223,8 @@ impl Tunnel {
                 () = drain.cancelled(), if !draining => {
                     draining = true;
                     // Unregister before sending GOAWAY, so that requests the node routes in between are still served.
-                    let gone: Vec<_> = (0..listeners as u64).map(|id| Message::Unlisten { id }).collect();
+                    let listeners = registrations.listeners.known();
+                    let gone: Vec<_> = listeners.map(|entry| Message::Unlisten { id: entry.id }).collect();
                     // If the tunnel has failed, the next iteration reports it.
                     let _ = send_all(&mut session, &mut sender, &gone, (&services, &streams)).await;
                     sender.finish();
@@ -287,11 +283,12 @@ async fn changed(unhealthy: &mut Option<watch::Receiver<UnhealthyEndpoints>>) ->
 
 /// Builds a health message for each listener whose state differs between `before` and `now`.
 fn health_updates(
-    services: &Services,
+    listeners: &Follower,
     before: &UnhealthyEndpoints,
     now: &UnhealthyEndpoints,
 ) -> Vec<Message> {
-    let updates = (0..).zip(services.keys()).filter_map(|(id, endpoint)| {
+    let updates = listeners.known().filter_map(|entry| {
+        let (id, endpoint) = (entry.id, entry.service.endpoint.as_str());
         let healthy = !now.contains(endpoint);
         let changed = healthy == before.contains(endpoint);
         changed.then_some(Message::Health { inflight: 0, id: Some(id), healthy: Some(healthy) })
@@ -307,6 +304,8 @@ mod tests {
     use tokio_util::task::AbortOnDropHandle;
 
     use super::*;
+    use crate::config::Place;
+    use crate::service::{Service, Target};
 
     /// The messages exceed the control stream's window, so sending them depends on window updates.
     #[tokio::test]
@@ -314,6 +313,10 @@ mod tests {
         const LISTENERS: u64 = 20_000;
         let settings = Settings::from(&piko_tunnel::TunnelConfig::default());
         let (agent, node) = tokio::io::duplex(1 << 20);
+        let service =
+            |i| Service::bare(format!("e{i}").parse().unwrap(), Target::Tcp(Place::Unix("/e".into())));
+        let mut listeners = Registry::new((0..LISTENERS).map(service).map(Arc::new).collect()).follow();
+        listeners.update();
         let drain = CancellationToken::new();
         let agent = Box::new(agent) as BoxIo;
         let _agent = AbortOnDropHandle::new(tokio::spawn({
@@ -328,8 +331,7 @@ mod tests {
                     sender,
                     receiver,
                     streams: Streams::new(None),
-                    listeners: LISTENERS as usize,
-                    registrations: Registrations::new("node".parse().unwrap()),
+                    registrations: Registrations::new("node".parse().unwrap(), listeners),
                 };
                 tunnel.serve(Services::default(), None, drain).await
             }

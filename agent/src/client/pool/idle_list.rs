@@ -90,7 +90,7 @@ impl<T> IdleLists<T> {
     }
 
     /// Closes expired connections and returns the next expiry, if any.
-    fn close_expired(&self) -> Option<Instant> {
+    pub(crate) fn close_expired(&self) -> Option<Instant> {
         let now = Instant::now();
         let of = |list: &Mutex<IdleList<T>>| {
             let mut list = list.lock();

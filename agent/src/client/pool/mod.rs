@@ -34,14 +34,16 @@ use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Incoming;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::io::BoxIo;
+use tokio::time::Instant;
 
 use super::body::Body;
-use super::connect::{Connector, ServiceConnection};
+use super::connect::{Connect, Connector, ServiceConnection};
 use super::error::{Failure, NoResponse};
 use super::h1::{ExchangeError, H1Connection};
 use super::h2::{self, SharedConnection};
 use super::request::ServiceRequest;
 use super::sniff::ProtocolSniffer;
+use crate::config::HttpClientConfig;
 use crate::limits::{IDLE_CLOSE_WAIT, IDLE_MARGIN, PINNED_IDLE_TIMEOUT};
 use crate::threads;
 pub(crate) use connection::{PooledConnection, ResponseBody, ServiceResponse};
@@ -62,6 +64,8 @@ pub(crate) struct Pool {
     max_idle: usize,
     idle: IdleLists<Box<H1Connection>>,
     pinned: PinnedConnections<H1Connection>,
+    /// No connection is kept any more.
+    closed: AtomicBool,
     /// The service is known to keep idle connections open.
     keeps_idle: AtomicBool,
     /// The service has exceeded hyper's default limit on response headers.
@@ -87,11 +91,24 @@ impl Pool {
             max_idle,
             idle: IdleLists::new(threads, max_idle),
             pinned: PinnedConnections::default(),
+            closed: AtomicBool::new(false),
             keeps_idle: AtomicBool::new(false),
             many_headers: AtomicBool::new(false),
             multiplexed: (0..threads.max(1)).map(|_| h2::Slot::default()).collect(),
             sniffer: ProtocolSniffer::default(),
         }
+    }
+
+    /// A pool of HTTP/1.1 connections that `connect` opens.
+    pub(crate) fn custom(connect: Connect, config: &HttpClientConfig, threads: usize) -> Pool {
+        let origin = (Scheme::HTTP, Authority::from_static("localhost"));
+        let idle = (config.idle_conn_timeout.limit(), config.max_idle());
+        Pool::new(origin, Connector::custom(connect), idle, threads)
+    }
+
+    /// Whether the failure means that the service takes no new work; see [`Connect`].
+    pub(crate) fn is_going_away(&self, failure: Failure) -> bool {
+        failure == Failure::Refused && self.connector.is_custom()
     }
 
     /// Sends a request and waits for the response head. Rare paths and those that connect are boxed: this future is
@@ -155,7 +172,7 @@ impl Pool {
     }
 
     /// Records whether an idle connection served another request.
-    fn record_idle_reuse(&self, kept: bool) {
+    pub(crate) fn record_idle_reuse(&self, kept: bool) {
         // Every thread reads this, so write only on a change.
         if self.keeps_idle.load(Relaxed) != kept {
             self.keeps_idle.store(kept, Relaxed);
@@ -309,6 +326,9 @@ impl Pool {
 
     /// Returns a connection to the pool, or drops it if it cannot be reused.
     pub(crate) fn put(&self, mut conn: Box<H1Connection>) {
+        if self.closed.load(Relaxed) {
+            return;
+        }
         // The margin is at most half the timeout, since a service may announce a second or less.
         let keep_alive = conn.keep_alive.map(|time| time.saturating_sub(IDLE_MARGIN.min(time / 2)));
         if let Some(pin_guard) = conn.pin_guard.take() {
@@ -334,6 +354,18 @@ impl Pool {
     /// Closes idle connections as they expire. Never returns.
     pub(crate) async fn evict_idle(&self) {
         tokio::join!(self.idle.evict_idle(), self.pinned.evict_idle());
+    }
+
+    /// Closes expired connections. Returns whether any remain that will expire.
+    pub(crate) fn close_expired(&self) -> bool {
+        self.idle.close_expired().or(self.pinned.close_expired(Instant::now())).is_some()
+    }
+
+    /// Closes the idle connections, and keeps none from now on.
+    pub(crate) fn close_idle(&self) {
+        self.closed.store(true, Relaxed);
+        self.idle.clear();
+        self.pinned.close_expired(Instant::now() + PINNED_IDLE_TIMEOUT);
     }
 
     /// HTTP health check: requests `path` on a dedicated connection and returns the status.

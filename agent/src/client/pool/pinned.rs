@@ -87,7 +87,7 @@ impl<L> PinnedConnections<L> {
     }
 
     /// Closes expired connections and returns the next expiry, if any.
-    fn close_expired(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn close_expired(&self, now: Instant) -> Option<Instant> {
         let mut expired = Vec::new();
         let mut next: Option<Instant> = None;
         self.slots.lock().retain(|_, slot| {

@@ -7,6 +7,7 @@ use std::task::Poll;
 use std::time::Instant;
 
 use bytes::Bytes;
+use h2::SendStream;
 use h2::server::SendResponse;
 use http::{Method, Response, StatusCode, Version};
 use hyper::body::Body as _;
@@ -116,20 +117,11 @@ pub(super) async fn forward_response(
     ctx: &RequestContext<'_>,
     (method, pooled, pool): (&Method, PooledConnection, &Pool),
 ) -> Result<ResponseSummary, NoResponse> {
-    if headers::list_size(&parts.headers) > limits::MAX_MESSAGE_HEADERS {
-        return Err(Failure::ResponseHeaders.into());
-    }
     let first_byte_at = Some(Instant::now());
     parts.version = Version::HTTP_2;
-    let response_headers = ctx.service.access_log.config.response_headers.show(&parts.headers);
     let (status, passed) = (parts.status, AtomicU64::new(0));
-    if let Some(recording) = ctx.recording {
-        recording.response_head(parts.status, &parts.headers);
-    }
     let end = *method == Method::HEAD || body_framing.ends_at == Some(0) || body.is_end_stream();
-    headers::keep_unindexed(&mut parts.headers);
-    let sent = respond.send_response(Response::from_parts(parts, ()), end);
-    let stream = sent.map_err(|_| NoResponse::ClientGone)?;
+    let (stream, response_headers) = send_head(Response::from_parts(parts, ()), end, respond, ctx)?;
     let mut truncated = None;
     if !end {
         let body = LimitedBody::new(
@@ -153,9 +145,28 @@ pub(super) async fn forward_response(
     Ok(ResponseSummary { status, response_headers, bytes: Some(bytes), first_byte_at, truncated })
 }
 
+/// Sends a normalized response head. Returns the stream for the body, and the headers selected for the access log.
+#[inline]
+pub(super) fn send_head(
+    mut head: Response<()>,
+    end: bool,
+    respond: &mut SendResponse<Bytes>,
+    ctx: &RequestContext<'_>,
+) -> Result<(SendStream<Bytes>, Option<String>), NoResponse> {
+    if headers::list_size(head.headers()) > limits::MAX_MESSAGE_HEADERS {
+        return Err(Failure::ResponseHeaders.into());
+    }
+    let logged = ctx.service.access_log.config.response_headers.show(head.headers());
+    if let Some(recording) = ctx.recording {
+        recording.response_head(head.status(), head.headers());
+    }
+    headers::keep_unindexed(head.headers_mut());
+    Ok((respond.send_response(head, end).map_err(|_| NoResponse::ClientGone)?, logged))
+}
+
 /// Whether the client's stream is still open. Call only after the response has started: h2 then reports an open stream
 /// as an error.
-async fn is_open(respond: &mut SendResponse<Bytes>) -> bool {
+pub(super) async fn is_open(respond: &mut SendResponse<Bytes>) -> bool {
     let polled = poll_fn(|cx| Poll::Ready(respond.poll_reset(cx))).await;
     matches!(polled, Poll::Ready(Err(e)) if !e.is_io())
 }

@@ -1,14 +1,17 @@
 //! Proxying of one HTTP request from the node to the service.
 
 mod access_log;
+mod direct;
 mod exchange;
 mod plain;
 mod trace;
 mod upgrade;
 
 use bytes::Bytes;
+use h2::Reason;
 use h2::server::SendResponse;
 use http::{HeaderMap, Request};
+use piko_tunnel::boxed::boxed;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 
@@ -18,22 +21,30 @@ use crate::client::error::{Failure, NoResponse, reply};
 use crate::client::pool::Pool;
 use crate::client::request::ServiceRequest;
 use crate::inspect::capture::RecordedRequest;
+use crate::local::handler::Handler;
 use crate::service::Service;
 use access_log::Line;
 pub(crate) use exchange::{CLIENT_GONE, count};
 use exchange::{RequestContext, ResponseSummary};
 use trace::Spans;
 
+/// Where a request goes.
+#[derive(Clone, Copy)]
+pub(crate) enum Backend<'a> {
+    Pool(&'a Pool),
+    Handler(&'a Handler),
+}
+
 /// Serves one stream. The request to the service is canceled if the client disconnects or the tunnel closes.
 pub(crate) async fn serve(
     request: Request<Receiver>,
     mut respond: SendResponse<Bytes>,
     service: &Service,
-    pool: &Pool,
+    backend: Backend<'_>,
     traced_by_nodes: bool,
 ) {
     let line = Line::begin(service, &request);
-    let counted = service.metrics.begin(service.endpoint.as_str(), request.method());
+    let counted = service.count(request.method());
     let (mut parts, stream) = request.into_parts();
     let mut spans = Spans::begin(service, &mut parts, traced_by_nodes);
     let method = parts.method.clone();
@@ -56,31 +67,51 @@ pub(crate) async fn serve(
     let mut route: Option<&ServiceRoute> = None;
     let head = head.and_then(|mut head| {
         route = service.route(head.path.path())?;
-        let rewriter = route.map_or(&service.rewriter, |route| &route.rewriter);
-        Ok((rewriter.apply(&mut head)?, head))
+        let response_rewriter = match route.map(|route| &route.rewriter).or(service.rewriter.as_ref()) {
+            Some(rewriter) => rewriter.apply(&mut head)?,
+            None => None,
+        };
+        Ok((response_rewriter, head))
     });
-    let (pool, addr) = route.map_or((pool, &service.addr), |route| (&*route.pool, &route.addr));
+    let (backend, addr) =
+        route.map_or((backend, &service.addr), |route| (Backend::Pool(&route.pool), &route.addr));
     let served = match head {
         _ if unauthorized => Ok(basic_auth::challenge(&mut respond, &method).into()),
         Err(failure) => Err(failure.into()),
-        Ok((response_rewriter, head)) if head.upgrade.is_some() => {
-            Box::pin(upgrade::serve(head, stream, &mut respond, ctx(response_rewriter), pool)).await
-        }
         Ok((response_rewriter, head)) => {
-            plain::serve(head, stream, &mut respond, ctx(response_rewriter), pool).await
+            let (respond, ctx) = (&mut respond, ctx(response_rewriter));
+            match (backend, head.upgrade.is_some()) {
+                (Backend::Pool(pool), false) => plain::serve(head, stream, respond, ctx, pool).await,
+                (Backend::Pool(pool), true) => {
+                    Box::pin(upgrade::serve(head, stream, respond, ctx, pool)).await
+                }
+                (Backend::Handler(handler), false) => {
+                    direct::serve(head, stream, respond, ctx, handler).await
+                }
+                (Backend::Handler(handler), true) => {
+                    let pool = Box::new(handler.over_http1(&head.headers));
+                    boxed(|| upgrade::serve(head, stream, respond, ctx, &pool)).await
+                }
+            }
         }
     };
     let (summary, failed): (ResponseSummary, _) = match served {
         Ok(summary) => {
             let failed = summary.truncated;
             if let Some(failure) = failed {
-                service.failure_log.log(failure, &service.endpoint, addr);
+                service.log_failure(failure, addr);
             }
             (summary, failed)
         }
         Err(NoResponse::Failed(failure)) => {
-            let failure = Box::pin(pool.diagnose(failure)).await;
-            service.failure_log.log(failure, &service.endpoint, addr);
+            let failure = match backend {
+                Backend::Pool(pool) if pool.is_going_away(failure) => {
+                    return respond.send_reset(Reason::REFUSED_STREAM);
+                }
+                Backend::Pool(pool) => Box::pin(pool.diagnose(failure)).await,
+                Backend::Handler(_) => failure,
+            };
+            service.log_failure(failure, addr);
             let about = (grpc.as_ref(), request_id.as_ref());
             (reply(&mut respond, &method, about, failure).into(), Some(failure))
         }

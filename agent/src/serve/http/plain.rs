@@ -77,7 +77,11 @@ pub(super) async fn serve(
 }
 
 /// Builds the request body, and the tracker of its upload progress.
-fn upload(stream: Receiver, framing: Framing, tap: Option<Box<Tap>>) -> (Body, Option<Arc<Progress>>) {
+pub(super) fn upload(
+    stream: Receiver,
+    framing: Framing,
+    tap: Option<Box<Tap>>,
+) -> (Body, Option<Arc<Progress>>) {
     if stream.is_end_stream() {
         return (Body::default(), None);
     }

@@ -1,0 +1,198 @@
+//! The source of the agent's token: the configuration, a file, or the embedding program.
+
+use std::panic::AssertUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{future, io};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use piko_units::{Invalid, file};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use crate::config::ConnectConfig;
+use crate::error::AgentError;
+
+/// Time limit for a provider. A handshake waits for it.
+const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum interval between refreshes, for a provider that fails or returns the same token again.
+const MIN_REFRESH_DELAY: Duration = Duration::from_secs(1);
+/// Maximum interval between refreshes. It also limits the effect of a clock that jumps, as after a suspend.
+const MAX_REFRESH_DELAY: Duration = Duration::from_secs(3600);
+
+/// A function of the embedding program that fetches a token.
+pub(crate) type Provider = Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
+
+#[derive(Clone)]
+pub(crate) enum Source {
+    /// `connect.token`, which never changes.
+    Configured(Option<String>),
+    /// Read for each connection, so that the token can be rotated.
+    File(PathBuf),
+    /// Set by the embedding program.
+    Set(Option<String>),
+    /// With the token that it last returned.
+    Provider(Provider, Option<String>),
+}
+
+impl Source {
+    /// The token that open tunnels should switch to, if any.
+    pub(crate) fn renewal(&self) -> Option<String> {
+        match self {
+            Source::Configured(_) => None,
+            // A missing or empty file is probably being replaced.
+            Source::File(path) => read(path).ok().flatten(),
+            Source::Set(token) | Source::Provider(_, token) => token.clone(),
+        }
+    }
+}
+
+/// The current source.
+pub(crate) struct Tokens(watch::Sender<Source>);
+
+impl Tokens {
+    /// Checks that the token is valid as a header value, and that its file is readable.
+    pub(crate) fn new(connect: &ConnectConfig) -> Result<Tokens, AgentError> {
+        let source = match &connect.token_file {
+            Some(path) => read(path).map(|_| Source::File(path.clone()))?,
+            None => Source::Configured(
+                parse(connect.token.expose())
+                    .map_err(|message| AgentError::Config(Invalid::new("connect.token", message)))?,
+            ),
+        };
+        Ok(Tokens(watch::Sender::new(source)))
+    }
+
+    /// Replaces the source with a provider.
+    pub(crate) fn set_provider(&self, provider: Provider) {
+        self.0.send_replace(Source::Provider(provider, None));
+    }
+
+    /// Replaces the source with a token.
+    pub(crate) fn set(&self, token: &str) -> Result<(), &'static str> {
+        self.0.send_replace(Source::Set(parse(token)?));
+        Ok(())
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Source> {
+        self.0.subscribe()
+    }
+
+    /// The token for a handshake.
+    pub(crate) async fn fetch(&self) -> Result<Option<String>, AgentError> {
+        let source = self.0.borrow().clone();
+        match source {
+            Source::Configured(token) | Source::Set(token) => Ok(token),
+            Source::File(path) => read(&path),
+            Source::Provider(provider, _) => {
+                let token = call(&provider).await.map_err(AgentError::TokenProvider)?;
+                self.0.send_if_modified(|source| match source {
+                    Source::Provider(_, last) => std::mem::replace(last, token.clone()) != token,
+                    _ => false,
+                });
+                Ok(token)
+            }
+        }
+    }
+
+    /// Calls the provider again before each of its tokens expires.
+    pub(crate) async fn refresh(&self) -> std::convert::Infallible {
+        let mut source = self.subscribe();
+        loop {
+            let delay = match &*source.borrow_and_update() {
+                Source::Provider(_, Some(token)) => refresh_delay(token, SystemTime::now()),
+                _ => None,
+            };
+            let due = async {
+                match delay {
+                    Some(delay) => sleep(delay).await,
+                    None => future::pending().await,
+                }
+            };
+            tokio::select! {
+                // Cannot fail: `self` is the sender.
+                _ = source.changed() => {}
+                () = due => if let Err(error) = self.fetch().await {
+                    warn!(%error, "failed to refresh the token; will retry");
+                },
+            }
+        }
+    }
+}
+
+async fn call(provider: &Provider) -> Result<Option<String>, String> {
+    let calling = AssertUnwindSafe(async { provider().await }).catch_unwind();
+    let called = timeout(PROVIDER_TIMEOUT, calling).await;
+    let called = called.map_err(|_| format!("no token within {PROVIDER_TIMEOUT:?}"))?;
+    parse(&called.map_err(|_| "panicked")??).map_err(|message| format!("the token {message}"))
+}
+
+/// Two thirds of the time that a JWT has left, which leaves time for retries. `None` if it has no expiry, or has
+/// expired: the tunnels have then closed, and each handshake calls the provider.
+fn refresh_delay(token: &str, now: SystemTime) -> Option<Duration> {
+    let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
+    let expiry = serde_json::from_slice::<serde_json::Value>(&claims).ok()?.get("exp")?.as_f64()?;
+    let left = Duration::try_from_secs_f64(expiry).ok()?.checked_sub(now.duration_since(UNIX_EPOCH).ok()?)?;
+    Some((left / 3 * 2).clamp(MIN_REFRESH_DELAY, MAX_REFRESH_DELAY))
+}
+
+fn read(path: &Path) -> Result<Option<String>, AgentError> {
+    let text = file::read_secret(path).map_err(AgentError::TokenFile)?;
+    parse(&text).map_err(|message| AgentError::TokenFile(io::Error::new(io::ErrorKind::InvalidData, message)))
+}
+
+/// `None` for an empty token. One that cannot be a header value is an error: it would otherwise not be sent.
+fn parse(text: &str) -> Result<Option<String>, &'static str> {
+    match text.trim() {
+        "" => Ok(None),
+        token if token.contains(char::is_control) => {
+            Err("has several lines or control characters; it must be the token alone, on one line")
+        }
+        token => Ok(Some(token.to_owned())),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_refreshed_after_two_thirds_of_its_remaining_time() {
+        let now = UNIX_EPOCH + Duration::from_secs(1000);
+        let delay = |claims: &str| refresh_delay(&format!("e30.{}.x", URL_SAFE_NO_PAD.encode(claims)), now);
+        assert_eq!(delay(r#"{"exp":1090}"#), Some(Duration::from_secs(60)));
+        assert_eq!(delay(r#"{"exp":1000.5}"#), Some(MIN_REFRESH_DELAY));
+        assert_eq!(delay(r#"{"exp":1e18}"#), Some(MAX_REFRESH_DELAY));
+        for claims in [r#"{"exp":999}"#, r#"{"exp":-1}"#, r#"{"exp":1e300}"#, r#"{"exp":"x"}"#, "{}", "x"] {
+            assert_eq!(delay(claims), None, "{claims}");
+        }
+        assert_eq!(refresh_delay("opaque", now), None);
+    }
+
+    #[test]
+    fn token_is_one_trimmed_line() {
+        assert_eq!(parse("a.b.c\n"), Ok(Some("a.b.c".into())));
+        assert_eq!(parse(" \n"), Ok(None));
+        assert!(parse("# mine\na.b.c").unwrap_err().contains("one line"));
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn a_token_from_a_pipe_serves_every_connection() {
+        use std::io::Write as _;
+        use std::os::fd::AsRawFd as _;
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all("\u{feff}a.b.c\r\n".as_bytes()).unwrap();
+        drop(writer);
+        let path = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
+        for _ in 0..2 {
+            assert_eq!(read(&path).unwrap().as_deref(), Some("a.b.c"));
+        }
+    }
+}

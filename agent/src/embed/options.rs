@@ -1,0 +1,119 @@
+//! The settings of a listener that is added at run time.
+
+use std::time::Duration;
+
+use piko_units::{HumanDuration, Invalid};
+
+use crate::config::{AgentConfig, Listener, ListenerConfig, Protocol};
+
+/// The name of a listener in errors.
+const KEY: &str = "listener";
+
+/// An endpoint and how to register it. A string converts to an HTTP listener with default settings.
+///
+/// For settings without a method here, such as `logins` or `basic_auth`, convert a [`ListenerConfig`]. Its `addr` is
+/// ignored.
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct ListenOptions {
+    config: ListenerConfig,
+    /// `allow_ips` was called, so an empty list is a mistake.
+    restricted: bool,
+}
+
+impl ListenOptions {
+    /// A listener for HTTP requests and WebSockets.
+    pub fn http(endpoint: impl Into<String>) -> Self {
+        ListenerConfig::new(endpoint, "", Protocol::Http).into()
+    }
+
+    /// A listener for TCP connections.
+    pub fn tcp(endpoint: impl Into<String>) -> Self {
+        ListenerConfig::new(endpoint, "", Protocol::Tcp).into()
+    }
+
+    /// Host names to claim, such as `shop.example.org` or `*.shop.example.org`. The token or a plugin must grant them.
+    pub fn hosts(mut self, hosts: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.config.hosts = hosts.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// The public port to open on every node for a TCP listener, or 0 for any.
+    pub fn remote_port(mut self, port: u16) -> Self {
+        self.config.remote_port = if port == 0 { "auto".into() } else { port.to_string() };
+        self
+    }
+
+    /// From 0 (preferred) to 255. The listener gets traffic only while the endpoint has no usable upstream with a lower
+    /// number.
+    pub fn priority(mut self, priority: u8) -> Self {
+        self.config.priority = priority;
+        self
+    }
+
+    /// The client addresses and CIDR ranges that may reach the listener. Nodes enforce this. An empty list is an error.
+    pub fn allow_ips(mut self, ranges: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.config.allow_ips = ranges.into_iter().map(Into::into).collect();
+        self.restricted = true;
+        self
+    }
+
+    /// The time limit for response headers, or for TCP, to connect. The default is 60 seconds; zero disables it.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.config.timeout = Some(human(timeout));
+        self
+    }
+
+    /// Validates the settings for a service at `addr`.
+    pub(super) fn resolve(self, addr: &str, defaults: &AgentConfig) -> Result<Listener, Invalid> {
+        if self.restricted && self.config.allow_ips.is_empty() {
+            let message = "is empty, which would allow everyone; add an item, or do not set it";
+            return Err(Invalid::new(format!("{KEY}.allow_ips"), message));
+        }
+        defaults.resolve_listener(KEY, ListenerConfig { addr: addr.to_owned(), ..self.config })
+    }
+
+    /// Validates the settings for a service in this process.
+    pub(super) fn resolve_in_process(self, defaults: &AgentConfig) -> Result<Listener, Invalid> {
+        let ListenerConfig { udp, proxy_protocol, health, .. } = &self.config;
+        let unsupported =
+            [("udp", *udp), ("proxy_protocol", proxy_protocol.is_some()), ("health", health.is_some())];
+        if let Some((name, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {
+            let message = "needs a service with an address; use `forward`, or remove it";
+            return Err(Invalid::new(format!("{KEY}.{name}"), message));
+        }
+        // Never connected to. It is the service's name for `host_header: service`.
+        self.resolve("localhost:80", defaults)
+    }
+}
+
+impl From<ListenerConfig> for ListenOptions {
+    fn from(config: ListenerConfig) -> Self {
+        ListenOptions { config, restricted: false }
+    }
+}
+
+impl From<&str> for ListenOptions {
+    fn from(endpoint: &str) -> Self {
+        ListenOptions::http(endpoint)
+    }
+}
+
+impl From<&String> for ListenOptions {
+    fn from(endpoint: &String) -> Self {
+        ListenOptions::http(endpoint)
+    }
+}
+
+impl From<String> for ListenOptions {
+    fn from(endpoint: String) -> Self {
+        ListenOptions::http(endpoint)
+    }
+}
+
+/// Rounds up to milliseconds, since zero would disable a limit. Saturates at 30 years, so that `Duration::MAX` can be
+/// added to the current time.
+pub(super) fn human(duration: Duration) -> HumanDuration {
+    const MAX: Duration = Duration::from_secs(30 * 365 * 86_400);
+    HumanDuration::millis(duration.min(MAX).as_nanos().div_ceil(1_000_000) as u64)
+}

@@ -1,0 +1,6 @@
+//! Services in the agent's own process, and what they learn about a request.
+
+pub(crate) mod body;
+pub(crate) mod client_addr;
+pub(crate) mod client_pools;
+pub(crate) mod handler;

@@ -1,0 +1,47 @@
+//! The background tasks of each listener: eviction of idle connections, and health checks.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::registry::Follower;
+use crate::serve::health::{self, UnhealthyEndpoints};
+use crate::service::{Service, Target};
+
+/// Starts and stops the tasks as listeners come and go.
+pub(crate) async fn run(mut listeners: Follower, unhealthy: watch::Sender<UnhealthyEndpoints>) -> Infallible {
+    let mut tasks = HashMap::new();
+    loop {
+        let changes = listeners.changed().await;
+        for entry in changes.removed {
+            if let Some(mut set) = tasks.remove(&entry.id) {
+                JoinSet::shutdown(&mut set).await;
+            }
+            // A later listener on the endpoint starts healthy.
+            unhealthy.send_if_modified(|all| all.remove(entry.service.endpoint.as_str()));
+        }
+        for entry in changes.added {
+            tasks.insert(entry.id, spawn(&entry.service, &unhealthy));
+        }
+    }
+}
+
+fn spawn(service: &Arc<Service>, unhealthy: &watch::Sender<UnhealthyEndpoints>) -> JoinSet<()> {
+    let mut tasks = JoinSet::new();
+    // Listeners may share a pool; a second eviction task is harmless.
+    for pool in service.pools() {
+        let pool = pool.clone();
+        tasks.spawn(async move { pool.evict_idle().await });
+    }
+    if let Target::HttpStreams(pools) = &service.target {
+        let pools = pools.clone();
+        tasks.spawn(async move { pools.evict_idle().await });
+    }
+    if let Some(config) = service.health.clone() {
+        tasks.spawn(health::probe(service.clone(), config, unhealthy.clone()));
+    }
+    tasks
+}

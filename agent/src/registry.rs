@@ -1,0 +1,181 @@
+//! The agent's listeners, which may change while it runs. Every tunnel follows this set and mirrors it on its node.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use piko_tunnel::limits::MAX_LISTENERS;
+use piko_units::Invalid;
+use tokio::sync::watch;
+
+use crate::error::AgentError;
+use crate::public_url::Public;
+use crate::service::Service;
+
+/// A shared handle to the set of listeners.
+#[derive(Clone, Default)]
+pub(crate) struct Registry(watch::Sender<Entries>);
+
+#[derive(Default)]
+struct Entries {
+    by_id: BTreeMap<u64, Arc<Entry>>,
+    ids: HashMap<String, u64>,
+    /// IDs are never reused, so a node's late response cannot be taken for that of a newer listener.
+    next_id: u64,
+    /// Lets a follower skip the search for removed entries.
+    removals: u64,
+    closed: bool,
+}
+
+/// One listener.
+pub(crate) struct Entry {
+    /// The listener ID on every tunnel.
+    pub(crate) id: u64,
+    pub(crate) service: Arc<Service>,
+    /// The listener is in the configuration. A node that refuses it is of no use to the agent.
+    pub(crate) required: bool,
+    pub(crate) status: watch::Sender<Status>,
+}
+
+/// What the nodes have reported about a listener.
+#[derive(Debug, Default)]
+pub(crate) struct Status {
+    /// The first response of any node: a confirmation, or the code and message of a refusal.
+    pub(crate) first_response: Option<Result<(), (String, String)>>,
+    pub(crate) public: Public,
+    pub(crate) removed: bool,
+}
+
+impl Registry {
+    /// Creates the set with the listeners of the configuration, whose endpoints are distinct.
+    pub(crate) fn new(services: Vec<Arc<Service>>) -> Registry {
+        let mut entries = Entries::default();
+        for service in services {
+            entries.insert(service, true);
+        }
+        Registry(watch::Sender::new(entries))
+    }
+
+    /// Adds a listener, and returns its ID and status.
+    pub(crate) fn add(&self, service: Arc<Service>) -> Result<(u64, watch::Receiver<Status>), AgentError> {
+        let mut result = Err(AgentError::Closed);
+        self.0.send_if_modified(|entries| {
+            result = entries.check(&service).map(|()| {
+                let entry = entries.insert(service.clone(), false);
+                (entry.id, entry.status.subscribe())
+            });
+            result.is_ok()
+        });
+        result
+    }
+
+    /// Removes a listener. Returns false if it is already gone.
+    pub(crate) fn remove(&self, id: u64) -> bool {
+        let mut removed = None;
+        self.0.send_if_modified(|entries| {
+            removed = entries.remove(id);
+            removed.is_some()
+        });
+        // Dropped outside the lock: the program's service may own another listener.
+        removed.is_some()
+    }
+
+    /// Removes all listeners, and accepts no more.
+    pub(crate) fn close(&self) {
+        let mut removed = Vec::new();
+        self.0.send_modify(|entries| {
+            entries.closed = true;
+            let ids: Vec<_> = entries.by_id.keys().copied().collect();
+            removed.extend(ids.into_iter().filter_map(|id| entries.remove(id)));
+        });
+    }
+
+    pub(crate) fn get(&self, endpoint: &str) -> Option<Arc<Entry>> {
+        let entries = self.0.borrow();
+        entries.by_id.get(entries.ids.get(endpoint)?).cloned()
+    }
+
+    /// Returns a follower that knows no listener yet.
+    pub(crate) fn follow(&self) -> Follower {
+        let mut entries = self.0.subscribe();
+        entries.mark_changed();
+        Follower { entries, known: BTreeMap::new(), next_id: 0, removals: 0 }
+    }
+}
+
+impl Entries {
+    fn check(&self, service: &Service) -> Result<(), AgentError> {
+        if self.closed {
+            return Err(AgentError::Closed);
+        }
+        if self.ids.contains_key(service.endpoint.as_str()) {
+            return Err(AgentError::DuplicateListener(service.endpoint.clone()));
+        }
+        if self.ids.len() >= MAX_LISTENERS {
+            let message =
+                format!("exceeds the limit of {MAX_LISTENERS} listeners; split them over several agents");
+            return Err(AgentError::Config(Invalid::new("listener", message)));
+        }
+        Ok(())
+    }
+
+    fn insert(&mut self, service: Arc<Service>, required: bool) -> &Entry {
+        let id = self.next_id;
+        self.next_id += 1;
+        self.ids.insert(service.endpoint.to_string(), id);
+        let entry = Entry { id, service, required, status: watch::Sender::default() };
+        self.by_id.entry(id).or_insert(Arc::new(entry))
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Arc<Entry>> {
+        let entry = self.by_id.remove(&id)?;
+        self.ids.remove(entry.service.endpoint.as_str());
+        self.removals += 1;
+        entry.service.removed.store(true, Relaxed);
+        entry.status.send_modify(|status| status.removed = true);
+        Some(entry)
+    }
+}
+
+/// A copy of the set, which reports how the set has changed.
+pub(crate) struct Follower {
+    entries: watch::Receiver<Entries>,
+    known: BTreeMap<u64, Arc<Entry>>,
+    next_id: u64,
+    removals: u64,
+}
+
+/// The difference between two states of the set. Apply `removed` first: an endpoint may be in both.
+pub(crate) struct Changes {
+    pub(crate) removed: Vec<Arc<Entry>>,
+    pub(crate) added: Vec<Arc<Entry>>,
+}
+
+impl Follower {
+    /// Waits until the set may have changed, and updates the copy. Cancel safe.
+    pub(crate) async fn changed(&mut self) -> Changes {
+        if self.entries.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+        self.update()
+    }
+
+    /// Updates the copy.
+    pub(crate) fn update(&mut self) -> Changes {
+        let entries = self.entries.borrow_and_update();
+        let mut removed = Vec::new();
+        if self.removals != entries.removals {
+            let gone = self.known.extract_if(.., |id, _| !entries.by_id.contains_key(id));
+            removed.extend(gone.map(|(_, entry)| entry));
+        }
+        let added: Vec<_> = entries.by_id.range(self.next_id..).map(|(_, entry)| entry.clone()).collect();
+        self.known.extend(added.iter().map(|entry| (entry.id, entry.clone())));
+        (self.next_id, self.removals) = (entries.next_id, entries.removals);
+        Changes { removed, added }
+    }
+
+    /// The listeners as of the last update.
+    pub(crate) fn known(&self) -> impl ExactSizeIterator<Item = &Arc<Entry>> {
+        self.known.values()
+    }
+}

@@ -1,0 +1,116 @@
+//! Requests to a tower service in this process, which reads from and writes to the tunnel's stream.
+
+use std::future::poll_fn;
+use std::panic::AssertUnwindSafe;
+use std::pin::pin;
+use std::sync::atomic::AtomicU64;
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use h2::server::SendResponse;
+use http::{Method, Response, StatusCode, Version, header};
+use http_body::{Body as _, Frame};
+use http_body_util::BodyExt as _;
+use piko_tunnel::stream::receive::Receiver;
+use piko_tunnel::stream::send::{SendBodyError, Sender};
+use tracing::debug;
+
+use super::exchange::{ByteCounts, RequestContext, ResponseSummary, count, is_open, send_head};
+use super::plain::upload;
+use crate::client::error::{Failure, NoResponse};
+use crate::client::request::ServiceRequest;
+use crate::client::response;
+use crate::inspect::capture::Direction;
+use crate::local::body::Body;
+use crate::local::handler::{Handler, HandlerResponse};
+
+/// Calls the service and sends its response. Its future or body is dropped if the client disconnects.
+pub(super) async fn serve(
+    head: Box<ServiceRequest>,
+    stream: Receiver,
+    respond: &mut SendResponse<Bytes>,
+    ctx: RequestContext<'_>,
+    handler: &Handler,
+) -> Result<ResponseSummary, NoResponse> {
+    let (method, client) = (head.method.clone(), handler.client(&head.headers));
+    let response_timeout = head.response_timeout(ctx.service.timeout);
+    let stalled = stream.stalled();
+    let (body, progress) = upload(stream, head.framing, ctx.tap(Direction::Up));
+    let progress = progress.unwrap_or_default();
+    let response = {
+        let calling = pin!(handler.call(head.in_process(Body::from_tunnel(body)), client));
+        tokio::select! {
+            biased;
+            called = progress.with(response_timeout, calling) => called.ok_or(Failure::Timeout)??,
+            _ = poll_fn(|cx| respond.poll_reset(cx)) => return Err(NoResponse::ClientGone),
+        }
+    };
+    let status = response.status();
+    tokio::select! {
+        biased;
+        sent = send(response, &method, respond, &ctx) => {
+            let counted = |bytes: ByteCounts| ByteCounts { up: progress.bytes(), ..bytes };
+            sent.map(|summary| ResponseSummary { bytes: summary.bytes.map(counted), ..summary })
+        }
+        // The service is responding but has stopped reading the upload.
+        () = stalled.wait() => {
+            debug!(endpoint = %ctx.service.endpoint, "upload stalled");
+            Ok(status.into())
+        }
+    }
+}
+
+async fn send(
+    response: HandlerResponse,
+    method: &Method,
+    respond: &mut SendResponse<Bytes>,
+    ctx: &RequestContext<'_>,
+) -> Result<ResponseSummary, NoResponse> {
+    let (mut parts, body) = response.into_parts();
+    let status = parts.status;
+    match status {
+        StatusCode::SWITCHING_PROTOCOLS => return Err(Failure::UnexpectedUpgrade.into()),
+        _ if status.is_informational() => return Err(Failure::BadResponse.into()),
+        _ => {}
+    }
+    parts.version = Version::HTTP_2;
+    response::normalize(method, &mut parts)?;
+    if let Some(response_rewriter) = &ctx.response_rewriter {
+        response_rewriter.apply(&mut parts.headers);
+    }
+    let has_content = !matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
+    // As hyper does, declare a known length. An empty body for HEAD says nothing about that for GET. HTTP/1.1 clients
+    // get trailers only without a length.
+    if let Some(length) = body.size_hint().exact()
+        && has_content
+        && (length > 0 || method != Method::HEAD)
+        && !parts.headers.contains_key(header::TRAILER)
+    {
+        parts.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
+    }
+    let first_byte_at = Some(Instant::now());
+    let end = method == Method::HEAD || !has_content || body.is_end_stream();
+    let (stream, response_headers) = send_head(Response::from_parts(parts, ()), end, respond, ctx)?;
+    let (sent, mut truncated) = (AtomicU64::new(0), None);
+    if !end {
+        let tap = ctx.tap(Direction::Down);
+        let body = body.map_frame(|frame: Frame<Bytes>| {
+            frame.data_ref().into_iter().for_each(|data| count(&sent, data));
+            tap.iter().for_each(|tap| tap.frame(&frame));
+            frame
+        });
+        let sending = Sender::new(stream, ctx.frame_size.clone()).body(body);
+        let failed = match AssertUnwindSafe(sending).catch_unwind().await {
+            Ok(Ok(()) | Err(SendBodyError::Stream(_))) => false,
+            Ok(Err(SendBodyError::Source(error))) => {
+                debug!(endpoint = %ctx.service.endpoint, %error, "response truncated");
+                true
+            }
+            Err(_) => true,
+        };
+        truncated = (failed && is_open(respond).await).then_some(Failure::Truncated);
+    }
+    let bytes = Some(ByteCounts { up: 0, down: sent.into_inner() });
+    Ok(ResponseSummary { status, response_headers, bytes, first_byte_at, truncated })
+}

@@ -1,0 +1,153 @@
+//! Construction of services from validated listeners.
+
+use std::sync::Arc;
+
+use http::uri::{Authority, Scheme};
+use piko_net::tls::{ClientTlsConfig, LiveClientTls};
+use piko_telemetry::access_log::{AccessLog, Side};
+use piko_telemetry::traces::Traces;
+
+use crate::client::connect::{Connect, Connector};
+use crate::client::error::FailureLog;
+use crate::client::pool::Pool;
+use crate::config::{HttpAddr, HttpClientConfig, HttpScheme, Listener, Route, ServiceAddr, policy_for_nodes};
+use crate::error::AgentError;
+use crate::inspect::ring::Ring;
+use crate::metrics::Metrics;
+use crate::serve::basic_auth::BasicAuth;
+use crate::serve::rewrite::RequestRewriter;
+use crate::serve::routes::ServiceRoute;
+use crate::service::{IN_PROCESS, Service, Target};
+
+/// Builds services, with the state that all of an agent's services share.
+#[derive(Clone)]
+pub(crate) struct ServiceFactory {
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) traces: Traces,
+    pub(crate) ring: Option<Arc<Ring>>,
+    /// The number of worker threads.
+    pub(crate) threads: usize,
+}
+
+impl ServiceFactory {
+    /// Builds the services of all listeners. Those with the same address and connection settings share a pool.
+    /// `connect` replaces the address of every HTTP listener, but not those of its routes.
+    pub(crate) fn all(
+        &self,
+        listeners: &[Listener],
+        connect: Option<&Connect>,
+    ) -> Result<Vec<Arc<Service>>, AgentError> {
+        let mut pools = Pools { threads: self.threads, pools: Vec::new() };
+        let build = |listener: &Listener| {
+            let connect = connect.filter(|_| matches!(listener.service, ServiceAddr::Http(_)));
+            let pool =
+                connect.map(|connect| Pool::custom(connect.clone(), &listener.http_client, self.threads));
+            self.build(listener, pool.map(|pool| Target::Http(Arc::new(pool))), &mut pools).map(Arc::new)
+        };
+        listeners.iter().map(build).collect()
+    }
+
+    /// Builds the service of one listener. `target` replaces its address.
+    pub(crate) fn one(&self, listener: &Listener, target: Option<Target>) -> Result<Service, AgentError> {
+        self.build(listener, target, &mut Pools { threads: self.threads, pools: Vec::new() })
+    }
+
+    fn build(
+        &self,
+        listener: &Listener,
+        target: Option<Target>,
+        pools: &mut Pools,
+    ) -> Result<Service, AgentError> {
+        let addr = if target.is_some() { IN_PROCESS.into() } else { listener.service.to_string() };
+        let (target, rewriter) = match &listener.service {
+            ServiceAddr::Tcp(place) => (target.unwrap_or_else(|| Target::Tcp(place.clone())), None),
+            ServiceAddr::Http(addr) => (
+                target.map_or_else(|| pools.get(listener, addr).map(Target::Http), Ok)?,
+                Some(rewriter(listener, addr, listener.host.clone())),
+            ),
+        };
+        let routes = listener.routes.iter().map(|route| service_route(listener, route, pools));
+        Ok(Service {
+            addr,
+            proxy_protocol: listener.proxy_protocol,
+            timeout: listener.timeout.limit(),
+            access_log: AccessLog::new(&listener.access_log, Side::Agent),
+            traces: self.traces.clone(),
+            metrics: Some(self.metrics.clone()),
+            failure_log: Some(FailureLog::default()),
+            rewriter,
+            upgrades: listener.upgrades.clone(),
+            basic_auth: listener.basic_auth.as_ref().map(|basic_auth| BasicAuth::new(basic_auth.expose())),
+            policy: policy_for_nodes(&listener.allow_ips, &listener.logins).map(Box::new),
+            priority: listener.priority,
+            udp: listener.udp,
+            hosts: listener.hosts.clone(),
+            remote_port: listener.remote_port,
+            routes: routes.collect::<Result<_, _>>()?,
+            health: listener.health.clone(),
+            inspect: self.ring.clone(),
+            ..Service::bare(listener.endpoint.clone(), target)
+        })
+    }
+}
+
+fn service_route(listener: &Listener, route: &Route, pools: &mut Pools) -> Result<ServiceRoute, AgentError> {
+    let stripped = if route.strip_prefix { route.path.clone() } else { String::new() };
+    Ok(ServiceRoute {
+        path: route.path.clone(),
+        addr: ServiceAddr::Http(route.service.clone()).to_string(),
+        rewriter: RequestRewriter { stripped, ..rewriter(listener, &route.service, route.host.clone()) },
+        pool: pools.get(listener, &route.service)?,
+    })
+}
+
+fn rewriter(listener: &Listener, addr: &HttpAddr, host: Option<Authority>) -> RequestRewriter {
+    RequestRewriter {
+        host,
+        addr: addr.authority(),
+        prefix: addr.prefix.clone(),
+        stripped: String::new(),
+        scheme: if addr.scheme == HttpScheme::Https { "https" } else { "http" },
+        rewrite_responses: listener.rewrite_responses,
+    }
+}
+
+/// The settings that distinguish pools. Excludes the path prefix, and TLS settings for plaintext services.
+#[derive(PartialEq)]
+struct PoolKey {
+    addr: HttpAddr,
+    tls: Option<ClientTlsConfig>,
+    client: HttpClientConfig,
+}
+
+struct Pools {
+    threads: usize,
+    pools: Vec<(PoolKey, Arc<Pool>)>,
+}
+
+impl Pools {
+    fn get(&mut self, listener: &Listener, addr: &HttpAddr) -> Result<Arc<Pool>, AgentError> {
+        let tls = (addr.scheme == HttpScheme::Https).then(|| listener.tls.clone());
+        let addr = HttpAddr { prefix: String::new(), ..addr.clone() };
+        let key = PoolKey { addr, tls, client: listener.http_client.clone() };
+        if let Some((_, pool)) = self.pools.iter().find(|(known, _)| *known == key) {
+            return Ok(pool.clone());
+        }
+        let pool = Arc::new(pool(&key, listener, self.threads)?);
+        self.pools.push((key, pool.clone()));
+        Ok(pool)
+    }
+}
+
+fn pool(key: &PoolKey, listener: &Listener, threads: usize) -> Result<Pool, AgentError> {
+    let invalid = || AgentError::Service(ServiceAddr::Http(key.addr.clone()).to_string());
+    // Loading the system's root certificates is slow, so do it only for TLS services.
+    let tls = key.tls.as_ref().map(LiveClientTls::load).transpose();
+    let tls =
+        tls.map_err(|source| AgentError::ServiceTls { endpoint: listener.endpoint.to_string(), source })?;
+    let scheme = if tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP };
+    let authority = key.addr.authority().ok_or_else(invalid)?;
+    let connector = Connector::new(&key.addr, tls, &key.client).ok_or_else(invalid)?;
+    let idle = (key.client.idle_conn_timeout.limit(), key.client.max_idle());
+    Ok(Pool::new((scheme, authority), connector, idle, threads))
+}
