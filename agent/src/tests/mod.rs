@@ -1,12 +1,14 @@
 //! Tests that run the agent between a scripted h2 client, acting as the node, and a test service.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod adapter;
 mod client_gone;
 mod framing;
 mod hints;
 mod http2;
 mod pool;
 mod recorder;
+mod registrations;
 mod tls;
 
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
 use piko_telemetry::traces::Traces;
 use piko_tunnel::handshake::CONTROL_PATH;
-use piko_tunnel::session::agent::AgentSession;
+use piko_tunnel::session::agent::{AgentSession, Incoming};
 use tokio::io::duplex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -85,14 +87,25 @@ impl Tunnel {
         }
         let services = Services::default();
         all.into_iter().for_each(|service| services.insert(service));
-        let settings = piko_tunnel::Settings::from(&config.tunnel);
-        let (near, far) = duplex(1 << 20);
         let streams = Streams::new(None);
         let serving = streams.clone();
+        let serve = move |incoming| accept::spawn(incoming, &services, &serving);
+        Tunnel::serving(&config, streams, tasks, serve).await
+    }
+
+    /// Opens a tunnel whose streams go to `serve`.
+    async fn serving(
+        config: &AgentConfig,
+        streams: Streams,
+        mut tasks: JoinSet<()>,
+        serve: impl Fn(Incoming) + Send + 'static,
+    ) -> Tunnel {
+        let settings = piko_tunnel::Settings::from(&config.tunnel);
+        let (near, far) = duplex(1 << 20);
         tasks.spawn(async move {
             let (mut agent, _control) = AgentSession::handshake(far, &settings).await.unwrap();
             while let Some(Ok(incoming)) = agent.accept().await {
-                accept::spawn(incoming, &services, &serving);
+                serve(incoming);
             }
         });
         let (node, connection) = h2::client::handshake(near).await.unwrap();

@@ -5,7 +5,7 @@ pub(crate) mod lanes;
 pub(crate) mod plan;
 mod rate;
 mod register;
-mod registrations;
+pub(crate) mod registrations;
 pub(crate) mod renewal;
 pub(crate) mod services;
 pub(crate) mod session;

@@ -43,7 +43,7 @@ pub(crate) struct Registrations {
 }
 
 impl Registrations {
-    pub(super) fn new(node_id: NodeId, listeners: Follower) -> Registrations {
+    pub(crate) fn new(node_id: NodeId, listeners: Follower) -> Registrations {
         Registrations {
             node_id,
             listeners,
@@ -60,7 +60,7 @@ impl Registrations {
     }
 
     /// Returns the `listen` message of every listener that the follower knows.
-    pub(super) fn start(&mut self) -> Vec<Message> {
+    pub(crate) fn start(&mut self) -> Vec<Message> {
         let added = self.listeners.known().cloned().collect();
         self.apply(Changes { removed: Vec::new(), added })
     }
@@ -77,7 +77,7 @@ impl Registrations {
     }
 
     /// Waits until listeners have changed or refused ones are due, and returns the messages for the node. Cancel safe.
-    pub(super) async fn updates(&mut self) -> Vec<Message> {
+    pub(crate) async fn updates(&mut self) -> Vec<Message> {
         if !self.unprotected.is_empty() {
             return self.unprotected.drain(..).map(|id| Message::Unlisten { id }).collect();
         }
@@ -130,7 +130,7 @@ impl Registrations {
 
     /// Handles the node's response to a `listen`. Returns the listener if it is now registered, and whether the node
     /// had refused it before.
-    pub(super) fn on_message(&mut self, message: Message) -> Result<Option<(Arc<Entry>, bool)>, AgentError> {
+    pub(crate) fn on_message(&mut self, message: Message) -> Result<Option<(Arc<Entry>, bool)>, AgentError> {
         match message {
             Message::Listening { id, url, proxy, policy_enforced, priority, hosts, port, address } => {
                 let Some(entry) = self.pending.remove(&id) else { return Ok(None) };

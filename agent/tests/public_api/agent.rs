@@ -47,6 +47,9 @@ variants! {
         Session(SessionError),
         Refused { code: String, message: String },
         ConnectTimeout { within: Duration, last: String },
+        TokenProvider(String),
+        DuplicateListener(EndpointId),
+        Closed,
     }
     DialError {
         Url(String),
@@ -54,7 +57,7 @@ variants! {
         Late(String, Duration),
         Certificate(String, io::Error),
         Http(String, hyper::Error),
-        Refused { status: StatusCode, message: String, by_node: bool, forwards: bool },
+        Refused { status: StatusCode, message: String, by_node: bool, forwards: bool, code: Option<String> },
     }
 }
 
@@ -112,4 +115,13 @@ async fn an_agent_without_listeners_is_a_configuration_error() {
     let error = Agent::new(AgentConfig::default()).err().expect("there is no listener");
     assert!(matches!(error, AgentError::NoListeners), "{error:?}");
     assert!(error.is_config());
+}
+
+#[test]
+fn constructors_validate_the_whole_configuration() {
+    let mut config = AgentConfig { endpoints: vec!["web/8000".into()], ..AgentConfig::default() };
+    config.connect.tunnels = 0;
+    for error in [Dialer::new(&config.connect).err(), Agent::new(config).err()] {
+        assert!(matches!(&error, Some(AgentError::Config(e)) if e.key == "connect.tunnels"), "{error:?}");
+    }
 }
