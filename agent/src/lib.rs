@@ -1,21 +1,6 @@
-//! The Piko agent, which registers endpoints with a cluster and forwards their traffic to local services.
+//! The Piko agent, as a library. Start with [`Agent::builder`] and [`Handle`].
 //!
-//! An [`Agent`] keeps two tunnels by default (`connect.tunnels`), each to a different node and each carrying all its
-//! listeners. It proxies HTTP requests over a connection pool per service, and copies bytes for TCP and WebSocket. On
-//! the client side, a [`Dialer`] opens TCP connections to endpoints, and a [`Forwarder`] exposes endpoints on local
-//! ports.
-//!
-//! ```no_run
-//! use piko_agent::{Agent, config::AgentConfig};
-//! use tokio_util::sync::CancellationToken;
-//!
-//! # async fn example() -> Result<(), piko_agent::AgentError> {
-//! let mut config = AgentConfig::default();
-//! config.endpoints = vec!["my-endpoint/localhost:4000".into()];
-//! let agent = Agent::new(config)?;
-//! agent.run(CancellationToken::new(), |event| println!("{event:?}")).await
-//! # }
-//! ```
+#![doc = include_str!("../README.md")]
 
 #[doc(hidden)]
 pub mod adapter;
