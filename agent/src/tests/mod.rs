@@ -1,15 +1,16 @@
 //! Tests that run the agent between a scripted h2 client, acting as the node, and a test service.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod adapter;
 mod client_gone;
 mod framing;
 mod hints;
 mod http2;
 mod pool;
 mod recorder;
+mod registrations;
 mod tls;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,15 +20,28 @@ use h2::{RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
 use piko_telemetry::traces::Traces;
 use piko_tunnel::handshake::CONTROL_PATH;
-use piko_tunnel::session::agent::AgentSession;
+use piko_tunnel::session::agent::{AgentSession, Incoming};
 use tokio::io::duplex;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::config::AgentConfig;
 use crate::metrics::Metrics;
-use crate::service::{self, Services, Target};
+use crate::service::{Service, Target};
+use crate::service_factory::ServiceFactory;
 use crate::tunnel::accept::{self, Streams};
+use crate::tunnel::services::Services;
+
+/// The services of a configuration.
+pub(crate) fn services(config: &AgentConfig) -> Vec<Arc<Service>> {
+    let factory = ServiceFactory {
+        metrics: Arc::new(Metrics::new()),
+        traces: Traces::default(),
+        ring: None,
+        threads: 1,
+    };
+    factory.all(&config.resolve().unwrap(), None).unwrap()
+}
 
 /// A tunnel to an in-process agent.
 struct Tunnel {
@@ -63,8 +77,7 @@ impl Tunnel {
     }
 
     async fn with(config: AgentConfig) -> Tunnel {
-        let (metrics, traces) = (Arc::new(Metrics::new()), Traces::default());
-        let all = service::all(&config.resolve().unwrap(), (&metrics, &traces, None), 1, None).unwrap();
+        let all = services(&config);
         let mut tasks = JoinSet::new();
         for service in &all {
             if let Target::Http(pool) = &service.target {
@@ -72,16 +85,27 @@ impl Tunnel {
                 tasks.spawn(async move { pool.evict_idle().await });
             }
         }
-        let all: HashMap<_, _> = all.into_iter().map(|s| (s.endpoint.to_string(), s)).collect();
-        let services: Services = Arc::new(all);
-        let settings = piko_tunnel::Settings::from(&config.tunnel);
-        let (near, far) = duplex(1 << 20);
+        let services = Services::default();
+        all.into_iter().for_each(|service| services.insert(service));
         let streams = Streams::new(None);
         let serving = streams.clone();
+        let serve = move |incoming| accept::spawn(incoming, &services, &serving);
+        Tunnel::serving(&config, streams, tasks, serve).await
+    }
+
+    /// Opens a tunnel whose streams go to `serve`.
+    async fn serving(
+        config: &AgentConfig,
+        streams: Streams,
+        mut tasks: JoinSet<()>,
+        serve: impl Fn(Incoming) + Send + 'static,
+    ) -> Tunnel {
+        let settings = piko_tunnel::Settings::from(&config.tunnel);
+        let (near, far) = duplex(1 << 20);
         tasks.spawn(async move {
             let (mut agent, _control) = AgentSession::handshake(far, &settings).await.unwrap();
             while let Some(Ok(incoming)) = agent.accept().await {
-                accept::spawn(incoming, &services, &serving);
+                serve(incoming);
             }
         });
         let (node, connection) = h2::client::handshake(near).await.unwrap();
