@@ -50,6 +50,7 @@ proxy:
     issuer: my-issuer
     disable_disconnect_on_expiry: true
     allow_all_endpoints: true
+    allow_weak_keys: true
     forward_authorization: true
   tenants:
     tenant-1:
