@@ -4,8 +4,10 @@
 //! `NO_PROXY`), TLS files that reload, a timeout, a response size limit, and errors that show their cause. Credentials
 //! in the URL are sent as basic auth and never appear in an error.
 
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -43,13 +45,15 @@ pub enum HttpError {
     Transport(String),
 }
 
-/// An HTTP/1.1 client with a connection pool.
+/// An HTTP/1.1 client with a connection pool per thread.
 #[derive(Debug)]
 pub struct HttpClient {
     tls: LiveClientTls,
     limits: Limits,
     follows_redirects: bool,
-    pools: Mutex<Option<Pools>>,
+    /// A connection is driven by the runtime that opened it. With a shared pool, a request would often have to wake
+    /// another worker and be woken by it.
+    pools: Mutex<HashMap<ThreadId, Pools>>,
 }
 
 /// The clients for one version of the TLS files.
@@ -64,7 +68,7 @@ struct Pools {
 impl HttpClient {
     /// Connects to nothing until the first request.
     pub fn new(tls: LiveClientTls, limits: Limits) -> HttpClient {
-        HttpClient { tls, limits, follows_redirects: true, pools: Mutex::new(None) }
+        HttpClient { tls, limits, follows_redirects: true, pools: Mutex::default() }
     }
 
     /// Returns redirects like any other response, for callers that must reach only one server.
@@ -106,8 +110,8 @@ impl HttpClient {
 
     fn pools(&self) -> Result<Pools, HttpError> {
         let tls = self.tls.current().config;
-        let mut pools = self.pools.lock();
-        if let Some(current) = pools.as_ref().filter(|pools| Arc::ptr_eq(&pools.tls, &tls)) {
+        let (mut pools, thread) = (self.pools.lock(), thread::current().id());
+        if let Some(current) = pools.get(&thread).filter(|pools| Arc::ptr_eq(&pools.tls, &tls)) {
             return Ok(current.clone());
         }
         let builder = || {
@@ -116,7 +120,7 @@ impl HttpClient {
             builder.user_agent(USER_AGENT).referer(false).redirect(policy)
         };
         let (proxied, direct) = (builder().build()?, builder().no_proxy().build()?);
-        Ok(pools.insert(Pools { tls, proxied, direct }).clone())
+        Ok(pools.entry(thread).insert_entry(Pools { tls, proxied, direct }).get().clone())
     }
 }
 
