@@ -4,11 +4,9 @@
 //! so only a trusted proxy may set them. For any other peer they are stripped before plugins run, and the node sets its
 //! own. HTTP/1 and HTTP/2 are treated alike.
 
-use std::borrow::Cow;
-use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 
-use http::header::{FORWARDED, HeaderName};
+use http::header::{Entry, FORWARDED, HeaderName};
 use http::{HeaderMap, HeaderValue};
 use piko_wire::headers::REAL_IP;
 use pingora_http::RequestHeader;
@@ -85,8 +83,8 @@ impl ClientInfo {
         connection: Option<&ntlm::Connection>,
     ) {
         let peer = self.peer.map(|peer| match connection {
-            Some(connection) => Cow::from(connection.address(peer.ip())),
-            None => Cow::from(peer.ip().to_string()),
+            Some(connection) => connection.address(peer.ip()).clone(),
+            None => ntlm::address_value(peer.ip()),
         });
         if let Some(peer) = &peer {
             extend(headers, FOR, peer);
@@ -99,9 +97,9 @@ impl ClientInfo {
             // Leave `Forwarded` unchanged, and do not guess values that the proxy omitted.
             return;
         }
-        if let Some(peer) = &peer {
-            set(headers, FORWARDED, &element(peer, host, self.scheme));
-            set(headers, REAL_IP, peer);
+        if let Some(peer) = peer {
+            set(headers, FORWARDED, &element(peer.to_str().unwrap_or_default(), host, self.scheme));
+            headers.insert(REAL_IP, peer);
         }
         let default_port = if self.scheme == "https" { 443 } else { 80 };
         headers.insert(PORT, HeaderValue::from(host.and_then(port).unwrap_or(default_port)));
@@ -152,24 +150,24 @@ fn address(item: &str) -> Option<IpAddr> {
 
 /// One element of `Forwarded` (RFC 7239, section 4).
 fn element(from: &str, host: Option<&str>, scheme: &str) -> String {
-    let is_v6 = from.contains(':');
-    let mut element = if is_v6 { format!("for=\"[{from}]\"") } else { format!("for={from}") };
-    if let Some(host) = host.filter(|host| !host.contains(['"', '\\'])) {
-        let _ = write!(element, ";host=\"{host}\"");
+    let (open, close) = if from.contains(':') { ("\"[", "]\"") } else { ("", "") };
+    match host.filter(|host| !host.contains(['"', '\\'])) {
+        Some(host) => ["for=", open, from, close, ";host=\"", host, "\";proto=", scheme].concat(),
+        None => ["for=", open, from, close, ";proto=", scheme].concat(),
     }
-    let _ = write!(element, ";proto={scheme}");
-    element
 }
 
 /// Appends to a list header and folds it into one line, because CGI only sees one.
-fn extend(headers: &mut HeaderMap, name: HeaderName, item: &str) {
-    let mut list = String::new();
-    for value in headers.get_all(&name) {
-        list.push_str(&String::from_utf8_lossy(value.as_bytes()));
-        list.push_str(", ");
+fn extend(headers: &mut HeaderMap, name: HeaderName, item: &HeaderValue) {
+    match headers.entry(name) {
+        Entry::Vacant(entry) => drop(entry.insert(item.clone())),
+        Entry::Occupied(mut entry) => {
+            let items: Vec<_> = entry.iter().chain([item]).map(HeaderValue::as_bytes).collect();
+            // Valid values remain valid when joined.
+            let list = HeaderValue::from_bytes(&items.join(&b", "[..])).unwrap_or_else(|_| item.clone());
+            entry.insert(list);
+        }
     }
-    list.push_str(item);
-    set(headers, name, &list);
 }
 
 fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {

@@ -13,7 +13,7 @@ use pingora_http::RequestHeader;
 use crate::error::Failure;
 
 /// Edits the header map in place. Pingora gives no mutable access to it, so the head is taken apart. That loses nothing,
-/// because our codecs build heads from the same parts.
+/// because our codecs build heads from the same parts. `insert_header` would copy and parse the name each time.
 pub(crate) fn edit_headers<T>(head: &mut RequestHeader, edit: impl FnOnce(&mut HeaderMap) -> T) -> T {
     let (empty, ()) = Request::new(()).into_parts();
     let mut parts = request::Parts::from(std::mem::replace(head, empty.into()));

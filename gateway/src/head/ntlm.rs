@@ -15,7 +15,7 @@ use pingora_http::RequestHeader;
 #[derive(Default)]
 pub(crate) struct Connection {
     /// The formatted peer address.
-    address: OnceLock<String>,
+    address: OnceLock<HeaderValue>,
     /// Assigned when a login starts. Random, so it is unguessable and needs no coordination between nodes.
     name: OnceLock<HeaderValue>,
 }
@@ -34,14 +34,18 @@ impl Connection {
     }
 
     /// The peer address, formatted once per connection.
-    pub(crate) fn address(&self, address: IpAddr) -> &str {
-        self.address.get_or_init(|| address.to_string())
+    pub(crate) fn address(&self, address: IpAddr) -> &HeaderValue {
+        self.address.get_or_init(|| address_value(address))
     }
 
     /// The connection's name, if a login has started.
     pub(crate) fn name(&self) -> Option<&HeaderValue> {
         self.name.get()
     }
+}
+
+pub(super) fn address_value(address: IpAddr) -> HeaderValue {
+    HeaderValue::try_from(address.to_string()).expect("an IP address is a valid header value")
 }
 
 /// Checks the request for a login and returns its connection. Returns `None` for HTTP/2.

@@ -105,15 +105,16 @@ impl ParsedHead {
 /// Rejects ambiguous heads, in particular the conflicting hosts and lengths used in request smuggling (RFC 9110,
 /// sections 7.2 and 8.6; RFC 9112, section 3.2; RFC 9113, section 8.3.1).
 pub(crate) fn well_formed(head: &RequestHeader) -> Result<(), Failure> {
-    validate(head).map(drop)
+    validate(head)?;
+    framing::content_length(&head.headers)?;
+    Ok(())
 }
 
-/// The checks of [`well_formed`]. Returns the authority.
+/// The checks of [`well_formed`], except for the body length. Returns the authority.
 fn validate(head: &RequestHeader) -> Result<Option<uri::Authority>, Failure> {
     if head.method == Method::CONNECT {
         return Err(Failure::Connect);
     }
-    framing::content_length(&head.headers)?;
     let mut hosts = head.headers.get_all(header::HOST).into_iter();
     let host = hosts.next();
     if hosts.next().is_some() {

@@ -1,5 +1,6 @@
 //! HTTP/1 connection loop. Requests are served one at a time, each as a custom Pingora session.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -27,6 +28,8 @@ pub(crate) async fn serve(
     let (watch, info) = (conn.watch(), conn::ConnInfo::of(&conn));
     let ntlm_state = Arc::<ntlm::Connection>::default();
     let mut exchange = Arc::new(Http1::new(conn));
+    // Registered once, not for every request.
+    let mut close_idle = pin!(close_idle.cancelled());
     loop {
         // The exchange is not shared between requests.
         let Some(next) = Arc::get_mut(&mut exchange) else { return };
@@ -36,7 +39,7 @@ pub(crate) async fn serve(
             tokio::select! {
                 biased;
                 head = next.next(max_header_bytes) => break head,
-                () = close_idle.cancelled(), if !closing => closing = true,
+                () = &mut close_idle, if !closing => closing = true,
             }
             // Serve a partially received request: the client could not tell that it had been dropped.
             if !next.has_buffered_input() {

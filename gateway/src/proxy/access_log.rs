@@ -26,6 +26,9 @@ pub(crate) fn log(
     failure: Option<&str>,
     elapsed: Duration,
 ) {
+    if log.config.disable {
+        return;
+    }
     let request = session.req_header();
     let gone = ctx.failure.filter(|failure| status == 0 && failure.is_client_error());
     let status = gone.map_or(status, |failure| failure.reply().status.as_u16());

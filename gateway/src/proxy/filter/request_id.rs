@@ -11,6 +11,7 @@ use pingora_proxy::Session;
 use super::{Filter, Step};
 use crate::config::RequestIds;
 use crate::error::Failure;
+use crate::head::edit_headers;
 use crate::proxy::context::RequestContext;
 
 /// Longest ID accepted from a client, in bytes. Common ones have 32 to 64, and each appears in every log line.
@@ -31,7 +32,9 @@ impl RequestIdFilter {
         if self.preserve && has_valid_id(head) {
             return Ok(());
         }
-        head.insert_header(REQUEST_ID, generate()?)
+        let id = generate()?;
+        edit_headers(head, |headers| headers.insert(REQUEST_ID, id));
+        Ok(())
     }
 }
 

@@ -17,13 +17,11 @@ pub(crate) fn upstream_request(
 ) -> Result<request::Parts, Failure> {
     let mut headers = HeaderMap::with_capacity(head.headers.len() + 8);
     for (name, value) in &head.headers {
-        if headers::is_not_forwarded(name) {
-            continue;
+        if !headers::is_not_forwarded(name) {
+            headers.append(name.clone(), value.clone());
+        } else if name == header::TE && headers::has_token(value, "trailers") {
+            headers.insert(header::TE, HeaderValue::from_static("trailers"));
         }
-        headers.append(name.clone(), value.clone());
-    }
-    if head.headers.get_all(header::TE).into_iter().any(|te| headers::has_token(te, "trailers")) {
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
     }
     // Docker and kubectl send `Content-Length: 0` with an upgrade. It is dropped, because h2 would reset the stream
     // once the new protocol's bytes exceeded it (RFC 9113, section 8.1.1).

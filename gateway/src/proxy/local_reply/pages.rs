@@ -104,6 +104,9 @@ impl Pages {
 
     /// The page for an error response that an agent generated.
     pub(crate) fn of_agent(&self, response: &ResponseHeader, request: &HeaderMap) -> Option<&Page> {
+        if response.status.is_success() {
+            return None;
+        }
         let code = response.headers.get(headers::ERROR)?.to_str().ok()?;
         self.agents.get(code).filter(|_| wants_page(request))
     }
