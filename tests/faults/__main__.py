@@ -4,9 +4,9 @@ play. `--write` puts the table into docs/reliability.md, `--only NAME,NAME` runs
 
 Everything runs in a network namespace of its own, is bounded in time, and ends with this program.
 """
-import argparse, asyncio, re, subprocess, sys
+import argparse, asyncio, collections, re, subprocess, sys
 
-import lab
+import guard_cases, lab, probes
 from cases import CASES
 from peers import PEERS
 
@@ -14,11 +14,20 @@ from peers import PEERS
 LIMIT = 180
 REPORT = lab.ROOT / "docs/reliability.md"
 BEGIN, END = "<!-- written by make chaos -->\n", "<!-- end -->\n"
+#: Probes that were denied as they must be, over all cases.
+denied = collections.Counter()
 
 
 async def bounded(function):
     async with asyncio.timeout(LIMIT):
         return await function()
+
+
+async def guarded(function):
+    async with probes.guarded() as guard:
+        said, good = await function()
+    denied.update(guard.denied)
+    return "; ".join([said, *guard.failures()]), good and not guard.failures()
 
 
 def run(function):
@@ -33,7 +42,7 @@ def rows(only):
         if only and name not in only:
             continue
         try:
-            said, good = run(function)
+            said, good = run(lambda: guarded(function))
         except (AssertionError, TimeoutError, OSError) as error:
             said, good = f"{type(error).__name__}: {error}", False
         others = ["", ""]
@@ -60,10 +69,12 @@ def main():
         table.append("| " + " | ".join(cell.replace("|", "\\|") for cell in row) + " |")
         if not good:
             failed.append(name)
+    print(f"probes denied: {dict(denied)}")
     if options.write:
         version = subprocess.run([lab.PIKO, "--version"], capture_output=True, text=True).stdout.strip()
         text = REPORT.read_text()
-        part = f"{BEGIN}One run of {version} on {lab.os.cpu_count()} cores.\n\n" + "\n".join(table) + f"\n{END}"
+        part = f"{BEGIN}One run of {version} on {lab.os.cpu_count()} cores, with the [policies and plugins](#policies-and-plugins) below in every case.\n"
+        part += f"The nodes correctly denied {denied.total():,} probes.\n\n" + "\n".join(table) + f"\n{END}"
         REPORT.write_text(re.sub(re.escape(BEGIN) + ".*?" + re.escape(END), lambda _: part, text, flags=re.S))
     if failed:
         print(f"not met: {', '.join(failed)}; the cases alone: make chaos ONLY={','.join(failed)}", file=sys.stderr)

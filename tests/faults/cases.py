@@ -1,7 +1,7 @@
 """The faults, one function each: causes it, and says what its clients saw and whether that is what is wanted."""
 import asyncio, collections, signal, time
 
-import hosts, lab
+import guards, hosts, lab
 from lab import AGENTS, BAD_SERVICE, CLIENTS, SERVICE, active, agent, all_active, cluster, metric, nginx, node, port, ready, serving, until
 from load import Connection, Load, frame, websocket
 
@@ -91,15 +91,15 @@ async def service_500():
 
 @case("The token issuer's clock is 3 s ahead or behind", "Tokens are accepted only while valid")
 async def token_skew():
-    key = "0123456789abcdef0123456789abcdef"
+    key = guards.KEY
     lab.service()
     node(1, 1, f"--proxy.auth.hmac-secret-key={key}", f"--upstream.auth.hmac-secret-key={key}", "--proxy.auth.leeway=0s")
     await until("the node is ready", lambda: ready(1))
-    token = lambda **claims: lab.token(key, {"piko": {"endpoints": ["e"]}, **claims})
+    token = lambda **claims: lab.token(key, {"piko": {"endpoints": ["clock"]}, **claims})
     good = token(exp=int(time.time()) + 600)
-    agent("agent", port(1, 1), SERVICE, "e", f"--connect.token={good}")
+    agent("agent", port(1, 1), SERVICE, "clock", f"--connect.token={good}")
     async def ask(token):
-        return (await Connection(port(1, 0)).ask("e", headers=[("Authorization", f"Bearer {token}")]))[0]
+        return (await Connection(port(1, 0), guarded=False).ask("clock", headers=[("Authorization", f"Bearer {token}")]))[0]
     async def serves():
         return await ask(good) == 200
     await until("the agent serves", serves)
@@ -409,7 +409,7 @@ async def kill_service():
     service.wait()
     await asyncio.sleep(1)
     lab.service()
-    await serving([SERVICE])
+    await serving([SERVICE], guarded=False)
     since = time.time() + 1
     await asyncio.sleep(4)
     await load.stop()
@@ -423,7 +423,7 @@ async def slow_uploads():
     writers = []
     for _ in range(150):
         _, writer = await asyncio.open_connection("127.0.0.1", port(1, 0))
-        writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: e\r\nContent-Length: 1000000\r\n\r\n")
+        writer.write(f"POST / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: e\r\n{guards.header_lines()}Content-Length: 1000000\r\n\r\n".encode())
         writers.append(writer)
     load = Load([port(1, 0)], 50)
     for _ in range(5):
@@ -439,11 +439,14 @@ async def slow_uploads():
 @case("40 clients on a shared tunnel stop reading (64 MiB each)", "Other requests take ≤ 1 s")
 async def stalled_readers():
     await up([1], 1)
-    writers = []
+    readers, writers = [], []
     for _ in range(40):
-        _, writer = await asyncio.open_connection("127.0.0.1", port(1, 0), limit=1024)
-        writer.write(b"GET /big/64 HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: e\r\n\r\n")
+        reader, writer = await asyncio.open_connection("127.0.0.1", port(1, 0), limit=1024)
+        writer.write(f"GET /big/64 HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: e\r\n{guards.header_lines()}\r\n".encode())
+        readers.append(reader)
         writers.append(writer)
+    for reader in readers:
+        assert await reader.read(12) == b"HTTP/1.1 200", "a download did not start"
     await asyncio.sleep(2)
     load = Load([port(1, 0)], 20, limit=8)
     await asyncio.sleep(8)
@@ -485,7 +488,7 @@ async def overload():
 @case("One of two agents is killed and replaced; 40 sticky clients", "Clients move only from the killed agent or to the new one")
 async def affinity():
     path = lab.scratch / "affinity.yaml"
-    path.write_text("proxy: {endpoints: {e: {affinity: {header: x-user}}}}\n")
+    path.write_text(f"include: [{lab.CONFIG.name}]\n" + "proxy: {endpoints: {e: {affinity: {header: x-user}}}}\n")
     lab.service()
     lab.service(BAD_SERVICE)
     await cluster(3, f"--config.path={path}")

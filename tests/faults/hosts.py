@@ -1,7 +1,7 @@
 """Three nodes on hosts of their own: a network namespace each, on a switch in ours. They go with their processes."""
 import json, os, subprocess
 
-import lab
+import guards, lab
 from lab import PIKO, SERVICE, get, start, until
 
 NUMBERS = (1, 2, 3)
@@ -28,7 +28,8 @@ async def plugged(number):
     flags = [f"--{name}.bind-addr={address(number)}:{port}" for name, port in ports.items()]
     join = ",".join(f"{address(other)}:{GOSSIP}" for other in NUMBERS)
     words = [PIKO, "server", *flags, f"--cluster.node-id-prefix=n{number}-", f"--cluster.join={join}", "--cluster.insecure=true",
-             "--cluster.abort-if-join-fails=false", "--proxy.access-log.disable=true"]
+             "--cluster.abort-if-join-fails=false", "--proxy.access-log.disable=true", f"--config.path={lab.CONFIG}"]
+    lab.proxy_ports.add((address(number), PROXY))
     wait = f"until ip addr show eth0 2>/dev/null | grep -q '{address(number)}/'; do sleep 0.05; done; exec \"$@\""
     process = start(f"host{number}", "unshare", "--net", "sh", "-c", wait, "node", *words)
 
@@ -60,6 +61,7 @@ async def whole():
 
 async def cluster():
     lab.service()
+    guards.configure(backend_host=OURS)
     if subprocess.run(["ip", "link", "show", "br0"], capture_output=True).returncode:
         ip("link", "add", "br0", "type", "bridge")
         ip("addr", "add", f"{OURS}/24", "dev", "br0")

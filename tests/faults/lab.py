@@ -13,6 +13,10 @@ BAD_SERVICE = BASE + 6
 CLIENTS, AGENTS = BASE + 1, BASE + 2
 scratch = Path(tempfile.mkdtemp(prefix="piko-faults-"))
 started = []
+#: The nodes' policies, plugins and public ports; guards.py writes it.
+CONFIG = scratch / "node.yaml"
+#: The address and proxy port of each node, for probes.py.
+proxy_ports = set()
 
 
 def enter():
@@ -28,6 +32,7 @@ def enter():
         print(f"there is no program at {PIKO}: make piko, or set PIKO", file=sys.stderr)
         sys.exit(1)
     os.environ["PIKO_FAULTS_NETNS"] = "1"
+    os.environ["NO_PROXY"] = os.environ["no_proxy"] = "10.9.0.0/24,127.0.0.0/8"
     os.execvp("unshare", ["unshare", "--net", sys.executable, *sys.argv])
 
 
@@ -62,12 +67,19 @@ def port(number, which):
     return BASE + number * 10 + which
 
 
+def public_address(number):
+    """Where a node's public ports listen: they have the same numbers on every node."""
+    return f"127.0.1.{number}"
+
+
 def node(number, nodes=3, *more):
     at = lambda which: f"127.0.0.1:{port(number, which)}"
     join = ",".join(f"127.0.0.1:{port(other, 3)}" for other in range(1, nodes + 1))
     flags = {"cluster.node-id-prefix": f"n{number}-", "proxy.bind-addr": at(0), "upstream.bind-addr": at(1), "admin.bind-addr": at(2),
              "cluster.gossip.bind-addr": at(3), "cluster.peer.bind-addr": at(4), "cluster.join": join,
-             "cluster.abort-if-join-fails": "false", "proxy.access-log.disable": "true"}
+             "cluster.abort-if-join-fails": "false", "proxy.access-log.disable": "true",
+             "config.path": CONFIG, "proxy.ports.bind-ip": public_address(number)}
+    proxy_ports.add(("127.0.0.1", port(number, 0)))
     return start(f"node{number}", PIKO, "server", *(f"--{name}={value}" for name, value in flags.items()), *more)
 
 
@@ -153,6 +165,9 @@ async def serve(reader, writer, mode, name):
                 await reader.readexactly(length)
             elif "chunked" in fields.get("transfer-encoding", ""):
                 await read_chunks(reader)
+            if unexpected := [key for key, value in json.loads(fields.get("x-expect", "{}")).items() if fields.get(key, "") != value]:
+                writer.write(f"HTTP/1.1 418 x\r\nx-unexpected: {' '.join(unexpected)}\r\nContent-Length: 0\r\n\r\n".encode())
+                continue
             if mode == "hang":
                 await asyncio.sleep(3600)
             if fields.get("upgrade", "").lower() == "websocket":
@@ -248,12 +263,12 @@ async def all_active(nodes):
     return all([await active(number) == len(nodes) for number in nodes])
 
 
-async def serving(numbers, endpoint="e"):
+async def serving(numbers, endpoint="e", guarded=True):
     """Each of these ports answers 200 for the endpoint."""
     from load import Connection
     for number in numbers:
         async def answers():
-            one = Connection(number)
+            one = Connection(number, guarded=guarded)
             try:
                 return (await one.ask(endpoint, limit=3))[0] == 200
             finally:

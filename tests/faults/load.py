@@ -1,15 +1,19 @@
 """Clients: one connection, and an open loop of requests whose answers are counted."""
 import asyncio, collections, json, time
 
+import guards
 from lab import read_chunks, read_head
 
 
 class Connection:
-    def __init__(self, number, address="127.0.0.1"):
+    def __init__(self, number, address="127.0.0.1", guarded=True):
         self.number, self.address, self.reader, self.writer = number, address, None, None
+        self.guarded = guarded
 
     async def ask(self, endpoint, method="GET", path="/", body=b"", limit=30, headers=()):
         """Status and body; opens the connection, and closes it where the answer says so."""
+        if self.guarded:
+            path, headers = guards.PREFIX + path, [*guards.credentials(guards.PREFIX).items(), *headers]
         async with asyncio.timeout(limit):
             if self.writer is None:
                 self.reader, self.writer = await asyncio.open_connection(self.address, self.number)
@@ -22,6 +26,8 @@ class Connection:
                 data = await self.reader.readexactly(int(fields["content-length"]))
             elif "chunked" in fields.get("transfer-encoding", ""):
                 data = await read_chunks(self.reader)
+        if self.guarded:
+            guards.check_response(int(status), fields)
         if fields.get("connection", "").lower() == "close":
             self.close()
         return int(status), data
@@ -35,9 +41,9 @@ class Connection:
 class Load:
     """`rate` requests a second over `ports` in turn, however long they take; each on a kept or on a new connection."""
 
-    def __init__(self, ports, rate, methods=("GET",), path="/", keep=True, endpoint="e", limit=40, address="127.0.0.1"):
+    def __init__(self, ports, rate, methods=("GET",), path="/", keep=True, endpoint="e", limit=40, address="127.0.0.1", guarded=True):
         self.ports, self.rate, self.methods, self.path, self.keep = ports, rate, methods, path, keep
-        self.endpoint, self.limit, self.address = endpoint, limit, address
+        self.endpoint, self.limit, self.address, self.guarded = endpoint, limit, address, guarded
         #: When it began, how long it took, what came of it, its method.
         self.log = []
         self.idle, self.tasks, self.on = collections.defaultdict(list), set(), True
@@ -47,7 +53,7 @@ class Load:
         number = self.ports[count % len(self.ports)]
         method = self.methods[count // len(self.ports) % len(self.methods)]
         idle, begun = self.idle[number], time.time()
-        connection = idle.pop() if self.keep and idle else Connection(number, self.address)
+        connection = idle.pop() if self.keep and idle else Connection(number, self.address, self.guarded)
         try:
             body = b"x" * 1000 if method == "POST" else b""
             status, data = await connection.ask(self.endpoint, method, self.path, body, self.limit)
@@ -104,9 +110,10 @@ class Load:
 
 async def websocket(number, endpoint="e"):
     reader, writer = await asyncio.open_connection("127.0.0.1", number)
-    writer.write(f"GET /ws HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: {endpoint}\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n"
+    writer.write(f"GET /ws HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: {endpoint}\r\n{guards.header_lines()}Connection: Upgrade\r\nUpgrade: websocket\r\n"
                  "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n".encode())
-    (_, status, *_), _ = await read_head(reader)
+    (_, status, *_), fields = await read_head(reader)
+    guards.check_response(int(status), fields)
     if status != "101":
         raise ConnectionError(f"a WebSocket was answered {status}")
     return reader, writer

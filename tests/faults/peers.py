@@ -23,7 +23,7 @@ async def two_services(bad="ok"):
 
 async def under_load(fault, *load):
     """What the clients of each balancer saw while the fault went on."""
-    loads = [Load([number], *load, limit=15) for number in (NGINX, HAPROXY)]
+    loads = [Load([number], *load, limit=15, guarded=False) for number in (NGINX, HAPROXY)]
     await fault
     for load in loads:
         await load.stop()
@@ -66,7 +66,7 @@ async def slow_uploads():
             _, writer = await asyncio.open_connection("127.0.0.1", number)
             writer.write(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n")
             writers.append(writer)
-        load = Load([number], 50)
+        load = Load([number], 50, guarded=False)
         for _ in range(5):
             for writer in writers:
                 writer.write(b"x")

@@ -2,7 +2,7 @@
 """make soak: mixed traffic for SOAK_SECONDS (1800): is anything lost, and does anything grow in the second half?"""
 import asyncio, collections, os, sys, time
 
-import lab
+import guards, lab, ports, probes
 from lab import agent, cluster, descriptors, port, rss, serving, threads
 from load import Connection, Load, frame, websocket
 
@@ -57,8 +57,9 @@ async def hang_up(number, until, count):
     """Clients that leave in the middle."""
     while time.time() < until:
         reader, writer = await asyncio.open_connection("127.0.0.1", number)
-        writer.write(b"GET /stream/9 HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: e\r\n\r\n")
-        await reader.read(50)
+        writer.write(f"GET /stream/9 HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: e\r\n{guards.header_lines()}\r\n".encode())
+        if not (await reader.read(50)).startswith(b"HTTP/1.1 200"):
+            count["streams lost"] += 1
         writer.close()
         count["hung up"] += 1
         await asyncio.sleep(0.1)
@@ -80,15 +81,17 @@ async def come_and_go(until, count):
         await asyncio.sleep(1)
 
 
-async def main(seconds):
+async def soak(seconds, guard):
     lab.service()
     nodes = await cluster(3)
-    agents = {f"agent{number}": agent(f"agent{number}", port(number, 1)) for number in (1, 2)}
+    agents = {f"agent{number}": ports.agent(f"agent{number}", port(number, 1)) for number in (1, 2)}
     proxies = [port(number, 0) for number in nodes]
     await serving(proxies)
+    await ports.serving(nodes)
     counts, count = Counts({**{f"n{number}": one for number, one in nodes.items()}, **agents}), collections.Counter()
     loads = {"GET and POST, kept": Load(proxies, 80, ("GET", "POST")), "GET, new connections": Load(proxies, 20, keep=False),
-             "1 MiB": Load(proxies, 3, path="/big/1", keep=False)}
+             "1 MiB": Load(proxies, 3, path="/big/1", keep=False),
+             "TCP and UDP ports": ports.PortLoad(list(nodes), 6, rounds=5)}
     nobody = Load(proxies, 5, endpoint="nobody")
     begun, until = time.time(), time.time() + seconds
     side = [*(sockets(number, until, count) for number in proxies * 2), hang_up(proxies[0], until, count), come_and_go(until, count)]
@@ -106,8 +109,15 @@ async def main(seconds):
             wrong.append(f"{name}: {load.said()} lost")
     print(f"others: {dict(count)}; an endpoint that nobody has: {nobody.said()}")
     wrong += [f"{what}: {number}" for what, number in count.items() if "lost" in what]
-    print("not met: " + "; ".join(wrong) if wrong else "nothing lost, nothing grew")
+    print(f"probes denied: {dict(guard.denied)}")
+    wrong += guard.failures()
+    print("not met: " + "; ".join(wrong) if wrong else "nothing lost, nothing skipped, nothing grew")
     return bool(wrong)
+
+
+async def main(seconds):
+    async with probes.guarded() as guard:
+        return await soak(seconds, guard)
 
 
 if __name__ == "__main__":
