@@ -421,7 +421,7 @@ async def kill_service():
 async def slow_uploads():
     await up([1], 1)
     writers = []
-    for _ in range(150):
+    for _ in range(300):
         _, writer = await asyncio.open_connection("127.0.0.1", port(1, 0))
         writer.write(f"POST / HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: e\r\n{guards.header_lines()}Content-Length: 1000000\r\n\r\n".encode())
         writers.append(writer)

@@ -44,7 +44,7 @@ async def freeze():
         await asyncio.sleep(20)
         other.send_signal(signal.SIGCONT)
         await asyncio.sleep(3)
-    return await under_load(fault(), 60)
+    return await under_load(fault(), 60, ("GET", "POST"))
 
 
 async def kill():
