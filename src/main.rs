@@ -1,5 +1,10 @@
 //! The `piko` binary. The subcommands are in `commands`.
 
+#![cfg_attr(
+    not(feature = "server"),
+    allow(dead_code, reason = "server commands share these modules, and the full build lints them")
+)]
+
 mod color;
 mod commands;
 mod json;

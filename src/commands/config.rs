@@ -7,12 +7,13 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use piko_agent::config::{AgentConfig, ForwardConfig};
 use piko_config::{self as config, CheckResult, Flags};
-use piko_gateway::config::Config;
 use piko_units::ConfigSpec;
 
+#[cfg(feature = "server")]
 use crate::commands::policy_cases;
 use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BAD_CONFIG;
+use crate::commands::support::gateway::{self, Config};
 use crate::commands::support::preflight::Preflight;
 use crate::commands::support::process;
 
@@ -35,13 +36,14 @@ pub(crate) enum Command {
         #[arg(long)]
         live: bool,
     },
+    #[cfg(feature = "server")]
     Test(policy_cases::Args),
     /// Print every key with its default and description, or the effective configuration.
     #[command(
         after_help = "Example: piko config print --effective server -- --config.path server.yaml --log.level debug"
     )]
     Print {
-        #[arg(value_name = "kind", default_value = "server")]
+        #[arg(value_name = "kind", value_enum, default_value_t = Kind::DEFAULT)]
         kind: Kind,
         /// Print the configuration that results from the file, environment variables and flags, with the source of each
         /// value. Secrets are redacted.
@@ -54,16 +56,20 @@ pub(crate) enum Command {
     /// Print the JSON Schema, for editors.
     #[command(after_help = "Example: piko config schema agent > agent.schema.json")]
     Schema {
-        #[arg(value_name = "kind", default_value = "server")]
+        #[arg(value_name = "kind", value_enum, default_value_t = Kind::DEFAULT)]
         kind: Kind,
     },
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+    if let Command::Print { kind: Kind::Server, .. } | Command::Schema { kind: Kind::Server } = command {
+        gateway::require("a node's configuration cannot be printed")?;
+    }
     let text = match command {
         Command::Check { file, kind, expand_env, live } => {
             return check(Path::new(&file), kind, expand_env, live);
         }
+        #[cfg(feature = "server")]
         Command::Test(args) => return policy_cases::run(&args),
         Command::Print { kind, effective: true, flags } => match kind {
             Kind::Server => effective::<Config>(&flags)?,
@@ -96,7 +102,10 @@ fn effective<T: ConfigSpec>(flags: &[String]) -> anyhow::Result<String> {
 }
 
 fn check(path: &Path, kind: Option<Kind>, expand: bool, live: bool) -> anyhow::Result<ExitCode> {
-    match kind.unwrap_or_else(|| Kind::of(path)) {
+    match kind.unwrap_or_else(|| Kind::of(path)).supported(path)? {
+        #[cfg(not(feature = "server"))]
+        Kind::Server => unreachable!("not supported"),
+        #[cfg(feature = "server")]
         Kind::Server => report(path, live, config::check_all::<Config>(path, expand), Preflight::for_server),
         Kind::Agent => {
             report(path, live, config::check_all::<AgentConfig>(path, expand), Preflight::for_agent)

@@ -1,46 +1,73 @@
-//! The command line: one module per command. Shared code is in `client` and `support`.
+//! The command line: one module per command. Shared code is in `client` and `support`. `full` lists the commands of the
+//! default build, and `agent_only` those of a build without the `server` feature.
 
 mod agent;
-#[cfg(unix)]
-mod bench;
-mod cert;
 mod client;
-mod cluster;
 mod config;
-#[cfg(unix)]
-mod demo;
 mod doctor;
-mod drain;
-mod events;
-mod explain;
 mod forward;
-mod init;
 mod migrate;
-mod plugin;
-mod policy_cases;
-mod reload;
 mod requests;
-mod server;
 #[cfg(unix)]
 mod service;
 mod shell;
-mod status;
 mod support;
+
+#[cfg(all(unix, feature = "server"))]
+mod bench;
+#[cfg(feature = "server")]
+mod cert;
+#[cfg(feature = "server")]
+mod cluster;
+#[cfg(all(unix, feature = "server"))]
+mod demo;
+#[cfg(feature = "server")]
+mod drain;
+#[cfg(feature = "server")]
+mod events;
+#[cfg(feature = "server")]
+mod explain;
+#[cfg(feature = "server")]
+mod full;
+#[cfg(feature = "server")]
+mod init;
+#[cfg(feature = "server")]
+mod plugin;
+#[cfg(feature = "server")]
+mod policy_cases;
+#[cfg(feature = "server")]
+mod reload;
+#[cfg(feature = "server")]
+mod server;
+#[cfg(feature = "server")]
+mod status;
+#[cfg(feature = "server")]
 mod token;
-#[cfg(unix)]
+#[cfg(all(unix, feature = "server"))]
 mod top;
+#[cfg(feature = "server")]
 mod tunnels;
+
+#[cfg(not(feature = "server"))]
+mod agent_only;
+#[cfg(not(feature = "server"))]
+mod token {
+    pub(super) mod show;
+}
 
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser};
 use piko_agent::AgentError;
 use piko_config::ConfigError;
-use piko_gateway::StartError;
 
+#[cfg(not(feature = "server"))]
+use agent_only::{Command, dispatch};
 use client::error::ClientError;
+#[cfg(feature = "server")]
+use full::{Command, dispatch};
 use support::exit::{BAD_CONFIG, BadConfig, NOT_PERMITTED, NotPermitted, UNREACHABLE};
 
 /// Exit code for any other failure.
@@ -53,8 +80,10 @@ const FAILED: u8 = 1;
     version,
     disable_version_flag = true,
     args_override_self = true,
-    after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 69 unreachable, 77 not permitted, 78 invalid configuration.\n\
-        To get started: piko server, then piko agent http my-endpoint 4000, then piko status endpoints."
+    after_help = format!(
+        "{}\nTo get started: piko server, then piko agent http my-endpoint 4000, then piko status endpoints.",
+        support::exit::HELP
+    )
 )]
 struct Piko {
     /// Print version
@@ -62,49 +91,6 @@ struct Piko {
     version: (),
     #[command(subcommand)]
     command: Command,
-}
-
-/// Each command's help is the doc comment of its type, in the command's own file.
-#[derive(Subcommand)]
-enum Command {
-    Server(server::Args),
-    Agent(agent::Args),
-    #[command(subcommand)]
-    Forward(forward::Command),
-    Status(status::Args),
-    #[cfg(unix)]
-    Top(top::Args),
-    Explain(explain::Args),
-    Events(events::Args),
-    Requests(requests::Args),
-    Replay(requests::ReplayArgs),
-    #[command(subcommand)]
-    Doctor(doctor::Command),
-    #[cfg(unix)]
-    Demo(demo::Args),
-    #[command(subcommand)]
-    Config(config::Command),
-    Init(init::Args),
-    Reload(reload::Args),
-    Drain(drain::Args),
-    Tunnels(tunnels::Args),
-    #[command(subcommand)]
-    Token(token::Command),
-    #[command(subcommand)]
-    Cluster(cluster::Command),
-    #[command(subcommand)]
-    Cert(cert::Command),
-    #[cfg(unix)]
-    #[command(subcommand)]
-    Service(service::Command),
-    Migrate(migrate::Args),
-    #[command(subcommand)]
-    Plugin(plugin::Command),
-    #[cfg(unix)]
-    #[command(subcommand)]
-    Bench(bench::Command),
-    Completions(shell::CompletionsArgs),
-    Man(shell::ManArgs),
 }
 
 /// Parses the command line, runs the command and returns its exit code.
@@ -118,42 +104,13 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     if args.get(1).is_some_and(|command| command == "server") {
         crate::signal::ignore_early_hangups();
     }
+    #[cfg(not(feature = "server"))]
+    agent_only::reject_server_command(&args).unwrap_or_else(|e| e.exit());
     // On a usage error, clap prints the message and exits with 2.
     let matches = command().try_get_matches_from(&args);
     let matches = matches.unwrap_or_else(|e| support::suggest::with_suggestion(e, &args).exit());
     let cli = Piko::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
-    let result = match cli.command {
-        Command::Server(args) => server::run(args),
-        Command::Agent(args) => agent::run(args),
-        Command::Forward(command) => forward::run(command),
-        Command::Status(args) => status::run(args),
-        #[cfg(unix)]
-        Command::Top(args) => top::run(args),
-        Command::Explain(args) => explain::run(args),
-        Command::Events(args) => events::run(args),
-        Command::Requests(args) => requests::run(args),
-        Command::Replay(args) => requests::replay(&args),
-        Command::Doctor(command) => doctor::run(command),
-        #[cfg(unix)]
-        Command::Demo(args) => demo::run(&args),
-        Command::Config(command) => config::run(command),
-        Command::Init(args) => init::run(args),
-        Command::Reload(args) => reload::run(args),
-        Command::Drain(args) => drain::run(args),
-        Command::Tunnels(args) => tunnels::run(args),
-        Command::Token(command) => token::run(command),
-        Command::Cluster(command) => cluster::run(command),
-        Command::Cert(command) => cert::run(command),
-        #[cfg(unix)]
-        Command::Service(command) => service::run(command),
-        Command::Migrate(args) => migrate::run(&args),
-        Command::Plugin(command) => plugin::run(command),
-        #[cfg(unix)]
-        Command::Bench(command) => bench::run(command),
-        Command::Completions(args) => shell::completions(&args, self::command()),
-        Command::Man(args) => shell::man(&args, self::command()),
-    };
-    match result {
+    match dispatch(cli.command, command) {
         Ok(code) => code,
         Err(error) => {
             // Flush the log so that earlier lines appear before the error.
@@ -184,10 +141,9 @@ fn permission_hint(message: &str, is_service: bool) -> &'static str {
 /// Maps an error to an exit code.
 fn exit_code(error: &anyhow::Error) -> u8 {
     let of = |cause: &(dyn std::error::Error + 'static)| {
-        let start = cause.downcast_ref::<StartError>().is_some_and(StartError::is_config);
         let agent = cause.downcast_ref::<AgentError>();
         let client = cause.downcast_ref::<ClientError>();
-        if start
+        if support::gateway::is_config_error(cause)
             || cause.is::<ConfigError>()
             || cause.is::<BadConfig>()
             || agent.is_some_and(AgentError::is_config)
@@ -210,7 +166,10 @@ fn exit_code(error: &anyhow::Error) -> u8 {
 }
 
 fn command() -> clap::Command {
-    support::help::with_layout(Piko::command())
+    let command = Piko::command();
+    #[cfg(not(feature = "server"))]
+    let command = agent_only::with_help(command);
+    support::help::with_layout(command)
 }
 
 #[cfg(test)]

@@ -7,11 +7,12 @@ use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use piko_agent::config::AgentConfig;
 use piko_config::{PathSetting, check_all, escape};
-use piko_gateway::config::Config;
 use piko_units::ConfigSpec;
 use piko_units::file::expand_home;
 
+use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BadConfig;
+use crate::commands::support::gateway::{self, Config};
 use crate::commands::support::process;
 
 /// The units from the Debian package. Only the program and configuration paths are substituted.
@@ -73,6 +74,9 @@ impl Unit {
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let text = match command {
         Command::Install { unit, config, print } => {
+            if unit.kind == "server" {
+                gateway::require("a node cannot be installed")?;
+            }
             let config = config.unwrap_or_else(|| format!("/etc/piko/{}.yaml", unit.kind));
             let config = std::path::absolute(expand_home(Path::new(&config)))
                 .with_context(|| format!("find {config}"))?;
@@ -159,6 +163,7 @@ fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
         match checked.errors.is_empty() {
             true => Ok(checked.paths),
             false => {
+                Kind::of(path).supported(path)?;
                 let lines: Vec<_> = checked.errors.iter().map(ToString::to_string).collect();
                 Err(BadConfig(lines.join("\nerror: ")).into())
             }

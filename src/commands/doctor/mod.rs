@@ -2,19 +2,23 @@
 
 mod agent;
 mod common;
-mod hosts;
-mod idle;
 mod net;
-mod public;
 mod report;
+
+#[cfg(feature = "server")]
+mod hosts;
+#[cfg(feature = "server")]
+mod idle;
+#[cfg(feature = "server")]
+mod public;
+#[cfg(feature = "server")]
 mod server;
 
 use std::process::ExitCode;
 
 use piko_agent::config::AgentConfig;
 use piko_config::Flags;
-use piko_gateway::config::Config;
-use piko_units::{ConfigSpec, HumanDuration};
+use piko_units::ConfigSpec;
 
 use crate::commands::support::process;
 
@@ -28,13 +32,14 @@ use crate::commands::support::process;
 )]
 pub(crate) enum Command {
     /// Check a node, before it starts or while it runs.
+    #[cfg(feature = "server")]
     Server {
         /// Also check that the load balancer keeps a response open that is idle for this long. Registers the endpoint
         /// `piko-doctor-idle` for the duration.
         #[arg(long, value_name = "TIME")]
-        idle: Option<HumanDuration>,
+        idle: Option<piko_units::HumanDuration>,
         #[command(flatten)]
-        args: Args<Config>,
+        args: Args<piko_gateway::config::Config>,
     },
     /// Check an agent's connectivity to the nodes and to its services.
     Agent(Args<AgentConfig>),
@@ -54,8 +59,9 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Agent(Args { json, flags }) => {
             (process::block_on(agent::check(&process::load(&flags)?))?, json)
         }
+        #[cfg(feature = "server")]
         Command::Server { idle, args: Args { json, flags } } => {
-            let idle_time = idle.map(HumanDuration::get);
+            let idle_time = idle.map(piko_units::HumanDuration::get);
             (process::block_on(server::check(&process::load(&flags)?, idle_time))?, json)
         }
     };

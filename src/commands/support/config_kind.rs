@@ -4,8 +4,10 @@ use std::any::TypeId;
 use std::path::Path;
 
 use clap::ValueEnum;
-use piko_config::text;
-use piko_gateway::config::Config;
+use piko_config::{escape, text};
+
+use super::exit::BadConfig;
+use super::gateway::{self, Config};
 
 /// The command that a configuration is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -16,9 +18,20 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Infers the kind of a file, defaulting to `Server`.
+    /// The kind that commands assume.
+    pub(crate) const DEFAULT: Kind = if cfg!(feature = "server") { Kind::Server } else { Kind::Agent };
+
+    /// Infers the kind of a file, falling back to [`Kind::DEFAULT`].
     pub(crate) fn of(path: &Path) -> Kind {
-        Kind::detect(path).unwrap_or(Kind::Server)
+        Kind::detect(path).unwrap_or(Kind::DEFAULT)
+    }
+
+    /// Checks that this build can read `path`, a file of this kind.
+    pub(crate) fn supported(self, path: &Path) -> Result<Kind, BadConfig> {
+        if self == Kind::Server {
+            gateway::require(escape(&format!("{} is a node's configuration", path.display())))?;
+        }
+        Ok(self)
     }
 
     /// Infers the kind of a file from the top-level keys that are specific to each kind.
@@ -63,7 +76,7 @@ mod tests {
             ("endpoints: [a/b:1]\nserver: {url: 'http://a'}", Kind::Agent),
             ("{\"connect\": {}}", Kind::Agent),
             ("proxy: {}\n# connect:", Kind::Server),
-            ("", Kind::Server),
+            ("", Kind::DEFAULT),
         ] {
             std::fs::write(file.path(), text).unwrap();
             assert_eq!(Kind::of(file.path()), kind, "{text}");

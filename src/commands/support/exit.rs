@@ -7,6 +7,9 @@ pub(crate) const NOT_PERMITTED: u8 = 77;
 /// The configuration is invalid (`EX_CONFIG`).
 pub(crate) const BAD_CONFIG: u8 = 78;
 
+/// The exit codes, for `piko --help`.
+pub(crate) const HELP: &str = "Exit codes: 0 success, 1 failure, 2 usage error, 69 unreachable, 77 not permitted, 78 invalid configuration.";
+
 /// An error that exits with [`BAD_CONFIG`].
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

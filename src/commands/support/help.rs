@@ -8,7 +8,7 @@ use super::table::{Look, wrap};
 const MAX_WIDTH: usize = 100;
 /// The column at which command descriptions start.
 const INDENT: usize = 15;
-/// The command groups in `piko --help`. Some commands are unavailable on Windows.
+/// The command groups in `piko --help`. Some commands are unavailable on Windows or in the agent-only build.
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Run", &["server", "agent", "forward", "demo"]),
     ("Inspect", &["status", "top", "explain", "events", "requests", "replay", "doctor"]),
@@ -35,9 +35,9 @@ fn grouped(command: &Command, width: usize) -> String {
     };
     let group = |(heading, names): &(&str, &[&str])| {
         let lines: String = names.iter().filter_map(line).collect();
-        format!("{heading}:\n{lines}\n")
+        (!lines.is_empty()).then(|| format!("{heading}:\n{lines}\n"))
     };
-    GROUPS.iter().map(group).collect()
+    GROUPS.iter().filter_map(group).collect()
 }
 
 /// Gives each command without required arguments or an example its bare invocation as the example.
@@ -52,6 +52,7 @@ fn with_examples(command: Command, prefix: &str) -> Command {
     command.mut_subcommands(|subcommand| with_examples(subcommand, &format!("{invocation} ")))
 }
 
+#[cfg(feature = "server")]
 #[cfg(test)]
 mod tests {
     use clap::Command;

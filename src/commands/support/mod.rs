@@ -2,11 +2,14 @@
 
 pub(crate) mod config_kind;
 pub(crate) mod exit;
+#[cfg_attr(not(feature = "server"), path = "no_gateway.rs")]
+pub(crate) mod gateway;
 pub(crate) mod help;
 pub(crate) mod preflight;
 pub(crate) mod process;
 pub(crate) mod raw_path;
 pub(crate) mod secrets;
+#[cfg(feature = "server")]
 pub(crate) mod static_directory;
 pub(crate) mod suggest;
 pub(crate) mod table;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::Context as _;
 use piko_agent::config::{AgentConfig, ForwardConfig};
 use piko_config::{self as settings, Flags};
-use piko_gateway::config::Config;
 use piko_net::fd_limit;
 use piko_telemetry::log::LogConfig;
 use piko_units::ConfigSpec;
@@ -18,6 +17,7 @@ use tracing::debug;
 use tracing::warn;
 
 use super::config_kind::Kind;
+use super::gateway;
 use crate::{log, memory};
 
 /// Environment variable with the admin token.
@@ -99,9 +99,11 @@ pub(crate) fn load_with_keys<T: ConfigSpec + 'static>(
 ) -> anyhow::Result<(T, settings::FileKeys)> {
     settings::load_with_keys(flags).map_err(|error| {
         let path = flags.path().unwrap_or_default();
-        match Kind::other_command::<T>(Path::new(&path)) {
-            Some(command) => anyhow::Error::from(error).context(format!("{path} is for `{command}`")),
-            None => error.into(),
+        let Some(command) = Kind::other_command::<T>(Path::new(&path)) else { return error.into() };
+        let problem = format!("{path} is for `{command}`");
+        match gateway::require(&problem) {
+            Ok(()) => anyhow::Error::from(error).context(problem),
+            Err(unsupported) => unsupported.into(),
         }
     })
 }
@@ -112,10 +114,9 @@ pub(crate) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T)
     memory::protect_secrets();
     fd_limit::raise();
     // Several commands may share an environment, so do not warn about each other's variables.
-    let mut known = [settings::variables::<Config>(), settings::variables::<AgentConfig>()].concat();
+    let mut known = [gateway::variables(), settings::variables::<AgentConfig>()].concat();
     known.extend(settings::variables::<ForwardConfig>());
     known.extend([TOKEN_VARIABLE, BASIC_AUTH_VARIABLE, KEY_VARIABLE].map(str::to_owned));
-    known.extend(piko_plugin_host::Remote::VARIABLES.map(str::to_owned));
     settings::warnings(flags, config, &known).iter().for_each(|message| warn!("{message}"));
 }
 

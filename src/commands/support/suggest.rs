@@ -96,6 +96,7 @@ fn find(known: &[(&str, &str)], unknown: &str) -> Option<String> {
     known.iter().find(|(known, _)| *known == unknown).map(|(_, suggestion)| (*suggestion).to_owned())
 }
 
+#[cfg(feature = "server")]
 #[cfg(test)]
 mod tests {
     use super::*;

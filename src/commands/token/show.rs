@@ -30,7 +30,7 @@ pub(crate) struct Args {
     token: TokenArgs,
 }
 
-pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let read = sign::read(&args.token.read()?)?;
     let text = format!(
         "{}\n\nNot verified: anyone could have created this token. Use `piko token verify` to check that a node accepts it.\n",

@@ -8,8 +8,16 @@ use super::finding::Finding;
 use crate::commands::support::process;
 use crate::commands::support::static_directory::StaticDirectory;
 
-/// Loads each plugin separately, so that every invalid one is reported. `plugins` pairs each with its key.
-pub(super) fn load(plugins: &[&(String, PluginConfig)]) -> Vec<Finding> {
+/// Adds the findings for `plugins`, which pairs each with its key.
+pub(super) fn check(plugins: &[(String, PluginConfig)], all: &mut Vec<Finding>) {
+    // Skip plugins that are already reported as unreadable.
+    let is_readable = |(key, _): &&(String, _)| all.iter().all(|finding| finding.key != *key);
+    let readable: Vec<_> = plugins.iter().filter(is_readable).collect();
+    all.extend(load(&readable));
+}
+
+/// Loads each plugin separately, so that every invalid one is reported.
+fn load(plugins: &[&(String, PluginConfig)]) -> Vec<Finding> {
     if plugins.is_empty() {
         return Vec::new();
     }
