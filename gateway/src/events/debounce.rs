@@ -10,6 +10,9 @@ use tokio::time::Instant;
 /// How long an endpoint must have no upstream to count as offline. It covers a reconnect and a lost gossip packet.
 pub(super) const OFFLINE_DELAY: Duration = Duration::from_secs(3);
 
+/// Capacity that is kept after an outage. A lost node may take a million endpoints with it.
+const IDLE_CAPACITY: usize = 1024;
+
 /// Holds only the endpoints that went offline within the last [`OFFLINE_DELAY`].
 #[derive(Default)]
 pub(super) struct Debounce {
@@ -32,12 +35,16 @@ impl Debounce {
 
     /// Returns the next endpoint that has stayed offline until its deadline.
     pub(super) fn pop(&mut self, now: Instant) -> Option<Transition> {
-        while self.queue.front()?.0 <= now {
+        while self.queue.front().is_some_and(|(deadline, _)| *deadline <= now) {
             let (deadline, transition) = self.queue.pop_front()?;
             if self.deadlines.get(&transition.endpoint) == Some(&deadline) {
                 self.deadlines.remove(&transition.endpoint);
                 return Some(transition);
             }
+        }
+        if self.queue.len() < IDLE_CAPACITY / 2 {
+            self.queue.shrink_to(IDLE_CAPACITY);
+            self.deadlines.shrink_to(IDLE_CAPACITY);
         }
         None
     }
@@ -60,5 +67,16 @@ mod tests {
         assert_eq!(debounce.pop(at(4)), None, "the second outage has its own deadline");
         assert_eq!((debounce.pop(at(5)), debounce.pop(at(5))), (Some(shop(false)), None));
         assert_eq!(debounce.push(shop(true), at(6)), Some(shop(true)));
+    }
+
+    #[test]
+    fn memory_is_released_after_a_large_outage() {
+        let (mut debounce, start) = (Debounce::default(), Instant::now());
+        for n in 0..10 * IDLE_CAPACITY {
+            let endpoint = format!("e{n}").parse().unwrap();
+            debounce.push(Transition { endpoint, online: false, epoch: 1, version: 1 }, start);
+        }
+        assert_eq!(std::iter::from_fn(|| debounce.pop(start + OFFLINE_DELAY)).count(), 10 * IDLE_CAPACITY);
+        assert!(debounce.queue.capacity().max(debounce.deadlines.capacity()) <= 2 * IDLE_CAPACITY);
     }
 }

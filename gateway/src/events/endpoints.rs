@@ -124,6 +124,7 @@ impl EndpointWatcher {
         let Ok(Ok(response)) = timeout(PROBE_TIMEOUT, pending).await else { return };
         if response.status.is_success() {
             self.retained.drain(..due);
+            self.retained.shrink_to(2 * self.retained.len());
         } else if response.status == StatusCode::NOT_FOUND {
             self.unsupported.push(leader);
         }
