@@ -46,6 +46,15 @@ fn follower() -> (Replicator, SocketAddr) {
     (follower, owner)
 }
 
+fn apply(follower: &mut Replicator, owner: SocketAddr, table: Vec<Message>) {
+    for message in table {
+        follower.handle_message(owner, message, Duration::ZERO).expect("sent by the owner");
+    }
+    while follower.state().has_backlog() {
+        follower.handle_timeout(follower.timeout());
+    }
+}
+
 fn replicate(criterion: &mut Criterion) {
     let table = table();
     criterion
@@ -54,18 +63,14 @@ fn replicate(criterion: &mut Criterion) {
     criterion
         .bench_function("a table, read", |bench| bench.iter(|| encoding::decode_all(black_box(&written))));
     criterion.bench_function("a table, applied", |bench| {
-        let apply = |((mut follower, owner), table): ((Replicator, SocketAddr), Vec<Message>)| {
-            for message in table {
-                follower.handle_message(owner, message, Duration::ZERO).expect("sent by the owner");
-            }
+        let run = |((mut follower, owner), table): ((Replicator, SocketAddr), Vec<Message>)| {
+            apply(&mut follower, owner, table);
             follower
         };
-        bench.iter_batched(|| (follower(), table.clone()), apply, BatchSize::LargeInput);
+        bench.iter_batched(|| (follower(), table.clone()), run, BatchSize::LargeInput);
     });
     let (mut follower, owner) = follower();
-    for message in table {
-        follower.handle_message(owner, message, Duration::ZERO).expect("sent by the owner");
-    }
+    apply(&mut follower, owner, table);
     let (present, gone) = (route(ENDPOINTS / 2), route(ENDPOINTS));
     assert!(follower.state().remote(&present).is_some() && follower.state().remote(&gone).is_none());
     criterion.bench_function("an endpoint of another node", |bench| {

@@ -7,7 +7,8 @@ use crate::message::{Identity, MAX_CHANGES, MAX_LINKS, Message};
 
 /// The format version, sent as the first byte. Messages with another version are ignored.
 const FORMAT: u8 = 3;
-/// Maximum message size in bytes, enough for a table of a few million endpoints.
+/// Maximum message size in bytes. An endpoint with one agent takes its name and 15 bytes, so a snapshot holds a million
+/// with names of up to 48 bytes, and 200,000 with any names.
 pub const MAX_MESSAGE: usize = 64 << 20;
 /// Maximum size of memberlist metadata in bytes.
 const MAX_IDENTITY: usize = 512;

@@ -9,12 +9,14 @@ pub mod encoding;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod hop;
+mod job;
 mod local;
 mod lost_endpoints;
 mod member;
 pub mod message;
 mod names;
 mod node;
+mod remote;
 mod replicate;
 mod state;
 #[cfg(test)]

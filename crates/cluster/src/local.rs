@@ -14,6 +14,8 @@ const MAX_LOG_LEN: usize = 65_536;
 pub(crate) struct Local {
     version: u64,
     endpoints: BTreeMap<RouteKey, Listing>,
+    /// The sum of [`Listing::distinct`] over the endpoints.
+    upstreams: u64,
     log: VecDeque<Change>,
     /// The last version sent to peers.
     flushed: u64,
@@ -36,6 +38,10 @@ impl Local {
         &self.endpoints
     }
 
+    pub(crate) fn upstreams(&self) -> u64 {
+        self.upstreams
+    }
+
     /// Sets an endpoint's listing, or removes it if it has no upstreams. Returns whether it was listed before.
     pub(crate) fn set(&mut self, route: &RouteKey, listed: Listing) -> bool {
         let before = if listed.upstreams == 0 {
@@ -43,11 +49,14 @@ impl Local {
         } else {
             self.endpoints.insert(route.clone(), listed)
         };
+        self.upstreams += u64::from(listed.distinct());
+        self.upstreams -= u64::from(before.map_or(0, Listing::distinct));
         self.version += 1;
-        self.log.push_back(Change { route: route.clone(), listed });
-        if self.log.len() > MAX_LOG_LEN {
+        // Pop first, or the log would double its capacity for one entry.
+        if self.log.len() == MAX_LOG_LEN {
             self.log.pop_front();
         }
+        self.log.push_back(Change { route: route.clone(), listed });
         before.is_some()
     }
 

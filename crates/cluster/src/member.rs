@@ -22,6 +22,7 @@ use piko_wire::RouteKey;
 
 use crate::message::{Change, Identity, Link, Listing};
 use crate::node::{RemoteNode, Status};
+use crate::remote::Replica;
 use crate::transition::Cause;
 
 /// Maximum out-of-order deltas buffered while an earlier one is missing.
@@ -50,7 +51,9 @@ pub(crate) struct Member {
     /// Whether a pull of its table has completed.
     pub(crate) synced: bool,
     pub(crate) version: u64,
-    pub(crate) endpoints: BTreeMap<RouteKey, Listing>,
+    pub(crate) endpoints: Replica,
+    /// The ID of the snapshot that is still being loaded into `endpoints`, if any. Deltas are buffered until then.
+    pub(crate) loading: Option<u64>,
     /// The nodes that it has a healthy link to.
     pub(crate) links: BTreeSet<Link>,
     /// Sequence number of the last heartbeat.
@@ -84,7 +87,8 @@ impl Member {
             member: true,
             synced: false,
             version: 0,
-            endpoints: BTreeMap::new(),
+            endpoints: Replica::default(),
+            loading: None,
             links: BTreeSet::new(),
             seq: 0,
             links_seq: 0,
@@ -180,12 +184,24 @@ impl Member {
         Some(changed)
     }
 
-    /// Clears its table. If the node comes back, the table is pulled in full.
-    pub(crate) fn clear(&mut self) {
-        (self.version, self.synced) = (0, false);
-        self.endpoints.clear();
+    /// Takes its table. If the node comes back, the table is pulled in full.
+    pub(crate) fn clear(&mut self) -> Replica {
+        (self.version, self.synced, self.loading) = (0, false, None);
         self.pending.clear();
         self.links.clear();
+        std::mem::take(&mut self.endpoints)
+    }
+
+    /// Sets a listing, or removes it if it has no upstreams. Returns `false` if `cap` leaves no room for it.
+    pub(crate) fn set(&mut self, route: &RouteKey, listed: Listing, cap: usize) -> bool {
+        if listed.upstreams == 0 {
+            self.endpoints.remove(route);
+        } else if self.endpoints.len() < cap || self.endpoints.get(route).is_some() {
+            self.endpoints.insert(route.clone(), self.remote.clone(), listed);
+        } else {
+            return false;
+        }
+        true
     }
 
     /// The cause of the next changes to its table. `local_epoch` is this node's epoch.
@@ -237,15 +253,11 @@ impl Member {
             }
             // Advance even if the change is dropped below, or it would be pulled forever.
             self.version = version;
-            if listed.upstreams == 0 {
-                self.endpoints.remove(&route);
-            } else if self.endpoints.len() < cap || self.endpoints.contains_key(&route) {
-                self.endpoints.insert(route.clone(), listed);
+            if self.set(&route, listed, cap) {
+                changed.push(route);
             } else {
                 dropped += 1;
-                continue;
             }
-            changed.push(route);
         }
         dropped
     }

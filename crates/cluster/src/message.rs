@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum changes per delta.
 pub(crate) const MAX_CHANGES: usize = 4096;
-/// Maximum agents listed per endpoint and node. Each costs about five bytes in packets and in every node's memory.
+/// Maximum agents listed per endpoint and node. Each costs about five bytes in packets.
 pub const MAX_AGENTS: usize = 8;
 /// Maximum links per message. A link takes 14 bytes with IPv4 and 26 with IPv6, so about 80 fit in a packet of the
 /// default size. Larger clusters rely on IP fragmentation.

@@ -57,6 +57,8 @@ impl Names {
             inner.gone -= usize::from(name.listeners == 0);
             name.listeners += 1;
         } else if case_variants.len() < MAX_CASE_VARIANTS {
+            // Most names have one variant, and `push` alone would allocate room for four.
+            case_variants.reserve_exact(1);
             case_variants.push(Name { id: key.endpoint.clone(), listeners: 1 });
             inner.total += 1;
             inner.wildcards += usize::from(key.endpoint.is_wildcard());

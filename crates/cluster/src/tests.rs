@@ -303,6 +303,11 @@ fn burst_longer_than_the_log_triggers_snapshot() {
     for message in pulled(&owner, &follower, addr(1)) {
         let _ = follower.apply(addr(1), message);
     }
+    follower.step(|r, _| {
+        while r.state().has_backlog() {
+            r.handle_timeout(r.timeout());
+        }
+    });
     assert_eq!(seen(&follower, "owner").len(), 70_000);
 }
 

@@ -10,6 +10,7 @@ use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey};
 use crate::member::Member;
 use crate::message::{Identity, Link, Listing};
 use crate::node::{RemoteNode, RemoteRoute, Status};
+use crate::remote::Entry;
 use crate::state::State;
 
 /// Totals over the active nodes, including the local one.
@@ -52,7 +53,7 @@ pub enum FirstTable {
 impl State {
     /// The active nodes with upstreams for an endpoint, by protocol.
     pub fn remote(&self, route: &RouteKey) -> Option<Arc<[RemoteRoute]>> {
-        self.routes.get(route).cloned()
+        self.routes.get(route)
     }
 
     /// The active nodes that recently reported a healthy link to `node`.
@@ -70,14 +71,14 @@ impl State {
         let Ok(start) = start.parse::<RouteKey>() else { return Vec::new() };
         let tenant = start.endpoint.tenant.clone();
         let is_match = |key: &EndpointKey| key.tenant == tenant && key.endpoint.as_str().starts_with(name);
-        let mut found = BTreeSet::new();
-        for table in self.tables() {
-            let from = table.range((Bound::Included(&start), Bound::Unbounded));
-            let here = from
-                .take_while(|(key, _)| is_match(&key.endpoint))
-                .filter(|(_, listed)| listed.upstreams > 0);
-            // An endpoint may appear twice, for HTTP and for TCP.
-            found.extend(here.take(2 * limit).map(|(key, _)| &key.endpoint));
+        // An endpoint may appear twice, for HTTP and for TCP.
+        let max_routes = limit.saturating_mul(2);
+        let local = self.local.endpoints().range::<RouteKey, _>((Bound::Included(&start), Bound::Unbounded));
+        let local = local.map(|(route, _)| &route.endpoint);
+        let mut found: BTreeSet<_> = local.take_while(|key| is_match(key)).take(max_routes).collect();
+        for member in self.active() {
+            let remote = member.endpoints.range(Bound::Included(&start)).map(|entry| &entry.route().endpoint);
+            found.extend(remote.take_while(|key| is_match(key)).take(max_routes));
         }
         found.into_iter().take(limit).cloned().collect()
     }
@@ -86,8 +87,7 @@ impl State {
     pub fn upstreams(&self, endpoint: &EndpointKey) -> u32 {
         let by = |protocol| {
             let route = endpoint.by(protocol);
-            let remote = self.routes.get(&route).into_iter().flat_map(|routes| routes.iter());
-            let remote = remote.map(|route| route.listed);
+            let remote = self.routes.entries(&route).iter().map(Entry::listed);
             let all = remote.chain(self.local.endpoints().get(&route).copied());
             all.map(Listing::distinct).fold(0, u32::saturating_add)
         };
@@ -96,11 +96,8 @@ impl State {
 
     /// Counts the active nodes and their upstreams.
     pub fn totals(&self) -> Totals {
-        self.tables().fold(Totals::default(), |totals, table| Totals {
-            nodes: totals.nodes + 1,
-            upstreams: totals.upstreams
-                + table.values().map(|listed| u64::from(listed.distinct())).sum::<u64>(),
-        })
+        let remote: u64 = self.active().map(|member| member.endpoints.upstreams()).sum();
+        Totals { nodes: self.active().count() + 1, upstreams: remote + self.local.upstreams() }
     }
 
     /// Every active node but this one.
@@ -108,14 +105,51 @@ impl State {
         self.active().map(|member| member.remote.clone()).collect()
     }
 
-    /// Every known node, including the local one, sorted by ID.
+    /// The ID, status and number of table entries of every known node, including the local one.
+    pub fn table_sizes(&self) -> Vec<(NodeId, Status, usize)> {
+        let size = |member: &Member| (member.identity.id.clone(), member.status, member.endpoints.len());
+        let local = (self.identity.id.clone(), Status::Active, self.local.endpoints().len());
+        self.members.values().map(size).chain([local]).collect()
+    }
+
+    /// Every known node, including the local one, sorted by ID. This copies every table.
     pub fn nodes(&self) -> Vec<NodeView> {
+        let mut nodes = self.nodes_without_endpoints();
+        for node in &mut nodes {
+            node.endpoints = self.table_page(node.gossip_addr, None, usize::MAX).into_iter().collect();
+        }
+        nodes
+    }
+
+    /// Up to `limit` entries that follow `after` in the table of the node at `addr`, or of the local node for `None`.
+    pub fn table_page(
+        &self,
+        addr: Option<SocketAddr>,
+        after: Option<&RouteKey>,
+        limit: usize,
+    ) -> Vec<(RouteKey, Listing)> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let Some(addr) = addr else {
+            let local = self.local.endpoints().range::<RouteKey, _>((start, Bound::Unbounded));
+            return local.take(limit).map(|(route, listed)| (route.clone(), *listed)).collect();
+        };
+        let Some(member) = self.members.get(&addr) else { return Vec::new() };
+        member
+            .endpoints
+            .range(start)
+            .take(limit)
+            .map(|entry| (entry.route().clone(), entry.listed()))
+            .collect()
+    }
+
+    /// Like [`State::nodes`], but with empty tables, for a caller that fills them with [`State::table_page`].
+    pub fn nodes_without_endpoints(&self) -> Vec<NodeView> {
         let view = |(addr, member): (&SocketAddr, &Member)| NodeView {
             identity: member.identity.clone(),
             gossip_addr: Some(*addr),
             status: member.status,
             version: member.version,
-            endpoints: member.endpoints.clone(),
+            endpoints: BTreeMap::new(),
             links: member.links.iter().filter_map(|link| self.id_of(*link)).collect(),
         };
         let mut nodes: Vec<_> = self.members.iter().map(view).collect();
@@ -124,7 +158,7 @@ impl State {
             gossip_addr: None,
             status: Status::Active,
             version: self.local.version(),
-            endpoints: self.local.endpoints().clone(),
+            endpoints: BTreeMap::new(),
             links: self.links.iter().filter_map(|link| self.id_of(*link)).collect(),
         });
         nodes.sort_by(|a, b| a.identity.id.cmp(&b.identity.id));
@@ -134,7 +168,7 @@ impl State {
     /// Whether an unreachable node last listed this route.
     pub fn is_unreachable(&self, route: &RouteKey) -> bool {
         let mut silent = self.members.values().filter(|member| member.status == Status::Unreachable);
-        silent.any(|member| member.endpoints.contains_key(route))
+        silent.any(|member| member.endpoints.get(route).is_some())
     }
 
     /// Whether a node with this ID is known.
@@ -146,7 +180,7 @@ impl State {
     pub fn first_table(&self) -> FirstTable {
         if self.active().next().is_none() {
             FirstTable::NoPeers
-        } else if self.active().any(|member| member.synced) {
+        } else if self.active().any(|member| member.synced && member.loading.is_none()) {
             FirstTable::Here
         } else {
             FirstTable::Pending
@@ -168,9 +202,5 @@ impl State {
 
     pub(crate) fn with_link_to(&self, far: Link) -> impl Iterator<Item = &Member> {
         self.active().filter(move |member| member.links_are_fresh() && member.links.contains(&far))
-    }
-
-    fn tables(&self) -> impl Iterator<Item = &BTreeMap<RouteKey, Listing>> {
-        self.active().map(|member| &member.endpoints).chain([self.local.endpoints()])
     }
 }

@@ -28,16 +28,16 @@ fn registered(state: &State) {
     gauges.endpoints.set(registered.endpoints as i64);
     gauges.upstreams.set(registered.upstreams as i64);
     gauges.aside.set(registered.ejected as i64);
-    let nodes = state.table.nodes();
+    let nodes = state.table.table_sizes();
     for status in [Status::Active, Status::Unreachable, Status::Left] {
-        let count = nodes.iter().filter(|node| node.status == status).count();
+        let count = nodes.iter().filter(|(_, actual, _)| *actual == status).count();
         gauges.nodes.with_label_values(&[status.as_str()]).set(count as i64);
     }
     gauges.entries.reset();
-    for node in &nodes {
-        let entries = gauges.entries.with_label_values(&[node.identity.id.as_str(), "false", "false"]);
+    for (id, _, size) in &nodes {
+        let entries = gauges.entries.with_label_values(&[id.as_str(), "false", "false"]);
         // Plus the two addresses, which `/status/gossip` also lists as entries.
-        entries.set(node.endpoints.len() as i64 + 2);
+        entries.set(*size as i64 + 2);
     }
 }
 

@@ -9,11 +9,14 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use piko_cluster::{
     Action, Config, Event, FirstTable, Identity, IgnoreReason, Link, Listing, Message, Names, NodeView,
-    RemoteNode, RemoteRoute, Replicator, State, Time, Totals, Transition,
+    RemoteNode, RemoteRoute, Replicator, State, Status, Time, Totals, Transition,
 };
 use piko_wire::{EndpointKey, NodeId, RouteKey};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+
+/// Table entries copied per acquisition of the lock. A writer waits for the copy, and requests wait for the writer.
+const PAGE: usize = 4096;
 
 /// This node's view of the cluster.
 pub(crate) struct Table {
@@ -71,14 +74,12 @@ impl Table {
 
     /// Applies a complete response to a sync over a link.
     pub(crate) fn apply_updates(&self, far: Link, news: Vec<Message>) -> Result<(), IgnoreReason> {
-        self.write(|replicator, now| {
-            let mut result = Ok(());
-            for message in news {
-                result = result.and(replicator.handle_message(far.0, message, now));
-            }
-            replicator.pulled(far.0, far.1);
-            result
-        })
+        let mut result = Ok(());
+        for message in news {
+            result = result.and(self.write(|replicator, now| replicator.handle_message(far.0, message, now)));
+        }
+        self.pulled(far.0, far.1);
+        result
     }
 
     /// The index of local and remote names that an exact lookup misses.
@@ -127,9 +128,26 @@ impl Table {
         self.read(State::active_remotes)
     }
 
-    /// Every known node, this one included, by id.
+    /// Every known node, this one included, by id. This copies every table, which may change between pages.
     pub(crate) fn nodes(&self) -> Vec<NodeView> {
-        self.read(State::nodes)
+        let mut nodes = self.read(State::nodes_without_endpoints);
+        for node in &mut nodes {
+            loop {
+                let after = node.endpoints.last_key_value().map(|(route, _)| route);
+                let page = self.read(|state| state.table_page(node.gossip_addr, after, PAGE));
+                let is_last = page.len() < PAGE;
+                node.endpoints.extend(page);
+                if is_last {
+                    break;
+                }
+            }
+        }
+        nodes
+    }
+
+    /// The ID, status and number of table entries of every known node, this one included.
+    pub(crate) fn table_sizes(&self) -> Vec<(NodeId, Status, usize)> {
+        self.read(State::table_sizes)
     }
 
     /// A counter that increases whenever other nodes, their endpoints or their links change.

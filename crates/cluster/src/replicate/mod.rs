@@ -37,6 +37,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub const POLL_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Minimum interval between pulls from one node, since its response or delayed packets may still be in flight.
 const MIN_PULL_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause between batches of the backlog, in which requests get the driver's lock.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(1);
 /// How long an unresponsive node is listed as unreachable.
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
@@ -51,6 +53,8 @@ pub struct Replicator {
     flush_at: Option<Time>,
     /// When changed local links are sent.
     links_at: Option<Time>,
+    /// When the next batch of the backlog runs.
+    backlog_at: Option<Time>,
     pulled: HashMap<SocketAddr, Time>,
     down: HashMap<SocketAddr, Time>,
     duplicates: DuplicateIds,
@@ -69,6 +73,7 @@ impl Replicator {
             next_heartbeat: Time::ZERO,
             flush_at: None,
             links_at: None,
+            backlog_at: None,
             pulled: HashMap::new(),
             down: HashMap::new(),
             duplicates: DuplicateIds::default(),
@@ -120,7 +125,7 @@ impl Replicator {
         self.state.now = now;
         if self.state.set_link(far, good) {
             self.links_at.get_or_insert(now + COALESCE);
-            self.report_status_changes();
+            self.follow_through(now);
         }
     }
 
@@ -152,7 +157,7 @@ impl Replicator {
             }
             Event::PreviousEpoch(epoch) => self.advance_epoch(epoch),
         }
-        self.report_status_changes();
+        self.follow_through(now);
     }
 
     /// Moves the epoch past that of a previous process. If the clock was set back between the two, peers would
@@ -184,7 +189,7 @@ impl Replicator {
         if follow_up == Ok(FollowUp::Pull) {
             self.pull(from, now);
         }
-        self.report_status_changes();
+        self.follow_through(now);
         follow_up.map(drop)
     }
 
@@ -197,9 +202,10 @@ impl Replicator {
         }
     }
 
-    /// Runs the timers that are due: local changes, heartbeat, links and member expiry.
+    /// Runs the timers that are due: local changes, heartbeat, links, member expiry and the backlog.
     pub fn handle_timeout(&mut self, now: Time) {
         self.state.now = now;
+        self.backlog_at = self.backlog_at.filter(|at| *at > now);
         if self.flush_at.is_some_and(|at| at <= now) {
             self.flush_at = None;
             self.flush();
@@ -217,12 +223,12 @@ impl Replicator {
             self.links_at = None;
             self.broadcast_links();
         }
-        self.report_status_changes();
+        self.follow_through(now);
     }
 
     /// The time at which the next timer is due.
     pub fn timeout(&self) -> Time {
-        let due = [Some(self.next_heartbeat), self.flush_at, self.links_at];
+        let due = [Some(self.next_heartbeat), self.flush_at, self.links_at, self.backlog_at];
         due.into_iter().flatten().min().unwrap_or(self.next_heartbeat)
     }
 
@@ -286,7 +292,13 @@ impl Replicator {
         });
     }
 
-    fn report_status_changes(&mut self) {
+    /// Runs a batch of the backlog unless one is scheduled, and reports status changes. Small tables thus take effect
+    /// at once.
+    fn follow_through(&mut self, now: Time) {
+        if self.backlog_at.is_none() {
+            self.state.run_backlog();
+            self.backlog_at = self.state.has_backlog().then_some(now + BACKLOG_PAUSE);
+        }
         let changes = self.state.status_changes.drain(..);
         self.actions.extend(changes.map(|(addr, id, status)| Action::StatusChanged(addr, id, status)));
     }

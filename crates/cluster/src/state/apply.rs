@@ -106,7 +106,7 @@ impl State {
         }
         // The first pull gets no response if the owner does not know this node yet. With an empty table, the version
         // would not reveal that.
-        let behind = member.version < version || !member.synced;
+        let behind = member.loading.is_none() && (member.version < version || !member.synced);
         self.update_status(from);
         Ok(if self.is_active(from) && (restarted || behind) { FollowUp::Pull } else { FollowUp::Nothing })
     }
@@ -124,6 +124,10 @@ impl State {
         if base.saturating_add(changes.len() as u64) <= member.version {
             return Ok(FollowUp::Nothing); // expected: packets and pull responses overlap
         }
+        if member.loading.is_some() {
+            member.buffer(base, changes);
+            return Ok(FollowUp::Nothing);
+        }
         if base > member.version {
             member.buffer(base, changes);
             return Ok(FollowUp::Pull); // an earlier delta is lost or delayed
@@ -131,7 +135,7 @@ impl State {
         let cause = member.table_change(local_epoch);
         let mut changed = Vec::new();
         let dropped = member.apply(base, changes, cap, &mut changed);
-        self.reroute(cause, changed);
+        self.reroute_all(from, cause, &changed);
         if dropped > 0 { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }
     }
 
@@ -145,19 +149,14 @@ impl State {
     ) -> Result<FollowUp, IgnoreReason> {
         let (cap, local_epoch) = (self.caps.endpoints, self.identity.epoch);
         let member = self.sender(from, owner, epoch)?;
-        if version <= member.version {
+        // One snapshot at a time bounds memory. A later heartbeat reveals what is still missing.
+        if version <= member.version || member.loading.is_some() {
             return Err(IgnoreReason::Old);
         }
         let cause = Cause { version, step: 0, ..member.table_change(local_epoch) };
-        let mut dropped = endpoints.len().saturating_sub(cap);
-        let table = endpoints.into_iter().filter(|change| change.listed.upstreams > 0).take(cap);
-        let table = table.map(|change| (change.route, change.listed)).collect();
-        let before = std::mem::replace(&mut member.endpoints, table);
         member.version = version;
-        let mut changed: Vec<_> = before.into_keys().chain(member.endpoints.keys().cloned()).collect();
-        // Deltas buffered before this snapshot may apply now.
-        dropped += member.apply(version, Vec::new(), cap, &mut changed);
-        self.reroute(cause, changed);
-        if dropped > 0 { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }
+        let is_capped = endpoints.len() > cap;
+        self.queue_snapshot(from, cause, endpoints);
+        if is_capped { Err(IgnoreReason::Capped) } else { Ok(FollowUp::Nothing) }
     }
 }

@@ -4,19 +4,22 @@
 //! changes are pulled from the owner.
 
 pub(crate) mod apply;
+mod backlog;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use piko_wire::{EndpointKey, NodeId, Protocol, RouteKey};
 
+use crate::job::Job;
 use crate::local::Local;
 use crate::lost_endpoints::LostEndpoints;
 use crate::member::Member;
 use crate::message::{Identity, Link, Listing};
 use crate::names::Names;
-use crate::node::{Load, RemoteRoute, Status};
+use crate::node::Status;
+use crate::remote::Routes;
 use crate::time::Time;
 use crate::transition::{Cause, Transition};
 
@@ -30,7 +33,9 @@ pub struct State {
     /// The processes that this node has a healthy link to.
     pub(crate) links: BTreeSet<Link>,
     pub(crate) members: BTreeMap<SocketAddr, Member>,
-    pub(crate) routes: HashMap<RouteKey, Arc<[RemoteRoute]>>,
+    pub(crate) routes: Routes,
+    /// Unfinished work on whole tables, oldest first.
+    backlog: VecDeque<Job>,
     /// Mixed-case and wildcard names from all tables.
     pub(crate) names: Arc<Names>,
     /// Endpoints that were removed from any table.
@@ -63,7 +68,8 @@ impl State {
             local: Local::default(),
             links: BTreeSet::new(),
             members: BTreeMap::new(),
-            routes: HashMap::new(),
+            routes: Routes::new(),
+            backlog: VecDeque::new(),
             names: Arc::default(),
             gone: LostEndpoints::default(),
             now: Time::ZERO,
@@ -92,7 +98,7 @@ impl State {
     fn is_online(&self, endpoint: &EndpointKey) -> bool {
         [Protocol::Http, Protocol::Tcp].into_iter().any(|protocol| {
             let route = endpoint.by(protocol);
-            self.routes.contains_key(&route) || self.local.endpoints().contains_key(&route)
+            self.routes.contains(&route) || self.local.endpoints().contains_key(&route)
         })
     }
 
@@ -178,7 +184,7 @@ impl State {
     /// Forgets a node and its routes.
     pub(crate) fn forget(&mut self, addr: SocketAddr) {
         if let Some(member) = self.members.remove(&addr) {
-            self.reroute(member.status_change(), member.endpoints.into_keys());
+            self.queue_retire(addr, member.status_change(), member.endpoints);
         }
     }
 
@@ -226,47 +232,40 @@ impl State {
         self.status_changes.push((addr, id.clone(), status));
         self.changes += 1;
         let cause = member.status_change();
-        let endpoints: Vec<_> = member.endpoints.keys().cloned().collect();
-        if let Some(member) = self.members.get_mut(&addr) {
-            member.status = status;
-            if status == Status::Left {
-                member.clear();
-            }
+        let Some(member) = self.members.get_mut(&addr) else { return };
+        member.status = status;
+        if status == Status::Left {
+            let table = member.clear();
+            self.queue_retire(addr, cause, table);
+        } else {
+            self.queue_reroute(addr, cause);
         }
-        self.reroute(cause, endpoints);
     }
 
     pub(crate) fn is_active(&self, addr: SocketAddr) -> bool {
         self.members.get(&addr).is_some_and(|member| member.status == Status::Active)
     }
 
-    /// Rebuilds the routes of endpoints that changed.
-    fn reroute(&mut self, mut cause: Cause, endpoints: impl IntoIterator<Item = RouteKey>) {
-        for endpoint in endpoints {
-            self.changes += 1;
-            let was_online = self.is_online(&endpoint.endpoint);
-            let active = self.members.values().filter(|member| member.status == Status::Active);
-            let before = self.routes.get(&endpoint);
-            // Carry over the count of in-flight requests.
-            let load = |member: &Member| {
-                let same = before.iter().flat_map(|all| all.iter()).find(|route| route.node == member.remote);
-                same.map_or_else(Load::default, |route| route.load.clone())
-            };
-            let routes: Arc<[RemoteRoute]> = active
-                .filter_map(|member| {
-                    let listed = *member.endpoints.get(&endpoint)?;
-                    Some(RemoteRoute { node: member.remote.clone(), listed, load: load(member) })
-                })
-                .collect();
-            if routes.is_empty() {
-                if self.routes.remove(&endpoint).is_some() {
-                    self.record_loss(&endpoint.endpoint);
-                }
-            } else if self.routes.insert(endpoint.clone(), routes).is_none() {
-                self.names.learn(&endpoint.endpoint);
-            }
-            self.record_transition(&endpoint.endpoint, was_online, cause);
+    /// Updates the routes for a series of changes to the table of the node at `addr`.
+    fn reroute_all(&mut self, addr: SocketAddr, mut cause: Cause, routes: &[RouteKey]) {
+        for route in routes {
+            self.reroute(addr, cause, route);
             cause.version = cause.version.wrapping_add(cause.step);
         }
+    }
+
+    /// Makes a route agree with the current status and table of the node at `addr`.
+    fn reroute(&mut self, addr: SocketAddr, cause: Cause, route: &RouteKey) {
+        self.changes += 1;
+        let (was_online, was_routed) = (self.is_online(&route.endpoint), self.routes.contains(route));
+        let member = self.members.get(&addr).filter(|member| member.status == Status::Active);
+        let entry = member.and_then(|member| member.endpoints.get(route)).cloned();
+        self.routes.set(route, addr, entry);
+        match (was_routed, self.routes.contains(route)) {
+            (false, true) => self.names.learn(&route.endpoint),
+            (true, false) => self.record_loss(&route.endpoint),
+            _ => {}
+        }
+        self.record_transition(&route.endpoint, was_online, cause);
     }
 }
