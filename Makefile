@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -117,15 +117,22 @@ lint:
 	cd plugins && cargo fmt --check
 	cargo clippy --workspace --all-targets -- -D warnings
 
-# Compares throughput, CPU, latency and memory; writes docs/benchmarks.md. About half an hour.
+# Compares Piko with NGINX and other tunnels; writes docs/benchmarks.md. About eight minutes. GO_PIKO, RATHOLE, PIKO_PGO
+# (paths of binaries) and FRP (the directory of frps and frpc) each add a system.
 bench: piko
 	tools/setup bench
-	python3 tools/bench --write
+	python3 tools/bench/compare.py --write
 
-# The comparison with NGINX, plugin overhead and memory only; writes docs/benchmarks.md. About six minutes.
+# The small GET of `make bench`; prints only. About two minutes.
 bench-quick: piko
 	tools/setup bench
-	python3 tools/bench --only curve,bodies,plugins,memory --rounds 10 --write
+	python3 tools/bench/compare.py --only small
+
+# Bodies, memory, HTTP/2, bulk transfer, slow links and more; writes docs/benchmarks-features.md. About half an hour.
+# ONLY=bulk,memory prints those parts instead.
+bench-features: piko
+	tools/setup bench
+	python3 tools/bench $(if $(ONLY),--only $(ONLY),--write)
 
 # Plugin calls and waiting plugins against their targets; BASELINE=path/to/older/piko adds that comparison. About two minutes.
 bench-plugins: piko

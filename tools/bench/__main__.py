@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
-"""make bench: the same load, interleaved, against the service itself, a plain Pingora reverse proxy, NGINX -> NGINX,
-one node and two nodes. Prints a report; `--only PART,PART` runs some parts, `--write` replaces all results in docs/benchmarks.md.
+"""make bench-features: the same load, interleaved, against the service itself, a plain Pingora reverse proxy, NGINX -> NGINX,
+one node and two nodes. Prints a report; `--only PART,PART` runs some parts, `--write` replaces all results in docs/benchmarks-features.md.
 
 Everything runs on loopback, is bounded in time, and ends with this script.
 """
@@ -11,7 +11,8 @@ from statistics import median
 import instructions, load, narrow, overload, pairs, parts
 from load import Busy, h2load, idle_kib, loop_once, plugin_us, transfer, with_client, wrk
 from parts import API_KEY, CURVE, NGINX_POOL, PIKO, ROOT, Node, agent, cpu, free_port, get, nginx, rss, scratch, start, stop, traced, wait_for
-from report import Rounds, curve, table
+from peers import start_rathole
+from report import Rounds, table
 
 LOOP_TIMEOUT_MS = 10
 TWICE = "NGINX → NGINX"
@@ -33,6 +34,10 @@ def shuffled(names):
     return random.sample(list(names), len(names))
 
 
+def hop(name, workers, port, upstream, listen="", server=""):
+    return {f"{name} {n + 1}": nginx(f"nginx-{port}-{n}", port, upstream, f"{listen} reuseport", server) for n in range(workers)}
+
+
 class Bench:
     def __init__(self, options):
         self.options = options
@@ -41,11 +46,7 @@ class Bench:
         self.origin = start("origin", PIKO, "bench", "origin", "--bind", f"127.0.0.1:{origin}")
         plain = free_port()
         self.plain = start("plain", PIKO, "bench", "plain", "--bind", f"127.0.0.1:{plain}", "--service", f"127.0.0.1:{origin}")
-        first, second = free_port(), free_port()
-        nginx2 = nginx("nginx2", second, origin)
-        nginx1 = nginx("nginx1", first, second)
-        self.nginx = {"first": nginx1, "second": nginx2}
-        self.nginx_second = second
+        first, self.nginx_second, self.nginx_workers, self.nginx = self.fastest_nginx(origin)
         self.a = Node("node-a")
         self.b = Node("node-b", join=self.a)
         self.agent = agent("agent", self.a.upstream, f"bench/127.0.0.1:{origin}")
@@ -69,19 +70,31 @@ class Bench:
             WEBSOCKET: (wrapped.proxy, {"node": wrapped.process, "agent": wrapped_agent}),
             "two nodes": (self.b.proxy, {"node": self.b.process, "second node": self.a.process, "agent": self.agent}),
         }
-        if shutil.which("rathole"):
-            self.paths["rathole (TCP)"] = self.rathole(origin)
+        if binary := os.environ.get("RATHOLE"):
+            public, (server, client) = start_rathole(binary, {"bench": origin})
+            self.paths["rathole (TCP)"] = (public["bench"], {"server": server, "client": client})
+        else:
+            print("skipping rathole: set RATHOLE to the path of its binary", file=sys.stderr)
         for name, (port, _) in self.paths.items():
             wait_for(f"{name} answers", lambda: get(port)[0] == 200)
             wrk(port, 1)
 
-    def rathole(self, origin):
-        """The tunnel of another project, for TCP: nothing is read of the requests."""
-        server, client = scratch / "rathole-server.toml", scratch / "rathole-client.toml"
-        control, port = free_port(), free_port()
-        server.write_text(f'[server]\nbind_addr = "127.0.0.1:{control}"\ndefault_token = "bench"\n[server.services.bench]\nbind_addr = "127.0.0.1:{port}"\n')
-        client.write_text(f'[client]\nremote_addr = "127.0.0.1:{control}"\ndefault_token = "bench"\n[client.services.bench]\nlocal_addr = "127.0.0.1:{origin}"\n')
-        return port, {"server": start("rathole-server", "rathole", "--server", server), "client": start("rathole-client", "rathole", "--client", client)}
+    def fastest_nginx(self, origin):
+        """Two hops with one or two workers each, whichever is faster at 64 connections: both ports, the workers per hop, and the processes."""
+        paths, inner = {}, {}
+        for workers in (1, 2):
+            first, inner[workers] = free_port(), free_port()
+            paths[workers] = first, hop("second", workers, inner[workers], origin) | hop("first", workers, first, inner[workers])
+            wait_for("NGINX responds", lambda: get(first)[0] == 200)
+        rates = self.rounds(list(paths), lambda port: wrk(port, SHORT_SECONDS), paths=paths)[0]
+        best = max(paths, key=rates.of)
+        return paths[best][0], inner[best], best, paths[best][1]
+
+    def other_first_hop(self, *settings):
+        """A path through the same second hop, and the processes of its own first one."""
+        port = free_port()
+        first = hop("first", self.nginx_workers, port, self.nginx_second, *settings)
+        return (port, self.nginx | first), first.values()
 
     def target(self, what, value):
         self.targets.append((what, f"{value:.2f}"))
@@ -173,24 +186,22 @@ class Bench:
 
     def tls(self):
         cert, key = parts.certificate()
-        port = free_port()
-        first = nginx("nginx-tls", port, self.nginx_second, "ssl", f"ssl_certificate {cert}; ssl_certificate_key {key};")
+        twice, first = self.other_first_hop("ssl", f"ssl_certificate {cert}; ssl_certificate_key {key};")
         node = Node("node-tls", flags=(f"--proxy.tls.cert={cert}", f"--proxy.tls.key={key}"))
         behind = agent("agent-tls", node.upstream, f"bench/127.0.0.1:{self.origin_port}")
-        paths = {TWICE: (port, {"first": first, "second": self.nginx["second"]}), "one node": (node.proxy, {"node": node.process, "agent": behind})}
+        paths = {TWICE: twice, "one node": (node.proxy, {"node": node.process, "agent": behind})}
         wait_for("the endpoint is there", lambda: node.tunnels() >= 1)
         rates, costs, _, _ = self.rounds(list(paths), lambda port: wrk(port, 2, tls=True), paths=paths)
         self.section("TLS clients", "GET, rounds of 2 s.", ("connections", *VERSUS_NGINX), [self.versus_nginx("64", rates, costs)])
-        for process in (first, node.process, behind):
+        for process in (*first, node.process, behind):
             stop(process)
 
     def http2(self):
         if not shutil.which("h2load"):
             return
-        port = free_port()
-        first = nginx("nginx-h2", port, self.nginx_second, "http2")
-        paths = {TWICE: (port, {"first": first, "second": self.nginx["second"]}), "one node": self.paths["one node"]}
-        wait_for("NGINX answers HTTP/2", lambda: h2load(port, 1, 1, 1).requests > 0)
+        twice, first = self.other_first_hop("http2")
+        paths = {TWICE: twice, "one node": self.paths["one node"]}
+        wait_for("NGINX answers HTTP/2", lambda: h2load(twice[0], 1, 1, 1).requests > 0)
         rows = []
         for clients, streams, busy in ((1, 1, 0), (64, 1, 0), (10, 10, 0), (10, 100, 0), (64, 1, 16), (10, 10, 16), (10, 100, 16)):
             with Busy(busy):
@@ -199,7 +210,8 @@ class Bench:
             rows.append(self.versus_nginx(f"{clients} × {streams}{beside}", rates, costs))
         self.section("HTTP/2 clients", f"h2load without TLS, rounds of {self.options.seconds} s; 4 rounds beside busy processes.",
                      ("connections × streams", *VERSUS_NGINX), rows)
-        stop(first)
+        for process in first:
+            stop(process)
 
     def bulk(self):
         tcp, ends = parts.forwarded(self.a, self.origin_port)
@@ -299,24 +311,16 @@ class Bench:
 
     def curve(self):
         """The cost of a request by how many connections there are."""
-        rate, cost, rows = {n: [] for n in PAIR}, {n: [] for n in PAIR}, []
+        rows = []
         short, long = 2 * self.options.rounds, max(1, self.options.rounds // 2)
         for connections in CURVE:
             rounds, seconds = (short, SHORT_SECONDS) if connections < MANY_CONNECTIONS else (long, LONG_SECONDS)
             # Fill the connection pools before measuring.
             self.rounds(PAIR, lambda port: wrk(port, seconds, connections), 1)
-            rates, costs, p50, p99 = self.rounds(PAIR, lambda port: wrk(port, seconds, connections), rounds)
+            rates, costs, _, _ = self.rounds(PAIR, lambda port: wrk(port, seconds, connections), rounds)
             rows.append(self.versus_nginx(f"{connections:,}", rates, costs))
-            for name in PAIR:
-                rate[name].append(rates.of(name))
-                cost[name].append(100 * median(sum(c.values()) for c in costs.figures[name]))
-            if connections == 1:
-                latency = [(what, *(f"{q.of(name):.0f}" for name in PAIR), q.ratio_with_error("one node", TWICE)) for what, q in (("p50", p50), ("p99", p99))]
-        self.section("Throughput and CPU", f"GET, {short} rounds of {SHORT_SECONDS} s; from {MANY_CONNECTIONS:,} connections on, {long} rounds of {LONG_SECONDS} s.",
+        self.section("Other connection counts", f"GET, {short} rounds of {SHORT_SECONDS} s; from {MANY_CONNECTIONS:,} connections on, {long} rounds of {LONG_SECONDS} s.",
                      ("connections", *VERSUS_NGINX), rows)
-        self.sections += ["", "![Requests per second by connection count](benchmarks-rate.svg)", "", "![CPU time per request by connection count](benchmarks-cost.svg)"]
-        self.section("Latency", "The rounds with one connection above.", ("percentile", "NGINX µs", "Piko µs", "Piko ÷ NGINX"), latency)
-        self.pictures = {"rate": curve("Requests per second", "requests/s", CURVE, rate), "cost": curve("CPU time per request", "µs", CURVE, cost)}
 
 
 PARTS = ("curve", "bodies", "tls", "http2", "requests", "latency", "instructions", "system_calls", "bulk", "long_line", "slow_line", "plugins", "traces", "routable", "overload", "memory")
@@ -345,8 +349,8 @@ def main():
     model = re.search(r"model name\s*:\s*(.*)", Path("/proc/cpuinfo").read_text())
     version = subprocess.check_output([PIKO, "--version"], text=True).strip()
     build = "built by `make piko`" if options.write else f"at {PIKO}"
-    baseline = subprocess.run([bench.nginx["first"].args[0], "-v"], capture_output=True, text=True).stderr.split("/")[-1].strip()
-    head = [f"Measured on {time.strftime('%Y-%m-%d')} with {version}, {build}, and NGINX {baseline} (`keepalive {NGINX_POOL}`).",
+    baseline = subprocess.run([parts.NGINX, "-v"], capture_output=True, text=True).stderr.split("/")[-1].strip()
+    head = [f"Measured on {time.strftime('%Y-%m-%d')} with {version}, {build}, and NGINX {baseline} (`keepalive {NGINX_POOL}`, workers per hop: {bench.nginx_workers}).",
             f"Hardware: {os.cpu_count()} cores ({model[1] if model else 'unknown'}), Linux {os.uname().release.split('-')[0]}. "
             f"{options.rounds} rounds unless stated otherwise.", "", f"Command: `python3 tools/bench {' '.join(sys.argv[1:])}`"]
     if bench.targets:
@@ -354,13 +358,9 @@ def main():
     report = "\n".join(head + bench.sections) + "\n"
     print(report)
     if options.write:
-        page = ROOT / "docs" / "benchmarks.md"
-        mark = "<!-- written by make bench -->\n"
+        page = ROOT / "docs" / "benchmarks-features.md"
+        mark = "<!-- written by make bench-features -->\n"
         page.write_text(page.read_text().split(mark)[0] + mark + report)
-        for stale in page.parent.glob("benchmarks-*.svg"):
-            stale.unlink()
-        for name, picture in getattr(bench, "pictures", {}).items():
-            (ROOT / "docs" / f"benchmarks-{name}.svg").write_text(picture)
 
 
 try:

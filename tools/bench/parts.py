@@ -5,11 +5,12 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent.parent
 #: The program that is measured.
 PIKO = Path(os.environ.get("PIKO", ROOT / "bin" / "piko")).resolve()
+NGINX = "/usr/sbin/nginx" if os.path.exists("/usr/sbin/nginx") else "nginx"
 HEADERS = {"x-piko-endpoint": "bench", "x-api-key": "bench"}
 #: A plugin that checks the key of these headers, sets a tenant and strips the key.
 API_KEY = {"name": "keys", "path": str(ROOT / "plugins/dist/api-key.wasm"), "endpoints": ["bench"], "config": {"keys": [{"key": "bench", "tenant": "t"}]}}
-#: The connection counts that are measured. No other load has more requests in flight than the largest.
-CURVE = (1, 4, 16, 64, 256, 1024, 4096)
+#: The connection counts that compare.py leaves out. No other load has more requests in flight than the largest.
+CURVE = (4, 16, 1024, 4096)
 #: NGINX's upstream pool and listen backlog. With fewer than there are client connections, it would keep reconnecting.
 NGINX_POOL = max(CURVE)
 scratch = Path(tempfile.mkdtemp(prefix="piko-bench-"))
@@ -97,7 +98,7 @@ def certificate():
     return cert, key
 
 
-def nginx(name, port, upstream, listen="", server=""):
+def nginx(name, port, upstream, listen="", server="", http="", scheme="http"):
     """One worker, kept connections on both sides, nothing buffered on disk."""
     conf = scratch / f"{name}.conf"
     temp = "".join(f"{n}_temp_path {scratch}/{name}-{n};" for n in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
@@ -106,15 +107,14 @@ daemon off; master_process off; pid {scratch}/{name}.pid; worker_processes 1; er
 worker_rlimit_nofile 20000;
 events {{ worker_connections {4 * NGINX_POOL}; }}
 http {{
-  access_log off; {temp} keepalive_requests 100000000; client_max_body_size 0; proxy_request_buffering off; proxy_max_temp_file_size 0;
+  access_log off; {temp} keepalive_requests 100000000; client_max_body_size 0; proxy_request_buffering off; proxy_max_temp_file_size 0; {http}
   upstream next {{ server 127.0.0.1:{upstream}; keepalive {NGINX_POOL}; keepalive_requests 100000000; }}
   server {{
     listen 127.0.0.1:{port} {listen} backlog={NGINX_POOL}; {server}
-    location / {{ proxy_http_version 1.1; proxy_set_header Connection ""; proxy_set_header Host $http_host; proxy_pass http://next; }}
+    location / {{ proxy_http_version 1.1; proxy_set_header Connection ""; proxy_set_header Host $http_host; proxy_pass {scheme}://next; }}
   }}
 }}""")
-    program = "/usr/sbin/nginx" if os.path.exists("/usr/sbin/nginx") else "nginx"
-    return start(name, program, "-c", conf, "-e", scratch / f"{name}.error")
+    return start(name, NGINX, "-c", conf, "-e", scratch / f"{name}.error")
 
 
 def traced(origin):
@@ -125,7 +125,7 @@ def traced(origin):
 class Node:
     """One `piko server`, ready. `under`: a program that runs it, and its flags. `logs`: as a user starts it."""
 
-    def __init__(self, name, join=None, config=None, flags=(), under=(), logs=False):
+    def __init__(self, name, join=None, config=None, flags=(), under=(), logs=False, binary=PIKO):
         self.ports = {p: free_port() for p in ("proxy", "upstream", "admin", "cluster.gossip", "cluster.peer")}
         args = [f"--{p}.bind-addr=127.0.0.1:{n}" for p, n in self.ports.items()]
         if join:
@@ -135,7 +135,7 @@ class Node:
             file.write_text(json.dumps(config))
             args.append(f"--config.path={file}")
         quiet = [] if logs else ["--proxy.access-log.disable=true", "--log.level=warn"]
-        self.process = start(name, *under, PIKO, "server", *quiet, *args, *flags)
+        self.process = start(name, *under, binary, "server", *quiet, *args, *flags)
         wait_for(f"{name} is ready", self.ready, 120 if under else 30)
 
     def ready(self):
@@ -155,9 +155,9 @@ class Node:
         return self.metric("piko_upstreams_connected_upstreams")
 
 
-def agent(name, upstream, *listeners, flags=(), under=(), logs=False):
+def agent(name, upstream, *listeners, flags=(), under=(), logs=False, binary=PIKO, scheme="http"):
     quiet = [] if logs else ["--access-log.disable=true", "--log.level=warn"]
-    return start(name, *under, PIKO, "agent", f"--endpoints={','.join(listeners)}", f"--connect.url=http://127.0.0.1:{upstream}", *quiet, *flags)
+    return start(name, *under, binary, "agent", f"--endpoints={','.join(listeners)}", f"--connect.url={scheme}://127.0.0.1:{upstream}", *quiet, *flags)
 
 
 def forwarded(node, origin):

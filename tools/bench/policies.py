@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measure the cost of endpoint policies, and of having many. Prints a Markdown table.
 
-docs/benchmarks.md describes the method. Set PIKO to measure a binary other than bin/piko. All traffic is on loopback.
+docs/benchmarks-features.md describes the method. Set PIKO to measure a binary other than bin/piko.
+All traffic is on loopback.
 """
 
 import argparse

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measure public TCP ports against rathole, SNI passthrough, and many certificates. Prints a Markdown table.
 
-docs/benchmarks.md describes the method. Set RATHOLE to the path of rathole, and PIKO to measure a binary other than
-bin/piko. All traffic is on loopback.
+docs/benchmarks-features.md describes the method. Set RATHOLE to the path of rathole, and PIKO to measure a binary other
+than bin/piko. All traffic is on loopback.
 """
 
 import argparse
@@ -17,10 +17,10 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from pathlib import Path
 
 from many_certificates import write_certificates
 from parts import PIKO, Node, certificate, cpu, free_port, get, scratch, start, stop_all, wait_for
+from peers import is_listening, start_rathole
 from plugins import Row, capture, compare, run
 from report import Rounds, table
 
@@ -73,32 +73,6 @@ def start_piko(services: dict[str, int]) -> dict[str, int]:
     return public
 
 
-def start_rathole(binary: str, services: dict[str, int]) -> dict[str, int]:
-    """Return the public port of each service. Like Piko's, the tunnel is not encrypted."""
-    public: dict[str, int] = {name: free_port() for name in services}
-    control = free_port()
-    for role, own_key, service_key, ports in (
-        ("server", "bind_addr", "bind_addr", public),
-        ("client", "remote_addr", "local_addr", services),
-    ):
-        lines = [f"[{role}]", f'{own_key} = "127.0.0.1:{control}"', 'default_token = "bench"']
-        for name, port in ports.items():
-            lines += [f"[{role}.services.{name}]", f'{service_key} = "127.0.0.1:{port}"', "nodelay = true"]
-        config = scratch / f"rathole-{role}.toml"
-        config.write_text("\n".join(lines) + "\n")
-        start(f"rathole-{role}", binary, f"--{role}", config, env={"RUST_LOG": "warn"})
-        if role == "server":
-            wait_for("rathole listens", partial(is_listening, control))
-    wait_for("rathole opens its ports", lambda: all(map(is_listening, public.values())))
-    return public
-
-
-def is_listening(port: int) -> bool:
-    """Read the kernel's table, because iperf3 would take a probe for a client."""
-    rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
-    return any(row[1].endswith(f":{port:04X}") and row[3] == "0A" for row in rows)
-
-
 def wrk(url: str, seconds: int, reconnect: bool = False) -> float:
     """Return requests per second. With `reconnect`, each has its own connection."""
     headers = ("-H", "Connection: close") if reconnect else ()
@@ -138,7 +112,7 @@ def measure_tcp(count: int, seconds: int) -> Iterator[Row]:
     services: dict[str, int] = {"web": start_origin()[0], "bulk": free_port()}
     tunnels = {"piko": start_piko(services)}
     if binary := os.environ.get("RATHOLE"):
-        tunnels["rathole"] = start_rathole(binary, services)
+        tunnels["rathole"] = start_rathole(binary, services)[0]
     else:
         print("skipping the comparison with rathole: set RATHOLE to its path (cargo install rathole)", file=sys.stderr)
     urls = {name: f"http://127.0.0.1:{ports['web']}/" for name, ports in tunnels.items()}
