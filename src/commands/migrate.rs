@@ -6,10 +6,10 @@ use std::process::ExitCode;
 
 use piko_agent::config::{AgentConfig, ForwardConfig};
 use piko_config::{MigratedFile, escape, foreign, migrated};
-use piko_gateway::config::Config;
 
 use crate::commands::support::config_kind::Kind;
 use crate::commands::support::exit::BAD_CONFIG;
+use crate::commands::support::gateway::Config;
 use crate::commands::support::{process, secrets};
 
 /// Convert a configuration file from Piko in Go, frp, ngrok or cloudflared, and report unsupported settings.
@@ -38,6 +38,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let path = Path::new(&args.file);
     let out = args.out.as_deref();
     if let Some((tool, translation)) = foreign::translated::<AgentConfig, Config>(path)? {
+        if translation.is_node {
+            Kind::Server.supported(path)?;
+        }
         let kind = if translation.is_node { "server" } else { "agent" };
         let text = format!("{kind} configuration converted from {}:\n", tool.name());
         let mut report = Report { text, failed: false };
@@ -49,7 +52,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         }
         return report.finish(&translation.yaml, out);
     }
-    match args.kind.unwrap_or_else(|| Kind::of(path)) {
+    match args.kind.unwrap_or_else(|| Kind::of(path)).supported(path)? {
         Kind::Server => {
             let file = migrated::<Config>(path)?;
             write(&file, &file.server_advice(), out)

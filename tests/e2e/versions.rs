@@ -1,6 +1,7 @@
 //! Mixed-version clusters: an earlier release and the current build, as during a rolling upgrade.
 //!
-//! `make versions` builds each release and passes its path in `PIKO_LAST_RELEASE`.
+//! `make versions` builds each release and passes its path in `PIKO_LAST_RELEASE`. With
+//! `PIKO_LAST_RELEASE_JOINS=false` the nodes stay apart, and only agents cross versions.
 
 #![allow(clippy::print_stderr, reason = "reports why the test is skipped")]
 
@@ -22,21 +23,25 @@ async fn last_release_interoperates_with_the_current_build() {
     };
     let old = Node::start(&last, &[], &[]);
     old.ready().await;
-    let new = Node::start(piko(), &[old.gossip], &[]);
+    let joins = std::env::var_os("PIKO_LAST_RELEASE_JOINS").is_none_or(|value| value != "false");
+    let join = if joins { vec![old.gossip] } else { Vec::new() };
+    let new = Node::start(piko(), &join, &[]);
     new.ready().await;
-    for node in [&old, &new] {
-        eventually("both nodes know each other", || async {
-            (node.statuses().await == ["active", "active"]).then_some(())
-        })
-        .await;
+    if joins {
+        for node in [&old, &new] {
+            eventually("both nodes know each other", || async {
+                (node.statuses().await == ["active", "active"]).then_some(())
+            })
+            .await;
+        }
     }
     let service = Service::start("one").await;
     let behind = |name: &str| format!("{name}/{}", service.addr);
     // Each agent connects to a node of the other version.
     let _new_agent = agent(piko(), old.upstream, &behind("new"), &[]);
     let _old_agent = agent(&last, new.upstream, &behind("old"), &[]);
-    for node in [&old, &new] {
-        for endpoint in ["new", "old"] {
+    for (node, local) in [(&old, "new"), (&new, "old")] {
+        for endpoint in ["new", "old"].into_iter().filter(|endpoint| joins || *endpoint == local) {
             node.routes(endpoint, 200).await;
             let body = Bytes::from(vec![b'x'; 300_000]);
             let response =

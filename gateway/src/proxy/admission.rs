@@ -2,7 +2,7 @@
 
 use http::{HeaderName, Version, header};
 use piko_auth::AdmittedRequest;
-use piko_wire::{Protocol, RouteKey, TENANT_ID, headers};
+use piko_wire::{RouteKey, TENANT_ID, headers};
 use pingora_error::Result;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
