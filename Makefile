@@ -1,4 +1,4 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports
+.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports bench-agents bench-scale test-go
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -27,13 +27,13 @@ test: export RUST_TEST_THREADS ?= $(shell echo $$((3 * $$(getconf _NPROCESSORS_O
 test:
 	tools/setup test programs-few
 	cargo test --workspace --test e2e
-	$(MAKE) --jobs=2 test-parts test-programs test-compat test-docs
+	$(MAKE) --jobs=2 test-parts test-programs test-compat test-docs test-go
 
 # Everything except `e2e`, which needs the whole machine.
 test-parts:
 	+cargo test --workspace --lib --bins --test '*[!2]?'
 	+cargo test --workspace --doc
-	+cargo build --workspace --example embed
+	+cargo build --workspace --examples
 	tests/embed
 	$(MAKE) test-plugins
 
@@ -43,6 +43,10 @@ test-plugins:
 
 test-programs:
 	PIKO=target/debug/piko tests/programs/run aria2 git redis-server registry rsync ssh
+
+# Runs Go clients of Piko's wire protocol; GO_PIKO=path/to/piko adds Piko's own agent. See tests/go/README.md.
+test-go:
+	tests/go/run target/debug/piko
 
 # Runs the commands of the quickstart and the guides. See tests/docs/README.md.
 test-docs:
@@ -70,7 +74,8 @@ test-ports:
 	cargo build --workspace --bin piko
 	python3 tests/ports target/debug/piko
 
-# Runs earlier releases, built from Git history, in one cluster with the current build. Takes minutes the first time.
+# Runs earlier releases with the current build. Builds them from Git history, which takes minutes the first time,
+# unless PIKO_RELEASE_<commit>=PATH names a binary.
 versions:
 	tools/setup build
 	tests/versions
@@ -149,6 +154,17 @@ bench-ports: piko
 	tools/setup bench-ports
 	python3 tools/bench/ports.py
 
+# Go agents and in-process serving against their targets; GO_PIKO=path/to/piko adds the former. About 90 seconds.
+bench-agents: piko
+	tools/setup bench-ports
+	cargo build --release -p bench-service
+	python3 tools/bench/agents.py
+
+# A million endpoints, 15,000 tunnels and 64 nodes, for docs/operate/sizing.md. About four minutes.
+bench-scale: piko
+	tools/setup bench
+	python3 tools/bench/scale.py
+
 # Builds piko:latest in the local container engine.
 image:
 	tools/image
@@ -192,7 +208,7 @@ chaos: piko
 	tools/setup test
 	python3 tests/faults $(if $(ONLY),--only $(ONLY),--write)
 
-# Runs mixed traffic for SOAK_SECONDS (1800) and checks for lost requests and leaks. Needs root.
+# Runs mixed traffic for SOAK_SECONDS (1800) and checks for lost requests, skipped policies and leaks. Needs root.
 soak: piko
 	tools/setup test
 	python3 tests/faults/soak.py

@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measure Piko's Go agent on a node, and a service that embeds the agent. Prints a Markdown table.
 
-docs/benchmarks.md describes the method. Set GO_PIKO to the path of Piko in Go, and PIKO to measure a binary other than
+docs/benchmarks-features.md describes the method.
+Set GO_PIKO to the path of Piko in Go, and PIKO to measure a binary other than
 bin/piko. All traffic is on loopback.
 """
 
@@ -21,8 +22,8 @@ from report import table
 
 ENDPOINT = HEADERS["x-piko-endpoint"]
 GO_PIKO = os.environ.get("GO_PIKO")
-#: Built from service.rs.
-SERVICE = Path(os.environ.get("BENCH_SERVICE", ROOT / "target/release/examples/bench-service"))
+#: Built from service/main.rs.
+SERVICE = Path(os.environ.get("BENCH_SERVICE", ROOT / "target/release/bench-service"))
 
 
 def responds(port: int, path: str = "/") -> bool:
@@ -94,7 +95,7 @@ def main() -> None:
     if GO_PIKO and not shutil.which(GO_PIKO):
         parser.error(f"GO_PIKO: {GO_PIKO} is not an executable file")
     if options.only != "go" and not SERVICE.is_file():
-        parser.error(f"{SERVICE} does not exist; run `cargo build --release --example bench-service`")
+        parser.error(f"{SERVICE} does not exist; run `cargo build --release -p bench-service`")
     rows: list[Row] = []
     try:
         for name in [options.only] if options.only else PARTS:

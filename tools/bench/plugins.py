@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measure the cost of a plugin call, and of calls that wait for a backend. Prints a Markdown table.
 
-docs/benchmarks.md describes the method. Set PIKO to measure a binary other than bin/piko. All traffic is on loopback.
+docs/benchmarks-features.md describes the method.
+Set PIKO to measure a binary other than bin/piko. All traffic is on loopback.
 """
 
 import argparse

@@ -100,11 +100,14 @@ pub fn is_low(allowed: usize) -> bool {
 pub fn share(allowed: usize, wanted: Shares) -> Shares {
     // With a very low limit, reserve half.
     let free = allowed - RESERVED.min(allowed / 2);
-    // The other three ports get at most a quarter each, which leaves at least a quarter for clients.
+    // The admin and peer ports get at most a quarter each.
     let or = |wanted: usize, max: usize| if wanted == 0 { max } else { wanted.min(free / 4) };
     let admin = or(wanted.admin, (free / 8).min(256));
     let peer = or(wanted.peer, (free / 8).min(4096));
-    let upstream = or(wanted.upstream, free / 4);
+    // A node may be meant for many idle agents. A setting that would leave clients less than a sixteenth was chosen for
+    // a higher limit, and gets the default.
+    let fits = (1..=free - admin - peer - free / 16).contains(&wanted.upstream);
+    let upstream = if fits { wanted.upstream } else { free / 4 };
     let left = free - admin - peer - upstream;
     Shares { admin, peer, upstream, proxy: if wanted.proxy == 0 { left } else { wanted.proxy.min(left) } }
 }
@@ -129,6 +132,8 @@ mod tests {
         let wanted = Shares { admin: 10, peer: 0, upstream: 100_000, proxy: 100_000 };
         let shares = share(1128, wanted);
         assert_eq!(shares, Shares { admin: 10, peer: 125, upstream: 250, proxy: 615 });
+        let many_agents = share(1128, Shares { upstream: 800, ..wanted });
+        assert_eq!(many_agents, Shares { admin: 10, peer: 125, upstream: 800, proxy: 65 });
     }
 
     #[test]
