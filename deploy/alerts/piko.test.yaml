@@ -107,7 +107,8 @@ tests:
       - {series: 'piko_port_cut_total{job="piko",instance="a",port="proxy",reason="full"}', values: '0x5 0+9x20'}
       - {series: 'piko_plugin_failures_total{job="piko",instance="a",plugin="keys",cause="open"}', values: '0x5 0+9x20'}
       - {series: 'piko_gossip_dropped_total{job="piko",instance="a",reason="unproved"}', values: '0+9x40'}
-      - {series: 'piko_tls_certificate_expiry_timestamp_seconds{job="piko",instance="a",port="proxy"}', values: '900000x200'}
+      - {series: 'piko_tls_certificate_expiry_timestamp_seconds{job="piko",instance="a",port="proxy"}', values: '5000000x200'}
+      - {series: 'piko_certificate_expiry_timestamp_seconds{job="piko",instance="a"}', values: '900000x200'}
       - {series: 'piko_tls_certificate_expiry_timestamp_seconds{job="piko",instance="b",port="upstream"}', values: '600x200'}
       - {series: 'piko_cluster_links{job="piko",instance="a",node_id="b"}', values: '1x5 0x20'}
       - {series: 'process_open_fds{job="piko",instance="a"}', values: '950x20'}

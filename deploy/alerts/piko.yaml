@@ -52,9 +52,11 @@ groups:
           summary: "Nodes have run {{ $value }} versions for two hours: an upgrade is incomplete"
           runbook: docs/operate/alerts.md#pikoversionsmixed
 
-      # 0 means that the certificate could not be read.
+      # The first metric has the earliest of all the proxy port's certificates. 0 means that one could not be read.
       - alert: PikoCertificateExpires
-        expr: (piko_tls_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        expr: >-
+          (label_replace(piko_certificate_expiry_timestamp_seconds, "port", "proxy", "", "")
+            or piko_tls_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
         for: 1h
         labels: {severity: ticket}
         annotations:
@@ -63,7 +65,9 @@ groups:
 
       # An expired certificate fails the TLS handshake, so no request metric shows it.
       - alert: PikoCertificateEnds
-        expr: (piko_tls_certificate_expiry_timestamp_seconds > 0) - time() < 86400
+        expr: >-
+          (label_replace(piko_certificate_expiry_timestamp_seconds, "port", "proxy", "", "")
+            or piko_tls_certificate_expiry_timestamp_seconds > 0) - time() < 86400
         for: 5m
         labels: {severity: page}
         annotations:

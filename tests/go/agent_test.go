@@ -68,7 +68,7 @@ func TestAgentTokens(t *testing.T) {
 	for message, refused := range map[string]*process{
 		"401: invalid token":  agent("acme", token(otherSecret, "web")),
 		"401: unknown tenant": agent("globex", token(secret, "web")),
-		notPermitted():        agent("acme", token(secret, "other")),
+		notPermitted:          agent("acme", token(secret, "other")),
 	} {
 		refused.expectExit(t, 1)
 		if !strings.Contains(refused.output(), message) {
@@ -85,4 +85,18 @@ func TestAgentDrain(t *testing.T) {
 	port := listenLocally(t)
 	startAgent(t, local, "http", "web", port.Addr().String(), "--timeout=1m")
 	checkDrain(t, local, remote, serveHTTP(port, "hello"))
+}
+
+// Version 0.9.0 exits when a server simply closes the connection.
+func TestAgentSurvivesGracefulRestart(t *testing.T) {
+	needGoPiko(t)
+	skipOnGoServer(t, "makes its agent exit")
+	n, port := startNode(t, ""), listenLocally(t)
+	serveHTTP(port, "hello")
+	startAgent(t, n, "http", "web", port.Addr().String(), "--timeout=1m")
+	n.route("web").await(t, "hello")
+	n.terminate()
+	n.expectExit(t, 0)
+	n.run(t)
+	n.route("web").await(t, "hello")
 }

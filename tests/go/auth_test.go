@@ -48,12 +48,7 @@ func token(key string, endpoints ...string) string {
 	return sign("HS256", hs256(key), time.Hour, endpoints)
 }
 
-func notPermitted() string {
-	if onGoServer {
-		return "401: endpoint not permitted"
-	}
-	return "403: endpoint not permitted"
-}
+const notPermitted = "401: endpoint not permitted"
 
 func expectRefusal(t *testing.T, upstream *client.Upstream, endpoint, message string) {
 	t.Helper()
@@ -71,10 +66,10 @@ func TestTokens(t *testing.T) {
 		"":                         "401: missing authorization",
 		token(otherSecret, "mail"): "401: invalid token",
 		sign("HS256", hs256(secret), -time.Hour, []string{"mail"}): "401: expired token",
-		token(secret, "other"): notPermitted(),
+		token(secret, "other"): notPermitted,
 	}
 	if !onGoServer {
-		refusals[token(secret)] = notPermitted()
+		refusals[token(secret)] = notPermitted
 	}
 	throughEach(t, local, remote, func(t *testing.T, n *node) {
 		route{node: n, endpoint: "web", token: valid}.await(t, "hello")

@@ -324,7 +324,7 @@ mod tests {
     fn extend_preserves_non_ascii_values() {
         let mut headers =
             HeaderMap::from_iter([(FOR, HeaderValue::from_bytes("\u{fc}".as_bytes()).unwrap())]);
-        extend(&mut headers, FOR, "10.0.0.9");
+        extend(&mut headers, FOR, &HeaderValue::from_static("10.0.0.9"));
         assert_eq!(headers[FOR].as_bytes(), "\u{fc}, 10.0.0.9".as_bytes());
     }
 
