@@ -1,10 +1,30 @@
-.PHONY: piko demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports bench-agents bench-scale test-go
+.PHONY: piko agent agent-image test-agent test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports bench-agents bench-scale test-go
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
 	tools/setup build
 	cargo build --release --bin piko
 	tools/split target/release/piko bin/piko
+
+# Builds the agent-only binary bin/piko-agent, which is static on Linux.
+agent:
+	tools/setup build
+	tools/agent
+
+# Builds piko-agent:latest in the local container engine.
+agent-image:
+	tools/image --agent
+
+# Runs the agent-only binary and its image against a node. The image tests need root.
+test-agent: agent
+	tools/setup test
+	cargo build --workspace --bin piko
+	python3 tests/agent-only bin/piko-agent target/debug/piko
+
+# Runs `cargo install` of both builds from the git URL of HEAD. Compiles both from scratch.
+test-install:
+	tools/setup build
+	tests/agent-only/install
 
 # Runs a local cluster until Ctrl-C.
 demo:
@@ -117,6 +137,7 @@ lint:
 	tools/docs
 	tools/imports
 	tools/embedded
+	tools/agent-deps
 	tools/lint/scripts
 	cargo fmt --check
 	cd plugins && cargo fmt --check

@@ -77,6 +77,9 @@ func TestTokens(t *testing.T) {
 		for refused, message := range refusals {
 			expectRefusal(t, n.agent(refused), "mail", message)
 			_, err := route{node: n, endpoint: "mail", token: refused}.dial()
+			if message == notPermitted && !onGoServer {
+				message = "403: endpoint not permitted"
+			}
 			expectError(t, err, message)
 		}
 	})

@@ -38,6 +38,15 @@ func TestClosedForwarderIsUnregistered(t *testing.T) {
 	eventually(t, func() error { return n.route("web").expect("GET", "/", 502, "no available upstreams") })
 }
 
+// The node must not close an idle tunnel while Close is still in progress.
+func TestCloseSucceeds(t *testing.T) {
+	t.Parallel()
+	n := startNode(t, "")
+	for range 100 {
+		check(t, listen(t, n.agent(""), "web").Close())
+	}
+}
+
 func TestGracefulClose(t *testing.T) {
 	t.Parallel()
 	n := startNode(t, "")

@@ -101,6 +101,10 @@ impl Bridge {
         adapter.close_idle();
         if is_draining && ended.is_none() {
             let _ = timeout(LINGER, session.idle()).await;
+            // Go's `Listener.Close` fails if the connection ends while it is still sending its GoAway.
+            if session.going_away.is_cancelled() && timeout(CLOSE_TIMEOUT, &mut connection).await.is_ok() {
+                ended = Some(Ok(()));
+            }
         }
         session.mux.lock().close();
         if ended.is_none() {

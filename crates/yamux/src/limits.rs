@@ -31,5 +31,5 @@ pub(crate) const READ_BUDGET: usize = 256 << 10;
 pub(crate) const MIN_READ_COST: usize = 1 << 10;
 /// How long streams may take to deliver their last data once the node has finished with them.
 pub(crate) const LINGER: Duration = Duration::from_secs(5);
-/// How long the final frames may take to be written.
+/// How long the final frames may take to be written, and how long an agent that sent GoAway has to close first.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
