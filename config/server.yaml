@@ -128,6 +128,9 @@ proxy:
     rsa_public_key: ""
     # PEM-encoded public key for ES256 and ES384 tokens.
     ecdsa_public_key: ""
+    # Accept an HMAC secret of any length and RSA keys from 1024 bits, also in a JWKS, and log a warning. Tokens for
+    # such keys can be forged, so use this only until the tokens in the field are replaced.
+    allow_weak_keys: false
     # Value that `aud` must contain. Empty: not checked.
     audience: ""
     # Value that `iss` must equal. Empty: not checked.
@@ -225,6 +228,9 @@ upstream:
     rsa_public_key: ""
     # PEM-encoded public key for ES256 and ES384 tokens.
     ecdsa_public_key: ""
+    # Accept an HMAC secret of any length and RSA keys from 1024 bits, also in a JWKS, and log a warning. Tokens for
+    # such keys can be forged, so use this only until the tokens in the field are replaced.
+    allow_weak_keys: false
     # Value that `aud` must contain. Empty: not checked.
     audience: ""
     # Value that `iss` must equal. Empty: not checked.
@@ -305,6 +311,9 @@ admin:
     rsa_public_key: ""
     # PEM-encoded public key for ES256 and ES384 tokens.
     ecdsa_public_key: ""
+    # Accept an HMAC secret of any length and RSA keys from 1024 bits, also in a JWKS, and log a warning. Tokens for
+    # such keys can be forged, so use this only until the tokens in the field are replaced.
+    allow_weak_keys: false
     # Value that `aud` must contain. Empty: not checked.
     audience: ""
     # Value that `iss` must equal. Empty: not checked.
@@ -387,7 +396,7 @@ cluster:
   insecure: false
   # Maximum number of other nodes, including those that left within the last hour. Further nodes are rejected.
   max_nodes: 256
-  # Maximum number of endpoints accepted from each other node. Each uses about 600 bytes of memory. This node does
+  # Maximum number of endpoints accepted from each other node. Each uses about 200 bytes of memory. This node does
   # not route to endpoints beyond the limit. One tenant may use a quarter of the limit on a node.
   max_endpoints_per_node: 200000
   gossip:
