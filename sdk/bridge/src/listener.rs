@@ -85,7 +85,7 @@ impl Listener {
         self.connections.close();
     }
 
-    /// Unregisters the endpoint, and closes the tunnels once the requests in flight have finished. A `closed` event follows.
+    /// Unregisters the endpoint, and closes the tunnels after the requests in flight. A `closed` event follows.
     pub fn close(&self) {
         self.advance(Stage::Closed);
     }

@@ -40,7 +40,7 @@ pub(crate) struct Task {
 }
 
 impl Task {
-    /// Starts the listener's thread. Nobody joins it, so that it cannot delay the exit; the host waits for its last event.
+    /// Starts the listener's thread. Nobody joins it, so it cannot delay the exit. The host awaits its last event.
     pub(crate) fn spawn(
         self,
         options: Result<Options, Error>,

@@ -2,7 +2,7 @@
 /// <reference lib="esnext.disposable" />
 import type { Server } from 'node:net';
 
-/** An option that is left out comes from the same `PIKO_*` variable as in `piko agent`. Durations are in milliseconds. */
+/** A missing option comes from the same `PIKO_*` variable as in `piko agent`. Durations are in milliseconds. */
 export interface Options {
   /** The cluster's upstream port. Default: `http://localhost:8001`. */
   url?: string | URL;

@@ -147,8 +147,10 @@ class Listener {
         return void this.#provideToken(event.id);
       case 'connected':
         return this.#onEvent?.({ type: 'connected', nodeId: event.node_id });
-      case 'failed':
-        return this.#onEvent?.({ type: 'failed', reason: event.reason, attempts: event.attempts, delay: event.delay_ms });
+      case 'failed': {
+        const { reason, attempts, delay_ms: delay } = event;
+        return this.#onEvent?.({ type: 'failed', reason, attempts, delay });
+      }
       case 'disconnected':
         return this.#onEvent?.({ type: 'disconnected', reason: event.reason });
     }

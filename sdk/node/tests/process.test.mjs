@@ -19,7 +19,8 @@ function run(t, source) {
   const child = spawn(process.execPath, ['-e', `${PRELUDE} (async () => { ${source} })()`]);
   t.after(() => child.kill('SIGKILL'));
   const outcome = Promise.all([once(child, 'exit'), text(child.stdout), text(child.stderr)]);
-  return Object.assign(child, { outcome: outcome.then(([[code, signal], out, errors]) => [code ?? signal, out + errors]) });
+  child.outcome = outcome.then(([[code, signal], out, errors]) => [code ?? signal, out + errors]);
+  return child;
 }
 
 test('the process lives exactly as long as the listener', async (t) => {

@@ -35,11 +35,13 @@ export async function bind(server) {
   return server.address().port;
 }
 
-export async function connectToPublicPort(listener) {
+/** The node opens the port shortly after it confirms the listener. */
+export function connectToPublicPort(listener) {
   const port = Number(listener.address.split(':').pop());
-  const socket = net.connect({ host: '127.0.0.1', port, allowHalfOpen: true });
-  await once(socket, 'connect');
-  return socket;
+  return eventually(() => {
+    const socket = net.connect({ host: '127.0.0.1', port, allowHalfOpen: true });
+    return once(socket, 'connect').then(() => socket, () => null);
+  });
 }
 
 export class Node {

@@ -26,6 +26,16 @@ def eventually(check):
     return result
 
 
+def connect_to_public_port(listener):
+    """The node opens the port shortly after it confirms the listener."""
+
+    def connect():
+        with contextlib.suppress(ConnectionRefusedError):
+            return socket.create_connection(("127.0.0.1", int(listener.address.rpartition(":")[2])), TIMEOUT)
+
+    return eventually(connect)
+
+
 def with_asyncio(test):
     @functools.wraps(test)
     def run(*args, **kwargs):

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import piko
 import pytest
-from support import TIMEOUT, Node, eventually, with_asyncio
+from support import TIMEOUT, Node, connect_to_public_port, eventually, with_asyncio
 
 
 class Service(http.server.BaseHTTPRequestHandler):
@@ -75,8 +75,7 @@ def test_close_waits_for_requests_in_flight(node, service, port):
 
 def test_tcp_on_a_public_port(port):
     with piko.forward("raw", f"127.0.0.1:{port}", tcp=True, remote_port=0) as listener:
-        public = ("127.0.0.1", int(listener.address.rpartition(":")[2]))
-        with socket.create_connection(public, TIMEOUT) as client, client.makefile("rb") as reader:
+        with connect_to_public_port(listener) as client, client.makefile("rb") as reader:
             client.sendall(b"GET / HTTP/1.0\r\n\r\n")
             assert reader.read().endswith(b"hello")
 
@@ -149,16 +148,18 @@ def test_refusals_carry_the_code_but_not_the_token(secure_node, port):
 
 @with_asyncio
 async def test_token_provider_is_asked_again_before_expiry(secure_node, port):
-    loop, calls = asyncio.get_running_loop(), []
-    renewals = len(secure_node.logged("renewed"))
+    loop, renewals_at_call = asyncio.get_running_loop(), []
 
     async def provide():
-        calls.append(asyncio.get_running_loop())
+        assert asyncio.get_running_loop() is loop
+        renewals_at_call.append(len(secure_node.logged("renewed")))
         return secure_node.token("app", "--expires=4s")
 
+    def is_renewed():
+        return len(renewals_at_call) > 1 and len(secure_node.logged("renewed")) > renewals_at_call[1]
+
     async with await piko.forward_async("app", port, token_provider=provide, tunnels=1, **secure_node.options):
-        await asyncio.to_thread(eventually, lambda: len(secure_node.logged("renewed")) > renewals)
-    assert calls[:2] == [loop, loop]
+        await asyncio.to_thread(eventually, is_renewed)
 
 
 def test_set_token_renews_the_tunnel(secure_node, port):

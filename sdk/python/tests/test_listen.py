@@ -7,11 +7,11 @@ import struct
 
 import piko
 import pytest
-from support import with_asyncio
+from support import connect_to_public_port, with_asyncio
 
 
 async def connect(listener):
-    return await asyncio.open_connection("127.0.0.1", int(listener.address.rpartition(":")[2]))
+    return await asyncio.open_connection(sock=connect_to_public_port(listener))
 
 
 @with_asyncio
