@@ -7,7 +7,10 @@ import pytest
 from support import TIMEOUT, eventually, script
 
 PRELUDE = """
-import asyncio, os, piko, threading, time
+import asyncio, os, piko, signal, threading, time
+
+# A shell starts background jobs with SIGINT ignored, and Python then installs no handler.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 def wsgi(environ, start_response):
     start_response("200 OK", [])
