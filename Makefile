@@ -1,4 +1,4 @@
-.PHONY: piko agent agent-image test-agent test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports bench-agents bench-scale test-go
+.PHONY: piko agent agent-image test-agent test-install demo plugins docs test test-parts test-plugins test-programs test-compat test-docs test-templates simulation fuzz lint bench bench-quick bench-features bench-plugins bench-policies million image image-test dist package-test alerts chart programs pages chaos soak versions cross test-forward-auth test-login test-ports bench-ports bench-agents bench-scale test-go test-sdks test-sdk-install
 
 # Builds the release binary bin/piko, and its debug symbols (for backtraces and perf) in bin/piko.debug.
 piko:
@@ -21,10 +21,11 @@ test-agent: agent
 	cargo build --workspace --bin piko
 	python3 tests/agent-only bin/piko-agent target/debug/piko
 
-# Runs `cargo install` of both builds from the git URL of HEAD. Compiles both from scratch.
+# Runs `cargo install` of both builds from the git URL of HEAD, and `cargo package` of the agent. Compiles from scratch.
 test-install:
 	tools/setup build
 	tests/agent-only/install
+	tools/package-agent
 
 # Runs a local cluster until Ctrl-C.
 demo:
@@ -55,11 +56,24 @@ test-parts:
 	+cargo test --workspace --doc
 	+cargo build --workspace --examples
 	tests/embed
+	$(MAKE) test-sdks
 	$(MAKE) test-plugins
 
 test-plugins:
 	+cd plugins && cargo test --workspace --quiet
 	+tests/plugins/new
+
+# Tests the Python package with FastAPI and Flask, and the Node.js package with Express and ws. Needs PyPI and npm once.
+test-sdks:
+	+cargo build --workspace --lib --examples
+	sdk/python/tests/run target/debug/piko target/debug/libpiko_python.so
+	sdk/node/tests/run target/debug/piko target/debug/libpiko_node.so
+
+# Installs both packages from a wheel, a tarball and the Git URL of HEAD. SDK_CARGO_PROFILE=dev is faster.
+test-sdk-install:
+	cargo build --workspace --bin piko
+	sdk/python/tests/run --install target/debug/piko
+	sdk/node/tests/run --install target/debug/piko
 
 test-programs:
 	PIKO=target/debug/piko tests/programs/run aria2 git redis-server registry rsync ssh
