@@ -3,6 +3,7 @@
 //! - [`EndpointId`], [`TenantId`], [`NodeId`] and [`Protocol`], and the routing keys built from them.
 //! - [`headers`]: hop-by-hop rules and the private `x-piko-*` headers.
 //! - [`framing`]: request body framing and upgrade validation.
+//! - [`http1`]: decoders for HTTP/1 header sections and bodies.
 //! - [`failure`]: the errors that an agent reports in place of a service's response.
 //! - [`grpc`]: gRPC detection, deadlines and error responses.
 //! - [`ntlm`]: detection of connection-based authentication.
@@ -15,6 +16,7 @@ pub mod failure;
 pub mod framing;
 pub mod grpc;
 pub mod headers;
+pub mod http1;
 mod key;
 mod node;
 pub mod ntlm;
