@@ -7,6 +7,7 @@ pub(crate) mod h1;
 pub(crate) mod h2;
 pub(crate) mod informational;
 mod keepalive;
+mod pinned;
 pub(crate) mod pool;
 pub(crate) mod request;
 pub(crate) mod response;

@@ -19,7 +19,6 @@
 
 mod connection;
 mod idle_list;
-pub(crate) mod pinned;
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
@@ -41,6 +40,7 @@ use super::connect::{Connect, Connector, ServiceConnection};
 use super::error::{Failure, NoResponse};
 use super::h1::{ExchangeError, H1Connection};
 use super::h2::{self, SharedConnection};
+use super::pinned::{PinGuard, PinnedConnections};
 use super::request::ServiceRequest;
 use super::sniff::ProtocolSniffer;
 use crate::config::HttpClientConfig;
@@ -49,7 +49,6 @@ use crate::threads;
 pub(crate) use connection::{PooledConnection, ResponseBody, ServiceResponse};
 use connection::{http1, multiplexed};
 use idle_list::IdleLists;
-use pinned::{PinGuard, PinnedConnections};
 
 /// Maximum attempts for a request that an HTTP/2 service refuses without processing it. NGINX sends GOAWAY after 1,000
 /// requests on a connection, and a burst may exhaust the next connection too.

@@ -17,7 +17,7 @@ use tracing::debug;
 
 use super::body::Body;
 use super::error::{Failure, NoResponse, is_http2, is_tls};
-use super::pool::pinned::PinGuard;
+use super::pinned::PinGuard;
 use crate::io::abort::AbortOnDrop;
 use crate::io::deferred_write_error::{DeferredWriteError, WriteFailed};
 use crate::io::quickack::{AckState, QuickAck};
