@@ -57,12 +57,7 @@ pub fn content_length(headers: &HeaderMap) -> Result<Option<u64>, BadFraming> {
     let mut length = None;
     for value in headers.get_all(header::CONTENT_LENGTH) {
         for item in value.as_bytes().split(|byte| *byte == b',') {
-            let digits = std::str::from_utf8(item.trim_ascii()).map_err(|_| BadFraming::Length)?;
-            // `parse` alone would accept a sign.
-            if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-                return Err(BadFraming::Length);
-            }
-            let number = digits.parse().map_err(|_| BadFraming::Length)?;
+            let number = decimal(item.trim_ascii()).ok_or(BadFraming::Length)?;
             if length.is_some_and(|known| known != number) {
                 return Err(BadFraming::Length);
             }
@@ -70,6 +65,14 @@ pub fn content_length(headers: &HeaderMap) -> Result<Option<u64>, BadFraming> {
         }
     }
     Ok(length)
+}
+
+/// Parses one or more decimal digits. Unlike `str::parse`, accepts no sign.
+pub fn decimal(digits: &[u8]) -> Option<u64> {
+    let append = |number: u64, digit: &u8| {
+        number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
+    };
+    digits.iter().try_fold(0, append).filter(|_| !digits.is_empty())
 }
 
 /// Returns the framing of an HTTP/2 request. `ended` is whether its head had END_STREAM set.

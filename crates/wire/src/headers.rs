@@ -5,6 +5,8 @@ use http::header::{self, HeaderName, HeaderValue};
 
 pub use crate::LISTENER;
 use crate::TENANT_ID;
+pub use crate::header_kind::CONNECTION_ONLY;
+use crate::header_kind::{HeaderKind, HeaderKinds};
 
 /// Client to node: the target endpoint. Takes precedence over `Host`.
 pub const ENDPOINT: HeaderName = HeaderName::from_static("x-piko-endpoint");
@@ -74,33 +76,19 @@ pub static PRIVATE: [HeaderName; 13] = [
     FINAL_ATTEMPT,
 ];
 
-/// Hop-by-hop header names that have no constant in `http`.
-pub const CONNECTION_ONLY: [&str; 3] = ["keep-alive", "proxy-connection", "http2-settings"];
-
 /// Whether a client's header stops at this node: hop-by-hop headers (RFC 9110, section 7.6.1), private headers, and
 /// those that the node regenerates (`Host`, `TE` and the body length).
 pub fn is_not_forwarded(name: &HeaderName) -> bool {
-    *name == header::HOST || is_hop_by_hop(name)
+    *name == header::HOST || is_hop_by_hop(name, HeaderKind::of(name))
 }
 
-fn is_hop_by_hop(name: &HeaderName) -> bool {
-    // One string match is cheaper than comparing `HeaderName`s in turn. This runs for every header at every hop.
-    match name.as_str() {
-        "connection" | "transfer-encoding" | "content-length" | "upgrade" | "te" => true,
-        name if CONNECTION_ONLY.contains(&name) => true,
-        _ => !is_field_name(name) || is_private(name),
+fn is_hop_by_hop(name: &HeaderName, kind: HeaderKind) -> bool {
+    use HeaderKind::*;
+    match kind {
+        Connection | ContentLength | TransferEncoding | Te | HopByHop => true,
+        Piko => PRIVATE.contains(name),
+        BodyControl | Cookie | Credentials | Other => false,
     }
-}
-
-/// Whether the name is in [`PRIVATE`]. The prefix check saves a dozen comparisons for every other header.
-fn is_private(name: &HeaderName) -> bool {
-    name.as_str().starts_with("x-piko-") && PRIVATE.contains(name)
-}
-
-/// Whether the name is a valid token (RFC 9110, section 5.6.2). The `http` crate allows a double quote in names that
-/// are already lowercase, so h2 accepts one from clients, but no HTTP/1.1 parser would.
-fn is_field_name(name: &HeaderName) -> bool {
-    !name.as_str().as_bytes().contains(&b'"')
 }
 
 /// Removes fields that are not allowed in trailers (RFC 9110, section 6.5.1): framing, routing, credentials, forwarding
@@ -139,13 +127,20 @@ fn is_forwarding_header(name: &HeaderName) -> bool {
 /// - body framing headers, and `Expect`, which the hop that reads the body handles;
 /// - the [`PRIVATE`] headers.
 pub fn strip(headers: &mut HeaderMap) {
+    let (mut kinds, mut dropped) = (HeaderKinds::default(), Vec::new());
+    for name in headers.keys() {
+        let kind = HeaderKind::of(name);
+        kinds = kinds.with(kind);
+        if kind == HeaderKind::BodyControl || is_hop_by_hop(name, kind) {
+            dropped.push(name.clone());
+        }
+    }
+    if kinds.contains(HeaderKind::Connection) {
+        dropped.extend(nominated(headers));
+    }
     // HTTP/2 allows no other value (RFC 9113, section 8.2.2), and gRPC services require this one.
-    let trailers = headers.get(header::TE).is_some_and(|te| has_token(te, "trailers"));
-    let is_dropped =
-        |name: &&HeaderName| is_hop_by_hop(name) || **name == header::TRAILER || **name == header::EXPECT;
-    // Checking each present header is cheaper than looking up every possible one.
-    let mut dropped = nominated(headers);
-    dropped.extend(headers.keys().filter(is_dropped).cloned());
+    let trailers =
+        kinds.contains(HeaderKind::Te) && headers.get(header::TE).is_some_and(|te| has_token(te, "trailers"));
     for name in dropped {
         headers.remove(name);
     }
@@ -225,11 +220,14 @@ pub fn join_cookies(headers: &mut HeaderMap) {
 
 /// Whether the comma-separated value contains `token`. Parameters after `;` are ignored.
 pub fn has_token(value: &HeaderValue, token: &str) -> bool {
-    let Ok(value) = value.to_str() else { return false };
-    value.split(',').any(|item| {
-        let item = item.split(';').next().unwrap_or_default();
-        item.trim().eq_ignore_ascii_case(token)
-    })
+    let is_token = |item: &[u8]| {
+        let item = item.split(|byte| *byte == b';').next().unwrap_or_default();
+        item.trim_ascii().eq_ignore_ascii_case(token.as_bytes())
+    };
+    // Most values are rejected by their length, or have no match and need no validation.
+    value.len() >= token.len()
+        && value.as_bytes().split(|byte| *byte == b',').any(is_token)
+        && value.to_str().is_ok()
 }
 
 /// Whether the response is a server-sent event stream, which stays open and mostly idle and does not count as load.

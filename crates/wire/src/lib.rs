@@ -2,6 +2,7 @@
 //!
 //! - [`EndpointId`], [`TenantId`], [`NodeId`] and [`Protocol`], and the routing keys built from them.
 //! - [`headers`]: hop-by-hop rules and the private `x-piko-*` headers.
+//! - [`header_kind`]: the classification of header names that those rules use.
 //! - [`framing`]: request body framing and upgrade validation.
 //! - [`http1`]: decoders for HTTP/1 header sections and bodies.
 //! - [`failure`]: the errors that an agent reports in place of a service's response.
@@ -15,6 +16,7 @@ mod endpoint;
 pub mod failure;
 pub mod framing;
 pub mod grpc;
+pub mod header_kind;
 pub mod headers;
 pub mod http1;
 mod key;
