@@ -1,6 +1,6 @@
 //! Incremental body decoder (RFC 9112, sections 6 and 7).
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use http::HeaderMap;
 
 use super::lines::{self, HeaderError, Lines, Malformed};
@@ -57,6 +57,8 @@ pub struct Chunked {
     next: Next,
     /// Bytes of extensions so far.
     extensions: usize,
+    /// See [`Decoder::chunked_response`].
+    lenient: bool,
 }
 
 #[derive(Debug, Default)]
@@ -80,6 +82,12 @@ impl Decoder {
             Framing::Length(length) => Decoder::Length(length),
             Framing::Open => Decoder::Chunked(Chunked::default()),
         }
+    }
+
+    /// A decoder for a chunked response. Unlike a request's, it accepts chunk sizes that are padded with spaces or
+    /// zeros, as some servers write them, and long extensions.
+    pub fn chunked_response() -> Decoder {
+        Decoder::Chunked(Chunked { lenient: true, ..Chunked::default() })
     }
 
     /// Whether the whole body has been taken.
@@ -114,7 +122,7 @@ impl Decoder {
                 // The terminator often arrives with the last data. Consuming it now lets both be forwarded together.
                 let at_end = matches!(chunked.next, Next::DataEnd) && read.starts_with(LAST);
                 if at_end {
-                    let _ = read.split_to(LAST.len());
+                    read.advance(LAST.len());
                 }
                 if at_end || matches!(chunk, Some(Chunk::End | Chunk::Trailers(_))) {
                     *self = Decoder::Done;
@@ -145,7 +153,7 @@ impl Chunked {
             match &mut self.next {
                 Next::Line => {
                     let Some((length, line)) = self.line(read)? else { return Ok(None) };
-                    let _ = read.split_to(line);
+                    read.advance(line);
                     self.next =
                         if length > 0 { Next::Data(length) } else { Next::Trailers(Lines::default()) };
                 }
@@ -164,7 +172,7 @@ impl Chunked {
                     if available < 2 {
                         return Ok(None);
                     }
-                    let _ = read.split_to(2);
+                    read.advance(2);
                     self.next = Next::Line;
                 }
                 Next::Trailers(lines) => return trailers(lines, read),
@@ -174,17 +182,20 @@ impl Chunked {
 
     /// Parses a chunk-size line. Returns the chunk size and the length of the line.
     fn line(&mut self, read: &[u8]) -> Result<Option<(u64, usize)>, BodyError> {
-        let prefix = &read[..read.len().min(MAX_CHUNK_LINE)];
+        let max_line = if self.lenient { MAX_EXTENSIONS } else { MAX_CHUNK_LINE };
+        let prefix = &read[..read.len().min(max_line)];
         let digits = prefix.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
-        if digits > MAX_DIGITS || digits == 0 && !prefix.is_empty() {
+        if digits > MAX_DIGITS && !self.lenient || digits == 0 && !prefix.is_empty() {
             return Err(BodyError::Malformed);
         }
         let Some(newline) = memchr::memchr(b'\n', prefix) else {
-            return if prefix.len() == MAX_CHUNK_LINE { Err(BodyError::Malformed) } else { Ok(None) };
+            return if prefix.len() == max_line { Err(BodyError::Malformed) } else { Ok(None) };
         };
         // Some parsers end the line at a bare LF and others treat it as part of an extension, which enables smuggling.
         let line = prefix[..newline].strip_suffix(b"\r").ok_or(BodyError::Malformed)?;
         let (length, extension) = line.split_at(digits);
+        let is_padding = self.lenient && extension.iter().all(|byte| matches!(byte, b' ' | b'\t'));
+        let extension = if is_padding { &[] } else { extension };
         let text = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
         let begins = extension.trim_ascii_start().first();
         if !extension.iter().all(text) || !extension.is_empty() && begins != Some(&b';') {
@@ -342,6 +353,17 @@ mod tests {
                 "{}",
                 bytes.escape_ascii()
             );
+        }
+    }
+
+    #[test]
+    fn only_a_response_may_pad_its_chunk_sizes() {
+        for size in ["3  ", "3\t", "00000000000000003"] {
+            let bytes = format!("{size}\r\nabc\r\n0\r\n\r\n");
+            assert_eq!(chunked(bytes.as_bytes()), Err(BodyError::Malformed));
+            let mut body = Decoder::chunked_response();
+            let chunk = body.take(&mut BytesMut::from(bytes.as_str()));
+            assert!(matches!(chunk, Ok(Some(Chunk::Data(data))) if data == "abc") && body.is_done());
         }
     }
 
