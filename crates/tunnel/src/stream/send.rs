@@ -58,6 +58,8 @@ impl Sender {
         let mut body = std::pin::pin!(body);
         loop {
             let frame = tokio::select! {
+                // A ready frame needs no check for a reset, because sending it would fail.
+                biased;
                 frame = body.frame() => frame,
                 // Otherwise an idle source would keep an abandoned stream alive indefinitely.
                 _ = poll_fn(|cx| self.poll_reset(cx)) => return Err(SendError::Closed.into()),
