@@ -1,22 +1,24 @@
 //! Fuzz targets, run by the tests below and by `make fuzz` (tests/fuzz). For any request from a tunnel, the service
-//! must read exactly one request, with the intended body.
+//! must read exactly one request, with the intended body. Any response must have one meaning.
 
-use std::cell::RefCell;
-use std::convert::Infallible;
 use std::future::poll_fn;
+use std::io;
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use http::uri::Authority;
-use http::{HeaderName, HeaderValue, Method, Request, header};
-use http_body_util::{BodyExt as _, Empty, Full, combinators::BoxBody};
-use hyper::body::{Body, Frame};
-use hyper_util::rt::TokioIo;
+use http::uri::{Authority, PathAndQuery};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri, header};
+use http_body::Frame;
+use parking_lot::Mutex;
+use piko_tunnel::stream::receive::ReceiveError;
 use piko_wire::framing::Framing;
 use piko_wire::headers;
-use tokio::io::{AsyncReadExt as _, DuplexStream};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::client::body::Body;
+use crate::client::h1::H1Connection;
 use crate::client::request::ServiceRequest;
 use crate::config::{Protocol, parse_addr};
 
@@ -43,12 +45,12 @@ pub fn service_request(input: &[u8]) {
         Framing::Length(_) => return,
         Framing::Open => body,
     };
-    let written = head.http1(&Authority::from_static("service:1"), boxed(framing, body.clone()));
-    let target = written.uri().to_string();
-    let bytes = bytes_of(written);
-    if bytes.is_empty() {
-        return;
-    }
+    let target = Uri::from(head.path.clone()).to_string();
+    let service = Script::new(b"", 1);
+    let written = service.written.clone();
+    let (mut conn, host) = (H1Connection::new(Box::new(service)), Authority::from_static("service:1"));
+    complete(conn.exchange((&head, &host), Body::streaming(Chunks(body.clone())), &|_, _| {})).err();
+    let bytes = written.lock();
     let mut headers = [httparse::EMPTY_HEADER; 256];
     let mut parsed = httparse::Request::new(&mut headers);
     let length = match parsed.parse(&bytes) {
@@ -86,6 +88,69 @@ pub fn service_request(input: &[u8]) {
     }
 }
 
+/// Checks that the bytes from a service mean the same however they are split into reads, and that no framing,
+/// hop-by-hop or private header remains except one `Content-Length`, which matches the body.
+pub fn service_response(input: &[u8]) {
+    for method in [Method::GET, Method::HEAD] {
+        let whole = read_response(&method, input, usize::MAX);
+        for step in [1, 7] {
+            let mut split = read_response(&method, input, step);
+            // Bytes after the response prevent reuse only if they arrive with it. The next request finds later ones.
+            if let (Some(split), Some(whole)) = (&mut split, &whole) {
+                split.reusable &= whole.reusable;
+            }
+            assert_eq!(split, whole, "{method} in reads of {step}");
+        }
+        let Some(response) = whole.filter(|response| !response.status.is_informational()) else { continue };
+        let regenerated = [header::HOST, header::CONTENT_LENGTH, header::TE];
+        assert!(
+            response
+                .headers
+                .keys()
+                .all(|name| regenerated.contains(name) || !headers::is_not_forwarded(name))
+        );
+        let lengths: Vec<_> = response.headers.get_all(header::CONTENT_LENGTH).iter().collect();
+        let has_body = method != Method::HEAD && response.status != StatusCode::NOT_MODIFIED;
+        match (&lengths[..], response.body) {
+            ([length], Some((body, _))) if has_body => assert_eq!(**length, body.len().to_string()),
+            (lengths, _) => assert!(lengths.len() <= 1),
+        }
+    }
+}
+
+/// A response as the agent read it.
+#[derive(Debug, PartialEq)]
+pub(crate) struct ReadResponse {
+    pub(crate) informational: Vec<StatusCode>,
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
+    /// The data and trailers, or `None` if the body is malformed or truncated.
+    pub(crate) body: Option<(Vec<u8>, HeaderMap)>,
+    pub(crate) reusable: bool,
+}
+
+/// Reads `input` as a response, `step` bytes at a time. Returns `None` if it has no valid head.
+pub(crate) fn read_response(method: &Method, input: &[u8], step: usize) -> Option<ReadResponse> {
+    let request =
+        ServiceRequest::new(method.clone(), PathAndQuery::from_static("/"), None, HeaderMap::new(), None);
+    let (mut conn, host) =
+        (H1Connection::new(Box::new(Script::new(input, step))), Authority::from_static("a"));
+    let informational = Mutex::new(Vec::new());
+    let on_informational = |status, _| informational.lock().push(status);
+    let head = complete(conn.exchange((&request, &host), Body::default(), &on_informational)).ok()?.parts;
+    let (mut data, mut trailers) = (Vec::new(), HeaderMap::new());
+    let body = loop {
+        match complete(poll_fn(|cx| conn.poll_frame(cx))).map(|frame| frame.map(Frame::into_data)) {
+            Some(Ok(Ok(chunk))) => data.extend_from_slice(&chunk),
+            Some(Ok(Err(frame))) => trailers = frame.into_trailers().unwrap_or_default(),
+            Some(Err(_)) => break None,
+            None => break Some((data, trailers)),
+        }
+    };
+    let (informational, reusable) = (informational.into_inner(), conn.make_idle());
+    Some(ReadResponse { informational, status: head.status, headers: head.headers, body, reusable })
+}
+
 /// Checks that any input parses as a service address or yields an error message.
 pub fn service_addr(input: &[u8]) {
     let Ok(text) = std::str::from_utf8(input) else { return };
@@ -116,70 +181,72 @@ fn request(head: &[u8]) -> Option<(Request<()>, bool)> {
         .then_some((request, ended))
 }
 
-fn boxed(framing: Framing, body: Bytes) -> BoxBody<Bytes, Infallible> {
-    match framing {
-        Framing::Absent => Empty::new().boxed(),
-        Framing::Length(_) => Full::new(body).boxed(),
-        Framing::Open => Chunks(body).boxed(),
-    }
-}
-
 /// A body of unknown length, in small chunks.
 struct Chunks(Bytes);
 
-impl Body for Chunks {
+impl http_body::Body for Chunks {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = ReceiveError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, ReceiveError>>> {
         let next = self.0.len().min(7);
         let chunk = self.0.split_to(next);
         Poll::Ready((!chunk.is_empty()).then(|| Ok(Frame::data(chunk))))
     }
 }
 
-thread_local! {
-    static RUNTIME: RefCell<tokio::runtime::Runtime> =
-        RefCell::new(tokio::runtime::Builder::new_current_thread().build().expect("a runtime"));
+/// A service that sends its response once it has received something, and then closes.
+pub(crate) struct Script {
+    written: Arc<Mutex<Vec<u8>>>,
+    response: Bytes,
+    /// Maximum bytes per read.
+    step: usize,
 }
 
-/// Returns the bytes that hyper writes for a request before it waits for the response.
-fn bytes_of(request: Request<BoxBody<Bytes, Infallible>>) -> Vec<u8> {
-    RUNTIME.with_borrow(|runtime| {
-        runtime.block_on(async {
-            let (near, mut far) = tokio::io::duplex(1 << 20);
-            let handshake = hyper::client::conn::http1::handshake(TokioIo::new(near)).await;
-            let (mut sender, connection) = handshake.expect("the HTTP/1 handshake does no I/O");
-            let mut connection = pin!(connection.with_upgrades());
-            let mut response = pin!(sender.send_request(request));
-            for _ in 0..8 {
-                let step = poll_fn(|cx| {
-                    let done =
-                        connection.as_mut().poll(cx).is_ready() || response.as_mut().poll(cx).is_ready();
-                    Poll::Ready(done)
-                });
-                if step.await {
-                    break;
-                }
-                tokio::task::yield_now().await;
-            }
-            readable(&mut far).await
-        })
-    })
+impl Script {
+    pub(crate) fn new(response: &[u8], step: usize) -> Script {
+        Script { written: Arc::default(), response: Bytes::copy_from_slice(response), step }
+    }
 }
 
-/// Reads everything that is available without waiting.
-async fn readable(stream: &mut DuplexStream) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    loop {
-        let mut read = pin!(stream.read_buf(&mut bytes));
-        match poll_fn(|cx| Poll::Ready(read.as_mut().poll(cx))).await {
-            Poll::Ready(Ok(n)) if n > 0 => {}
-            _ => return bytes,
+impl AsyncRead for Script {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        out: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.written.lock().is_empty() {
+            return Poll::Pending;
         }
+        let length = self.response.len().min(self.step).min(out.remaining());
+        out.put_slice(&self.response.split_to(length));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Script {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        self.written.lock().extend_from_slice(data);
+        Poll::Ready(Ok(data.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Runs a future that never has to wait.
+fn complete<T>(future: impl Future<Output = T>) -> T {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => output,
+        Poll::Pending => panic!("the client waits although its streams are ready"),
     }
 }
 
@@ -205,6 +272,11 @@ mod tests {
     #[test]
     fn any_request() {
         run("service_request", super::service_request);
+    }
+
+    #[test]
+    fn any_response() {
+        run("service_response", super::service_response);
     }
 
     #[test]

@@ -14,7 +14,6 @@ const MAX_REPLAY_BYTES: usize = 64 << 10;
 
 /// An observer that records a body as it passes, such as the inspector.
 pub(crate) trait BodyTap: Send + Sync {
-    fn on_data(&self, data: &[u8]);
     fn on_frame(&self, frame: &Frame<Bytes>);
 }
 

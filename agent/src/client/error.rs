@@ -2,7 +2,6 @@
 //! [`piko_wire::failure`].
 
 use std::collections::HashMap;
-use std::error::Error;
 use std::io;
 use std::time::Duration;
 
@@ -18,6 +17,8 @@ use piko_wire::headers;
 use piko_wire::{EndpointId, failure, grpc};
 use tokio::time::Instant;
 use tracing::warn;
+
+use super::body::Body;
 
 /// Minimum interval between log lines for the same failure of a service.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -42,6 +43,40 @@ impl From<BadFraming> for NoResponse {
     }
 }
 
+/// The reason an exchange produced no response.
+pub(crate) enum ExchangeError {
+    /// The connection closed before any of the request was written. Carries the body for a retry.
+    Unsent(Body),
+    /// The connection closed before the first response byte. The service may have processed the request.
+    ClosedEarly,
+    /// The service did not process the request. Carries the complete body for a retry.
+    Refused(Body),
+    /// The service did not process the request and requires HTTP/1.1. Carries the body if it can be replayed.
+    Http1Required(Option<Body>),
+    Failed(NoResponse),
+}
+
+impl From<ExchangeError> for NoResponse {
+    fn from(error: ExchangeError) -> Self {
+        match error {
+            ExchangeError::Failed(no_response) => no_response,
+            ExchangeError::Unsent(_) | ExchangeError::ClosedEarly | ExchangeError::Refused(_) => {
+                Failure::Closed.into()
+            }
+            ExchangeError::Http1Required(_) => Failure::BadResponse.into(),
+        }
+    }
+}
+
+impl From<Failure> for ExchangeError {
+    fn from(failure: Failure) -> Self {
+        ExchangeError::Failed(failure.into())
+    }
+}
+
+/// The client aborted its request body. Neither the request nor its response may be treated as complete.
+pub(crate) struct UploadAborted;
+
 /// Classifies a connect error.
 pub(crate) fn classify_connect(error: &io::Error) -> Failure {
     match error.kind() {
@@ -58,14 +93,11 @@ pub(crate) fn classify_connect(error: &io::Error) -> Failure {
     }
 }
 
-/// Classifies an error in a response body. hyper reports malformed chunks as invalid input or data.
+/// Classifies an error in a response body.
 pub(crate) fn classify_body(error: &io::Error) -> Failure {
-    let causes = std::iter::successors(Some(error as &(dyn Error + 'static)), |&error| error.source());
-    let is_invalid =
-        |error: &io::Error| matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData);
-    match causes.filter_map(|error| error.downcast_ref()).any(is_invalid) {
-        true => Failure::BadResponse,
-        false => Failure::Truncated,
+    match error.kind() {
+        io::ErrorKind::InvalidData => Failure::BadResponse,
+        _ => Failure::Truncated,
     }
 }
 

@@ -26,9 +26,8 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use super::body::{Body, ReplayBody};
-use super::error::{Failure, NoResponse};
-use super::h1::ExchangeError;
-use super::informational::InformationalSender;
+use super::error::{ExchangeError, Failure, NoResponse, UploadAborted};
+use super::head::{OnInformational, ResponseHead, auth_challenge, normalize};
 use super::keepalive::{self, Activity, OpenRequest};
 use crate::limits::{CONNECTION_WINDOW, INITIAL_MAX_STREAMS, STREAM_WINDOW};
 
@@ -106,9 +105,9 @@ impl SharedConnection {
     /// Sends a request and waits for the response head, uploading the body meanwhile.
     pub(crate) async fn exchange(
         self,
-        mut request: Request<Body>,
-    ) -> Result<(Response<Http2Body>, H2Stream), ExchangeError> {
-        let hints = request.extensions_mut().remove::<InformationalSender>();
+        request: Request<Body>,
+        on_informational: OnInformational<'_>,
+    ) -> Result<(ResponseHead, Box<H2Stream>), ExchangeError> {
         let in_flight = self.activity.begin();
         let mut sender = self.sender.lock().await;
         if let Err(error) = poll_fn(|cx| sender.poll_ready(cx)).await {
@@ -121,34 +120,35 @@ impl SharedConnection {
         let sent = sender.send_request(Request::from_parts(parts, ()), end);
         drop(sender);
         let (mut response, stream) = sent.map_err(|error| classify(&error, &body))?;
-        let upload =
-            (!end).then(|| Box::pin(Sender::new(stream, FrameSize::ANY).body(body.clone())) as Upload);
-        let mut stream = H2Stream { upload, _connection: self };
+        let mut upload = Upload(
+            (!end).then(|| Box::pin(Sender::new(stream, FrameSize::ANY).body(body.clone())) as Sending),
+        );
         let head = poll_fn(|cx| {
-            if let Poll::Ready(Err(UploadAborted)) = stream.drive(cx) {
+            if let Poll::Ready(Err(UploadAborted)) = upload.poll(cx) {
                 return Poll::Ready(Err(ExchangeError::Failed(NoResponse::ClientGone)));
             }
-            poll_head(&mut response, hints.as_ref(), cx).map_err(|error| classify(&error, &body))
+            poll_head(&mut response, on_informational, cx).map_err(|error| classify(&error, &body))
         })
         .await?;
         body.release();
         in_flight.received();
-        let received = |stream| Http2Body { stream, unreleased: 0, data_done: false, in_flight };
-        Ok((head.map(received), stream))
+        let (mut parts, stream) = head.into_parts();
+        let challenge = auth_challenge(&parts);
+        normalize(&mut parts)?;
+        let body = Http2Body { stream, unreleased: 0, data_done: false, in_flight };
+        Ok((ResponseHead { parts, challenge }, Box::new(H2Stream { upload, body, _connection: self })))
     }
 }
 
-/// Polls for the final response head, passing informational responses to `hints`.
+/// Polls for the final response head, passing informational responses to `on_informational`.
 fn poll_head(
     response: &mut ResponseFuture,
-    hints: Option<&InformationalSender>,
+    on_informational: OnInformational<'_>,
     cx: &mut Context<'_>,
 ) -> Poll<Result<Response<RecvStream>, h2::Error>> {
     // Drain informational responses first: h2 discards any that it finds while polling for the final head.
     while let Some(Ok(head)) = ready!(response.poll_informational(cx)) {
-        if let Some(hints) = hints {
-            hints.push(head.status(), head.headers());
-        }
+        on_informational(head.status(), head.into_parts().0.headers);
     }
     Pin::new(response).poll(cx)
 }
@@ -171,33 +171,38 @@ fn classify(error: &h2::Error, body: &ReplayBody) -> ExchangeError {
     ExchangeError::Failed(Failure::BadResponse.into())
 }
 
-type Upload = Pin<Box<dyn Future<Output = Result<(), SendBodyError<<Body as HttpBody>::Error>>> + Send>>;
+type Sending = Pin<Box<dyn Future<Output = Result<(), SendBodyError<<Body as HttpBody>::Error>>> + Send>>;
 
-/// The client aborted its request body. Neither the request nor its response may be treated as complete.
-pub(crate) struct UploadAborted;
-
-/// A request in flight: its remaining upload, and a handle that keeps the connection open.
+/// A request in flight: its remaining upload, its response body, and a handle that keeps the connection open.
 pub(crate) struct H2Stream {
-    upload: Option<Upload>,
+    pub(crate) upload: Upload,
+    pub(crate) body: Http2Body,
     _connection: SharedConnection,
 }
 
 impl H2Stream {
+    /// Sends the rest of the request body after the response, for at most `limit`.
+    pub(crate) async fn finish(self: Box<Self>, limit: Duration) {
+        let H2Stream { mut upload, body, _connection } = *self;
+        drop(body);
+        let _ = timeout(limit, poll_fn(|cx| upload.poll(cx))).await;
+    }
+}
+
+/// The part of a request body that is still to be sent.
+pub(crate) struct Upload(Option<Sending>);
+
+impl Upload {
     /// Drives the upload. Ready once the body is sent or the service stops accepting it.
-    pub(crate) fn drive(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), UploadAborted>> {
-        let Some(upload) = &mut self.upload else { return Poll::Ready(Ok(())) };
-        let sent = ready!(upload.as_mut().poll(cx));
-        self.upload = None;
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), UploadAborted>> {
+        let Some(sending) = &mut self.0 else { return Poll::Ready(Ok(())) };
+        let sent = ready!(sending.as_mut().poll(cx));
+        self.0 = None;
         match sent {
             Err(SendBodyError::Source(_)) => Poll::Ready(Err(UploadAborted)),
             // The service ended the stream. Its response, or the lack of one, reports why.
             Ok(()) | Err(SendBodyError::Stream(_)) => Poll::Ready(Ok(())),
         }
-    }
-
-    /// Sends the rest of the request body after the response, for at most `limit`.
-    pub(crate) async fn finish(mut self, limit: Duration) {
-        let _ = timeout(limit, poll_fn(|cx| self.drive(cx))).await;
     }
 }
 

@@ -5,7 +5,7 @@ pub(crate) mod connect;
 pub(crate) mod error;
 pub(crate) mod h1;
 pub(crate) mod h2;
-pub(crate) mod informational;
+pub(crate) mod head;
 mod keepalive;
 mod pinned;
 pub(crate) mod pool;

@@ -4,6 +4,7 @@
 //! that it parsed and its own connection headers. Otherwise a service could read the next client's request as the body
 //! of this one (request smuggling).
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use http::uri::{Authority, PathAndQuery};
@@ -11,9 +12,11 @@ use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header, reques
 use piko_tunnel::stream::timeout;
 use piko_tunnel::stream::timeout::ResponseTimeout;
 use piko_wire::framing::{self, BadFraming, Framing};
+use piko_wire::header_kind::{HeaderKind, HeaderKinds};
 use piko_wire::{headers, ntlm};
 
-use super::informational::InformationalSender;
+/// Initial capacity for an encoded head, in bytes.
+const TYPICAL_HEAD: usize = 1 << 10;
 
 /// A request head without hop-by-hop state.
 #[derive(Debug, Clone)]
@@ -26,15 +29,13 @@ pub(crate) struct ServiceRequest {
     pub(crate) headers: HeaderMap,
     pub(crate) framing: Framing,
     /// The client's `Trailer` header.
-    trailers: Option<HeaderValue>,
+    pub(super) trailers: Option<HeaderValue>,
     /// The requested upgrade protocols, in the client's order. `None` for a plain request.
     pub(crate) upgrade: Option<HeaderValue>,
     /// The credentials authenticate the connection rather than the request (NTLM, Negotiate).
     pub(crate) connection_auth: bool,
     /// The client's connection, if it has started connection-based authentication.
     pub(crate) client: Option<ClientId>,
-    /// Receives informational responses, if the caller wants them.
-    pub(crate) hints: Option<InformationalSender>,
 }
 
 /// Identifies a client by the node's ID for its connection and by its forwarded addresses. The addresses distinguish
@@ -72,18 +73,27 @@ impl ServiceRequest {
     /// `ended`: the HEADERS frame carried END_STREAM.
     pub(crate) fn parse(parts: request::Parts, ended: bool) -> Result<ServiceRequest, BadFraming> {
         let request::Parts { method, uri, mut headers, .. } = parts;
-        let upgrade = headers.remove(headers::UPGRADE);
+        // Every request has this header. Without it, most have nothing left to strip.
+        headers.remove(headers::LISTENER);
+        let kinds = HeaderKinds::of(&headers);
+        // These must be read before `strip` removes them.
+        let (upgrade, client) = match kinds.contains(HeaderKind::Piko) {
+            true => (headers.remove(headers::UPGRADE), ClientId::of(&headers)),
+            false => (None, None),
+        };
         let framing = match &upgrade {
             Some(protocols) => framing::of_tunnelled_upgrade(protocols, &headers)?,
             None => framing::of_stream(&headers, ended)?,
         };
         let open = framing == Framing::Open;
         let trailers = open.then(|| headers::announced_trailers(&headers)).flatten();
-        // Must come before `strip`, which removes the header that this reads.
-        let client = ClientId::of(&headers);
-        headers::strip(&mut headers);
-        headers::join_cookies(&mut headers);
-        let connection_auth = ntlm::has_connection_auth(&headers);
+        if !kinds.are_end_to_end() {
+            headers::strip(&mut headers);
+        }
+        if kinds.contains(HeaderKind::Cookie) {
+            headers::join_cookies(&mut headers);
+        }
+        let connection_auth = kinds.contains(HeaderKind::Credentials) && ntlm::has_connection_auth(&headers);
         let uri = uri.into_parts();
         // A target with only a fragment has an empty path, which reads as `/` but would be written as nothing.
         let path = uri.path_and_query.filter(|path| path.as_str() != "/");
@@ -98,7 +108,6 @@ impl ServiceRequest {
             upgrade,
             connection_auth,
             client,
-            hints: None,
         })
     }
 
@@ -123,7 +132,6 @@ impl ServiceRequest {
             upgrade: None,
             connection_auth,
             client: None,
-            hints: None,
         }
     }
 
@@ -158,43 +166,42 @@ impl ServiceRequest {
         bodyless && self.upgrade.is_none() && self.method.is_idempotent()
     }
 
-    /// Encodes the request for HTTP/1.1. `service` is the `Host` for a request that has none.
-    pub(crate) fn http1<B>(self, service: &Authority, body: B) -> Request<B> {
-        let mut request = Request::new(body);
-        *request.method_mut() = self.method;
-        *request.uri_mut() = Uri::from(self.path);
-        let mut headers = self.headers;
+    /// Encodes the head for HTTP/1.1. `service` is the `Host` for a request that has none.
+    pub(crate) fn http1(&self, service: &Authority) -> Vec<u8> {
+        let mut head = Vec::with_capacity(TYPICAL_HEAD);
+        head.extend_from_slice(self.method.as_str().as_bytes());
+        head.push(b' ');
+        head.extend_from_slice(self.path.path().as_bytes());
+        if let Some(query) = self.path.query() {
+            head.push(b'?');
+            head.extend_from_slice(query.as_bytes());
+        }
+        head.extend_from_slice(b" HTTP/1.1\r\n");
         // A node never sends `Host` alongside `:authority`. If there are several, keep one, so that the service cannot
         // choose.
-        let original = headers.remove(header::HOST);
-        let value = |host: &Authority| HeaderValue::from_str(host.as_str()).ok();
         let host = match &self.authority {
-            Some(host) => value(host),
-            None => original.or_else(|| value(service)),
+            Some(host) => host.as_str().as_bytes(),
+            None => self.headers.get(header::HOST).map_or(service.as_str().as_bytes(), HeaderValue::as_bytes),
         };
-        if let Some(host) = host {
-            headers.insert(header::HOST, host);
+        write_header(&mut head, "host", host);
+        for (name, value) in self.headers.iter().filter(|(name, _)| !matches!(**name, header::HOST)) {
+            write_header(&mut head, name.as_str(), value.as_bytes());
         }
         match self.framing {
             Framing::Absent => {}
-            Framing::Length(length) => drop(headers.insert(header::CONTENT_LENGTH, length.into())),
-            // Set explicitly, because hyper would otherwise omit the body of a GET.
-            Framing::Open => {
-                headers.insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-                if let Some(names) = self.trailers {
-                    headers.insert(header::TRAILER, names);
-                }
-            }
+            // Writing to a `Vec` cannot fail.
+            Framing::Length(length) => drop(write!(head, "content-length: {length}\r\n")),
+            Framing::Open => write_header(&mut head, "transfer-encoding", b"chunked"),
         }
-        if let Some(protocol) = self.upgrade {
-            headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
-            headers.insert(header::UPGRADE, protocol);
+        if let Some(names) = &self.trailers {
+            write_header(&mut head, "trailer", names.as_bytes());
         }
-        *request.headers_mut() = headers;
-        if let Some(hints) = self.hints {
-            hints.listen(&mut request);
+        if let Some(protocols) = &self.upgrade {
+            write_header(&mut head, "connection", b"Upgrade");
+            write_header(&mut head, "upgrade", protocols.as_bytes());
         }
-        request
+        head.extend_from_slice(b"\r\n");
+        head
     }
 
     /// Builds the request for a service in this process: a path and `Host` as for HTTP/1.1, but no transfer coding.
@@ -235,11 +242,17 @@ impl ServiceRequest {
         // Cannot fail: scheme, authority and path are all set.
         *request.uri_mut() = Uri::from_parts(target).unwrap_or_default();
         *request.headers_mut() = headers;
-        if let Some(hints) = self.hints {
-            request.extensions_mut().insert(hints);
-        }
         request
     }
+}
+
+/// Appends an HTTP/1 header line.
+#[inline]
+pub(super) fn write_header(out: &mut Vec<u8>, name: &str, value: &[u8]) {
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b": ");
+    out.extend_from_slice(value);
+    out.extend_from_slice(b"\r\n");
 }
 
 #[cfg(test)]
@@ -253,14 +266,15 @@ mod tests {
             request = request.header(*name, *value);
         }
         let head = ServiceRequest::parse(request.body(()).unwrap().into_parts().0, ended)?;
-        let request = head.http1(&Authority::from_static("service:1"), ());
-        let mut lines: Vec<_> = request
-            .headers()
-            .iter()
-            .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()))
-            .collect();
-        lines.sort_unstable();
-        Ok(format!("{} {} {}", request.method(), request.uri(), lines.join(" | ")))
+        let head = encode(&head);
+        let (line, headers) = head.split_once("HTTP/1.1\r\n").unwrap();
+        let mut headers: Vec<_> = headers.strip_suffix("\r\n\r\n").unwrap().lines().collect();
+        headers.sort_unstable();
+        Ok(format!("{line}{}", headers.join(" | ")))
+    }
+
+    fn encode(head: &ServiceRequest) -> String {
+        String::from_utf8(head.http1(&Authority::from_static("service:1"))).unwrap()
     }
 
     #[test]
@@ -293,8 +307,7 @@ mod tests {
         let request =
             Request::builder().uri("/a").header("host", "me.example").header("host", "other.example");
         let head = ServiceRequest::parse(request.body(()).unwrap().into_parts().0, true).unwrap();
-        let request = head.http1(&Authority::from_static("service:1"), ());
-        assert_eq!(request.headers().get_all("host").iter().count(), 1);
+        assert_eq!(encode(&head), "GET /a HTTP/1.1\r\nhost: me.example\r\n\r\n");
     }
 
     /// `http` keeps an empty path for a fragment-only target, which would be written as `GET  HTTP/1.1`.
@@ -303,8 +316,7 @@ mod tests {
         for target in ["/#x", "http://me.example#x", "http://me.example?a"] {
             let request = Request::builder().uri(target).body(()).unwrap();
             let head = ServiceRequest::parse(request.into_parts().0, true).unwrap();
-            let path = head.http1(&Authority::from_static("service:1"), ()).uri().to_string();
-            assert!(path.starts_with('/'), "{target}: {path:?}");
+            assert!(encode(&head).starts_with("GET /"), "{target}: {:?}", encode(&head));
         }
     }
 

@@ -185,10 +185,6 @@ impl Tap {
 }
 
 impl BodyTap for Tap {
-    fn on_data(&self, data: &[u8]) {
-        self.take(data);
-    }
-
     fn on_frame(&self, frame: &Frame<Bytes>) {
         self.frame(frame);
     }

@@ -2,7 +2,6 @@
 //! inspector sees the response. The original credentials are sent without being revealed to the user.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
-use http_body::Body as _;
 use piko_tunnel::stream::progress::Progress;
 use piko_units::Secret;
 use serde::Deserialize;
@@ -24,10 +22,10 @@ use super::redact;
 use super::ring::Ring;
 use crate::client::connect;
 use crate::client::error::{Failure, NoResponse};
+use crate::client::head::ResponseHead;
 use crate::client::pool::Pool;
 use crate::client::request::ServiceRequest;
-use crate::client::response;
-use crate::client::response::LimitedBody;
+use crate::client::response::{self, ResponseBody};
 use crate::service::Service;
 use crate::threads::ThreadSlot;
 
@@ -172,29 +170,27 @@ async fn send_request(
     };
     let (method, timeout) =
         (service_request.method.clone(), service_request.response_timeout(service.timeout));
-    let exchange = Box::pin(pool.send(Box::new(service_request), body.into()));
+    let exchange = Box::pin(pool.send(&service_request, body.into(), &|_, _| {}));
     let responded =
         async { Progress::default().with(timeout, exchange).await.ok_or_else(connect::timed_out) };
-    let (response, mut conn) = connect::timed(responded).await??;
-    let (mut parts, body) = response.into_parts();
+    let (ResponseHead { mut parts, challenge }, mut conn) = connect::timed(responded).await??;
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         return Err(Failure::UnexpectedUpgrade.into());
     }
-    let said = response::normalize(&method, &mut parts)?;
-    if !said.reusable || response::auth_challenge(&parts).is_some() {
+    if challenge.is_some() {
         conn.close_after();
     }
     if let Some(response_rewrite) = response_rewrite {
         response_rewrite.apply(&mut parts.headers);
     }
     recorded.response_head(parts.status, &parts.headers);
-    if method == Method::HEAD || said.ends_at == Some(0) || body.is_end_stream() {
-        response::finish(conn, pool).await;
-        return Ok(());
+    if method != Method::HEAD && !conn.is_end_stream() {
+        let body = ResponseBody::new(conn, Some(recorded.tap(Direction::Down)));
+        body.drain().await.map_err(|_| Failure::Closed)?;
+        (conn, _) = body.into_parts();
     }
-    let passed = AtomicU64::new(0);
-    let body = LimitedBody::new(body, said.ends_at, Some(recorded.tap(Direction::Down)), &passed);
-    response::drain(body, conn, pool).await.map_err(|_| Failure::Closed.into())
+    response::finish(conn, pool).await;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -3,8 +3,6 @@
 
 use std::io::{Error, ErrorKind, IoSlice, Result};
 use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -12,35 +10,28 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// Discards writes after a write error, until reading reaches the end.
 pub(crate) struct DeferredWriteError<I> {
     io: I,
-    write_failed: WriteFailed,
+    write_failed: bool,
     /// The deferred error.
     failed: Option<Error>,
     /// Reading has reached the end, so write errors are returned directly.
     ended: bool,
 }
 
-/// A shared flag that is set once a write has failed.
-#[derive(Clone, Default)]
-pub(crate) struct WriteFailed(Arc<AtomicBool>);
-
-impl WriteFailed {
-    pub(crate) fn get(&self) -> bool {
-        self.0.load(Relaxed)
-    }
-}
-
 impl<I> DeferredWriteError<I> {
     pub(crate) fn new(io: I) -> DeferredWriteError<I> {
-        DeferredWriteError { io, write_failed: WriteFailed::default(), failed: None, ended: false }
+        DeferredWriteError { io, write_failed: false, failed: None, ended: false }
     }
 
     pub(crate) fn into_inner(self) -> I {
         self.io
     }
 
-    /// Returns the flag, for use after the stream has been handed to hyper.
-    pub(crate) fn write_failed(&self) -> WriteFailed {
-        self.write_failed.clone()
+    pub(crate) fn get_ref(&self) -> &I {
+        &self.io
+    }
+
+    pub(crate) fn write_failed(&self) -> bool {
+        self.write_failed
     }
 }
 
@@ -52,7 +43,7 @@ impl<I: Unpin> DeferredWriteError<I> {
         done: T,
         write: impl FnOnce(Pin<&mut I>, &mut Context<'_>) -> Poll<Result<T>>,
     ) -> Poll<Result<T>> {
-        let error = match self.write_failed.get() {
+        let error = match self.write_failed {
             true => ErrorKind::BrokenPipe.into(),
             false => match write(Pin::new(&mut self.io), cx) {
                 Poll::Ready(Err(error)) => error,
@@ -62,7 +53,7 @@ impl<I: Unpin> DeferredWriteError<I> {
         if self.ended {
             return Poll::Ready(Err(error));
         }
-        if !self.write_failed.0.swap(true, Relaxed) {
+        if !std::mem::replace(&mut self.write_failed, true) {
             self.failed = Some(error);
             // On a broken connection, nothing else may wake the reader.
             cx.waker().wake_by_ref();
@@ -137,9 +128,8 @@ mod tests {
 
     /// Writes until a write fails.
     async fn write_until_failure(near: &mut DeferredWriteError<TcpStream>) {
-        let write_failed = near.write_failed();
         let writing = async {
-            while !write_failed.get() {
+            while !near.write_failed() {
                 near.write_all(b"more of it").await.unwrap();
                 tokio::task::yield_now().await;
             }

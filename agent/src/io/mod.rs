@@ -5,6 +5,4 @@ pub(crate) mod copy;
 pub(crate) mod datagram;
 pub(crate) mod deferred_write_error;
 pub(crate) mod dns;
-pub(crate) mod quickack;
-pub(crate) mod rewind;
 pub(crate) mod tls;

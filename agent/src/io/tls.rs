@@ -1,5 +1,5 @@
 //! A TLS stream to a service that tolerates a missing `close_notify`. Python's `ssl` and others close without one, and
-//! browsers, curl and Go treat that as EOF too. hyper still detects a truncated body that has a length.
+//! browsers, curl and Go treat that as EOF too. A truncated body that has a length is still detected.
 
 use std::io::{ErrorKind, IoSlice, Result};
 use std::pin::Pin;

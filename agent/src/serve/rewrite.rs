@@ -407,7 +407,7 @@ mod tests {
 
     fn written(rewriter: &RequestRewriter, mut request: ServiceRequest) -> http::Request<()> {
         rewriter.apply(&mut request).unwrap();
-        request.http1(&Authority::from_static("service:1"), ())
+        request.in_process(())
     }
 
     #[test]

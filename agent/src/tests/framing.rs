@@ -194,7 +194,7 @@ async fn each_service_failure_has_its_code() {
     assert_eq!((response.code(), response.body.as_str()), ((502, "service_closed"), ""));
 }
 
-/// hyper's default limit is 100 headers. The service has processed the request by then, so it must not be resent.
+/// Such a head is parsed a second time, but the request must not be sent again.
 #[tokio::test]
 async fn response_with_many_headers_is_forwarded_without_a_retry() {
     let service = Recorder::start().await;

@@ -3,6 +3,7 @@
 
 mod adapter;
 mod client_gone;
+mod differential;
 mod framing;
 mod hints;
 mod http2;

@@ -176,7 +176,6 @@ async fn closed_pinned_connection_is_replaced() {
         assert_eq!(tunnel.request(login("/second/"), None).await.code(), (200, ""));
     }
     assert_eq!(service.requests().len(), 5, "the second and third requests are retried");
-    // A response with many headers is reparsed, which makes its connection unusable.
     for path in ["/close/", "/ok/", "/many/", "/ok/"] {
         assert_eq!(tunnel.request(login(path), None).await.body, "ok", "{path}");
     }

@@ -1,16 +1,24 @@
 //! A service's response, paired with the connection that carries its body.
 
-use http::Response;
-use http_body_util::Either;
-use hyper::body::Incoming;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 
+use bytes::Bytes;
+use http_body::{Body as _, Frame};
+
+use crate::client::error::UploadAborted;
 use crate::client::h1::H1Connection;
-use crate::client::h2::{H2Stream, Http2Body};
+use crate::client::h2::H2Stream;
+use crate::client::head::ResponseHead;
+
+/// A response whose body is still arriving.
+pub(crate) type ServiceResponse = (ResponseHead, PooledConnection);
 
 /// The connection that carries a response body.
 pub(crate) enum PooledConnection {
     Http1(Box<H1Connection>),
-    Http2(H2Stream),
+    Http2(Box<H2Stream>),
 }
 
 impl PooledConnection {
@@ -25,17 +33,30 @@ impl PooledConnection {
     pub(crate) fn is_pinned(&self) -> bool {
         matches!(self, PooledConnection::Http1(conn) if conn.pin_guard.is_some())
     }
-}
 
-pub(crate) type ResponseBody = Either<Incoming, Http2Body>;
+    /// Drives the upload. Ready once there is nothing more to send.
+    pub(crate) fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), UploadAborted>> {
+        match self {
+            PooledConnection::Http1(conn) => conn.poll_upload(cx),
+            PooledConnection::Http2(stream) => stream.upload.poll(cx),
+        }
+    }
 
-/// A response whose body is still arriving.
-pub(crate) type ServiceResponse = (Response<ResponseBody>, PooledConnection);
+    /// Polls for the next part of the response body.
+    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        match self {
+            PooledConnection::Http1(conn) => conn.poll_frame(cx),
+            PooledConnection::Http2(stream) => {
+                Pin::new(&mut stream.body).poll_frame(cx).map_err(io::Error::other)
+            }
+        }
+    }
 
-pub(super) fn multiplexed((response, stream): (Response<Http2Body>, H2Stream)) -> ServiceResponse {
-    (response.map(Either::Right), PooledConnection::Http2(stream))
-}
-
-pub(super) fn http1((response, conn): (Response<Incoming>, Box<H1Connection>)) -> ServiceResponse {
-    (response.map(Either::Left), PooledConnection::Http1(conn))
+    /// Whether the whole response has been read.
+    pub(crate) fn is_end_stream(&self) -> bool {
+        match self {
+            PooledConnection::Http1(conn) => conn.is_end_stream(),
+            PooledConnection::Http2(stream) => stream.body.is_end_stream(),
+        }
+    }
 }

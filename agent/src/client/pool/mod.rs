@@ -29,25 +29,24 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderValue, Request, Response, StatusCode, header};
-use hyper::body::Incoming;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::io::BoxIo;
 use tokio::time::Instant;
 
 use super::body::Body;
 use super::connect::{Connect, Connector, ServiceConnection};
-use super::error::{Failure, NoResponse};
-use super::h1::{ExchangeError, H1Connection};
+use super::error::{ExchangeError, Failure, NoResponse};
+use super::h1::H1Connection;
 use super::h2::{self, SharedConnection};
+use super::head::{OnInformational, ResponseHead};
 use super::pinned::{PinGuard, PinnedConnections};
 use super::request::ServiceRequest;
 use super::sniff::ProtocolSniffer;
 use crate::config::HttpClientConfig;
 use crate::limits::{IDLE_CLOSE_WAIT, IDLE_MARGIN, PINNED_IDLE_TIMEOUT};
 use crate::threads;
-pub(crate) use connection::{PooledConnection, ResponseBody, ServiceResponse};
-use connection::{http1, multiplexed};
+pub(crate) use connection::{PooledConnection, ServiceResponse};
 use idle_list::IdleLists;
 
 /// Maximum attempts for a request that an HTTP/2 service refuses without processing it. NGINX sends GOAWAY after 1,000
@@ -67,11 +66,16 @@ pub(crate) struct Pool {
     closed: AtomicBool,
     /// The service is known to keep idle connections open.
     keeps_idle: AtomicBool,
-    /// The service has exceeded hyper's default limit on response headers.
-    many_headers: AtomicBool,
     /// The shared HTTP/2 connection of each thread.
     multiplexed: Box<[h2::Slot]>,
     sniffer: ProtocolSniffer,
+}
+
+/// What all attempts of one request share.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    head: &'a ServiceRequest,
+    on_informational: OnInformational<'a>,
 }
 
 impl Pool {
@@ -92,7 +96,6 @@ impl Pool {
             pinned: PinnedConnections::default(),
             closed: AtomicBool::new(false),
             keeps_idle: AtomicBool::new(false),
-            many_headers: AtomicBool::new(false),
             multiplexed: (0..threads.max(1)).map(|_| h2::Slot::default()).collect(),
             sniffer: ProtocolSniffer::default(),
         }
@@ -114,60 +117,60 @@ impl Pool {
     /// moved several times before it runs, and would otherwise be as large as its largest branch.
     pub(crate) async fn send(
         &self,
-        head: Box<ServiceRequest>,
-        body: Body,
+        head: &ServiceRequest,
+        mut body: Body,
+        on_informational: OnInformational<'_>,
     ) -> Result<ServiceResponse, NoResponse> {
+        let call = Call { head, on_informational };
         let login = head.connection_auth && !self.connector.prior_knowledge;
         if let Some(client) = &head.client
             && let Some((pin_guard, conn)) = self.pinned.take(client, login).await
         {
-            return Box::pin(self.send_pinned(pin_guard, conn, head, body)).await;
+            return boxed(|| self.send_pinned(pin_guard, conn, call, body)).await;
         }
         if head.upgrade.is_some() || login {
-            let request = head.http1(&self.authority, body);
-            let (response, mut pooled) = Box::pin(self.send_on_new(request)).await?;
+            let (response, mut pooled) = boxed(|| self.send_on_new(call, body)).await?;
             pooled.close_after();
             return Ok((response, pooled));
         }
         if let Some(connection) = self.slot().live() {
-            return boxed(|| self.multiplexed(connection, head, body)).await;
+            return boxed(|| self.multiplexed(connection, call, body)).await;
         }
-        match self.idle.take() {
-            Some(conn) if self.needs_close_wait(&head) => {
-                boxed(|| self.send_after_close_wait(conn, head, body)).await
-            }
-            Some(conn) => self.send_on_idle(conn, head, body).await,
-            None => Box::pin(self.connect_and_send(head, body)).await,
+        let Some(mut conn) = self.idle.take() else {
+            return boxed(|| self.connect_and_send(call, body)).await;
+        };
+        if self.needs_close_wait(head) {
+            boxed(|| conn.wait_for_close(IDLE_CLOSE_WAIT)).await;
         }
+        // Every iteration uses up an idle connection.
+        loop {
+            let result = conn.exchange((head, &self.authority), body, on_informational).await;
+            self.record_idle_reuse(result.is_ok());
+            let next;
+            (body, next) = match result {
+                Ok(response) => return Ok((response, PooledConnection::Http1(conn))),
+                Err(ExchangeError::Unsent(body)) if head.is_retryable() => (body, self.idle.take()),
+                Err(error) => (retry_body(error, head)?, None),
+            };
+            let Some(next) = next else { break };
+            conn = next;
+        }
+        drop(conn);
+        boxed(|| self.send_on_new(call, body)).await
     }
 
-    async fn connect_and_send(
-        &self,
-        head: Box<ServiceRequest>,
-        body: Body,
-    ) -> Result<ServiceResponse, NoResponse> {
+    async fn connect_and_send(&self, call: Call<'_>, body: Body) -> Result<ServiceResponse, NoResponse> {
         let ServiceConnection { io, http2 } = self.connector.connect().await?;
         if http2 {
             let connection = self.slot().start(io).await?;
-            return self.multiplexed(connection, head, body).await;
+            return self.multiplexed(connection, call, body).await;
         }
-        self.send_first(io, head.http1(&self.authority, body)).await
+        self.send_first(io, call, body).await
     }
 
     /// Whether the idle connection may be about to close, and the request could not be retried if it did.
     fn needs_close_wait(&self, head: &ServiceRequest) -> bool {
         !self.keeps_idle.load(Relaxed) && !head.is_retryable()
-    }
-
-    /// Sends a request on an idle connection after waiting briefly for it to close.
-    async fn send_after_close_wait(
-        &self,
-        mut conn: Box<H1Connection>,
-        head: Box<ServiceRequest>,
-        body: Body,
-    ) -> Result<ServiceResponse, NoResponse> {
-        conn.wait_for_close(IDLE_CLOSE_WAIT).await;
-        self.send_on_idle(conn, head, body).await
     }
 
     /// Records whether an idle connection served another request.
@@ -178,75 +181,41 @@ impl Pool {
         }
     }
 
-    async fn send_on_idle(
-        &self,
-        mut conn: Box<H1Connection>,
-        head: Box<ServiceRequest>,
-        body: Body,
-    ) -> Result<ServiceResponse, NoResponse> {
-        let retry_head = head.is_retryable().then(|| head.clone());
-        let mut request = head.http1(&self.authority, body);
-        loop {
-            match (self.exchange(conn, request).await, &retry_head) {
-                (Ok(result), _) => {
-                    self.record_idle_reuse(true);
-                    return Ok(http1(result));
-                }
-                (Err(ExchangeError::Unsent(unsent)), _) => request = *unsent,
-                (Err(ExchangeError::ClosedEarly), Some(retry_head)) => {
-                    self.record_idle_reuse(false);
-                    return Box::pin(self.send_on_new(self.retry_request(retry_head))).await;
-                }
-                (Err(error), _) => {
-                    self.record_idle_reuse(false);
-                    return Err(error.into());
-                }
-            }
-            self.record_idle_reuse(false);
-            conn = match retry_head.as_ref().and_then(|_| self.idle.take()) {
-                Some(conn) => conn,
-                None => return Box::pin(self.send_on_new(request)).await,
-            };
-        }
-    }
-
     /// Sends a request on the shared HTTP/2 connection, and retries on another one when that is safe.
     async fn multiplexed(
         &self,
         mut connection: SharedConnection,
-        mut head: Box<ServiceRequest>,
+        call: Call<'_>,
         mut body: Body,
     ) -> Result<ServiceResponse, NoResponse> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let retry_head = head.clone();
-            let request = head.http2(&self.scheme, &self.authority, body);
-            let result = connection.exchange(request).await;
+            let request = call.head.clone().http2(&self.scheme, &self.authority, body);
+            let result = connection.exchange(request, call.on_informational).await;
             if matches!(result, Err(ExchangeError::Http1Required(_))) {
                 // The service would reject later HTTP/2 requests too.
                 self.connector.require_http1();
                 self.multiplexed.iter().for_each(h2::Slot::clear);
             }
             body = match result {
-                Ok(result) => return Ok(multiplexed(result)),
+                Ok((response, stream)) => return Ok((response, PooledConnection::Http2(stream))),
                 Err(ExchangeError::Refused(body)) if attempts < MAX_ATTEMPTS => body,
                 Err(ExchangeError::Http1Required(Some(body))) => {
-                    return self.send_on_new(retry_head.http1(&self.authority, body)).await;
+                    return self.send_on_new(call, body).await;
                 }
-                Err(ExchangeError::ClosedEarly) if attempts == 1 && retry_head.is_retryable() => {
+                Err(ExchangeError::ClosedEarly) if attempts == 1 && call.head.is_retryable() => {
                     Body::default()
                 }
                 Err(error) => return Err(error.into()),
             };
-            head = retry_head;
             connection = match self.slot().live() {
                 Some(connection) => connection,
                 None => match self.connector.connect().await? {
                     ServiceConnection { io, http2: true } => self.slot().start(io).await?,
                     // The service negotiated HTTP/1.1 this time.
                     ServiceConnection { io, http2: false } => {
-                        return self.send_first(io, head.http1(&self.authority, body)).await;
+                        return self.send_first(io, call, body).await;
                     }
                 },
             };
@@ -263,64 +232,43 @@ impl Pool {
         &self,
         pin_guard: PinGuard<H1Connection>,
         conn: Option<Box<H1Connection>>,
-        head: Box<ServiceRequest>,
-        body: Body,
+        call: Call<'_>,
+        mut body: Body,
     ) -> Result<ServiceResponse, NoResponse> {
-        let upgrade = head.upgrade.is_some();
-        let retry_head = head.is_retryable().then(|| head.clone());
-        let request = head.http1(&self.authority, body);
-        let result = match conn {
-            None => Err(request),
-            Some(conn) => match (self.exchange(conn, request).await, retry_head) {
-                (Ok(result), _) => Ok(result),
-                (Err(ExchangeError::Unsent(unsent)), _) => Err(*unsent),
-                (Err(ExchangeError::ClosedEarly), Some(retry_head)) => Err(self.retry_request(&retry_head)),
-                (Err(error), _) => return Err(error.into()),
-            },
-        };
-        let (response, mut conn) = match result {
-            Ok(result) => result,
-            // The new connection is not authenticated, so the service will challenge again.
-            Err(again) => {
-                let conn = self.open(self.connector.connect_http1().await?.io).await?;
-                self.exchange(conn, again).await?
+        let (response, mut conn) = 'sent: {
+            if let Some(conn) = conn {
+                body = match self.exchange(conn, call, body).await {
+                    Ok(sent) => break 'sent sent,
+                    Err(error) => retry_body(error, call.head)?,
+                };
             }
+            // The new connection is not authenticated, so the service will challenge again.
+            self.exchange(H1Connection::new(self.connector.connect_http1().await?.io), call, body).await?
         };
         conn.pin_guard = Some(pin_guard);
-        conn.single_use |= upgrade;
-        Ok(http1((response, conn)))
+        conn.single_use |= call.head.upgrade.is_some();
+        Ok((response, PooledConnection::Http1(conn)))
     }
 
-    async fn send_on_new(&self, request: Request<Body>) -> Result<ServiceResponse, NoResponse> {
+    async fn send_on_new(&self, call: Call<'_>, body: Body) -> Result<ServiceResponse, NoResponse> {
         let ServiceConnection { io, .. } = self.connector.connect_http1().await?;
-        self.send_first(io, request).await
+        self.send_first(io, call, body).await
     }
 
-    async fn send_first(&self, io: BoxIo, request: Request<Body>) -> Result<ServiceResponse, NoResponse> {
-        Ok(http1(self.exchange(self.open(io).await?, request).await?))
+    async fn send_first(&self, io: BoxIo, call: Call<'_>, body: Body) -> Result<ServiceResponse, NoResponse> {
+        let (response, conn) = self.exchange(H1Connection::new(io), call, body).await?;
+        Ok((response, PooledConnection::Http1(conn)))
     }
 
-    async fn open(&self, io: BoxIo) -> Result<Box<H1Connection>, Failure> {
-        H1Connection::open(io, self.many_headers.load(Relaxed)).await
-    }
-
-    /// Runs one HTTP/1.1 exchange. Once a service exceeds the default header limit, new connections use the higher one.
+    /// Runs one HTTP/1.1 exchange. Closes the connection if it fails.
     async fn exchange(
         &self,
-        conn: Box<H1Connection>,
-        request: Request<Body>,
-    ) -> Result<(Response<Incoming>, Box<H1Connection>), ExchangeError> {
-        let result = conn.exchange(request).await?;
-        if result.1.many_headers && !self.many_headers.swap(true, Relaxed) {
-            // The idle connections still have the lower limit.
-            self.idle.clear();
-        }
-        Ok(result)
-    }
-
-    /// Rebuilds a request without a body for a retry.
-    fn retry_request(&self, retry_head: &ServiceRequest) -> Request<Body> {
-        retry_head.clone().http1(&self.authority, Body::default())
+        mut conn: Box<H1Connection>,
+        call: Call<'_>,
+        body: Body,
+    ) -> Result<(ResponseHead, Box<H1Connection>), ExchangeError> {
+        let response = conn.exchange((call.head, &self.authority), body, call.on_informational).await?;
+        Ok((response, conn))
     }
 
     /// Returns a connection to the pool, or drops it if it cannot be reused.
@@ -331,7 +279,7 @@ impl Pool {
         // The margin is at most half the timeout, since a service may announce a second or less.
         let keep_alive = conn.keep_alive.map(|time| time.saturating_sub(IDLE_MARGIN.min(time / 2)));
         if let Some(pin_guard) = conn.pin_guard.take() {
-            if conn.is_idle() {
+            if conn.make_idle() {
                 let idle_timeout =
                     keep_alive.map_or(PINNED_IDLE_TIMEOUT, |server| server.min(PINNED_IDLE_TIMEOUT));
                 self.pinned.put(pin_guard, conn, idle_timeout, self.max_idle);
@@ -342,9 +290,7 @@ impl Pool {
             (Some(configured), Some(server)) => Some(configured.min(server)),
             (configured, server) => configured.or(server),
         };
-        // Opened before the header limit was raised.
-        let too_small = self.many_headers.load(Relaxed) && !conn.many_headers;
-        if !conn.is_idle() || too_small || keep.is_some_and(|keep| keep.is_zero()) {
+        if !conn.make_idle() || keep.is_some_and(|keep| keep.is_zero()) {
             return;
         }
         self.idle.put(conn, keep);
@@ -370,19 +316,13 @@ impl Pool {
     /// HTTP health check: requests `path` on a dedicated connection and returns the status.
     pub(crate) async fn probe(&self, path: PathAndQuery, host: &str) -> Result<StatusCode, String> {
         let message = |failure: Failure| failure.row().message.to_owned();
-        let conn =
-            self.open(self.connector.connect_http1().await.map_err(message)?.io).await.map_err(message)?;
-        let mut request = Request::new(Body::default());
-        *request.uri_mut() = path.into();
-        let host = HeaderValue::try_from(host).map_err(|e| e.to_string())?;
-        request.headers_mut().insert(header::HOST, host);
-        request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("piko-health"));
-        match conn.exchange(request).await {
-            Ok((response, _)) => Ok(response.status()),
-            Err(error) => Err(match error.into() {
-                NoResponse::Failed(failure) => message(failure),
-                NoResponse::ClientGone => "no response".to_owned(),
-            }),
+        let mut head = ServiceRequest::new(Method::GET, path, None, HeaderMap::new(), None);
+        head.headers.insert(header::HOST, HeaderValue::try_from(host).map_err(|e| e.to_string())?);
+        head.headers.insert(header::USER_AGENT, HeaderValue::from_static("piko-health"));
+        match self.send_on_new(Call { head: &head, on_informational: &|_, _| {} }, Body::default()).await {
+            Ok((response, _)) => Ok(response.parts.status),
+            Err(NoResponse::Failed(failure)) => Err(message(failure)),
+            Err(NoResponse::ClientGone) => Err("no response".to_owned()),
         }
     }
 
@@ -398,5 +338,14 @@ impl Pool {
     /// TCP health check: connects, including TLS, and sends nothing.
     pub(crate) async fn probe_connect(&self) -> Result<(), String> {
         self.connector.connect().await.map(drop).map_err(|failure| failure.row().message.to_owned())
+    }
+}
+
+/// Returns the body for another attempt after a reused HTTP/1.1 connection failed, if that is safe.
+fn retry_body(error: ExchangeError, head: &ServiceRequest) -> Result<Body, NoResponse> {
+    match error {
+        ExchangeError::Unsent(body) => Ok(body),
+        ExchangeError::ClosedEarly if head.is_retryable() => Ok(Body::default()),
+        error => Err(error.into()),
     }
 }

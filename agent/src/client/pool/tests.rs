@@ -1,6 +1,5 @@
 //! Tests for the reuse of idle connections.
 
-use http::{HeaderMap, Method};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -20,9 +19,7 @@ fn pool() -> Pool {
 /// Adds an idle connection whose service responds to every request until the handle is dropped.
 async fn idle_connection(pool: &Pool) -> AbortOnDropHandle<()> {
     let (near, mut far) = duplex(1 << 10);
-    let mut conn = H1Connection::open(Box::new(near), false).await.ok().unwrap();
-    assert!(conn.finish().await);
-    pool.put(conn);
+    pool.put(H1Connection::new(Box::new(near)));
     AbortOnDropHandle::new(tokio::spawn(async move {
         while far.read(&mut [0; 1 << 10]).await.is_ok_and(|read| read > 0) {
             far.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
@@ -37,7 +34,7 @@ async fn non_retryable_request_waits_for_a_possible_close() {
     let post = async || {
         let head = ServiceRequest::new(Method::POST, "/".parse().unwrap(), None, HeaderMap::new(), None);
         let began = Instant::now();
-        let Ok((_, pooled)) = pool.send(Box::new(head), Body::default()).await else { return None };
+        let Ok((_, pooled)) = pool.send(&head, Body::default(), &|_, _| {}).await else { return None };
         response::finish(pooled, &pool).await;
         Some(began.elapsed())
     };

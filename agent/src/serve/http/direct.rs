@@ -19,8 +19,8 @@ use tracing::debug;
 use super::exchange::{ByteCounts, RequestContext, ResponseSummary, count, is_open, send_head};
 use super::plain::upload;
 use crate::client::error::{Failure, NoResponse};
+use crate::client::head::normalize;
 use crate::client::request::ServiceRequest;
-use crate::client::response;
 use crate::inspect::capture::Direction;
 use crate::local::body::Body;
 use crate::local::handler::{Handler, HandlerResponse};
@@ -75,7 +75,7 @@ async fn send(
         _ => {}
     }
     parts.version = Version::HTTP_2;
-    response::normalize(method, &mut parts)?;
+    normalize(&mut parts)?;
     if let Some(response_rewriter) = &ctx.response_rewriter {
         response_rewriter.apply(&mut parts.headers);
     }

@@ -9,8 +9,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use h2::SendStream;
 use h2::server::SendResponse;
-use http::{Method, Response, StatusCode, Version};
-use hyper::body::Body as _;
+use http::{HeaderMap, Method, Response, StatusCode, Version};
+use parking_lot::Mutex;
 use piko_tunnel::FrameSize;
 use piko_tunnel::limits;
 use piko_tunnel::stream::progress::Progress;
@@ -22,10 +22,9 @@ use tracing::debug;
 use crate::client::body::Body;
 use crate::client::connect;
 use crate::client::error::{Failure, NoResponse, classify_body};
-use crate::client::informational;
-use crate::client::pool::{Pool, PooledConnection, ResponseBody, ServiceResponse};
+use crate::client::pool::{Pool, PooledConnection, ServiceResponse};
 use crate::client::request::ServiceRequest;
-use crate::client::response::{self, BodyFraming, LimitedBody};
+use crate::client::response::{self, ResponseBody};
 use crate::inspect::capture::{Direction, RecordedRequest, Tap};
 use crate::serve::rewrite::ResponseRewriter;
 use crate::service::Service;
@@ -84,64 +83,77 @@ impl From<StatusCode> for ResponseSummary {
 /// responses as they arrive.
 pub(super) async fn await_response(
     pool: &Pool,
-    (mut head, body): (Box<ServiceRequest>, Body),
+    (head, body): (Box<ServiceRequest>, Body),
     respond: &mut SendResponse<Bytes>,
     response_timeout: ResponseTimeout,
     progress: &Progress,
 ) -> Result<ServiceResponse, NoResponse> {
-    let (hints, mut informational_rx) = informational::channel();
-    head.hints = Some(hints);
+    // Both users run in this task, so the lock is never contended.
+    let client = Mutex::new(Client { respond, informational: 0 });
+    let on_informational = |status, headers| client.lock().send_informational(status, headers);
     // Pinned before wrapping, or each wrapper would store the future twice.
-    let sending = pin!(pool.send(head, body));
+    let sending = pin!(pool.send(&head, body, &on_informational));
     let mut sending = pin!(progress.with(response_timeout, sending));
-    loop {
-        tokio::select! {
-            // Order matters: polling the request is what queues informational responses.
-            biased;
-            result = &mut sending => {
-                informational_rx.flush(respond);
-                return result.ok_or_else(connect::timed_out)?;
-            }
-            hint = informational_rx.next() => informational_rx.send(hint, respond),
-            _ = poll_fn(|cx| respond.poll_reset(cx)) => return Err(NoResponse::ClientGone),
+    poll_fn(|cx| match sending.as_mut().poll(cx) {
+        Poll::Ready(Some(result)) => Poll::Ready(result),
+        Poll::Ready(None) => Poll::Ready(Err(connect::timed_out().into())),
+        Poll::Pending => client.lock().respond.poll_reset(cx).map(|_| Err(NoResponse::ClientGone)),
+    })
+    .await
+}
+
+/// The client's stream, before the final response.
+struct Client<'a> {
+    respond: &'a mut SendResponse<Bytes>,
+    /// The number of informational responses sent.
+    informational: usize,
+}
+
+impl Client<'_> {
+    /// Drops 100, because the node handles `Expect` itself, and 101, which HTTP/2 does not support (RFC 9113, section
+    /// 8.6). Hints are optional, so those beyond the limit are dropped too.
+    fn send_informational(&mut self, status: StatusCode, mut headers: HeaderMap) {
+        if matches!(status, StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS)
+            || self.informational == limits::MAX_INFORMATIONAL
+        {
+            return;
         }
+        self.informational += 1;
+        headers::strip(&mut headers);
+        let mut head = Response::new(());
+        (*head.status_mut(), *head.version_mut(), *head.headers_mut()) = (status, Version::HTTP_2, headers);
+        // Fails only on a reset stream, which the caller detects separately.
+        let _ = self.respond.send_informational(head);
     }
 }
 
 /// Forwards the response to the node and releases its connection.
 pub(super) async fn forward_response(
     mut parts: http::response::Parts,
-    body: ResponseBody,
-    body_framing: &BodyFraming,
     respond: &mut SendResponse<Bytes>,
     ctx: &RequestContext<'_>,
-    (method, pooled, pool): (&Method, PooledConnection, &Pool),
+    (method, mut pooled, pool): (&Method, PooledConnection, &Pool),
 ) -> Result<ResponseSummary, NoResponse> {
     let first_byte_at = Some(Instant::now());
     parts.version = Version::HTTP_2;
-    let (status, passed) = (parts.status, AtomicU64::new(0));
-    let end = *method == Method::HEAD || body_framing.ends_at == Some(0) || body.is_end_stream();
+    let status = parts.status;
+    let end = *method == Method::HEAD || pooled.is_end_stream();
     let (stream, response_headers) = send_head(Response::from_parts(parts, ()), end, respond, ctx)?;
-    let mut truncated = None;
+    let (mut sent, mut bytes, mut truncated) = (Ok(()), ByteCounts::default(), None);
     if !end {
-        let body = LimitedBody::new(
-            body,
-            body_framing.ends_at,
-            ctx.tap(Direction::Down).map(|tap| tap as _),
-            &passed,
-        );
-        let stream = Sender::new(stream, ctx.frame_size.clone());
-        if let Err(e) = response::forward(body, stream, pooled, pool).await {
-            debug!(endpoint = %ctx.service.endpoint, error = ?e, "response truncated");
-            if let SendBodyError::Source(error) = e {
-                let failure = classify_body(&error);
-                truncated = is_open(respond).await.then_some(failure);
+        let body = ResponseBody::new(pooled, ctx.tap(Direction::Down).map(|tap| tap as _));
+        sent = body.forward(Sender::new(stream, ctx.frame_size.clone())).await;
+        (pooled, bytes.down) = body.into_parts();
+    }
+    match sent {
+        Ok(()) => response::finish(pooled, pool).await,
+        Err(error) => {
+            debug!(endpoint = %ctx.service.endpoint, ?error, "response truncated");
+            if let SendBodyError::Source(error) = error {
+                truncated = is_open(respond).await.then(|| classify_body(&error));
             }
         }
-    } else {
-        response::finish(pooled, pool).await;
     }
-    let bytes = ByteCounts { up: 0, down: passed.into_inner() };
     Ok(ResponseSummary { status, response_headers, bytes: Some(bytes), first_byte_at, truncated })
 }
 

@@ -14,9 +14,9 @@ use tracing::debug;
 use super::exchange::{ByteCounts, RequestContext, ResponseSummary, await_response, forward_response};
 use crate::client::body::Body;
 use crate::client::error::{Failure, NoResponse};
+use crate::client::head::{AuthChallenge, ResponseHead};
 use crate::client::pool::Pool;
 use crate::client::request::{ClientId, ServiceRequest};
-use crate::client::response::{self, AuthChallenge};
 use crate::inspect::capture::{Direction, Tap, TappedBody};
 
 /// Sends the request to the service and forwards its response.
@@ -33,14 +33,13 @@ pub(super) async fn serve(
     let stalled = stream.stalled();
     let (body, progress) = upload(stream, head.framing, ctx.tap(Direction::Up));
     let progress = progress.unwrap_or_default();
-    let (response, mut pooled) =
+    let (ResponseHead { mut parts, challenge }, mut pooled) =
         await_response(pool, (head, body), respond, response_timeout, &progress).await?;
-    let (mut parts, body) = response.into_parts();
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         // Returning drops the connection.
         return Err(Failure::UnexpectedUpgrade.into());
     }
-    match response::auth_challenge(&parts) {
+    match challenge {
         // A load balancer may reuse its connection for another client with the same address, so authentication through
         // one lasts for a single request, as in IIS.
         challenge
@@ -54,17 +53,13 @@ pub(super) async fn serve(
         Some(AuthChallenge::Continued) if connection_auth => return Err(Failure::ConnectionAuth.into()),
         Some(_) => pooled.close_after(),
     }
-    let body_framing = response::normalize(&method, &mut parts)?;
-    if !body_framing.reusable {
-        pooled.close_after();
-    }
     if let Some(response_rewriter) = &ctx.response_rewriter {
         response_rewriter.apply(&mut parts.headers);
     }
     let status = parts.status;
     tokio::select! {
         biased;
-        passed = forward_response(parts, body, &body_framing, respond, &ctx, (&method, pooled, pool)) => {
+        passed = forward_response(parts, respond, &ctx, (&method, pooled, pool)) => {
             let counted = |bytes: ByteCounts| ByteCounts { up: progress.bytes(), ..bytes };
             passed.map(|summary| ResponseSummary { bytes: summary.bytes.map(counted), ..summary })
         }

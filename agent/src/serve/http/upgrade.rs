@@ -16,9 +16,9 @@ use tokio_util::io::InspectReader;
 
 use super::exchange::{ByteCounts, RequestContext, ResponseSummary, await_response, count, forward_response};
 use crate::client::error::{Failure, NoResponse};
+use crate::client::head::ResponseHead;
 use crate::client::pool::{Pool, PooledConnection};
 use crate::client::request::ServiceRequest;
-use crate::client::response;
 use crate::inspect::capture::{Direction, Tap};
 use crate::io::copy::copy_bidirectional;
 use crate::limits::LINGER;
@@ -59,19 +59,16 @@ pub(super) async fn serve(
     let (method, requested) = (head.method.clone(), head.upgrade.clone());
     let response_timeout = head.response_timeout(ctx.service.timeout);
     let sending = (head, body.into());
-    let (response, mut pooled) =
+    let (ResponseHead { mut parts, challenge }, mut pooled) =
         await_response(pool, sending, respond, response_timeout, &Progress::default()).await?;
-    let (mut parts, body) = response.into_parts();
     if let Some(response_rewriter) = &ctx.response_rewriter {
         response_rewriter.apply(&mut parts.headers);
     }
     if parts.status != StatusCode::SWITCHING_PROTOCOLS {
-        let body_framing = response::normalize(&method, &mut parts)?;
-        if !body_framing.reusable || response::auth_challenge(&parts).is_some() && !pooled.is_pinned() {
+        if challenge.is_some() && !pooled.is_pinned() {
             pooled.close_after();
         }
-        let passed =
-            forward_response(parts, body, &body_framing, respond, &ctx, (&method, pooled, pool)).await?;
+        let passed = forward_response(parts, respond, &ctx, (&method, pooled, pool)).await?;
         let counted = |bytes: ByteCounts| ByteCounts { up: before, ..bytes };
         return Ok(ResponseSummary { bytes: passed.bytes.map(counted), ..passed });
     }
@@ -82,6 +79,7 @@ pub(super) async fn serve(
     // A service may name the protocol differently than requested. The client decides whether to accept that.
     let protocol = parts.headers.remove(header::UPGRADE).unwrap_or_else(|| requested.clone());
     let service_io = timeout(LINGER, conn.upgraded()).await.map_err(|_| Failure::BadResponse)?;
+    let service_io = service_io.map_err(|_| NoResponse::ClientGone)?;
     headers::strip(&mut parts.headers);
     if let Some(recording) = ctx.recording {
         recording.response_head(parts.status, &parts.headers);
