@@ -2,7 +2,9 @@
 //!
 //! - [`EndpointId`], [`TenantId`], [`NodeId`] and [`Protocol`], and the routing keys built from them.
 //! - [`headers`]: hop-by-hop rules and the private `x-piko-*` headers.
+//! - [`header_kind`]: the classification of header names that those rules use.
 //! - [`framing`]: request body framing and upgrade validation.
+//! - [`http1`]: decoders for HTTP/1 header sections and bodies.
 //! - [`failure`]: the errors that an agent reports in place of a service's response.
 //! - [`grpc`]: gRPC detection, deadlines and error responses.
 //! - [`ntlm`]: detection of connection-based authentication.
@@ -14,7 +16,9 @@ mod endpoint;
 pub mod failure;
 pub mod framing;
 pub mod grpc;
+pub mod header_kind;
 pub mod headers;
+pub mod http1;
 mod key;
 mod node;
 pub mod ntlm;
