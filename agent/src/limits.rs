@@ -1,4 +1,4 @@
-//! Limits and timeouts between the agent and its services, including overrides of hyper's, h2's and rustls's defaults.
+//! Limits and timeouts between the agent and its services, including overrides of h2's and rustls's defaults.
 //!
 //! Defaults left unchanged: rustls bounds its buffers (64 KiB of plaintext) and handshake messages (64 KiB), and the
 //! HTTP/2 header table stays at its default size (RFC 9113, section 6.5.2: 4 KiB). Client WebSockets are forwarded as
@@ -15,12 +15,10 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// opens and resets streams cannot exhaust memory.
 pub(crate) const MAX_ACTIVE_STREAMS: usize = 2 * MAX_STREAMS as usize;
 /// Headers per response: as many as fit in [`MAX_MESSAGE_HEADERS`] at the minimum of 33 bytes each, so that size is the
-/// effective limit. hyper's default of 100 is too low for pages with many cookies and links. It applies only to
-/// services that have exceeded that default, because hyper initializes a slot per header for every response, which
-/// costs an eighth of the agent's CPU time.
+/// effective limit.
 pub(crate) const MAX_HEADERS: usize = MAX_MESSAGE_HEADERS / 32;
-/// Maximum size of a response head, and of body data read or queued at once, in bytes. A download to a slow client
-/// holds about two such buffers, so this is half a tunnel's largest frame. hyper's default is 400 KiB.
+/// Maximum size of a response head, and of body data read at once, in bytes. A download to a slow client holds one such
+/// buffer beyond its send queue, so this is half a tunnel's largest frame.
 pub(crate) const MAX_BUFFER: usize = MAX_FRAME as usize / 2;
 const _: () = assert!(MAX_BUFFER > MAX_MESSAGE_HEADERS);
 /// Stream window for an HTTP/2 service, in bytes. hyper's default is 2 MiB; this is enough to keep the tunnel's window
