@@ -7,6 +7,7 @@ Set PIKO to measure a binary other than bin/piko. All traffic is on loopback.
 
 import argparse
 import json
+import os
 import random
 import re
 import resource
@@ -79,7 +80,8 @@ def compare(what: str, rounds: Rounds, of: str, to: str, spec: str, target: str)
 def call_us(binary: Path, plugin: str | Path) -> float:
     """Return the median duration of a pooled call."""
     request = ("--live", "a", "--request", "GET /a/b", "-H", "host: example.com")
-    output = run(binary, "plugin", "bench", plugin, "--chain", str(CHAIN), "--config", ROUTES, *request)
+    pinned = ("taskset", "--cpu-list", str(min(os.sched_getaffinity(0))), binary)
+    output = run(*pinned, "plugin", "bench", plugin, "--chain", str(CHAIN), "--config", ROUTES, *request)
     return float(capture(r"^pooled\s+\d+\s+([\d.]+)", output)[1]) / CHAIN
 
 
@@ -104,8 +106,12 @@ def measure_calls(baseline: Path | None, count: int) -> Iterator[Row]:
         print(f"skipping the comparison of contracts: {ROUTER_V2} implements {contract}", file=sys.stderr)
     rounds = Rounds(variants)
     for _ in range(count):
-        for name in random.sample(list(variants), len(variants)):
-            rounds.add(name, call_us(*variants[name]))
+        # At the same time and on one core, so that changes in its speed affect all variants alike. A time slice spans
+        # hundreds of calls, so the median is not affected.
+        with ThreadPoolExecutor() as threads:
+            calls = {name: threads.submit(call_us, *variant) for name, variant in variants.items()}
+        for name, call in calls.items():
+            rounds.add(name, call.result())
     if "baseline" in variants:
         yield compare("0.1 call, against the older binary (µs)", rounds, "v1", "baseline", ".2f", "≤ 1.05")
     if "v2" in variants:
