@@ -111,10 +111,11 @@ struct Client<'a> {
 
 impl Client<'_> {
     /// Drops 100, because the node handles `Expect` itself, and 101, which HTTP/2 does not support (RFC 9113, section
-    /// 8.6). Hints are optional, so those beyond the limit are dropped too.
+    /// 8.6). Hints are optional, so those beyond the limits are dropped too.
     fn send_informational(&mut self, status: StatusCode, mut headers: HeaderMap) {
         if matches!(status, StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS)
             || self.informational == limits::MAX_INFORMATIONAL
+            || check_size(&headers).is_err()
         {
             return;
         }
@@ -165,15 +166,21 @@ pub(super) fn send_head(
     respond: &mut SendResponse<Bytes>,
     ctx: &RequestContext<'_>,
 ) -> Result<(SendStream<Bytes>, Option<String>), NoResponse> {
-    if headers::list_size(head.headers()) > limits::MAX_MESSAGE_HEADERS {
-        return Err(Failure::ResponseHeaders.into());
-    }
+    check_size(head.headers())?;
     let logged = ctx.service.access_log.config.response_headers.show(head.headers());
     if let Some(recording) = ctx.recording {
         recording.response_head(head.status(), head.headers());
     }
     headers::keep_unindexed(head.headers_mut());
     Ok((respond.send_response(head, end).map_err(|_| NoResponse::ClientGone)?, logged))
+}
+
+/// Rejects response headers that are too large for the tunnel.
+pub(super) fn check_size(headers: &HeaderMap) -> Result<(), Failure> {
+    if headers::list_size(headers) > limits::MAX_MESSAGE_HEADERS {
+        return Err(Failure::ResponseHeaders);
+    }
+    Ok(())
 }
 
 /// Whether the client's stream is still open. Call only after the response has started: h2 then reports an open stream
@@ -185,4 +192,30 @@ pub(super) async fn is_open(respond: &mut SendResponse<Bytes>) -> bool {
 
 pub(crate) fn count(counter: &AtomicU64, data: &[u8]) {
     counter.fetch_add(data.len() as u64, Relaxed);
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
+mod tests {
+    use http::{HeaderValue, Request, header};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn oversized_informational_response_is_dropped() {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let (node, connection) = h2::client::handshake(near).await.unwrap();
+        tokio::spawn(async move { drop(connection.await) });
+        let mut agent = h2::server::handshake(far).await.unwrap();
+        let mut node = node.ready().await.unwrap();
+        let _stream = node.send_request(Request::get("http://agent/").body(()).unwrap(), true).unwrap();
+        let (_request, mut respond) = agent.accept().await.unwrap().unwrap();
+        let mut client = Client { respond: &mut respond, informational: 0 };
+        for (length, sent) in [(limits::MAX_MESSAGE_HEADERS, 0), (1, 1)] {
+            let mut hints = HeaderMap::new();
+            hints.insert(header::LINK, HeaderValue::from_str(&"a".repeat(length)).unwrap());
+            client.send_informational(StatusCode::from_u16(103).unwrap(), hints);
+            assert_eq!(client.informational, sent);
+        }
+    }
 }

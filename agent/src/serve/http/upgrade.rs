@@ -14,7 +14,9 @@ use piko_wire::headers;
 use tokio::time::timeout;
 use tokio_util::io::InspectReader;
 
-use super::exchange::{ByteCounts, RequestContext, ResponseSummary, await_response, count, forward_response};
+use super::exchange::{
+    ByteCounts, RequestContext, ResponseSummary, await_response, check_size, count, forward_response,
+};
 use crate::client::error::{Failure, NoResponse};
 use crate::client::head::ResponseHead;
 use crate::client::pool::{Pool, PooledConnection};
@@ -81,6 +83,7 @@ pub(super) async fn serve(
     let service_io = timeout(LINGER, conn.upgraded()).await.map_err(|_| Failure::BadResponse)?;
     let service_io = service_io.map_err(|_| NoResponse::ClientGone)?;
     headers::strip(&mut parts.headers);
+    check_size(&parts.headers)?;
     if let Some(recording) = ctx.recording {
         recording.response_head(parts.status, &parts.headers);
     }
