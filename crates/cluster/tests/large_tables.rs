@@ -140,3 +140,16 @@ fn deltas_and_readiness_wait_for_the_snapshot() {
     assert_eq!(follower.routed(), Vec::from_iter(0..ENDPOINTS - 1));
     assert_eq!(follower.replicator.state().first_table(), FirstTable::Here);
 }
+
+/// Event IDs derive from the version, so it must not depend on whether a node was loading a snapshot.
+#[test]
+fn deltas_during_a_load_keep_their_versions() {
+    let mut follower = Follower::loading();
+    follower.replicator.take_transitions();
+    let changes = vec![change(ENDPOINTS, 1), change(0, 0)];
+    follower.receive(Message::Delta { owner: "owner".parse().unwrap(), epoch: 1, base: 1, changes });
+    follower.drain();
+    let transitions = follower.replicator.take_transitions();
+    let last: Vec<_> = transitions[transitions.len() - 2..].iter().map(|t| (t.online, t.version)).collect();
+    assert_eq!(last, [(true, 2), (false, 3)]);
+}

@@ -70,7 +70,9 @@ impl State {
                 let Some(member) = member else { return change.is_some() };
                 let Some(Change { route, listed }) = change else {
                     member.loading = None;
-                    // Deltas that were buffered before or during the load may apply now.
+                    // Deltas that were buffered before or during the load may apply now. They have versions of their
+                    // own, and are no longer part of the baseline once the pull has completed.
+                    let cause = member.table_change(self.identity.epoch);
                     let (version, mut changed) = (member.version, Vec::new());
                     member.apply(version, Vec::new(), cap, &mut changed);
                     self.reroute_all(addr, cause, &changed);
