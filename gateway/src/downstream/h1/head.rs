@@ -2,9 +2,9 @@
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, Uri, Version, header};
+use piko_wire::http1::lines::{self, HeaderError, Lines, Malformed};
 use pingora_http::RequestHeader;
 
-use super::lines::{self, HeaderError, Lines, Malformed};
 use super::target;
 use crate::error::Failure;
 

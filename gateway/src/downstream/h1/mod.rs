@@ -10,7 +10,6 @@ pub(crate) mod exchange;
 pub(crate) mod fuzz;
 mod half_close;
 mod head;
-mod lines;
 mod read_buffer;
 mod response;
 mod target;
