@@ -8,6 +8,7 @@ mod handshake;
 mod lanes;
 mod protocols;
 mod rebalance;
+mod reloads;
 mod renew;
 pub(crate) mod replaced;
 mod reports;

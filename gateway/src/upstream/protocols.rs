@@ -3,20 +3,11 @@
 //! A TCP client could send its HTTP service requests that no policy or plugin has seen. So unless
 //! `proxy.endpoints.NAME.protocol` decides, TCP is served only where nothing depends on seeing requests.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use piko_plugin_host::{Hook, Hooks};
 use piko_wire::{EndpointKey, Protocol};
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::{EndpointConfig, EndpointProtocol, ProxyConfig};
 use crate::matcher::pattern::PatternMap;
-use crate::plugins::Plugins;
-
-/// Interval between checks for a plugin whose file was replaced, which may change its hooks.
-const PLUGIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the entries of `proxy.endpoints` imply about protocols.
 pub(crate) struct ProtocolRules(PatternMap<Rule>);
@@ -98,24 +89,6 @@ impl Served {
             "TCP connections are not served, because HTTP-only rules may apply ({guard}); to choose, set \
              proxy.endpoints.{endpoint}.protocol to http, tcp or any"
         ))
-    }
-}
-
-/// Notifies `reloads` whenever the plugin chain is replaced, until stopped.
-pub(super) async fn watch_plugins(
-    plugins: Arc<Plugins>,
-    reloads: watch::Sender<()>,
-    stop: CancellationToken,
-) {
-    // Weak, so that a replaced chain is unloaded. It still keeps its address from being reused.
-    let current = || plugins.current().as_ref().map(Arc::downgrade).unwrap_or_default();
-    let mut known = current();
-    while stop.run_until_cancelled(tokio::time::sleep(PLUGIN_CHECK_INTERVAL)).await.is_some() {
-        let chain = current();
-        if !chain.ptr_eq(&known) {
-            known = chain;
-            reloads.send_replace(());
-        }
     }
 }
 

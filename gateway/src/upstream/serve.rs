@@ -18,7 +18,6 @@ use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, TRACE
 use piko_tunnel::limits;
 use piko_wire::headers;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -26,7 +25,6 @@ use tracing::debug;
 
 use super::handshake::{Rejection, authenticate, raw};
 use super::lanes::BundleName;
-use super::protocols::watch_plugins;
 use super::rebalance;
 use super::replaced::Reporter;
 use super::shared::{Admission, Agent, Shared, UpstreamOptions};
@@ -99,16 +97,15 @@ impl UpstreamPort {
             abort: CancellationToken::new(),
             tunnels: TaskTracker::new(),
             replaced: Reporter::new(links),
-            reloads: watch::Sender::new(()),
+            reloads: Arc::default(),
         });
         let accepting = CancellationToken::new();
         let upstream = UpstreamPort { shared, port, background: TaskTracker::new(), accepting };
         let Shared { options, registry, plugins, reloads, .. } = &*upstream.shared;
-        upstream.background.spawn(watch_plugins(
-            plugins.clone(),
-            reloads.clone(),
-            upstream.accepting.clone(),
-        ));
+        let (plugins, reloads, stop) = (plugins.clone(), reloads.clone(), upstream.accepting.clone());
+        upstream.background.spawn(async move {
+            stop.run_until_cancelled(reloads.watch_plugins(move || plugins.current())).await;
+        });
         if options.rebalance.threshold > 0.0 {
             let (config, stop) = (options.rebalance.clone(), upstream.accepting.clone());
             let (tunnels, registry) = (options.tunnels.clone(), registry.clone());
@@ -134,7 +131,7 @@ impl UpstreamPort {
     /// Applies new admission settings to future handshakes, and to the protocols of Go agents.
     pub(crate) fn reload(&self, admission: Admission) {
         self.shared.options.admission.store(Arc::new(admission));
-        self.shared.reloads.send_replace(());
+        self.shared.reloads.notify();
     }
 
     /// Stops accepting agents and tells connected ones to move to another node.

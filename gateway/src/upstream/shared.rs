@@ -8,7 +8,6 @@ use arc_swap::ArcSwap;
 use piko_auth::Guard;
 use piko_tunnel::Settings;
 use piko_wire::{EndpointKey, NodeId};
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -16,6 +15,7 @@ use super::addresses::Addresses;
 use super::grant::Grant;
 use super::lanes::BundleName;
 use super::protocols::ProtocolRules;
+use super::reloads::Reloads;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
 use crate::claims::{Claims, Refusal};
@@ -97,7 +97,7 @@ pub(super) struct Shared {
     pub(super) tunnels: TaskTracker,
     pub(super) replaced: Reporter,
     /// Notified when the configuration or the plugins have changed.
-    pub(super) reloads: watch::Sender<()>,
+    pub(super) reloads: Arc<Reloads>,
 }
 
 impl Shared {
