@@ -17,6 +17,7 @@ struct Rule {
     protocol: Option<EndpointProtocol>,
     /// The entry has a public port, or selects the endpoint by SNI.
     is_for_tcp: bool,
+    is_internal: bool,
     /// A key that only HTTP requests are checked against.
     http_guard: Option<&'static str>,
 }
@@ -55,6 +56,8 @@ impl ProtocolRules {
             .or(endpoint.endpoint.is_wildcard().then_some("a wildcard name"));
         let is_for_tcp =
             rules.iter().any(|rule| rule.is_for_tcp) || hooks.has(Hook::Connect) && http_guard.is_none();
+        // An internal endpoint relies on the guards of those in front of it, whose plugins also reroute TCP connections.
+        let http_guard = http_guard.or(rules.iter().any(|rule| rule.is_internal).then_some("internal"));
         let protocols =
             [(!is_for_tcp).then_some(Protocol::Http), http_guard.is_none().then_some(Protocol::Tcp)];
         Served { protocols: protocols.into_iter().flatten().collect(), http_guard }
@@ -76,6 +79,7 @@ impl Rule {
         Rule {
             protocol: entry.protocol,
             is_for_tcp: entry.port.is_some() || entry.tls.is_some(),
+            is_internal: entry.internal,
             http_guard: guards.into_iter().find_map(|(key, is_set)| is_set.then_some(key)),
         }
     }
@@ -125,6 +129,13 @@ mod tests {
             assert_eq!(served("", "a", &[hook, Hook::Connect]), [Http], "{hook:?}");
         }
         assert_eq!(served("", "*.s3", &[]), [Http]);
+    }
+
+    #[test]
+    fn a_plugin_cannot_reroute_tcp_to_an_internal_endpoint() {
+        assert_eq!(served("a: {internal: true}", "a", &[]), [Http]);
+        assert_eq!(served("a: {internal: true, protocol: tcp}", "a", &[]), [Tcp]);
+        assert!(served("a: {internal: true}", "a", &[Hook::Connect]).is_empty());
     }
 
     #[test]
