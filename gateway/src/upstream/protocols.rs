@@ -3,20 +3,11 @@
 //! A TCP client could send its HTTP service requests that no policy or plugin has seen. So unless
 //! `proxy.endpoints.NAME.protocol` decides, TCP is served only where nothing depends on seeing requests.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use piko_plugin_host::{Hook, Hooks};
 use piko_wire::{EndpointKey, Protocol};
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::config::{EndpointConfig, EndpointProtocol, ProxyConfig};
 use crate::matcher::pattern::PatternMap;
-use crate::plugins::Plugins;
-
-/// Interval between checks for a plugin whose file was replaced, which may change its hooks.
-const PLUGIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What the entries of `proxy.endpoints` imply about protocols.
 pub(crate) struct ProtocolRules(PatternMap<Rule>);
@@ -26,6 +17,7 @@ struct Rule {
     protocol: Option<EndpointProtocol>,
     /// The entry has a public port, or selects the endpoint by SNI.
     is_for_tcp: bool,
+    is_internal: bool,
     /// A key that only HTTP requests are checked against.
     http_guard: Option<&'static str>,
 }
@@ -64,6 +56,8 @@ impl ProtocolRules {
             .or(endpoint.endpoint.is_wildcard().then_some("a wildcard name"));
         let is_for_tcp =
             rules.iter().any(|rule| rule.is_for_tcp) || hooks.has(Hook::Connect) && http_guard.is_none();
+        // An internal endpoint relies on the guards of those in front of it, whose plugins also reroute TCP connections.
+        let http_guard = http_guard.or(rules.iter().any(|rule| rule.is_internal).then_some("internal"));
         let protocols =
             [(!is_for_tcp).then_some(Protocol::Http), http_guard.is_none().then_some(Protocol::Tcp)];
         Served { protocols: protocols.into_iter().flatten().collect(), http_guard }
@@ -85,6 +79,7 @@ impl Rule {
         Rule {
             protocol: entry.protocol,
             is_for_tcp: entry.port.is_some() || entry.tls.is_some(),
+            is_internal: entry.internal,
             http_guard: guards.into_iter().find_map(|(key, is_set)| is_set.then_some(key)),
         }
     }
@@ -98,24 +93,6 @@ impl Served {
             "TCP connections are not served, because HTTP-only rules may apply ({guard}); to choose, set \
              proxy.endpoints.{endpoint}.protocol to http, tcp or any"
         ))
-    }
-}
-
-/// Notifies `reloads` whenever the plugin chain is replaced, until stopped.
-pub(super) async fn watch_plugins(
-    plugins: Arc<Plugins>,
-    reloads: watch::Sender<()>,
-    stop: CancellationToken,
-) {
-    // Weak, so that a replaced chain is unloaded. It still keeps its address from being reused.
-    let current = || plugins.current().as_ref().map(Arc::downgrade).unwrap_or_default();
-    let mut known = current();
-    while stop.run_until_cancelled(tokio::time::sleep(PLUGIN_CHECK_INTERVAL)).await.is_some() {
-        let chain = current();
-        if !chain.ptr_eq(&known) {
-            known = chain;
-            reloads.send_replace(());
-        }
     }
 }
 
@@ -152,6 +129,13 @@ mod tests {
             assert_eq!(served("", "a", &[hook, Hook::Connect]), [Http], "{hook:?}");
         }
         assert_eq!(served("", "*.s3", &[]), [Http]);
+    }
+
+    #[test]
+    fn a_plugin_cannot_reroute_tcp_to_an_internal_endpoint() {
+        assert_eq!(served("a: {internal: true}", "a", &[]), [Http]);
+        assert_eq!(served("a: {internal: true, protocol: tcp}", "a", &[]), [Tcp]);
+        assert!(served("a: {internal: true}", "a", &[Hook::Connect]).is_empty());
     }
 
     #[test]
