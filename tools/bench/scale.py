@@ -201,7 +201,7 @@ listen nodes
 
 
 def measure_tunnels(count: int) -> Iterator[Row]:
-    flags = [f"--upstream.connections.max={count + SPARE_DESCRIPTORS // 2}"]
+    flags = [f"--upstream.connections.max={count + SPARE_DESCRIPTORS // 4}"]
     survivor = Node("survivor", flags=flags)
     node = Node("node", join=survivor, flags=flags)
     balancer = Balancer(node, survivor, count)
