@@ -396,7 +396,7 @@ cluster:
   insecure: false
   # Maximum number of other nodes, including those that left within the last hour. Further nodes are rejected.
   max_nodes: 256
-  # Maximum number of endpoints accepted from each other node. Each uses about 200 bytes of memory. This node does
+  # Maximum number of endpoints accepted from each other node. Each uses about 250 bytes of memory. This node does
   # not route to endpoints beyond the limit. One tenant may use a quarter of the limit on a node.
   max_endpoints_per_node: 200000
   gossip:

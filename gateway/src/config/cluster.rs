@@ -38,7 +38,7 @@ pub struct ClusterConfig {
     pub insecure: bool,
     /// Maximum number of other nodes, including those that left within the last hour. Further nodes are rejected.
     pub max_nodes: usize,
-    /// Maximum number of endpoints accepted from each other node. Each uses about 200 bytes of memory. This node does
+    /// Maximum number of endpoints accepted from each other node. Each uses about 250 bytes of memory. This node does
     /// not route to endpoints beyond the limit. One tenant may use a quarter of the limit on a node.
     pub max_endpoints_per_node: usize,
     /// Gossip port, for cluster membership.
