@@ -15,10 +15,10 @@ from functools import partial
 from pathlib import Path
 
 from load import wrk
-from parts import HEADERS, PIKO, ROOT, Node, agent, free_port, get, scratch, start, stop_all, wait_for
-from plugins import Row, run
+from parts import HEADERS, PIKO, ROOT, Node, agent, free_port, get, start, stop_all, wait_for
+from plugins import run
 from ports import CONNECTIONS, Load, measure, start_origin
-from report import table
+from targets import Row, printed_rows
 
 ENDPOINT = HEADERS["x-piko-endpoint"]
 GO_PIKO = os.environ.get("GO_PIKO")
@@ -96,16 +96,10 @@ def main() -> None:
         parser.error(f"GO_PIKO: {GO_PIKO} is not an executable file")
     if options.only != "go" and not SERVICE.is_file():
         parser.error(f"{SERVICE} does not exist; run `cargo build --release -p bench-service`")
-    rows: list[Row] = []
-    try:
+    with printed_rows() as rows:
         for name in [options.only] if options.only else PARTS:
             rows += PARTS[name](options.rounds, options.seconds)
             stop_all()
-    finally:
-        stop_all()
-        # Also after a failure, so that finished measurements are not lost.
-        print("\n".join(table(("Measurement", "Value", "Baseline", "Ratio", "Target"), rows)))
-    shutil.rmtree(scratch)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,8 @@ from pathlib import Path
 
 from load import UNIT
 from parts import PIKO, ROOT, Node, agent, free_port, get, rss, scratch, start, stop_all, wait_for
-from report import Rounds, table
+from report import Rounds
+from targets import Row, printed_rows
 
 ROUTER_V1 = ROOT / "tests/compat/releases/3a9d4b3/plugins/path-router.wasm"
 ROUTER_V2 = "builtin:path-router"
@@ -39,9 +40,6 @@ function request() n = n % #requests + 1; return requests[n] end
 """
 #: Paced, so that the probe takes little CPU time from the load.
 PROBE_SCRIPT = "function delay() return 2 end"
-
-#: Measurement, value, baseline, ratio and target.
-Row = tuple[str, str, str, str, str]
 
 
 @dataclass
@@ -225,17 +223,11 @@ def main() -> None:
             parser.error(f"{binary} does not exist; `make piko` builds bin/piko")
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 20_000), hard))
-    rows: list[Row] = []
-    try:
+    with printed_rows() as rows:
         if options.only != "waiting":
             rows += measure_calls(baseline, options.rounds)
         if options.only != "calls":
             rows += measure_waiting(options.rounds, options.seconds)
-    finally:
-        stop_all()
-        # Also after a failure, so that finished measurements are not lost.
-        print("\n".join(table(("Measurement", "Value", "Baseline", "Ratio", "Target"), rows)))
-    shutil.rmtree(scratch)
 
 
 if __name__ == "__main__":

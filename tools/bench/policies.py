@@ -19,8 +19,9 @@ from statistics import median
 
 from oidc import log_in, provider
 from parts import PIKO, Node, agent, cpu, free_port, get, scratch, start, stop_all, wait_for
-from plugins import Row, capture, compare, run
-from report import Rounds, table
+from plugins import capture, compare, run
+from report import Rounds
+from targets import Row, printed_rows
 
 CONNECTIONS = 64
 FEW, MANY = 10, 10_000
@@ -164,17 +165,11 @@ def main() -> None:
         parser.error("--rounds must be at least 1, and --seconds from 1 to 60")
     if not PIKO.is_file():
         parser.error(f"{PIKO} does not exist; `make piko` builds bin/piko")
-    rows: list[Row] = []
-    try:
+    with printed_rows() as rows:
         if options.only != "scale":
             rows += measure_combined(options.rounds, options.seconds)
         if options.only != "combined":
             rows += measure_scale(options.rounds, options.seconds)
-    finally:
-        stop_all()
-        # Also after a failure, so that finished measurements are not lost.
-        print("\n".join(table(("Measurement", "Value", "Baseline", "Ratio", "Target"), rows)))
-    shutil.rmtree(scratch)
 
 
 if __name__ == "__main__":

@@ -21,8 +21,9 @@ from functools import partial
 from many_certificates import write_certificates
 from parts import PIKO, Node, certificate, cpu, free_port, get, scratch, start, stop_all, wait_for
 from peers import is_listening, start_rathole
-from plugins import Row, capture, compare, run
-from report import Rounds, table
+from plugins import capture, compare, run
+from report import Rounds
+from targets import Row, printed_rows
 
 CONNECTIONS = 64
 CERTIFICATES = 10_000
@@ -176,16 +177,10 @@ def main() -> None:
         parser.error(f"{PIKO} does not exist; `make piko` builds bin/piko")
     if (rathole := os.environ.get("RATHOLE")) and not shutil.which(rathole):
         parser.error(f"RATHOLE: {rathole} is not an executable file")
-    rows: list[Row] = []
-    try:
+    with printed_rows() as rows:
         for name in [options.only] if options.only else PARTS:
             rows += PARTS[name](options.rounds, options.seconds)
             stop_all()
-    finally:
-        stop_all()
-        # Also after a failure, so that finished measurements are not lost.
-        print("\n".join(table(("Measurement", "Value", "Baseline", "Ratio", "Target"), rows)))
-    shutil.rmtree(scratch)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,24 @@
+"""The table of measurements and targets that the feature benchmarks print."""
+
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from parts import scratch, stop_all
+from report import table
+
+#: Measurement, value, baseline, ratio and target.
+Row = tuple[str, str, str, str, str]
+
+
+@contextmanager
+def printed_rows() -> Iterator[list[Row]]:
+    """Collect rows, then stop all processes and print the table. After a failure, their logs are kept."""
+    rows: list[Row] = []
+    try:
+        yield rows
+    finally:
+        stop_all()
+        # Also after a failure, so that finished measurements are not lost.
+        print("\n".join(table(("Measurement", "Value", "Baseline", "Ratio", "Target"), rows)))
+    shutil.rmtree(scratch)
