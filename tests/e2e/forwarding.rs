@@ -217,13 +217,18 @@ async fn read_response(stream: &mut TcpStream) -> (u16, String) {
 async fn early_response_leaves_the_connection_reusable() {
     let (node, _service, _agent) = setup(&[]).await;
     let mut stream = TcpStream::connect(node.proxy).await.unwrap();
-    for _ in 0..3 {
-        let head = "POST / HTTP/1.1\r\nhost: nobody.x.y\r\ncontent-length: 10000\r\n\r\n";
+    for (length, chunked) in [(10_000, false), (1_000_000, false), (1_000_000, true)] {
+        let data = "x".repeat(length);
+        let (framing, body) = match chunked {
+            true => ("transfer-encoding: chunked".to_owned(), format!("{length:x}\r\n{data}\r\n0\r\n\r\n")),
+            false => (format!("content-length: {length}"), data),
+        };
+        let head = format!("POST / HTTP/1.1\r\nhost: nobody.x.y\r\n{framing}\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
         let (status, text) = read_response(&mut stream).await;
         assert_eq!(status, 502, "{text}");
         assert!(text.to_ascii_lowercase().contains("connection: keep-alive"), "{text}");
-        stream.write_all(&[b'x'; 10_000]).await.unwrap();
+        stream.write_all(body.as_bytes()).await.unwrap();
         let next = format!("GET /bytes/3 HTTP/1.1\r\nhost: x\r\n{ENDPOINT}\r\n");
         stream.write_all(next.as_bytes()).await.unwrap();
         assert_eq!(read_response(&mut stream).await.0, 200);
@@ -238,7 +243,7 @@ async fn rejected_upload_still_receives_its_response() {
     let stream = TcpStream::connect(node.proxy).await.unwrap();
     let (mut read, mut write) = stream.into_split();
     let sending = tokio::spawn(async move {
-        let head = "POST / HTTP/1.1\r\nhost: nobody.x.y\r\ncontent-length: 12000000\r\n\r\n";
+        let head = "POST / HTTP/1.1\r\nhost: nobody.x.y\r\ncontent-length: 100000000\r\n\r\n";
         write.write_all(head.as_bytes()).await?;
         for _ in 0..120 {
             write.write_all(&[b'x'; 100_000]).await?;
@@ -248,6 +253,7 @@ async fn rejected_upload_still_receives_its_response() {
     let mut text = String::new();
     within("the response", read.read_to_string(&mut text)).await.unwrap();
     assert!(text.starts_with("HTTP/1.1 502") && text.contains("endpoint_unknown"), "{text}");
+    assert!(text.to_ascii_lowercase().contains("connection: close"), "{text}");
     // The node drained the upload instead of resetting the connection.
     within("the upload", sending).await.unwrap().unwrap();
 }

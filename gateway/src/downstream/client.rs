@@ -15,18 +15,15 @@ use pingora_error::{Error, ErrorType, Result};
 use pingora_http::ResponseHeader;
 use tokio::time::{sleep, timeout};
 
-use super::exchange::{self, BodyChunk, Exchange};
+use super::exchange::{self, BodyChunk, Exchange, MAX_DRAIN};
 use crate::error::Failure;
 
-/// Maximum unread request body, in bytes, that is drained to keep the connection reusable. Beyond this, a new
-/// connection is cheaper.
-const MAX_DRAINED: usize = 256 << 10;
-/// Timeout for that draining.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum bytes discarded during a lingering close.
-const MAX_LINGERED: usize = 16 << 20;
-/// Timeout for a lingering close. NGINX allows 5 s between reads.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum unread body of an HTTP/2 stream, in bytes, that is drained rather than reset.
+const MAX_STREAM_DRAIN: u64 = 256 << 10;
+/// Timeout for draining an HTTP/2 stream.
+const STREAM_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for draining an HTTP/1 connection. NGINX allows 5 s between reads.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client side of one request. Unlike the session it can be shared, so both directions run concurrently.
 pub(crate) struct Client {
@@ -123,38 +120,38 @@ impl Client {
         poll_fn(|cx| self.exchange.poll_close_write(cx)).await;
     }
 
-    /// Drains a small unread body so that the connection can be reused.
+    /// Discards the unread request body after the response.
     ///
-    /// With a larger remainder, HTTP/1 does a lingering close (RFC 9112, section 9.6), because a TCP reset could
-    /// discard the response before the client reads it. An HTTP/2 stream is reset when its session is dropped (RFC
-    /// 9113, section 8.1). Small remainders are drained there too, because h2 treats frames for too many reset streams
-    /// as an attack.
+    /// An HTTP/1 connection stays open if the response said so: a load balancer reuses it as soon as it has written the
+    /// body, and would lose another client's request. Otherwise it gets a lingering close (RFC 9112, section 9.6),
+    /// because a TCP reset could discard the response before the client reads it.
+    ///
+    /// An HTTP/2 stream is reset when its session is dropped (RFC 9113, section 8.1). A small remainder is drained
+    /// first, because h2 treats frames for too many reset streams as an attack.
     pub(crate) async fn drain_body(&self) {
-        if self.body_ended() || self.discard(MAX_DRAINED, DRAIN_TIMEOUT).await {
+        if self.body_ended() {
             return;
         }
         if self.exchange.is_multiplexed() {
-            return;
+            return self.discard(MAX_STREAM_DRAIN, STREAM_DRAIN_TIMEOUT).await;
         }
-        self.set_keep_alive(false);
-        self.close_write().await;
-        self.discard(MAX_LINGERED, LINGER_TIMEOUT).await;
+        if !self.exchange.keep_alive() {
+            self.close_write().await;
+        }
+        self.discard(MAX_DRAIN, DRAIN_TIMEOUT).await;
     }
 
-    /// Reads and discards up to `bytes`. Returns true if the body ended.
-    async fn discard(&self, bytes: usize, time: Duration) -> bool {
-        let discarded = async {
-            let mut dropped = 0;
-            while dropped <= bytes {
-                match self.read(None).await {
-                    Ok(BodyChunk::Data(data)) => dropped += data.len(),
-                    Ok(BodyChunk::Trailers(_) | BodyChunk::End) => return true,
-                    Err(_) => return false,
-                }
+    /// Reads and discards the body, up to `bytes` and for at most `time`.
+    async fn discard(&self, bytes: u64, time: Duration) {
+        let discarding = async {
+            let mut discarded = 0;
+            while discarded <= bytes
+                && let Ok(BodyChunk::Data(data)) = self.read(None).await
+            {
+                discarded += data.len() as u64;
             }
-            false
         };
-        timeout(time, discarded).await.unwrap_or(false)
+        let _ = timeout(time, discarding).await;
     }
 }
 

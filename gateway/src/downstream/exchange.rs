@@ -13,6 +13,9 @@ use piko_plugin_host::TlsInfo;
 use pingora_error::{Error, ErrorType, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 
+/// Maximum unread body of an HTTP/1 request, in bytes, that is discarded after the response.
+pub(super) const MAX_DRAIN: u64 = 16 << 20;
+
 /// A chunk of a request body.
 #[derive(Debug)]
 pub(crate) enum BodyChunk {
@@ -104,6 +107,11 @@ pub(crate) trait Exchange: Send + Sync + 'static {
 
     /// Whether requests share the connection concurrently, so that an unread body does not block the others.
     fn is_multiplexed(&self) -> bool;
+
+    /// Whether an HTTP/1 connection will be reused once both messages are complete.
+    fn keep_alive(&self) -> bool {
+        false
+    }
 
     /// Allows or forbids connection reuse. The client can still decline it.
     fn set_keep_alive(&self, keep_alive: bool);

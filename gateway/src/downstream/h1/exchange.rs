@@ -20,7 +20,7 @@ use super::half_close::{HalfClosedWatch, disconnect_error};
 use super::head::{Reader, RefusedHead};
 use super::read_buffer::{BufferedConn, STACK_BUFFER};
 use super::response::{ResponseOptions, ResponseWriter};
-use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats};
+use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats, MAX_DRAIN};
 use piko_wire::framing::Framing;
 
 /// Maximum pipelined bytes to buffer. The rest stays in the socket.
@@ -222,6 +222,8 @@ impl Exchange for Http1 {
             state.response.queue_interim(&head);
             return Ok(());
         } else {
+            // The rest of such a body would not be drained, so the client must not expect to reuse the connection.
+            state.keep_alive &= state.body.left() <= MAX_DRAIN;
             let begun = state.response.queue_head(&mut head, &state.options, end, state.keep_alive);
             state.keep_alive = *begun.as_ref().unwrap_or(&false);
             begun?;
@@ -269,6 +271,10 @@ impl Exchange for Http1 {
 
     fn is_multiplexed(&self) -> bool {
         false
+    }
+
+    fn keep_alive(&self) -> bool {
+        self.state.lock().keep_alive
     }
 
     fn set_keep_alive(&self, keep_alive: bool) {
