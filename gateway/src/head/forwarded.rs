@@ -12,7 +12,7 @@ use piko_wire::headers::REAL_IP;
 use pingora_http::RequestHeader;
 use pingora_proxy::Session;
 
-use super::ntlm;
+use super::connection::{Connection, address_value};
 use crate::config::TrustedProxies;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -80,11 +80,11 @@ impl ClientInfo {
         &self,
         headers: &mut HeaderMap,
         host: Option<&str>,
-        connection: Option<&ntlm::Connection>,
+        connection: Option<&Connection>,
     ) {
         let peer = self.peer.map(|peer| match connection {
             Some(connection) => connection.address(peer.ip()).clone(),
-            None => ntlm::address_value(peer.ip()),
+            None => address_value(peer.ip()),
         });
         if let Some(peer) = &peer {
             extend(headers, FOR, peer);

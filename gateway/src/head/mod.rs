@@ -1,8 +1,8 @@
 //! Request head parsing: framing, authority, client address and upgrades.
 
+pub(crate) mod connection;
 pub(crate) mod forwarded;
 pub(crate) mod host;
-pub(crate) mod ntlm;
 pub(crate) mod origin;
 pub(crate) mod parse;
 

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::downstream::h1::exchange::Http1;
 
 use crate::downstream::{conn, session};
-use crate::head::{ntlm, parse};
+use crate::head::{connection, parse};
 use crate::proxy::snapshot::Snapshot;
 
 /// Serves a client connection until it closes. [`Conn`] enforces the header, idle and write timeouts. Each request uses
@@ -26,7 +26,7 @@ pub(crate) async fn serve(
     close_idle: &CancellationToken,
 ) {
     let (watch, info) = (conn.watch(), conn::ConnInfo::of(&conn));
-    let ntlm_state = Arc::<ntlm::Connection>::default();
+    let connection = Arc::<connection::Connection>::default();
     let mut exchange = Arc::new(Http1::new(conn));
     // Registered once, not for every request.
     let mut close_idle = pin!(close_idle.cancelled());
@@ -50,7 +50,7 @@ pub(crate) async fn serve(
         watch.set(ConnState::Busy);
         let (head, framing) = match head {
             Ok(mut head) => {
-                head.extensions_mut().insert(ntlm_state.clone());
+                head.extensions_mut().insert(connection.clone());
                 let framing = parse::framing(&head, parse::protocols(&head).as_ref());
                 (head, framing)
             }

@@ -16,8 +16,8 @@ use super::body_buffer::BodyBuffer;
 use super::forward::response_body::ResponseBody;
 use super::limiter::Permit;
 use crate::error::Failure;
+use crate::head::connection;
 use crate::head::forwarded::ClientInfo;
-use crate::head::ntlm;
 use crate::head::parse::{self, ParsedHead};
 use crate::metrics::{EndpointRequest, GaugeGuard};
 use crate::policy::limit::bandwidth::Throttle;
@@ -90,7 +90,7 @@ pub(crate) struct RequestContext {
     pub(super) route: Option<RouteKey>,
 
     /// The client's HTTP/1 connection.
-    pub(super) connection: Option<Arc<ntlm::Connection>>,
+    pub(super) connection: Option<Arc<connection::Connection>>,
     pub(super) affinity_key: Option<Key>,
     pub(super) permit: Option<Permit>,
 

@@ -35,7 +35,7 @@ use super::{access_log, admission, local_reply, trace};
 use crate::downstream::client::Client;
 use crate::error::Failure;
 use crate::head::forwarded::{self, ClientInfo};
-use crate::head::{edit_headers, ntlm};
+use crate::head::{connection, edit_headers};
 use crate::route::Kind;
 
 /// Size limit of the forwarding future, which is allocated for every request. Rare paths box their own futures.
@@ -77,7 +77,7 @@ impl ProxyHttp for Gateway {
 
     /// Returns false because the response has been sent, so Pingora skips its own upstream loop.
     async fn proxy_upstream_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
-        ctx.connection = ntlm::observe_request(session.req_header());
+        ctx.connection = connection::observe_request(session.req_header());
         if let Some(reply) = self.policy(ctx).run(Filter::proxy_upstream_filter, session, ctx).await? {
             Box::pin(self.reply(session, ctx, *reply)).await?;
             return Ok(false);

@@ -1,4 +1,5 @@
-//! Connection-based authentication: NTLM and Negotiate (RFC 4559, section 6).
+//! State shared by the requests of an HTTP/1 connection: its peer address, and an NTLM or Negotiate login (RFC 4559,
+//! section 6).
 //!
 //! After the first request with such credentials, every request on the connection carries the connection's name and
 //! goes to the same agent, which pins a service connection to it. HTTP/2 is excluded, because requests from many users
