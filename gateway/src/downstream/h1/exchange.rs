@@ -10,18 +10,19 @@ use http::{HeaderMap, StatusCode, Version, header};
 use parking_lot::Mutex;
 use piko_net::Conn;
 use piko_tunnel::limits::BYTE_STREAM_TIMEOUT_FACTOR;
+use piko_wire::framing::Framing;
 use piko_wire::headers;
+use piko_wire::http1::body::Decoder;
 use pingora_error::{Error, ErrorType, OrErr as _, Result};
 use pingora_http::{RequestHeader, ResponseHeader};
 use tokio::io::AsyncWriteExt as _;
 
-use super::body::Body;
+use super::body;
 use super::half_close::{HalfClosedWatch, disconnect_error};
 use super::head::{Reader, RefusedHead};
 use super::read_buffer::{BufferedConn, STACK_BUFFER};
 use super::response::{ResponseOptions, ResponseWriter};
 use crate::downstream::exchange::{BodyChunk, Exchange, ExchangeStats, MAX_DRAIN};
-use piko_wire::framing::Framing;
 
 /// Maximum pipelined bytes to buffer. The rest stays in the socket.
 const MAX_READ_AHEAD: usize = 64 << 10;
@@ -35,7 +36,7 @@ pub(crate) struct Http1 {
 struct State {
     io: BufferedConn,
     reader: Reader,
-    body: Body,
+    body: Decoder,
     options: ResponseOptions,
     response: ResponseWriter,
     /// The client requested keep-alive.
@@ -51,7 +52,7 @@ impl Http1 {
         let state = State {
             io: BufferedConn::new(conn),
             reader: Reader::default(),
-            body: Body::Done,
+            body: Decoder::Done,
             options: ResponseOptions::default(),
             response: ResponseWriter::default(),
             client_keep_alive: true,
@@ -87,7 +88,7 @@ impl Http1 {
         let state = self.state.get_mut();
         state.client_keep_alive = framing.is_some() && wants_keep_alive(head);
         state.keep_alive = state.client_keep_alive;
-        state.body = Body::new(framing.unwrap_or_default());
+        state.body = Decoder::new(framing.unwrap_or_default());
         state.options = ResponseOptions::of(head);
     }
 
@@ -139,7 +140,7 @@ fn wants_keep_alive(head: &RequestHeader) -> bool {
 
 impl State {
     fn start_byte_stream(&mut self) {
-        self.body = Body::Raw;
+        self.body = Decoder::Raw;
         self.keep_alive = false;
         self.io.conn.extend_timeout(BYTE_STREAM_TIMEOUT_FACTOR);
         self.io.conn.set_unframed();
@@ -147,7 +148,7 @@ impl State {
 
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
         loop {
-            match self.body.take(&mut self.io.read) {
+            match body::take(&mut self.body, &mut self.io.read) {
                 Ok(Some(chunk)) => return Poll::Ready(Ok(chunk)),
                 Ok(None) => {}
                 Err(failure) => {
@@ -161,8 +162,8 @@ impl State {
                 continue;
             }
             self.keep_alive = false;
-            if matches!(self.body, Body::Raw) {
-                self.body = Body::Done;
+            if matches!(self.body, Decoder::Raw) {
+                self.body = Decoder::Done;
                 return Poll::Ready(Ok(BodyChunk::End));
             }
             return Poll::Ready(Error::e_explain(ErrorType::ConnectionClosed, "request body truncated"));

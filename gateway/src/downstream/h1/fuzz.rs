@@ -1,12 +1,13 @@
 //! Connectionless parser entry points for `proxy/fuzz.rs`.
 
 use bytes::BytesMut;
+use piko_wire::framing::Framing;
+use piko_wire::http1::body::Decoder;
 use pingora_http::RequestHeader;
 
-use super::body::Body;
+use super::body::take;
 use super::head::Reader;
 use crate::downstream::exchange::BodyChunk;
-use piko_wire::framing::Framing;
 
 /// Well above the size of fuzzer inputs.
 const MAX_HEADER_BYTES: usize = 128 << 10;
@@ -20,10 +21,10 @@ pub(crate) fn head(input: &[u8]) -> Option<(RequestHeader, usize)> {
 
 /// Decodes a complete chunked body, `step` bytes at a time. Returns the data and the remaining input.
 pub(crate) fn body(input: &[u8], step: usize) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (mut body, mut read, mut data) = (Body::new(Framing::Open), BytesMut::new(), Vec::new());
+    let (mut body, mut read, mut data) = (Decoder::new(Framing::Open), BytesMut::new(), Vec::new());
     let mut chunks = input.chunks(step);
     while !body.is_done() {
-        match body.take(&mut read).ok()? {
+        match take(&mut body, &mut read).ok()? {
             Some(BodyChunk::Data(chunk)) => data.extend_from_slice(&chunk),
             Some(BodyChunk::Trailers(_) | BodyChunk::End) => {}
             None => read.extend_from_slice(chunks.next()?),
