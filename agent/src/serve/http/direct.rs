@@ -16,7 +16,9 @@ use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::send::{SendBodyError, Sender};
 use tracing::debug;
 
-use super::exchange::{ByteCounts, RequestContext, ResponseSummary, count, is_open, send_head};
+use super::exchange::{
+    ByteCounts, RequestContext, ResponseSummary, count, is_open, respond_during_upload, send_head,
+};
 use super::plain::upload;
 use crate::client::error::{Failure, NoResponse};
 use crate::client::head::normalize;
@@ -47,18 +49,8 @@ pub(super) async fn serve(
         }
     };
     let status = response.status();
-    tokio::select! {
-        biased;
-        sent = send(response, &method, respond, &ctx) => {
-            let counted = |bytes: ByteCounts| ByteCounts { up: progress.bytes(), ..bytes };
-            sent.map(|summary| ResponseSummary { bytes: summary.bytes.map(counted), ..summary })
-        }
-        // The service is responding but has stopped reading the upload.
-        () = stalled.wait() => {
-            debug!(endpoint = %ctx.service.endpoint, "upload stalled");
-            Ok(status.into())
-        }
-    }
+    let responding = pin!(send(response, &method, respond, &ctx));
+    respond_during_upload(responding, status, (&progress, &stalled), ctx.service).await
 }
 
 async fn send(

@@ -1,7 +1,7 @@
 //! Steps shared by plain and upgrade requests: waiting for the response head and forwarding the response.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Instant;
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use piko_tunnel::FrameSize;
 use piko_tunnel::limits;
 use piko_tunnel::stream::progress::Progress;
+use piko_tunnel::stream::receive::StallWatch;
 use piko_tunnel::stream::send::{SendBodyError, Sender};
 use piko_tunnel::stream::timeout::ResponseTimeout;
 use piko_wire::headers;
@@ -125,6 +126,27 @@ impl Client<'_> {
         (*head.status_mut(), *head.version_mut(), *head.headers_mut()) = (status, Version::HTTP_2, headers);
         // Fails only on a reset stream, which the caller detects separately.
         let _ = self.respond.send_informational(head);
+    }
+}
+
+/// Runs `responding`, and adds the upload's size to its summary. Gives up if the service, having responded with `status`,
+/// stops reading the upload.
+pub(super) async fn respond_during_upload(
+    responding: Pin<&mut impl Future<Output = Result<ResponseSummary, NoResponse>>>,
+    status: StatusCode,
+    (progress, stalled): (&Progress, &StallWatch),
+    service: &Service,
+) -> Result<ResponseSummary, NoResponse> {
+    tokio::select! {
+        biased;
+        responded = responding => {
+            let counted = |bytes: ByteCounts| ByteCounts { up: progress.bytes(), ..bytes };
+            responded.map(|summary| ResponseSummary { bytes: summary.bytes.map(counted), ..summary })
+        }
+        () = stalled.wait() => {
+            debug!(endpoint = %service.endpoint, "upload stalled");
+            Ok(status.into())
+        }
     }
 }
 

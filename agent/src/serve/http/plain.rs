@@ -1,5 +1,6 @@
 //! Requests without a protocol upgrade.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,9 +10,10 @@ use piko_tunnel::stream::body::RecvBody;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::framing::Framing;
-use tracing::debug;
 
-use super::exchange::{ByteCounts, RequestContext, ResponseSummary, await_response, forward_response};
+use super::exchange::{
+    RequestContext, ResponseSummary, await_response, forward_response, respond_during_upload,
+};
 use crate::client::body::Body;
 use crate::client::error::{Failure, NoResponse};
 use crate::client::head::{AuthChallenge, ResponseHead};
@@ -57,18 +59,8 @@ pub(super) async fn serve(
         response_rewriter.apply(&mut parts.headers);
     }
     let status = parts.status;
-    tokio::select! {
-        biased;
-        passed = forward_response(parts, respond, &ctx, (&method, pooled, pool)) => {
-            let counted = |bytes: ByteCounts| ByteCounts { up: progress.bytes(), ..bytes };
-            passed.map(|summary| ResponseSummary { bytes: summary.bytes.map(counted), ..summary })
-        }
-        // The service is responding but has stopped reading the upload.
-        () = stalled.wait() => {
-            debug!(endpoint = %ctx.service.endpoint, "upload stalled");
-            Ok(status.into())
-        }
-    }
+    let responding = pin!(forward_response(parts, respond, &ctx, (&method, pooled, pool)));
+    respond_during_upload(responding, status, (&progress, &stalled), ctx.service).await
 }
 
 /// Builds the request body, and the tracker of its upload progress.
