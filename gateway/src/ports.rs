@@ -38,16 +38,26 @@ impl Ports {
         let allowed = fd_limit::raise();
         let (proxy, upstream) = (config.proxy.connections, config.upstream.connections);
         let (admin, peer) = (config.admin.connections, config.cluster.peer.connections);
-        let wanted = |config: ConnectionsConfig| config.max as usize;
-        let shares = fd_limit::share(
-            allowed,
-            Shares {
-                proxy: wanted(proxy),
-                upstream: wanted(upstream),
-                admin: wanted(admin),
-                peer: wanted(peer),
-            },
-        );
+        let max = |config: ConnectionsConfig| config.max as usize;
+        let wanted =
+            Shares { proxy: max(proxy), upstream: max(upstream), admin: max(admin), peer: max(peer) };
+        let shares = fd_limit::share(allowed, wanted);
+        for (port, configured, effective) in [
+            ("proxy", wanted.proxy, shares.proxy),
+            ("upstream", wanted.upstream, shares.upstream),
+            ("admin", wanted.admin, shares.admin),
+            ("cluster.peer", wanted.peer, shares.peer),
+        ] {
+            if effective < configured {
+                warn!(
+                    configured,
+                    effective,
+                    descriptors = allowed,
+                    "{port}.connections.max exceeds the port's share of the file descriptor limit: lower it, or \
+                     raise the hard limit (ulimit -Hn, LimitNOFILE=)"
+                );
+            }
+        }
         if fd_limit::is_low(allowed) {
             warn!(
                 descriptors = allowed,

@@ -293,3 +293,15 @@ async fn the_upstream_port_reads_the_proxy_protocol() {
         () = check => {}
     }
 }
+
+#[tokio::test]
+async fn a_limit_above_the_descriptor_share_is_reported() {
+    let limited =
+        start_with_fd_limit(256, &["--upstream.connections.max=1000", "--admin.connections.max=10"]);
+    let log = eventually("the node warns", || async {
+        Some(limited.node.program.log()).filter(|log| log.contains("low file descriptor limit"))
+    })
+    .await;
+    assert!(log.contains("upstream.connections.max exceeds") && log.contains(r#""effective":32"#), "{log}");
+    assert!(!log.contains("admin.connections.max"), "{log}");
+}
