@@ -130,7 +130,8 @@ fn merge(
         }
         let NodeStats { node: mut now, endpoints: rates, errors: failures, tunnels, plugins } =
             node_stats.unwrap_or_default();
-        let per_s = rates.values().map(|rate| rate.per_s).sum();
+        // The `sum` of no floats is -0.0.
+        let per_s = rates.values().fold(0.0, |sum, rate| sum + rate.per_s);
         for (name, rate) in rates {
             // Show an endpoint without upstreams only while it has traffic, since those requests fail.
             if !endpoints.contains_key(&name) && rate.per_s == 0.0 && rate.in_flight == 0 {
@@ -255,6 +256,7 @@ mod tests {
         let overview = merge("a".parse().unwrap(), true, &nodes, reports, &Search::of(None));
         let shown = serde_json::to_value(&overview).unwrap();
         assert_eq!(shown["nodes"][0]["phase"], "serving");
+        assert!(!shown.to_string().contains("-0.0"), "{shown}");
         assert_eq!(
             (&shown["nodes"][1]["phase"], &shown["nodes"][1]["status"]),
             (&Value::Null, &json!("active"))
