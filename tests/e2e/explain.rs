@@ -73,8 +73,10 @@ async fn explanation_matches_actual_routing() {
     let (report, _) = explain(&nodes[0], &["my-endpoint", "--forward", &nodes[1].id().await]);
     assert_eq!(report["node"], json!(nodes[1].id().await));
     // HTTP listeners do not accept TCP connections.
-    let (report, exit) = explain(&nodes[0], &["tcp://my-endpoint"]);
-    assert_eq!((&report["error"]["code"], exit), (&json!("endpoint_not_tcp"), Some(1)));
+    for target in ["tcp://my-endpoint", "https://a.s3.example.com/_piko/v1/tcp/my-endpoint"] {
+        let (report, exit) = explain(&nodes[0], &[target]);
+        assert_eq!((&report["error"]["code"], exit), (&json!("endpoint_not_tcp"), Some(1)), "{target}");
+    }
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! `GET /status/explain`: parsing of the request to explain.
 
 use http::StatusCode;
+use piko_tunnel::handshake::TCP_PATH;
 
 use super::query::value;
 use super::response::{AdminResponse, error, json};
@@ -8,10 +9,23 @@ use crate::policy::simulate::SimulatedRequest;
 use crate::proxy::Explainer;
 
 pub(super) fn explain(query: Option<&str>, explainer: &Explainer) -> AdminResponse {
-    match parse(query).and_then(|request| explainer.explain(value(query, "endpoint").as_deref(), &request)) {
+    let explained =
+        parse(query).and_then(|request| match (value(query, "endpoint"), tcp_endpoint(&request)) {
+            (None, Some(endpoint)) => explainer
+                .explain(Some(endpoint), &SimulatedRequest { tcp: true, path: None, ..request.clone() }),
+            (endpoint, _) => explainer.explain(endpoint.as_deref(), &request),
+        });
+    match explained {
         Ok(explanation) => json(&explanation),
         Err(message) => error(StatusCode::BAD_REQUEST, "bad_query", &message),
     }
+}
+
+/// The endpoint in the path of a TCP connection's handshake.
+fn tcp_endpoint(request: &SimulatedRequest) -> Option<&str> {
+    let is_get = request.method.as_deref().is_none_or(|method| method.eq_ignore_ascii_case("GET"));
+    let path = request.path.as_deref().filter(|_| is_get)?.split('?').next()?;
+    Some(path.strip_prefix(TCP_PATH)?.trim_end_matches('/'))
 }
 
 fn parse(query: Option<&str>) -> Result<SimulatedRequest, String> {
