@@ -71,6 +71,19 @@ async fn hanging_backend_delays_only_the_calls_that_wait_for_it() {
     assert_eq!(p.eval("fetch gate /").await, "200 open");
 }
 
+/// After a timeout, calls start on the slow threads.
+#[tokio::test]
+async fn a_call_that_waits_on_the_slow_threads_releases_its_instance_permit() {
+    let gate = Gate::start().await;
+    let backends = json!({ "gate": gate.backend() });
+    let p = Probe::start(json!({ "backends": backends, "max_instances": 1, "timeout": "1s" })).await;
+    assert_eq!(p.eval("forever protocol").await, "503 plugin_failed");
+    let calls = spawn_evals(p.node.proxy, 3, "fetch gate /");
+    p.waiting(3).await;
+    gate.open();
+    assert_eq!(calls.join_all().await, ["200 open"; 3]);
+}
+
 #[tokio::test]
 async fn slow_uploads_hold_no_instance() {
     let p = Probe::start(json!({ "max_instances": 1 })).await;

@@ -26,7 +26,9 @@ pub(crate) fn configure(dir: &TempDir, mut plugin: Value, mut top: Value) -> Str
     plugin["name"] = json!("probe");
     plugin["path"] = json!(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/plugins/probe.wasm"));
     // The host functions of an unoptimized node are slow.
-    plugin["timeout"] = json!("5s");
+    if plugin["timeout"].is_null() {
+        plugin["timeout"] = json!("5s");
+    }
     top["plugins"] = json!([plugin]);
     top["plugin_cache_dir"] = json!(Path::new(env!("CARGO_TARGET_TMPDIR")).join("plugins"));
     let file = dir.path().join("piko.yaml");

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::Semaphore;
 use wasmtime::component::{ComponentNamedList, Lift, Lower, TypedFunc};
 
 use crate::clock::{self, CallClock};
@@ -39,7 +39,7 @@ pub(crate) struct Pool {
     timeout: Duration,
     isolation: Isolation,
     max_instances: usize,
-    permits: Semaphore,
+    permits: Arc<Semaphore>,
     /// Closed when a newer version takes over. Remaining requests then create an instance for each call.
     idle: Idle<Box<Instance>>,
     /// Remaining calls that start on the slow threads because one recently timed out.
@@ -65,7 +65,7 @@ impl Pool {
             timeout: config.timeout.into(),
             isolation: config.isolation,
             max_instances,
-            permits: Semaphore::new(max_instances),
+            permits: Arc::new(Semaphore::new(max_instances)),
             idle: Idle::new(),
             penalty_calls: AtomicU32::new(0),
         };
@@ -95,7 +95,7 @@ impl Pool {
         P: ComponentNamedList + Lower + Send + Sync + 'static,
         R: ComponentNamedList + Lift + Send + Sync + 'static,
     {
-        let (permit, mut instance) = self.take(subject).await?;
+        let mut instance = self.take(subject).await?;
         let export = export(&instance.exports).ok_or_else(|| Failed::new(Cause::Init, "has no such hook"))?;
         let call = async move {
             match export.call_async(&mut instance.store, params).await {
@@ -103,8 +103,7 @@ impl Pool {
                 Err(e) => Err(Failed::of_trap(&e, instance.store.data_mut())),
             }
         };
-        let mut permit = Some(permit);
-        let (returned, instance) = self.run(Box::pin(call), &mut permit).await?;
+        let (returned, instance) = self.run(Box::pin(call)).await?;
         let result = result(returned).map_err(|message| Failed::of_error(&message, instance.store.data()));
         let subject = self.put_back(instance);
         Ok((result?, subject))
@@ -115,7 +114,6 @@ impl Pool {
     async fn run<T: Send + 'static>(
         &self,
         mut call: impl Future<Output = Result<T, Failed>> + Unpin + Send + 'static,
-        permit: &mut Option<SemaphorePermit<'_>>,
     ) -> Result<T, Failed> {
         // `checked_sub` stops at 0, so a race for the last one is harmless.
         if self.penalty_calls.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
@@ -124,11 +122,8 @@ impl Pool {
                 match clock::detect_yield(|| std::pin::Pin::new(&mut call).poll(cx)) {
                     (Poll::Ready(done), _) => Poll::Ready(Some(done)),
                     (Poll::Pending, true) => Poll::Ready(None),
-                    // The call is waiting, under a `max_waiting` permit.
-                    (Poll::Pending, false) => {
-                        *permit = None;
-                        Poll::Pending
-                    }
+                    // The call is waiting for a backend or the store.
+                    (Poll::Pending, false) => Poll::Pending,
                 }
             });
             if let Some(done) = inline.await {
@@ -146,13 +141,14 @@ impl Pool {
     }
 
     /// Acquires an instance and prepares it for one call. It is dropped with the call unless put back.
-    async fn take(&self, subject: Subject) -> Result<(SemaphorePermit<'_>, Box<Instance>), Failed> {
+    async fn take(&self, subject: Subject) -> Result<Box<Instance>, Failed> {
         // Fast path without a timer: an instance is usually free.
-        let permit = match self.permits.try_acquire() {
+        let permit = match self.permits.clone().try_acquire_owned() {
             Ok(permit) => permit,
             Err(_) => {
                 let timeout = wall_timeout(self.timeout);
-                let permit = Box::pin(tokio::time::timeout(timeout, self.permits.acquire())).await;
+                let permit =
+                    Box::pin(tokio::time::timeout(timeout, self.permits.clone().acquire_owned())).await;
                 let busy =
                     || Failed::new(Cause::Busy, format!("no instance became available within {timeout:?}"));
                 permit.ok().and_then(Result::ok).ok_or_else(busy)?
@@ -170,16 +166,17 @@ impl Pool {
         let state = instance.store.data_mut();
         let is_tick = subject.hook == Some(Hook::Tick);
         state.clock = CallClock::start(if is_tick { self.timeout.max(TICK_TIMEOUT) } else { self.timeout });
-        state.subject = subject;
+        (state.subject, state.waits) = (subject, Waits::new(permit));
         // Reset the deadline, which has long passed for a pooled instance.
         instance.store.set_epoch_deadline(1);
-        Ok((permit, instance))
+        Ok(instance)
     }
 
     fn put_back(&self, mut instance: Box<Instance>) -> Subject {
         let state = instance.store.data_mut();
         wasi::flush(state);
-        state.waits = Waits::default();
+        // Its permit is released last, so that the next call finds this instance.
+        let _waits = std::mem::take(&mut state.waits);
         let subject = std::mem::take(&mut state.subject);
         instance.calls += 1;
         if instance.calls < MAX_CALLS {

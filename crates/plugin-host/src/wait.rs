@@ -38,6 +38,8 @@ pub(crate) struct WaitLimits {
 pub(crate) struct Waits {
     fetches: u32,
     store_operations: u32,
+    /// The `max_instances` permit, held until the first wait.
+    running: Option<OwnedSemaphorePermit>,
     /// Held from the first wait to the end of the call.
     permit: Option<Box<Permit>>,
     /// A backend or the store failed, which then likely explains an error from the hook.
@@ -59,6 +61,10 @@ impl WaitLimits {
 }
 
 impl Waits {
+    pub(crate) fn new(running: OwnedSemaphorePermit) -> Waits {
+        Waits { running: Some(running), ..Waits::default() }
+    }
+
     pub(crate) fn count_fetch(&mut self, limits: &WaitLimits) -> Result<(), LimitExceeded> {
         self.fetches += 1;
         if self.fetches > limits.max_fetches {
@@ -86,6 +92,7 @@ impl Waits {
     ) -> Option<T> {
         if self.permit.is_none() {
             self.permit = Some(Box::new(Permit::acquire(limits, shared)?));
+            self.running = None;
         }
         let paused = clock.pause();
         // The slow threads have no I/O or timer driver.
