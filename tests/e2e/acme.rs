@@ -105,6 +105,32 @@ async fn dns_01_issues_one_wildcard_for_a_domain() {
     assert_eq!(pebble.orders(), 1);
 }
 
+#[tokio::test]
+async fn login_callback_and_reloaded_agent_host_get_certificates() {
+    let (dir, mut pebble, redirect) = (tempfile::tempdir().unwrap(), Pebble::new(piko()), free_addr());
+    pebble.start(redirect.port(), free_addr().port()).await;
+    let login = json!({
+        "issuer": format!("http://{}", free_addr()),
+        "client_id": "piko",
+        "client_secret": "secret",
+        "callback": "https://login.piko.test/.piko/login/callback",
+    });
+    let proxy = json!({
+        "domains": ["piko.test"],
+        "agent_host": "before.test",
+        "logins": {"staff": login},
+        "redirect_bind_addr": redirect.to_string(),
+        "acme": {"challenges": ["http-01"]},
+    });
+    let node = start(&pebble, dir.path(), &[], proxy).await;
+    stored(dir.path(), "login.piko.test").await;
+    let file = dir.path().join("server.yaml");
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("before.test", "after.test"))
+        .unwrap();
+    node.program.signal("HUP");
+    stored(dir.path(), "after.test").await;
+}
+
 async fn all_serve(nodes: &[Node], endpoint: &str, pebble: &Pebble, expected: &str) {
     for node in nodes {
         serves(node.proxy, &format!("{endpoint}.piko.test"), &pebble.root(), expected).await;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use piko_net::tls::ServerTls;
+use url::Url;
 
 use crate::claims::Claims;
 use crate::cluster::Table;
@@ -16,7 +17,8 @@ const MAX_ENDPOINTS: usize = 1000;
 pub(super) struct Names {
     /// `acme.names`.
     listed: Vec<String>,
-    agent_host: String,
+    /// The hosts that the node itself serves.
+    own_hosts: ArcSwap<Vec<String>>,
     has_wildcards: bool,
     /// Each tenant's prefix of endpoint names, and its domains.
     domains: ArcSwap<Vec<(String, Vec<String>)>>,
@@ -29,7 +31,7 @@ impl Names {
     pub(super) fn new(config: &ProxyConfig, claims: Arc<Claims>, table: Arc<Table>, tls: ServerTls) -> Names {
         Names {
             listed: config.acme.names.iter().filter_map(|name| certificate_name(name)).collect(),
-            agent_host: config.agent_host.clone(),
+            own_hosts: ArcSwap::from_pointee(own_hosts(config)),
             has_wildcards: !config.acme.dns_command.is_empty(),
             domains: ArcSwap::from_pointee(domains(config)),
             claims,
@@ -39,6 +41,7 @@ impl Names {
     }
 
     pub(super) fn reload(&self, config: &ProxyConfig) {
+        self.own_hosts.store(Arc::new(own_hosts(config)));
         self.domains.store(Arc::new(domains(config)));
     }
 
@@ -46,7 +49,7 @@ impl Names {
     pub(super) fn current(&self) -> BTreeSet<String> {
         let claims = self.claims.table();
         let is_passthrough = |tls: &Option<TlsMode>| matches!(tls, Some(TlsMode::Passthrough));
-        let mut found = vec![self.agent_host.clone()];
+        let mut found = Vec::clone(&self.own_hosts.load());
         found.extend(
             claims.hosts().filter(|(_, claim)| !is_passthrough(&claim.tls)).map(|(host, _)| host.to_owned()),
         );
@@ -71,6 +74,12 @@ impl Names {
         names.retain(|name| !self.tls.has_file_for(name));
         names
     }
+}
+
+fn own_hosts(config: &ProxyConfig) -> Vec<String> {
+    let callbacks = config.logins.values().filter_map(|login| Url::parse(login.callback.as_ref()?).ok());
+    let callbacks = callbacks.filter(|url| url.scheme() == "https");
+    callbacks.filter_map(|url| url.domain().map(str::to_owned)).chain([config.agent_host.clone()]).collect()
 }
 
 fn domains(config: &ProxyConfig) -> Vec<(String, Vec<String>)> {
