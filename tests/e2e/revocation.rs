@@ -126,6 +126,7 @@ async fn revocation_reaches_every_node_and_survives_restarts() {
     let response = get(second.admin, "/ready", &[("authorization", &bearer)]).await.unwrap();
     assert_eq!(response.header("x-piko-error"), "revoked_token");
     logs(&agent, "revoked token").await;
+    logs(&second.program, r#""reason":"token revoked""#).await;
     assert_eq!(request(&second, &client).await.0, 502, "the tunnel is closed");
 
     // The second node misses this one, and learns it before it is ready.

@@ -70,24 +70,21 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
         entry: shared.options.tunnels.enter(target.id()),
     };
     let leave = listeners.entry.leave.clone();
-    let ended = tokio::select! {
-        ended = driver.run() => ended,
-        ended = listeners.serve(&mut sender, &mut receiver) => ended,
-        end = agent.admitted.ended(&shared.options.revocations, leave) => {
-            match end {
-                TokenEnd::Expired => info!(agent.addr = %agent.addr, agent.id, "token expired"),
-                TokenEnd::Revoked => {
-                    info!(agent.addr = %agent.addr, agent.id, "token revoked");
-                    bundle.abort();
-                }
+    let reason = tokio::select! {
+        ended = driver.run() => ended.to_string(),
+        ended = listeners.serve(&mut sender, &mut receiver) => ended.to_string(),
+        end = agent.admitted.ended(&shared.options.revocations, leave) => match end {
+            TokenEnd::Expired => "token expired".to_owned(),
+            TokenEnd::Revoked => {
+                bundle.abort();
+                "token revoked".to_owned()
             }
-            SessionError::Closed
-        }
-        () = bundle.ended.cancelled() => SessionError::Closed,
+        },
+        () = bundle.ended.cancelled() => SessionError::Closed.to_string(),
     };
     target.set_leaving();
-    shared.events.publish(agent.disconnected(ended.to_string()));
-    info!(agent.addr = %agent.addr, agent.id, reason = %ended, "agent disconnected");
+    shared.events.publish(agent.disconnected(reason.clone()));
+    info!(agent.addr = %agent.addr, agent.id, reason, "agent disconnected");
 }
 
 /// The listeners of one tunnel. Dropping this unregisters their upstreams.
