@@ -26,7 +26,7 @@ pub(crate) struct Args {
     /// acme/my-endpoint.
     #[arg(value_name = "ENDPOINT|URL")]
     target: String,
-    /// Explain a TCP connection, as made by `piko forward`. Implied by a tcp:// URL.
+    /// Explain a TCP connection, as made by `piko forward`. Implied by a tcp:// or udp:// URL.
     #[arg(long)]
     tcp: bool,
     /// Request method.
@@ -96,7 +96,8 @@ impl Target {
             return Ok(Target { host: None, endpoint: Some(text.to_owned()), tcp: false });
         }
         let url = Url::parse(text).with_context(|| format!("{text:?} is not a valid URL"))?;
-        let tcp = url.scheme() == "tcp";
+        // The cluster routes a UDP flow like a TCP connection.
+        let tcp = matches!(url.scheme(), "tcp" | "udp");
         match url.host_str() {
             // As in `piko forward`, the host of a tcp:// URL is the endpoint.
             Some(host) if tcp => Ok(Target { host: None, endpoint: Some(host.to_owned()), tcp }),
@@ -211,6 +212,7 @@ mod tests {
         assert_eq!(query("https://a.example.com:8443/x?y"), is("host", "a.example.com", false));
         assert_eq!(query("acme/photos.s3"), is("endpoint", "acme/photos.s3", false));
         assert_eq!(query("tcp://my-database"), is("endpoint", "my-database", true));
+        assert_eq!(query("udp://my-dns"), is("endpoint", "my-dns", true));
         assert!(Target::parse("http://").is_err());
     }
 
