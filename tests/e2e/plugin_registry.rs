@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 use piko_test_support::client::get;
@@ -238,6 +239,30 @@ async fn an_https_source_with_a_private_ca_needs_ssl_cert_file() {
     let node = user.node(&url, Some(&digest), &[("SSL_CERT_FILE", ca.clone())]);
     runs_the_plugin(&node).await;
     assert!(!node.program.log().contains("hunter2"));
+}
+
+#[tokio::test]
+async fn a_failed_background_download_is_retried() {
+    let attempts = AtomicUsize::new(0);
+    let source = Mock::start(move |_| match attempts.fetch_add(1, Relaxed) {
+        0 => ("503 Service Unavailable".into(), Vec::new()),
+        _ => ("200 OK".into(), wasm()),
+    })
+    .await;
+    let (user, path) = (User::new(), format!("http://{}/page.wasm", source.addr));
+    let plugin = json!({
+        "name": "page", "path": path, "sha256": sha256(&wasm()), "config": "back at noon", "wait_until_loaded": false,
+    });
+    let config = json!({ "plugins": [plugin], "plugin_cache_dir": user.0.path().join("cache") });
+    user.write("piko.yaml", config.to_string());
+    let flag = format!("--config.path={}", user.0.path().join("piko.yaml").display());
+    let node = Node::start(piko(), &[], &[&flag]);
+    eventually("the plugin responds", || async {
+        let response = get(node.proxy, "/", &[("x-piko-endpoint", "a")]).await.ok()?;
+        (response.text() == "back at noon").then_some(())
+    })
+    .await;
+    assert_eq!(source.heads.lock().len(), 2);
 }
 
 /// An HTTP server that records request heads. `respond` maps a head to the status with further headers, and the body.

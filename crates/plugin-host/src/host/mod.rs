@@ -197,7 +197,7 @@ impl Host {
         Ok(ReloadCounts { loaded, total })
     }
 
-    /// Reloads plugins whose files change and runs their `on-tick`, until stopped.
+    /// Reloads plugins whose files change, retries failed downloads and runs `on-tick`, until stopped.
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
         let mut seen: Vec<(String, Option<Files>)> = Vec::new();
         loop {
@@ -223,7 +223,7 @@ impl Host {
             for (slot, files) in slots.iter().zip(&now) {
                 // Skip deleted files, and files that are still being written and so differ from the last poll.
                 let stable = seen.contains(files) || slot.is_pending();
-                if files.1.is_some() && files.1 != slot.last_seen && stable {
+                if files.1.is_some() && (files.1 != slot.last_seen && stable || slot.is_retry_due()) {
                     let load = self.reload_file(&slot.version.config.name);
                     // Compilation may outlast the shutdown grace period.
                     stop.run_until_cancelled(load).await;
@@ -252,7 +252,7 @@ impl Host {
                     }
                 }
                 before.version.shared.reloaded("refused");
-                slots[at] = Slot { last_seen, refused: Some(e.to_string()), ..before };
+                slots[at] = before.refuse(&e, last_seen);
             }
         }
         self.swap(slots).await;
@@ -282,7 +282,7 @@ impl Host {
     /// A slot for a plugin that loads in the background. It has no fingerprint, so `watch` sees its file as changed.
     fn pending(&self, config: &PluginConfig) -> Slot {
         let version = Arc::new(Version::pending(self.shared(config), config.clone()));
-        Slot { version, number: 0, last_seen: None, refused: None }
+        Slot { version, number: 0, last_seen: None, refused: None, retry: None }
     }
 
     async fn swap(&self, slots: Vec<Slot>) {

@@ -1,11 +1,17 @@
 //! A plugin list entry: the running version and the state of its file.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use piko_units::file::Fingerprint;
 
+use crate::component::LoadError;
 use crate::config::PluginConfig;
 use crate::version::Version;
+
+/// Delay before a failed download is retried. Doubles up to [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// The fingerprints of a plugin's component, secrets and data files.
 pub(super) type Files = Vec<Fingerprint>;
@@ -19,12 +25,32 @@ pub(super) struct Slot {
     pub(super) last_seen: Option<Files>,
     /// The reason that file was rejected.
     pub(super) refused: Option<String>,
+    /// Set after a failed download, which no file change would repeat.
+    pub(super) retry: Option<Retry>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Retry {
+    at: Instant,
+    backoff: Duration,
 }
 
 impl Slot {
     /// Whether the first load is still pending.
     pub(super) fn is_pending(&self) -> bool {
         self.version.pool.is_none() && self.refused.is_none()
+    }
+
+    pub(super) fn is_retry_due(&self) -> bool {
+        self.retry.is_some_and(|retry| retry.at <= Instant::now())
+    }
+
+    /// Records a failed load. The current version stays.
+    pub(super) fn refuse(self, error: &LoadError, last_seen: Option<Files>) -> Slot {
+        let backoff = self.retry.map_or(INITIAL_BACKOFF, |retry| (2 * retry.backoff).min(MAX_BACKOFF));
+        let retry =
+            matches!(error, LoadError::Remote(_)).then(|| Retry { at: Instant::now() + backoff, backoff });
+        Slot { last_seen, refused: Some(error.to_string()), retry, ..self }
     }
 }
 
@@ -40,5 +66,5 @@ pub(super) fn fingerprint(config: &PluginConfig, known: Option<&Files>) -> Optio
 /// Creates the slot for a newly loaded version.
 pub(super) fn slot(version: Version, before: Option<&Slot>, last_seen: Option<Files>) -> Slot {
     let number = before.map_or(0, |slot| slot.number) + 1;
-    Slot { version: Arc::new(version), number, last_seen, refused: None }
+    Slot { version: Arc::new(version), number, last_seen, refused: None, retry: None }
 }
