@@ -26,6 +26,7 @@ struct State {
     last: Option<Instant>,
     backoff: Duration,
     until: Option<Instant>,
+    is_probing: bool,
 }
 
 impl Breaker {
@@ -38,6 +39,7 @@ impl Breaker {
             Some(_) => {
                 // Half-open probe. Block other calls for another backoff period, in case it never reports back.
                 state.until = Some(Instant::now() + state.backoff);
+                state.is_probing = true;
                 true
             }
         }
@@ -60,9 +62,11 @@ impl Breaker {
         let mut state = self.state.lock();
         let now = Instant::now();
         if state.until.is_some() {
-            // The probe failed, or a call that started before the breaker opened. Either way, back off further.
-            state.backoff = (state.backoff * 2).min(MAX_BACKOFF);
-            state.until = Some(now + state.backoff);
+            // Without a probe, this call started before the breaker opened, and says nothing new.
+            if std::mem::take(&mut state.is_probing) {
+                state.backoff = (state.backoff * 2).min(MAX_BACKOFF);
+                state.until = Some(now + state.backoff);
+            }
             return false;
         }
         if state.last.is_some_and(|last| now.duration_since(last) > WINDOW) {
@@ -99,6 +103,14 @@ mod tests {
         assert!(breaker.allows());
         breaker.succeeded();
         assert!(breaker.allows() && !breaker.is_open());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_burst_of_failures_does_not_extend_the_backoff() {
+        let breaker = Breaker::default();
+        assert_eq!((0..16).filter(|_| breaker.failed()).count(), 1);
+        tokio::time::advance(INITIAL_BACKOFF).await;
+        assert!(breaker.allows());
     }
 
     #[tokio::test(start_paused = true)]
