@@ -61,6 +61,17 @@ async fn counters_and_kv_are_exact_across_nodes() {
 }
 
 #[tokio::test]
+async fn a_connection_that_was_closed_while_idle_fails_no_operation() {
+    let mut redis = Redis::start().await;
+    let (nodes, _dir) = start(&redis, "deny").await;
+    redis.stop();
+    redis.restart().await;
+    // Until the connection counts as idle.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    assert_eq!(eval(nodes[0].proxy, "counter-add quota").await, "1");
+}
+
+#[tokio::test]
 async fn outage_with_deny_fails_only_requests_that_need_the_store() {
     let mut redis = Redis::start().await;
     let (nodes, _dir) = start(&redis, "deny").await;

@@ -15,6 +15,10 @@ use tracing::{info, warn};
 /// After a failure, operations fail at once for this long, so that an outage adds little latency.
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 
+/// A connection that has been idle for this long is checked before use. Redis and proxies close idle connections, and an
+/// operation that finds that out cannot be retried.
+const CHECK_AFTER: Duration = Duration::from_secs(1);
+
 /// A failed operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
@@ -34,6 +38,7 @@ pub(crate) struct Connection {
     timeout: Duration,
     /// The current attempt, and the earliest time to make it.
     current: Mutex<(Attempt, Instant)>,
+    last_success: Mutex<Instant>,
     is_down: AtomicBool,
     operations: IntCounterVec,
 }
@@ -41,7 +46,8 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(client: Client, timeout: Duration, operations: IntCounterVec) -> Connection {
         let current = Mutex::new((Attempt::default(), Instant::now()));
-        Connection { client, timeout, current, is_down: AtomicBool::new(false), operations }
+        let last_success = Mutex::new(Instant::now());
+        Connection { client, timeout, current, last_success, is_down: AtomicBool::new(false), operations }
     }
 
     pub(crate) async fn query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, StoreError> {
@@ -55,16 +61,26 @@ impl Connection {
     }
 
     async fn try_query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, StoreError> {
-        let (attempt, not_before) = self.current.lock().clone();
+        let (mut attempt, not_before) = self.current.lock().clone();
         if Instant::now() < not_before {
             return Err(StoreError::Unavailable);
         }
         let query = async {
+            if self.was_closed_while_idle(&attempt).await {
+                let mut current = self.current.lock();
+                if Arc::ptr_eq(&current.0, &attempt) {
+                    current.0 = Attempt::default();
+                }
+                attempt = current.0.clone();
+            }
             let mut connection = attempt.get_or_init(|| self.connect()).await.clone()?;
             Ok::<Result<T, RedisError>, String>(command.query_async(&mut connection).await)
         };
         let reason = match timeout(self.timeout, query).await {
-            Ok(Ok(Ok(value))) => return Ok(value),
+            Ok(Ok(Ok(value))) => {
+                *self.last_success.lock() = Instant::now();
+                return Ok(value);
+            }
             Ok(Ok(Err(e))) if is_not_a_counter(&e) => return Err(StoreError::NotACounter),
             Ok(Ok(Err(e))) => e.to_string(),
             Ok(Err(reason)) => reason,
@@ -79,6 +95,13 @@ impl Connection {
             }
         }
         Err(StoreError::Unavailable)
+    }
+
+    async fn was_closed_while_idle(&self, attempt: &Attempt) -> bool {
+        let is_idle = self.last_success.lock().elapsed() >= CHECK_AFTER;
+        let Some(Ok(connection)) = attempt.get().filter(|_| is_idle) else { return false };
+        // Any reply will do, including that of an ACL without PING.
+        redis::cmd("PING").exec_async(&mut connection.clone()).await.is_err_and(|e| e.is_io_error())
     }
 
     async fn connect(&self) -> Result<MultiplexedConnection, String> {
