@@ -118,6 +118,9 @@ impl SharedConnection {
         let end = body.is_end_stream();
         let body = ReplayBody::new(body);
         let sent = sender.send_request(Request::from_parts(parts, ()), end);
+        // h2 keeps one waker for a queued stream, which its upload and the next request's `poll_ready` would overwrite
+        // for each other. An error here also fails the response.
+        let _ = poll_fn(|cx| sender.poll_ready(cx)).await;
         drop(sender);
         let (mut response, stream) = sent.map_err(|error| classify(&error, &body))?;
         let mut upload = Upload(

@@ -243,3 +243,39 @@ async fn requests_beyond_the_stream_limit_are_queued() {
         assert_eq!(read(response).await.body, "ok");
     }
 }
+
+#[tokio::test]
+async fn upload_that_is_queued_at_the_stream_limit_completes() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let tunnel = Tunnel::open(&[format!("e/h2c://{}", listener.local_addr().unwrap())]).await;
+    let (accepted_tx, mut accepted) = unbounded_channel();
+    let _service = AbortOnDropHandle::new(tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.unwrap();
+        let handshake = h2::server::Builder::new().max_concurrent_streams(1).handshake::<_, Bytes>(stream);
+        let mut connection = handshake.await.unwrap();
+        while let Some(Ok(stream)) = connection.accept().await {
+            accepted_tx.send(stream).unwrap();
+        }
+    }));
+    let mut requests = Vec::new();
+    for method in ["GET", "POST", "GET"] {
+        let request = Request::builder().method(method).uri("http://client.example/").body(()).unwrap();
+        let (response, mut body) = tunnel.send(request, method == "GET").await;
+        if method == "POST" {
+            body.send_data("upload".into(), true).unwrap();
+        }
+        requests.push((response, body));
+        // Lets the request reach the service's connection before the next one.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let _responder = AbortOnDropHandle::new(tokio::spawn(async move {
+        while let Some((request, mut respond)) = accepted.recv().await {
+            let mut body = request.into_body();
+            while body.data().await.is_some() {}
+            respond.send_response(Response::new(()), true).unwrap();
+        }
+    }));
+    for (response, _body) in requests {
+        assert_eq!(read(response).await.status, 200);
+    }
+}
