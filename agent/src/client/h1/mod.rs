@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use super::body::Body;
-use super::error::{ExchangeError, Failure, NoResponse, UploadAborted, is_http2};
+use super::error::{ExchangeError, Failure, NoResponse, UploadAborted};
 use super::head::{Coding, OnInformational, ResponseHead, auth_challenge, normalize_classified};
 use super::pinned::PinGuard;
 use super::request::ServiceRequest;
@@ -37,6 +37,8 @@ pub(crate) struct H1Connection {
     response: Decoder,
     /// The service keeps the connection open after the current response.
     persistent: bool,
+    /// It has been idle, so any input before the request is unsolicited.
+    is_reused: bool,
     /// Must not be reused: an upgrade was attempted, it is authenticated, or its framing is ambiguous.
     pub(crate) single_use: bool,
     /// The idle timeout that the service announced in `Keep-Alive`.
@@ -52,6 +54,7 @@ impl H1Connection {
             request: RequestWriter::default(),
             response: Decoder::Done,
             persistent: true,
+            is_reused: false,
             single_use: false,
             keep_alive: None,
             pin_guard: None,
@@ -70,12 +73,8 @@ impl H1Connection {
         poll_fn(move |cx| {
             if let Some(body) = unsent.take() {
                 // Costs no system call on a socket that has been silent since the last response.
-                if self.io.poll_unexpected(cx).is_ready() {
-                    return Poll::Ready(Err(match is_http2(&self.io.read) {
-                        // The preface may arrive before the request is written, and a retry would be pointless.
-                        true => Failure::SpeaksHttp2.into(),
-                        false => ExchangeError::Unsent(body),
-                    }));
+                if self.is_reused && self.io.poll_unexpected(cx).is_ready() {
+                    return Poll::Ready(Err(ExchangeError::Unsent(body)));
                 }
                 self.request = RequestWriter::new(request.http1(service), request, body);
             }
@@ -200,6 +199,7 @@ impl H1Connection {
 
     /// Prepares the connection for another request. Returns false if it cannot take one.
     pub(crate) fn make_idle(&mut self) -> bool {
+        self.is_reused = true;
         self.persistent
             && !self.single_use
             && self.request.is_done()

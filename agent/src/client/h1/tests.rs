@@ -109,10 +109,20 @@ async fn write_error_without_a_response_is_an_early_close() {
 async fn request_is_not_sent_after_unsolicited_bytes() {
     let (near, mut service) = duplex(1 << 10);
     let mut conn = H1Connection::new(Box::new(near));
+    assert!(conn.make_idle());
     service.write_all(b"HTTP/1.1 408 Request Timeout\r\ncontent-length: 0\r\n\r\n").await.unwrap();
     assert!(matches!(post(&mut conn, ("a", "b"), Body::default()).await, Err(ExchangeError::Unsent(_))));
     drop(conn);
     assert_eq!(service.read(&mut [0]).await.unwrap(), 0);
+}
+
+/// A service at its connection limit may respond without reading the request.
+#[tokio::test]
+async fn response_that_precedes_the_first_request_is_accepted() {
+    let (near, mut service) = duplex(1 << 10);
+    service.write_all(b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+    let head = post(&mut H1Connection::new(Box::new(near)), ("a", "b"), Body::default()).await.ok().unwrap();
+    assert_eq!(head.parts.status, StatusCode::SERVICE_UNAVAILABLE);
 }
 
 #[tokio::test]
