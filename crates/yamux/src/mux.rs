@@ -302,10 +302,10 @@ impl Mux {
         evicted
     }
 
-    /// Whether the agent has accepted a stream and sent nothing on it.
+    /// Whether the agent has sent nothing on a stream that it has accepted or that has been written to.
     pub(crate) fn has_unanswered(&self) -> bool {
         self.streams.values().any(|stream| {
-            stream.backlog.is_none()
+            (stream.backlog.is_none() || stream.send_window < WINDOW)
                 && !(stream.has_received_data || stream.has_received_fin || stream.is_reset)
         })
     }

@@ -237,3 +237,13 @@ async fn protocol_violations_end_the_connection() {
     agent.send(Header::window_update(id, u32::MAX)).await;
     assert!(matches!(agent.error().await, Error::WindowOverflow(2)));
 }
+
+/// A frozen agent accepts no stream. The node retries its requests only if the tunnel counts as lost.
+#[tokio::test(start_paused = true)]
+async fn a_request_on_a_stream_that_was_never_accepted_is_unanswered() {
+    let agent = Agent::connect();
+    let mut stream = agent.session.clone().open().await.unwrap();
+    assert!(!agent.session.mux.lock().has_unanswered());
+    stream.write_all(b"GET / HTTP/1.1").await.unwrap();
+    assert!(agent.session.mux.lock().has_unanswered());
+}
