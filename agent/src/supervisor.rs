@@ -138,7 +138,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let (node_id, public) = (tunnel.node_id.clone(), tunnel.registrations.public.clone());
         // Drop the tunnel if its node was excluded during the dial.
         let Some(id) = self.plan.opened(&node_id, Instant::now()) else { return };
-        info!(node.id = %node_id, listeners = public.len(), "connected");
+        let listeners = public.values().filter(|public| public.refused.is_none()).count();
+        info!(node.id = %node_id, listeners, "connected");
         agent.metrics.opened(id, &node_id, tunnel.round_trip());
         let (drain, services) = (CancellationToken::new(), tunnel.registrations.services.clone());
         self.drain_tokens.insert(id, drain.clone());

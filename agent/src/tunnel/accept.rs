@@ -40,7 +40,7 @@ pub(crate) struct Streams {
     pub(crate) tasks: TaskTracker,
     /// Notified when the load justifies another lane.
     pub(crate) busy: Arc<Notify>,
-    /// Canceled at shutdown. A UDP flow has no end to wait for.
+    /// Canceled when the tunnel drains or the agent shuts down. A UDP flow has no end to wait for.
     pub(crate) end_flows: CancellationToken,
     rate: Arc<RateDetector>,
     /// The inspector's recordings, if nodes may query them.
@@ -64,7 +64,7 @@ impl Streams {
 
     /// Returns the handle for one tunnel.
     pub(crate) fn of_tunnel(self, traced_by_nodes: bool) -> Streams {
-        Streams { traced_by_nodes, ..self }
+        Streams { traced_by_nodes, end_flows: self.end_flows.child_token(), ..self }
     }
 
     fn spawn(&self, serving: impl Future<Output = ()> + Send + 'static) {

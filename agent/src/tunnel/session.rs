@@ -227,6 +227,7 @@ impl Tunnel {
                     let gone: Vec<_> = listeners.map(|entry| Message::Unlisten { id: entry.id }).collect();
                     // If the tunnel has failed, the next iteration reports it.
                     let _ = send_all(&mut session, &mut sender, &gone, (&services, &streams)).await;
+                    streams.end_flows.cancel();
                     sender.finish();
                     session.graceful_shutdown();
                 }
