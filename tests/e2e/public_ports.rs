@@ -38,7 +38,7 @@ impl PortNode {
         SocketAddr::from((self.ip, port))
     }
 
-    fn reload(&self, endpoints: &str) {
+    pub(crate) fn reload(&self, endpoints: &str) {
         std::fs::write(self.file.path(), config(&self.ports, endpoints)).unwrap();
         self.node.program.signal("HUP");
     }
@@ -166,6 +166,28 @@ async fn requested_port_opens_on_every_node_and_survives_a_reconnect() {
 }
 
 #[tokio::test]
+async fn reserved_port_does_not_serve_a_listener_that_has_not_asked_for_it() {
+    let port = free_ports(1);
+    let node = PortNode::start(2, &[], &format!("range: {port}-{port}"), "").await;
+    let (service, _task) = service().await;
+    let public = format!("tcp db {service} --remote-port={port}");
+    let mut agent = node.agent(&public);
+    assert_serves(node.addr(port)).await;
+    agent.signal("TERM");
+    assert!(agent.ended("the agent").await.success());
+    node.node.upstreams(0).await;
+
+    let _private = node.agent(&format!("tcp db {service}"));
+    node.node.upstreams(1).await;
+    eventually("the port does not serve", || async {
+        greeted(node.addr(port)).await.is_none().then_some(())
+    })
+    .await;
+    let _public = node.agent(&public);
+    assert_serves(node.addr(port)).await;
+}
+
+#[tokio::test]
 async fn unavailable_port_fails_only_its_listener() {
     let busy = free_ports(2);
     let free = busy + 1;
@@ -180,6 +202,11 @@ async fn unavailable_port_fails_only_its_listener() {
     eventually("the agent logs the refusal", || async {
         let is_refusal = |line: &str| line.contains("port_unavailable") && line.contains("blocked");
         agent.log().lines().any(is_refusal).then_some(())
+    })
+    .await;
+
+    eventually("the agent counts one listener", || async {
+        agent.log().contains(r#""listeners":1"#).then_some(())
     })
     .await;
 

@@ -151,3 +151,31 @@ async fn denied_clients_do_not_use_up_the_flows() {
     }
     source(&client(node.addr(port)).await).await;
 }
+
+#[tokio::test]
+async fn flow_follows_its_port_to_another_endpoint() {
+    let (port, service) = (free_ports(1), free_addr());
+    let endpoint = |name: &str| format!("{name}: {{port: {port}, udp: true}}");
+    let node = PortNode::start(2, &[], "", &endpoint("old")).await;
+    let _echo = echo(service).await;
+    let _agents = ["old", "new"].map(|name| node.agent(&format!("udp {name} {service}")));
+    node.node.upstreams(2).await;
+    let socket = client(node.addr(port)).await;
+    let flow = source(&socket).await;
+    node.reload(&endpoint("new"));
+    exchange(&socket, WHO, |response| response != flow).await;
+}
+
+#[tokio::test]
+async fn flow_does_not_hold_a_draining_tunnel_open() {
+    let (port, service) = (free_ports(1), free_addr());
+    let endpoints = format!("dns: {{port: {port}, udp: true}}");
+    let mut near = PortNode::start(2, &[], "", &endpoints).await;
+    let far = PortNode::start(3, &[near.node.gossip], "", &endpoints).await;
+    let _echo = echo(service).await;
+    let _agent = near.agent(&format!("udp dns {service}"));
+    source(&client(far.addr(port)).await).await;
+    // The flow would otherwise last longer than this waits.
+    near.node.program.signal("TERM");
+    assert!(near.node.program.ended("the node").await.success());
+}

@@ -14,6 +14,8 @@ use crate::config::{ProxyConfig, TlsMode, normal_domain, parent_domains, parse_h
 pub(crate) struct HostClaim {
     pub(crate) endpoint: EndpointKey,
     pub(crate) tls: Option<TlsMode>,
+    /// No listener holds it at present.
+    pub(crate) is_reserved: bool,
 }
 
 /// The settings that constrain agents' claims.
@@ -61,10 +63,10 @@ impl ClaimTable {
         let mut table = ClaimTable { settings: Arc::new(settings), ..ClaimTable::default() };
         for (key, config) in &endpoints {
             for host in config.hosts.iter().filter_map(|host| parse_host(host).ok()) {
-                table.assign(&Resource::Host(host.into()), key);
+                table.assign(&Resource::Host(host.into()), key, false);
             }
             if let Some(number) = config.port {
-                table.assign(&Resource::Port(PublicPort { number, udp: config.udp }), key);
+                table.assign(&Resource::Port(PublicPort { number, udp: config.udp }), key, false);
             }
         }
         table
@@ -129,6 +131,11 @@ impl ClaimTable {
 
     pub(crate) fn ports(&self) -> impl Iterator<Item = (PublicPort, &EndpointKey)> {
         self.ports.iter().map(|(port, endpoint)| (*port, endpoint))
+    }
+
+    /// Whether the port is kept for a listener that has disconnected.
+    pub(crate) fn is_reserved(&self, port: PublicPort) -> bool {
+        self.claim(&Resource::Port(port)).is_some_and(|claim| !claim.active)
     }
 
     /// Whether any host has a [`TlsMode`].
@@ -217,15 +224,15 @@ impl ClaimTable {
 
     /// Adds a claim that has passed [`ClaimTable::check`].
     pub(super) fn insert(&mut self, claim: Claim) {
-        self.assign(&claim.resource, &claim.endpoint);
+        self.assign(&claim.resource, &claim.endpoint, !claim.active);
         self.agents.insert(claim.resource.clone(), claim);
     }
 
-    fn assign(&mut self, resource: &Resource, endpoint: &EndpointKey) {
+    fn assign(&mut self, resource: &Resource, endpoint: &EndpointKey, is_reserved: bool) {
         match resource {
             Resource::Host(host) => {
-                let claim =
-                    HostClaim { endpoint: endpoint.clone(), tls: self.settings.tls.get(endpoint).copied() };
+                let tls = self.settings.tls.get(endpoint).copied();
+                let claim = HostClaim { endpoint: endpoint.clone(), tls, is_reserved };
                 self.has_tls_hosts |= claim.tls.is_some();
                 if let Some(domain) = host.strip_prefix("*.") {
                     self.wildcards.insert(domain.into(), claim.clone());

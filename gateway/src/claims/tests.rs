@@ -147,6 +147,27 @@ fn a_port_that_cannot_be_opened_is_skipped_or_refused() {
 }
 
 #[test]
+fn an_endpoint_has_either_tcp_or_udp_ports() {
+    let claims = Claims::new(&config(json!({ "ports": { "range": "15000-15009" } })));
+    let udp = || ClaimRequest { udp: true, ..port(15000) };
+    let tcp = acquire(&claims, "dns", port(15000)).unwrap();
+    assert!(acquire(&claims, "dns", udp()).err().unwrap().contains("use two endpoint names"));
+    assert!(acquire(&claims, "dns-udp", udp()).is_ok());
+    drop(tcp);
+    assert!(acquire(&claims, "dns", udp()).is_ok());
+}
+
+#[test]
+fn a_host_is_reserved_once_its_listener_is_gone() {
+    let claims = Claims::new(&ProxyConfig::default());
+    let lease = acquire(&claims, "web", host("*.a.test")).unwrap();
+    assert!(!claims.table().host("x.a.test").unwrap().is_reserved);
+    drop(lease);
+    claims.refresh();
+    assert!(claims.table().host("x.a.test").unwrap().is_reserved);
+}
+
+#[test]
 fn claims_of_a_dead_node_expire() {
     let (one, two) = (Claims::new(&ProxyConfig::default()), Claims::new(&ProxyConfig::default()));
     let _held = acquire(&one, "acme/web", host("a.test")).unwrap();

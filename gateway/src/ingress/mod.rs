@@ -5,6 +5,7 @@ mod client_hello;
 mod h1;
 mod h2;
 mod http;
+mod port_owner;
 mod public_ports;
 mod raw;
 mod udp;

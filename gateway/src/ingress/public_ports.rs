@@ -6,18 +6,18 @@ use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use piko_net::limiter::ConnState;
 use piko_net::{AcceptedConnection, Limiter, LimiterConfig, Port, Reason, Rejections};
 use piko_units::BindAddr;
 use piko_wire::EndpointKey;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::app::App;
+use super::port_owner::{self, PortOwner};
 use super::udp::UdpPort;
 use super::worker_balance::WorkerLoads;
 use crate::claims::{ClaimTable, Claims, PublicPort};
@@ -59,7 +59,7 @@ impl Settings {
 
 /// Stops accepting when dropped. Open TCP connections continue.
 struct OpenPort {
-    endpoint: Arc<ArcSwap<EndpointKey>>,
+    owner: watch::Sender<PortOwner>,
     tcp: Option<Port>,
     closed: CancellationToken,
 }
@@ -173,12 +173,13 @@ impl PublicPorts {
         state.open.retain(|port, _| claimed.contains_key(port));
         let (mut last_error, logged) = (None, std::mem::take(&mut state.failed));
         for (port, endpoint) in claimed {
+            let is_reserved = table.is_reserved(port);
             if let Some(open) = state.open.get(&port) {
-                open.endpoint.store(Arc::new(endpoint.clone()));
+                open.owner.send_if_modified(|owner| owner.update(endpoint, is_reserved));
                 continue;
             }
             let (addr, protocol) = (state.settings.addr(port), if port.udp { "udp" } else { "tcp" });
-            match self.open(port, endpoint, &state.settings) {
+            match self.open(port, PortOwner::new(endpoint, is_reserved), &state.settings) {
                 Ok(open) => {
                     info!(%addr, protocol, %endpoint, "public port opened");
                     state.open.insert(port, open);
@@ -197,9 +198,9 @@ impl PublicPorts {
         last_error
     }
 
-    fn open(&self, port: PublicPort, endpoint: &EndpointKey, settings: &Settings) -> io::Result<OpenPort> {
-        let endpoint = Arc::new(ArcSwap::from_pointee(endpoint.clone()));
-        let mut open = OpenPort { endpoint, tcp: None, closed: CancellationToken::new() };
+    fn open(&self, port: PublicPort, owner: PortOwner, settings: &Settings) -> io::Result<OpenPort> {
+        let mut open =
+            OpenPort { owner: watch::Sender::new(owner), tcp: None, closed: CancellationToken::new() };
         if port.udp {
             self.open_udp(port, &open, settings)?;
             return Ok(open);
@@ -208,17 +209,19 @@ impl PublicPorts {
         let limits = settings.limits(settings.ports.max_connections);
         let tcp = open.tcp.insert(Port::new(limits, self.metrics.ports.tcp.clone(), Rejections::default()));
         for (index, worker) in self.workers.all().enumerate() {
-            let (loads, apps, endpoint) = (self.loads.clone(), self.apps.clone(), open.endpoint.clone());
+            let (loads, apps, owner) = (self.loads.clone(), self.apps.clone(), open.owner.subscribe());
             let (port, max) = (tcp.clone(), settings.ports.max_connections as usize);
             let serve = move |accepted: AcceptedConnection| {
                 // The limiter admits a few more, in place of idle connections. Here none is idle.
                 let is_full = port.open() > max;
                 accepted.permit.set(ConnState::Busy);
-                let (apps, endpoint) = (apps.clone(), endpoint.load_full());
+                let (apps, owner) = (apps.clone(), owner.clone());
                 async move {
                     if is_full {
                         accepted.permit.counts().record(Reason::Full, &accepted.from.ip());
-                    } else if let Some(app) = workers::current().and_then(|worker| apps.get(worker)) {
+                    } else if let Some(endpoint) = port_owner::endpoint(owner).await
+                        && let Some(app) = workers::current().and_then(|worker| apps.get(worker))
+                    {
                         app.serve_tcp(accepted, &endpoint).await;
                     }
                 }
@@ -240,7 +243,7 @@ impl PublicPorts {
         let counts = &self.metrics.ports;
         let udp = UdpPort {
             app: self.apps[index].clone(),
-            endpoint: open.endpoint.clone(),
+            owner: open.owner.subscribe(),
             limiter: Limiter::new(settings.limits(settings.ports.udp_max_flows), counts.udp.clone()),
             max_flows: settings.ports.udp_max_flows as usize,
             idle_timeout: settings.ports.udp_idle_timeout.get(),

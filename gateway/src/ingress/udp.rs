@@ -6,20 +6,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use piko_net::Reason;
 use piko_net::limiter::ConnState;
 use piko_net::{Limiter, Permit};
-use piko_wire::EndpointKey;
 use piko_wire::headers::UDP_UPGRADE_TOKEN;
 use pingora_core::apps::HttpServerApp as _;
 use prometheus::IntCounter;
 use tokio::net::UdpSocket;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::app::App;
+use super::port_owner::PortOwner;
 use crate::downstream::conn::ConnInfo;
 use crate::downstream::datagrams::Datagrams;
 use crate::downstream::udp_socket::{self, FlowAddrs};
@@ -34,7 +34,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct UdpPort {
     pub(super) app: Arc<App>,
-    pub(super) endpoint: Arc<ArcSwap<EndpointKey>>,
+    pub(super) owner: watch::Receiver<PortOwner>,
     pub(super) limiter: Arc<Limiter>,
     pub(super) max_flows: usize,
     pub(super) idle_timeout: Duration,
@@ -44,15 +44,24 @@ pub(super) struct UdpPort {
 
 impl UdpPort {
     /// Serves until `closed` is cancelled.
-    pub(super) async fn run(self, socket: UdpSocket) {
+    pub(super) async fn run(mut self, socket: UdpSocket) {
         let socket = Arc::new(socket);
         let mut flows: HashMap<FlowAddrs, Arc<Datagrams>> = HashMap::new();
         let mut tasks = JoinSet::new();
+        let mut endpoint = self.owner.borrow().endpoint.clone();
         let mut buffer = vec![0; usize::from(u16::MAX)];
         loop {
             let (length, from) = tokio::select! {
                 biased;
                 () = self.closed.cancelled() => break,
+                Ok(()) = self.owner.changed() => {
+                    // A client that keeps sending would otherwise stay with the previous endpoint.
+                    let previous = std::mem::replace(&mut endpoint, self.owner.borrow().endpoint.clone());
+                    if previous != endpoint {
+                        flows.values().for_each(|flow| flow.end());
+                    }
+                    continue;
+                }
                 Some(ended) = tasks.join_next() => {
                     if let Ok(from) = ended {
                         flows.remove(&from);
@@ -86,6 +95,9 @@ impl UdpPort {
     }
 
     fn admit(&self, from: SocketAddr) -> Option<Permit> {
+        if self.owner.borrow().is_reserved() {
+            return None;
+        }
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         let record = |reason: &Reason| self.limiter.counts().record(*reason, &from.ip());
         let is_full = self.limiter.open() >= self.max_flows;
@@ -105,7 +117,7 @@ impl UdpPort {
         backoff: Duration,
     ) -> impl Future<Output = FlowAddrs> + use<> {
         let (app, idle_timeout, closed) = (self.app.clone(), self.idle_timeout, self.closed.clone());
-        let head = raw::request(&self.endpoint.load(), "", UDP_UPGRADE_TOKEN);
+        let head = raw::request(&self.owner.borrow().endpoint, "", UDP_UPGRADE_TOKEN);
         async move {
             let Ok(head) = head else { return from };
             let session = session::new(head, None, flow.clone(), &info);
