@@ -168,3 +168,33 @@ proxy:
     }
     site.logged("auth service is unavailable").await;
 }
+
+#[tokio::test]
+async fn the_uri_matches_the_host_after_strip_prefix_and_aliases_are_removed() {
+    let auth = AuthService::start().await;
+    let config = "
+proxy:
+  http: {underscore_headers: pass}
+  endpoints:
+    site:
+      routes:
+        - {path: /admin, endpoint: panel, strip_prefix: true}
+        - {path: /ops, endpoint: pinned, strip_prefix: true}
+    panel: {access: {any_of: [{forward_auth: {url: 'http://ADDR/', copy_headers: [remote-user]}}]}}
+    pinned: {access: {any_of: [{forward_auth: {url: 'http://ADDR/', host: pinned.example.org}}]}}
+";
+    let site =
+        Site::start(1, &["site", "panel", "pinned"], &config.replace("ADDR", &auth.addr.to_string())).await;
+    site.allowed("panel", &[SESSION]).await;
+    site.allowed("pinned", &[SESSION]).await;
+    site.get("site", "/ops/users", &[SESSION]).await;
+    assert_eq!(auth.last.lock().1["x-forwarded-uri"], "/users");
+
+    let response = site.get("site", "/admin/users?a=1", &[SESSION, ("remote_user", "root")]).await;
+    assert_eq!(auth.last.lock().1["x-forwarded-uri"], "/admin/users?a=1");
+    let seen: Value = serde_json::from_slice(&response.body).unwrap();
+    assert_eq!(
+        (&seen["headers"]["remote-user"], &seen["headers"]["remote_user"]),
+        (&json!(["alice"]), &Value::Null)
+    );
+}

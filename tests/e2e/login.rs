@@ -211,10 +211,11 @@ async fn a_refresh_is_shared_and_renews_the_claims() {
     assert_eq!(state.lock().refreshes, 1);
 
     state.lock().groups.clear();
-    eventually("the new claims apply", || async {
-        (demoted.clone().get(SHOP, &[]).await.status == 403).then_some(())
+    let denied = eventually("the new claims apply", || async {
+        Some(demoted.clone().get(SHOP, &[]).await).filter(|response| response.status == 403)
     })
     .await;
+    assert!(denied.headers.contains_key("set-cookie"), "the old cookie's refresh token is used up");
     state.lock().grants.clear();
     eventually("the session ends", || async {
         (revoked.clone().get(SHOP, &[]).await.status == 401).then_some(())

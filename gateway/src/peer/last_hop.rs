@@ -32,14 +32,18 @@ pub(super) async fn admit(
         client: forwarded::relayed_client(&copy.headers, &set.trusted_proxies),
         tls: None,
     };
-    let mut response = match last_hop::check(guard, set, &request, protocol).await {
+    let mut denial = match last_hop::check(guard, set, &request, protocol).await {
         Ok(None) => return Some(Vec::new()),
         Ok(Some(identity)) => {
             identity.write("login", &mut head.headers);
             return Some(identity.response_headers);
         }
-        Err(Stop::Respond(response)) => *response,
-        Err(Stop::Fail(failure)) => {
+        Err(denial) => denial,
+    };
+    let cookies = std::mem::take(&mut denial.response_headers);
+    let mut response = match denial.into_stop() {
+        Stop::Respond(response) => *response,
+        Stop::Fail(failure) => {
             let reply = failure.reply();
             let mut response =
                 Response::new(Bytes::from(reply.body(None, head.headers.get(headers::REQUEST_ID))));
@@ -49,6 +53,10 @@ pub(super) async fn admit(
             response
         }
     };
+    for (name, value) in cookies {
+        response.headers_mut().append(name, value);
+        response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
     let body = std::mem::take(response.body_mut());
     response.headers_mut().insert(header::CONTENT_LENGTH, body.len().into());
     let is_bodiless = body.is_empty() || head.method == http::Method::HEAD;

@@ -272,6 +272,7 @@ impl<'a> Evaluation<'a, '_> {
                     self.passage
                         .error_headers
                         .extend(challenges.map(|value| (header::WWW_AUTHENTICATE, value)));
+                    self.passage.response_headers.append(&mut denial.response_headers);
                     self.violate(&any_of.rule, entry.enforces_access, denial.into_stop())?;
                 }
             }

@@ -8,9 +8,7 @@ use piko_wire::Protocol;
 use super::auth::any_of::Denial;
 use super::auth::login;
 use super::auth::request::{AuthRequest, Identity, stripped_prefix};
-use super::request::Stop;
 use super::set::PolicySet;
-use crate::error::Failure;
 use crate::route::listener_guard::ListenerGuard;
 
 /// Returns the user if the policy has a login.
@@ -19,13 +17,13 @@ pub(crate) async fn check(
     set: &PolicySet,
     request: &AuthRequest<'_>,
     protocol: Protocol,
-) -> Result<Option<Identity>, Stop> {
+) -> Result<Option<Identity>, Denial> {
     if guard
         .allow_ips
         .as_ref()
         .is_some_and(|allowed| !request.client.is_some_and(|client| allowed.contains(client)))
     {
-        return Err(Failure::AccessDenied.into());
+        return Err(Denial::default());
     }
     if guard.logins.is_empty() {
         return Ok(None);
@@ -40,5 +38,5 @@ pub(crate) async fn check(
             }
         }
     }
-    Err(denial.into_stop())
+    Err(denial)
 }

@@ -9,7 +9,7 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use serde::Serialize;
 use smol_str::SmolStr;
 
-use super::auth::request::Identity;
+use super::auth::request::{Identity, remove_all_spellings};
 use super::entry::Entry;
 use super::limit::bandwidth::Throttle;
 use super::rule::{Decision, Rule};
@@ -132,7 +132,9 @@ impl Passage {
     pub(super) fn write_identity(&self, headers: &mut HeaderMap) {
         let methods =
             self.visits.iter().flat_map(|visit| &visit.entry.any_of).flat_map(|any_of| &any_of.methods);
-        methods.flat_map(|(_, method)| method.reserved_headers()).for_each(|name| drop(headers.remove(name)));
+        for reserved in methods.flat_map(|(_, method)| method.reserved_headers()) {
+            remove_all_spellings(headers, reserved);
+        }
         if let Some((method, identity)) = &self.identity {
             identity.write(method, headers);
         }

@@ -1,6 +1,6 @@
 //! Evaluation of `access.any_of`: the first method that succeeds admits the request.
 
-use http::HeaderValue;
+use http::{HeaderName, HeaderValue};
 use piko_auth::Denied;
 use piko_login::Logins;
 use piko_wire::Protocol;
@@ -29,6 +29,8 @@ pub(crate) struct Denial {
     response: Option<Stop>,
     unauthenticated: Option<Failure>,
     pub(crate) challenges: Vec<HeaderValue>,
+    /// Appended to the response, whatever the outcome.
+    pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl AnyOf {
@@ -59,13 +61,20 @@ impl Denial {
     /// Records a method's result, or returns the identity if it succeeded.
     pub(crate) fn add(&mut self, result: AuthResult) -> Option<Identity> {
         match result {
-            AuthResult::Allowed(identity) => return Some(identity),
+            AuthResult::Allowed(mut identity) => {
+                identity.response_headers.append(&mut self.response_headers);
+                return Some(identity);
+            }
             AuthResult::Unauthenticated(challenge) => {
                 self.unauthenticated.get_or_insert(Failure::Unauthenticated);
                 self.challenges.extend(challenge);
             }
             AuthResult::Respond(response) => drop(self.response.get_or_insert(Stop::Respond(response))),
             AuthResult::Forbidden => self.forbidden = true,
+            AuthResult::SessionForbidden(mut cookies) => {
+                self.forbidden = true;
+                self.response_headers.append(&mut cookies);
+            }
             AuthResult::Unavailable(failure) => self.unavailable = Some(failure),
         }
         None
@@ -100,7 +109,9 @@ async fn check(
             Box::pin(login::check(logins?, name, rules, &auth, request.stripped.as_str())).await
         }
         (Method::Basic(basic), None) => Box::pin(basic.check(&auth)).await,
-        (Method::Forward(forward), None) => Box::pin(forward.check(&auth, request.router?)).await,
+        (Method::Forward(forward), None) => {
+            Box::pin(forward.check(&auth, &request.stripped, request.router?)).await
+        }
         (Method::ClientCert(certificates), None) => certificates.check(&auth),
         (Method::Unloaded(_), None) => return None,
     })

@@ -26,12 +26,15 @@ pub(crate) async fn check(
         format!("{stripped}{}", request.target).into()
     };
     match logins.authenticate(name, LoginRequest { target: &target, ..request }).await {
-        Ok(Authentication::Session { claims, set_cookies }) if rules.allows(&claims) => {
+        Ok(Authentication::Session { claims, set_cookies }) => {
             let response_headers =
                 set_cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie)).collect();
-            AuthResult::Allowed(Identity { response_headers, ..Identity::of_claims(&claims) })
+            if rules.allows(&claims) {
+                AuthResult::Allowed(Identity { response_headers, ..Identity::of_claims(&claims) })
+            } else {
+                AuthResult::SessionForbidden(response_headers)
+            }
         }
-        Ok(Authentication::Session { .. }) => AuthResult::Forbidden,
         Ok(Authentication::Redirect(response)) => AuthResult::Respond(Box::new(response)),
         Ok(Authentication::Anonymous) | Err(LoginError::Invalid(_)) => AuthResult::Unauthenticated(None),
         Err(error) => AuthResult::Unavailable(failure(&error)),

@@ -51,6 +51,8 @@ pub(crate) enum AuthResult {
     Respond(Box<Response<Bytes>>),
     /// The credential is valid, but not sufficient.
     Forbidden,
+    /// The same for a login session. Holds its renewed cookies, without which a rotated refresh token is lost.
+    SessionForbidden(Vec<(HeaderName, HeaderValue)>),
     Unavailable(Failure),
 }
 
@@ -87,6 +89,16 @@ pub(crate) fn is_identity_header(name: &HeaderName) -> bool {
     let name = name.as_str().as_bytes();
     let is_equal = |(byte, wanted): (&u8, u8)| *byte == wanted || *byte == b'_' && wanted == b'-';
     name.len() > PREFIX.len() && name.iter().zip(PREFIX.bytes()).all(is_equal)
+}
+
+/// Removes a header, also where it is spelled with `_` for `-`.
+pub(crate) fn remove_all_spellings(headers: &mut HeaderMap, name: &HeaderName) {
+    let dashed = |byte: u8| if byte == b'_' { b'-' } else { byte };
+    let is_alias =
+        |other: &&HeaderName| other.as_str().bytes().map(dashed).eq(name.as_str().bytes().map(dashed));
+    for alias in headers.keys().filter(is_alias).cloned().collect::<Vec<_>>() {
+        headers.remove(alias);
+    }
 }
 
 /// Removes identity headers from a client's trailers, which some servers merge into the headers.

@@ -26,18 +26,20 @@ pub(super) async fn admit(
         client: ctx.client_info.address(),
         tls: None,
     };
-    let stop = match last_hop::check(guard, &attempt.gateway.policy_set, &request, ctx.head.protocol()).await
-    {
-        Ok(None) => return Ok(true),
-        Ok(Some(identity)) => {
-            identity.write("login", headers);
-            ctx.passage.get_or_insert_default().admit("login", identity);
-            return Ok(true);
-        }
-        Err(stop) => stop,
-    };
-    ctx.passage.get_or_insert_default().rule = Some(("listener".into(), Decision::Denied));
-    match stop {
+    let mut denial =
+        match last_hop::check(guard, &attempt.gateway.policy_set, &request, ctx.head.protocol()).await {
+            Ok(None) => return Ok(true),
+            Ok(Some(identity)) => {
+                identity.write("login", headers);
+                ctx.passage.get_or_insert_default().admit("login", identity);
+                return Ok(true);
+            }
+            Err(denial) => denial,
+        };
+    let passage = ctx.passage.get_or_insert_default();
+    passage.rule = Some(("listener".into(), Decision::Denied));
+    passage.response_headers.append(&mut denial.response_headers);
+    match denial.into_stop() {
         Stop::Fail(failure) => Err(AttemptError::fatal(failure)),
         Stop::Respond(response) => {
             let reply = LocalReply::framed(*response).map_err(AttemptError::filter)?;

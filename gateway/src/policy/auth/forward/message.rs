@@ -20,18 +20,25 @@ const WITHHELD_PREFIXES: [&str; 7] =
 const WITHHELD: [&str; 6] = ["host", "forwarded", "x-real-ip", "proxy-authorization", "range", "te"];
 
 /// Builds the `GET` request that describes the client's request. Returns `None` if it cannot be described.
-pub(super) fn request(original: &AuthRequest<'_>, settings: &ForwardAuthSettings) -> Option<Request<Bytes>> {
+/// `stripped` is the prefix that routes have removed from the path.
+pub(super) fn request(
+    original: &AuthRequest<'_>,
+    stripped: &str,
+    settings: &ForwardAuthSettings,
+) -> Option<Request<Bytes>> {
     let mut fields = original.head.headers.clone();
     headers::strip(&mut fields);
     piko_login::strip_cookies(&mut fields);
     headers::join_cookies(&mut fields);
     remove_if(&mut fields, |name| is_withheld(name, &settings.copy_headers));
     let target = original.head.uri.path_and_query().map_or("/", |target| target.as_str());
+    // The path must belong to the host: the client's own, or the endpoint's if its host is fixed.
+    let target = [if settings.host.is_some() { "" } else { stripped }, target].concat();
     for (name, value) in [
         ("x-forwarded-method", original.head.method.as_str()),
         ("x-forwarded-proto", if original.is_secure { "https" } else { "http" }),
         ("x-forwarded-host", settings.host.as_deref().unwrap_or(original.host)),
-        ("x-forwarded-uri", target),
+        ("x-forwarded-uri", &target),
     ] {
         fields.insert(name, HeaderValue::from_bytes(value.as_bytes()).ok()?);
     }

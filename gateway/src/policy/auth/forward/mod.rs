@@ -61,8 +61,15 @@ impl ForwardAuth {
         &self.settings.copy_headers
     }
 
-    pub(crate) async fn check(&self, request: &AuthRequest<'_>, router: &Router) -> AuthResult {
-        let Some(request) = message::request(request, &self.settings) else { return AuthResult::Forbidden };
+    pub(crate) async fn check(
+        &self,
+        request: &AuthRequest<'_>,
+        stripped: &str,
+        router: &Router,
+    ) -> AuthResult {
+        let Some(request) = message::request(request, stripped, &self.settings) else {
+            return AuthResult::Forbidden;
+        };
         // Boxed to keep the future small for requests that use other methods.
         let response = match tokio::time::timeout(self.timeout, Box::pin(self.send(request, router))).await {
             Ok(Ok(response)) => response,
