@@ -30,3 +30,11 @@ class BenchTest(unittest.TestCase):
         result = subprocess.run([sys.executable, BENCH, "--write"], env=env, capture_output=True, text=True)
         self.assertEqual(result.returncode, 1)
         self.assertIn("bin/piko only", result.stderr)
+
+    def test_nodes_and_agents_run_the_binary_that_a_script_selects(self) -> None:
+        """Otherwise the PGO training would run bin/piko, and leave the instrumented binary's profile empty."""
+        with mock.patch.object(sys, "path", [str(BENCH), *sys.path]):
+            parts = importlib.import_module("parts")
+        with mock.patch.multiple(parts, PIKO="instrumented", start=mock.DEFAULT, wait_for=mock.DEFAULT) as mocks:
+            parts.agent("agent", parts.Node("node").upstream)
+        self.assertEqual([call.args[1] for call in mocks["start"].call_args_list], ["instrumented"] * 2)

@@ -125,7 +125,7 @@ def traced(origin):
 class Node:
     """One `piko server`, ready. `under`: a program that runs it, and its flags. `logs`: as a user starts it."""
 
-    def __init__(self, name, join=None, config=None, flags=(), under=(), logs=False, binary=PIKO):
+    def __init__(self, name, join=None, config=None, flags=(), under=(), logs=False, binary=None):
         self.ports = {p: free_port() for p in ("proxy", "upstream", "admin", "cluster.gossip", "cluster.peer")}
         args = [f"--{p}.bind-addr=127.0.0.1:{n}" for p, n in self.ports.items()]
         if join:
@@ -135,7 +135,7 @@ class Node:
             file.write_text(json.dumps(config))
             args.append(f"--config.path={file}")
         quiet = [] if logs else ["--proxy.access-log.disable=true", "--log.level=warn"]
-        self.process = start(name, *under, binary, "server", *quiet, *args, *flags)
+        self.process = start(name, *under, binary or PIKO, "server", *quiet, *args, *flags)
         wait_for(f"{name} is ready", self.ready, 120 if under else 30)
 
     def ready(self):
@@ -155,9 +155,9 @@ class Node:
         return self.metric("piko_upstreams_connected_upstreams")
 
 
-def agent(name, upstream, *listeners, flags=(), under=(), logs=False, binary=PIKO, scheme="http"):
+def agent(name, upstream, *listeners, flags=(), under=(), logs=False, binary=None, scheme="http"):
     quiet = [] if logs else ["--access-log.disable=true", "--log.level=warn"]
-    return start(name, *under, binary, "agent", f"--endpoints={','.join(listeners)}", f"--connect.url={scheme}://127.0.0.1:{upstream}", *quiet, *flags)
+    return start(name, *under, binary or PIKO, "agent", f"--endpoints={','.join(listeners)}", f"--connect.url={scheme}://127.0.0.1:{upstream}", *quiet, *flags)
 
 
 def forwarded(node, origin):
