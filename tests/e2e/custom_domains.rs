@@ -115,3 +115,37 @@ async fn another_tenants_token_is_forbidden_on_a_custom_domain() {
         assert_eq!(get(nodes[0].proxy, "/", headers).await.unwrap().status, 403);
     }
 }
+
+#[tokio::test]
+async fn explain_shows_a_reserved_tcp_host_as_not_served() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = json!({
+        "upstream": { "auth": { "hmac_secret_key": SECRET } },
+        "proxy": { "endpoints": { "db": { "tls": "passthrough" } } },
+    });
+    let config = format!("--config.path={}", write(dir.path(), "piko.yaml", &config.to_string()));
+    let nodes = cluster(piko(), 1, &[&config]).await;
+    let (node, db) = (&nodes[0], Service::start("db").await);
+    let start = |hosts: &[&str]| {
+        let listener =
+            json!({ "endpoint_id": "db", "addr": db.addr.to_string(), "protocol": "tcp", "hosts": hosts });
+        agent(dir.path(), "agent.yaml", node, "--endpoints db --hosts db.example.net", json!([listener]))
+    };
+    let url = format!("--server.url=http://{}", node.admin);
+    let explain = || run(piko(), &["explain", &url, "https://db.example.net"]);
+
+    let mut public = start(&["db.example.net"]);
+    eventually("the host is served", || async { explain().status.success().then_some(()) }).await;
+    public.signal("TERM");
+    assert!(public.ended("the agent").await.success());
+    node.upstreams(0).await;
+
+    let _private = start(&[]);
+    node.upstreams(1).await;
+    let output = eventually("the host is not served", || async {
+        Some(explain()).filter(|output| !output.status.success())
+    })
+    .await;
+    let shown = String::from_utf8_lossy(&output.stdout);
+    assert!(shown.contains("the host is reserved for db"), "{shown}");
+}

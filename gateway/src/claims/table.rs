@@ -109,6 +109,13 @@ impl ClaimTable {
         self.lookup(host)
     }
 
+    /// The TCP endpoint that a TLS server name selects. Its clients need no token, so a reserved name selects none: the
+    /// endpoint's next listener may not have asked to be public.
+    pub(crate) fn tls_endpoint(&self, name: &str) -> Option<(&EndpointKey, TlsMode)> {
+        let claim = self.host(name).filter(|claim| !claim.is_reserved)?;
+        Some((&claim.endpoint, claim.tls?))
+    }
+
     fn lookup(&self, host: &str) -> Option<&HostClaim> {
         self.hosts.get(host).or_else(|| self.wildcard(host).map(|(_, claim)| claim))
     }

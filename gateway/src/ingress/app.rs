@@ -104,13 +104,7 @@ impl App {
             self.agents.adopt(accepted, self.raw_tls.clone());
             return None;
         }
-        // As with a port, a reserved name must not make the endpoint's next listener public.
-        let claim = self
-            .claims
-            .table()
-            .host(name)
-            .filter(|claim| !claim.is_reserved)
-            .and_then(|claim| Some((claim.endpoint.clone(), claim.tls?)));
+        let claim = self.claims.table().tls_endpoint(name).map(|(endpoint, mode)| (endpoint.clone(), mode));
         let limits = ConnLimits { http: false, ..*limits };
         let (endpoint, conn) = match claim {
             Some((endpoint, TlsMode::Passthrough)) => (endpoint, Conn::open(accepted, None, limits).await?),

@@ -52,8 +52,8 @@ impl Explainer {
     ) -> Result<Explanation, String> {
         let endpoint = endpoint.or(request.named_endpoint());
         let name = endpoint.filter(|_| request.tcp).or(request.host.as_deref());
-        let server_name =
-            name.filter(|name| self.claims.table().host(name).is_some_and(|claim| claim.tls.is_some()));
+        let claims = self.claims.table();
+        let server_name = name.filter(|name| claims.tls_endpoint(name).is_some());
         let by_server_name = server_name.map(|name| SimulatedRequest {
             tcp: true,
             host: Some(name.to_owned()),
@@ -84,6 +84,10 @@ impl Explainer {
             let note =
                 "this node is not ready (starting, drained or shutting down), so load balancers skip it";
             explanation.notes.push(note.to_owned());
+        }
+        if let Some(claim) = name.and_then(|name| claims.host(name)).filter(|claim| claim.is_reserved) {
+            let note = format!("the host is reserved for {}, but no listener claims it now", claim.endpoint);
+            explanation.notes.push(note);
         }
         match found {
             Ok(destination) => {
