@@ -6,9 +6,6 @@ use piko_wire::EndpointKey;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-/// How long after its listener disconnects a port still holds new connections, in case the agent is reconnecting.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// A port's endpoint. A port that is only reserved serves nothing: its clients need no token, and the endpoint's next
 /// listener may not have asked to be public.
 pub(super) struct PortOwner {
@@ -35,9 +32,9 @@ impl PortOwner {
     }
 }
 
-/// The endpoint for a new connection, or `None` if the port stays reserved.
-pub(super) async fn endpoint(mut owner: watch::Receiver<PortOwner>) -> Option<EndpointKey> {
-    let deadline = owner.borrow().reserved_at.unwrap_or_else(Instant::now) + RECONNECT_TIMEOUT;
+/// The endpoint for a new connection, or `None` if the port is still reserved `grace` after its listener disconnected.
+pub(super) async fn endpoint(mut owner: watch::Receiver<PortOwner>, grace: Duration) -> Option<EndpointKey> {
+    let deadline = owner.borrow().reserved_at.unwrap_or_else(Instant::now) + grace;
     let owner = timeout_at(deadline, owner.wait_for(|owner| !owner.is_reserved())).await.ok()?.ok()?;
     Some(owner.endpoint.clone())
 }

@@ -84,6 +84,7 @@ pub(super) struct PublicPorts {
     loads: Arc<WorkerLoads>,
     workers: Arc<Workers>,
     metrics: Arc<Metrics>,
+    endpoint_grace: Duration,
     state: Mutex<State>,
     changed: Notify,
 }
@@ -104,8 +105,15 @@ impl PublicPorts {
             failed: Vec::new(),
             is_closed: false,
         };
-        let ports =
-            PublicPorts { apps, loads, workers, metrics, state: Mutex::new(state), changed: Notify::new() };
+        let ports = PublicPorts {
+            apps,
+            loads,
+            workers,
+            metrics,
+            endpoint_grace: config.endpoint_grace.into(),
+            state: Mutex::new(state),
+            changed: Notify::new(),
+        };
         let ports = Arc::new(ports);
         let mut table = claims.subscribe();
         if let Some(error) = ports.reconcile(&table.borrow_and_update()) {
@@ -210,7 +218,8 @@ impl PublicPorts {
         let tcp = open.tcp.insert(Port::new(limits, self.metrics.ports.tcp.clone(), Rejections::default()));
         for (index, worker) in self.workers.all().enumerate() {
             let (loads, apps, owner) = (self.loads.clone(), self.apps.clone(), open.owner.subscribe());
-            let (port, max) = (tcp.clone(), settings.ports.max_connections as usize);
+            let (port, max, grace) =
+                (tcp.clone(), settings.ports.max_connections as usize, self.endpoint_grace);
             let serve = move |accepted: AcceptedConnection| {
                 // The limiter admits a few more, in place of idle connections. Here none is idle.
                 let is_full = port.open() > max;
@@ -219,7 +228,7 @@ impl PublicPorts {
                 async move {
                     if is_full {
                         accepted.permit.counts().record(Reason::Full, &accepted.from.ip());
-                    } else if let Some(endpoint) = port_owner::endpoint(owner).await
+                    } else if let Some(endpoint) = port_owner::endpoint(owner, grace).await
                         && let Some(app) = workers::current().and_then(|worker| apps.get(worker))
                     {
                         app.serve_tcp(accepted, &endpoint).await;
