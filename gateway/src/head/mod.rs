@@ -7,7 +7,7 @@ pub(crate) mod origin;
 pub(crate) mod parse;
 
 use http::uri::PathAndQuery;
-use http::{HeaderMap, Request, Uri, request};
+use http::{HeaderMap, HeaderName, Request, Uri, request};
 use pingora_http::RequestHeader;
 
 use crate::error::Failure;
@@ -20,6 +20,14 @@ pub(crate) fn edit_headers<T>(head: &mut RequestHeader, edit: impl FnOnce(&mut H
     let result = edit(&mut parts.headers);
     *head = parts.into();
     result
+}
+
+/// Removes every field whose name matches.
+pub(crate) fn remove_if(fields: &mut HeaderMap, predicate: impl Fn(&HeaderName) -> bool) {
+    let names: Vec<_> = fields.keys().filter(|name| predicate(name)).cloned().collect();
+    for name in names {
+        fields.remove(name);
+    }
 }
 
 /// Replaces the path and query.

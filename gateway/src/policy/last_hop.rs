@@ -23,7 +23,7 @@ pub(crate) async fn check(
         .as_ref()
         .is_some_and(|allowed| !request.client.is_some_and(|client| allowed.contains(client)))
     {
-        return Err(Denial::default());
+        return Err(Denial::forbidden());
     }
     if guard.logins.is_empty() {
         return Ok(None);

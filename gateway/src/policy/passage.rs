@@ -9,10 +9,11 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use serde::Serialize;
 use smol_str::SmolStr;
 
-use super::auth::request::{Identity, remove_all_spellings};
+use super::auth::request::{Identity, is_same_header};
 use super::entry::Entry;
 use super::limit::bandwidth::Throttle;
 use super::rule::{Decision, Rule};
+use crate::head::remove_if;
 
 #[derive(Default)]
 pub(crate) struct Passage {
@@ -132,8 +133,9 @@ impl Passage {
     pub(super) fn write_identity(&self, headers: &mut HeaderMap) {
         let methods =
             self.visits.iter().flat_map(|visit| &visit.entry.any_of).flat_map(|any_of| &any_of.methods);
-        for reserved in methods.flat_map(|(_, method)| method.reserved_headers()) {
-            remove_all_spellings(headers, reserved);
+        let reserved: Vec<_> = methods.flat_map(|(_, method)| method.reserved_headers()).collect();
+        if !reserved.is_empty() {
+            remove_if(headers, |name| reserved.iter().any(|reserved| is_same_header(name, reserved)));
         }
         if let Some((method, identity)) = &self.identity {
             identity.write(method, headers);

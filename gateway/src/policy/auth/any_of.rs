@@ -58,6 +58,11 @@ impl AnyOf {
 }
 
 impl Denial {
+    /// A denial that no credential can lift.
+    pub(crate) fn forbidden() -> Denial {
+        Denial { forbidden: true, ..Denial::default() }
+    }
+
     /// Records a method's result, or returns the identity if it succeeded.
     pub(crate) fn add(&mut self, result: AuthResult) -> Option<Identity> {
         match result {

@@ -9,6 +9,7 @@ use pingora_http::RequestHeader;
 use serde_json::Value;
 
 use crate::error::Failure;
+use crate::head::remove_if;
 use crate::matcher::claims::{Claims, as_list};
 
 /// The prefix of the headers that carry a verified identity to the service. Clients and plugins cannot set them.
@@ -91,22 +92,15 @@ pub(crate) fn is_identity_header(name: &HeaderName) -> bool {
     name.len() > PREFIX.len() && name.iter().zip(PREFIX.bytes()).all(is_equal)
 }
 
-/// Removes a header, also where it is spelled with `_` for `-`.
-pub(crate) fn remove_all_spellings(headers: &mut HeaderMap, name: &HeaderName) {
+/// Whether two names differ at most in `_` for `-`.
+pub(crate) fn is_same_header(a: &HeaderName, b: &HeaderName) -> bool {
     let dashed = |byte: u8| if byte == b'_' { b'-' } else { byte };
-    let is_alias =
-        |other: &&HeaderName| other.as_str().bytes().map(dashed).eq(name.as_str().bytes().map(dashed));
-    for alias in headers.keys().filter(is_alias).cloned().collect::<Vec<_>>() {
-        headers.remove(alias);
-    }
+    a.as_str().bytes().map(dashed).eq(b.as_str().bytes().map(dashed))
 }
 
 /// Removes identity headers from a client's trailers, which some servers merge into the headers.
 pub(crate) fn remove_identity(trailers: &mut HeaderMap) {
-    let names: Vec<_> = trailers.keys().filter(|name| is_identity_header(name)).cloned().collect();
-    for name in names {
-        trailers.remove(name);
-    }
+    remove_if(trailers, is_identity_header);
 }
 
 /// The prefix that routes or a plugin have removed from the path.

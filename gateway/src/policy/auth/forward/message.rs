@@ -6,6 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use piko_wire::headers;
 
 use crate::config::ForwardAuthSettings;
+use crate::head::remove_if;
 use crate::policy::auth::request::{AuthRequest, Identity};
 
 /// The response headers in which oauth2-proxy, Authelia and authentik report an identity.
@@ -99,11 +100,4 @@ pub(super) fn denial(response: Response<Bytes>) -> Response<Bytes> {
     let mut denial = Response::new(body);
     (*denial.status_mut(), *denial.headers_mut()) = (head.status, head.headers);
     denial
-}
-
-fn remove_if(fields: &mut HeaderMap, predicate: impl Fn(&HeaderName) -> bool) {
-    let names: Vec<_> = fields.keys().filter(|name| predicate(name)).cloned().collect();
-    for name in names {
-        fields.remove(name);
-    }
 }
