@@ -34,6 +34,15 @@ pub(super) enum TokenEnd {
     Revoked,
 }
 
+impl TokenEnd {
+    pub(super) fn as_str(&self) -> &'static str {
+        match self {
+            TokenEnd::Expired => "token expired",
+            TokenEnd::Revoked => "token revoked",
+        }
+    }
+}
+
 #[derive(Clone)]
 struct Token {
     claims: Arc<Claims>,

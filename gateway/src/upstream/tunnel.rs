@@ -73,13 +73,12 @@ pub(super) async fn run(io: BoxIo, agent: &Agent, shared: &Shared) {
     let reason = tokio::select! {
         ended = driver.run() => ended.to_string(),
         ended = listeners.serve(&mut sender, &mut receiver) => ended.to_string(),
-        end = agent.admitted.ended(&shared.options.revocations, leave) => match end {
-            TokenEnd::Expired => "token expired".to_owned(),
-            TokenEnd::Revoked => {
+        end = agent.admitted.ended(&shared.options.revocations, leave) => {
+            if matches!(end, TokenEnd::Revoked) {
                 bundle.abort();
-                "token revoked".to_owned()
             }
-        },
+            end.as_str().to_owned()
+        }
         () = bundle.ended.cancelled() => SessionError::Closed.to_string(),
     };
     target.set_leaving();

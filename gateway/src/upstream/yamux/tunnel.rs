@@ -11,7 +11,6 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::listener::{self, Listener};
-use crate::upstream::grant::TokenEnd;
 use crate::upstream::shared::{Agent, Shared};
 use crate::upstream::timer::sleep;
 use crate::upstream::tunnel::draining;
@@ -54,10 +53,7 @@ impl Tunnel {
         let reason = tokio::select! {
             _ = driver.run() => None,
             () = serve => Some("requests did not finish within the grace period"),
-            end = token_end => Some(match end {
-                TokenEnd::Expired => "token expired",
-                TokenEnd::Revoked => "token revoked",
-            }),
+            end = token_end => Some(end.as_str()),
             () = shared.abort.cancelled() => Some("node stopped"),
         };
         listener.close();
