@@ -161,7 +161,11 @@ async fn the_demo_runs_a_whole_cluster() {
     .await;
     websocket_echoes(proxy, "mine").await;
     // An agent on a terminal shows the load balancer's actual port.
-    let line = format!("{} agent http typed 1 --connect.url=http://{upstream}", piko().display());
+    // It stops when the terminal closes, even if the tests run under `nohup`.
+    let line = format!(
+        "exec env --default-signal=HUP {} agent http typed 1 --connect.url=http://{upstream}",
+        piko().display()
+    );
     let typed = Program::start("script".as_ref(), &["-qfc", &line, "/dev/null"].map(str::to_owned));
     let shown = format!("Try: curl http://localhost:{base} -H \"x-piko-endpoint: typed\"\r\n");
     eventually("the curl command is shown", || async { typed.log().contains(&shown).then_some(()) }).await;
