@@ -145,7 +145,7 @@ class Agent:
         else:
             try:
                 self._on_event(event)
-            except Exception:
+            except BaseException:  # also `sys.exit`, which would end the dispatcher's thread
                 logger.exception("%s: on_event failed", self.endpoint)
 
     def _provide_token(self, request: int) -> None:

@@ -14,8 +14,9 @@ Send = Callable[[Message], Awaitable[None]]
 AsgiApp = Callable[[Message, Receive, Send], Awaitable[None]]
 Interface = Literal["auto", "asgi", "wsgi"]
 
-# The key of the client's address in a connection's `state`, which uvicorn copies into each scope.
+# The keys of the client's address and of the socket in a connection's `state`, which uvicorn copies into each scope.
 CLIENT = "piko.client"
+SOCKET = "piko.socket"
 # The scope key of the `threading.Event` that stops a WSGI response.
 _DISCONNECTED = "piko.disconnected"
 
@@ -50,12 +51,24 @@ def _with_client(app: AsgiApp) -> AsgiApp:
     async def wrapper(scope: Message, receive: Receive, send: Send) -> None:
         if scope["type"] != "lifespan":
             scope["client"] = scope["state"].pop(CLIENT)
+            scope[SOCKET] = scope["state"].pop(SOCKET)
             scope["server"] = None
             # The node replaces this header, unless it comes from one of `proxy.trusted_proxies`.
             scheme = next((value for name, value in scope["headers"] if name == b"x-forwarded-proto"), b"")
             if scheme.partition(b",")[0].strip().lower() in (b"https", b"wss"):
                 scope["scheme"] = "wss" if scope["type"] == "websocket" else "https"
-        await app(scope, receive, send)
+        await app(scope, receive, _with_connection_close(send) if scope.get("method") == "HEAD" else send)
+
+    return wrapper
+
+
+def _with_connection_close(send: Send) -> Send:
+    """A response to HEAD ends with its headers. If the application streams on, a reused connection would stall."""
+
+    async def wrapper(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            message = {**message, "headers": [*message.get("headers", ()), (b"connection", b"close")]}
+        await send(message)
 
     return wrapper
 
@@ -101,12 +114,13 @@ class _WsgiApp:
 
     def _run(self, environ: Any, start_response: Any) -> Iterator[bytes]:
         environ["wsgi.input_terminated"] = True
-        disconnected = environ["asgi.scope"][_DISCONNECTED]
+        scope = environ["asgi.scope"]
         body = self._app(environ, start_response)
         try:
             for chunk in body:
-                # An endless response would otherwise keep its thread forever.
-                if disconnected.is_set():
+                # An endless response would otherwise keep its thread forever. An unread body holds back the
+                # disconnect message, so the socket is checked too.
+                if scope[_DISCONNECTED].is_set() or scope[SOCKET].fileno() < 0:
                     return
                 yield chunk
         finally:

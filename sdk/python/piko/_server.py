@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Unpack
 
 from ._agent import Agent
-from ._apps import CLIENT, Interface, as_asgi
+from ._apps import CLIENT, SOCKET, Interface, as_asgi
 from ._error import PikoError
 from ._listener import AsyncListener
 from ._options import Options
@@ -65,13 +65,14 @@ class Server(AsyncListener):
     async def _accept(self, acceptor: Acceptor) -> None:
         loop, uvicorn = asyncio.get_running_loop(), self._uvicorn
         while connection := await acceptor.accept():
+            stream = socket.socket(fileno=connection.take_socket())
             protocol = functools.partial(
                 uvicorn.config.http_protocol_class,
                 config=uvicorn.config,
                 server_state=uvicorn.server_state,
-                app_state={**uvicorn.lifespan.state, CLIENT: connection.client()},
+                app_state={**uvicorn.lifespan.state, CLIENT: connection.client(), SOCKET: stream},
             )
-            await loop.connect_accepted_socket(protocol, socket.socket(fileno=connection.take_socket()))
+            await loop.connect_accepted_socket(protocol, stream)
             # Uvicorn never half-closes.
             connection.release()
         uvicorn.should_exit = True

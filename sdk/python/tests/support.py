@@ -45,12 +45,12 @@ def with_asyncio(test):
 
 
 class Node:
-    def __init__(self, directory, secure=False, upstream_port=0):
+    def __init__(self, directory, secure=False, upstream_port=0, ports="23100-23199"):
         self.directory = directory
         flags = [f"--{port}.bind-addr=127.0.0.1:0" for port in ("proxy", "admin", "cluster.gossip", "cluster.peer")]
         flags += [f"--upstream.bind-addr=127.0.0.1:{upstream_port}", "--proxy.endpoint-grace=0"]
         flags += ["--proxy.public-url=https://*.example.com", "--proxy.domains=example.com"]
-        flags += ["--proxy.ports.range=23100-23199"]
+        flags += [f"--proxy.ports.range={ports}"]
         env = {}
         if secure:
             self.command("token", "key", "agents.key")
@@ -85,11 +85,11 @@ class Node:
         return self.command("token", "new", "--key-file=agents.key", "--endpoints", endpoint, *flags).decode().strip()
 
     @contextlib.contextmanager
-    def open(self, endpoint, path="/", body=None, headers=None):
+    def open(self, endpoint, path="/", body=None, headers=None, method=None):
         connection = http.client.HTTPConnection("127.0.0.1", self.proxy_port, timeout=TIMEOUT)
         with contextlib.closing(connection):
             headers = {"host": f"{endpoint}.example.com", **(headers or {})}
-            connection.request("GET" if body is None else "POST", path, body, headers)
+            connection.request(method or ("GET" if body is None else "POST"), path, body, headers)
             with connection.getresponse() as response:
                 yield response
 

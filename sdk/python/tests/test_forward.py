@@ -6,6 +6,7 @@ import http.server
 import pickle
 import queue
 import socket
+import sys
 import threading
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -97,6 +98,32 @@ def test_events_follow_a_restart_of_the_node(tmp_path, port):
         with Node(tmp_path, upstream_port=first.upstream_port) as second:
             eventually(lambda: isinstance(events.get(timeout=TIMEOUT), piko.Connected))
             assert second.fetch("app") == b"hello"
+
+
+def test_listener_refused_after_a_reconnect_is_reported(tmp_path, port):
+    events = queue.Queue()
+
+    def is_refusal():
+        event = events.get(timeout=TIMEOUT)
+        return isinstance(event, piko.Failed) and "proxy.ports.range" in event.reason
+
+    with Node(tmp_path, ports="23200-23200") as first:
+        listener = piko.forward("db", port, url=first.url, tcp=True, remote_port=23200, on_event=events.put)
+    with listener, Node(tmp_path, upstream_port=first.upstream_port):
+        eventually(is_refusal)
+
+
+def test_exit_in_on_event_does_not_block_close(port):
+    listener = piko.forward("exits", port, on_event=lambda _: sys.exit(1))
+    closing = threading.Thread(target=listener.close, daemon=True)
+    closing.start()
+    closing.join(TIMEOUT)
+    assert not closing.is_alive()
+
+
+def test_huge_grace_period_means_no_limit(node, port):
+    with piko.forward("patient", port, grace_period=sys.maxsize):
+        assert node.fetch("patient") == b"hello"
 
 
 @with_asyncio

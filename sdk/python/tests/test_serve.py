@@ -6,6 +6,7 @@ import json
 import os
 import queue
 import threading
+import time
 from asyncio import to_thread
 
 import fastapi
@@ -208,6 +209,41 @@ async def test_flask_notices_disconnects(node):
         with contextlib.ExitStack() as stack:
             await to_thread(stack.enter_context, node.open("gone", "/endless"))
         assert await next_entry(app.log) == "stopped"
+
+
+def endless_wsgi(log):
+    def app(environ, start_response):
+        start_response("200 OK", [])
+        try:
+            yield b"first\n"
+            while environ["PATH_INFO"] == "/endless":
+                time.sleep(0.01)
+                yield b"more\n"
+        finally:
+            log.put(environ["PATH_INFO"])
+
+    return app
+
+
+@with_asyncio
+async def test_head_of_an_endless_response_does_not_stall_the_next_request(node):
+    async with await piko.start_server(endless_wsgi(queue.Queue()), "head", threads=1):
+        assert await to_thread(node.fetch, "head", "/endless", method="HEAD") == b""
+        assert await to_thread(node.fetch, "head") == b"first\n"
+
+
+@with_asyncio
+async def test_unread_request_body_does_not_hide_a_disconnect(node):
+    log = queue.Queue()
+    async with await piko.start_server(endless_wsgi(log), "unread"):
+        with node.connect() as client:
+            client.sendall(CHUNKED_POST.replace(b"/upload", b"/endless") % b"unread")
+            with client.makefile("rb") as response:
+                # Each chunk of the response takes long enough for one of the request to arrive.
+                for _ in range(3):
+                    await to_thread(eventually, lambda: response.readline() == b"more\n")
+                    client.sendall(b"4\r\nnext\r\n")
+        assert await next_entry(log) == "/endless"
 
 
 @with_asyncio
