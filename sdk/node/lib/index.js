@@ -30,10 +30,28 @@ async function listen(server, endpoint, options = {}) {
   /** @param {import('./native.js').Connection} connection */
   const accept = (connection) => server.emit('connection', new TunnelSocket(connection, server));
   const listener = await Listener.open(endpoint, accept, { ...options, tcp });
-  const close = () => void listener.close();
-  server.once('close', close);
-  listener.afterClose(() => server.off('close', close));
+  closeWith(server, listener);
   return listener;
+}
+
+/**
+ * Makes `server.close()` close the listener, and its callback wait for the requests in flight. The `close` event cannot
+ * do that: it ignores tunneled connections, and is late while local ones are open.
+ * @param {net.Server} server
+ * @param {Listener} listener
+ */
+function closeWith(server, listener) {
+  const original = server.close;
+  /** @type {typeof original} */
+  const close = (callback) => {
+    const closed = listener.close();
+    // The only error is that the server has no local port.
+    return original.call(server, () => void closed.then(() => callback?.()));
+  };
+  server.close = close;
+  listener.afterClose(() => {
+    if (server.close === close) server.close = original;
+  });
 }
 
 module.exports = { forward, listen, PikoError };

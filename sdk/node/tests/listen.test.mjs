@@ -97,11 +97,12 @@ test('closing the server closes the listener, after requests in flight', async (
   const listener = await open(t, server, 'slow');
   const body = node.fetch('slow', { path: '/slow' });
   const [, response] = await once(server, 'request');
-  server.close();
+  const callback = new Promise((resolve) => server.close(resolve));
   await eventually(async () => !(await node.hasEndpoint('slow')));
-  assert.equal(await Promise.race([listener.closed, 'open']), 'open');
+  assert.equal(await Promise.race([listener.closed, callback, 'open']), 'open');
   response.end('done');
   assert.equal(await body, 'done');
+  assert.equal(await callback, undefined);
   await listener.closed;
 });
 
