@@ -4,6 +4,9 @@ use serde::Serialize;
 
 use crate::error::Error;
 
+/// The minimum delay before the agent retries a refused listener.
+const REGISTRATION_RETRY_MS: u128 = 1000;
+
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum Event {
@@ -35,7 +38,12 @@ pub(crate) enum Event {
 impl From<piko_agent::Event> for Event {
     fn from(event: piko_agent::Event) -> Event {
         match event {
-            piko_agent::Event::Connected { node_id, .. } => Event::Connected { node_id: node_id.to_string() },
+            piko_agent::Event::Connected { node_id, public } => {
+                match public.into_values().find_map(|public| public.refused) {
+                    Some(reason) => Event::Failed { reason, attempts: 1, delay_ms: REGISTRATION_RETRY_MS },
+                    None => Event::Connected { node_id: node_id.to_string() },
+                }
+            }
             piko_agent::Event::Failed { reason, tries, pause } => {
                 Event::Failed { reason, attempts: tries, delay_ms: pause.as_millis() }
             }

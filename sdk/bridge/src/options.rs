@@ -11,6 +11,9 @@ use serde_json::{Map, Value};
 
 use crate::error::Error;
 
+/// Longer durations saturate, since programs pass their largest integer for no limit.
+const MAX_DURATION: Duration = Duration::from_secs(30 * 365 * 86_400);
+
 /// The host language's conventions for options.
 #[derive(Clone, Copy)]
 pub enum Dialect {
@@ -184,7 +187,7 @@ impl Source {
                 let duration =
                     value.as_f64().and_then(|number| Duration::try_from_secs_f64(number * scale).ok());
                 let duration = duration.filter(|duration| !duration.is_zero()).ok_or(expected)?;
-                Ok(format!("{}ns", duration.as_nanos()).into())
+                Ok(format!("{}ns", duration.min(MAX_DURATION).as_nanos()).into())
             }
             _ => Ok(value),
         }
