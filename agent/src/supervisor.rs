@@ -96,6 +96,11 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     if let Some(drain) = self.drain_tokens.remove(&id) {
                         drain.cancel();
                     }
+                    // It still finishes its streams, but no longer counts for readiness.
+                    agent.metrics.closed(id);
+                    if !self.plan.is_serving() {
+                        (self.on_event)(Event::Disconnected { reason: "the node is draining".to_owned() });
+                    }
                     continue;
                 }
                 Next::ReportDegraded => {

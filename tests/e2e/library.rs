@@ -131,6 +131,22 @@ async fn listeners_and_their_policies_survive_a_reconnect() {
 }
 
 #[tokio::test]
+async fn closing_the_last_draining_tunnel_is_a_disconnect() {
+    let (node, agent) = start(&[]).await;
+    let (service, entered, release) = gated();
+    agent.serve("slow", service).await.unwrap();
+    let mut events = agent.events();
+    let drain = async {
+        entered.notified().await;
+        node.program.signal("TERM");
+        while !matches!(events.recv().await.unwrap(), Event::Disconnected { .. }) {}
+        release.notify_one();
+    };
+    let (response, ()) = tokio::join!(request(&node, "slow", "/"), within("a disconnect", drain));
+    assert_eq!(response.status, 200);
+}
+
+#[tokio::test]
 async fn a_new_listener_is_registered_on_every_tunnel() {
     let nodes = cluster(piko(), 2, &[]).await;
     let balancer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -106,6 +106,11 @@ impl Plan {
         self.tunnels.iter().filter(|tunnel| tunnel.state == State::Open).count()
     }
 
+    /// Whether any tunnel accepts new streams.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.tunnels.iter().any(|tunnel| tunnel.state != State::Closing)
+    }
+
     /// The nodes that a new tunnel must not go to.
     pub(crate) fn nodes(&self, now: Instant) -> Vec<NodeId> {
         let unwanted = |tunnel: &&OpenTunnel| match tunnel.state {
