@@ -91,7 +91,7 @@ fn request(line: &str, more: &str) -> Vec<u8> {
 #[tokio::test]
 async fn trailers_are_forwarded_in_both_directions() {
     let response = "HTTP/1.1 200 OK\r\nTrailer: X-Sum\r\nTransfer-Encoding: chunked\r\n\r\n\
-                  2\r\nok\r\n0\r\nX-Sum: 7\r\nX-Piko-Error: made-up\r\n\r\n";
+                  2\r\nok\r\n0\r\nX-Sum: 7\r\nKeep-Alive: 1\r\nX-Piko-Error: made-up\r\n\r\n";
     let path = path(response).await;
     let body = "Trailer: X-Check\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\nX-Check: 5\r\n\
                 X-Piko-Endpoint: other\r\nContent-Length: 9\r\n";

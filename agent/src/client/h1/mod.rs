@@ -151,7 +151,11 @@ impl H1Connection {
             let chunk = self.response.take(&mut self.io.read);
             let frame = match chunk.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
                 Some(Chunk::Data(data)) => Frame::data(data),
-                Some(Chunk::Trailers(trailers)) => Frame::trailers(trailers),
+                Some(Chunk::Trailers(mut trailers)) => {
+                    // HTTP/2 would reset the stream over a connection-specific field.
+                    piko_wire::headers::strip_trailers(&mut trailers);
+                    Frame::trailers(trailers)
+                }
                 Some(Chunk::End) => return Poll::Ready(None),
                 None => {
                     // One byte more than the body reveals whether anything follows it.
