@@ -6,7 +6,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
@@ -96,6 +96,11 @@ impl RecordedRequest {
         // A truncated response keeps its original status.
         let _ = self.exchange.failure.set(code);
         self.response_head(status, &HeaderMap::new());
+    }
+
+    /// Records that the request's body was not read.
+    pub(crate) fn body_unread(&self) {
+        self.exchange.up.cut.store(true, Relaxed);
     }
 
     /// Boxed, because bodies are moved often and should grow by only a pointer when the inspector is disabled.
@@ -190,10 +195,25 @@ impl BodyTap for Tap {
     }
 }
 
-/// A body that is recorded as it is read, if it has a tap.
-pub(crate) struct TappedBody<B> {
+/// A request body that is recorded as it is read, if it has a tap.
+pub(crate) struct TappedBody<B: Body<Data = Bytes> + Unpin> {
     pub(crate) inner: B,
     pub(crate) tap: Option<Box<Tap>>,
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Drop for TappedBody<B> {
+    /// Records what has arrived but was not read, so that a request can be replayed once its service is back.
+    fn drop(&mut self) {
+        let Some(tap) = &self.tap else { return };
+        let cut = &tap.exchange.up.cut;
+        while !cut.load(Relaxed) && !self.inner.is_end_stream() && self.inner.size_hint().exact() != Some(0) {
+            match Pin::new(&mut self.inner).poll_frame(&mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(Some(Ok(frame))) if !tap.exchange.is_evicted() => tap.frame(&frame),
+                Poll::Ready(None) => return,
+                _ => cut.store(true, Relaxed),
+            }
+        }
+    }
 }
 
 impl<B: Body<Data = Bytes> + Unpin> Body for TappedBody<B> {

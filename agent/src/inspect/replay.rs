@@ -122,8 +122,11 @@ fn build_request(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Byt
         (Some(_), Some(_)) => return Err(invalid("both `text` and `base64`")),
         (None, None) if exchange.up.cut.load(Relaxed) => {
             let kept = exchange.up.kept.lock().len();
-            let message =
-                format!("the body was truncated to {kept} bytes; raise inspect.max_body or provide a body");
+            let message = if exchange.up.size.load(Relaxed) > kept as u64 {
+                format!("the body was truncated to {kept} bytes; raise inspect.max_body or provide a body")
+            } else {
+                format!("the request ended after {kept} bytes of its body; provide a body")
+            };
             return Err((StatusCode::CONFLICT, message));
         }
         (None, None) => Bytes::from(exchange.up.kept.lock().clone()),
@@ -196,8 +199,10 @@ async fn send_request(
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
+    use http_body_util::{Full, StreamBody};
     use piko_units::HumanDuration;
 
+    use super::super::capture::TappedBody;
     use super::super::exchange::RequestHead;
     use super::*;
     use crate::config::{AgentConfig, InspectConfig};
@@ -215,6 +220,23 @@ mod tests {
         let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
         recorded.tap(Direction::Up).take(body);
         ring.one(1).unwrap()
+    }
+
+    #[test]
+    fn body_that_the_service_never_read_is_replayed_or_reported() {
+        fn replay(inner: impl http_body::Body<Data = Bytes> + Unpin) -> Result<Bytes, String> {
+            let ring = Arc::new(Ring::new(&InspectConfig::default()));
+            let request =
+                ServiceRequest::new(Method::POST, "/".parse().unwrap(), None, HeaderMap::new(), Some(4));
+            let recorded = RecordedRequest::of(&ring, "a", &request).unwrap();
+            drop(TappedBody { inner, tap: Some(recorded.tap(Direction::Up)) });
+            build_request(&ring.one(1).unwrap(), Edit::default())
+                .map(|(_, body)| body)
+                .map_err(|(_, message)| message)
+        }
+        assert_eq!(replay(Full::new(Bytes::from("paid"))).unwrap(), "paid");
+        let late = StreamBody::new(futures_util::stream::pending::<Result<http_body::Frame<Bytes>, ()>>());
+        assert!(replay(late).unwrap_err().contains("ended after 0 bytes"));
     }
 
     #[test]

@@ -29,7 +29,7 @@ impl BasicAuth {
         }
     }
 
-    /// Checks the credentials. On success, removes them so that the service never sees them.
+    /// Checks the credentials, and removes them so that neither the service nor the inspector sees them.
     pub(crate) fn authorize(&self, headers: &mut HeaderMap) -> bool {
         let given = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         // The scheme is case-insensitive (RFC 9110, section 11.1).
@@ -40,9 +40,7 @@ impl BasicAuth {
                 self.expected.iter().filter(|pair| constant_time_eq(credentials, pair.as_bytes())).count();
             scheme.eq_ignore_ascii_case("basic") && matches > 0
         });
-        if valid {
-            headers.remove(header::AUTHORIZATION);
-        }
+        headers.remove(header::AUTHORIZATION);
         valid
     }
 }
@@ -92,7 +90,7 @@ mod tests {
         for invalid in
             ["Basic ", "Basic bWU6cGFzczp3b3Jr", "Basic bWU6", "Bearer bWU6cGFzczp3b3Jk", "Basic", ""]
         {
-            assert_eq!(authorize(invalid), (false, true), "{invalid}");
+            assert_eq!(authorize(invalid), (false, false), "{invalid}");
         }
         assert!(!login.authorize(&mut HeaderMap::new()));
     }

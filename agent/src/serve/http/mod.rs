@@ -75,6 +75,12 @@ pub(crate) async fn serve(
     });
     let (backend, addr) =
         route.map_or((backend, &service.addr), |route| (Backend::Pool(&route.pool), &route.addr));
+    if let Some(recording) = &recording
+        && (unauthorized || head.is_err())
+        && !stream.is_end_stream()
+    {
+        recording.body_unread();
+    }
     let served = match head {
         _ if unauthorized => Ok(basic_auth::challenge(&mut respond, &method).into()),
         Err(failure) => Err(failure.into()),
