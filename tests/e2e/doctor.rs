@@ -211,3 +211,26 @@ async fn server_reports_cluster_state_and_problems() {
     assert!(check(&checks, "config proxy.bind_addr").1.contains("cannot listen on"));
     assert_eq!(check(&checks, &format!("tcp {nobody}")).0, "problem");
 }
+
+#[test]
+fn udp_services_are_skipped_and_routes_are_checked() {
+    let (dir, closed) = (tempfile::tempdir().unwrap(), free_addr().to_string());
+    let path = dir.path().join("agent.yaml");
+    let config = serde_json::json!({"connect": {"url": format!("http://{closed}")}, "listeners": [
+        {"endpoint_id": "dns", "addr": closed, "protocol": "udp"},
+        {"endpoint_id": "web", "addr": closed, "routes": [{"path": "/api", "addr": closed}]},
+    ]});
+    std::fs::write(&path, config.to_string()).unwrap();
+    let (checks, _) = doctor(&["agent", &format!("--config.path={}", path.display())]);
+    assert_eq!(check(&checks, "service of dns").0, "skipped");
+    assert_eq!(check(&checks, "route /api of web").0, "problem");
+}
+
+#[test]
+fn stalled_tls_handshake_is_a_problem() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("--connect.url=https://{}", silent.local_addr().unwrap());
+    let (checks, code) = doctor(&["agent", &url, "--connect.timeout=1s"]);
+    let (state, message) = check(&checks, "tls");
+    assert!(state == "problem" && message.contains("no response") && code == Some(1), "{message}");
+}

@@ -2,7 +2,8 @@
 
 use piko_agent::AgentError;
 use piko_agent::checkup::{self, ReachedNode};
-use piko_agent::config::{AgentConfig, ConnectConfig, Transport};
+use piko_agent::config::{AgentConfig, ConnectConfig, Listener, ServiceAddr, Transport};
+use tokio::time::timeout;
 
 use super::report::Report;
 use super::{common, net};
@@ -35,7 +36,8 @@ async fn connectivity(report: &mut Report, connect: &ConnectConfig) {
     let open = net::connects(report, &found, hint).await;
     let Some(addr) = open.first() else { return };
     if url.scheme() == "https" {
-        match checkup::tls(*addr, host, &connect.tls).await {
+        let timed_out = |_| Err(std::io::Error::other(format!("no response within {:?}", net::TIMEOUT)));
+        match timeout(net::TIMEOUT, checkup::tls(*addr, host, &connect.tls)).await.unwrap_or_else(timed_out) {
             Ok(shown) => net::certificates(report, host, &shown),
             Err(e) => {
                 let hint = "if the port does not use TLS (upstream.tls), use http:// in connect.url";
@@ -119,12 +121,25 @@ async fn services(report: &mut Report, config: &AgentConfig) {
     }
     for listener in &listeners {
         let name = format!("service of {}", listener.endpoint);
-        match checkup::service(listener).await {
-            Ok(()) => report.good(&name, format!("{} accepts connections", listener.service)),
-            Err(trouble) => {
-                let message = format!("{}: {} ({})", listener.service, trouble.words, trouble.code);
-                report.problem(&name, message, trouble.cure);
-            }
+        if listener.udp {
+            report.skip(&name, "a UDP service cannot be checked without sending it data".to_owned());
+            continue;
+        }
+        service(report, &name, listener).await;
+        for route in &listener.routes {
+            let path = if route.path.is_empty() { "/" } else { &route.path };
+            let routed = Listener { service: ServiceAddr::Http(route.service.clone()), ..listener.clone() };
+            service(report, &format!("route {path} of {}", listener.endpoint), &routed).await;
+        }
+    }
+}
+
+async fn service(report: &mut Report, name: &str, listener: &Listener) {
+    match checkup::service(listener).await {
+        Ok(()) => report.good(name, format!("{} accepts connections", listener.service)),
+        Err(trouble) => {
+            let message = format!("{}: {} ({})", listener.service, trouble.words, trouble.code);
+            report.problem(name, message, trouble.cure);
         }
     }
 }
