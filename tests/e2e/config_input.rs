@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use piko_test_support::program::Node;
 use tempfile::TempDir;
 
 use crate::piko;
@@ -152,10 +153,46 @@ fn a_protection_without_a_value_is_an_error_not_the_default() {
         ("upstream:\n  auth:\n    rsa_public_key:\n", "upstream.auth.rsa_public_key"),
         ("upstream:\n  auth:\n    hmac_secret_key:\n", "upstream.auth.hmac_secret_key"),
         ("proxy:\n  tls:\n    enabled: true\n", "proxy.tls.enabled"),
+        ("proxy:\n  endpoints:\n    a: {access: {allow_ips: }}\n", "a.access.allow_ips"),
+        ("proxy:\n  endpoints:\n    a: {access: {any_of: }}\n", "a.access.any_of"),
+        ("proxy:\n  endpoints:\n    a: {access: }\n", "a.access"),
+        ("proxy:\n  endpoints:\n    a: {access: {any_of: [{token: {claims: }}]}}\n", "token.claims"),
+        ("proxy:\n  endpoints:\n    a: {access: {any_of: [{login: {name: s, claims: }}]}}\n", "login.claims"),
+        (
+            "proxy:\n  endpoints:\n    a: {access: {any_of: [{client_cert: {ca_file: c, names: }}]}}\n",
+            ".names",
+        ),
+        (
+            "proxy:\n  endpoints:\n    a: {routes: [{path: /a, public: true, methods: }]}\n",
+            "routes[0].methods",
+        ),
     ] {
         let outcome = WorkDir::with(&[("a.yaml", text)]).run("config check a.yaml", &[]);
         assert_eq!(outcome.code, Some(78), "{text}");
         assert!(outcome.stderr.contains("a.yaml:3:") && outcome.stderr.contains(key), "{outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_empty_variable_that_removes_policies_gets_a_warning() {
+    let dir = WorkDir::with(&[("a.yaml", "proxy: {endpoints: {a: {internal: true}}}\n")]);
+    let flag = format!("--config.path={}", dir.path().join("a.yaml").display());
+    let variables = [("PIKO_PROXY_ENDPOINTS", String::new()), ("PIKO_PLUGINS", String::new())];
+    let node = Node::start_with(piko(), &[], &[&flag], &variables);
+    node.ready().await;
+    let log = node.program.log();
+    assert!(log.contains("PIKO_PROXY_ENDPOINTS: is empty") && !log.contains("PIKO_PLUGINS"), "{log}");
+}
+
+#[test]
+fn protections_that_can_have_no_effect_are_reported() {
+    for (text, message) in [
+        ("admin: {auth: {issuer: x}}", "admin.auth: has no key"),
+        ("plugins: [{name: a, path: 'builtin:api-key', endpoints: ['a,b']}]", "matches no endpoint"),
+        ("plugins: [{name: a, path: 'builtin:api-key', endpoints: ['']}]", "matches no endpoint"),
+    ] {
+        let outcome = WorkDir::with(&[("a.yaml", text)]).run("config check --kind server a.yaml", &[]);
+        assert!(outcome.stderr.contains(message), "{outcome:?}");
     }
 }
 

@@ -16,7 +16,7 @@ use crate::line_index::Position;
 pub(crate) const MAX_REPORTED: usize = 100;
 
 /// Sections that control access. An empty value there could disable authentication.
-const ACCESS_SECTIONS: [&str; 3] = ["auth", "basic_auth", "tls"];
+const ACCESS_SECTIONS: [&str; 5] = ["access", "auth", "basic_auth", "methods", "tls"];
 
 /// A reference to a variable that is not set.
 pub(crate) struct Unset {
@@ -69,7 +69,7 @@ pub(crate) fn unset(file: &File) -> Vec<Unset> {
 }
 
 fn affects_access(key: &str) -> bool {
-    key.split('.').any(|part| ACCESS_SECTIONS.contains(&part))
+    key.split(['.', '[']).any(|part| ACCESS_SECTIONS.contains(&part))
 }
 
 /// Warns about references in a file that is read without `--config.expand-env`.
@@ -149,6 +149,9 @@ mod tests {
                 .any(|unset| unset.affects_access)
         };
         assert!(affects_access("proxy: {tls: {client_cas: '${PIKO_TEST_NONE}'}}"));
+        assert!(affects_access("listeners: [{basic_auth: ['me:pre${PIKO_TEST_NONE}']}]"));
+        assert!(affects_access("proxy: {endpoints: {a: {access: {deny_ips: '${PIKO_TEST_NONE}'}}}}"));
+        assert!(affects_access("proxy: {endpoints: {a: {routes: [{methods: '${PIKO_TEST_NONE}'}]}}}"));
         assert!(!affects_access(
             "proxy: {tls: {client_cas: '${PIKO_TEST_NONE:}'}, url: '${PIKO_TEST_NONE}'}"
         ));

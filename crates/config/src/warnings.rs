@@ -8,7 +8,7 @@ use serde_json::Value as Json;
 use crate::compat::removed;
 use crate::document::{self, Document};
 use crate::flags::Flags;
-use crate::keys::{self, Key};
+use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
 use crate::terminal::escape;
 use crate::{effective, expand, references};
@@ -58,6 +58,7 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     all.extend(unknown_variables(&variables, known, &named));
     all.extend(files().flat_map(|file| file.warnings.clone()));
     all.extend(removed_overrides(flags));
+    all.extend(positions.iter().flat_map(|positions| cleared_by_variables(&keys, positions)));
     all.iter().map(|warning| escape(warning)).collect()
 }
 
@@ -74,6 +75,18 @@ fn removed_overrides<T: ConfigSpec>(flags: &Flags<T>) -> Vec<String> {
         }
     }
     all
+}
+
+/// Empty variables that replace the file's policies, plugins or tenants. Compose passes an unset variable on as empty.
+fn cleared_by_variables(keys: &[Key], positions: &Positions) -> Vec<String> {
+    let describe = |key: &Key| {
+        let name = keys::env(&key.path);
+        let is_empty = std::env::var(&name).is_ok_and(|text| text.trim().is_empty());
+        let is_in_file = positions.find(&key.path).is_some_and(|resolved| resolved.is_present);
+        (is_empty && is_in_file)
+            .then(|| format!("{name}: is empty, so the file's `{}` is ignored; unset the variable", key.path))
+    };
+    keys.iter().filter(|key| key.shape == Shape::Structs).filter_map(describe).collect()
 }
 
 /// Returns the warnings that do not depend on flags or the environment.

@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::auth_methods::{BasicAuthConfig, ClientCertConfig, ForwardAuthConfig};
+use super::not_null::not_null;
 use crate::matcher::claims::ClaimsConfig;
 use crate::matcher::networks::Networks;
 
@@ -13,10 +14,12 @@ use crate::matcher::networks::Networks;
 #[serde(deny_unknown_fields, default)]
 pub struct AccessConfig {
     /// Addresses or networks that may connect. Omitted: all.
+    #[serde(deserialize_with = "not_null", skip_serializing_if = "Option::is_none")]
     pub allow_ips: Option<Vec<String>>,
     /// Addresses or networks that are denied, even if `allow_ips` includes them.
     pub deny_ips: Vec<String>,
     /// Authentication methods, of which one must succeed. They replace `proxy.auth` for this endpoint.
+    #[serde(deserialize_with = "not_null", skip_serializing_if = "Option::is_none")]
     pub any_of: Option<Vec<AuthMethodConfig>>,
     /// `false`: only count and log the requests that these rules would deny. `proxy.auth` then still applies.
     pub enforce: bool,
@@ -47,7 +50,7 @@ pub struct LoginRuleConfig {
     /// A name in `proxy.logins`.
     pub name: String,
     /// Required claims, such as `{groups: [sales]}`. Empty: every user of the provider.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "not_null")]
     pub claims: ClaimsConfig,
 }
 
@@ -56,6 +59,7 @@ pub struct LoginRuleConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct TokenRuleConfig {
     /// Required claims, such as `{scope: [shop]}`. A token with a `piko` claim must also permit the endpoint.
+    #[serde(deserialize_with = "not_null")]
     pub claims: ClaimsConfig,
 }
 

@@ -52,7 +52,7 @@ pub struct ClientCertConfig {
     pub ca_file: PathBuf,
     /// Allow only certificates whose common name, or a DNS, email or URI subject alternative name, matches one of these
     /// globs. If empty, any certificate from `ca_file` is allowed.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::not_null::not_null")]
     pub names: Vec<String>,
 }
 

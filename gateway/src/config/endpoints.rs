@@ -41,6 +41,7 @@ pub struct EndpointConfig {
     /// but not TCP if it would bypass a policy or plugin, and not HTTP if the endpoint has `port` or `tls`.
     pub protocol: Option<EndpointProtocol>,
     /// IP lists and authentication.
+    #[serde(deserialize_with = "super::not_null::not_null", skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessConfig>,
     /// Hide the endpoint from clients. Only routes, plugins and `forward_auth` reach it.
     pub internal: bool,

@@ -18,6 +18,7 @@ mod health;
 mod hosts;
 mod limits;
 mod metrics;
+mod not_null;
 mod ports;
 mod proxy;
 mod public_ports;
@@ -224,8 +225,17 @@ impl ConfigSpec for Config {
     }
 
     fn warnings(&self) -> Vec<String> {
-        let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning());
-        warnings.chain(endpoints::warnings(&self.proxy.endpoints)).collect()
+        // Not an error, because the key may be in a variable that `config check` does not see.
+        let keyless = [("proxy", &self.proxy.auth), ("upstream", &self.upstream.auth), ("admin", &self.admin.auth)]
+            .into_iter()
+            .filter(|(_, auth)| !(auth.is_enabled() || auth.issuer.is_empty() && auth.audience.is_empty()))
+            .map(|(port, _)| format!("{port}.auth: has no key, so its issuer and audience are not checked; set jwks.endpoint or a key"));
+        let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning()).chain(keyless);
+        let patterns = self.plugins.iter().enumerate().flat_map(|(i, plugin)| {
+            let malformed = plugin.endpoints.iter().filter(|pattern| pattern.is_empty() || pattern.contains([',', ' ']));
+            malformed.map(move |pattern| format!("plugins[{i}].endpoints: {pattern:?} matches no endpoint; write one name or pattern per item"))
+        });
+        warnings.chain(patterns).chain(endpoints::warnings(&self.proxy.endpoints)).collect()
     }
 }
 

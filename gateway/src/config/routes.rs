@@ -20,7 +20,7 @@ pub struct RouteConfig {
     /// A prefix of whole, decoded path segments: `/api` matches `/api/x`, but not `/apix`.
     pub path: String,
     /// Methods that the route applies to. GET includes HEAD. Empty: all.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "super::not_null::not_null")]
     pub methods: Vec<String>,
     /// Skip this entry's `access.any_of`, or else `proxy.auth`. IP lists and limits still apply.
     #[serde(default)]
