@@ -50,7 +50,11 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         if let Some(snippet) = &translation.node_yaml {
             report.add_node_snippet(snippet, args.node_out.as_deref())?;
         }
-        return report.finish(&translation.yaml, out);
+        // A leftover snippet would block the next attempt.
+        let snippet_file = args.node_out.as_ref().filter(|_| translation.node_yaml.is_some());
+        return report
+            .finish(&translation.yaml, out)
+            .inspect_err(|_| drop(snippet_file.map(std::fs::remove_file)));
     }
     match args.kind.unwrap_or_else(|| Kind::of(path)).supported(path)? {
         Kind::Server => {

@@ -76,6 +76,26 @@ fn frp_ini_has_ranges_a_default_type_and_merged_sections() {
 }
 
 #[test]
+fn frp_ini_may_have_indented_comments_and_quotes() {
+    let file = "[common]\n  # the site\n  [web]\n  type = \"http\"\n  local_port = 80\n  meta_x = 'tis\n  \
+                # login\n  http_user = me\n  http_pwd = \"hunter2\"'\n";
+    assert_listeners(
+        "frpc.ini",
+        file,
+        r#"[{endpoint_id: web, addr: '127.0.0.1:80', basic_auth: 'me:"hunter2"'''}]"#,
+    );
+}
+
+#[test]
+fn a_failed_migration_leaves_no_file() {
+    let old = "proxies: [{name: a, type: https, localPort: 1, customDomains: [a.example.org]}]";
+    let dir = WorkDir::with(&[("old.yaml", old), ("taken.yaml", "")]);
+    assert_ne!(dir.run("migrate old.yaml --out taken.yaml --node-out node.yaml", &[]).code, Some(0));
+    let retry = dir.run("migrate old.yaml --out new.yaml --node-out node.yaml", &[]);
+    assert!(retry.code == Some(0) && retry.stderr.contains("node.yaml"), "{retry:?}");
+}
+
+#[test]
 fn ports_and_custom_domains_carry_over() {
     let file = "proxies:\n\
                 - {name: dns, type: udp, localPort: 53, remotePort: 5353}\n\
@@ -228,6 +248,7 @@ fn an_unusable_result_is_a_failure() {
         ("proxies: [{name: a, type: udp, localPort: 1}]", "no listeners"),
         ("proxies: [{name: a, type: http, localPort: 1, httpUser: me}]", "basic_auth: must be USER:PASSWORD"),
         ("admin: {bind_addr: 'ip6-localhost:1'}", "admin.bind_addr"),
+        ("bindPort: 8000", "proxy.bind_addr: the node already uses port 8000"),
         ("proxy: {trusted_proxies: [balancer]}", "proxy.trusted_proxies"),
         ("listeners: [{endpoint_id: a, addr: 1, basicauth: 'me:p'}]", "listeners[0].basicauth"),
         (&format!("listeners:\n{many}"), "more errors than the 100"),

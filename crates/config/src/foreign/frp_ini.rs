@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use ini::Ini;
+use ini::{Ini, ParseOption};
 use serde_yaml::{Mapping, Value};
 
 /// The section of the client itself. Every other section is a proxy.
@@ -32,7 +32,10 @@ pub(super) fn is_one(text: &str) -> bool {
 /// # Errors
 /// The position and cause of a syntax error.
 pub(super) fn read(text: &str) -> Result<Value, String> {
-    let file = Ini::load_from_str_noescape(text).map_err(|e| e.to_string())?;
+    // Unlike frp's parser, this one would read an indented comment as a key, and let a quote span lines.
+    let text: String = text.lines().flat_map(|line| [line.trim_start(), "\n"]).collect();
+    let options = ParseOption { enabled_quote: false, enabled_escape: false, ..ParseOption::default() };
+    let file = Ini::load_from_str_opt(&text, options).map_err(|e| e.to_string())?;
     let mut root = Mapping::new();
     let mut proxies: Vec<Mapping> = Vec::new();
     let mut indexes = HashMap::new();
@@ -53,7 +56,8 @@ pub(super) fn read(text: &str) -> Result<Value, String> {
                 &mut proxies[index]
             }
         };
-        for (name, value) in keys.iter().filter(|(_, value)| !value.is_empty()) {
+        let keys = keys.iter().map(|(name, value)| (name, unquote(value)));
+        for (name, value) in keys.filter(|(_, value)| !value.is_empty()) {
             let name = NAMES.iter().find(|(old, _)| *old == name).map_or(name, |(_, current)| current);
             let value = match LISTS.contains(&name) {
                 true => value.split(',').map(str::trim).collect(),
@@ -64,6 +68,13 @@ pub(super) fn read(text: &str) -> Result<Value, String> {
     }
     root.insert("proxies".into(), proxies.into());
     Ok(root.into())
+}
+
+/// Removes a pair of quotes around the whole value. Any other quote is part of it.
+fn unquote(value: &str) -> &str {
+    let inside =
+        |quote: char| value.strip_prefix(quote)?.strip_suffix(quote).filter(|text| !text.contains(quote));
+    ['"', '\'', '`'].into_iter().find_map(inside).unwrap_or(value)
 }
 
 /// Each local port of a `range:` proxy with its remote port. `None` if a list is malformed, or their lengths differ.
