@@ -240,3 +240,17 @@ async fn tcp_connection_outlives_a_renewed_token() {
     let end = within("the connection closes", stream.read_u8()).await;
     assert!(end.is_err(), "{end:?}");
 }
+
+#[tokio::test]
+async fn token_as_an_argument_is_rejected_and_not_printed() {
+    let setup = Setup::new();
+    let node = setup.node(None, &[]);
+    ready(&node).await;
+    let token = sign(json!({ "sub": "device-1" }));
+    let token = token.as_str();
+    for args in [&["revoke", token][..], &["revoke", "--id", token], &["revoke", "--subject", token]] {
+        let output = setup.token(&node, args);
+        assert!(!output.status.success() && !format!("{output:?}").contains(token), "{output:?}");
+    }
+    assert!(!node.program.log().contains(token));
+}

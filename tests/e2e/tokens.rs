@@ -89,6 +89,11 @@ fn verify_explains_why_a_token_is_invalid() {
     let old = refused(dir, "token verify old -k a.key");
     assert!(old.contains("has expired"), "{old}");
 
+    std::fs::write(dir.join("claims"), r#"{"piko": {"tenant": "acme"}}"#).unwrap();
+    succeed(dir, "token new -k a.key --claims-file claims -e x -o merged");
+    let merged = succeed(dir, "token show merged");
+    assert!(merged.contains("endpoints   x") && merged.contains("tenant      acme"), "{merged}");
+
     // Verifies as a node with this configuration would: with the tenant's own key only.
     let key = std::fs::read_to_string(dir.join("a.key")).unwrap();
     let config =

@@ -68,6 +68,11 @@ impl Signer {
             supported,
             public,
         };
+        // A token or a public key set is no secret.
+        if read(text).is_ok() || serde_json::from_str::<Value>(text).is_ok_and(|json| json["keys"].is_array())
+        {
+            return Err(SignError::NoKey);
+        }
         // A PEM key behind a comment must not be mistaken for an HMAC secret.
         if !text.contains("-----BEGIN") {
             return match text.len() {
@@ -259,7 +264,9 @@ mod tests {
         assert!(
             error_for("-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----").contains("private key")
         );
+        assert!(error_for(r#"{"keys": [{"kty": "EC", "crv": "P-256"}]}"#).contains("no usable key"));
         let signer = Signer::from_text("0123456789abcdef0123456789abcdef").unwrap();
+        assert!(error_for(&signer.sign(&Map::new(), None).unwrap()).contains("no usable key"));
         assert_eq!(
             signer.with_algorithm("ES256").err().unwrap().to_string(),
             "ES256 cannot be used with this key, which supports HS256, HS384, HS512"

@@ -22,6 +22,10 @@ pub(crate) fn random() -> anyhow::Result<String> {
 
 /// Reads a file, or standard input for `-`.
 pub(crate) fn read(file: &str) -> anyhow::Result<String> {
+    // The error below would print it.
+    if sign::read(file).is_ok() {
+        bail!("expected a file name, not a token; pass the file that contains it, or - for standard input");
+    }
     let name = if file == "-" { "standard input" } else { file };
     piko_units::file::read_secret(Path::new(file)).with_context(|| format!("read {name}"))
 }
@@ -52,6 +56,8 @@ pub(crate) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
     if piko_units::file::is_stream(path) || !piko_units::file::read_text(path).is_ok_and(is_token) {
         bail!(exists_message(path));
     }
+    // A rename would replace a symbolic link instead of its target.
+    let path = &std::fs::canonicalize(path).with_context(|| format!("write {}", path.display()))?;
     let temp = path.with_added_extension(format!("new-{}", std::process::id()));
     write_new(&temp, text, true)?;
     let replaced = std::fs::metadata(path).and_then(|old| {
@@ -138,6 +144,10 @@ mod tests {
         std::fs::write(&key, "a secret").unwrap();
         assert!(write_token(&key, &token("{}")).unwrap_err().to_string().contains("already exists"));
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary file remains");
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        write_token(&link, &token("{}")).unwrap();
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), token("{}"), "a link's target is replaced");
     }
 
     /// An existing private key must not end up next to the public key of a different pair.

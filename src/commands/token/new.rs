@@ -59,7 +59,7 @@ pub(crate) struct Args {
     /// Create a token for the admin port, which needs no endpoints.
     #[arg(long, conflicts_with = "endpoints")]
     admin: bool,
-    /// File with a JSON object of additional claims, for plugins.
+    /// File with a JSON object of additional claims, for plugins. Flags take precedence, as does the default of --expires.
     #[arg(long, value_name = "FILE")]
     claims_file: Option<String>,
     /// File to write, readable only by its owner; an existing token is replaced. Default: standard output.
@@ -110,8 +110,10 @@ fn claims(args: &Args) -> anyhow::Result<Map<String, Value>> {
         bail!("the token would permit nothing: specify --endpoints or --admin");
     }
     if !endpoints.is_empty() || !tenants.is_empty() || tenant.is_some() {
-        let mut piko = Map::new();
-        piko.insert("endpoints".into(), json!(endpoints));
+        let mut piko = claims.get("piko").and_then(Value::as_object).cloned().unwrap_or_default();
+        if !endpoints.is_empty() || !piko.contains_key("endpoints") {
+            piko.insert("endpoints".into(), json!(endpoints));
+        }
         if let Some(tenant) = tenant {
             piko.insert("tenant".into(), tenant.as_str().into());
         }

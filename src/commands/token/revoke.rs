@@ -87,6 +87,9 @@ fn selector(args: &Args) -> anyhow::Result<(&'static str, String, Option<u64>)> 
             bail!("--id is a whole token; pass the file that contains it instead")
         }
         (_, Some(id), _) => Ok(("id", id.clone(), expires_at)),
+        (.., Some(subject)) if sign::read(subject).is_ok() => {
+            bail!("--subject is a whole token; pass the file that contains it instead")
+        }
         (.., Some(subject)) => Ok(("subject", subject.clone(), expires_at)),
         (None, None, None) => bail!("specify a token file, --id or --subject"),
     }
