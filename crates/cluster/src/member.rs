@@ -50,6 +50,8 @@ pub(crate) struct Member {
     pub(crate) member: bool,
     /// Whether a pull of its table has completed.
     pub(crate) synced: bool,
+    /// Whether its table lacks entries that were dropped at the cap.
+    pub(crate) capped: bool,
     pub(crate) version: u64,
     pub(crate) endpoints: Replica,
     /// The ID of the snapshot that is still being loaded into `endpoints`, if any. Deltas are buffered until then.
@@ -86,6 +88,7 @@ impl Member {
             status: Status::Active,
             member: true,
             synced: false,
+            capped: false,
             version: 0,
             endpoints: Replica::default(),
             loading: None,
@@ -186,7 +189,7 @@ impl Member {
 
     /// Takes its table. If the node comes back, the table is pulled in full.
     pub(crate) fn clear(&mut self) -> Replica {
-        (self.version, self.synced, self.loading) = (0, false, None);
+        (self.version, self.synced, self.capped, self.loading) = (0, false, false, None);
         self.pending.clear();
         self.links.clear();
         std::mem::take(&mut self.endpoints)
@@ -199,9 +202,16 @@ impl Member {
         } else if self.endpoints.len() < cap || self.endpoints.get(route).is_some() {
             self.endpoints.insert(route.clone(), self.remote.clone(), listed);
         } else {
+            self.capped = true;
             return false;
         }
         true
+    }
+
+    /// Whether the entries that were dropped at `cap` should be fetched again. The margin keeps a table that stays above
+    /// the cap from being fetched after every removal.
+    pub(crate) fn needs_snapshot(&self, cap: usize) -> bool {
+        self.capped && self.loading.is_none() && self.endpoints.len() < cap - cap / 10
     }
 
     /// The cause of the next changes to its table. `local_epoch` is this node's epoch.

@@ -463,6 +463,31 @@ fn nodes_and_their_endpoints_are_capped() {
 }
 
 #[test]
+fn endpoints_dropped_at_the_cap_return_once_there_is_room() {
+    let follower = Node::capped(identity("follower", 1), Caps { nodes: 2, endpoints: 3 });
+    let owner = new(identity("owner", 1));
+    follower.member_up(addr(1), owner.identity());
+    follower.step(|r, _| r.pulled(addr(1), 1));
+    let pull = || {
+        let (_, actions) = follower.step(|r, now| r.handle_message(addr(1), heartbeat(&owner), now));
+        actions.into_iter().find_map(|action| match action {
+            Action::Pull { epoch, have, .. } => Some(owner.query(|r| r.answer(epoch, have))),
+            _ => None,
+        })
+    };
+    let apply = |messages: Vec<Message>| messages.into_iter().for_each(|m| drop(follower.apply(addr(1), m)));
+    (0..4).for_each(|n| set(&owner, &format!("e{n}"), 1));
+    apply(deltas(&owner));
+    assert!(pull().is_none(), "a full table is not fetched again");
+
+    set(&owner, "e0", 0);
+    apply(deltas(&owner));
+    apply(pull().unwrap());
+    assert_eq!(seen(&follower, "owner").into_keys().collect::<Vec<_>>(), ["e1", "e2", "e3"]);
+    assert!(pull().is_none());
+}
+
+#[test]
 fn nodes_agree_on_transitions() {
     let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
     follower.member_up(addr(1), owner.identity());

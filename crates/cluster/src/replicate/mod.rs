@@ -274,7 +274,9 @@ impl Replicator {
             return;
         }
         self.pulled.insert(from, now);
-        let (epoch, have) = (member.identity.epoch, member.version);
+        // The owner responds with a snapshot to a version that it does not know.
+        let have = if member.needs_snapshot(self.state.caps.endpoints) { u64::MAX } else { member.version };
+        let epoch = member.identity.epoch;
         self.actions.push_back(Action::Pull { from, epoch, have });
     }
 

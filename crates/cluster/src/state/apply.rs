@@ -97,6 +97,7 @@ impl State {
             // The previous process exited without a goodbye, and memberlist has not noticed.
             self.member_up(from, identity.clone());
         }
+        let cap = self.caps.endpoints;
         let member = self.sender(from, &identity.id, identity.epoch)?;
         if member.identity != identity {
             return Err(IgnoreReason::NoMember);
@@ -106,7 +107,8 @@ impl State {
         }
         // The first pull gets no response if the owner does not know this node yet. With an empty table, the version
         // would not reveal that.
-        let behind = member.loading.is_none() && (member.version < version || !member.synced);
+        let behind = member.loading.is_none()
+            && (member.version < version || !member.synced || member.needs_snapshot(cap));
         self.update_status(from);
         Ok(if self.is_active(from) && (restarted || behind) { FollowUp::Pull } else { FollowUp::Nothing })
     }
@@ -150,7 +152,8 @@ impl State {
         let (cap, local_epoch) = (self.caps.endpoints, self.identity.epoch);
         let member = self.sender(from, owner, epoch)?;
         // One snapshot at a time bounds memory. A later heartbeat reveals what is still missing.
-        if version <= member.version || member.loading.is_some() {
+        let is_needed = version > member.version || version == member.version && member.needs_snapshot(cap);
+        if !is_needed || member.loading.is_some() {
             return Err(IgnoreReason::Old);
         }
         let cause = Cause { version, step: 0, ..member.table_change(local_epoch) };

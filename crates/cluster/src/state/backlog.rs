@@ -36,7 +36,7 @@ impl State {
         let Some(member) = self.members.get_mut(&addr) else { return };
         self.changes += 1;
         let id = self.changes;
-        member.loading = Some(id);
+        (member.loading, member.capped) = (Some(id), false);
         let old = std::mem::take(&mut member.endpoints);
         self.backlog.push_back(Job { addr, cause, work: Work::Load { id, changes: changes.into_iter() } });
         self.queue_retire(addr, cause, old);
