@@ -53,6 +53,11 @@ async fn forward_queries_another_node() {
     // Forwarding to the local node does not loop.
     let own = nodes[1].status(&format!("/status/cluster/nodes/local?forward={second}")).await;
     assert_eq!(own["id"], json!(second));
+    // More queries than the other node serves at once.
+    let path = format!("/metrics?forward={first}");
+    for response in futures_util::future::join_all((0..64).map(|_| get(nodes[1].admin, &path, &[]))).await {
+        assert_eq!(response.unwrap().status, 200);
+    }
 }
 
 #[tokio::test]

@@ -16,6 +16,7 @@ use piko_tunnel::session::agent::Incoming;
 use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::send::send_response;
 use piko_wire::{NodeId, headers};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -30,6 +31,7 @@ const LINK_WAIT: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// The path prefix of queries. Client traffic may use any path, but always carries the listener header.
 const PREFIX: &str = "/piko/v1/node";
+const PING_PATH: &str = "/health";
 
 /// Why a query failed.
 #[derive(Debug, thiserror::Error)]
@@ -149,7 +151,7 @@ async fn send(
 /// Waits until the other end sends any response, even a refusal, or the link fails.
 pub(crate) async fn ping(target: &Target) {
     let (lane, sender) = target.open().await;
-    if let Err(error) = send(&lane.transport, sender, &Method::HEAD, &format!("{PREFIX}/health")).await {
+    if let Err(error) = send(&lane.transport, sender, &Method::HEAD, &format!("{PREFIX}{PING_PATH}")).await {
         debug!(%error, "peer health query failed");
     }
 }
@@ -179,14 +181,20 @@ pub(crate) fn query_path<B>(request: &Request<B>) -> Option<&str> {
     request.uri().path().strip_prefix(PREFIX).filter(|path| path.starts_with('/'))
 }
 
-/// Responds to a peer's query. Any other stream is reset.
-pub(crate) async fn serve_query(incoming: Incoming, query_handler: &QueryHandler) {
+/// Responds to a peer's query once it has a permit. The link's stream limit bounds the queries that wait.
+pub(crate) async fn serve_query(incoming: Incoming, query_handler: &QueryHandler, permits: &Semaphore) {
     let Incoming { request, mut respond } = incoming;
     let Some(path) = query_path(&request) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
-    let response =
-        query_handler(request.method().clone(), path.to_owned(), request.uri().query().map(str::to_owned));
+    let (method, path, query) =
+        (request.method().clone(), path.to_owned(), request.uri().query().map(str::to_owned));
+    let serve = async {
+        // A ping that waited would make a busy node look unresponsive.
+        let is_ping = method == Method::HEAD && path == PING_PATH;
+        let _permit = if is_ping { None } else { permits.acquire().await.ok() };
+        send_response(respond, query_handler(method, path, query).await).await
+    };
     // The querying node gives up after the same timeout.
-    match timeout(QUERY_TIMEOUT, async { send_response(respond, response.await).await }).await {
+    match timeout(QUERY_TIMEOUT, serve).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => debug!(%error, "failed to respond to a peer's query"),
         Err(_) => debug!("timed out responding to a peer's query"),

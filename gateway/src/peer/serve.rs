@@ -167,14 +167,9 @@ async fn serve_link(accepted: AcceptedConnection, shared: Shared) {
         match incoming {
             Some(Ok(incoming)) if query::query_path(&incoming.request).is_some() => {
                 let (query_handler, abort) = (shared.query_handler.clone(), shared.abort.clone());
-                // Over the limit, dropping the stream resets it.
-                let Ok(permit) = shared.query_permits.clone().try_acquire_owned() else { continue };
+                let permits = shared.query_permits.clone();
                 shared.tasks.spawn(async move {
-                    tokio::select! {
-                        () = query::serve_query(incoming, &query_handler) => {}
-                        () = abort.cancelled() => {}
-                    }
-                    drop(permit);
+                    abort.run_until_cancelled(query::serve_query(incoming, &query_handler, &permits)).await;
                 });
             }
             Some(Ok(mut incoming)) => {
