@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use rand::Rng as _;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -16,6 +17,8 @@ use super::table::Table;
 
 /// Timeout for joining one node.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Joins run concurrently, so that unresponsive addresses do not delay the others.
+const MAX_CONCURRENT_JOINS: usize = 16;
 /// Timeout for one DNS lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Initial backoff between attempts of the first join. It doubles each time.
@@ -111,19 +114,24 @@ impl Joiner {
         }
         missing.extend(self.table.members_to_rejoin());
         missing.remove(&self.gossip.addr());
-        for addr in missing {
-            round.others += 1;
-            if in_touch.contains(&addr) {
-                round.joined += 1;
-                continue;
-            }
-            match timeout(JOIN_TIMEOUT, self.gossip.join(addr)).await {
-                Ok(Ok(())) => round.joined += 1,
-                Ok(Err(e)) => round.failures.push(format!("{addr}: {e}")),
-                Err(_) => round.failures.push(format!("{addr}: no response within {JOIN_TIMEOUT:?}")),
+        round.others = missing.len();
+        round.joined = missing.intersection(&in_touch).count();
+        let joins: Vec<_> = missing.difference(&in_touch).map(|addr| self.join(*addr)).collect();
+        let mut joins = stream::iter(joins).buffer_unordered(MAX_CONCURRENT_JOINS);
+        while let Some(result) = joins.next().await {
+            match result {
+                Ok(()) => round.joined += 1,
+                Err(failure) => round.failures.push(failure),
             }
         }
         round
+    }
+
+    async fn join(&self, addr: SocketAddr) -> Result<(), String> {
+        match timeout(JOIN_TIMEOUT, self.gossip.join(addr)).await {
+            Ok(result) => result.map_err(|e| format!("{addr}: {e}")),
+            Err(_) => Err(format!("{addr}: no response within {JOIN_TIMEOUT:?}")),
+        }
     }
 
     /// Resolves a name to all its addresses. The port defaults to this node's gossip port.
