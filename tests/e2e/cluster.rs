@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use bytes::Bytes;
 use piko_test_support::client::{get, send};
-use piko_test_support::eventually;
 use piko_test_support::program::{Node, agent, cluster};
 use piko_test_support::service::Service;
+use piko_test_support::{eventually, free_addr, within};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
@@ -393,4 +393,40 @@ async fn joining_node_holds_requests_for_remote_endpoints() {
     // After the join, requests for unknown endpoints fail immediately.
     starts.ready().await;
     starts.routes("nobody", 502).await;
+}
+
+#[tokio::test]
+async fn unresponsive_join_addresses_are_dialed_concurrently() {
+    let silent =
+        [TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap()];
+    let _node = Node::start(piko(), &silent.each_ref().map(|listener| listener.local_addr().unwrap()), &[]);
+    let mut streams = Vec::new();
+    for listener in &silent {
+        streams.push(within("a join", listener.accept()).await.unwrap().0.into_std().unwrap());
+    }
+    // Joined in turn, the first would have timed out and closed by now.
+    for mut stream in streams {
+        let end = std::io::copy(&mut stream, &mut std::io::sink());
+        assert_eq!(end.map_err(|error| error.kind()), Err(std::io::ErrorKind::WouldBlock));
+    }
+}
+
+#[tokio::test]
+async fn relayed_body_is_retried_on_another_agent_of_the_same_node() {
+    let nodes = cluster(piko(), 2, &[]).await;
+    let [near, far] = &nodes[..] else { unreachable!("there are two") };
+    let service = Service::start("up").await;
+    let start = |addr| agent(piko(), far.upstream, &format!("mixed/{addr}"), &["--connect.tunnels=1"]);
+    let _agents = [start(service.addr), start(free_addr())];
+    eventually("the near node knows both agents", || async {
+        let explained = near.status("/status/explain?endpoint=mixed").await;
+        (explained["ways"][0]["upstreams"] == 2).then_some(())
+    })
+    .await;
+    near.routes("mixed", 200).await;
+    for _ in 0..10 {
+        let headers = [("x-piko-endpoint", "mixed")];
+        let response = send(near.proxy, "POST", "/", &headers, Bytes::from("body")).await.unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+    }
 }

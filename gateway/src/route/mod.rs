@@ -275,6 +275,15 @@ impl Router {
         }
     }
 
+    /// The number of healthy upstreams on the node that `selected` leads to. 0 if it is an agent of this node.
+    pub(crate) fn remote_upstreams(&self, route: &RouteKey, selected: &InFlight) -> u32 {
+        let Kind::Node { id } = selected.target().kind() else { return 0 };
+        let id = selected.through().unwrap_or(id.as_str());
+        let remote = self.table.remote(route);
+        let mut peers = remote.iter().flat_map(|routes| routes.iter());
+        peers.find(|peer| peer.node.id.as_str() == id).map_or(0, |peer| peer.listed.good())
+    }
+
     /// Selects a local upstream for a relayed request.
     ///
     /// While no other node has an upstream, it waits up to the grace period like [`Router::select`]. The sending node

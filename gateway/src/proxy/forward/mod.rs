@@ -213,6 +213,15 @@ impl Forward<'_> {
         };
         let falls_back = declined.status().is_server_error()
             && may_fall_back(attempt.ctx, body, *idempotent || point.is_unprocessed());
+        // A relaying node retries only streams without a body, but it may have another agent for this one.
+        if point == FailurePoint::NotReached
+            && (!body.is_empty() || attempt.ctx.head.upgrade.is_some())
+            && may_retry(point, facts)
+            && !attempt.has_alternative()
+            && gateway.router.remote_upstreams(route, &attempt.upstream) > 1
+        {
+            attempt.ctx.attempts.excluded.pop();
+        }
         if falls_back || may_retry(point, facts) && attempt.has_alternative() {
             return Err(AttemptError::Declined(point, declined));
         }
