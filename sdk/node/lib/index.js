@@ -38,7 +38,7 @@ async function listen(server, endpoint, options = {}) {
  * Makes `server.close()` close the listener, and its callback wait for the requests in flight. The `close` event cannot
  * do that: it ignores tunneled connections, and is late while local ones are open.
  * @param {net.Server} server
- * @param {Listener} listener
+ * @param {InstanceType<typeof Listener>} listener
  */
 function closeWith(server, listener) {
   const original = server.close;
