@@ -3,6 +3,7 @@
 //! The first node authenticates the client, and no credentials cross the link. The other node responds from its own
 //! state, so a query makes exactly one hop.
 
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -190,7 +191,12 @@ pub(crate) async fn serve_query(incoming: Incoming, query_handler: &QueryHandler
     let serve = async {
         // A ping that waited would make a busy node look unresponsive.
         let is_ping = method == Method::HEAD && path == PING_PATH;
-        let _permit = if is_ping { None } else { permits.acquire().await.ok() };
+        let _permit = tokio::select! {
+            biased;
+            _ = poll_fn(|cx| respond.poll_reset(cx)) => return Ok(()),
+            () = ready(()), if is_ping => None,
+            permit = permits.acquire() => permit.ok(),
+        };
         send_response(respond, query_handler(method, path, query).await).await
     };
     // The querying node gives up after the same timeout.
