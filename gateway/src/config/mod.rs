@@ -16,6 +16,7 @@ pub mod fuzz;
 mod headers;
 mod health;
 mod hosts;
+mod ineffective;
 mod limits;
 mod metrics;
 mod not_null;
@@ -225,17 +226,14 @@ impl ConfigSpec for Config {
     }
 
     fn warnings(&self) -> Vec<String> {
-        // Not an error, because the key may be in a variable that `config check` does not see.
-        let keyless = [("proxy", &self.proxy.auth), ("upstream", &self.upstream.auth), ("admin", &self.admin.auth)]
-            .into_iter()
-            .filter(|(_, auth)| !(auth.is_enabled() || auth.issuer.is_empty() && auth.audience.is_empty()))
-            .map(|(port, _)| format!("{port}.auth: has no key, so its issuer and audience are not checked; set jwks.endpoint or a key"));
-        let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning()).chain(keyless);
-        let patterns = self.plugins.iter().enumerate().flat_map(|(i, plugin)| {
-            let malformed = plugin.endpoints.iter().filter(|pattern| pattern.is_empty() || pattern.contains([',', ' ']));
-            malformed.map(move |pattern| format!("plugins[{i}].endpoints: {pattern:?} matches no endpoint; write one name or pattern per item"))
-        });
-        warnings.chain(patterns).chain(endpoints::warnings(&self.proxy.endpoints)).collect()
+        let auth =
+            [("proxy", &self.proxy.auth), ("upstream", &self.upstream.auth), ("admin", &self.admin.auth)];
+        let warnings = self.proxy.http.warning().into_iter().chain(self.cluster.warning());
+        warnings
+            .chain(auth.into_iter().filter_map(ineffective::auth_without_key))
+            .chain(ineffective::plugin_patterns(&self.plugins))
+            .chain(endpoints::warnings(&self.proxy.endpoints))
+            .collect()
     }
 }
 
