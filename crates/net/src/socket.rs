@@ -43,15 +43,15 @@ pub fn limit_unsent(socket: &TcpStream) {
     let _ = (socket, MAX_UNSENT);
 }
 
-#[cfg(target_os = "linux")]
 /// Binds a nonblocking listener whose connections use TCP keepalive.
 ///
 /// # Errors
 /// Fails if the address is in use or not permitted.
 pub fn listen(addr: std::net::SocketAddr) -> std::io::Result<std::net::TcpListener> {
     let socket = socket2::Socket::new(socket2::Domain::for_address(addr), socket2::Type::STREAM, None)?;
-    // Otherwise connections in TIME_WAIT would block the port after a restart.
-    socket.set_reuse_address(true)?;
+    // Otherwise connections in TIME_WAIT would block the port after a restart. On Windows, the option would instead
+    // allow binding a port that is in use.
+    socket.set_reuse_address(cfg!(unix))?;
     socket.set_nonblocking(true)?;
     set_keepalive(&socket, SILENCE)?;
     socket.bind(&addr.into())?;
@@ -59,6 +59,7 @@ pub fn listen(addr: std::net::SocketAddr) -> std::io::Result<std::net::TcpListen
     Ok(socket.into())
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {

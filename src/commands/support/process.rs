@@ -12,9 +12,7 @@ use piko_net::fd_limit;
 use piko_telemetry::log::LogConfig;
 use piko_units::ConfigSpec;
 use tokio::runtime::Builder;
-#[cfg(unix)]
-use tracing::debug;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::config_kind::Kind;
 use super::gateway;
@@ -32,11 +30,9 @@ pub(crate) const KEY_VARIABLE: &str = "PIKO_TOKEN_KEY";
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay after a failed `accept`.
-#[cfg(unix)]
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Accepts the next connection, retrying on errors. For the small servers built into commands.
-#[cfg(unix)]
 pub(crate) async fn accept<S, A, F>(next: impl Fn() -> F) -> S
 where
     F: Future<Output = std::io::Result<(S, A)>>,
