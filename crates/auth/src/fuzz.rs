@@ -19,6 +19,12 @@ static VERIFIER: LazyLock<Verifier> = LazyLock::new(|| {
     Verifier::new(&config).expect("the key is valid").expect("a key is configured")
 });
 
+/// The verifier ignores unknown parameters, even if their text is not valid Unicode.
+#[derive(serde::Deserialize)]
+struct Header {
+    alg: String,
+}
+
 /// Checks that a token is accepted only with the right key and algorithm, and permits only the endpoints it lists.
 ///
 /// The input is a header and a payload, separated by a newline. It is signed here with right and wrong keys.
@@ -33,11 +39,10 @@ pub fn token(input: &[u8]) {
         let Ok(signature) = crypto::sign(message.as_bytes(), &key, Algorithm::HS256) else { return };
         let Ok(claims) = verify(&format!("{message}.{signature}")) else { continue };
         assert!(ours, "signed by another key");
-        let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes.trim_ascii_start()).ok();
-        let header = read(header).expect("an accepted header is JSON");
-        assert_eq!(header["alg"], "HS256", "the key determines the algorithm");
+        let header: Header = serde_json::from_slice(header.trim_ascii_start()).expect("a header is JSON");
+        assert_eq!(header.alg, "HS256", "the key determines the algorithm");
         // For duplicate names, the verifier and serde_json both use the last value.
-        let Some(payload) = read(payload) else { continue };
+        let Ok(payload) = serde_json::from_slice::<Value>(payload.trim_ascii_start()) else { continue };
         let names = payload["piko"]["endpoints"].as_array().cloned().unwrap_or_default();
         for endpoint in ["a", "b", "any-other"] {
             let named = names.iter().any(|name| name == endpoint);
