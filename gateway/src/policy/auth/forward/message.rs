@@ -7,7 +7,7 @@ use piko_wire::headers;
 
 use crate::config::ForwardAuthSettings;
 use crate::head::remove_if;
-use crate::policy::auth::request::{AuthRequest, Identity};
+use crate::policy::auth::request::{AuthRequest, Identity, is_same_header};
 
 /// The response headers in which oauth2-proxy, Authelia and authentik report an identity.
 const USER: [&str; 4] = ["x-auth-request-user", "remote-user", "x-authentik-username", "x-forwarded-user"];
@@ -60,7 +60,7 @@ fn is_withheld(name: &HeaderName, copied: &[HeaderName]) -> bool {
     }
     // CGI-style servers do not distinguish underscores from dashes.
     let dashed = name.as_str().replace('_', "-");
-    copied.iter().any(|copied| copied == name || copied.as_str() == dashed)
+    copied.iter().any(|copied| is_same_header(name, copied))
         || WITHHELD.contains(&dashed.as_str())
         || WITHHELD_PREFIXES.iter().any(|prefix| dashed.starts_with(prefix))
 }
@@ -100,4 +100,20 @@ pub(super) fn denial(response: Response<Bytes>) -> Response<Bytes> {
     let mut denial = Response::new(body);
     (*denial.status_mut(), *denial.headers_mut()) = (head.status, head.headers);
     denial
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copied_headers_are_withheld_in_either_spelling() {
+        let name = HeaderName::from_static;
+        for copied in ["app-user-id", "app_user_id"] {
+            for sent in ["app-user-id", "app_user_id", "app_user-id"] {
+                assert!(is_withheld(&name(sent), &[name(copied)]), "{sent} with {copied} in copy_headers");
+            }
+            assert!(!is_withheld(&name("app-user"), &[name(copied)]));
+        }
+    }
 }
