@@ -72,12 +72,17 @@ impl Attempts {
         self.last = Some(upstream.target().clone());
     }
 
+    /// Lets the next attempt select the last target again.
+    pub(crate) fn readmit_last(&mut self) {
+        self.excluded.pop();
+    }
+
     /// Readmits the last target if the failure hit only a part of it.
     fn narrow_exclusion(&mut self, point: FailurePoint, on_primary_lane: bool) {
         match point {
             _ if self.last.as_ref().is_some_and(|target| target.is_suspect()) => {}
             // The upstream may have lost only this lane.
-            FailurePoint::TunnelLost if !on_primary_lane => drop(self.excluded.pop()),
+            FailurePoint::TunnelLost if !on_primary_lane => self.readmit_last(),
             // The other node may have lost only one of its agents.
             FailurePoint::RemoteTunnelLost => {
                 let exclusion = self.excluded.pop();

@@ -64,6 +64,18 @@ impl Attempt<'_> {
         alternatives.local || alternatives.remote
     }
 
+    /// Readmits the relaying node if it has another agent, since it retries only streams without a body itself.
+    /// Returns whether that leaves an alternative.
+    pub(super) fn readmit_relay(&mut self, point: FailurePoint, has_body: bool) -> bool {
+        let has_other_agent = point == FailurePoint::NotReached
+            && (has_body || self.ctx.head.upgrade.is_some())
+            && self.gateway.router.remote_upstreams(self.route, &self.upstream) > 1;
+        if has_other_agent {
+            self.ctx.attempts.readmit_last();
+        }
+        has_other_agent && self.has_alternative()
+    }
+
     /// A gRPC deadline does not count against the service: clients with short deadlines could get it ejected.
     pub(super) fn counts_timeouts(&self) -> bool {
         !matches!(self.timeout, ResponseTimeout::Deadline(_))

@@ -213,16 +213,9 @@ impl Forward<'_> {
         };
         let falls_back = declined.status().is_server_error()
             && may_fall_back(attempt.ctx, body, *idempotent || point.is_unprocessed());
-        // A relaying node retries only streams without a body, but it may have another agent for this one.
-        if point == FailurePoint::NotReached
-            && (!body.is_empty() || attempt.ctx.head.upgrade.is_some())
-            && may_retry(point, facts)
-            && !attempt.has_alternative()
-            && gateway.router.remote_upstreams(route, &attempt.upstream) > 1
-        {
-            attempt.ctx.attempts.excluded.pop();
-        }
-        if falls_back || may_retry(point, facts) && attempt.has_alternative() {
+        let retries = may_retry(point, facts)
+            && (attempt.has_alternative() || attempt.readmit_relay(point, !body.is_empty()));
+        if falls_back || retries {
             return Err(AttemptError::Declined(point, declined));
         }
         Box::pin(body.discard_during(client, response::relay(&mut attempt, *declined))).await
