@@ -277,7 +277,7 @@ fn message(message: &Value) -> String {
             let _ = writeln!(text, "\n({bytes} bytes of binary or compressed data; use --json to get them)");
         }
     }
-    if message["cut"] == true && message["kept"] == message["size"] {
+    if message["incomplete"] == true {
         let _ = writeln!(text, "(incomplete: the request ended after {} bytes)", message["kept"]);
     } else if message["cut"] == true {
         let _ = writeln!(text, "(truncated: {} of {} bytes captured)", message["kept"], message["size"]);

@@ -228,7 +228,7 @@ async fn oversized_body_is_truncated_and_flagged() {
     assert_eq!(raw.header("content-type"), "application/octet-stream");
     fixture.visit("POST", "/upload", &[], &[b'x'; 5000]).await;
     let one = fixture.ended("path=upload").await;
-    assert_eq!(one["request"]["cut"], true);
+    assert_eq!((&one["request"]["cut"], &one["request"]["incomplete"]), (&json!(true), &json!(false)));
     let refused = fixture.write("POST", &format!("/api/requests/{}/replay", one["id"]), Bytes::new()).await;
     assert!(refused.status == 409 && refused.text().contains("inspect.max_body"), "{}", refused.text());
 }

@@ -24,7 +24,9 @@ pub(super) fn command(exchange: &Exchange, secrets: &Secrets) -> String {
     let (kept, size) = (body.len(), exchange.up.size.load(Relaxed));
     let command = with_body(exchange, secrets, body);
     match exchange.up.cut.load(Relaxed) {
-        true if size <= kept as u64 => format!("echo 'body incomplete: sending {kept} bytes' >&2; {command}"),
+        true if exchange.up.is_incomplete() => {
+            format!("echo 'body incomplete: sending {kept} bytes' >&2; {command}")
+        }
         true => format!("echo 'body truncated: sending {kept} of {size} bytes' >&2; {command}"),
         false => command,
     }

@@ -78,8 +78,16 @@ pub(super) struct Recording {
     pub(super) kept: Mutex<Vec<u8>>,
     /// Total bytes transferred.
     pub(super) size: AtomicU64,
-    /// Whether the recording is truncated.
+    /// Whether the recording lacks a part of the body.
     pub(super) cut: AtomicBool,
+}
+
+impl Recording {
+    /// Whether the request ended before its body did: all that was transferred is recorded, but more was due.
+    pub(super) fn is_incomplete(&self) -> bool {
+        let kept = self.kept.lock().len() as u64;
+        self.cut.load(Relaxed) && self.size.load(Relaxed) <= kept
+    }
 }
 
 impl Exchange {

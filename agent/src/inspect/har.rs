@@ -111,7 +111,8 @@ fn add_body(
         }
     }
     if body.cut.load(Relaxed) {
-        into["comment"] = format!("truncated: {} bytes captured", kept.len()).into();
+        let state = if body.is_incomplete() { "incomplete" } else { "truncated" };
+        into["comment"] = format!("{state}: {} bytes captured", kept.len()).into();
     }
     decoded
 }
@@ -154,6 +155,28 @@ mod tests {
         assert_eq!(at(951_782_400), "2000-02-29T00:00:00.007Z");
         assert_eq!(at(1_709_251_199), "2024-02-29T23:59:59.007Z");
         assert_eq!(at(1_795_719_300), "2026-11-26T18:55:00.007Z");
+    }
+
+    #[test]
+    fn unread_body_is_incomplete_rather_than_truncated() {
+        let config = InspectConfig { max_body: piko_units::ByteSize(8), ..InspectConfig::default() };
+        for (body, state) in [("half", "incomplete"), ("more than eight", "truncated")] {
+            let ring = Arc::new(Ring::new(&config));
+            let (path, headers) = ("/".parse().unwrap(), HeaderMap::new());
+            let head = RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
+            let recorded = RecordedRequest::begin(&ring, "a", head, None).unwrap();
+            recorded.tap(Direction::Up).take(body.as_bytes());
+            recorded.body_unread();
+            recorded.response_head(StatusCode::BAD_GATEWAY, &HeaderMap::new());
+            drop(recorded);
+
+            let exchange = ring.one(1).unwrap();
+            let json = view::whole(&exchange, &ring.secrets);
+            assert_eq!(json["request"]["incomplete"], state == "incomplete");
+            let har = archive([&*exchange].into_iter(), &ring.secrets);
+            let comment = har["log"]["entries"][0]["request"]["postData"]["comment"].as_str().unwrap();
+            assert!(comment.starts_with(state), "{comment}");
+        }
     }
 
     #[test]

@@ -122,10 +122,10 @@ fn build_request(exchange: &Exchange, edit: Edit) -> Result<(ServiceRequest, Byt
         (Some(_), Some(_)) => return Err(invalid("both `text` and `base64`")),
         (None, None) if exchange.up.cut.load(Relaxed) => {
             let kept = exchange.up.kept.lock().len();
-            let message = if exchange.up.size.load(Relaxed) > kept as u64 {
-                format!("the body was truncated to {kept} bytes; raise inspect.max_body or provide a body")
-            } else {
+            let message = if exchange.up.is_incomplete() {
                 format!("the request ended after {kept} bytes of its body; provide a body")
+            } else {
+                format!("the body was truncated to {kept} bytes; raise inspect.max_body or provide a body")
             };
             return Err((StatusCode::CONFLICT, message));
         }

@@ -66,6 +66,7 @@ fn message(exchange: &Exchange, headers: &HeaderMap, body: &Recording, secrets: 
     shown.insert("size".into(), body.size.load(Relaxed).into());
     shown.insert("kept".into(), kept.len().into());
     shown.insert("cut".into(), body.cut.load(Relaxed).into());
+    shown.insert("incomplete".into(), body.is_incomplete().into());
     let opened = open(exchange, headers, &kept);
     shown.insert("unpacked".into(), opened.is_some().into());
     match opened.map_or_else(|| content(headers, &kept), |opened| plain(&opened)) {

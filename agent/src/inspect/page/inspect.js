@@ -239,7 +239,7 @@ function edit(one) {
   text.value = whole ? one.request.text : "";
   const before = text.value;
   $("edit-hint").textContent = whole ? "" : one.request.cut
-    ? "The body was truncated. Enter a body to send." : "The body is binary or compressed. Leave this empty to send it unchanged.";
+    ? "The body was not recorded in full. Enter a body to send." : "The body is binary or compressed. Leave this empty to send it unchanged.";
   $("edit").onclose = () => {
     if ($("edit").returnValue !== "send") return;
     const lines = headers.value.split("\n").filter((line) => line.trim() !== "").map((line) => {

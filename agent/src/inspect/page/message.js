@@ -30,7 +30,8 @@ export async function side(one, name, load) {
   const message = one[name];
   const rows = [...message.headers, ...(message.trailers ?? []).map(([key, value]) => [`${key} (trailer)`, value])];
   const title = name === "request" ? "Request" : "Response";
-  const size = message.size === 0 ? (message.cut ? "body not read" : "no body") : bytes(message.size) + (message.cut ? `, truncated to ${bytes(message.kept)}` : "");
+  const missing = message.incomplete ? ", incomplete" : message.cut ? `, truncated to ${bytes(message.kept)}` : "";
+  const size = message.size === 0 ? (message.cut ? "body not read" : "no body") : bytes(message.size) + missing;
   const shown = [
     el("h3", {}, `${title} (${size})`),
     pairs(rows),
