@@ -14,7 +14,7 @@ NEEDS = ["curl"]
 REASONS = {
     ("each_method", "HTTPS"): "Expected: `X-Forwarded-Proto` reports HTTPS",
     ("upload_by_curl_with_expect", "HTTPS"): "curl does not wait for 100 Continue over HTTP/2",
-    ("an_early_refusal_is_read", "HTTPS"): "curl 7.88 takes a RST_STREAM of NO_ERROR after the whole answer (RFC 9113, 8.1) for an error, of NGINX, too",
+    ("an_early_refusal_is_read", "HTTPS"): "curl 7.88 sometimes treats RST_STREAM(NO_ERROR) after a complete response (RFC 9113, 8.1) as an error; also with NGINX",
     ("a_body_that_breaks_off_is_seen", "Caddy"): "Caddy 2.6 ends a truncated response as if it were complete; also without Piko",
 }
 PIP = ["fastapi", "python-multipart", "requests", "uvicorn", "websockets"]
