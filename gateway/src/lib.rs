@@ -7,47 +7,34 @@
 //! stops them in order.
 
 mod admin;
-mod certificates;
-mod claims;
 mod cluster;
 mod compat;
 pub mod config;
-mod data_dir;
 mod downstream;
 mod error;
 mod events;
-mod head;
 mod ingress;
 mod matcher;
 mod metrics;
 #[doc(hidden)] // Public in release f304093.
 pub mod node;
 mod peer;
-mod phase;
 mod plugins;
 mod policy;
-mod ports;
 mod proxy;
-mod reload;
-mod revocation;
+mod replicated;
 mod route;
-mod shutdown;
-mod tasks;
-#[doc(hidden)] // Public in release f304093.
-pub mod tls;
-mod transport;
-mod trust;
+mod runtime;
 mod upstream;
-mod watchdog;
-#[doc(hidden)] // Public in release f304093.
-pub mod workers;
 
 pub use admin::{Order, ReloadReport, ReloadResult};
 pub use compat::{auth, plugin_host};
+pub use node::reload::is_taken;
 pub use node::{LocalAddrs, Node, StartError};
 pub use policy::passage::Step;
 pub use policy::simulate::{SimulatedRequest, Simulator, Verdict, check_policy_files};
 #[cfg(fuzzing)]
 pub use proxy::fuzz;
-pub use reload::is_taken;
-pub use workers::Workers;
+pub use runtime::workers::Workers;
+#[doc(hidden)] // Public in release f304093.
+pub use runtime::{tls, workers};

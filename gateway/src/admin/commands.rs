@@ -28,7 +28,7 @@ use super::state::State;
 use super::{revocations, view};
 use crate::cluster::RemoteNode;
 use crate::peer::query;
-use crate::phase::Phase;
+use crate::runtime::phase::Phase;
 
 /// Timeout for other nodes' readiness responses.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -35,7 +35,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::tls::Acceptor;
+use crate::runtime::tls::Acceptor;
 pub(crate) use command::channel;
 pub use command::{Order, ReloadReport, ReloadResult};
 pub(crate) use hosts::Hosts;

@@ -11,7 +11,7 @@ use tracing::info;
 use super::response::{AdminResponse, error, json};
 use super::state::State;
 use crate::events::Event;
-use crate::revocation::{MAX_REVOCATIONS, unix_time};
+use crate::replicated::revocation::{MAX_REVOCATIONS, unix_time};
 
 /// Revokes tokens on every node.
 pub(super) async fn revoke(query: Option<&str>, state: &State) -> AdminResponse {

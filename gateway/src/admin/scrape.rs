@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::state::State;
 use crate::cluster::Status;
-use crate::tls;
+use crate::runtime::tls;
 
 /// Renders the metrics in Prometheus format. Callers hold [`State::query_lock`], because a concurrent scrape could see
 /// gauges between their reset and update.

@@ -11,19 +11,19 @@ use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use super::command::Order;
 use super::hosts::Hosts;
 use super::rates::History;
-use crate::certificates::Certificates;
 use crate::cluster::Table;
 use crate::events::Events;
 use crate::metrics::Metrics;
-use crate::peer::ClaimReplicator;
-use crate::phase::Lifecycle;
 use crate::plugins::Plugins;
 use crate::proxy::Explainer;
-use crate::revocation::Replicator;
+use crate::replicated::certificates::Certificates;
+use crate::replicated::claims::ClaimReplicator;
+use crate::replicated::revocation::Replicator;
 use crate::route::{Links, Registry};
+use crate::runtime::phase::Lifecycle;
+use crate::runtime::watchdog::Watchdog;
+use crate::runtime::workers::Workers;
 use crate::upstream::Tunnels;
-use crate::watchdog::Watchdog;
-use crate::workers::Workers;
 
 /// Maximum event streams per node. Each holds a connection and polls every node.
 pub(super) const MAX_SUBSCRIBERS: usize = 32;

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use super::state::State;
 use crate::cluster::{NodeView, Status};
-use crate::phase::Phase;
 use crate::route::Registry;
 use crate::route::target::TargetId;
+use crate::runtime::phase::Phase;
 
 /// The status of this node.
 #[derive(Serialize)]

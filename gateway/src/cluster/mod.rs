@@ -3,7 +3,7 @@
 //! The replication logic is in `piko-cluster`, which does no I/O. [`Table`] wraps it with a lock and a clock, and
 //! `driver` executes its actions. `gossip` runs memberlist. Both use `port` (UDP) and `tcp`, with the wire formats in
 //! `packet` and `stream`; `transport` adapts the port to memberlist. `join` discovers nodes, and `initial_sync` waits
-//! for the first table. All keys are derived in [`crate::trust::secret`].
+//! for the first table. All keys are derived in [`crate::cluster::trust::secret`].
 
 mod driver;
 mod gossip;
@@ -16,6 +16,7 @@ mod stream;
 mod table;
 mod tcp;
 mod transport;
+pub(crate) mod trust;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use rand::Rng as _;
 use tokio_util::sync::CancellationToken;
 
 use crate::metrics::GossipMetrics;
-use crate::watchdog::Heartbeat;
+use crate::runtime::watchdog::Heartbeat;
 use gossip::Gossip;
 pub(crate) use options::{ClusterError, Options};
 use piko_cluster::Config;
@@ -152,8 +153,8 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+    use crate::cluster::trust::ClusterKey;
     use crate::metrics::Metrics;
-    use crate::trust::ClusterKey;
 
     async fn start(epoch: u64, bind: SocketAddr, join: Vec<String>) -> Cluster {
         let at = |port: u16| format!("127.0.0.1:{port}");

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use piko_cluster::Identity;
 
-use crate::trust::ClusterKey;
+use crate::cluster::trust::ClusterKey;
 
 /// Options for joining a cluster.
 pub(crate) struct Options {

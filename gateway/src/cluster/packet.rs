@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 
-use crate::trust::ClusterKey;
+use crate::cluster::trust::ClusterKey;
 
 /// The first byte. Any other value is from another version or protocol.
 const CLEAR: u8 = 0;

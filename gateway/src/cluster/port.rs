@@ -28,9 +28,9 @@ use tracing::debug;
 use super::packet::{self, Kind, Sealer, Senders};
 use super::stream::Stream;
 use super::table::Table;
+use crate::cluster::trust::{ClusterKey, LinkAuth, Purpose};
 use crate::metrics::GossipMetrics;
-use crate::tls::LinkTls;
-use crate::trust::{ClusterKey, LinkAuth, Purpose};
+use crate::runtime::tls::LinkTls;
 
 /// Maximum authenticated connections. Allows several exchanges and pulls per node.
 const MAX_STREAMS: usize = 256;

@@ -8,8 +8,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::PeerConfig;
+use super::secret;
 use super::values::bind;
-use crate::trust::secret;
 
 /// Cluster settings.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]

@@ -4,8 +4,6 @@ use piko_units::{HumanDuration, Invalid};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::route::outlier::OutlierConfig;
-
 /// Outlier detection, which ejects upstreams whose services fail.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -59,19 +57,6 @@ impl HealthConfig {
             return invalid("max_time", "must not be less than health.base_time");
         }
         Ok(())
-    }
-
-    /// Converts to the router's outlier detection settings.
-    pub(crate) fn rules(&self) -> OutlierConfig {
-        OutlierConfig {
-            consecutive: self.consecutive_failures,
-            rate: self.failure_rate,
-            min_requests: self.min_requests.into(),
-            window: self.window.into(),
-            base: self.base_time.into(),
-            max: self.max_time.into(),
-            eject_on_5xx: self.eject_on_5xx,
-        }
     }
 }
 

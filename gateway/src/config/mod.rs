@@ -26,6 +26,7 @@ mod public_ports;
 mod public_url;
 mod rate_limit;
 mod routes;
+pub(crate) mod secret;
 mod values;
 
 use std::path::PathBuf;

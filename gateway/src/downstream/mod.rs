@@ -6,6 +6,7 @@ pub(crate) mod datagrams;
 pub(crate) mod exchange;
 pub(crate) mod h1;
 pub(crate) mod h2;
+pub(crate) mod head;
 pub(crate) mod raw;
 pub(crate) mod session;
 mod tls_info;

@@ -12,12 +12,12 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{client_hello, h1, h2, raw};
-use crate::claims::Claims;
 use crate::config::TlsMode;
 use crate::downstream::conn;
-use crate::phase::Phase;
 use crate::proxy::snapshot::Snapshot;
-use crate::tls::Acceptor;
+use crate::replicated::claims::Claims;
+use crate::runtime::phase::Phase;
+use crate::runtime::tls::Acceptor;
 use crate::upstream::AgentHandoff;
 
 pub(super) struct App {

@@ -13,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::downstream::h1::exchange::Http1;
 
+use crate::downstream::head::{connection, parse};
 use crate::downstream::{conn, session};
-use crate::head::{connection, parse};
 use crate::proxy::snapshot::Snapshot;
 
 /// Serves a client connection until it closes. [`Conn`] enforces the header, idle and write timeouts. Each request uses

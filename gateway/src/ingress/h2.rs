@@ -32,10 +32,10 @@ use crate::downstream::h2::unread::UnreadBodies;
 use crate::downstream::conn;
 use crate::downstream::conn::LingeringConnection;
 use crate::downstream::exchange::Exchange as _;
+use crate::downstream::head::parse;
 use crate::downstream::session;
-use crate::head::parse;
-use crate::phase::Phase;
 use crate::proxy::snapshot::Snapshot;
+use crate::runtime::phase::Phase;
 
 /// Maximum concurrent streams per connection (RFC 9113, section 6.5.2). Browsers use about 100.
 const MAX_STREAMS: u32 = 128;

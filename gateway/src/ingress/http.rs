@@ -15,15 +15,15 @@ use tokio_util::sync::CancellationToken;
 use super::app::App;
 use super::public_ports::PublicPorts;
 use super::worker_balance::WorkerLoads;
-use crate::claims::Claims;
 use crate::metrics::Metrics;
-use crate::phase::Phase;
 use crate::proxy::rules::Rules;
 use crate::proxy::snapshot::{Parts, PreparedConfig, SharedSnapshot};
+use crate::replicated::claims::Claims;
 use crate::route::Router;
-use crate::tls::Acceptor;
+use crate::runtime::phase::Phase;
+use crate::runtime::tls::Acceptor;
+use crate::runtime::workers::{self, Workers};
 use crate::upstream::AgentHandoff;
-use crate::workers::{self, Workers};
 
 /// Node components that the proxy port depends on.
 pub(crate) struct ProxyParts {

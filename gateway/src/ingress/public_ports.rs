@@ -20,11 +20,11 @@ use super::app::App;
 use super::port_owner::{self, PortOwner};
 use super::udp::UdpPort;
 use super::worker_balance::WorkerLoads;
-use crate::claims::{ClaimTable, Claims, PublicPort};
 use crate::config::{ProxyConfig, PublicPortsConfig};
 use crate::downstream::udp_socket;
 use crate::metrics::Metrics;
-use crate::workers::{self, Workers};
+use crate::replicated::claims::{ClaimTable, Claims, PublicPort};
+use crate::runtime::workers::{self, Workers};
 
 /// Delay before another attempt to bind a port that is in use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use piko_net::Placement;
 use tokio::runtime::Handle;
 
-use crate::watchdog::{Heartbeat, STALL_THRESHOLD};
-use crate::workers::Workers;
+use crate::runtime::watchdog::{Heartbeat, STALL_THRESHOLD};
+use crate::runtime::workers::Workers;
 
 /// Connections that a worker may have above the least loaded one. A handover wakes another thread, which is not worth
 /// it for a smaller imbalance.

@@ -8,10 +8,10 @@ use piko_plugin_host::HostError;
 use piko_wire::InvalidNode;
 
 use crate::cluster::ClusterError;
-use crate::data_dir::DataDirError;
+use crate::config::secret::SecretError;
 use crate::proxy::PagesError;
-use crate::tls::PortTlsError;
-use crate::trust::secret::SecretError;
+use crate::runtime::data_dir::DataDirError;
+use crate::runtime::tls::PortTlsError;
 
 /// An error while starting or reloading a node.
 #[derive(Debug, thiserror::Error)]

@@ -8,10 +8,10 @@ use tracing::warn;
 
 use super::error::StartError;
 use super::sockets::LocalAddrs;
+use crate::cluster::trust::ClusterKey;
 use crate::cluster::{self, Identity};
+use crate::config::secret;
 use crate::config::{Config, advertised};
-use crate::trust::ClusterKey;
-use crate::trust::secret;
 
 /// Derives the cluster key from the configured secret or secret file.
 pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartError> {

@@ -4,7 +4,10 @@ mod compat;
 mod error;
 mod membership;
 mod policies;
+mod ports;
+pub(crate) mod reload;
 mod shared;
+mod shutdown;
 mod sockets;
 
 use std::sync::Arc;
@@ -20,26 +23,26 @@ use tokio::sync::{Mutex, mpsc};
 use tracing::info;
 
 use crate::admin::{self, Admin};
-use crate::certificates::{CertificateParts, PreparedCertificates};
-use crate::claims::Claims;
 use crate::cluster::Cluster;
+use crate::cluster::trust::{LinkAuth, Purpose};
 use crate::config::Config;
-use crate::data_dir::DataDir;
 use crate::events::{Events, PreparedWebhooks};
 use crate::metrics::Metrics;
-use crate::peer::ClaimReplicator;
-use crate::phase::Lifecycle;
 use crate::plugins::{ClusterDirectory, Plugins};
-use crate::ports::Ports;
 use crate::proxy::Rules;
-use crate::reload::{self, Guards};
-use crate::revocation::{Replicator, Revocations};
+use crate::replicated::certificates::{CertificateParts, PreparedCertificates};
+use crate::replicated::claims::ClaimReplicator;
+use crate::replicated::claims::Claims;
+use crate::replicated::revocation::{Replicator, Revocations};
 use crate::route::Router;
-use crate::shutdown::{self, Parts};
-use crate::tls::{Acceptor, NodeTls};
-use crate::trust::{LinkAuth, Purpose};
+use crate::runtime::data_dir::DataDir;
+use crate::runtime::phase::Lifecycle;
+use crate::runtime::tls::{Acceptor, NodeTls};
+use crate::runtime::workers::Workers;
 use crate::upstream::{Tunnels, UpstreamOptions};
-use crate::workers::Workers;
+use ports::Ports;
+use reload::Guards;
+use shutdown::Parts;
 
 pub use error::StartError;
 use policies::Policies;
@@ -270,7 +273,7 @@ impl Node {
         let plugins = self.parts.plugins.load(&config.plugins, When::Reload).await?;
         // Nothing can fail from here on.
         self.store.configure(&config.store);
-        self.router.set_rules(config.health.rules());
+        self.router.set_rules((&config.health).into());
         self.parts.upstream.reload(reload::admission(&config, &guards));
         self.policies.activate(policy_set);
         self.parts.proxy.reload(proxy_config);

@@ -8,9 +8,9 @@ use piko_store::StoreHandle;
 use prometheus::Registry;
 
 use super::error::StartError;
+use crate::cluster::trust::ClusterKey;
 use crate::config::ProxyConfig;
 use crate::policy::set::{PolicyLoader, PolicySet};
-use crate::trust::ClusterKey;
 
 pub(super) struct Policies {
     loader: PolicyLoader,

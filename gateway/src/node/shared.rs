@@ -10,25 +10,25 @@ use piko_tunnel::Settings;
 use tokio::sync::watch;
 
 use crate::admin;
-use crate::claims::Claims;
 use crate::cluster::Table;
+use crate::cluster::trust::LinkAuth;
 use crate::config::Config;
 use crate::events::{EndpointWatcher, Events};
 use crate::ingress::{Proxy, ProxyParts};
 use crate::metrics::Metrics;
+use crate::node::reload::Guards;
 use crate::peer::{self, Connector, Dialer, PeerParts, PeerPort};
-use crate::phase::Phase;
 use crate::plugins::Plugins;
 use crate::proxy::{Explainer, PreparedConfig, Rules};
-use crate::reload::Guards;
+use crate::replicated::claims::Claims;
 use crate::route::target::Targets;
 use crate::route::{Links, Registry, Router};
-use crate::tasks::Tasks;
-use crate::tls::{Acceptor, NodeTls};
-use crate::trust::LinkAuth;
+use crate::runtime::phase::Phase;
+use crate::runtime::tasks::Tasks;
+use crate::runtime::tls::{Acceptor, NodeTls};
+use crate::runtime::watchdog::{Heartbeat, Watchdog};
+use crate::runtime::workers::Workers;
 use crate::upstream::{UpstreamOptions, UpstreamParts, UpstreamPort, replaced};
-use crate::watchdog::{Heartbeat, Watchdog};
-use crate::workers::Workers;
 
 /// The router and its sources of upstreams.
 pub(super) struct Routing {
@@ -43,7 +43,7 @@ impl Routing {
     pub(super) fn new(config: &Config, table: Arc<Table>, metrics: &Metrics) -> Routing {
         let targets = Arc::new(Targets::new(config.proxy.limits.on_tunnel()));
         let ejections = metrics.upstream.ejections.clone();
-        let registry = Registry::new(table.clone(), config.health.rules(), ejections);
+        let registry = Registry::new(table.clone(), (&config.health).into(), ejections);
         let links = Links::new(table.clone());
         let grace = config.proxy.endpoint_grace.into();
         let router = Arc::new(Router::new(registry.clone(), table.clone(), links.clone(), grace));

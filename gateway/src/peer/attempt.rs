@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use crate::route::dispatch::Attempts;
 use crate::route::outlier::{Fault, Outcome};
+use crate::route::transport::{PendingResponse, ResponseHead, StreamError, StreamErrorKind, Transport};
 use crate::route::{InFlight, Kind, Router};
-use crate::transport::{PendingResponse, ResponseHead, StreamError, StreamErrorKind, Transport};
 
 /// Maximum attempts at local agents before the stream is refused.
 pub(super) const MAX_ATTEMPTS: usize = 3;

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::query::QueryError;
 use super::sync;
 use crate::cluster::RemoteNode;
-use crate::trust::{HandshakeError, LinkAuth};
+use crate::cluster::trust::{HandshakeError, LinkAuth};
 
 /// Connecting to a node in the same network takes milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -23,7 +23,7 @@ use super::{query, sync};
 use crate::cluster::{self, POLL_INTERVAL, POLL_RETRY_DELAY, RemoteNode, Table};
 use crate::route::target::{Kind, Target, Targets};
 use crate::route::{Entry, Links};
-use crate::workers::Workers;
+use crate::runtime::workers::Workers;
 
 /// The initial reconnect delay. It is short so that a restarted node is reached quickly.
 const MIN_BACKOFF: Duration = Duration::from_millis(50);

@@ -16,7 +16,7 @@ use super::connect::{Connection, Connector};
 use crate::cluster::RemoteNode;
 use crate::route::lane;
 use crate::route::target::Target;
-use crate::workers::{self, Workers};
+use crate::runtime::workers::{self, Workers};
 
 /// How often a link's load is checked, and failed lanes are redialed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

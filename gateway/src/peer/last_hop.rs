@@ -6,7 +6,7 @@ use http::{HeaderName, HeaderValue, Response, header, request};
 use piko_wire::{Protocol, headers};
 use pingora_http::RequestHeader;
 
-use crate::head::forwarded;
+use crate::downstream::head::forwarded;
 use crate::policy::auth::request::AuthRequest;
 use crate::policy::last_hop;
 use crate::policy::request::Stop;

@@ -5,7 +5,6 @@
 //! explicit detour.
 
 mod attempt;
-mod claims;
 mod connect;
 mod dial;
 mod lanes;
@@ -17,7 +16,6 @@ mod serve;
 pub(crate) mod sync;
 mod worker_balance;
 
-pub(crate) use claims::ClaimReplicator;
 pub(crate) use connect::Connector;
 pub(crate) use dial::Dialer;
 pub(crate) use serve::{PeerParts, PeerPort};

@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use super::attempt::{RelayAttempt, Stop};
 use crate::route::outlier::{Fault, Outcome};
-use crate::transport::{PendingResponse, RequestSender, ResponseHead};
+use crate::route::transport::{PendingResponse, RequestSender, ResponseHead};
 
 /// How long to keep delivering a disconnected client's data to a service that may have stopped reading.
 const UPLOAD_FLUSH_TIMEOUT: Duration = Duration::from_secs(10);

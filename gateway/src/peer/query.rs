@@ -21,8 +21,8 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tracing::debug;
 
+use crate::route::transport::{RequestSender, ResponseHead, StreamError, StreamErrorKind, Transport};
 use crate::route::{Links, Target};
-use crate::transport::{RequestSender, ResponseHead, StreamError, StreamErrorKind, Transport};
 
 /// The timeout for the complete response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(15);

@@ -28,8 +28,8 @@ use crate::policy::set::PolicySet;
 use crate::route::affinity::Key;
 use crate::route::dispatch::{Attempts, Dispatch, Failed, dispatch};
 use crate::route::retry::{FailurePoint, RetryFacts};
+use crate::route::transport::{RequestSender, StreamError, Transport};
 use crate::route::{Criteria, InFlight, RemoteRetry, Router};
-use crate::transport::{RequestSender, StreamError, Transport};
 
 /// A relayed stream in the retry loop.
 struct Relay<'a> {

@@ -24,10 +24,10 @@ use super::query;
 use super::query::QueryHandler;
 use super::relay::{relay, start_span};
 use super::worker_balance::WorkerBalancer;
+use crate::cluster::trust::LinkAuth;
 use crate::proxy::Rules;
 use crate::route::Router;
-use crate::trust::LinkAuth;
-use crate::workers::Workers;
+use crate::runtime::workers::Workers;
 
 /// Maximum concurrent queries across all peers. Each may buffer a response of several MiB.
 const MAX_QUERIES: usize = 16;

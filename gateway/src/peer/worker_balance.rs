@@ -9,8 +9,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use piko_net::Placement;
 
-use crate::watchdog::STALL_THRESHOLD;
-use crate::workers::Workers;
+use crate::runtime::watchdog::STALL_THRESHOLD;
+use crate::runtime::workers::Workers;
 
 /// The connections of the peer port, by worker.
 pub(super) struct WorkerBalancer {

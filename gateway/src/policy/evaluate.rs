@@ -15,8 +15,8 @@ use super::request::{PolicyRequest, Stop};
 use super::route::{Action, Route};
 use super::rule::{Decision, Rule};
 use super::set::PolicySet;
+use crate::downstream::head::{edit_headers, set_target};
 use crate::error::Failure;
-use crate::head::{edit_headers, set_target};
 use crate::matcher::path;
 use crate::route::{Destination, RequestedName};
 

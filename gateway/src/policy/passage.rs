@@ -13,7 +13,7 @@ use super::auth::request::{Identity, is_same_header};
 use super::entry::Entry;
 use super::limit::bandwidth::Throttle;
 use super::rule::{Decision, Rule};
-use crate::head::remove_if;
+use crate::downstream::head::remove_if;
 
 #[derive(Default)]
 pub(crate) struct Passage {

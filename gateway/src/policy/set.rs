@@ -13,10 +13,10 @@ use smol_str::ToSmolStr as _;
 
 use super::auth::method::Loaded;
 use super::entry::Entry;
-use crate::claims::ClaimTable;
 use crate::config::{ProxyConfig, TrustedProxies};
-use crate::head::host::Domains;
+use crate::downstream::head::host::Domains;
 use crate::matcher::pattern::PatternMap;
+use crate::replicated::claims::ClaimTable;
 use crate::route::Destination;
 
 pub(crate) struct PolicySet {

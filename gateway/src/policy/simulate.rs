@@ -15,10 +15,10 @@ use super::evaluate::{Evaluation, Origin};
 use super::passage::{Passage, Step};
 use super::request::{Assumed, PolicyRequest, Stop, Token};
 use super::set::{PolicyLoader, PolicySet};
-use crate::claims::ClaimTable;
 use crate::config::ProxyConfig;
+use crate::downstream::head::host::{self, Domains};
 use crate::error::Failure;
-use crate::head::host::{self, Domains};
+use crate::replicated::claims::ClaimTable;
 use crate::route::{Destination, RequestedName, Router};
 
 /// The methods that [`SimulatedRequest::via`] can name.

@@ -10,9 +10,9 @@ use piko_wire::headers;
 use pingora_proxy::Session;
 
 use super::context::RequestContext;
+use crate::downstream::head::forwarded;
+use crate::downstream::head::parse::{TcpEncoding, Upgrade};
 use crate::downstream::raw::PublicEndpoint;
-use crate::head::forwarded;
-use crate::head::parse::{TcpEncoding, Upgrade};
 use crate::policy::rule::Decision;
 use crate::route::Kind;
 

@@ -11,10 +11,10 @@ use super::context::RequestContext;
 use super::gateway::Gateway;
 use crate::config::UnderscoreHeaders;
 use crate::downstream::client::Client;
+use crate::downstream::head::parse::{ParsedHead, Upgrade};
 use crate::downstream::raw::PublicEndpoint;
 use crate::downstream::session::HeadFailure;
 use crate::error::Failure;
-use crate::head::parse::{ParsedHead, Upgrade};
 use crate::policy::auth::request::is_identity_header;
 use crate::route::{Destination, RequestedName};
 

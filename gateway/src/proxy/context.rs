@@ -14,16 +14,16 @@ use smol_str::SmolStr;
 
 use super::body_buffer::BodyBuffer;
 use super::forward::response_body::ResponseBody;
-use super::limiter::Permit;
+use crate::downstream::head::connection;
+use crate::downstream::head::forwarded::ClientInfo;
+use crate::downstream::head::parse::{self, ParsedHead};
 use crate::error::Failure;
-use crate::head::connection;
-use crate::head::forwarded::ClientInfo;
-use crate::head::parse::{self, ParsedHead};
 use crate::metrics::{EndpointRequest, GaugeGuard};
 use crate::policy::limit::bandwidth::Throttle;
 use crate::policy::passage::Passage;
 use crate::route::affinity::Key;
 use crate::route::dispatch::Attempts;
+use crate::route::limiter::Permit;
 use crate::route::{Destination, InFlight};
 
 /// The index of an endpoint's policy in the configuration snapshot that serves the request.

@@ -7,10 +7,10 @@ use crate::config::{EndpointConfig, ProxyConfig};
 use crate::matcher::pattern::PatternMap;
 
 /// The values of the entries in `proxy.endpoints` that have the setting, and whether each also applies to tenants.
-pub(super) struct EndpointMap<T>(PatternMap<(T, bool)>);
+pub(crate) struct EndpointMap<T>(PatternMap<(T, bool)>);
 
 impl<T> EndpointMap<T> {
-    pub(super) fn new(
+    pub(crate) fn new(
         config: &ProxyConfig,
         mut value: impl FnMut(&EndpointConfig) -> Option<T>,
     ) -> EndpointMap<T> {
@@ -21,7 +21,7 @@ impl<T> EndpointMap<T> {
         })))
     }
 
-    pub(super) fn get(&self, endpoint: &EndpointKey) -> Option<&T> {
+    pub(crate) fn get(&self, endpoint: &EndpointKey) -> Option<&T> {
         if self.0.is_empty() {
             return None;
         }

@@ -9,9 +9,9 @@ use piko_wire::headers;
 use super::forward::headers::upstream_request;
 use crate::config::TrustedProxies;
 use crate::downstream::h1;
-use crate::head::forwarded::ClientInfo;
-use crate::head::host::Domains;
-use crate::head::parse::{ParsedHead, Upgrade};
+use crate::downstream::head::forwarded::ClientInfo;
+use crate::downstream::head::host::Domains;
+use crate::downstream::head::parse::{ParsedHead, Upgrade};
 use crate::route::RequestedName;
 
 /// Takes a raw request head. If our parser accepts it, httparse must accept it too and end it at the same byte.

@@ -16,14 +16,14 @@ use super::context::RequestContext;
 use super::local_reply::LocalReply;
 use super::local_reply::pages::Pages;
 use super::policy::{EndpointPolicy, Policies};
-use crate::claims::Claims;
 use crate::config::{TrustedProxies, UnderscoreHeaders};
 use crate::downstream::client::Client;
-use crate::head::host::Domains;
+use crate::downstream::head::host::Domains;
 use crate::metrics::Metrics;
-use crate::phase::Phase;
 use crate::policy::set::PolicySet;
+use crate::replicated::claims::Claims;
 use crate::route::Router;
+use crate::runtime::phase::Phase;
 
 /// Per-request timeouts on the client side.
 #[derive(Debug, Clone, Copy)]

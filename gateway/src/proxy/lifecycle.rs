@@ -33,9 +33,9 @@ use super::forward::{forward, select_upstream};
 use super::gateway::Gateway;
 use super::{access_log, admission, local_reply, trace};
 use crate::downstream::client::Client;
+use crate::downstream::head::forwarded::{self, ClientInfo};
+use crate::downstream::head::{connection, edit_headers};
 use crate::error::Failure;
-use crate::head::forwarded::{self, ClientInfo};
-use crate::head::{connection, edit_headers};
 use crate::route::Kind;
 
 /// Size limit of the forwarding future, which is allocated for every request. Rare paths box their own futures.

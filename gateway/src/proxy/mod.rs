@@ -1,6 +1,6 @@
 //! The request path on the node that the client reached. Start at [`lifecycle`].
 //!
-//! - [`crate::head`] parses the request head, and [`admission`] authenticates and authorizes it.
+//! - [`crate::downstream::head`] parses the request head, and [`admission`] authenticates and authorizes it.
 //! - [`policy`] lists the [`filter`]s of an endpoint.
 //! - [`forward`] exchanges the request and response with an upstream.
 //! - [`local_reply`] builds this node's own responses.
@@ -9,7 +9,7 @@ mod access_log;
 mod admission;
 mod body_buffer;
 mod context;
-mod endpoint_map;
+pub(crate) mod endpoint_map;
 mod explain;
 mod filter;
 mod forward;
@@ -17,7 +17,6 @@ mod forward;
 pub(crate) mod fuzz;
 mod gateway;
 mod lifecycle;
-pub(crate) mod limiter;
 mod local_reply;
 mod policy;
 pub(crate) mod rules;

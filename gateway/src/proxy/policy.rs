@@ -18,12 +18,12 @@ use super::filter::request_id::RequestIdFilter;
 use super::filter::server_timing::ServerTimingFilter;
 use super::filter::wasm::{TargetPluginsFilter, WasmFilter};
 use super::filter::{Filter, Flow, Report, Step};
-use super::limiter::Limiter;
 use super::local_reply::LocalReply;
 use crate::config::{EndpointConfig, ProxyConfig};
 use crate::plugins::Plugins;
 use crate::policy::set::PolicySet;
 use crate::route::Router;
+use crate::route::limiter::Limiter;
 
 /// The parts of a node that filters use.
 #[derive(Clone)]

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use piko_wire::TenantId;
 
-use super::limiter::Limiter;
 use super::policy::{FilterDeps, Policies};
 use crate::config::ProxyConfig;
-use crate::head::host::Domains;
+use crate::downstream::head::host::Domains;
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
 use crate::policy::set::PolicySet;
 use crate::route::Router;
+use crate::route::limiter::Limiter;
 
 /// The rules of one configuration. Cheap to clone.
 #[derive(Clone)]

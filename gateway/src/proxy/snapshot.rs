@@ -17,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 use super::gateway::{Gateway, Timeouts};
 use super::local_reply::pages::Pages;
 use super::rules::Rules;
-use crate::claims::Claims;
 use crate::config::{ProxyConfig, TrustedProxies};
 use crate::metrics::Metrics;
-use crate::phase::Phase;
 use crate::policy::set::PolicySet;
+use crate::replicated::claims::Claims;
 use crate::route::Router;
+use crate::runtime::phase::Phase;
 
 /// Components that survive a reload.
 pub(crate) struct Parts {

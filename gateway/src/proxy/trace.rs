@@ -10,7 +10,7 @@ use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
 use super::context::RequestContext;
-use crate::head::forwarded;
+use crate::downstream::head::forwarded;
 use crate::route::{Kind, Target};
 
 /// Starts the request's span if it is sampled, and sets `traceparent` for every later hop.

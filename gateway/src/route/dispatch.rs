@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::in_flight::{Exclusion, InFlight};
 use super::retry::{FailurePoint, RetryFacts, may_retry};
 use super::target::Target;
-use crate::transport::{RequestSender, StreamError, Transport};
+use crate::route::transport::{RequestSender, StreamError, Transport};
 
 /// A request or byte stream that needs an upstream.
 pub(crate) trait Dispatch {

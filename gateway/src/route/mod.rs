@@ -5,6 +5,7 @@ pub(crate) mod dispatch;
 pub(crate) mod explain;
 mod in_flight;
 pub(crate) mod lane;
+pub(crate) mod limiter;
 mod links;
 pub(crate) mod listener_guard;
 pub(crate) mod outlier;
@@ -19,6 +20,7 @@ pub(crate) mod retry;
 pub(crate) mod state;
 pub(crate) mod subrequest;
 pub(crate) mod target;
+pub(crate) mod transport;
 pub(crate) mod upstream;
 mod weight;
 

@@ -16,6 +16,8 @@ use http::StatusCode;
 use piko_tunnel::stream::classify::FailureClass;
 use tokio::time::Instant;
 
+use crate::config::HealthConfig;
+
 /// Maximum number of failures tracked. If more occur within the window, it shrinks to cover only these.
 const MAX_RECENT: usize = 128;
 
@@ -36,6 +38,20 @@ pub(crate) struct OutlierConfig {
     pub max: Duration,
     /// Counts 500 and similar statuses as failures too.
     pub eject_on_5xx: bool,
+}
+
+impl From<&HealthConfig> for OutlierConfig {
+    fn from(config: &HealthConfig) -> OutlierConfig {
+        OutlierConfig {
+            consecutive: config.consecutive_failures,
+            rate: config.failure_rate,
+            min_requests: config.min_requests.into(),
+            window: config.window.into(),
+            base: config.base_time.into(),
+            max: config.max_time.into(),
+            eject_on_5xx: config.eject_on_5xx,
+        }
+    }
 }
 
 /// The kind of a service failure.

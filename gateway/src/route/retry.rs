@@ -4,7 +4,7 @@
 //! still buffered.
 
 use crate::error::Failure;
-use crate::transport::{StreamError, StreamErrorKind};
+use crate::route::transport::{StreamError, StreamErrorKind};
 
 /// Maximum attempts per request, including the first. When a node is killed, its link, a detour to it and the last
 /// lanes of both may fail in succession within a millisecond.

@@ -14,7 +14,7 @@ use super::outlier::Outcome;
 use super::retry::{self, FailurePoint, RetryFacts};
 use super::{Criteria, InFlight, RequestedName, Router};
 use crate::error::Failure;
-use crate::transport::{RequestSender, ResponseHead, StreamError, Transport, is_graceful_end};
+use crate::route::transport::{RequestSender, ResponseHead, StreamError, Transport, is_graceful_end};
 
 struct Subrequest<'a> {
     router: &'a Router,

@@ -11,8 +11,8 @@ use piko_tunnel::limits::MAX_REQUESTS;
 use piko_wire::NodeId;
 use serde::Serialize;
 
-use crate::transport::{RequestSender, StreamError, Transport};
-use crate::workers;
+use crate::route::transport::{RequestSender, StreamError, Transport};
+use crate::runtime::workers;
 
 /// The remote end of a target.
 #[derive(Debug, Clone)]
@@ -276,7 +276,7 @@ mod tests {
     use tokio::io::DuplexStream;
 
     use super::*;
-    use crate::workers::Workers;
+    use crate::runtime::workers::Workers;
 
     /// Opens a tunnel that closes when the driver is dropped.
     async fn tunnel() -> (Opener, Driver<DuplexStream>) {

@@ -7,7 +7,7 @@ use piko_plugin_host::{Chain, ListenOutcome, Listener};
 use piko_wire::{EndpointKey, Protocol};
 
 use super::shared::Agent;
-use crate::claims::ClaimRequest;
+use crate::replicated::claims::ClaimRequest;
 
 /// What a listener asks for.
 #[derive(Clone)]

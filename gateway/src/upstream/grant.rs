@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::timer::sleep;
-use crate::revocation::Revocations;
+use crate::replicated::revocation::Revocations;
 
 /// How long before token expiry an agent is asked to reconnect. In-flight requests have this long to finish.
 const RENEWED_BEFORE: Duration = Duration::from_secs(30);

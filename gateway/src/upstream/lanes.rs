@@ -20,7 +20,7 @@ use tracing::{debug, info};
 use crate::metrics::Metrics;
 use crate::route::lane;
 use crate::route::target::Target;
-use crate::workers;
+use crate::runtime::workers;
 
 /// The bundles of all connected agents, by name.
 #[derive(Default)]

@@ -7,7 +7,7 @@ use tracing::{debug, info};
 
 use super::admit::{self, Listen};
 use super::shared::{Agent, Shared};
-use crate::claims::Permissions;
+use crate::replicated::claims::Permissions;
 
 /// An open listener, which the new token must permit.
 pub(super) struct Admitted {

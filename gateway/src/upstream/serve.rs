@@ -37,7 +37,7 @@ use crate::proxy::Rules;
 use crate::route::Links;
 use crate::route::registry::Registry;
 use crate::route::target::Targets;
-use crate::tls::Acceptor;
+use crate::runtime::tls::Acceptor;
 
 /// Maximum size in bytes of a tunnel's future, which stays allocated while the tunnel is idle. With tokio's overhead,
 /// the task fits the allocator's 1,792-byte size class.

@@ -18,17 +18,17 @@ use super::protocols::ProtocolRules;
 use super::reloads::Reloads;
 use super::replaced::Reporter;
 use super::tunnels::Tunnels;
-use crate::claims::{Claims, Refusal};
 use crate::config::{Config, RebalanceConfig, TrustedProxies};
 use crate::events::{Event, Events};
 use crate::metrics::Metrics;
 use crate::plugins::Plugins;
 use crate::proxy::Rules;
-use crate::revocation::Revocations;
+use crate::replicated::claims::{Claims, Refusal};
+use crate::replicated::revocation::Revocations;
 use crate::route::registry::Registry;
 use crate::route::target::{Kind, Targets, agent_key};
-use crate::tls::Acceptor;
-use crate::workers::Workers;
+use crate::runtime::tls::Acceptor;
+use crate::runtime::workers::Workers;
 
 /// Options of the upstream port.
 pub(crate) struct UpstreamOptions {

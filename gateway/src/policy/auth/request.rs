@@ -8,8 +8,8 @@ use piko_plugin_host::TlsInfo;
 use pingora_http::RequestHeader;
 use serde_json::Value;
 
+use crate::downstream::head::remove_if;
 use crate::error::Failure;
-use crate::head::remove_if;
 use crate::matcher::claims::{Claims, as_list};
 
 /// The prefix of the headers that carry a verified identity to the service. Clients and plugins cannot set them.

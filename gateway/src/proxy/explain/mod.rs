@@ -12,17 +12,17 @@ use tokio::sync::watch;
 pub(crate) use view::Explanation;
 use view::{ErrorView, Row};
 
-use crate::claims::Claims;
 use crate::cluster::{Status, Table};
+use crate::downstream::head::host;
 use crate::error::Failure;
-use crate::head::host;
-use crate::phase::Phase;
 use crate::policy::set::PolicySummary;
 use crate::policy::simulate::{self, SimulatedRequest};
 use crate::proxy::filter::Report;
 use crate::proxy::rules::Rules;
+use crate::replicated::claims::Claims;
 use crate::route::state::CandidateState;
 use crate::route::{Destination, RequestedName, Router};
+use crate::runtime::phase::Phase;
 
 /// The parts of a request that select its listener.
 #[derive(Debug, Clone, Copy)]

@@ -5,8 +5,8 @@ use serde::Serialize;
 
 use crate::error::Failure;
 use crate::policy::simulate::Verdict;
-use crate::proxy::limiter::Usage;
 use crate::route::explain::{CandidateTarget, CandidateView};
+use crate::route::limiter::Usage;
 use crate::route::state::CandidateState;
 
 /// `GET /status/explain`.

@@ -10,7 +10,7 @@ use pingora_proxy::Session;
 use super::{Filter, Flow, Report, Step};
 use crate::error::Failure;
 use crate::proxy::context::RequestContext;
-use crate::proxy::limiter::{Limiter, Usage};
+use crate::route::limiter::{Limiter, Usage};
 
 /// Holds a request until it has a permit, or sheds it.
 pub(crate) struct ConcurrencyFilter {

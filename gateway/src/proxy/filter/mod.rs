@@ -14,8 +14,8 @@ use pingora_http::ResponseHeader;
 use pingora_proxy::Session;
 
 use super::context::RequestContext;
-use super::limiter::Usage;
 use super::local_reply::LocalReply;
+use crate::route::limiter::Usage;
 
 /// One policy. Each hook runs in the [lifecycle](super::lifecycle) phase of the same name and does nothing by default.
 ///

@@ -10,8 +10,8 @@ use pingora_proxy::Session;
 
 use super::{Filter, Step};
 use crate::config::RequestIds;
+use crate::downstream::head::edit_headers;
 use crate::error::Failure;
-use crate::head::edit_headers;
 use crate::proxy::context::RequestContext;
 
 /// Longest ID accepted from a client, in bytes. Common ones have 32 to 64, and each appears in every log line.

@@ -23,11 +23,11 @@ use crate::downstream::client::Client;
 use crate::error::Failure;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
-use crate::proxy::limiter::Permit;
 use crate::route::InFlight;
+use crate::route::limiter::Permit;
 use crate::route::outlier::{Fault, Outcome};
 use crate::route::retry::FailurePoint;
-use crate::transport::{PendingResponse, ResponseHead, Transport};
+use crate::route::transport::{PendingResponse, ResponseHead, Transport};
 
 pub(super) struct Attempt<'a> {
     pub(super) gateway: &'a Gateway,

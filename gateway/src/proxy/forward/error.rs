@@ -6,7 +6,7 @@ use pingora_error::{Error, ErrorType};
 
 use crate::error::Failure;
 use crate::route::retry::{self, FailurePoint};
-use crate::transport::StreamError;
+use crate::route::transport::StreamError;
 
 pub(super) enum AttemptError {
     /// The client disconnected, stalled or aborted its request.

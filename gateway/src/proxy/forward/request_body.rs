@@ -22,7 +22,7 @@ use crate::policy::limit::pacer::Pacer;
 use crate::policy::passage::Passage;
 use crate::proxy::body_buffer::BodyBuffer;
 use crate::route::MAX_RETRY_BUFFER;
-use crate::transport::Abort as _;
+use crate::route::transport::Abort as _;
 
 /// A request body and its replay buffer.
 pub(crate) struct RequestBody {

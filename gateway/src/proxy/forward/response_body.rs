@@ -8,7 +8,7 @@ use piko_wire::headers;
 
 use crate::policy::limit::bandwidth::Throttle;
 use crate::policy::limit::pacer::Pacer;
-use crate::transport::is_graceful_end;
+use crate::route::transport::is_graceful_end;
 
 /// Chunks below this many bytes are coalesced with others that are ready.
 pub(crate) const SMALL_CHUNK: usize = 1 << 10;

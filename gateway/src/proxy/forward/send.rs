@@ -19,7 +19,7 @@ use super::{last_hop, response, upgrade};
 use crate::error::Failure;
 use crate::route::Kind;
 use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
-use crate::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
+use crate::route::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
 
 pub(super) async fn run(
     attempt: &mut Attempt<'_>,

@@ -23,12 +23,12 @@ use super::response_body::{Next, ResponseBody};
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
+use crate::downstream::head::parse::{TcpEncoding, Upgrade};
 use crate::error::Failure;
-use crate::head::parse::{TcpEncoding, Upgrade};
 use crate::policy::limit::bandwidth::Throttle;
 use crate::policy::limit::pacer::Pacer;
 use crate::route::retry::FailurePoint;
-use crate::transport::PendingResponse;
+use crate::route::transport::PendingResponse;
 
 /// Idle timeout of a half-closed WebSocket, enough for the closing handshake (RFC 6455, section 7).
 const LINGER: Duration = Duration::from_secs(10);

@@ -18,7 +18,7 @@ use piko_yamux::Bridge;
 
 use super::listener::{self, Listener};
 use super::tunnel::Tunnel;
-use crate::head::origin::is_cross_origin;
+use crate::downstream::head::origin::is_cross_origin;
 use crate::upstream::handshake::{Rejection, authenticate, raw};
 use crate::upstream::lanes::BundleName;
 use crate::upstream::shared::{Agent, Shared};

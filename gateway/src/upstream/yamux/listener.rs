@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::claims::ClaimRequest;
+use crate::replicated::claims::ClaimRequest;
 use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::Target;
 use crate::upstream::admit::{Listen, on_listen};

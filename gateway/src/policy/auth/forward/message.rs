@@ -6,7 +6,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use piko_wire::headers;
 
 use crate::config::ForwardAuthSettings;
-use crate::head::remove_if;
+use crate::downstream::head::remove_if;
 use crate::policy::auth::request::{AuthRequest, Identity, is_same_header};
 
 /// The response headers in which oauth2-proxy, Authelia and authentik report an identity.

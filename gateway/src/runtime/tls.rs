@@ -156,7 +156,7 @@ pub(crate) fn binding<Data>(connection: &ConnectionCommon<Data>) -> io::Result<B
 pub(crate) struct Connector(Arc<LiveClientTls>);
 
 impl Connector {
-    /// A connector for ports that use an ephemeral certificate (`crate::trust`).
+    /// A connector for ports that use an ephemeral certificate (`crate::cluster::trust`).
     pub(crate) fn ephemeral(config: Arc<ClientConfig>) -> Connector {
         Connector(Arc::new(ClientTls { config, server_name: None }.into()))
     }

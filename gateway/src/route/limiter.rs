@@ -13,10 +13,10 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::endpoint_map::EndpointMap;
 use crate::config::ProxyConfig;
 use crate::error::Failure;
 use crate::metrics::{Metrics, ShedReason};
+use crate::proxy::endpoint_map::EndpointMap;
 
 /// Listener limits retained before unused ones are evicted. A bound is needed because clients choose the names.
 const MAX_RETAINED: usize = 1_024;

@@ -25,9 +25,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::query::{QueryError, query};
-use crate::claims::{Claims, Record};
 use crate::cluster::Table;
+use crate::peer::query::{QueryError, query};
+use crate::replicated::claims::{Claims, Record};
 use crate::route::Links;
 
 const PATH: &str = "/claims";

@@ -12,7 +12,7 @@ use std::thread;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-use crate::watchdog::{Heartbeat, STALL_THRESHOLD};
+use crate::runtime::watchdog::{Heartbeat, STALL_THRESHOLD};
 
 thread_local! {
     static INDEX: Cell<Option<usize>> = const { Cell::new(None) };
@@ -104,7 +104,7 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use super::*;
-    use crate::watchdog::Watchdog;
+    use crate::runtime::watchdog::Watchdog;
 
     #[tokio::test]
     async fn stalled_worker_is_reported_skipped_and_not_joined() {

@@ -21,9 +21,9 @@ use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::ingress::Proxy;
 use crate::peer::PeerPort;
-use crate::phase::Lifecycle;
 use crate::plugins::Plugins;
-use crate::tasks::Tasks;
+use crate::runtime::phase::Lifecycle;
+use crate::runtime::tasks::Tasks;
 use crate::upstream::UpstreamPort;
 
 /// Timeout for announcing the departure to other nodes.

@@ -11,7 +11,7 @@ use tracing::error;
 
 use super::record::{ACCOUNT, Record, is_obsolete, now};
 use super::seal::Sealer;
-use crate::data_dir::{DataDir, DataDirError, DataFile};
+use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 const DIRECTORY: &str = "certificates";
 const FILE_FORMAT: u32 = 1;

@@ -23,15 +23,15 @@ use super::scheduler::Scheduler;
 use super::seal::Sealer;
 use super::status::{self, CertificateStatus};
 use super::store::Store;
-use crate::claims::Claims;
 use crate::cluster::Table;
+use crate::cluster::trust::ClusterKey;
 use crate::config::{ProxyConfig, PublicUrl};
-use crate::data_dir::DataDir;
 use crate::events::Events;
 use crate::metrics::CertificateMetrics;
+use crate::replicated::claims::Claims;
 use crate::route::Links;
-use crate::tasks::Tasks;
-use crate::trust::ClusterKey;
+use crate::runtime::data_dir::DataDir;
+use crate::runtime::tasks::Tasks;
 
 /// The part of the setup that can fail, done before any port opens.
 pub(crate) struct PreparedCertificates {

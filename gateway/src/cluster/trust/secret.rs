@@ -4,14 +4,12 @@
 //! secret is stretched with Argon2id once at startup. Each key is then derived with HKDF (RFC 5869) under its own
 //! purpose, which keeps the keys independent. Nothing sent in plaintext is derived from the secret.
 
-use std::path::Path;
-
 use argon2::{Algorithm, Argon2, Params, Version};
 use hkdf::Hkdf;
 use sha2::Sha256;
 
-/// Minimum secret length in bytes: 128 bits if random.
-pub(crate) const MIN_SECRET: usize = 16;
+use crate::config::secret::{SecretError, check};
+
 /// The second recommended option of RFC 9106, section 4: 64 MiB, three passes, four lanes. Takes a few hundred
 /// milliseconds.
 const COST: (u32, u32, u32) = (64 << 10, 3, 4);
@@ -21,45 +19,6 @@ const SALT: &[u8] = b"piko cluster secret, version 2";
 /// The master key shared by all nodes. It deliberately does not implement `Debug`.
 #[derive(Clone)]
 pub(crate) struct ClusterKey(Hkdf<Sha256>);
-
-/// An unusable cluster secret.
-#[derive(Debug, thiserror::Error)]
-pub enum SecretError {
-    /// Empty or only whitespace.
-    #[error("is empty; use {MIN_SECRET} bytes or more, for example from `openssl rand -base64 32`")]
-    Empty,
-    /// Shorter than [`MIN_SECRET`]. Holds the actual length.
-    #[error("has {0} bytes; use {MIN_SECRET} bytes or more, for example from `openssl rand -base64 32`")]
-    Short(usize),
-    /// Its file cannot be read.
-    #[error("{0}")]
-    File(#[from] std::io::Error),
-    /// Argon2id failed, for example because it could not allocate 64 MiB.
-    #[error("key derivation failed: {0}")]
-    Stretch(String),
-}
-
-/// Validates a secret without deriving a key.
-///
-/// # Errors
-/// If it is too short.
-pub(crate) fn check(secret: &str) -> Result<(), SecretError> {
-    match secret.trim().len() {
-        0 => Err(SecretError::Empty),
-        short if short < MIN_SECRET => Err(SecretError::Short(short)),
-        _ => Ok(()),
-    }
-}
-
-/// Reads a secret from a file and trims surrounding whitespace.
-///
-/// # Errors
-/// If it cannot be read or is too short.
-pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
-    let text = piko_units::file::read_secret(path)?;
-    check(&text)?;
-    Ok(text)
-}
 
 impl ClusterKey {
     /// Derives the master key. This is slow and uses 64 MiB, so do not call it on a worker thread.
@@ -93,21 +52,6 @@ impl ClusterKey {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
-
-    #[test]
-    fn short_and_empty_secrets_are_refused() {
-        for (secret, fits) in
-            [("", false), (" \n", false), ("123456789012345", false), ("1234567890123456", true)]
-        {
-            assert_eq!(check(secret).is_ok(), fits, "{secret:?}");
-        }
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("secret");
-        std::fs::write(&file, "\n").unwrap();
-        assert!(matches!(read(&file), Err(SecretError::Empty)));
-        std::fs::write(&file, "a secret of the tests\n").unwrap();
-        assert_eq!(read(&file).unwrap(), "a secret of the tests");
-    }
 
     #[test]
     fn keys_depend_on_secret_purpose_and_salt() {

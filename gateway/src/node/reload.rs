@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use crate::config::{Config, ProxyConfig};
 use crate::policy::set::PolicySet;
 use crate::proxy::{Pages, PagesError, PreparedConfig};
-use crate::revocation::Revocations;
-use crate::tasks::Tasks;
+use crate::replicated::revocation::Revocations;
+use crate::runtime::tasks::Tasks;
 use crate::upstream::Admission;
 
 /// Timeout for the first fetch of a newly configured key set.

@@ -7,9 +7,9 @@ use arc_swap::ArcSwap;
 use piko_net::tls::ServerTls;
 use url::Url;
 
-use crate::claims::Claims;
 use crate::cluster::Table;
 use crate::config::{ProxyConfig, TlsMode, certificate_name, normal_domain};
+use crate::replicated::claims::Claims;
 
 /// Endpoints of one tenant that get a certificate under its domains. More need a wildcard.
 const MAX_ENDPOINTS: usize = 1000;

@@ -222,7 +222,7 @@ mod tests {
         headers.remove("host");
         client_info.set_forwarded_headers(
             &mut headers,
-            crate::head::parse::authority(&head).ok().flatten(),
+            crate::downstream::head::parse::authority(&head).ok().flatten(),
             None,
         );
         (headers, client_info.client().unwrap())

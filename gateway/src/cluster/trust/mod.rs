@@ -3,7 +3,7 @@
 mod ephemeral;
 mod handshake;
 mod link;
-pub(crate) mod secret;
+mod secret;
 
 pub(crate) use handshake::HandshakeError;
 pub(crate) use handshake::Purpose;

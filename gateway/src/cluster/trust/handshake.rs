@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::secret::ClusterKey;
-use crate::tls::Binding;
+use crate::runtime::tls::Binding;
 
 const MAGIC: usize = 16;
 const NONCE: usize = 32;

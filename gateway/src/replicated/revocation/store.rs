@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use crate::data_dir::{DataDir, DataDirError, DataFile};
+use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 /// Entries above which the admin command is refused. The whole list has to fit in one peer response.
 pub(crate) const MAX_REVOCATIONS: usize = 40_000;

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use crate::config::{Config, ConnectionsConfig};
 use crate::metrics::PortCounts;
-use crate::tls::NodeTls;
+use crate::runtime::tls::NodeTls;
 
 /// Extra admin connections reserved for `/health`, `/ready` and `/metrics`.
 const PROBES: usize = 16;

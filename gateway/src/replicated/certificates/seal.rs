@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
-use crate::trust::ClusterKey;
+use crate::cluster::trust::ClusterKey;
 
 /// Authenticated encryption. A `context` binds each value to its use.
 #[derive(Clone)]

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use super::ephemeral::Ephemeral;
 use super::handshake::{self, HandshakeError, Purpose, Secret};
 use super::secret::ClusterKey;
-use crate::tls::{self, Binding, Connector, LinkTls};
+use crate::runtime::tls::{self, Binding, Connector, LinkTls};
 
 /// Maximum pending handshakes. A cluster that starts all at once needs one per other node.
 const MAX_WAITING: usize = 128;
@@ -146,7 +146,7 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
-    use crate::tls::NodeTls;
+    use crate::runtime::tls::NodeTls;
 
     fn link_auth(secret: Option<&str>) -> LinkAuth {
         let key = secret.map(|secret| ClusterKey::derive(secret).unwrap());

@@ -1,0 +1,8 @@
+//! What every port runs on: worker threads, background tasks, the node's phase, TLS and the data directory.
+
+pub(crate) mod data_dir;
+pub(crate) mod phase;
+pub(crate) mod tasks;
+pub mod tls;
+pub(crate) mod watchdog;
+pub mod workers;
